@@ -106,8 +106,10 @@ func TestMetricsAreInTheManual(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	three := newTrio(t)
+	three.open("n1", "n2", "n3")
 	found := make(map[string]bool)
-	for _, name := range slices.Concat(member.Metrics().ListMetricNames(), lone.Metrics().ListMetricNames(), set.ListMetricNames()) {
+	for _, name := range slices.Concat(three.nodes["n1"].Metrics().ListMetricNames(), member.Metrics().ListMetricNames(), lone.Metrics().ListMetricNames(), set.ListMetricNames()) {
 		name, _, _ = strings.Cut(name, "{")
 		found[name] = true
 	}

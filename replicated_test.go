@@ -32,13 +32,7 @@ func newTrio(t *testing.T) *trio {
 	t.Helper()
 	consul := testservice.Consul(t, consulproc.Options{})
 	w := &trio{T: t, consul: consul.Addr(), dir: t.TempDir(), nodes: make(map[string]*quern.Node)}
-	t.Cleanup(func() {
-		for _, n := range w.nodes {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), 10*time.Second)
-			_ = n.Close(ctx) // without a majority it says so
-			cancel()
-		}
-	})
+	t.Cleanup(w.end)
 	return w
 }
 
@@ -265,14 +259,7 @@ func TestMajorityLost(t *testing.T) {
 		t.Error(err)
 	}
 	w.end()
-	lose := func(names ...string) {
-		for _, name := range names {
-			if err := os.RemoveAll(filepath.Join(w.dir, name)); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	lose("n2", "n3")
+	w.lose("n2", "n3")
 	last := filepath.Join(w.dir, "n1")
 	if _, err := quern.RestoreData(t.Context(), last, filepath.Join(w.dir, "n0"), quern.RestoreOptions{}); !errors.Is(err, quern.ErrConfig) {
 		t.Errorf("into another folder: %v", err)
@@ -292,7 +279,7 @@ func TestMajorityLost(t *testing.T) {
 	w.votes()
 	w.end()
 
-	lose("n1", "n2", "n3")
+	w.lose("n1", "n2", "n3")
 	ctx, cancel := context.WithTimeout(t.Context(), 12*time.Second)
 	defer cancel()
 	var all sync.WaitGroup
@@ -306,12 +293,24 @@ func TestMajorityLost(t *testing.T) {
 	all.Wait()
 }
 
+// lose removes the folders of nodes.
+func (w *trio) lose(names ...string) {
+	w.Helper()
+	for _, name := range names {
+		if err := os.RemoveAll(filepath.Join(w.dir, name)); err != nil {
+			w.Fatal(err)
+		}
+	}
+}
+
 // end closes all nodes. The last ones have no majority to confirm it.
 func (w *trio) end() {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.Context()), clusterPatience)
+	defer cancel()
 	var all sync.WaitGroup
 	for _, n := range w.nodes {
 		all.Go(func() {
-			if err := n.Close(w.Context()); err != nil {
+			if err := n.Close(ctx); err != nil {
 				w.Log(err)
 			}
 		})

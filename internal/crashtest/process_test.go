@@ -181,7 +181,7 @@ func TestWrongUsage(t *testing.T) {
 		{"--store", "papyrus"},
 		{"--shards", "3"},
 		{"--listen", "nowhere"},
-		{"--consul", "127.0.0.1:1", "--cluster", "c"},
+		{"--store", "replicated"},
 		{"--consul", "127.0.0.1:1", "--cluster", "c", "--store", "embedded"},
 		{"unexpected"},
 	} {
