@@ -6,13 +6,13 @@ import (
 	"github.com/quern-io/quern/internal/node"
 )
 
-// Backup is a backup of the embedded store.
+// Backup is a backup of the embedded or replicated store.
 type Backup = node.Backup
 
 // RestoreOptions say how a backup is restored.
 type RestoreOptions = node.RestoreOptions
 
-// Backup writes a backup of the embedded store into a folder of its own below dir, while the
+// Backup writes a backup of the embedded or replicated store into a folder of its own below dir, while the
 // node serves: all that was acknowledged before, as of one commit. Tables that the last backup
 // in dir has are links to it. A backup that was cut short is no backup, and the next one goes
 // on with it.

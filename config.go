@@ -93,12 +93,12 @@ type Config struct {
 	// loaded again when they are called. The memory is the least of the
 	// machine's, that of the process's control group, and twice GOMEMLIMIT.
 	ResidentLimit int
-	// MinFreeBytes is the free disk space below which the embedded store refuses
+	// MinFreeBytes is the free disk space below which a store in DataDir refuses
 	// writes; default 256 MiB, or an eighth of a smaller disk. A negative value
 	// switches the check off.
 	MinFreeBytes int64
 	// BackupDir is the folder below which callers over Listen and HTTP may have the node write
-	// backups of the embedded store; without it they may not. [Node.Backup] writes anywhere.
+	// backups of the store in DataDir; without it they may not. [Node.Backup] writes anywhere.
 	BackupDir string
 	// Kinds are the program's own kinds of grains; see package grains.
 	Kinds []*grains.Kind

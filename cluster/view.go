@@ -128,8 +128,8 @@ func BaseEpoch(now time.Time, highest uint64) uint64 {
 }
 
 // Fit returns an error that wraps ErrRecord and names the first difference between
-// the cluster's record and a node's. Zero fields of own fit everything; LockDelay,
-// Base and Founders are always the cluster's.
+// the cluster's record and a node's. Zero fields of own fit everything; LockDelay
+// and Base are always the cluster's.
 func (r Record) Fit(own Record) error {
 	differ := func(what string, cluster, own any) error {
 		return fmt.Errorf("%w: %s is %v, this node has %v", ErrRecord, what, cluster, own)
@@ -147,6 +147,10 @@ func (r Record) Fit(own Record) error {
 		return differ("the cluster's number of shards", r.Shards, own.Shards)
 	case own.ClusterID != [16]byte{} && r.ClusterID != own.ClusterID:
 		return differ("the cluster's id", uuid.UUID(r.ClusterID), uuid.UUID(own.ClusterID))
+	case own.Founders[0] != 0 && r.Founders[0] != 0 && r.Founders != own.Founders:
+		// A restore keeps the id, and begins another log.
+		return fmt.Errorf("%w: the cluster's store was begun by the replica %016x, this node's by %016x, as before and after a restore: give the node an empty folder",
+			ErrRecord, r.Founders[0], own.Founders[0])
 	default:
 		return nil
 	}

@@ -251,8 +251,8 @@ func (k *Command) checkStore() error {
 		return cli.Usagef("--store %q: is none of embedded, replicated, memory and postgres://…", k.Store)
 	case k.Consul != "" && k.Cluster == "":
 		return cli.Usagef("--consul %s: name the cluster to join with --cluster", k.Consul)
-	case k.BackupDir != "" && k.store() != quern.StoreEmbedded:
-		return cli.Usagef("--backup-dir %s: is for the embedded store; PostgreSQL has tools of its own, see quern help backup", k.BackupDir)
+	case k.BackupDir != "" && k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated:
+		return cli.Usagef("--backup-dir %s: is for the embedded and the replicated store; PostgreSQL has tools of its own, see quern help backup", k.BackupDir)
 	case k.Consul == "" && k.Cluster != "":
 		return cli.Usagef("--cluster %s: needs --consul", k.Cluster)
 	}

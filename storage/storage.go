@@ -67,7 +67,7 @@ type ShardEpoch struct {
 
 // Info describes an open store.
 type Info struct {
-	// Name is memory, embedded or postgres.
+	// Name is memory, embedded, replicated or postgres.
 	Name string
 	// Durable reports whether what was committed survives the end of the
 	// process. The output gate does not wait for a store that is not.

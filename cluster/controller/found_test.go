@@ -179,6 +179,11 @@ func TestFoundWithData(t *testing.T) {
 		if err := w.errs["d"]; !errors.Is(err, controller.ErrTwoStores) || !strings.Contains(err.Error(), "02000000-") || !strings.Contains(err.Error(), "05000000-") {
 			w.Errorf("other data: %v", err)
 		}
+		w.stand(w.Context(), cluster.Candidate{Node: "e", ID: 6, ClusterID: [16]byte{2}, Shards: 64})
+		w.all.Wait()
+		if err := w.errs["e"]; !errors.Is(err, controller.ErrTwoStores) || !strings.Contains(err.Error(), "e has a backup") {
+			w.Errorf("a backup of the same store: %v", err)
+		}
 	})
 }
 

@@ -266,6 +266,8 @@ type observed struct {
 	longer time.Duration
 	// healing is added to it from since on.
 	healing time.Duration
+	// spared, unless nil, tells the keys whose owners were well.
+	spared func(key uint32) bool
 }
 
 // event does something to the cluster while there is load.
@@ -327,6 +329,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 		}
 	}
 	t.Log(line)
+	o.judgeSpared(t, ops)
 	for _, wrong := range v.Wrong {
 		t.Error(wrong)
 	}
@@ -343,6 +346,18 @@ func (w *testCluster) run(t *testing.T, e event) {
 	}
 	if v.Acked < keys/less {
 		t.Errorf("only %d of %d operations were acknowledged: that shows nothing", v.Acked, v.Ops)
+	}
+}
+
+func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
+	t.Helper()
+	if o.spared == nil {
+		return
+	}
+	const bound = 2 * time.Second
+	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool { return int(op.Side) != o.apart && o.spared(op.Key) })
+	if t.Logf("keys of other nodes: pause=%v bound=%v", pause.Length.Round(time.Millisecond), bound); long && pause.Length > bound {
+		t.Errorf("key %d had no answer for too long:\n%s", pause.Key, history(ops, pause))
 	}
 }
 

@@ -38,6 +38,11 @@ func TestJoinBesideAMillionCounters(t *testing.T) {
 	took := time.Duration(clusterproc.Now() - began)
 	hold(t, around)
 	ops := w.load.end()
+	owners := w.owners()
+	others := slices.DeleteFunc(slices.Clone(ops), func(op clusterproc.Op) bool {
+		return op.Kind != clusterproc.Add && op.Kind != clusterproc.Get || owners[counterKey(op.Key)] == clusterproc.Name(newcomer)
+	})
+	t.Logf("of the keys that stayed: %v, and %v", slowest(others, 0, began), slowest(others, began, clusterproc.Now()))
 	usual, joining := slowest(ops, 0, began), slowest(ops, began, clusterproc.Now())
 	t.Logf("the fourth node had its share after %v; the slowest hundredth of all calls took %v, and %v while it joined", took, usual, joining)
 	if took > takeover {

@@ -1,9 +1,15 @@
 package clusterfault
 
 import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
 	"testing"
+	"time"
 
 	"github.com/quern-io/quern/internal/clusterproc"
+	"github.com/quern-io/quern/storage/replicated"
 )
 
 // TestReplicated does everything to three nodes that keep a replica of the store each.
@@ -16,20 +22,40 @@ func TestReplicated(t *testing.T) {
 			join(w, o)
 		}},
 		{"drain and uncordon", planned, drain},
-		{"kill -9", takeover, func(w *testCluster, o *observed) {
-			kill(w, o, w.any())
-			join(w, o)
-		}},
+		{"all nodes restarted in turn", planned, restartAll},
+		{"kill -9 of raft's leader", takeover, killStoreLeader},
 		{"kill -9 and restart at once under its name", takeover, killAndRestart},
 		{"a folder lost", takeover, loseFolder},
 		{"SIGSTOP and SIGCONT", takeover, stop},
 		{"cut from the other nodes", takeover, cutFromPeers},
 		{"cut from Consul", takeover, cutFromConsul},
 		{"Consul stopped", unnoticed, stopConsul},
+		{"kill -9 while Consul is away", 7 * time.Second, killWithoutConsul},
 		{"cut from everything", takeover, cutFromEverything},
 		{"Consul emptied", takeover, emptyConsul},
 		{"all killed", 0, killAll},
 	})
+}
+
+var leaderLine = regexp.MustCompile(`msg=leader .*member=(\d+)`)
+
+// killStoreLeader kills the node that leads raft. The keys of the others wait for an election alone.
+func killStoreLeader(w *testCluster, o *observed) {
+	log, err := os.ReadFile(w.cluster.LogFile(1))
+	w.check(err)
+	leaders := leaderLine.FindAllSubmatch(log, -1)
+	for node := 1; node <= w.nodes; node++ {
+		folder, err := replicated.Inspect(filepath.Join(w.folder, clusterproc.Name(node)))
+		w.check(err)
+		if strconv.FormatUint(folder.Member, 10) == string(leaders[len(leaders)-1][1]) {
+			owners := w.owners()
+			o.spared = func(key uint32) bool { return owners[counterKey(key)] != clusterproc.Name(node) }
+			kill(w, o, node)
+			join(w, o)
+			return
+		}
+	}
+	w.t.Fatalf("no node is the last of the leaders %s", leaders)
 }
 
 // loseFolder kills a node that comes back with nothing, and then another one: the first has its

@@ -19,7 +19,7 @@ var Metrics = []struct{ Name, Labels, Tells string }{
 	{"quern_tls_remaining_seconds", "file", "time until the node's certificate, or the first of its authorities, ends"},
 
 	{"quern_store_open", "", "1 while the store works, 0 while it is away or recovers"},
-	{"quern_store_free_bytes", "", "`embedded`: room on the disk until writes are refused"},
+	{"quern_store_free_bytes", "", "`embedded`, `replicated`: room on the disk until writes are refused"},
 	{"quern_store_append_seconds", "", "`embedded`: histogram: append to the journal and its sync"},
 	{"quern_store_checkpoint_seconds", "", "`embedded`: histogram: moving a part of the journal to the states"},
 	{"quern_store_journal_unflushed_bytes", "", "`embedded`: journal that is not in the states yet"},

@@ -17,6 +17,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
+	"github.com/quern-io/quern/storage/replicated"
 )
 
 const (
@@ -39,14 +40,14 @@ type Backup struct {
 
 // Backup writes a backup of the node's store; see quern.Node.
 func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
-	store, ok := n.store.(*embedded.Store)
+	store, ok := n.store.(backup.Store)
 	if !ok {
 		return Backup{}, n.noBackups()
 	}
 	return writeBackup(ctx, store, backup.Options{Dir: dir, Gentle: true}, nil)
 }
 
-func writeBackup(ctx context.Context, store *embedded.Store, o backup.Options, progress func(done, total int64)) (Backup, error) {
+func writeBackup(ctx context.Context, store backup.Store, o backup.Options, progress func(done, total int64)) (Backup, error) {
 	if progress != nil {
 		o.Progress = func(p backup.Progress) { progress(p.Bytes, p.Total) }
 	}
@@ -67,6 +68,9 @@ func (n *Node) noBackups() error {
 
 // BackupData is Backup for the data folder of a node that does not run.
 func BackupData(ctx context.Context, data, dir string, progress func(done, total int64)) (_ Backup, err error) {
+	if f, err := replicated.Inspect(data); err == nil && f.Store == StoreReplicated {
+		return Backup{}, fmt.Errorf("%w: %s is one copy of a replicated store, and may lack the last writes: quern backup without --data asks a node that runs", ErrConfig, data)
+	}
 	store, err := embedded.Open(ctx, embedded.Options{Dir: data, BeforeCreate: func() error {
 		return fmt.Errorf("%w: %s has no data of a node", ErrConfig, data)
 	}})
@@ -101,7 +105,7 @@ type backupJob struct {
 
 // BackupStep begins a backup, or tells how far it is.
 func (n *Node) BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
-	store, ok := n.store.(*embedded.Store)
+	store, ok := n.store.(backup.Store)
 	if !ok {
 		return nil, n.noBackups()
 	}
@@ -155,7 +159,7 @@ func (b *backups) stop() {
 	}
 }
 
-func (n *Node) beginBackup(store *embedded.Store, dir string) *backupJob {
+func (n *Node) beginBackup(store backup.Store, dir string) *backupJob {
 	ctx, cancel := context.WithCancel(context.Background())
 	job := &backupJob{id: rand.Text(), dir: dir, give: cancel, patient: time.AfterFunc(backupPatience, cancel), done: make(chan struct{})}
 	go func() {

@@ -133,8 +133,8 @@ func (c Config) validate() error {
 		return errors.New("to be secure a node reaches Consul by TLS, or an agent on its own machine: write https:// before its address")
 	case c.Access != "" && c.clustered() && c.TLSCert == "":
 		return errors.New("the access file needs node certificates in a cluster: else anybody could act as a node")
-	case c.BackupDir != "" && c.Store != StoreEmbedded:
-		return errors.New("backups of a running node are of the embedded store; PostgreSQL has tools of its own")
+	case c.BackupDir != "" && c.Store != StoreEmbedded && c.Store != StoreReplicated:
+		return errors.New("backups of a running node are of the embedded or the replicated store; PostgreSQL has tools of its own")
 	case c.ResidentLimit < 0:
 		return fmt.Errorf("the resident limit is %d, must not be negative", c.ResidentLimit)
 	default:

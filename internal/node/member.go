@@ -74,6 +74,9 @@ func (m *member) record() cluster.Record {
 		r.Store = StoreReplicated
 		if m.replica != nil {
 			r.ClusterID, r.Shards = m.node.info.ClusterID, m.node.info.Shards
+			for i, id := range m.replica.file.Founders {
+				r.Founders[i] = uint64(id)
+			}
 		}
 	}
 	return r
@@ -138,7 +141,7 @@ func (m *member) start(ctx context.Context) error {
 	}
 	var failing func() error
 	if m.replica != nil {
-		failing = m.replica.store.Failing
+		failing = m.replica.failing
 	}
 	store := epochs{runtime: n.runtime}
 	store.memory, _ = n.store.(*memory.Store)
@@ -174,12 +177,15 @@ func (m *member) start(ctx context.Context) error {
 	return nil
 }
 
+// clocked is a store that has a clock.
+type clocked interface {
+	Clock(ctx context.Context) (time.Time, error)
+}
+
 // skew returns a function that compares this clock with the store's; nil if the
 // store has none.
 func (m *member) skew() func(context.Context) (time.Duration, error) {
-	store, ok := m.node.store.(interface {
-		Clock(ctx context.Context) (time.Time, error)
-	})
+	store, ok := m.node.store.(clocked)
 	if !ok {
 		return nil
 	}

@@ -26,7 +26,6 @@ import (
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/memory"
 	"github.com/quern-io/quern/storage/postgres"
-	"github.com/quern-io/quern/storage/replicated"
 )
 
 // Node is a running node: what [Open] has joined. It implements handles.Invoker,
@@ -59,18 +58,8 @@ type Node struct {
 // undoTimeout bounds the clearing away after a start that failed.
 const undoTimeout = 10 * time.Second
 
-// Open starts a node; see quern.Open. One whose data folder was an old copy starts again, to be
-// filled by the others.
-func Open(ctx context.Context, cfg Config) (*Node, error) {
-	n, err := open(ctx, cfg, clocks{}, nil)
-	if !errors.Is(err, replicated.ErrOldFolder) {
-		return n, err
-	}
-	if err := renewReplica(&cfg); err != nil {
-		return nil, err
-	}
-	return open(ctx, cfg, clocks{}, nil)
-}
+// Open starts a node; see quern.Open.
+func Open(ctx context.Context, cfg Config) (*Node, error) { return open(ctx, cfg, clocks{}, nil) }
 
 // clocks are those that tests replace; a nil one is the machine's.
 type clocks struct {

@@ -26,11 +26,13 @@ const fillPatience = 5 * time.Second
 type replica struct {
 	member *member
 	dir    string
-	store  *replicated.Store
+	store  renewable
 	router atomic.Pointer[routing.Router] // nil until the node listens
 
 	following, serving sync.WaitGroup
 	unfollow           context.CancelFunc // nil before follow
+	// changed tells follow that file has news for Consul. It has room for one.
+	changed chan struct{}
 
 	mu    sync.Mutex
 	file  replicaFile
@@ -42,7 +44,7 @@ type replica struct {
 // openReplica opens this node's replica. A new one is made, together with the others' where the
 // store has not begun. canListen is asked before anything is written.
 func (m *member) openReplica(ctx context.Context, canListen func() error) (storage.Store, error) {
-	r := &replica{member: m, dir: m.node.cfg.DataDir, away: make(map[uint64]error)}
+	r := &replica{member: m, dir: m.node.cfg.DataDir, away: make(map[uint64]error), changed: make(chan struct{}, 1)}
 	has, err := replicated.Inspect(r.dir)
 	if err == nil {
 		r.file, err = readReplicaFile(r.dir)
@@ -57,20 +59,22 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 	}
 	r.mu.Lock() // the store dials at once
 	defer r.mu.Unlock()
-	if r.store, err = replicated.Open(r.options()); err != nil { //nolint:contextcheck // it lasts until Close
+	s, err := replicated.Open(r.options()) //nolint:contextcheck // it lasts until Close
+	if err != nil {
 		return nil, err //nolint:wrapcheck // says all there is to say
 	}
-	if id := replicaID(r.store.Member()); r.file.ID != id {
-		r.file = replicaFile{ID: id}
+	r.store.Store(s)
+	if id := replicaID(s.Member()); r.file.ID != id {
+		r.file = replicaFile{ID: id, Founders: r.file.Founders}
 	}
 	r.file.Made = true
 	m.replica = r
 	r.register()
-	return r.store, nil
+	return &r.store, nil
 }
 
 func (r *replica) options() replicated.Options {
-	return replicated.Options{Dir: r.dir, Dial: r.dial, Logger: r.member.node.cfg.Logger}
+	return replicated.Options{Dir: r.dir, Dial: r.dial, MinFreeBytes: r.member.node.cfg.MinFreeBytes, Logger: r.member.node.cfg.Logger}
 }
 
 // begin makes a new replica. Its id is durable before anybody hears of it, so that a crash
@@ -87,6 +91,12 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	record, err := controller.Found(ctx, m.authority, m.record(), self, cfg.Logger)
 	if err != nil {
 		return fmt.Errorf("quern: cluster %s, data folder %s: %w", cfg.Cluster, r.dir, err)
+	}
+	for i, id := range record.Founders {
+		r.file.Founders[i] = replicaID(id)
+	}
+	if err := r.file.write(r.dir); err != nil {
+		return err
 	}
 	founders := slices.DeleteFunc(record.Founders[:], func(id uint64) bool { return id == 0 })
 	if !slices.Contains(founders, self.ID) {
@@ -106,40 +116,102 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	return r.file.write(r.dir)
 }
 
-// renewReplica empties a data folder that is an old copy, so that others fill it.
-func renewReplica(cfg *Config) error {
-	return replicated.Renew(replicated.Options{Dir: cfg.DataDir, Logger: cfg.Logger}, uint64(newReplicaID())) //nolint:wrapcheck // says all there is to say
-}
-
 // start tells the others of this replica, follows what is known of theirs, and returns when this
 // one has all that was committed.
 func (r *replica) start(ctx context.Context) error {
 	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.unfollow = cancel
 	r.following.Go(func() { r.follow(life) })
+	if err := r.fill(ctx); err != nil {
+		return err
+	}
+	r.member.controller.Load().Filled(ctx)
+	r.following.Go(func() { r.refill(life) })
+	return nil
+}
+
+// fill returns when this replica has all that was committed. One that is damaged, or an old copy, is replaced
+// by an empty one first.
+func (r *replica) fill(ctx context.Context) error {
 	for {
+		s := r.store.Load()
 		attempt, cancel := context.WithTimeout(ctx, fillPatience)
-		err := r.store.Ready(attempt)
+		err := s.Ready(attempt)
 		cancel()
-		switch {
+		switch why := s.Failing(); {
 		case err == nil:
-			r.mu.Lock()
-			r.file.Filled, r.ready = true, true
-			r.mu.Unlock()
-			r.member.controller.Load().Filled(ctx)
+			r.note(s, true)
 			return nil
 		case ctx.Err() != nil:
 			return fmt.Errorf("quern: waiting for the store: %w (%s)", context.Cause(ctx), r.missing())
-		case errors.Is(err, replicated.ErrOldFolder) || errors.Is(err, replicated.ErrStopped) || errors.Is(err, replicated.ErrClosed):
-			return err //nolint:wrapcheck // says all there is to say
+		case errors.Is(why, replicated.ErrOldFolder) || errors.Is(why, replicated.ErrCorrupt):
+			r.renew(ctx, s)
+		case errors.Is(why, replicated.ErrStopped) || errors.Is(why, replicated.ErrClosed):
+			return why //nolint:wrapcheck // says all there is to say
+		default:
+			r.tell(ctx, r.missing())
 		}
-		r.tell(ctx)
 	}
 }
 
-// tell logs what a start waits for, once.
-func (r *replica) tell(ctx context.Context) {
-	missing := r.missing()
+// refill fills the replica whenever it has stopped, until ctx ends or that is of no use. The store logs why it
+// stops.
+func (r *replica) refill(ctx context.Context) {
+	for {
+		select {
+		case <-r.store.Load().Stopped():
+		case <-ctx.Done():
+			return
+		}
+		if r.fill(ctx) != nil {
+			return
+		}
+	}
+}
+
+// renew replaces a replica that has stopped by an empty one, or pauses where it must not yet.
+func (r *replica) renew(ctx context.Context, old *replicated.Store) {
+	s, err := old.Renew(ctx, uint64(newReplicaID()), r.others())
+	if err == nil {
+		r.member.node.cfg.Logger.WarnContext(ctx, "this node's replica is filled anew", slog.Any("reason", old.Failing()))
+		r.note(s, false)
+		return
+	}
+	r.tell(ctx, err.Error())
+	pause := time.NewTimer(replicaRetry)
+	defer pause.Stop()
+	select {
+	case <-pause.C:
+	case <-ctx.Done():
+	}
+}
+
+// note makes s this node's replica, and has the others told.
+func (r *replica) note(s *replicated.Store, filled bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.store.Store(s)
+	r.file.ID, r.file.Filled, r.ready, r.told = replicaID(s.Member()), filled, filled, ""
+	select {
+	case r.changed <- struct{}{}:
+	default:
+	}
+}
+
+var errFilling = errors.New("quern: this node's replica of the store is being filled")
+
+// failing is controller.Config.Failing.
+func (r *replica) failing() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.ready {
+		return errFilling
+	}
+	return r.store.Load().Failing() //nolint:wrapcheck // says all there is to say
+}
+
+// tell logs what the replica waits for, once.
+func (r *replica) tell(ctx context.Context, missing string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if missing != r.told {
@@ -186,6 +258,7 @@ func (r *replica) closed() {
 		return
 	}
 	r.serving.Wait()
-	r.member.node.cfg.Metrics.UnregisterMetric(gaugeOpen)
-	r.member.node.cfg.Metrics.UnregisterMetric(gaugeAway)
+	for name := range r.gauges() {
+		r.member.node.cfg.Metrics.UnregisterMetric(name)
+	}
 }

@@ -27,6 +27,8 @@ type replicaFile struct {
 	Made bool `json:"made,omitempty"`
 	// Filled is that of cluster.Replica.
 	Filled bool `json:"filled,omitempty"`
+	// Founders tell the store from one that has begun with a backup of it.
+	Founders [cluster.MaxFounders]replicaID `json:"founders,omitzero"`
 	// Protocol is the cluster's.
 	Protocol uint32 `json:"protocol,omitempty"`
 	// Peers are the replicas of all nodes, by name.

@@ -52,10 +52,22 @@ func (r *replica) find(id uint64) (node, addr string) {
 	return "", ""
 }
 
+// others returns the replicas of other nodes.
+func (r *replica) others() (ids []uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, p := range r.file.Peers {
+		if p.ID != r.file.ID {
+			ids = append(ids, uint64(p.ID))
+		}
+	}
+	return ids
+}
+
 // serve is server.Config.Store.
 func (r *replica) serve(conn net.Conn) {
 	r.serving.Go(func() {
-		if err := r.store.Serve(conn); errors.Is(err, replicated.ErrPeer) {
+		if err := r.store.Load().Serve(conn); errors.Is(err, replicated.ErrPeer) {
 			r.member.node.cfg.Logger.Debug("a node has reached the wrong replica", slog.String("peer", conn.RemoteAddr().String()), slog.Any("err", err))
 		}
 	})
@@ -76,6 +88,7 @@ func (r *replica) follow(ctx context.Context) {
 		}
 		select {
 		case <-v.Changed():
+		case <-r.changed:
 		case <-retry.C:
 		case <-ctx.Done():
 			return
@@ -116,7 +129,7 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	for _, p := range v.Replicas {
 		ids = append(ids, p.ID)
 	}
-	r.store.SetMembers(ids)
+	r.store.Load().SetMembers(ids)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	news := r.file.setPeers(v.Replicas)

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -51,36 +52,33 @@ func (r *replica) state() string {
 	if r == nil {
 		return ""
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	switch {
-	case !r.ready:
+	switch err := r.failing(); {
+	case errors.Is(err, errFilling):
 		return replicaFilling
-	case r.store.Failing() != nil:
+	case err != nil:
 		return replicaFailing
 	default:
 		return replicaCopy
 	}
 }
 
-// The gauges of a replica.
-const (
-	gaugeOpen = "quern_store_open"
-	gaugeAway = "quern_store_replicas_away"
-)
-
-// register shows this replica in the node's metrics, until closed.
-func (r *replica) register() {
-	set := r.member.node.cfg.Metrics
-	for name, value := range map[string]func() float64{
-		gaugeOpen: func() float64 {
-			if s := r.state(); s == replicaFilling || s == replicaFailing {
+func (r *replica) gauges() map[string]func() float64 {
+	return map[string]func() float64{
+		"quern_store_open": func() float64 {
+			if r.failing() != nil {
 				return 0
 			}
 			return 1
 		},
-		gaugeAway: func() float64 { return float64(r.member.replicasAway()) },
-	} {
+		"quern_store_free_bytes":    func() float64 { return r.store.Load().Room() },
+		"quern_store_replicas_away": func() float64 { return float64(r.member.replicasAway()) },
+	}
+}
+
+// register shows this replica in the node's metrics, until closed.
+func (r *replica) register() {
+	set := r.member.node.cfg.Metrics
+	for name, value := range r.gauges() {
 		set.UnregisterMetric(name) // left over from an earlier node on this set
 		set.NewGauge(name, value)
 	}
@@ -112,8 +110,9 @@ func (r *replica) describe(to *quernv1.ClusterNode) {
 		return
 	}
 	to.Replica = r.state()
-	for _, m := range r.store.Members() {
-		if m.ID == r.store.Member() && m.Votes && to.GetReplica() == replicaCopy {
+	s := r.store.Load()
+	for _, m := range s.Members() {
+		if m.ID == s.Member() && m.Votes && to.GetReplica() == replicaCopy {
 			to.Replica = replicaVotes
 		}
 		if node, _ := r.find(m.ID); node != "" && m.Behind > behindEntries {

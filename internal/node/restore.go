@@ -76,8 +76,13 @@ func recoverReplica(ctx context.Context, from, data string, dryRun bool) (Backup
 		return found, nil
 	}
 	options := replicated.Options{Dir: from}
-	if err := replicated.Recover(ctx, options, uint64(newReplicaID()), uuid.New()); err != nil {
+	file := replicaFile{ID: newReplicaID(), Made: true, Filled: true}
+	file.Founders[0] = file.ID
+	if err := replicated.Recover(ctx, options, uint64(file.ID), uuid.New()); err != nil {
 		return found, err //nolint:wrapcheck // says all there is to say
+	}
+	if err := file.write(from); err != nil {
+		return found, err
 	}
 	s, err := replicated.Open(options) //nolint:contextcheck // it is closed here
 	if err != nil {

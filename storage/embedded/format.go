@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/folder"
 	"github.com/quern-io/quern/storage/internal/journal"
@@ -44,7 +42,7 @@ func (s *Store) create() error {
 	s.info.Shards = s.o.Shards
 	f := folder.New(formatStore, s.info.ClusterID, s.o.Shards)
 	return folder.Create(s.o.FS, s.o.Dir, f, []string{journalDir, statesDir}, func() error {
-		err := s.firstJournal(s.o.FS, s.o.Dir, 1)
+		err := firstJournal(&journal.Folder{FS: s.o.FS, Dir: s.o.FS.PathJoin(s.o.Dir, journalDir), Cluster: s.info.ClusterID, Hooks: s.o.hooks.journal()}, 1)
 		s.o.hooks.at("folder filled")
 		return err
 	})
@@ -52,16 +50,15 @@ func (s *Store) create() error {
 
 // firstJournal writes the first file of the journal in a data folder. It is empty, and goes on
 // with the sequence number next.
-func (s *Store) firstJournal(fsys vfs.FS, dir string, next uint64) error {
-	folder := &journal.Folder{FS: fsys, Dir: fsys.PathJoin(dir, journalDir), Cluster: s.info.ClusterID, Hooks: s.o.hooks.journal()}
-	j, err := folder.Begin(journal.Header{Number: 1, First: next}, -1)
+func firstJournal(in *journal.Folder, next uint64) error {
+	j, err := in.Begin(journal.Header{Number: 1, First: next}, -1)
 	if err != nil {
 		return err
 	}
 	if err := j.Publish(); err != nil {
 		return errors.Join(err, j.Close())
 	}
-	return errors.Join(j.Close(), files.SyncDir(fsys, dir))
+	return errors.Join(j.Close(), files.SyncDir(in.FS, in.FS.PathDir(in.Dir)))
 }
 
 // load reads the format file.

@@ -5,12 +5,16 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/folder"
+	"github.com/quern-io/quern/storage/internal/journal"
 )
 
-// snapshotDir is where a snapshot lies. Open removes what an earlier process has left.
-const snapshotDir = "snapshot.tmp"
+// SnapshotDir is where a snapshot lies in a data folder. Open removes what an earlier process has left.
+const SnapshotDir = "snapshot.tmp"
 
 // ErrSnapshot is returned while there is another snapshot.
 var ErrSnapshot = errors.New("embedded: another backup is under way")
@@ -24,7 +28,7 @@ type Snapshot struct {
 	// Reserve is how much of the disk must stay free for the store.
 	Reserve uint64
 
-	s *Store
+	of SnapshotSource
 }
 
 // SnapshotFormat is the name of the format file of a snapshot.
@@ -38,29 +42,50 @@ func (s *Store) Snapshot(ctx context.Context) (*Snapshot, error) {
 	default:
 		return nil, ErrSnapshot
 	}
-	n := &Snapshot{Dir: s.o.FS.PathJoin(s.o.Dir, snapshotDir), Reserve: s.space.Reserve(), s: s}
-	if err := s.snapshot(ctx, n); err != nil {
+	return NewSnapshot(ctx, SnapshotSource{
+		FS: s.o.FS, Dir: s.o.Dir, Info: s.info, Reserve: s.space.Reserve(), States: s.snapshotStates, Closed: func() { <-s.snapshots },
+	})
+}
+
+// SnapshotSource is a store that keeps states as this one does.
+type SnapshotSource struct {
+	FS vfs.FS
+	// Dir is its data folder.
+	Dir     string
+	Info    storage.Info
+	Reserve uint64
+	// States links the states into a folder, and returns their position.
+	States func(ctx context.Context, dir string) (position uint64, err error)
+	// Closed is called when the snapshot is gone, or has failed.
+	Closed func()
+}
+
+// NewSnapshot makes a snapshot of a store, which has one at a time.
+func NewSnapshot(ctx context.Context, of SnapshotSource) (*Snapshot, error) {
+	n := &Snapshot{Dir: of.FS.PathJoin(of.Dir, SnapshotDir), Reserve: of.Reserve, of: of}
+	if err := n.fill(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("embedded: snapshot: %w", asFull(err)), n.Close())
 	}
 	return n, nil
 }
 
-func (s *Store) snapshot(ctx context.Context, n *Snapshot) error {
-	fsys := files.WithoutSyncs(s.o.FS)
+func (n *Snapshot) fill(ctx context.Context) error {
+	fsys, info := files.WithoutSyncs(n.of.FS), n.of.Info
 	if err := fsys.RemoveAll(n.Dir); err != nil {
 		return err
 	}
-	position, err := s.snapshotStates(ctx, fsys.PathJoin(n.Dir, statesDir))
+	position, err := n.of.States(ctx, fsys.PathJoin(n.Dir, statesDir))
 	if err != nil {
 		return err
 	}
-	if err := fsys.MkdirAll(fsys.PathJoin(n.Dir, journalDir), 0o750); err != nil {
+	in := &journal.Folder{FS: fsys, Dir: fsys.PathJoin(n.Dir, journalDir), Cluster: info.ClusterID}
+	if err := fsys.MkdirAll(in.Dir, 0o750); err != nil {
 		return err
 	}
-	if err := s.firstJournal(fsys, n.Dir, position+1); err != nil {
+	if err := firstJournal(in, position+1); err != nil {
 		return err
 	}
-	content, err := files.Read(fsys, fsys.PathJoin(s.o.Dir, folder.FormatFile), folder.MaxFormat)
+	content, err := folder.New(formatStore, info.ClusterID, info.Shards).Encode()
 	if err != nil {
 		return err
 	}
@@ -90,7 +115,7 @@ func (s *Store) snapshotStates(ctx context.Context, dir string) (position uint64
 
 // Close removes the snapshot's files.
 func (n *Snapshot) Close() error {
-	err := n.s.o.FS.RemoveAll(n.Dir)
-	<-n.s.snapshots
+	err := n.of.FS.RemoveAll(n.Dir)
+	n.of.Closed()
 	return err
 }

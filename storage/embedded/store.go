@@ -110,7 +110,7 @@ func (s *Store) start() error {
 	if err != nil {
 		return err
 	}
-	for _, left := range []string{snapshotDir, restoreDir} {
+	for _, left := range []string{SnapshotDir, restoreDir} {
 		if err := s.o.FS.RemoveAll(s.o.FS.PathJoin(s.o.Dir, left)); err != nil {
 			return err
 		}

@@ -103,7 +103,7 @@ func (o folderOptions) beginAnew(ctx context.Context, member uint64, cluster [16
 	if err := o.fs.RemoveAll(dir); err != nil {
 		return err
 	}
-	if err := d.link(ctx, dir); err != nil {
+	if _, err := d.link(ctx, dir); err != nil {
 		return err
 	}
 	o.log.InfoContext(ctx, "a store begins anew with what this member has", slog.Uint64("entries", d.Applied()))
@@ -136,16 +136,6 @@ func applyLog(ctx context.Context, d disk) error {
 	return nil
 }
 
-// link makes a folder with all states as of the last Apply. Their tables are links to those of the member.
-func (d *folderDisk) link(ctx context.Context, dir string) error {
-	d.applying.Lock()
-	defer d.applying.Unlock()
-	if err := d.freezeAll(); err != nil {
-		return err
-	}
-	return d.db.Ask(dir, d.applied.index).Wait(ctx)
-}
-
 // refound gives the folder to the founder of a group of one, with the states in dir. The caller has the
 // lock.
 func (o folderOptions) refound(dir string, id identity) error {
@@ -168,29 +158,4 @@ func (o folderOptions) replace(id identity, fill func(in string) error) error {
 	f := folder.New(storeName, id.cluster, id.shards)
 	f.Member = id.member
 	return folder.Replace(o.fs, o.dir, f, fill)
-}
-
-// Renew makes the folder of a member that must not go on with it, since it is an old copy or damaged, that
-// of a new member, which waits to be filled. All that the folder had is deleted.
-func Renew(o Options, member uint64) error { return o.withDefaults().folder().renew(member) }
-
-func (o folderOptions) renew(member uint64) (err error) {
-	o = o.withDefaults()
-	if err := checkMember(member); err != nil {
-		return err
-	}
-	if o.dir, err = folder.Make(o.fs, o.dir); err != nil {
-		return err
-	}
-	lock, err := folder.Lock(o.fs, o.dir)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, lock.Close()) }()
-	f, err := folder.Load(o.fs, o.dir, storeName)
-	if err != nil {
-		return err
-	}
-	id := identity{f.ClusterID(), member, f.Shards}
-	return o.replace(id, func(in string) error { return o.fill(id, in) })
 }

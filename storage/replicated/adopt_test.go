@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -298,20 +299,43 @@ func TestRenewed(t *testing.T) {
 		if got := everything(t, 4, second); got["1/k"] != "v" {
 			t.Errorf("member %d has %v", second.Member(), got)
 		}
-		if err := Renew(Options{Dir: dirs[1]}, id+1); !errors.Is(err, folder.ErrLocked) {
-			t.Errorf("while it runs: %v", err)
+		n.cut(1, true)
+		if _, err := second.Renew(t.Context(), id+1, []uint64{1}); !errors.Is(err, ErrNoMajority) {
+			t.Fatalf("without the others: %v", err)
 		}
-		if err := second.Close(t.Context()); err != nil {
-			t.Error(err)
+		if f, err := Inspect(dirs[1]); err != nil || f.Member != id {
+			t.Errorf("the folder was not kept: %+v, %v", f, err)
 		}
-		if err := Renew(Options{Dir: dirs[1]}, id+1); err != nil {
+		n.cut(1, false)
+		var err error
+		if second, err = second.Renew(t.Context(), id+1, []uint64{1}); err != nil {
 			t.Fatal(err)
 		}
-		second = start(1)
+		n.add(second)
 		first.SetMembers([]uint64{1, id + 1})
 	}
 	if err := errors.Join(first.Close(t.Context()), second.Close(t.Context())); err != nil {
 		t.Error(err)
 	}
 	n.serving.Wait()
+}
+
+// TestRenewNeedsMajority: another member that merely answers is no reason to delete a copy.
+func TestRenewNeedsMajority(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		m := members{network: newNetwork()}
+		for _, d := range newDisks(3, 4)[:2] {
+			m.all = append(m.all, m.network.open(t, d, Options{Dir: t.TempDir(), Logger: logger()}))
+		}
+		if err := m.all[1].Ready(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := m.all[0].Renew(t.Context(), 4, []uint64{2, 3}); !errors.Is(err, ErrNoMajority) {
+			t.Errorf("with one of three left: %v", err)
+		}
+		if err := m.Close(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 
@@ -46,6 +47,9 @@ type disk interface {
 	// or states are behind. Entries are still saved, into a reserve. It is cheap.
 	Room() error
 
+	// Damaged gets an ErrCorrupt when states were found to have changed on the disk.
+	Damaged() <-chan error
+
 	// Applied is the index up to which entries took effect.
 	Applied() uint64
 
@@ -68,6 +72,10 @@ type identity struct {
 	// whose vote nobody asks for.
 	member uint64
 	shards uint32
+}
+
+func (id identity) info() storage.Info {
+	return storage.Info{Name: storeName, Durable: true, ClusterID: id.cluster, Shards: id.shards}
 }
 
 // image is a consistent copy of all states, which is read in pieces while commits go on.

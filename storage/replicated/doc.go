@@ -54,6 +54,8 @@
 // Recover one of a member whose group has lost its majority for good. Both make a group of one, and the others
 // are filled: they could not elect each other without the data.
 //
+// Snapshot is for backups, which are folders of the embedded store.
+//
 // # Barriers
 //
 // Confirm, and reads of a shard that this process did not raise last, first ask the
@@ -85,6 +87,8 @@
 //     nothing to others and applies nothing; if it led, another one leads.
 //   - Disks are full: while a majority of the voters has no room beyond the reserve, commits are Refused
 //     with ErrDiskFull. Raises and reads go on.
+//   - A checksum of log or states does not fit: the member stops with ErrCorrupt, and Renew has it filled
+//     anew. Entries that only others would need are replaced by an image instead.
 //   - The log contradicts what others know, or has entries of a later release: the member stops
 //     for good, with ErrStopped.
 //

@@ -1,6 +1,10 @@
 package replicated
 
-import "errors"
+import (
+	"errors"
+
+	"github.com/quern-io/quern/storage/internal/files"
+)
 
 var (
 	// ErrFounding is a store that cannot begin like this.
@@ -26,7 +30,9 @@ var (
 	ErrStopped = errors.New("replicated: this member has stopped")
 	// ErrOldFolder is the reason for that where the folder is an old copy: the leader knows that it
 	// had acknowledged more. It must not vote any more; a new folder is filled by the others.
-	ErrOldFolder = errors.New("replicated: the folder is an old copy, this member had acknowledged more; begin with an empty one")
+	ErrOldFolder = errors.New("replicated: the folder is an old copy, this member had acknowledged more")
+	// ErrCorrupt is the reason where the folder is damaged. The message names the file.
+	ErrCorrupt = files.ErrCorrupt
 
 	// errSkipped is the fate of a proposal that is perhaps in an image which this member
 	// took over.

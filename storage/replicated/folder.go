@@ -1,13 +1,11 @@
 package replicated
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +15,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/folder"
 	"github.com/quern-io/quern/storage/internal/journal"
@@ -101,10 +100,13 @@ type folderDisk struct {
 
 	broken, closing, supervised chan struct{}
 	retiring                    sync.WaitGroup
+	damaged                     chan error // has room for the first
 
 	// rows belong to who holds applying, and epochs are theirs.
 	rows   []payload.Row
 	epochs []atomic.Uint64
+	// frozen is the position of the last checkpoint that was begun, under applying.
+	frozen uint64
 
 	mu      sync.RWMutex
 	db      *states.DB
@@ -208,9 +210,12 @@ func openFolder(o folderOptions) (_ *folderDisk, err error) {
 	}
 	d := &folderDisk{
 		o: o, lock: lock, space: files.NewSpace(o.fs, o.dir, o.minFreeBytes, o.log),
-		broken: make(chan struct{}, 1), closing: make(chan struct{}), supervised: make(chan struct{}),
+		broken: make(chan struct{}, 1), closing: make(chan struct{}), supervised: make(chan struct{}), damaged: make(chan error, 1),
 	}
 	if err := d.open(); err != nil {
+		if len(d.damaged) > 0 {
+			err = <-d.damaged
+		}
 		return nil, errors.Join(fmt.Errorf("replicated: open %s: %w", o.dir, err), lock.Close())
 	}
 	go d.supervise()
@@ -224,7 +229,7 @@ func (d *folderDisk) open() error {
 	}
 	d.id = identity{cluster: f.ClusterID(), member: f.Member, shards: f.Shards}
 	d.epochs = make([]atomic.Uint64, f.Shards)
-	if err := d.finishInstall(); err != nil {
+	if err := errors.Join(d.o.fs.RemoveAll(d.o.path(embedded.SnapshotDir)), d.finishInstall()); err != nil {
 		return err
 	}
 	db, err := d.openStates()
@@ -238,112 +243,6 @@ func (d *folderDisk) open() error {
 	d.db = db
 	db.Start(states.NewTail(len(d.rows)))
 	return nil
-}
-
-// openStates opens pebble, and takes rows, members and position from there.
-func (d *folderDisk) openStates() (*states.DB, error) {
-	db, p, rows, err := d.openPebble()
-	if err != nil {
-		return db, err
-	}
-	applied, members, err := placeOf(p)
-	if err != nil {
-		return db, err
-	}
-	d.rows = rows
-	for i := range rows {
-		d.epochs[i].Store(rows[i].Epoch)
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.applied, d.members = applied, members
-	return db, nil
-}
-
-func (d *folderDisk) openPebble() (db *states.DB, p states.Position, rows []payload.Row, err error) {
-	o := d.o.states(d.id, statesDir)
-	o.Spare = func() error { return d.space.Check(0, 8) }
-	o.Failed = func(err error) {
-		if errors.Is(db.Failure(), errReplaced) {
-			return
-		}
-		d.o.log.Error("states have failed, opening them again", slog.String("err", err.Error()))
-		select {
-		case d.broken <- struct{}{}:
-		default:
-		}
-	}
-	o.Flushed = func(f *states.Frozen, _ time.Duration) {
-		keep := d.o.logs.keepBytes
-		if d.space.Check(0, 1) != nil {
-			keep = 0
-		}
-		d.log.drop(f.Position.Seq, keep)
-	}
-	db = states.New(o)
-	if err = db.Open(); err != nil {
-		return db, p, nil, fmt.Errorf("open %s: %w", o.Dir, err)
-	}
-	rows = make([]payload.Row, d.id.shards)
-	if p, err = db.Load(rows); err != nil {
-		return db, p, nil, err
-	}
-	return db, p, rows, db.Pin()
-}
-
-// supervise opens pebble again whenever it has failed.
-func (d *folderDisk) supervise() {
-	defer close(d.supervised)
-	for {
-		select {
-		case <-d.closing:
-			return
-		case <-d.broken:
-		}
-		for !d.reopen() {
-			if !d.pause(context.Background()) {
-				return
-			}
-		}
-	}
-}
-
-// reopen replaces a pebble that has failed.
-func (d *folderDisk) reopen() bool {
-	d.applying.Lock()
-	defer d.applying.Unlock()
-	old := d.db
-	if old.Failure() == nil || d.installing { // an image replaces it
-		return true
-	}
-	old.Fence().Drain()
-	db, _, _, err := d.openPebble()
-	if err != nil {
-		db.End(err)
-		_ = db.Close()
-		return false
-	}
-	db.Resume(old)
-	d.replace(db)
-	d.o.log.Info("states are open again")
-	return true
-}
-
-// replace makes db the one that is read, and closes the former when nobody reads it any more.
-func (d *folderDisk) replace(db *states.DB) {
-	d.mu.Lock()
-	old := d.db
-	d.db = db
-	d.mu.Unlock()
-	d.retire(old)
-}
-
-func (d *folderDisk) retire(db *states.DB) {
-	d.retiring.Add(1)
-	db.Retire(func() {
-		defer d.retiring.Done()
-		_ = db.Close() // all that it had is in the next one, or in the log
-	})
 }
 
 // Identity implements disk.
@@ -422,166 +321,6 @@ func (d *folderDisk) Room() error {
 		return fmt.Errorf("%w: %w", states.ErrBehind, err)
 	}
 	return nil
-}
-
-// Apply implements disk. It waits for pebble where that is far behind.
-func (d *folderDisk) Apply(index, term uint64, e *effects) error {
-	d.applying.Lock()
-	defer d.applying.Unlock()
-	if index != d.applied.index+1 {
-		return fmt.Errorf("replicated: entry %d is applied behind %d", index, d.applied.index)
-	}
-	if err := d.makeRoom(); err != nil {
-		return err
-	}
-	if err := d.show(e); err != nil {
-		return err
-	}
-	d.mu.Lock()
-	d.applied = place{index, term}
-	if e.members != nil {
-		d.members = e.members
-	}
-	d.mu.Unlock()
-	d.log.setApplied(index)
-	return nil
-}
-
-// makeRoom begins a checkpoint where the tail is large enough. d.applying is held.
-func (d *folderDisk) makeRoom() error {
-	for d.db.Active().Bytes() >= d.o.tailBytes {
-		if !d.db.Frozen() {
-			d.freeze()
-			return nil
-		}
-		if d.db.Active().Bytes() < 4*d.o.tailBytes {
-			return nil
-		}
-		if err := d.awaitCheckpoint(); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// freeze begins a checkpoint. d.applying is held.
-func (d *folderDisk) freeze() {
-	d.db.Freeze(slices.Clone(d.rows), position(d.applied, d.members), 0)
-}
-
-// awaitCheckpoint lets go of d.applying until a checkpoint is done, fails, or cannot be.
-func (d *folderDisk) awaitCheckpoint() error {
-	db := d.db
-	wait, err := db.Room()
-	if err != nil {
-		return fmt.Errorf("%w: %w", states.ErrBehind, err)
-	}
-	if !db.Frozen() {
-		return nil
-	}
-	if err := db.Failure(); err != nil {
-		return err
-	}
-	d.applying.Unlock()
-	defer d.applying.Lock()
-	select {
-	case <-wait:
-	case <-db.Stopped():
-	case <-d.closing:
-		return ErrClosed
-	}
-	return nil
-}
-
-// show puts effects into the tail. d.applying is held.
-func (d *folderDisk) show(e *effects) error {
-	size := len(e.rows) * payload.RowEntrySize
-	for i := range e.batches {
-		size += len(e.batches[i].Entry)
-	}
-	if size == 0 {
-		return nil
-	}
-	tail := d.db.Active()
-	content := tail.Room(size)
-	for _, r := range e.rows {
-		content = payload.AppendRowEntry(content, r.shard, &payload.Row{Epoch: r.row.epoch, Incarnation: r.row.incarnation, Time: r.row.time})
-	}
-	for i := range e.batches {
-		content = append(content, e.batches[i].Entry...)
-	}
-	_, err := tail.Apply(d.rows, content, tail.Accept(len(content)))
-	for _, r := range e.rows {
-		d.epochs[r.shard].Store(r.row.epoch)
-	}
-	return err
-}
-
-// Row implements disk.
-func (d *folderDisk) Row(shard uint32) row {
-	r := &d.rows[shard]
-	return row{epoch: r.Epoch, incarnation: r.Incarnation, time: r.Time}
-}
-
-// Epoch implements disk.
-func (d *folderDisk) Epoch(shard uint32) uint64 { return d.epochs[shard].Load() }
-
-// Applied implements disk.
-func (d *folderDisk) Applied() uint64 {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
-	return d.applied.index
-}
-
-// acquire returns the states to read. Every acquire is followed by a Release.
-func (d *folderDisk) acquire() *states.DB {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
-	d.db.Acquire() // it is replaced before it is retired
-	return d.db
-}
-
-// reader goes on with the next pebble where one fails under it: that one has perhaps deleted
-// files that only the former needs.
-func (d *folderDisk) reader(ctx context.Context) states.Reader {
-	return func(from func(db *states.DB) error) error {
-		for {
-			db := d.acquire()
-			err := from(db)
-			failed := db.Failure() != nil
-			db.Release()
-			if err == nil || !failed || !d.pause(ctx) {
-				return err
-			}
-		}
-	}
-}
-
-// pause waits a little for pebble to be opened again. It returns false where ctx or Close ended
-// that.
-func (d *folderDisk) pause(ctx context.Context) bool {
-	timer := time.NewTimer(d.o.retry)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-	case <-d.closing:
-	}
-	return false
-}
-
-// Read implements disk.
-func (d *folderDisk) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	return d.reader(ctx).Read(shard, keys, found)
-}
-
-// Scan implements disk.
-func (d *folderDisk) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	return d.reader(ctx).Scan(ctx, shard, from, to, yield)
 }
 
 // Close implements disk.

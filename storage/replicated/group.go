@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"runtime"
@@ -81,6 +82,13 @@ func (g *group) start(tick time.Duration) {
 	g.running.Go(func() { g.guard(func() { g.run(tick) }) })
 	g.running.Go(func() { g.guard(g.saveAll) })
 	g.running.Go(func() { g.guard(g.applyAll) })
+	g.running.Go(func() {
+		select {
+		case err := <-g.disk.Damaged():
+			g.fail(err)
+		case <-g.quit:
+		}
+	})
 }
 
 // stop ends all goroutines, for the reason err. They are waited for by running.
@@ -333,4 +341,38 @@ func hand[T any](g *group, to chan<- T, v T) bool {
 	case <-g.quit:
 		return false
 	}
+}
+
+// wait hands something to the group, and waits until done is closed.
+func (g *group) wait(ctx context.Context, handOver func() bool, done <-chan struct{}) error {
+	if handOver() {
+		select {
+		case <-done:
+			return nil
+		case <-ctx.Done():
+		case <-g.quit:
+		}
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return g.err
+}
+
+// handIn is hand for a caller, who leaves when ctx ends.
+func handIn[T any](ctx context.Context, g *group, to chan<- T, v T) bool {
+	select {
+	case to <- v:
+		return true
+	case <-ctx.Done():
+	case <-g.quit:
+	}
+	return false
+}
+
+// barrier waits until this member has applied all that was committed when it began.
+func (g *group) barrier(ctx context.Context) error {
+	b := newBarrier()
+	defer b.left.Store(true)
+	return g.wait(ctx, func() bool { return handIn(ctx, g, g.barriers, b) }, b.done)
 }

@@ -335,3 +335,5 @@ func (d *memDisk) Install(r received) error {
 }
 
 func (d *memDisk) Close() error { return nil }
+
+func (*memDisk) Damaged() <-chan error { return nil }

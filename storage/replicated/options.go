@@ -16,6 +16,8 @@ type Options struct {
 	// Dial opens a connection to another member, for its Serve. The store closes it. A group of one
 	// needs none.
 	Dial func(ctx context.Context, member uint64) (net.Conn, error)
+	// MinFreeBytes is the reserve on the disk, as in embedded.Options.
+	MinFreeBytes int64
 	// Logger gets changes of state at Info and Error, raft's own lines at Debug. Nil logs
 	// nothing.
 	Logger *slog.Logger

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -22,7 +23,7 @@ const maxEntryBytes = 16 << 20
 // Store is one member of a replicated store.
 type Store struct {
 	options Options
-	disk    disk
+	disk    disk // nil where the member stopped before it began
 	info    storage.Info
 	group   *group
 	others  *transport
@@ -30,6 +31,8 @@ type Store struct {
 	// raised has, per shard, the epoch that this process raised it to last. While it is the
 	// row's, all commits of the shard came from here.
 	raised []atomic.Uint64
+
+	snapshotting sync.Mutex // held while there is a Snapshot
 
 	mu    sync.Mutex
 	ended bool // under mu: no more calls
@@ -73,9 +76,13 @@ func checkMember(id uint64) error {
 	return nil
 }
 
-// Open starts the member whose folder Create has made. It returns before there is a leader.
+// Open starts the member whose folder Create has made. It returns before there is a leader. One
+// whose log or states are damaged has [Store.Stopped] from the start.
 func Open(o Options) (*Store, error) {
 	d, err := openFolder(o.withDefaults().folder())
+	if errors.Is(err, ErrCorrupt) {
+		return stopped(o.withDefaults(), err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +93,9 @@ func Open(o Options) (*Store, error) {
 	return s, nil
 }
 
-func (o Options) folder() folderOptions { return folderOptions{dir: o.Dir, log: o.Logger} }
+func (o Options) folder() folderOptions {
+	return folderOptions{dir: o.Dir, log: o.Logger, minFreeBytes: o.MinFreeBytes}
+}
 
 // open starts a member on its disk, which it closes.
 func open(d disk, options Options) (*Store, error) {
@@ -97,11 +106,11 @@ func open(d disk, options Options) (*Store, error) {
 	}
 	core.membership.lostTicks = int(o.LostAfter / o.Tick)
 	id := d.Identity()
-	others := newTransport(d, &o)
+	others := newTransport(id, d, &o)
 	others.group = newGroup(d, core, o.Logger, others.send)
 	s := &Store{
 		options: o, disk: d,
-		info:   storage.Info{Name: "replicated", Durable: true, ClusterID: id.cluster, Shards: id.shards},
+		info:   id.info(),
 		group:  others.group,
 		others: others,
 		raised: make([]atomic.Uint64, id.shards),
@@ -116,7 +125,7 @@ func open(d disk, options Options) (*Store, error) {
 func (s *Store) Serve(conn net.Conn) error { return s.others.serve(conn) }
 
 // Member is this member's id. A new folder has a new one.
-func (s *Store) Member() uint64 { return s.disk.Identity().member }
+func (s *Store) Member() uint64 { return s.others.id.member }
 
 // SetMembers tells the store which members belong to the cluster. Who leads the group brings it
 // there, step by step: newcomers are filled, and then vote where votes are free, or were those of members
@@ -129,6 +138,14 @@ func (s *Store) SetMembers(ids []uint64) {
 
 // Info describes the store.
 func (s *Store) Info() storage.Info { return s.info }
+
+// Room returns how many bytes this member can write before it counts as full, NaN where that is not known.
+func (s *Store) Room() float64 {
+	if d, ok := s.disk.(*folderDisk); ok {
+		return d.space.Room()
+	}
+	return math.NaN()
+}
 
 // begin admits a call and bounds it. end must follow.
 func (s *Store) begin(ctx context.Context) (bounded context.Context, end func(), err error) {
@@ -145,7 +162,7 @@ func (s *Store) begin(ctx context.Context) (bounded context.Context, end func(),
 // propose brings an entry into the log and waits until it was applied here. Where there is no
 // outcome, unclear reports whether there may be one later.
 func (s *Store) propose(ctx context.Context, p *proposal) (o outcome, unclear bool, err error) {
-	err = s.wait(ctx, func() bool { return handIn(ctx, s.group, s.group.proposals, p) }, p.done)
+	err = s.group.wait(ctx, func() bool { return handIn(ctx, s.group, s.group.proposals, p) }, p.done)
 	if err == nil {
 		return p.outcome, errors.Is(p.err, errSkipped), p.err
 	}
@@ -159,40 +176,6 @@ func (s *Store) propose(ctx context.Context, p *proposal) (o outcome, unclear bo
 	}
 }
 
-// wait hands something to the group, and waits until done is closed.
-func (s *Store) wait(ctx context.Context, handOver func() bool, done <-chan struct{}) error {
-	if handOver() {
-		select {
-		case <-done:
-			return nil
-		case <-ctx.Done():
-		case <-s.group.quit:
-		}
-	}
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	return s.group.err
-}
-
-// handIn is hand for a caller, who leaves when ctx ends.
-func handIn[T any](ctx context.Context, g *group, to chan<- T, v T) bool {
-	select {
-	case to <- v:
-		return true
-	case <-ctx.Done():
-	case <-g.quit:
-	}
-	return false
-}
-
-// barrier waits until this member has applied all that was committed when it began.
-func (s *Store) barrier(ctx context.Context) error {
-	b := newBarrier()
-	defer b.left.Store(true)
-	return s.wait(ctx, func() bool { return handIn(ctx, s.group, s.group.barriers, b) }, b.done)
-}
-
 // Ready waits, as long as ctx allows, until this member has all that was committed when it was called.
 // A newcomer is filled by then, and may own shards.
 func (s *Store) Ready(ctx context.Context) error {
@@ -201,7 +184,7 @@ func (s *Store) Ready(ctx context.Context) error {
 		return err
 	}
 	defer end()
-	return s.barrier(ctx)
+	return s.group.barrier(ctx)
 }
 
 // Failing returns why this member has been unable to commit for more than 2 s, nil if it can:
@@ -330,7 +313,7 @@ func (s *Store) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []stor
 		return verdicts
 	}
 	defer end()
-	if err := s.barrier(ctx); err != nil {
+	if err := s.group.barrier(ctx); err != nil {
 		refuse(verdicts, err)
 		return verdicts
 	}
@@ -369,7 +352,7 @@ func (s *Store) read(ctx context.Context, shard uint32, read func() error) error
 		return err
 	}
 	if own := s.raised[shard].Load(); own == 0 || own != s.disk.Epoch(shard) {
-		if err := s.barrier(bounded); err != nil {
+		if err := s.group.barrier(bounded); err != nil {
 			return fmt.Errorf("replicated: read shard %d: %w", shard, err)
 		}
 	}

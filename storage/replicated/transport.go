@@ -52,9 +52,9 @@ type laneKey struct {
 	carries byte
 }
 
-func newTransport(d disk, o *Options) *transport {
+func newTransport(id identity, d disk, o *Options) *transport {
 	return &transport{
-		id: d.Identity(), disk: d, dial: o.Dial, log: o.Logger, now: o.now,
+		id: id, disk: d, dial: o.Dial, log: o.Logger, now: o.now,
 		lanes: map[laneKey]chan *raftpb.Message{}, conns: map[net.Conn]struct{}{}, filling: map[uint64]bool{},
 	}
 }
@@ -284,8 +284,11 @@ func (t *transport) serve(conn net.Conn) error {
 	if err := conn.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
-	if theirs.carries == carriesImage {
+	switch theirs.carries {
+	case carriesImage:
 		return t.takeImage(f, theirs.from)
+	case carriesBarrier:
+		return t.proveMajority(f)
 	}
 	for {
 		m, err := f.readMessage()

@@ -67,7 +67,8 @@ func TestGreetings(t *testing.T) {
 			go func() { served <- s.Serve(far) }()
 
 			o := Options{Dial: func(context.Context, uint64) (net.Conn, error) { return near, nil }}.withDefaults()
-			one := newTransport(newMemDisk(identity{[16]byte{1}, 2, 8}), &o)
+			id := identity{[16]byte{1}, 2, 8}
+			one := newTransport(id, newMemDisk(id), &o)
 			one.group = &group{}
 			if _, err := one.open(t.Context(), laneKey{1, carriesUrgent}); !errors.Is(err, test.want) {
 				t.Errorf("who opens it: %v", err)

@@ -20,7 +20,7 @@ import (
 //
 //	 0  8  "\x89QRAFT\r\n"
 //	 8  1  version, 1
-//	 9  1  what it carries: 'U' urgent messages, 'L' those of the log, 'I' an image
+//	 9  1  what it carries: 'U' urgent messages, 'L' those of the log, 'I' an image, 'B' a barrier
 //	10  1  the latest kind of entries that the sender reads, 1
 //	11  5  zero
 //	16 16  cluster id
@@ -34,7 +34,7 @@ import (
 // Then come frames: length (4), CRC-32C (4) and the bytes, little endian. A message is a
 // frame: the length (4) of raft's message without its entries, that message, and the entries as the log has
 // them. An image is its message, frames of its content, and an empty one, and is answered with a
-// byte when it was taken.
+// byte when it was taken. A barrier has no frames, and is answered with a byte when it was passed.
 const (
 	greetingMagic   = "\x89QRAFT\r\n"
 	greetingVersion = 1
@@ -52,9 +52,10 @@ const (
 // What a connection carries. Appends and proposals keep their order; answers and
 // heartbeats do not wait behind a large one.
 const (
-	carriesUrgent byte = 'U'
-	carriesLog    byte = 'L'
-	carriesImage  byte = 'I'
+	carriesUrgent  byte = 'U'
+	carriesLog     byte = 'L'
+	carriesImage   byte = 'I'
+	carriesBarrier byte = 'B'
 )
 
 var (

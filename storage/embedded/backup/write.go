@@ -13,6 +13,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 )
 
@@ -23,6 +24,12 @@ var ErrOther = errors.New("backup: the folder has backups of another store")
 type Progress struct {
 	// Bytes of Total are there, beside those that were there before.
 	Bytes, Total int64
+}
+
+// Store is what can be backed up: the embedded store, or a member of the replicated one.
+type Store interface {
+	Info() storage.Info
+	Snapshot(ctx context.Context) (*embedded.Snapshot, error)
 }
 
 // Options say where a backup goes.
@@ -72,9 +79,9 @@ type placed struct {
 
 // Write makes a backup of a store that is in use, and returns it with the bytes that the one
 // before it did not have. What was there when Write failed, or its context ended, serves the next
-// one. Errors: ErrOther, those of embedded.Store.Snapshot, the context's, and those of the file
+// one. Errors: ErrOther, those of Store.Snapshot, the context's, and those of the file
 // systems.
-func Write(ctx context.Context, s *embedded.Store, o Options) (_ *Backup, added int64, err error) {
+func Write(ctx context.Context, s Store, o Options) (_ *Backup, added int64, err error) {
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}

@@ -77,7 +77,8 @@ func (f *Format) sum() string {
 	return fmt.Sprintf("%016x", xxhash.Sum64String(text))
 }
 
-func (f *Format) encode() ([]byte, error) {
+// Encode returns the content of the format file.
+func (f *Format) Encode() ([]byte, error) {
 	f.Sum = f.sum()
 	b, err := json.MarshalIndent(f, "", "  ")
 	return append(b, '\n'), err
@@ -214,7 +215,7 @@ func Create(fs vfs.FS, dir string, f *Format, folders []string, fill func() erro
 
 // begin writes the format file under its temporary name, finish gives it its own.
 func begin(fs vfs.FS, dir string, f *Format) error {
-	content, err := f.encode()
+	content, err := f.Encode()
 	if err != nil {
 		return err
 	}

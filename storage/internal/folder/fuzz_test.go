@@ -10,7 +10,7 @@ import (
 // FuzzFormat decodes any format file.
 func FuzzFormat(f *testing.F) {
 	good := New("embedded", [16]byte{1}, 256)
-	b, err := good.encode()
+	b, err := good.Encode()
 	if err != nil {
 		f.Fatal(err)
 	}

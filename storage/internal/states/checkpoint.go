@@ -199,6 +199,9 @@ func (d *DB) dataCorruption(i pebble.DataCorruptionInfo) {
 		return
 	}
 	d.o.Logger.Error("states are damaged", slog.String("path", i.Path), causeOf(i.Details))
+	if d.o.Damaged != nil {
+		d.o.Damaged(fmt.Errorf("%w: %s", files.ErrCorrupt, i.Path))
+	}
 }
 
 // caughtUp wakes the commits that wait for room.

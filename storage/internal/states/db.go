@@ -32,6 +32,8 @@ type Options struct {
 	// Failed is told why the DB has ended. It may be called from anywhere, under pebble's
 	// locks too.
 	Failed func(error)
+	// Damaged, unless nil, is told of a table whose checksums do not fit, as Failed is.
+	Damaged func(error)
 	// Flushed is told that a frozen tail is durable, and how long that took.
 	Flushed func(f *Frozen, took time.Duration)
 

@@ -105,6 +105,9 @@ func (d *DB) Open() error {
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	var err error
 	d.pebble, err = isolated(func() (*pebble.DB, error) { return pebble.Open(d.o.Dir, o) })
+	if pebble.IsCorruptionError(err) {
+		err = fmt.Errorf("%w: %w", files.ErrCorrupt, err)
+	}
 	return errors.Join(err, d.Failure())
 }
 

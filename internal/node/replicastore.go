@@ -1,0 +1,63 @@
+//nolint:wrapcheck // it passes calls on
+package node
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/embedded"
+	"github.com/quern-io/quern/storage/embedded/backup"
+	"github.com/quern-io/quern/storage/replicated"
+)
+
+// renewable is the replicated store, by way of the member that has this node's folder at present.
+type renewable struct {
+	atomic.Pointer[replicated.Store]
+}
+
+var _ interface {
+	storage.Witness
+	backup.Store
+	clocked
+} = (*renewable)(nil)
+
+// Info implements storage.Store.
+func (r *renewable) Info() storage.Info { return r.Load().Info() }
+
+// Raise implements storage.Store.
+func (r *renewable) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
+	return r.Load().Raise(ctx, requests)
+}
+
+// Read implements storage.Store.
+func (r *renewable) Read(ctx context.Context, shard uint32, keys [][]byte, found func(int, []byte)) error {
+	return r.Load().Read(ctx, shard, keys, found)
+}
+
+// Scan implements storage.Store.
+func (r *renewable) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return r.Load().Scan(ctx, shard, from, to, yield)
+}
+
+// Commit implements storage.Store.
+func (r *renewable) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	return r.Load().Commit(ctx, batches)
+}
+
+// Close implements storage.Store.
+func (r *renewable) Close(ctx context.Context) error { return r.Load().Close(ctx) }
+
+// Confirm implements storage.Witness.
+func (r *renewable) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
+	return r.Load().Confirm(ctx, epochs)
+}
+
+// Snapshot implements backup.Store.
+func (r *renewable) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
+	return r.Load().Snapshot(ctx)
+}
+
+// Clock implements clocked.
+func (r *renewable) Clock(ctx context.Context) (time.Time, error) { return r.Load().Clock(ctx) }

@@ -1,0 +1,96 @@
+package replicated
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/storage/internal/folder"
+)
+
+// Stopped is closed when the member has ended. Failing says why; after ErrOldFolder and ErrCorrupt,
+// Renew helps.
+func (s *Store) Stopped() <-chan struct{} { return s.group.quit }
+
+// stopped returns a member that cannot begin on its folder.
+func stopped(o Options, why error) (*Store, error) {
+	f, err := Inspect(o.Dir)
+	if err != nil {
+		return nil, err
+	}
+	id := identity{f.Cluster, f.Member, f.Shards}
+	s := &Store{
+		options: o, info: id.info(), ended: true, done: make(chan struct{}),
+		group: &group{log: o.Logger, quit: make(chan struct{})}, others: newTransport(id, nil, &o),
+	}
+	s.group.fail(why)
+	s.others.end()
+	close(s.done)
+	return s, nil
+}
+
+// Renew closes a member that must not go on with its folder, and gives that to a new one, which waits to be
+// filled. All that the folder had is deleted, so one of the others must first prove that they have a
+// majority without it. Else Renew returns ErrNoMajority, and may be called again.
+func (s *Store) Renew(ctx context.Context, member uint64, others []uint64) (*Store, error) {
+	if err := s.Close(ctx); err != nil {
+		return nil, err
+	}
+	t := newTransport(s.others.id, nil, &s.options)
+	t.group = s.group
+	defer context.AfterFunc(ctx, t.end)()
+	if !slices.ContainsFunc(others, func(id uint64) bool { return t.hasMajority(ctx, id) }) {
+		return nil, fmt.Errorf("%w without this one, whose folder is kept until then", ErrNoMajority)
+	}
+	if err := s.options.folder().renew(member); err != nil {
+		return nil, err
+	}
+	return Open(s.options)
+}
+
+// hasMajority reports whether a member passes a barrier.
+func (t *transport) hasMajority(ctx context.Context, member uint64) bool {
+	f, err := t.open(ctx, laneKey{member, carriesBarrier})
+	if err != nil {
+		return false
+	}
+	defer t.close(f.conn)
+	if err = f.conn.SetDeadline(time.Now().Add(stuckTimeout)); err == nil {
+		_, err = f.r.ReadByte()
+	}
+	return err == nil
+}
+
+// proveMajority answers hasMajority.
+func (t *transport) proveMajority(f *frames) error {
+	ctx, cancel := context.WithTimeoutCause(context.Background(), failingAfter, ErrNoMajority)
+	defer cancel()
+	if err := t.group.barrier(ctx); err != nil {
+		return err
+	}
+	_, err := f.conn.Write([]byte{1})
+	return err
+}
+
+func (o folderOptions) renew(member uint64) (err error) {
+	o = o.withDefaults()
+	if err := checkMember(member); err != nil {
+		return err
+	}
+	if o.dir, err = folder.Make(o.fs, o.dir); err != nil {
+		return err
+	}
+	lock, err := folder.Lock(o.fs, o.dir)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, lock.Close()) }()
+	f, err := folder.Load(o.fs, o.dir, storeName)
+	if err != nil {
+		return err
+	}
+	id := identity{f.ClusterID(), member, f.Shards}
+	return o.replace(id, func(in string) error { return o.fill(id, in) })
+}
