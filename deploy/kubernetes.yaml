@@ -1,6 +1,6 @@
-# A cluster of three nodes. It needs Consul, as a service named consul, and PostgreSQL:
+# A cluster of three nodes, each with a copy of all data on a volume of its own. It needs a Consul
+# agent on port 8500 of each machine: a service over several agents will not do.
 #
-#   kubectl create secret generic quern --from-literal=store='postgres://quern:secret@postgres/quern'
 #   kubectl apply -f kubernetes.yaml
 #
 # Programs reach it at quern:7411. Whoever reaches that may do everything, until the nodes have
@@ -33,7 +33,7 @@ metadata:
 spec:
   serviceName: quern
   replicas: 3
-  podManagementPolicy: Parallel
+  podManagementPolicy: Parallel # the store begins when all three are there
   selector:
     matchLabels: {app: quern}
   template:
@@ -53,13 +53,16 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {app: quern}
-      securityContext: {runAsNonRoot: true}
+      securityContext: {runAsNonRoot: true, fsGroup: 65532}
+      enableServiceLinks: false # they would be variables that begin with QUERN_
       containers:
         - name: quern
           image: quern # made by Containerfile
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: HOST_IP
+              valueFrom: {fieldRef: {fieldPath: status.hostIP}}
             - name: QUERN_NODE
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: QUERN_ADVERTISE
@@ -67,13 +70,11 @@ spec:
             - name: QUERN_CLUSTER
               value: quern
             - name: QUERN_CONSUL
-              value: consul:8500
-            - name: QUERN_STORE
-              valueFrom: {secretKeyRef: {name: quern, key: store}}
+              value: $(HOST_IP):8500
           ports:
             - {name: grpc, containerPort: 7411}
             - {name: http, containerPort: 7412}
-          # No liveness probe: a node that waits for Consul or PostgreSQL is well, and one that
+          # No liveness probe: a node that waits for Consul or the others is well, and one that
           # is not ends by itself.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
@@ -87,6 +88,9 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
-      volumes:
-        - name: data # a member keeps its address there, and no states
-          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
