@@ -47,6 +47,7 @@ type activity struct {
 	ticked time.Duration
 
 	hot      topKeys // by operations
+	written  topKeys // by writes
 	waits    topKeys // by the time for which calls waited for a wake-up
 	now      period
 	history  history
@@ -117,18 +118,26 @@ func (a *activity) measured(c *call) {
 		a.waits.add(keyID{kind, c.key}, stands*took.Seconds(), now)
 	}
 	if len(c.steps) == 0 {
-		a.hot.add(keyID{kind, c.key}, stands, now)
+		a.count(keyID{kind, c.key}, c.wrote, stands, now)
 	}
 	for i := range c.steps[:min(len(c.steps), mostSteps)] {
-		a.hot.add(keyID{c.steps[i].Kind, c.steps[i].Key}, stands, now)
+		a.count(keyID{c.steps[i].Kind, c.steps[i].Key}, c.wrote && c.steps[i].Reply != nil, stands, now)
 	}
 }
 
 // ran counts a key that stands for all of a measured batch.
-func (a *activity) ran(g *grain, c *call) {
+func (a *activity) ran(g *grain, c *call, write bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.hot.add(keyID{g.kind.kind.Name(), g.key}, c.stands*float64(len(c.commands.Requests)), time.Since(clockOrigin))
+	a.count(keyID{g.kind.kind.Name(), g.key}, write, c.stands*float64(len(c.commands.Requests)), time.Since(clockOrigin))
+}
+
+// count adds operations of a key. a.mu is held.
+func (a *activity) count(id keyID, write bool, operations float64, now time.Duration) {
+	a.hot.add(id, operations, now)
+	if write {
+		a.written.add(id, operations, now)
+	}
 }
 
 // fail counts an operation that has failed, unless its caller asked for something wrong.
@@ -177,6 +186,9 @@ func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 	out.Operations = a.hot.rate(a.hot.total, now)
 	for _, k := range a.hot.top(now) {
 		out.Hot = append(out.Hot, &quernv1.KeyActivity{Kind: k.id.kind, Key: k.id.key, Operations: k.rate})
+	}
+	for _, k := range a.written.top(now) {
+		out.Written = append(out.Written, &quernv1.KeyActivity{Kind: k.id.kind, Key: k.id.key, Operations: k.rate})
 	}
 	for _, k := range a.waits.top(now) {
 		one := waits[k.id]

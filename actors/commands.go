@@ -281,7 +281,7 @@ func (s *shard) commandsFrom(r *batchRun) {
 			continue
 		}
 		if r.next == r.measured {
-			s.rt.activity.ran(found, r.call)
+			s.rt.activity.ran(found, r.call, m.method.Write)
 		}
 		before := found.size()
 		r.call.method = m.method.Procedure

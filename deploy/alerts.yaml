@@ -26,8 +26,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach its data"
           description: >-
-            Calls get STORE_UNAVAILABLE. Bring PostgreSQL back, or mend the disk that the log names: the node goes on by
-            itself. Nothing that was acknowledged is lost.
+            Calls get STORE_UNAVAILABLE. Bring back most of the nodes or PostgreSQL, or mend the disk that the log names:
+            the node goes on by itself. Nothing that was acknowledged is lost.
 
       - alert: QuernDiskNearlyFull
         expr: quern_store_free_bytes < 2e9
@@ -66,7 +66,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not reach Consul"
           description: >-
-            On PostgreSQL nodes serve on, but no lost one is replaced; with the store in memory they serve nothing. Bring
+            Nodes serve on, but no lost one is replaced; with the store in memory they serve nothing. Bring
             Consul back, or see that it has a leader: "consul operator raft list-peers".
 
       - alert: QuernDefect

@@ -15,12 +15,13 @@ import (
 // Controller keeps the shards that belong on this node leased and served. Its
 // methods may be called concurrently.
 type Controller struct {
-	cfg    Config
-	events *eventQueue
-	epochs epochTable
-	view   atomic.Pointer[View]
-	stats  stats
-	moves  moveLog
+	cfg      Config
+	events   *eventQueue
+	epochs   epochTable
+	view     atomic.Pointer[View]
+	stats    stats
+	moves    moveLog
+	arrivals arrivals
 
 	// record is set by Start before anything reads it.
 	record cluster.Record

@@ -66,6 +66,7 @@ func newCore(ctl *Controller) (*core, error) {
 	c.placement.known, c.placement.seen = placement.New(n), make(map[string]bool)
 	c.placement.missing.reset(0)
 	c.moves.inProgress, c.moves.offered, c.moves.setbacks = make(map[uint32]string), make(map[uint32]time.Duration), make(map[uint32]setback)
+	ctl.arrivals.shards = make([]shardPast, len(c.routes))
 	c.moves.copies, c.moves.givenUp, c.moves.news = make(map[uint32]*copying), make(map[uint32]givenUp), make(map[cluster.Incarnation]*news)
 	return c, nil
 }
@@ -163,6 +164,7 @@ func (c *core) serve(d lease.Serve) {
 		c.tellServed(d.Shard, d.Epoch)
 	}
 	delete(c.moves.offered, d.Shard)
+	ctl.arrivals.served(d.Shard, d.Inherit.Handoff != "", time.Now())
 	ctl.cfg.Shards.Serve(Serving{Shard: d.Shard, Epoch: d.Epoch, Time: c.clocks[d.Shard], Until: d.Until})
 }
 
@@ -325,6 +327,7 @@ func (c *core) publish() {
 		Fresh: c.fresh, Skew: c.status.skew, Skewed: c.status.skewed, Err: c.recordErr, changed: make(chan struct{}),
 	}
 	v.index()
+	c.ctl.arrivals.observe(v)
 	close(c.ctl.view.Swap(v).changed)
 }
 

@@ -2,8 +2,10 @@ package controller_test
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -95,5 +97,42 @@ func TestMovesWaitForNoWatch(t *testing.T) {
 		if gap := w.gap(); gap > lag/4 {
 			t.Errorf("a shard had no owner for %v when its owner left", gap)
 		}
+	})
+}
+
+// TestArrivals: a node tells why it has each of its shards.
+func TestArrivals(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 8, true, func(w *testCluster) {
+		tells := func(n *node, want string) {
+			t.Helper()
+			var told []string
+			for _, a := range n.controller.Arrivals() {
+				told = append(told, fmt.Sprintf("%d %s(%s)", len(a.Shards), a.Why, a.From))
+			}
+			if got := strings.Join(told, ", "); got != want {
+				t.Errorf("it tells %q, want %q", got, want)
+			}
+		}
+		a := w.start("a")
+		w.settle(10*time.Second, a)
+		tells(a, "8 start()")
+		b := w.start("b")
+		w.settle(10*time.Second, a, b)
+		tells(b, "4 balance(a)")
+		b.kill()
+		w.settle(10*time.Second, a)
+		tells(a, "4 lost(b), 4 start()")
+		c := w.start("c")
+		w.settle(10*time.Second, a, c)
+		if err := a.controller.Leave(w.Context()); err != nil {
+			t.Error(err)
+		}
+		w.settle(10*time.Second, c)
+		tells(c, "4 drain(a), 4 balance(a)")
+		w.consul.Empty()
+		w.run(20 * time.Second)
+		w.settle(10*time.Second, c)
+		tells(c, "4 drain(a), 4 balance(a)")
 	})
 }

@@ -20,8 +20,9 @@ import (
 
 type topCommand struct {
 	remote
-	Every time.Duration `default:"2s" placeholder:"D" help:"Time between two looks, where the output is a terminal."`
-	Lines int           `default:"10" placeholder:"N" help:"Rows of each table."`
+	Every  time.Duration `default:"2s" placeholder:"D" help:"Time between two looks, where the output is a terminal."`
+	Lines  int           `default:"10" placeholder:"N" help:"Rows of each table."`
+	Writes bool          `help:"Show the keys that are written most, not those that are called most."`
 }
 
 // topResult is what --json prints.
@@ -86,7 +87,7 @@ type topTrouble struct {
 	At      time.Time `json:"at"`
 }
 
-func topOf(a *quernv1.MaintenanceServiceActivityResponse) topResult {
+func (k *topCommand) resultOf(a *quernv1.MaintenanceServiceActivityResponse) topResult {
 	r := topResult{
 		Well: len(a.GetFindings()) == 0, Findings: []topFinding{}, Status: statusOf(a.GetStatus()),
 		Nodes: []topNode{}, Hot: []topKey{}, Waits: []topWait{}, Mail: []topTrouble{},
@@ -101,8 +102,12 @@ func topOf(a *quernv1.MaintenanceServiceActivityResponse) topResult {
 		r.Operations += n.GetOperations()
 		r.Nodes = append(r.Nodes, topNode{n.GetNode(), n.GetOperations(), n.GetMedian(), n.GetSlowest(), n.GetWaiting(), n.GetGrains()})
 	}
-	for _, k := range a.GetHot() {
-		r.Hot = append(r.Hot, topKey{k.GetKind(), k.GetKey(), k.GetNode(), k.GetOperations()})
+	hot := a.GetHot()
+	if k.Writes {
+		hot = a.GetWritten()
+	}
+	for _, h := range hot {
+		r.Hot = append(r.Hot, topKey{h.GetKind(), h.GetKey(), h.GetNode(), h.GetOperations()})
 	}
 	for _, w := range a.GetWaits() {
 		one := topWait{Kind: w.GetKind(), Key: w.GetKey(), Node: w.GetNode(), Waiting: w.GetWaiting(), Longest: w.GetLongest(), Average: w.GetAverage()}
@@ -130,10 +135,10 @@ func (k *topCommand) Run(ctx context.Context, a *app) error {
 				return err //nolint:wrapcheck // a *failure.Error says it all
 			}
 			if k.JSON {
-				a.printJSON(topOf(answer))
+				a.printJSON(k.resultOf(answer))
 				return nil
 			}
-			topOf(answer).write(a.stdout, k.Lines)
+			k.resultOf(answer).write(a.stdout, k.Lines)
 			return nil
 		})
 	}
@@ -155,7 +160,7 @@ func (k *topCommand) follow(ctx context.Context, a *app, screen *os.File) error 
 			case err == nil:
 				begun()
 				shown = true
-				topOf(answer).write(&text, k.Lines)
+				k.resultOf(answer).write(&text, k.Lines)
 			case !shown || ctx.Err() != nil:
 				return err //nolint:wrapcheck // a *failure.Error says it all
 			default: // it perhaps comes back
@@ -182,7 +187,7 @@ func (k *topCommand) follow(ctx context.Context, a *app, screen *os.File) error 
 func repaint(w io.Writer, screen *os.File, text string) {
 	const home, clearLine, clearBelow = "\x1b[H", "\x1b[K", "\x1b[J"
 	width, height, err := term.GetSize(int(screen.Fd()))
-	if err != nil {
+	if err != nil || width == 0 || height == 0 { // as on a serial line
 		width, height = 80, 24
 	}
 	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")

@@ -2,8 +2,10 @@ package deploy
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"path/filepath"
 	"regexp"
@@ -167,13 +169,22 @@ func TestAlertsFire(t *testing.T) {
 			return err
 		},
 	}
+	// The console finds the same, but for a single node that is down.
+	unshown, fired := maps.Clone(missing), map[string]bool{}
+	delete(unshown, "QuernNodeDown")
 	answers := map[string]error{}
 	until := func(left ...string) {
 		t.Helper()
 		p.await(t, func() bool {
-			for _, name := range p.firing(t) {
-				delete(missing, name)
+			for _, addr := range nodes {
+				for _, name := range findings(t, addr) {
+					delete(unshown, name)
+				}
 			}
+			for _, name := range p.firing(t) {
+				fired[name] = true
+			}
+			maps.DeleteFunc(missing, func(name string, _ bool) bool { return fired[name] && !unshown[name] })
 			waiting := false
 			for name := range missing {
 				if cause := causes[name]; cause != nil {
@@ -186,7 +197,7 @@ func TestAlertsFire(t *testing.T) {
 	}
 	defer func() {
 		for name := range missing {
-			t.Errorf("%s did not fire; the last call: %v", name, answers[name])
+			t.Errorf("%s: fired %t, in the console %t; the last call: %v", name, fired[name], !unshown[name], answers[name])
 		}
 	}()
 	until("QuernStoreAway", "QuernConsulAway", "QuernShardsWithoutNode")
@@ -196,6 +207,26 @@ func TestAlertsFire(t *testing.T) {
 	}
 	until()
 	checkDashboard(t, p) // while one store is away
+}
+
+// findings returns the alerts whose troubles the console of a node shows, if that answers.
+func findings(t *testing.T, addr string) (alerts []string) {
+	t.Helper()
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/console/activity", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return nil
+	}
+	defer response.Body.Close()
+	var shown struct{ Findings []struct{ Alert string } }
+	_ = json.NewDecoder(response.Body).Decode(&shown) // else there are none
+	for _, f := range shown.Findings {
+		alerts = append(alerts, f.Alert)
+	}
+	return alerts
 }
 
 // post adds to a counter by HTTP some times.

@@ -99,15 +99,24 @@ func sortLists(out *quernv1.MaintenanceServiceActivityResponse) {
 			return 1
 		}
 	})
-	slices.SortStableFunc(out.GetHot(), func(x, y *quernv1.KeyActivity) int { return cmp.Compare(y.GetOperations(), x.GetOperations()) })
 	slices.SortStableFunc(out.GetWaits(), func(x, y *quernv1.KeyWaits) int {
 		return cmp.Or(cmp.Compare(y.GetLongest(), x.GetLongest()), cmp.Compare(y.GetAverage(), x.GetAverage()))
 	})
 	slices.SortStableFunc(out.GetTroubles(), func(x, y *quernv1.MessageTrouble) int { return cmp.Compare(y.GetAtMs(), x.GetAtMs()) })
 	out.Findings = out.GetFindings()[:min(len(out.GetFindings()), listedKeys)]
-	out.Hot = out.GetHot()[:min(len(out.GetHot()), listedKeys)]
+	out.Hot, out.Written = busiest(out.GetHot()), busiest(out.GetWritten())
 	out.Waits = out.GetWaits()[:min(len(out.GetWaits()), listedKeys)]
 	out.Troubles = out.GetTroubles()[:min(len(out.GetTroubles()), listedKeys)]
+}
+
+// busiest sorts keys, and keeps the first ones of each kind.
+func busiest(keys []*quernv1.KeyActivity) []*quernv1.KeyActivity {
+	slices.SortStableFunc(keys, func(x, y *quernv1.KeyActivity) int { return cmp.Compare(y.GetOperations(), x.GetOperations()) })
+	kinds := make(map[string]int)
+	return slices.DeleteFunc(keys, func(k *quernv1.KeyActivity) bool {
+		kinds[k.GetKind()]++
+		return kinds[k.GetKind()] > listedKeys
+	})
 }
 
 // Activity implements server.Backend.
@@ -222,7 +231,7 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 // take moves the lists of a node to those of the answer.
 func (a *activity) take(node *quernv1.NodeActivity) {
 	out, name := a.answer, node.GetNode()
-	for _, k := range node.GetHot() {
+	for _, k := range slices.Concat(node.GetHot(), node.GetWritten()) {
 		k.Node = name
 	}
 	for _, k := range node.GetWaits() {
@@ -236,6 +245,7 @@ func (a *activity) take(node *quernv1.NodeActivity) {
 	}
 	out.Hot, out.Waits = append(out.GetHot(), node.GetHot()...), append(out.GetWaits(), node.GetWaits()...)
 	out.Troubles, out.Findings = append(out.GetTroubles(), node.GetTroubles()...), append(out.GetFindings(), node.GetFindings()...)
+	out.Written = append(out.GetWritten(), node.GetWritten()...)
 	if a.points == nil {
 		a.points, a.told = make(map[int64]*quernv1.ActivityPoint), make(map[string]int64)
 	}
@@ -243,7 +253,7 @@ func (a *activity) take(node *quernv1.NodeActivity) {
 		a.told[name] = p.GetAtMs()
 		addPoint(a.points, p)
 	}
-	node.Hot, node.Waits, node.Troubles, node.Findings, node.Points = nil, nil, nil, nil, nil
+	node.Hot, node.Written, node.Waits, node.Troubles, node.Findings, node.Points = nil, nil, nil, nil, nil, nil
 }
 
 // addPoint adds what happened on a node to the sum of all.
@@ -257,12 +267,7 @@ func addPoint(sums map[int64]*quernv1.ActivityPoint, p *quernv1.ActivityPoint) {
 	for reason, n := range p.GetFailed() {
 		sum.Failed[reason] += n
 	}
-	for i, n := range p.GetTook() {
-		if i == len(sum.GetTook()) {
-			sum.Took = append(sum.Took, 0)
-		}
-		sum.Took[i] += n
-	}
+	sum.Took = addCounts(sum.GetTook(), p.GetTook())
 }
 
 // hour returns the sums of the last hour in their order, and forgets earlier ones.

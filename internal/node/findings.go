@@ -35,7 +35,7 @@ func (n *Node) findings(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 		left := time.Duration(value * float64(time.Second))
 		switch {
 		case name == "quern_store_open" && value == 0:
-			add(true, "QuernStoreAway", "Bring PostgreSQL back, or mend the disk that the log names; the node goes on by itself. Nothing that was acknowledged is lost.",
+			add(true, "QuernStoreAway", "Bring back most of the nodes or PostgreSQL, or mend the disk that the log names; the node goes on by itself. Nothing that was acknowledged is lost.",
 				"it cannot reach its data: calls get STORE_UNAVAILABLE")
 		case name == "quern_store_free_bytes" && value < lowRoom:
 			add(true, "QuernDiskNearlyFull", "Make room on the disk of its data folder. Do not restart the node, which needs a little room to start.",

@@ -359,7 +359,7 @@ func (m *member) describe(ctx context.Context, nodes []*quernv1.ClusterNode) {
 			if told, err := m.router.Describe(ctx, to.GetNode(), to.GetAddr()); err == nil {
 				to.CpuSeconds, to.MemoryBytes = told.GetCpuSeconds(), told.GetMemoryBytes()
 				to.Access, to.AccessEnforced, to.ShardsPaused = told.GetAccess(), told.GetAccessEnforced(), told.GetShardsPaused()
-				to.Moves, to.MovesReceived = told.GetMoves(), told.GetMovesReceived()
+				to.Moves, to.MovesReceived, to.Arrivals = told.GetMoves(), told.GetMovesReceived(), told.GetArrivals()
 				to.MovePauseMedian, to.MovePauseLongest = told.GetMovePauseMedian(), told.GetMovePauseLongest()
 				to.Replica, to.ReplicasBehind = told.GetReplica(), told.GetReplicasBehind()
 			}
@@ -373,6 +373,9 @@ func (m *member) describeMoves(to *quernv1.ClusterNode) {
 	ctl := m.controller.Load()
 	if ctl == nil {
 		return
+	}
+	for _, a := range ctl.Arrivals() {
+		to.Arrivals = append(to.Arrivals, &quernv1.ShardArrival{Shards: a.Shards, From: a.From, Why: string(a.Why), AtMs: a.At.UnixMilli()})
 	}
 	moves := ctl.Moves()
 	for _, shard := range slices.Sorted(maps.Keys(moves.Shards)) {

@@ -19,12 +19,20 @@ export class Refusal extends Error {
   }
 }
 
-async function send(path, options = {}) {
+// exact reads the JSON of a grain, so that JSON.stringify writes its numbers with all their digits. It
+// refuses where the browser cannot do that.
+export const exact = (text) => JSON.parse(text, (_, value, context) => {
+  if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
+  if (!JSON.rawJSON) throw new Refusal("This browser rounds large numbers: use quern grain instead.", "", 0);
+  return JSON.rawJSON(context.source);
+});
+
+async function send(path, options = {}, parse = JSON.parse) {
   const headers = { ...options.headers };
   if (signedIn()) headers.Authorization = `Bearer ${sessionStorage.getItem(tokenName)}`;
   const response = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(15000) });
-  if (response.ok) return response.json();
   const text = await response.text();
+  if (response.ok) return parse(text);
   let message = text.trim() || `the node answered with the status ${response.status}`;
   try {
     message = JSON.parse(text).message ?? message;
@@ -37,7 +45,7 @@ async function send(path, options = {}) {
 export const activity = () => send("activity");
 
 const post = (path, request, headers) =>
-  send(path, { method: "POST", headers: { "Content-Type": "application/json", ...headers }, body: JSON.stringify(request) });
+  send(path, { method: "POST", headers: { "Content-Type": "application/json", ...headers }, body: JSON.stringify(request) }, exact);
 
 // call calls a method of the protocol, such as KeyService/List.
 export const call = (method, request) => post(`../quern.v1.${method}`, request);

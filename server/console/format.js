@@ -30,6 +30,10 @@ export const seconds = (duration) => (duration ? parseFloat(duration) : undefine
 
 export const clock = (ms) => new Date(Number(ms)).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 
+const dated = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "medium" });
+
+export const moment = (ms) => dated.format(Number(ms));
+
 export const bytes = (n) => {
   const units = ["B", "kB", "MB", "GB", "TB"];
   let i = 0;

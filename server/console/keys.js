@@ -1,7 +1,7 @@
 // Search for a key, see its state and its owner, and change it.
-import { Refusal, call, change, changeGrain, grain } from "./api.js";
+import { Refusal, call, change, changeGrain, exact, grain } from "./api.js";
 import { ask, h, table } from "./dom.js";
-import { clock, keyLink, lasted, name, plural, seconds } from "./format.js";
+import { keyLink, lasted, moment, name, plural, seconds } from "./format.js";
 
 const builtIn = ["counter", "map", "lock"];
 const shown = 50;
@@ -109,7 +109,7 @@ function mapState({ key }, { found, value, text, version, ttl }, act) {
       onsubmit: submitted(async (form, element) => {
         const expectedVersion = draft ?? version;
         const done = await act(async () => {
-          const { swapped } = await change("MapService/CompareAndSwap", { key, expectedVersion, text: form.get("text") });
+          const { swapped } = await change("MapService/CompareAndSwap", { key, expectedVersion, text: text?.includes("\r\n") ? form.get("text").replace(/\r?\n/g, "\r\n") : form.get("text") });
           if (!swapped) throw new Error("Somebody changed the entry after you began to write. Copy your text, and open the key again.");
         }, "Saved");
         if (done) {
@@ -140,7 +140,7 @@ function lockState({ key }, { held, permits, holds, waiters, holders, queue }, a
 
 function pretty(json) {
   try {
-    return JSON.stringify(JSON.parse(json), null, 2);
+    return JSON.stringify(exact(json), null, 2);
   } catch {
     return json;
   }
@@ -148,11 +148,11 @@ function pretty(json) {
 
 function grainState({ kind, key }, state, act) {
   return [
-    h("pre", { tabindex: 0 }, name(pretty(state ?? ""))),
+    h("pre", { tabindex: 0 }, pretty(state ?? "").split("\n").map((line) => [name(line), "\n"])),
     h("form", { onsubmit: submitted(async (form) => {
       const method = form.get("method").trim();
       await act(async () => {
-        const reply = await changeGrain(kind, method, key, form.get("request").trim() ? JSON.parse(form.get("request")) : {});
+        const reply = await changeGrain(kind, method, key, form.get("request").trim() ? exact(form.get("request")) : {});
         return `${method} answered ${JSON.stringify(reply)}`;
       });
     }) },
@@ -170,7 +170,7 @@ function mail({ kind, key, messages }, act) {
     table("messages", "What waits here, and what is on its way from here", ["Status", "From", "To", "Method", "Request", "When", "Why", "Orders"],
       messages.slice(0, shown).map((message) => [
         message.status, name(message.from), name(message.to), name(message.method), h("span", { class: "short" }, name(JSON.stringify(message.request ?? null))),
-        message.due_at ? clock(Date.parse(message.due_at)) : "–", name(message.why ?? message.name ?? ""),
+        message.due_at ? moment(Date.parse(message.due_at)) : "–", name(message.why ?? message.name ?? ""),
         ["failed", "refused"].includes(message.status) && [button("Retry", "$retry", message.id), button("Drop", "$drop", message.id, "It is deleted, and never delivered.")],
       ])));
 }

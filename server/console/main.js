@@ -34,7 +34,7 @@ function show() {
     parts.push(h("section", {}, h("h1", {}, signedIn() ? "You may not see this" : "Sign in to see this"),
       h("p", {}, denied), h("p", {}, "The right ", h("code", {}, "operate"), " shows how the nodes are. Keys that you may read are found by the search.")));
   } else if (answer) {
-    parts.push(path === "/nodes" ? nodes.nodes(answer, act) : overview(answer));
+    parts.push(path === "/nodes" ? nodes.nodes(answer, act, show) : overview(answer, show));
   } else {
     parts.push(h("p", {}, "Asking the node …"));
   }

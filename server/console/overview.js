@@ -4,7 +4,7 @@ import { clock, count, keyLink, lasted, name, plural, seconds, took } from "./fo
 
 const total = (nodes, field) => nodes.reduce((sum, node) => sum + Number(node[field]), 0);
 
-export function overview({ findings, status, nodes, hot, waits, troubles, points }) {
+export function overview({ findings, status, nodes, hot, written, waits, troubles, points }, show) {
   return [
     h("section", { class: findings.length ? (findings[0].urgent ? "bad" : "warn") : "good" },
       h("div", { role: "status" }, h("h1", {}, headline(findings))),
@@ -13,7 +13,7 @@ export function overview({ findings, status, nodes, hot, waits, troubles, points
     h("section", { class: "charts" },
       chart("rate", "Operations a second, last hour"),
       chart("time", "Time to an answer, last hour")),
-    hotKeys(hot, nodes),
+    hotKeys(chosen.writes ? written : hot, [...new Set([...hot, ...written].map(({ kind }) => kind))], nodes, show),
     waitedFor(waits),
     messages(troubles, nodes),
   ];
@@ -43,13 +43,22 @@ function summary(status, nodes, points) {
 
 const chart = (own, title) => h("figure", {}, h("figcaption", {}, title), h("div", { "data-own": own }));
 
-function hotKeys(listed, nodes) {
-  const hot = listed.filter(({ operations }) => operations >= 1);
+// chosen narrows the hot keys.
+const chosen = { writes: false, kind: "" };
+
+function hotKeys(listed, kinds, nodes, show) {
+  const hot = listed.filter(({ kind, operations }) => operations >= 1 && (!chosen.kind || kind === chosen.kind));
   const all = total(nodes, "operations");
-  if (!hot.length) return h("section", {}, h("h2", {}, "Hot keys"), h("p", {}, all ? "No key stands out." : "Nobody calls at present."));
+  const toggle = (title, field, on, off) => h("button", { type: "button", "aria-pressed": String(chosen[field] === on), onclick: () => {
+    chosen[field] = chosen[field] === on ? off : on;
+    show();
+  } }, title);
   return h("section", {}, h("h2", {}, "Hot keys"),
-    table("hot", "The keys with the most operations lately. All calls of a key run on one processor of its node.",
-      ["Key", "Kind", "Operations a second", "Node"],
+    h("p", { class: "toggles" }, "Only", toggle("writes", "writes", true, false),
+      [...new Set([...kinds, chosen.kind])].filter(Boolean).sort().map((kind) => toggle(name(kind), "kind", kind, ""))),
+    !hot.length ? h("p", {}, all ? "No key stands out." : "Nobody calls at present.") :
+    table("hot", `The keys with the most ${chosen.writes ? "writes" : "operations"} lately. All calls of a key run on one processor of its node.`,
+      ["Key", "Kind", `${chosen.writes ? "Writes" : "Operations"} a second`, "Node"],
       steady("hot", hot.slice(0, 10), ({ kind, key }) => `${kind}/${key}`).map(({ kind, key, operations, node }) =>
         [keyLink(kind, key), name(kind), `${count(operations)}, ${Math.min(100, Math.round((100 * operations) / all))} % of all`, name(node)])));
 }

@@ -72,7 +72,9 @@ type MaintenanceServiceActivityResponse struct {
 	// The grains whose messages failed or were refused, the last one first.
 	Troubles []*MessageTrouble `protobuf:"bytes,6,rep,name=troubles,proto3" json:"troubles,omitempty"`
 	// The last hour of all nodes together, the oldest first.
-	Points        []*ActivityPoint `protobuf:"bytes,7,rep,name=points,proto3" json:"points,omitempty"`
+	Points []*ActivityPoint `protobuf:"bytes,7,rep,name=points,proto3" json:"points,omitempty"`
+	// As `hot`, of writes alone.
+	Written       []*KeyActivity `protobuf:"bytes,8,rep,name=written,proto3" json:"written,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -152,6 +154,13 @@ func (x *MaintenanceServiceActivityResponse) GetTroubles() []*MessageTrouble {
 func (x *MaintenanceServiceActivityResponse) GetPoints() []*ActivityPoint {
 	if x != nil {
 		return x.Points
+	}
+	return nil
+}
+
+func (x *MaintenanceServiceActivityResponse) GetWritten() []*KeyActivity {
+	if x != nil {
+		return x.Written
 	}
 	return nil
 }
@@ -261,7 +270,8 @@ type NodeActivity struct {
 	// The host and port of its console; empty where it has none.
 	Http string `protobuf:"bytes,13,opt,name=http,proto3" json:"http,omitempty"`
 	// The shards that it owns, as in "0-21 64": the first 100 ranges.
-	Shards        string `protobuf:"bytes,14,opt,name=shards,proto3" json:"shards,omitempty"`
+	Shards        string         `protobuf:"bytes,14,opt,name=shards,proto3" json:"shards,omitempty"`
+	Written       []*KeyActivity `protobuf:"bytes,15,rep,name=written,proto3" json:"written,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -392,6 +402,13 @@ func (x *NodeActivity) GetShards() string {
 		return x.Shards
 	}
 	return ""
+}
+
+func (x *NodeActivity) GetWritten() []*KeyActivity {
+	if x != nil {
+		return x.Written
+	}
+	return nil
 }
 
 // KeyActivity is a key that was often called lately.
@@ -777,7 +794,7 @@ var File_quern_v1_activity_proto protoreflect.FileDescriptor
 const file_quern_v1_activity_proto_rawDesc = "" +
 	"\n" +
 	"\x17quern/v1/activity.proto\x12\bquern.v1\x1a\x16quern/v1/cluster.proto\x1a\x13quern/v1/lock.proto\"#\n" +
-	"!MaintenanceServiceActivityRequest\"\xfb\x02\n" +
+	"!MaintenanceServiceActivityRequest\"\xac\x03\n" +
 	"\"MaintenanceServiceActivityResponse\x12-\n" +
 	"\bfindings\x18\x01 \x03(\v2\x11.quern.v1.FindingR\bfindings\x12>\n" +
 	"\x06status\x18\x02 \x01(\v2&.quern.v1.ClusterServiceStatusResponseR\x06status\x12,\n" +
@@ -785,13 +802,14 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x03hot\x18\x04 \x03(\v2\x15.quern.v1.KeyActivityR\x03hot\x12(\n" +
 	"\x05waits\x18\x05 \x03(\v2\x12.quern.v1.KeyWaitsR\x05waits\x124\n" +
 	"\btroubles\x18\x06 \x03(\v2\x18.quern.v1.MessageTroubleR\btroubles\x12/\n" +
-	"\x06points\x18\a \x03(\v2\x17.quern.v1.ActivityPointR\x06points\"y\n" +
+	"\x06points\x18\a \x03(\v2\x17.quern.v1.ActivityPointR\x06points\x12/\n" +
+	"\awritten\x18\b \x03(\v2\x15.quern.v1.KeyActivityR\awritten\"y\n" +
 	"\aFinding\x12\x14\n" +
 	"\x05alert\x18\x01 \x01(\tR\x05alert\x12\x16\n" +
 	"\x06urgent\x18\x02 \x01(\bR\x06urgent\x12\x14\n" +
 	"\x05nodes\x18\x03 \x03(\tR\x05nodes\x12\x12\n" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xd7\x03\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\x88\x04\n" +
 	"\fNodeActivity\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\n" +
@@ -809,7 +827,8 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\btroubles\x18\v \x03(\v2\x18.quern.v1.MessageTroubleR\btroubles\x12/\n" +
 	"\x06points\x18\f \x03(\v2\x17.quern.v1.ActivityPointR\x06points\x12\x12\n" +
 	"\x04http\x18\r \x01(\tR\x04http\x12\x16\n" +
-	"\x06shards\x18\x0e \x01(\tR\x06shards\"g\n" +
+	"\x06shards\x18\x0e \x01(\tR\x06shards\x12/\n" +
+	"\awritten\x18\x0f \x03(\v2\x15.quern.v1.KeyActivityR\awritten\"g\n" +
 	"\vKeyActivity\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1e\n" +
@@ -884,18 +903,20 @@ var file_quern_v1_activity_proto_depIdxs = []int32{
 	5,  // 4: quern.v1.MaintenanceServiceActivityResponse.waits:type_name -> quern.v1.KeyWaits
 	6,  // 5: quern.v1.MaintenanceServiceActivityResponse.troubles:type_name -> quern.v1.MessageTrouble
 	7,  // 6: quern.v1.MaintenanceServiceActivityResponse.points:type_name -> quern.v1.ActivityPoint
-	2,  // 7: quern.v1.NodeActivity.findings:type_name -> quern.v1.Finding
-	4,  // 8: quern.v1.NodeActivity.hot:type_name -> quern.v1.KeyActivity
-	5,  // 9: quern.v1.NodeActivity.waits:type_name -> quern.v1.KeyWaits
-	6,  // 10: quern.v1.NodeActivity.troubles:type_name -> quern.v1.MessageTrouble
-	7,  // 11: quern.v1.NodeActivity.points:type_name -> quern.v1.ActivityPoint
-	10, // 12: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
-	8,  // 13: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	4,  // 7: quern.v1.MaintenanceServiceActivityResponse.written:type_name -> quern.v1.KeyActivity
+	2,  // 8: quern.v1.NodeActivity.findings:type_name -> quern.v1.Finding
+	4,  // 9: quern.v1.NodeActivity.hot:type_name -> quern.v1.KeyActivity
+	5,  // 10: quern.v1.NodeActivity.waits:type_name -> quern.v1.KeyWaits
+	6,  // 11: quern.v1.NodeActivity.troubles:type_name -> quern.v1.MessageTrouble
+	7,  // 12: quern.v1.NodeActivity.points:type_name -> quern.v1.ActivityPoint
+	4,  // 13: quern.v1.NodeActivity.written:type_name -> quern.v1.KeyActivity
+	10, // 14: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
+	8,  // 15: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_activity_proto_init() }

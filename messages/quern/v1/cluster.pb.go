@@ -270,8 +270,10 @@ type ClusterNode struct {
 	Replica string `protobuf:"bytes,15,opt,name=replica,proto3" json:"replica,omitempty"`
 	// Where its replica leads the store: the nodes whose replicas lack many commits.
 	ReplicasBehind []string `protobuf:"bytes,16,rep,name=replicas_behind,json=replicasBehind,proto3" json:"replicas_behind,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// How it came by the shards that it owns, the latest first.
+	Arrivals      []*ShardArrival `protobuf:"bytes,17,rep,name=arrivals,proto3" json:"arrivals,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterNode) Reset() {
@@ -416,6 +418,86 @@ func (x *ClusterNode) GetReplicasBehind() []string {
 	return nil
 }
 
+func (x *ClusterNode) GetArrivals() []*ShardArrival {
+	if x != nil {
+		return x.Arrivals
+	}
+	return nil
+}
+
+// ShardArrival is shards that came to a node together.
+type ShardArrival struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Shards []uint32               `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// The node that had them; empty where none is known.
+	From string `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	// balance: that node had more than its share. drain: it was drained or stopped. lost: it
+	// crashed, hung or was cut off. start: they had no owner when this node started.
+	Why string `protobuf:"bytes,3,opt,name=why,proto3" json:"why,omitempty"`
+	// Unix milliseconds.
+	AtMs          int64 `protobuf:"varint,4,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShardArrival) Reset() {
+	*x = ShardArrival{}
+	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShardArrival) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShardArrival) ProtoMessage() {}
+
+func (x *ShardArrival) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShardArrival.ProtoReflect.Descriptor instead.
+func (*ShardArrival) Descriptor() ([]byte, []int) {
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ShardArrival) GetShards() []uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *ShardArrival) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *ShardArrival) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *ShardArrival) GetAtMs() int64 {
+	if x != nil {
+		return x.AtMs
+	}
+	return 0
+}
+
 // ShardMove is a shard on its way to another node.
 type ShardMove struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -432,7 +514,7 @@ type ShardMove struct {
 
 func (x *ShardMove) Reset() {
 	*x = ShardMove{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	mi := &file_quern_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -444,7 +526,7 @@ func (x *ShardMove) String() string {
 func (*ShardMove) ProtoMessage() {}
 
 func (x *ShardMove) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	mi := &file_quern_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -457,7 +539,7 @@ func (x *ShardMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardMove.ProtoReflect.Descriptor instead.
 func (*ShardMove) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ShardMove) GetShard() uint32 {
@@ -497,7 +579,7 @@ type ClusterServiceWhereRequest struct {
 
 func (x *ClusterServiceWhereRequest) Reset() {
 	*x = ClusterServiceWhereRequest{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[6]
+	mi := &file_quern_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -509,7 +591,7 @@ func (x *ClusterServiceWhereRequest) String() string {
 func (*ClusterServiceWhereRequest) ProtoMessage() {}
 
 func (x *ClusterServiceWhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[6]
+	mi := &file_quern_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -522,7 +604,7 @@ func (x *ClusterServiceWhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceWhereRequest.ProtoReflect.Descriptor instead.
 func (*ClusterServiceWhereRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ClusterServiceWhereRequest) GetKey() string {
@@ -545,7 +627,7 @@ type ClusterServiceWhereResponse struct {
 
 func (x *ClusterServiceWhereResponse) Reset() {
 	*x = ClusterServiceWhereResponse{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[7]
+	mi := &file_quern_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -557,7 +639,7 @@ func (x *ClusterServiceWhereResponse) String() string {
 func (*ClusterServiceWhereResponse) ProtoMessage() {}
 
 func (x *ClusterServiceWhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[7]
+	mi := &file_quern_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -570,7 +652,7 @@ func (x *ClusterServiceWhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceWhereResponse.ProtoReflect.Descriptor instead.
 func (*ClusterServiceWhereResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ClusterServiceWhereResponse) GetKey() string {
@@ -618,7 +700,7 @@ type ClusterServiceRoutesRequest struct {
 
 func (x *ClusterServiceRoutesRequest) Reset() {
 	*x = ClusterServiceRoutesRequest{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[8]
+	mi := &file_quern_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -630,7 +712,7 @@ func (x *ClusterServiceRoutesRequest) String() string {
 func (*ClusterServiceRoutesRequest) ProtoMessage() {}
 
 func (x *ClusterServiceRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[8]
+	mi := &file_quern_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -643,7 +725,7 @@ func (x *ClusterServiceRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceRoutesRequest.ProtoReflect.Descriptor instead.
 func (*ClusterServiceRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ClusterServiceRoutesRequest) GetVersion() uint64 {
@@ -669,7 +751,7 @@ type ClusterServiceRoutesResponse struct {
 
 func (x *ClusterServiceRoutesResponse) Reset() {
 	*x = ClusterServiceRoutesResponse{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[9]
+	mi := &file_quern_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -681,7 +763,7 @@ func (x *ClusterServiceRoutesResponse) String() string {
 func (*ClusterServiceRoutesResponse) ProtoMessage() {}
 
 func (x *ClusterServiceRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[9]
+	mi := &file_quern_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -694,7 +776,7 @@ func (x *ClusterServiceRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceRoutesResponse.ProtoReflect.Descriptor instead.
 func (*ClusterServiceRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ClusterServiceRoutesResponse) GetVersion() uint64 {
@@ -748,7 +830,7 @@ type ClusterMember struct {
 
 func (x *ClusterMember) Reset() {
 	*x = ClusterMember{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[10]
+	mi := &file_quern_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -760,7 +842,7 @@ func (x *ClusterMember) String() string {
 func (*ClusterMember) ProtoMessage() {}
 
 func (x *ClusterMember) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[10]
+	mi := &file_quern_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -773,7 +855,7 @@ func (x *ClusterMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMember.ProtoReflect.Descriptor instead.
 func (*ClusterMember) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ClusterMember) GetNode() string {
@@ -817,7 +899,7 @@ type ShardRoute struct {
 
 func (x *ShardRoute) Reset() {
 	*x = ShardRoute{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[11]
+	mi := &file_quern_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +911,7 @@ func (x *ShardRoute) String() string {
 func (*ShardRoute) ProtoMessage() {}
 
 func (x *ShardRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[11]
+	mi := &file_quern_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +924,7 @@ func (x *ShardRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardRoute.ProtoReflect.Descriptor instead.
 func (*ShardRoute) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ShardRoute) GetShard() uint32 {
@@ -882,7 +964,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\adurable\x18\x03 \x01(\bR\adurable\x12+\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x15.quern.v1.ClusterNodeR\x05nodes\x12!\n" +
 	"\fshards_total\x18\x05 \x01(\rR\vshardsTotal\x12!\n" +
-	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\x92\x04\n" +
+	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xc6\x04\n" +
 	"\vClusterNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -901,7 +983,13 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\x11move_pause_median\x18\r \x01(\x01R\x0fmovePauseMedian\x12,\n" +
 	"\x12move_pause_longest\x18\x0e \x01(\x01R\x10movePauseLongest\x12\x18\n" +
 	"\areplica\x18\x0f \x01(\tR\areplica\x12'\n" +
-	"\x0freplicas_behind\x18\x10 \x03(\tR\x0ereplicasBehind\"b\n" +
+	"\x0freplicas_behind\x18\x10 \x03(\tR\x0ereplicasBehind\x122\n" +
+	"\barrivals\x18\x11 \x03(\v2\x16.quern.v1.ShardArrivalR\barrivals\"a\n" +
+	"\fShardArrival\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\tR\x04from\x12\x10\n" +
+	"\x03why\x18\x03 \x01(\tR\x03why\x12\x13\n" +
+	"\x05at_ms\x18\x04 \x01(\x03R\x04atMs\"b\n" +
 	"\tShardMove\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x1d\n" +
@@ -952,39 +1040,41 @@ func file_quern_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_quern_v1_cluster_proto_rawDescData
 }
 
-var file_quern_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_quern_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_quern_v1_cluster_proto_goTypes = []any{
 	(*ClusterServiceSetNodeStateRequest)(nil),  // 0: quern.v1.ClusterServiceSetNodeStateRequest
 	(*ClusterServiceSetNodeStateResponse)(nil), // 1: quern.v1.ClusterServiceSetNodeStateResponse
 	(*ClusterServiceStatusRequest)(nil),        // 2: quern.v1.ClusterServiceStatusRequest
 	(*ClusterServiceStatusResponse)(nil),       // 3: quern.v1.ClusterServiceStatusResponse
 	(*ClusterNode)(nil),                        // 4: quern.v1.ClusterNode
-	(*ShardMove)(nil),                          // 5: quern.v1.ShardMove
-	(*ClusterServiceWhereRequest)(nil),         // 6: quern.v1.ClusterServiceWhereRequest
-	(*ClusterServiceWhereResponse)(nil),        // 7: quern.v1.ClusterServiceWhereResponse
-	(*ClusterServiceRoutesRequest)(nil),        // 8: quern.v1.ClusterServiceRoutesRequest
-	(*ClusterServiceRoutesResponse)(nil),       // 9: quern.v1.ClusterServiceRoutesResponse
-	(*ClusterMember)(nil),                      // 10: quern.v1.ClusterMember
-	(*ShardRoute)(nil),                         // 11: quern.v1.ShardRoute
+	(*ShardArrival)(nil),                       // 5: quern.v1.ShardArrival
+	(*ShardMove)(nil),                          // 6: quern.v1.ShardMove
+	(*ClusterServiceWhereRequest)(nil),         // 7: quern.v1.ClusterServiceWhereRequest
+	(*ClusterServiceWhereResponse)(nil),        // 8: quern.v1.ClusterServiceWhereResponse
+	(*ClusterServiceRoutesRequest)(nil),        // 9: quern.v1.ClusterServiceRoutesRequest
+	(*ClusterServiceRoutesResponse)(nil),       // 10: quern.v1.ClusterServiceRoutesResponse
+	(*ClusterMember)(nil),                      // 11: quern.v1.ClusterMember
+	(*ShardRoute)(nil),                         // 12: quern.v1.ShardRoute
 }
 var file_quern_v1_cluster_proto_depIdxs = []int32{
 	4,  // 0: quern.v1.ClusterServiceStatusResponse.nodes:type_name -> quern.v1.ClusterNode
-	5,  // 1: quern.v1.ClusterNode.moves:type_name -> quern.v1.ShardMove
-	10, // 2: quern.v1.ClusterServiceRoutesResponse.members:type_name -> quern.v1.ClusterMember
-	11, // 3: quern.v1.ClusterServiceRoutesResponse.routes:type_name -> quern.v1.ShardRoute
-	2,  // 4: quern.v1.ClusterService.Status:input_type -> quern.v1.ClusterServiceStatusRequest
-	6,  // 5: quern.v1.ClusterService.Where:input_type -> quern.v1.ClusterServiceWhereRequest
-	8,  // 6: quern.v1.ClusterService.Routes:input_type -> quern.v1.ClusterServiceRoutesRequest
-	0,  // 7: quern.v1.ClusterService.SetNodeState:input_type -> quern.v1.ClusterServiceSetNodeStateRequest
-	3,  // 8: quern.v1.ClusterService.Status:output_type -> quern.v1.ClusterServiceStatusResponse
-	7,  // 9: quern.v1.ClusterService.Where:output_type -> quern.v1.ClusterServiceWhereResponse
-	9,  // 10: quern.v1.ClusterService.Routes:output_type -> quern.v1.ClusterServiceRoutesResponse
-	1,  // 11: quern.v1.ClusterService.SetNodeState:output_type -> quern.v1.ClusterServiceSetNodeStateResponse
-	8,  // [8:12] is the sub-list for method output_type
-	4,  // [4:8] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	6,  // 1: quern.v1.ClusterNode.moves:type_name -> quern.v1.ShardMove
+	5,  // 2: quern.v1.ClusterNode.arrivals:type_name -> quern.v1.ShardArrival
+	11, // 3: quern.v1.ClusterServiceRoutesResponse.members:type_name -> quern.v1.ClusterMember
+	12, // 4: quern.v1.ClusterServiceRoutesResponse.routes:type_name -> quern.v1.ShardRoute
+	2,  // 5: quern.v1.ClusterService.Status:input_type -> quern.v1.ClusterServiceStatusRequest
+	7,  // 6: quern.v1.ClusterService.Where:input_type -> quern.v1.ClusterServiceWhereRequest
+	9,  // 7: quern.v1.ClusterService.Routes:input_type -> quern.v1.ClusterServiceRoutesRequest
+	0,  // 8: quern.v1.ClusterService.SetNodeState:input_type -> quern.v1.ClusterServiceSetNodeStateRequest
+	3,  // 9: quern.v1.ClusterService.Status:output_type -> quern.v1.ClusterServiceStatusResponse
+	8,  // 10: quern.v1.ClusterService.Where:output_type -> quern.v1.ClusterServiceWhereResponse
+	10, // 11: quern.v1.ClusterService.Routes:output_type -> quern.v1.ClusterServiceRoutesResponse
+	1,  // 12: quern.v1.ClusterService.SetNodeState:output_type -> quern.v1.ClusterServiceSetNodeStateResponse
+	9,  // [9:13] is the sub-list for method output_type
+	5,  // [5:9] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_cluster_proto_init() }
@@ -998,7 +1088,7 @@ func file_quern_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_cluster_proto_rawDesc), len(file_quern_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,43 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/quern-io/quern"
+)
+
+// TestTop tells what is wrong and which keys are hot. Their names do not reach the terminal as commands.
+func TestTop(t *testing.T) {
+	t.Parallel()
+	n, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Shards: 8, Node: "n1", Listen: "127.0.0.1:0"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = n.Close(context.Background()) })
+	for range 50 {
+		_, added := n.Counter("written\x1b[2J").Add(t.Context(), 1)
+		_, read := n.Counter("looked-at").Get(t.Context())
+		if err := errors.Join(added, read); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := n.PauseGrains(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for _, test := range []struct{ flag, has, lacks string }{
+		{"--lines=5", `(?s)1 to look at by day.*n1: messages.*quern grain resume.*8 of 8 shards.*looked-at +counter`, "\x1b"},
+		{"--writes", `written\S* +counter`, "looked-at"},
+		{"--json", `^{"well":false,"findings":\[{"urgent":false,"alert":"QuernGrainsPaused"`, "null"},
+	} {
+		var stdout, stderr bytes.Buffer
+		code := run(t.Context(), []string{"top", "--addr", n.GRPCAddr(), test.flag}, &stdout, &stderr)
+		if out := stdout.String(); code != 0 || !regexp.MustCompile(test.has).MatchString(out) || strings.Contains(out, test.lacks) {
+			t.Errorf("%s: %d\n%s%s", test.flag, code, out, stderr.String())
+		}
+	}
+}
