@@ -1,6 +1,6 @@
 # Everything that is done to this repository. `make` alone lists it.
 #
-# Tools are pinned in tools/go.mod and run from there; nothing is installed in
+# Tools are pinned in tools/go.mod and here; nothing is installed in
 # the system. What a target fetches or builds for itself lies under .tools/.
 
 SHELL := bash
@@ -14,6 +14,7 @@ export CGO_ENABLED ?= 0
 ROOT := $(CURDIR)
 TOOL := go tool -modfile=$(ROOT)/tools/go.mod
 PLUGINS := $(ROOT)/.tools/bin
+LINTER := GOGC=400 $(ROOT)/.tools/golangci-lint/bin/golangci-lint
 WITH_PLUGINS := PATH="$(PLUGINS):$$PATH"
 BUF := cd proto && $(WITH_PLUGINS) buf
 
@@ -68,10 +69,10 @@ WAITING = ./internal/clusterfault ./internal/crashtest ./storage/postgres ./cmd/
 
 # BRIEF=1 shortens some tests and leaves these to make test-long: clusters of processes
 # under faults, which take minutes of both processors, and what measures memory.
-LONG = ^(TestShared|TestMemory|TestMemoryMoves|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestFloods)$$
+LONG = ^(TestShared|TestReplicated|TestMemory|TestMemoryMoves|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestFloods)$$
 
 .PHONY: services
-services: redis consul postgres grpcio grpcurl prometheus
+services: redis consul postgres grpcio grpcurl prometheus chromium
 
 .PHONY: consul
 consul: ## Find or fetch consul, which the tests of many nodes need
@@ -89,8 +90,8 @@ test-long: services ## Run the tests that take minutes, and all tests under the 
 lint: lint-go lint-proto ## Check style, layering, formatting and the protocol's style
 
 .PHONY: lint-go
-lint-go: $(PLUGINS)/golangci-lint ## Check the Go code and the shell scripts
-	$(PLUGINS)/golangci-lint run --allow-parallel-runners
+lint-go: linter ## Check the Go code and the shell scripts
+	$(LINTER) run --allow-parallel-runners
 	go test -vet=off ./internal/arch ./internal/docscheck
 	for f in scripts/*.sh .ci/run; do bash -n "$$f"; done
 
@@ -163,9 +164,13 @@ grpcio: ## Find or fetch Python's gRPC tools, for the test of examples/bank
 prometheus: ## Find or fetch Prometheus, for the tests of the alerts
 	@scripts/prometheus.sh
 
+.PHONY: chromium
+chromium: ## Find or fetch Chromium and axe-core, for the tests of the console
+	@scripts/chromium.sh
+
 .PHONY: grpcurl
-grpcurl: ## Find or fetch grpcurl, for the listings of the manual
-	@scripts/grpcurl.sh
+grpcurl: ## Fetch grpcurl, for the listings of the manual
+	@scripts/tool.sh github.com/fullstorydev/grpcurl/cmd/grpcurl 1.9.3
 
 ##@ Change
 
@@ -179,9 +184,13 @@ generate: buf plugins ## Generate messages/ from proto/, and the code of example
 docs: ## Write the generated tables into the manual, and count its words
 	@go test ./internal/docscheck -count=1 -v -run='^(TestGenerated|TestWords)$$' -write
 
+.PHONY: pictures
+pictures: consul chromium ## Take the manual's pictures of the console, from a cluster under load
+	go test ./internal/consoletest -count=1 -run='^TestCluster$$' -pictures=$(ROOT)/docs
+
 .PHONY: fmt
-fmt: buf $(PLUGINS)/golangci-lint ## Format the Go code and the protocol
-	$(PLUGINS)/golangci-lint fmt
+fmt: buf linter ## Format the Go code and the protocol
+	$(LINTER) fmt
 	$(BUF) format --write
 
 .PHONY: buf
@@ -190,14 +199,15 @@ buf: $(PLUGINS)/buf
 $(PLUGINS)/buf: tools/go.mod scripts/buf.sh
 	@scripts/buf.sh
 
-# Tools are built without the flags that a caller has for the product.
-$(PLUGINS)/golangci-lint: tools/go.mod tools/go.sum
-	GOFLAGS= go build -modfile=tools/go.mod -ldflags='-s -w' -o $@ github.com/golangci/golangci-lint/v2/cmd/golangci-lint
+.PHONY: linter
+linter:
+	@scripts/tool.sh github.com/golangci/golangci-lint/v2/cmd/golangci-lint 2.12.2
 
 .PHONY: plugins
 plugins: $(PLUGINS)/.built
 	go build -o $(PLUGINS)/ ./cmd/protoc-gen-quern
 
+# Tools are built without the flags that a caller has for the product.
 $(PLUGINS)/.built: tools/go.mod tools/go.sum
 	mkdir -p $(PLUGINS)
 	GOFLAGS= go build -modfile=tools/go.mod -o $(PLUGINS)/ \

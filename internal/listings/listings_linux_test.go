@@ -204,7 +204,7 @@ func (s *section) shell(t *testing.T, text string) {
 		testservice.Lacking(t, "consul", err.Error())
 	}
 	if _, err := os.Stat(filepath.Join(root, ".tools/grpcurl/bin/grpcurl")); err != nil && strings.Contains(text, "grpcurl ") {
-		testservice.Lacking(t, "grpcurl", "scripts/grpcurl.sh fetches it: "+err.Error())
+		testservice.Lacking(t, "grpcurl", "make grpcurl fetches it: "+err.Error())
 	}
 	if !lasts.MatchString(text) {
 		start(t, s.folder, text).end(t, 0)

@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# scripts/chromium.sh: makes a browser available to the tests of the console: chromium on
+# PATH, or Debian's headless one unpacked under .tools/chromium; and axe-core, which checks
+# pages for accessibility, from npm.
+set -uo pipefail
+. "$(dirname "$0")/debian.sh"
+
+root=$PWD/.tools/chromium
+if ! command -v chromium >/dev/null && [[ ! -x $root/usr/bin/chromium ]]; then
+	unpack chromium chromium-headless-shell fonts-dejavu-core
+	echo "<fontconfig><dir>$root/usr/share/fonts</dir><cachedir>$root/cache</cachedir></fontconfig>" >"$root/fonts.conf"
+	cat >"$root/usr/bin/chromium" <<-END
+		#!/bin/sh
+		export LD_LIBRARY_PATH="$(libraries "$root")$(echo "$root"/usr/lib/*/pulseaudio)" FONTCONFIG_FILE="$root/fonts.conf"
+		exec "$root/usr/lib/chromium/chromium-headless-shell" "\$@"
+	END
+	chmod +x "$root/usr/bin/chromium"
+fi
+if [[ ! -f .tools/axe/axe.min.js ]]; then
+	mkdir -p .tools/axe
+	(cd .tools/axe && archive=$(npm pack --silent axe-core@4.10.3) && tar -xzf "$archive" --strip-components=1 package/axe.min.js) ||
+		lack axe-core "npm is missing, or has not fetched it"
+fi
+echo "chromium: $(command -v chromium || echo in .tools/chromium)"
