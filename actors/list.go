@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/binary"
 	"math"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -14,14 +15,15 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/storage"
 )
 
 // Keys are listed from the store, whoever owns their shards, and without a turn: a page is
 // merged from what each shard has behind the last page's end.
 
 const (
-	// pageReaders is how many shards are read at a time.
-	pageReaders = 16
+	// remoteReaders is how many shards are read at a time where each read waits for the network.
+	remoteReaders = 16
 	// pageBytes bounds the records that a page is made of, but for one of each shard.
 	pageBytes = 8 << 20
 )
@@ -65,6 +67,7 @@ func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery) (page []FoundKey, n
 		return nil, "", unreadable(err)
 	}
 	look, size := r.newLook(index), 0
+	page = make([]FoundKey, 0, min(len(records), q.Most))
 	for i := range records {
 		if len(page) == q.Most || size > pageBytes {
 			return page, records[i-1].key, nil
@@ -136,12 +139,21 @@ func shareOf(most, shards int) int {
 	return int(share+3*math.Sqrt(share)) + 4
 }
 
+// pageReaders is how many shards are read at a time. Reads of a store in this process leave half of the
+// processors to calls.
+func (r *Runtime) pageReaders() int {
+	if _, shared := r.store.(storage.Witness); shared {
+		return remoteReaders
+	}
+	return max(1, runtime.GOMAXPROCS(0)/2)
+}
+
 // eachShard calls read for all shards, several at a time, and returns the first error.
 func (r *Runtime) eachShard(read func(shard uint32) error) error {
 	var next atomic.Int64
 	var failed atomic.Pointer[error]
 	var readers sync.WaitGroup
-	for range min(pageReaders, len(r.shards)) {
+	for range min(r.pageReaders(), len(r.shards)) {
 		readers.Go(func() {
 			for i := int(next.Add(1)) - 1; i < len(r.shards) && failed.Load() == nil; i = int(next.Add(1)) - 1 {
 				if err := read(uint32(i)); err != nil { //nolint:gosec // at most keyspace.MaxShards

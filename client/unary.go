@@ -112,7 +112,7 @@ func (c *Client) SetNodeState(ctx context.Context, node, state string) error {
 // ListKeys returns a page of the keys of a kind. Programs call [handles.Keys] instead.
 func (c *Client) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
 	out := new(quernv1.KeyServiceListResponse)
-	return out, c.ask(ctx, quernv1.KeyService_List_FullMethodName, in, out)
+	return out, c.ask(ctx, quernv1.KeyService_List_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()))
 }
 
 // GetKeys reads the values of up to 10,000 keys of a kind in one call.

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 
@@ -36,7 +38,7 @@ type (
 func (k *counterListCommand) Run(ctx context.Context, a *app) error {
 	return k.list(ctx, a, handles.KindCounter, func(one *quernv1.ListedKey) (string, any) {
 		c := one.GetCounter()
-		return fmt.Sprint(c.GetValue()), struct {
+		return strconv.FormatInt(c.GetValue(), 10), struct {
 			counted
 			TTLMillis int64 `json:"ttl_ms"`
 		}{newCounted(one.GetKey(), c.GetValue(), 0), millis(c.GetTtl().AsDuration())}
@@ -90,6 +92,9 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 		return err
 	}
 	defer c.Close() //nolint:errcheck // nothing was written
+	lines := bufio.NewWriterSize(a.stdout, 64<<10)
+	defer lines.Flush() //nolint:errcheck // a.out has the error
+	a.stdout = lines
 	for one, err := range handles.Keys(ctx, c, kind, handles.KeyOptions{Prefix: k.Prefix, Values: !k.KeysOnly}) {
 		if err != nil {
 			return err //nolint:wrapcheck // a *failure.Error says it all
@@ -104,7 +109,7 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 		case k.JSON:
 			a.printJSON(result)
 		default:
-			fmt.Fprintf(a.stdout, "%s\t%s\n", printable(one.GetKey()), printable(value))
+			_, _ = lines.WriteString(printable(one.GetKey()) + "\t" + printable(value) + "\n")
 		}
 		if a.out.err != nil {
 			return a.out.err // nobody reads on

@@ -4,6 +4,8 @@ import (
 	"google.golang.org/grpc/encoding"
 	grpcproto "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // GRPCFrame is an encoded message that gRPC carries as it is.
@@ -19,7 +21,8 @@ func NewGRPCFrame(b []byte) *GRPCFrame {
 	return &GRPCFrame{Bytes: append((*mem.DefaultBufferPool().Get(len(b)))[:0], b...)}
 }
 
-// GRPCCodec is gRPC's codec for protobuf, which lets a [GRPCFrame] through.
+// GRPCCodec is gRPC's codec for protobuf, which lets a [GRPCFrame] through. Pages of keys, which
+// are large and made by nodes alone, take generated code.
 type GRPCCodec struct{ encoding.CodecV2 }
 
 // NewGRPCCodec returns the codec.
@@ -30,6 +33,10 @@ func (c GRPCCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if f, ok := v.(*GRPCFrame); ok {
 		return mem.BufferSlice{mem.NewBuffer(&f.Bytes, mem.DefaultBufferPool())}, nil
 	}
+	if page, ok := v.(*quernv1.KeyServiceListResponse); ok {
+		b, err := page.MarshalVT()
+		return mem.BufferSlice{mem.SliceBuffer(b)}, err //nolint:wrapcheck // stands in for it
+	}
 	return c.CodecV2.Marshal(v) //nolint:wrapcheck // stands in for it
 }
 
@@ -38,6 +45,10 @@ func (c GRPCCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if f, ok := v.(*GRPCFrame); ok {
 		f.Bytes = data.Materialize()
 		return nil
+	}
+	if page, ok := v.(*quernv1.KeyServiceListResponse); ok {
+		page.Reset()
+		return page.UnmarshalVT(data.Materialize()) //nolint:wrapcheck // stands in for it
 	}
 	return c.CodecV2.Unmarshal(data, v) //nolint:wrapcheck // stands in for it
 }
