@@ -158,11 +158,22 @@ func (c redisCase) compare(t *testing.T, addr, store string, rounds int, d time.
 // startQuern starts a node as a process and returns its address.
 func startQuern(t *testing.T, binary, data, store string) string {
 	t.Helper()
-	node, err := nodeproc.Serve(binary, data, "--store", store, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+	return addrOf(t, serve(t, binary, data, "--store", store))
+}
+
+func serve(t *testing.T, binary, data string, args ...string) *nodeproc.Process {
+	t.Helper()
+	node, err := nodeproc.Serve(binary, data, append(args, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(node.Kill)
+	return node
+}
+
+// addrOf waits until a node is ready.
+func addrOf(t *testing.T, node *nodeproc.Process) string {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	at, err := node.Ready(ctx)

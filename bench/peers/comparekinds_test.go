@@ -27,6 +27,7 @@ var (
 	messageAdd = grains.Write[*number, *number]("peers.Message", "Add")
 	nestedAdd  = grains.Write[*number, *number]("peers.Nested", "Add")
 	structAdd  = grains.Write[int64, int64]("Struct", "Add")
+	slowAdd    = grains.Write[int64, int64]("Slow", "Add")
 )
 
 func kinds() []*grains.Kind {
@@ -38,6 +39,10 @@ func kinds() []*grains.Kind {
 		grains.New("peers.Nested", grains.OnWrite(nestedAdd, func(s *quernv1.CounterEvent, _ *grains.Turn, delta *number) (*number, error) {
 			s.Value += delta.GetValue()
 			return wrapperspb.Int64(s.GetValue()), nil
+		})),
+		grains.New("Slow", grains.OnWrite(slowAdd, func(s *total, _ *grains.SlowTurn, delta int64) (int64, error) {
+			s.Value += delta
+			return s.Value, nil
 		})),
 		grains.New("Struct", grains.OnWrite(structAdd, func(s *total, _ *grains.Turn, delta int64) (int64, error) {
 			s.Value += delta
@@ -97,7 +102,9 @@ func TestCompareKinds(t *testing.T) {
 			for _, k := range kindCounters(t.Context(), node) {
 				all = append(all, Contender{k.name, load(callers, k.add)})
 			}
-			result, err := Compare(t.Context(), rounds, d, append(all, Contender{"Proto.Actor grain", load(callers, peer.Add)})...)
+			slow := func(key string, delta int64) (int64, error) { return slowAdd.Call(t.Context(), node, key, delta) }
+			all = append(all, Contender{"Proto.Actor grain", load(callers, peer.Add)}, Contender{"quern, handler that may wait", load(callers, slow)})
+			result, err := Compare(t.Context(), rounds, d, all...)
 			report(t, result, err)
 			t.Log("the same rounds, beside the struct kind:")
 			if err := result.From(1).Write(t.Output()); err != nil {
@@ -105,6 +112,7 @@ func TestCompareKinds(t *testing.T) {
 			}
 			figures.compare(name, "struct kind", result, 1, 2, 4)
 			figures.compare(name, "protobuf kind", result, 0, 2, 4)
+			figures.compare(name, "handler that may wait", result, 5, 2, 4)
 		})
 	}
 	figures.publish(t)

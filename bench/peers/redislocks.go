@@ -92,7 +92,7 @@ func (c *redisCaller) do(args ...string) (string, error) {
 	return answer, nil
 }
 
-// readRedis reads one answer that is no array.
+// readRedis reads one answer; of an array its length, which its elements follow.
 func readRedis(r *bufio.Reader) (string, error) {
 	line, err := r.ReadString('\n')
 	if err != nil {
@@ -103,7 +103,7 @@ func readRedis(r *bufio.Reader) (string, error) {
 		return "", errors.New("an empty answer")
 	}
 	switch line[0] {
-	case '+', ':':
+	case '+', ':', '*':
 		return line[1:], nil
 	case '-':
 		return "", errors.New(line[1:])
