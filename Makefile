@@ -65,11 +65,11 @@ test: services ## Run every test (PKG=… RUN=… RACE=1 TESTFLAGS=…)
 
 # Tests wait more than they compute, so that more of them run than there are
 # processors. The packages that wait most come first. go vet is a part of make lint.
-WAITING = ./internal/clusterfault ./internal/crashtest ./storage/postgres ./cmd/quern
+WAITING = ./internal/clusterfault ./internal/crashtest ./storage/postgres ./cmd/quern ./internal/deploy ./internal/listings
 
 # BRIEF=1 shortens some tests and leaves these to make test-long: clusters of processes
 # under faults, which take minutes of both processors, and what measures memory.
-LONG = ^(TestShared|TestReplicated|TestMemory|TestMemoryMoves|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestFloods)$$
+LONG = ^(TestShared|TestReplicated|TestMemory|TestMemoryMoves|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgrade|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestFloods)$$
 
 .PHONY: services
 services: redis consul postgres grpcio grpcurl prometheus chromium
@@ -84,7 +84,6 @@ test-long: services ## Run the tests that take minutes, and all tests under the 
 	$(MAKE) test RACE=1
 	nice -n -5 go test -tags=long -timeout=45m -p=1 -v ./internal/longtest ./internal/clusterfault ./internal/crashtest
 	CGO_ENABLED=1 GOFLAGS=-race go test -count=1 -timeout=45m ./internal/clusterfault # whose nodes have the race detector, too
-	go test -tags=long -timeout=15m -v -run='^TestKillKinds$$' ./internal/crashtest
 
 .PHONY: lint
 lint: lint-go lint-proto ## Check style, layering, formatting and the protocol's style

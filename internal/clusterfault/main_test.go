@@ -2,11 +2,14 @@ package clusterfault
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -101,7 +104,7 @@ func build(folder string) (err error) {
 			return err
 		}
 	}
-	if shifted = os.Getenv(shiftedEnv); shifted == "" {
+	if shifted = os.Getenv(shiftedEnv); shifted == "" && !skipped("TestBadDays", "TestClocksApart") {
 		shifted, err = nodeproc.Build(ctx, filepath.Join(folder, "shifted"), false, "shiftedclock")
 	}
 	if long && err == nil {
@@ -109,6 +112,16 @@ func build(folder string) (err error) {
 		err = buildReleased(ctx)
 	}
 	return err
+}
+
+// skipped reports whether the flag -skip leaves out all of these tests.
+func skipped(tests ...string) bool {
+	flag.Parse()
+	pattern := flag.Lookup("test.skip").Value.String()
+	return pattern != "" && !slices.ContainsFunc(tests, func(name string) bool {
+		matches, _ := regexp.MatchString(pattern, name)
+		return !matches
+	})
 }
 
 // buildReleased needs the released commit in this repository.

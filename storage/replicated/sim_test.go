@@ -592,6 +592,9 @@ func (s *sim) tickAndWork() {
 // many to try.
 func TestSimulation(t *testing.T) { //nolint:paralleltest // the randomness of package raft is set for the whole process
 	first, n := rand.Uint64()>>20, 60
+	if testing.Short() {
+		n = 12
+	}
 	if seeds, err := strconv.Atoi(os.Getenv("QUERN_SEEDS")); err == nil {
 		n = seeds
 	}
