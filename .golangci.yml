@@ -88,6 +88,9 @@ linters:
     rules:
       - path: _test\.go
         linters: [funlen, gosec, contextcheck, unparam]
+      - path: _test\.go
+        linters: [modernize]
+        text: stringsbuilder
       # Lengths that were checked, times, and the codec's own casts.
       - path: ^storage/(embedded|internal|postgres|replicated)/
         linters: [gosec]

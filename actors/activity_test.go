@@ -161,7 +161,7 @@ func TestHistory(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			time.Sleep(10 * time.Second)
+			time.Sleep(10 * time.Second) //nolint:forbidigo // in a bubble
 		}
 		points := r.Activity(t.Context()).GetPoints()
 		if len(points) != 360 {

@@ -22,7 +22,7 @@ const (
 type times [28]float64
 
 func (t *times) add(took time.Duration, n float64) {
-	t[min(bits.Len64(uint64(max(0, took)/time.Microsecond)), len(t)-1)] += n //nolint:gosec // not negative
+	t[min(bits.Len64(uint64(max(0, took)/time.Microsecond)), len(t)-1)] += n
 }
 
 func (t *times) merge(counts []uint64) {

@@ -3,6 +3,7 @@ package actors
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 )
 
 // The records of a shard, by the first byte of their keys. A name is a length
@@ -112,7 +113,7 @@ func parseTimerKey(b []byte) (timerKey, error) {
 // prefixEnd returns the lowest key above all that begin with prefix.
 func prefixEnd(prefix []byte) []byte {
 	end := append([]byte(nil), prefix...)
-	for i := len(end) - 1; i >= 0; i-- {
+	for i := range slices.Backward(end) {
 		if end[i] != 0xff {
 			end[i]++
 			return end[:i+1]

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -375,7 +376,7 @@ func (s *shard) check(g *grain, c *call, condition proto.Message) (err error) {
 
 // undoSteps undoes the changes of the steps, the last one first.
 func (s *shard) undoSteps() {
-	for i := len(s.undone.steps) - 1; i >= 0; i-- {
+	for i := range slices.Backward(s.undone.steps) {
 		u := &s.undone.steps[i]
 		if u.state != nil {
 			u.grain.state.Assign(u.state)

@@ -235,7 +235,7 @@ func timeout(deadline time.Time) uint32 {
 	if deadline.IsZero() {
 		return 0
 	}
-	return uint32(min(max(time.Until(deadline).Milliseconds(), 1), 1<<31))
+	return uint32(min(max(time.Until(deadline).Milliseconds(), 1), 1<<31)) //nolint:gosec // bounded
 }
 
 // assignNumbers gives numbers to the writes of a batch that have none. Writes for which

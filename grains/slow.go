@@ -118,7 +118,7 @@ func (c *slowCall[S, Q, A]) Run(ctx context.Context, identity kind.Identity) {
 func (c *slowCall[S, Q, A]) Failed() bool { return c.err != nil }
 
 // finish implements ended.
-func (c *slowCall[S, Q, A]) finish(t *kind.Turn, to proto.Message) (*state[S], *effects, error) {
+func (c *slowCall[S, Q, A]) finish(t *kind.Turn, to proto.Message) (*state[S], *effects, error) { //nolint:unused // called through a generic interface
 	if t.Decoded != nil {
 		t.Decoded(c.in)
 	}

@@ -130,5 +130,5 @@ func descriptorLimit() int64 {
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &lim) != nil {
 		return 0
 	}
-	return int64(min(uint64(lim.Cur), math.MaxInt64)) //nolint:unconvert // bounded; its type is not the same everywhere
+	return int64(min(uint64(lim.Cur), math.MaxInt64)) //nolint:gosec,unconvert // bounded; its type is not the same everywhere
 }

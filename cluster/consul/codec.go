@@ -27,8 +27,10 @@ func (k keys) leader() string    { return string(k) + "leader" }
 // order is the key with what a node was told.
 func (k keys) order(node string) string { return string(k) + "nodes/" + node }
 
-// replica is the key with a node's replica, candidate that of who stands under a session.
+// replica is the key with a node's replica.
 func (k keys) replica(node string) string { return string(k) + "replicas/" + node }
+
+// candidate is the key of who stands under a session.
 func (k keys) candidate(session cluster.Session) string {
 	return string(k) + "candidates/" + string(session)
 }

@@ -237,7 +237,7 @@ func (l *link) timeout(t *task) uint32 {
 	if t.deadline.IsZero() {
 		return 0
 	}
-	return uint32(min(max(t.deadline.Sub(l.now()).Milliseconds(), 1), 1<<31))
+	return uint32(min(max(t.deadline.Sub(l.now()).Milliseconds(), 1), 1<<31)) //nolint:gosec // bounded
 }
 
 // appendOperation is wire.AppendOperation, where a message that panics, as one

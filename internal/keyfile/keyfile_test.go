@@ -74,7 +74,7 @@ func state(t *testing.T, r *rand.Rand, kind string) []byte {
 		}
 		return encode(t, l)
 	default:
-		g := &storev1.GrainState{Version: 1 + r.Uint32N(3), State: []byte(fmt.Sprintf(`{"Balance":%d,"Name":%q}`, r.Int64(), "x"))}
+		g := &storev1.GrainState{Version: 1 + r.Uint32N(3), State: fmt.Appendf(nil, `{"Balance":%d,"Name":%q}`, r.Int64(), "x")}
 		if r.IntN(3) == 0 {
 			g.Type, g.State = r.Uint32()|1, []byte("\x0a\x0a1234567890")
 		}

@@ -92,7 +92,7 @@ var Metrics = []struct{ Name, Labels, Tells string }{
 }
 
 // metricTable has every metric.
-func metricTable(*source) (string, error) {
+func metricTable(*source) (string, error) { //nolint:unparam // as all tables
 	rows := [][]string{{"metric", "labels", ""}}
 	for _, m := range Metrics {
 		rows = append(rows, []string{code(m.Name), m.Labels, m.Tells})

@@ -48,7 +48,7 @@ func testActivity(t *testing.T) {
 	// next returns an answer that is made after what has happened until now.
 	next := func() *quernv1.MaintenanceServiceActivityResponse {
 		t.Helper()
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) //nolint:forbidigo // in a bubble
 		a, err := n.Activity(t.Context(), nil)
 		if err != nil {
 			t.Fatal(err)
@@ -104,7 +104,7 @@ func testActivity(t *testing.T) {
 		t.Fatalf("%d messages wait", len(messages))
 	}
 	mailCommand(t, n, handles.GrainWrite, handles.GrainDrop, messages[0].ID, nil)
-	time.Sleep(time.Minute) // until the wait has faded
+	time.Sleep(time.Minute) //nolint:forbidigo // in a bubble, until the wait has faded
 	if a := next(); len(a.GetTroubles()) != 0 || len(a.GetWaits()) != 0 {
 		t.Errorf("afterwards there is %v", a)
 	}

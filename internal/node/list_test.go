@@ -3,6 +3,7 @@ package node_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -74,7 +75,7 @@ func TestListThatIsCutOff(t *testing.T) {
 	for bad := range 4 {
 		var first *op.Submission
 		ends := make([]ended, 4)
-		for i := len(ends) - 1; i >= 0; i-- {
+		for i := range slices.Backward(ends) {
 			ends[i] = make(ended, 2)
 			s := submission(shard, ends[i])
 			if i == 2 {

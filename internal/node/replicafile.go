@@ -42,7 +42,7 @@ type replicaPeer struct {
 }
 
 // replicaID is written in hex: other programs round numbers above 2^53.
-type replicaID uint64
+type replicaID uint64 //nolint:recvcheck // as package encoding has it
 
 // MarshalText implements encoding.TextMarshaler.
 func (id replicaID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }

@@ -47,7 +47,7 @@ func (s *Store) Renew(ctx context.Context, member uint64, others []uint64) (*Sto
 	if err := s.options.folder().renew(member); err != nil {
 		return nil, err
 	}
-	return Open(s.options)
+	return Open(s.options) //nolint:contextcheck // it lasts until Close
 }
 
 // hasMajority reports whether a member passes a barrier.
