@@ -84,8 +84,7 @@ type stream struct {
 	held     int  // of them, as streamGather counts
 	large    bool // the reply to one of them can be large
 	credit   credit
-	batch    streamBatch // the one that is begun
-	incoming wire.Batch  // likewise
+	incoming *incomingBatch // nil while the stream is idle
 	early    earlyReplies
 	runner   op.CommandRunner // while a frame is worked off; may be nil
 	// leaseLost: replies were withheld, see checkLeases.

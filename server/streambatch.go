@@ -23,6 +23,13 @@ type streamBatch struct {
 	own    []byte // the requests, where they outlive their frame
 }
 
+// incomingBatch is the batch that the reader works on.
+type incomingBatch struct {
+	wire.Batch
+
+	begun streamBatch
+}
+
 // earlyReplies are replies to batches that the reader ran itself. They are not in the
 // stream's buffers yet, so that the reader need not lock these for each batch.
 type earlyReplies struct {
@@ -41,7 +48,10 @@ const flushAfter = 256
 
 // Batch implements wire.RequestVisitor.
 func (s *stream) Batch(encoded []byte) error {
-	in := &s.incoming
+	if s.incoming == nil {
+		s.incoming = new(incomingBatch)
+	}
+	in := &s.incoming.Batch
 	if err := wire.ReadBatch(encoded, in); err != nil {
 		return err //nolint:wrapcheck // explained by its caller
 	}
@@ -55,7 +65,7 @@ func (s *stream) Batch(encoded []byte) error {
 	if len(s.shards) > 0 {
 		s.submit() // what came before
 	}
-	b := &s.batch
+	b := &s.incoming.begun
 	b.fill(s, in, len(encoded))
 	if in.Hops > 0 && !s.fromNode {
 		b.refuse(s.grains.errNotNode())

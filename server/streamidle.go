@@ -4,8 +4,6 @@ import (
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
-
-	"github.com/quern-io/quern/internal/wire"
 )
 
 // idleNotifier is a transport that reports idleness, so that the stream can end its
@@ -87,7 +85,7 @@ func (s *stream) writeWhileAwake() {
 // The reader calls it when the client is idle.
 func (s *stream) releaseBuffers() {
 	s.gathered, s.shards = perShard[gathered]{}, nil
-	s.batch, s.incoming, s.early.replies = streamBatch{}, wire.Batch{}, nil // addEarly has taken the replies
+	s.incoming, s.early.replies = nil, nil // addEarly has taken the replies
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending > 0 || s.sending || s.out.len() > 0 {
