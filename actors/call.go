@@ -180,6 +180,10 @@ func (c *call) complete(err error) {
 	}
 	if err != nil {
 		c.home.activity.fail(err)
+		if c.task == taskOperation && c.reply != nil {
+			// It may be submitted again, and handlers count on an empty reply.
+			proto.Reset(c.reply)
+		}
 	}
 	if done := c.done; done != nil {
 		epoch := c.epoch

@@ -7,8 +7,12 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -234,5 +238,26 @@ func TestDrainWithoutALease(t *testing.T) {
 	}
 	if err := <-drained; err != nil {
 		t.Error(err)
+	}
+}
+
+// TestFencedTurnLeavesNoReply: a router submits an operation again with the same messages. What a turn
+// answered that was then fenced must not show through: here it would be a second holder.
+func TestFencedTurnLeavesNoReply(t *testing.T) {
+	t.Parallel()
+	r, store := newConfirmed(t)
+	r.serve(t, "k", 5, time.Minute)
+	if _, err := store.Raise(t.Context(), []storage.Raise{{Shard: r.shardOf("k"), Epoch: 6}}); err != nil {
+		t.Fatal(err)
+	}
+	var reply quernv1.LockServiceAcquireResponse
+	op := &handles.Operation{Method: handles.LockAcquire, Key: "k", Request: &quernv1.LockServiceAcquireRequest{Key: "k", Owner: "late", Ttl: durationpb.New(time.Hour)}, Reply: &reply}
+	if err := r.Invoke(t.Context(), op); !errors.Is(err, failure.NotOwner) {
+		t.Fatalf("under a former epoch: %v", err)
+	}
+	r.serve(t, "k", 7, time.Minute)
+	r.hold(t, "k", "holder", time.Hour)
+	if err := r.Invoke(t.Context(), op); err != nil || reply.GetHeld() || reply.GetToken() != 0 {
+		t.Errorf("while another one holds the lock: %v, %v", &reply, err)
 	}
 }
