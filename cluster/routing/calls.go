@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
@@ -31,6 +32,16 @@ type caller struct {
 	watches []int // of each
 }
 
+// put adds a connection, or replaces one.
+func (c *caller) put(i int, conn *grpc.ClientConn) {
+	if i == len(c.conns) {
+		c.conns, c.watches = append(c.conns, conn), append(c.watches, 0)
+		return
+	}
+	_ = c.conns[i].Close()
+	c.conns[i] = conn
+}
+
 // errEnded is returned for calls after Stop.
 var errEnded = errors.New("routing: stopped")
 
@@ -51,7 +62,9 @@ func (r *Router) conn(addr string, watch bool) (_ *grpc.ClientConn, done func(),
 	for watch && i < len(c.conns) && c.watches[i] >= connWatches {
 		i++
 	}
-	if i == len(c.conns) {
+	// After a failure gRPC refuses calls for a pause that grows to minutes, though the node may be back.
+	// Callers have pauses of their own.
+	if i == len(c.conns) || c.conns[i].GetState() == connectivity.TransientFailure {
 		conn, err := grpc.NewClient("passthrough:///"+addr,
 			grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(), grpc.WithContextDialer(r.dialer.call),
 			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second}),
@@ -59,7 +72,7 @@ func (r *Router) conn(addr string, watch bool) (_ *grpc.ClientConn, done func(),
 		if err != nil {
 			return nil, nil, fmt.Errorf("routing: %w", err)
 		}
-		c.conns, c.watches = append(c.conns, conn), append(c.watches, 0)
+		c.put(i, conn)
 	}
 	if !watch {
 		return c.conns[i], func() {}, nil

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -183,5 +184,33 @@ func TestMeantForAnother(t *testing.T) {
 				t.Errorf("%s for %q is answered by %q", name, to, by)
 			}
 		}
+	}
+}
+
+// TestCallsDialAnew: each call tries to reach a node that was away. gRPC alone would refuse calls during
+// pauses that grow to minutes.
+func TestCallsDialAnew(t *testing.T) {
+	t.Parallel()
+	a := newTestCluster().start(t, "a")
+	away, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer away.Close()
+	var dialed atomic.Int32
+	go func() {
+		for conn, err := away.Accept(); err == nil; conn, err = away.Accept() {
+			dialed.Add(1)
+			_ = conn.Close()
+		}
+	}()
+	const calls = 20
+	for range calls {
+		if _, err := a.Router.Describe(t.Context(), "b", away.Addr().String()); !errors.Is(err, failure.Unreachable) {
+			t.Fatal(err)
+		}
+	}
+	if n := dialed.Load(); n < calls/2 { // a call may hear of the failure before its connection does
+		t.Errorf("%d calls have dialed %d times", calls, n)
 	}
 }
