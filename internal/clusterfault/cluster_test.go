@@ -189,8 +189,10 @@ func (w *testCluster) start(node int) {
 
 func (w *testCluster) ready(node int) {
 	w.t.Helper()
-	if err := w.cluster.Ready(soon(w.t), node); err != nil {
-		w.t.Fatal(err)
+	began := time.Now()
+	w.check(w.cluster.Ready(soon(w.t), node))
+	if took := time.Since(began); long && took > 3*takeover {
+		w.t.Errorf("n%d was ready after %v", node, took)
 	}
 }
 

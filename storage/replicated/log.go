@@ -197,9 +197,10 @@ func termAmong(terms []place, base place, index uint64) uint64 {
 	return base.term
 }
 
-// forget drops entries from memory that were applied, if there are too many. l.mu is held.
+// forget drops entries from memory that were applied, if there are too many. Since it copies the
+// rest, it waits until a quarter are applied: after a start none is. l.mu is held.
 func (l *entryLog) forget() {
-	if l.recentSize <= l.o.recentBytes {
+	if l.recentSize <= l.o.recentBytes || l.recent[len(l.recent)/4].GetIndex() > l.applied {
 		return
 	}
 	n := 0

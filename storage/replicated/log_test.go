@@ -240,3 +240,26 @@ func TestLogNoticesMissingSync(t *testing.T) {
 	}
 	t.Error("100 runs without syncs noticed nothing")
 }
+
+// TestLongBacklog: applying a long log, as after a start, does not copy what is left for each entry.
+func TestLongBacklog(t *testing.T) {
+	t.Parallel()
+	l := &entryLog{o: logOptions{recentBytes: 1000}}
+	entries := make([]*raftpb.Entry, 10_000)
+	for i := range entries {
+		entries[i] = &raftpb.Entry{Index: new(uint64(i + 1)), Term: new(uint64(1)), Data: make([]byte, 100)}
+	}
+	if err := l.add(entries, new(logFile), 0, 1); err != nil {
+		t.Fatal(err)
+	}
+	copied := 0
+	for _, e := range entries {
+		before := len(l.recent)
+		if l.setApplied(e.GetIndex()); len(l.recent) < before {
+			copied += len(l.recent)
+		}
+	}
+	if copied > 4*len(entries) || l.recentSize > l.o.recentBytes {
+		t.Errorf("%d entries were copied, %d bytes are left", copied, l.recentSize)
+	}
+}
