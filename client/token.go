@@ -36,6 +36,8 @@ const tokenEvery = time.Second
 // tokens knows the client's token.
 type tokens struct {
 	ask func() (string, error) // nil where there is none
+	// showing keeps a former token from being shown after a later one.
+	showing sync.Mutex
 
 	mu    sync.Mutex // guards what follows
 	last  string
@@ -113,19 +115,27 @@ func (t callToken) GetRequestMetadata(context.Context, ...string) (map[string]st
 // RequireTransportSecurity implements credentials.PerRPCCredentials: mayShow decides.
 func (callToken) RequireTransportSecurity() bool { return false }
 
-// showToken tells the node the client's token, if it is another one than before.
+// showToken tells this stream's node the client's token, and a new one to all others, too: the former
+// one is perhaps withdrawn soon.
 func (st *stream) showToken() {
-	token, err := st.engine.tokens.get()
+	e := st.engine
+	e.tokens.showing.Lock()
+	defer e.tokens.showing.Unlock()
+	token, err := e.tokens.get()
 	if err != nil || token == "" {
 		return
 	}
-	st.engine.mu.Lock()
-	defer st.engine.mu.Unlock()
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	if token == st.token {
 		return
 	}
-	st.token = token
-	st.headRoom()
-	st.out.head = wire.AppendToken(st.out.head, token)
-	st.wakeWriter()
+	for _, to := range append([]*stream{st}, e.streams...) { // st is not among them at first
+		if to != nil && to.token != token {
+			to.token = token
+			to.headRoom()
+			to.out.head = wire.AppendToken(to.out.head, token)
+			to.wakeWriter()
+		}
+	}
 }
