@@ -50,12 +50,12 @@
 // # Moves
 //
 // A shard that is served here and belongs on another live member is offered to it,
-// drained, and released to it by name; some tens move at a time. The offer comes
+// drained, and released to it by name; they move in waves of a few. The offer comes
 // first: if the receiver does not answer, the shard goes on being served. A receiver
 // that cannot reach the authority refuses. After some failed offers the shard is
 // released without one, and the receiver waits for a lock delay. A drain that takes more than
 // half a second is taken back: the shard is served on with all that waits in it, and
-// moves later, after pauses that double. Leave does this for all shards at once, and after
+// moves later, after pauses that double. Leave does this for all shards, and after
 // some such drains releases a shard all the same.
 //
 // What takes time between the last answer of the one and the first of the other is writes,

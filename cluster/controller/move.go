@@ -12,10 +12,12 @@ import (
 )
 
 const (
-	// maxMoves bounds the shards that are moved together, unless the node leaves. The
-	// next ones follow when these were drained: what is released together costs the
-	// authority one change.
-	maxMoves = 32
+	// Shards move in waves of a movesPart of all, and of leastMoves at least. What is released
+	// together costs the authority one change, but each shard of a wave pauses for as long as all take.
+	leastMoves = 8
+	movesPart  = 32
+	// wavePatience is how long the next wave waits for news that the last one is served.
+	wavePatience = 200 * time.Millisecond
 	// gatherFor is how long drained shards wait for others of their move.
 	gatherFor = 5 * time.Millisecond
 	// moveRetry is the pause after a failed offer. After maxOfferFailures of them
@@ -54,6 +56,10 @@ type moves struct {
 	// the receivers have not been told yet.
 	givenUp map[uint32]givenUp
 	news    map[cluster.Incarnation]*news
+	// unserved are the shards of the last wave that their receivers do not serve yet, which
+	// counts until waveEnd.
+	unserved []uint32
+	waveEnd  time.Duration
 	// unplaced are offers of shards that perhaps do not belong here yet, as far as is known.
 	unplaced []unplaced
 	// offered is when shards were offered to this node that it does not serve yet.
@@ -113,11 +119,12 @@ func (c *core) moveShards(ctx context.Context) {
 	}
 	m.pending = false
 	alone := m.leaving != nil && !c.othersReady()
+	wave := c.nextWave(alone)
 	batches := make(map[cluster.Incarnation][]moving)
 	members := make(map[cluster.Incarnation]cluster.Member)
 	for i, epoch := range c.serving {
 		shard := uint32(i)
-		if _, moves := m.inProgress[shard]; epoch == 0 || moves || m.leaving == nil && len(m.inProgress) >= maxMoves {
+		if _, moves := m.inProgress[shard]; epoch == 0 || moves || len(m.inProgress) >= wave {
 			continue
 		}
 		to, ok := c.receiver(shard)
@@ -147,6 +154,24 @@ func (c *core) moveShards(ctx context.Context) {
 			must = m.leaving != nil && m.failures >= maxOfferFailures
 		}
 		c.ctl.running.Go(func() { c.ctl.handOver(ctx, members[id], batch, must, c.delay()) })
+	}
+}
+
+// nextWave returns how many shards may be in progress now. A node that leaves does not wait for waves where
+// moves go badly.
+func (c *core) nextWave(alone bool) int {
+	m := &c.moves
+	switch {
+	case m.leaving != nil && (alone || c.session == "" || m.failures > 0 || len(m.setbacks) > 0 || c.shardsConfirmed() > 0):
+		return len(c.serving)
+	case len(m.inProgress) > 0:
+		return 0
+	case len(m.unserved) > 0 && c.now() < m.waveEnd:
+		m.again(m.waveEnd)
+		return 0
+	default:
+		m.unserved = nil
+		return max(leastMoves, len(c.serving)/movesPart)
 	}
 }
 
@@ -303,6 +328,7 @@ func (c *core) drained(to cluster.Member, m moving, clean bool) {
 		of := givenUp{to, Offer{Shard: m.shard, Epoch: m.epoch, Handoff: m.handoff, GivenUp: true}}
 		c.moves.givenUp[m.shard] = of
 		c.moves.tell(of)
+		c.moves.unserved, c.moves.waveEnd = append(c.moves.unserved, m.shard), c.now()+wavePatience
 	}
 }
 

@@ -88,6 +88,11 @@ func (c *core) answerOffers() {
 				return c.now() > c.moves.offered[o.Shard]+placementPatience
 			}
 		}
+		for _, o := range u.offers {
+			if _, waits := c.moves.offered[o.Shard]; waits && !o.Served && !o.GivenUp {
+				c.moves.offered[o.Shard] = c.now() // its owner has served it until this answer
+			}
+		}
 		close(u.known)
 		return true
 	})
@@ -98,6 +103,8 @@ func (c *core) offered(from cluster.Incarnation, o Offer) {
 	of := lease.Offer{Shard: o.Shard, Epoch: o.Epoch, Handoff: idString(o.Handoff)}
 	switch {
 	case o.Served:
+		c.moves.unserved = slices.DeleteFunc(c.moves.unserved, func(shard uint32) bool { return shard == o.Shard })
+		c.moves.pending = true
 	case o.LockIndex != 0:
 		value := cluster.LockValue{Epoch: o.Epoch, Owner: from, Clean: cluster.CleanRelease{Receiver: c.ctl.cfg.Member.Incarnation, Handoff: o.Handoff}}
 		c.do(c.m.Freed(c.now(), o.Shard, lease.Lock{Index: o.LockIndex, Value: leaseValue(value)}))

@@ -84,6 +84,7 @@ func (b memberBackend) Offer(_ context.Context, in *quernv1.PeerServiceOfferRequ
 	for _, of := range in.GetOffers() {
 		if of.GetServed() {
 			b.member.heard(from, of) //nolint:contextcheck // streams outlive the call
+			offers = append(offers, controller.Offer{Shard: of.GetShard(), Epoch: of.GetEpoch(), Served: true})
 			continue
 		}
 		if len(of.GetHandoff()) != len(cluster.HandoffID{}) {
