@@ -79,11 +79,24 @@ consul: ## Find or fetch consul, which the tests of many nodes need
 	@scripts/consul.sh
 
 .PHONY: test-long
-test-long: services ## Run the tests that take minutes, and all tests under the race detector
-	$(MAKE) test
-	$(MAKE) test RACE=1
-	nice -n -5 go test -tags=long -timeout=45m -p=1 -v ./internal/longtest ./internal/clusterfault ./internal/crashtest
-	CGO_ENABLED=1 GOFLAGS=-race go test -count=1 -timeout=45m ./internal/clusterfault # whose nodes have the race detector, too
+test-long: ## Run what takes minutes: the four targets below, in about an hour
+	$(MAKE) -k -j1 test-whole test-race test-faults test-race-faults
+
+# With the tag long these have more tests, longer faults, and bounds in real time.
+TIMED = internal/clusterfault internal/crashtest internal/longtest
+
+.PHONY: test-whole test-race test-faults test-race-faults
+test-whole: ## Run the tests at their full size, but for those of test-faults
+	$(MAKE) test PKG="$$(go list ./... | grep -v $(addprefix -e ,$(TIMED)) | xargs)"
+
+test-race: ## Run the tests of .ci/run under the race detector
+	$(MAKE) test RACE=1 BRIEF=1
+
+test-faults: services ## Run processes under faults and at scale; needs a quiet machine
+	nice -n -5 go test -vet=off -tags=long -timeout=45m -p=1 -v $(addprefix ./,$(TIMED))
+
+test-race-faults: services ## Run clusters under faults whose nodes have the race detector
+	CGO_ENABLED=1 CGO_CFLAGS="-O0 -g0" GOFLAGS=-race go test -vet=off -count=1 -timeout=45m ./internal/clusterfault
 
 .PHONY: lint
 lint: lint-go lint-proto ## Check style, layering, formatting and the protocol's style
