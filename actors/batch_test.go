@@ -209,7 +209,7 @@ const (
 var (
 	rogueAdd = &handles.Method{Kind: "rogue", Procedure: handles.CounterAdd.Procedure, Write: true}
 	// rogueGarble changes the state, and its reply does not encode.
-	rogueGarble = &handles.Method{Kind: "rogue", Procedure: handles.LockGet.Procedure, Write: true}
+	rogueGarble = &handles.Method{Kind: "rogue", Procedure: handles.LockAcquire.Procedure, Write: true}
 	// counterGarble is no method of its kind.
 	counterGarble = &handles.Method{Kind: "counter", Procedure: handles.LockGet.Procedure, Write: true}
 )
@@ -236,8 +236,8 @@ func (s *rogueState) Apply(_ *actors.Turn, command, reply proto.Message) (bool, 
 	a, okay := reply.(*quernv1.CounterServiceAddResponse)
 	if !ok || !okay {
 		s.sum++
-		if garbled, ok := reply.(*quernv1.LockServiceGetResponse); ok {
-			garbled.Holders = []*quernv1.LockHolder{{Owner: "\xff"}}
+		if garbled, ok := reply.(*quernv1.LockServiceAcquireResponse); ok {
+			garbled.Owner = "\xff"
 		}
 		return true, nil
 	}

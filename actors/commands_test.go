@@ -34,7 +34,7 @@ func TestCommandThatFails(t *testing.T) {
 		}{
 			"panic":          {commandRogue("{x}a", deltaPanics), failure.HandlerFailed},
 			"refusal":        {commandRogue("{x}a", deltaRefused), failure.ConditionFailed},
-			"garbled reply":  {&command{method: rogueGarble, key: "{x}a", request: get, reply: &quernv1.LockServiceGetResponse{}}, failure.HandlerFailed},
+			"garbled reply":  {&command{method: rogueGarble, key: "{x}a", request: &quernv1.LockServiceAcquireRequest{Key: "{x}a"}, reply: &quernv1.LockServiceAcquireResponse{}}, failure.HandlerFailed},
 			"no such method": {&command{method: counterGarble, key: "{x}a", request: get, reply: &quernv1.LockServiceGetResponse{}}, failure.UnknownMethod},
 		} {
 			b := start(withRogue)

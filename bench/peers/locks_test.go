@@ -112,7 +112,7 @@ func TestReadRedis(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{
 		"+OK\r\n": "OK", ":1\r\n": "1", "$-1\r\n": "", "$0\r\n\r\n": "", "$4\r\na\r\nb\r\n": "a\r\nb",
-		"-ERR no\r\n": "ERR no", "*1\r\n": "unexpected", "\r\n": "an empty", "$4\r\nab": "EOF", "$x\r\n": "invalid", "": "EOF",
+		"-ERR no\r\n": "ERR no", "%1\r\n": "unexpected", "\r\n": "an empty", "$4\r\nab": "EOF", "$x\r\n": "invalid", "": "EOF",
 	} {
 		got, err := readRedis(bufio.NewReader(strings.NewReader(in)))
 		if err != nil {
