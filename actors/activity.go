@@ -36,7 +36,7 @@ type activity struct {
 	passed atomic.Uint64
 	_      [56]byte // each call reads the line above, which is hardly ever written
 	// failed counts calls that failed for no fault of their callers, by reason; the shards
-	// count those that were OVERLOADED.
+	// count those that they refuse as OVERLOADED.
 	failed [64]atomic.Uint64
 	kinds  []Kind
 
@@ -149,6 +149,10 @@ func (a *activity) fail(err error) {
 	switch e.Reason {
 	case failure.Internal, failure.HandlerFailed, failure.OutcomeUnknown, failure.StoreUnavailable:
 		a.failed[e.Reason].Add(1)
+	case failure.Overloaded:
+		if e.Unwrap() != nil { // the store has refused it
+			a.failed[e.Reason].Add(1)
+		}
 	default:
 	}
 }

@@ -103,7 +103,7 @@ func (r *Runtime) note(at time.Time) {
 	}
 	failed := func(reason failure.Reason, n uint64) {
 		if n > 0 {
-			point.Failed[reason.String()] = n
+			point.Failed[reason.String()] += n
 		}
 	}
 	failed(failure.Overloaded, sum.overloaded-h.last.overloaded)
