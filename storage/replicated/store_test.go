@@ -87,7 +87,6 @@ func (n *network) dial(from, to uint64) (net.Conn, error) {
 	n.conns[near] = from
 	n.serving.Go(func() {
 		_ = s.Serve(slowConn{far, n, to})
-		_ = near.Close()
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		delete(n.conns, near)
