@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -83,28 +84,35 @@ func (ctl *Controller) Highest(asks cluster.Incarnation, shards []uint32) []uint
 }
 
 // Offered accepts a peer's announcement that it will release shards to this node, or how far
-// it is. It returns ErrNoAuthority if this node could not lock them now. The peer stops serving
-// them afterwards, so Offered waits for a while until this node knows that they belong here.
+// it is. It returns ErrNoAuthority if this node could not lock them now, and another error if it
+// takes none. The peer stops serving them afterwards, so Offered waits for a while
+// until this node knows that they belong here.
 func (ctl *Controller) Offered(from cluster.Incarnation, offers []Offer) error {
 	if ctl.unanswered.Load() || !ctl.View().Fresh {
 		return ErrNoAuthority
 	}
-	known := make(chan struct{})
+	answer := make(chan error, 1)
 	ctl.events.offer(func(c *core) {
+		if !c.acceptsShards() && slices.ContainsFunc(offers, Offer.asks) {
+			answer <- errTakesNone
+			return
+		}
 		for _, offer := range offers {
 			ctl.epochs.note(offer.Shard, offer.Epoch, from)
 			c.offered(from, offer)
 		}
-		c.moves.unplaced = append(c.moves.unplaced, unplaced{offers, known})
+		c.moves.unplaced = append(c.moves.unplaced, unplaced{offers, answer})
 	})
 	timer := time.NewTimer(placementPatience)
 	defer timer.Stop()
 	select {
-	case <-known:
+	case err := <-answer:
+		return err
 	case <-timer.C:
+		return nil
 	case <-ctl.closed:
+		return ErrClosed
 	}
-	return nil
 }
 
 // EpochBumped tells that the runtime has raised the epoch of a shard that it

@@ -52,7 +52,8 @@
 // A shard that is served here and belongs on another live member is offered to it,
 // drained, and released to it by name; they move in waves of a few. The offer comes
 // first: if the receiver does not answer, the shard goes on being served. A receiver
-// that cannot reach the authority refuses. After some failed offers the shard is
+// that cannot reach the authority, or takes no shards, refuses; one that has accepted takes the
+// shard whatever changes meanwhile. After some failed offers the shard is
 // released without one, and the receiver waits for a lock delay. A drain that takes more than
 // half a second is taken back: the shard is served on with all that waits in it, and
 // moves later, after pauses that double. Leave does this for all shards, and after

@@ -107,6 +107,7 @@ func (c *core) round(ctx context.Context) {
 	c.putOrder(ctx)
 	c.probeMissing(ctx)
 	c.lead(ctx)
+	c.expireOffers()
 	c.applyPlacement()
 	c.answerOffers()
 	c.moveShards(ctx)
@@ -163,7 +164,7 @@ func (c *core) serve(d lease.Serve) {
 		ctl.moves.served(c.now(), c.now()-at)
 		c.tellServed(d.Shard, d.Epoch)
 	}
-	delete(c.moves.offered, d.Shard)
+	c.endOffer(d.Shard)
 	ctl.arrivals.served(d.Shard, d.Inherit.Handoff != "", time.Now())
 	ctl.cfg.Shards.Serve(Serving{Shard: d.Shard, Epoch: d.Epoch, Time: c.clocks[d.Shard], Until: d.Until})
 }

@@ -359,7 +359,7 @@ func (c *core) finishLeave() {
 	if l == nil || l.answered {
 		return
 	}
-	if c.shardsServed() == 0 && c.m.Holding() == 0 {
+	if c.shardsServed() == 0 && c.m.Holding() == 0 && len(c.moves.offered) == 0 {
 		l.answered = true
 		l.done <- nil
 		return

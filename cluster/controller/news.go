@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 
@@ -74,28 +75,49 @@ func (c *core) sendNews(ctx context.Context) {
 }
 
 // unplaced are offers whose shards may not belong here yet: the owner may know the placement
-// first. known is closed when this node knows it, too.
+// first. They are answered when this node knows it, too.
 type unplaced struct {
 	offers []Offer
-	known  chan struct{}
+	answer chan<- error // has room
 }
+
+var errTakesNone = errors.New("controller: this node takes no shards at present")
+
+// asks tells an offer from news of one.
+func (o Offer) asks() bool { return !o.Served && !o.GivenUp }
 
 // answerOffers answers the offers of shards that belong here.
 func (c *core) answerOffers() {
 	c.moves.unplaced = slices.DeleteFunc(c.moves.unplaced, func(u unplaced) bool {
 		for _, o := range u.offers {
-			if int(o.Shard) < len(c.want) && !c.want[o.Shard] && !o.Served && !o.GivenUp {
+			if o.asks() && int(o.Shard) < len(c.want) && c.placement.known.Node(o.Shard) != c.ctl.cfg.Member.Name {
 				return c.now() > c.moves.offered[o.Shard]+placementPatience
 			}
 		}
 		for _, o := range u.offers {
-			if _, waits := c.moves.offered[o.Shard]; waits && !o.Served && !o.GivenUp {
+			if _, waits := c.moves.offered[o.Shard]; waits && o.asks() {
 				c.moves.offered[o.Shard] = c.now() // its owner has served it until this answer
 			}
 		}
-		close(u.known)
+		u.answer <- nil
 		return true
 	})
+}
+
+// expireOffers forgets those that nothing has come of within a lock delay.
+func (c *core) expireOffers() {
+	for shard, at := range c.moves.offered {
+		if end := at + c.delay(); c.now() < end {
+			c.moves.again(end)
+		} else {
+			c.endOffer(shard)
+		}
+	}
+}
+
+func (c *core) endOffer(shard uint32) {
+	delete(c.moves.offered, shard)
+	c.placement.reapply = true
 }
 
 // offered handles an offer, or news of one.
@@ -111,7 +133,7 @@ func (c *core) offered(from cluster.Incarnation, o Offer) {
 	case o.GivenUp && c.ctl.cfg.Shared:
 		c.do(c.m.GivenUp(c.now(), of))
 	case !o.GivenUp:
-		c.moves.offered[o.Shard] = c.now()
+		c.moves.offered[o.Shard], c.placement.reapply = c.now(), true
 		c.do(c.m.Offered(c.now(), of))
 	}
 }

@@ -133,7 +133,10 @@ func (c *core) applyPlacement() {
 	c.placement.reapply = false
 	for shard := range c.want {
 		s := uint32(shard)
-		want := c.placement.known.Node(s) == c.ctl.cfg.Member.Name && (takes || c.serving[shard] != 0)
+		// Who has accepted an offer takes the shard, if only to hand it on: others would have to wait
+		// for its lock, and have no copy of its states.
+		_, offered := c.moves.offered[s]
+		want := offered && c.recordErr == nil || c.placement.known.Node(s) == c.ctl.cfg.Member.Name && (takes || c.serving[shard] != 0)
 		if want != c.want[shard] {
 			c.want[shard] = want
 			c.do(c.m.Want(c.now(), s, want))

@@ -3,6 +3,7 @@ package node_test
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 )
 
@@ -97,7 +99,17 @@ func (m *mover) lock(ctx context.Context) (release func()) {
 			m.w.Errorf("%s: the lock was held by two: %+v, %+v", m.key, held, got)
 		default:
 		}
-		m.until(ctx, func() error { return l.Release(ctx, held.Token) })
+		m.until(ctx, func() error {
+			err := l.Release(ctx, held.Token)
+			if errors.Is(err, failure.NotHolder) {
+				m.w.Errorf("%s: the lock was lost", m.key)
+				return nil
+			}
+			return err
+		})
+		if m.w.Failed() {
+			return
+		}
 		if got := <-next; got.Token <= held.Token {
 			m.w.Errorf("%s: the token %d follows %d", m.key, got.Token, held.Token)
 		}

@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"sync"
 	"testing"
@@ -63,6 +64,43 @@ func TestMemoryMoves(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestReceiverLeaves: a node stops while shards are on their way to it. They end up with a third one, and
+// have their states.
+func TestReceiverLeaves(t *testing.T) {
+	t.Parallel()
+	for _, step := range []string{"before the offer", "after the offer", "before the release", "after the release", "before the raise"} {
+		t.Run(step, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				w := newMoveWorld(t)
+				w.rows = nil
+				defer w.end()
+				owner, receiver := w.start("a"), w.start("b")
+				w.start("c")
+				count := func(want int64) {
+					time.Sleep(10 * time.Second) //nolint:forbidigo // in a bubble
+					for i := range 40 {
+						(&mover{w: w}).until(t.Context(), func() error {
+							value, err := handles.NewCounter(w, strconv.Itoa(i)).Add(t.Context(), 1)
+							if err == nil && value != want {
+								t.Fatalf("key %d is %d, want %d", i, value, want)
+							}
+							return err
+						})
+					}
+				}
+				count(1)
+				left := make(chan error)
+				w.crashAt(step, &moveNode{crash: func() { go func() { left <- receiver.controller.Leave(t.Context()) }() }})
+				if err := errors.Join(owner.controller.Leave(t.Context()), <-left); err != nil {
+					t.Error(err)
+				}
+				count(2)
+			})
+		})
+	}
 }
 
 // TestMemoryMoveCutOff: states are in the memory of two nodes, one of which crashes at some step
