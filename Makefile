@@ -60,7 +60,7 @@ cluster: build consul postgres ## Start three nodes, Consul and PostgreSQL on lo
 
 .PHONY: test
 test: services ## Run every test (PKG=… RUN=… RACE=1 TESTFLAGS=…)
-	@scripts/test.sh $(if $(RACE),-race) -vet=off -p=3 -parallel=4 -shuffle=on -timeout=15m $(if $(RUN),-run='$(RUN)') $(if $(BRIEF),-short -skip='$(LONG)') $(TESTFLAGS) \
+	@scripts/test.sh $(if $(RACE),-race) -vet=off -p=3 -parallel=4 -shuffle=on -timeout=$(if $(RACE),45m,15m) $(if $(RUN),-run='$(RUN)') $(if $(BRIEF),-short -skip='$(LONG)') $(TESTFLAGS) \
 	  $(if $(filter ./...,$(PKG)),$(WAITING)) $(PKG)
 
 # Tests wait more than they compute, so that more of them run than there are

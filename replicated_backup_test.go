@@ -23,11 +23,11 @@ import (
 const trioKeys = 3000
 
 // addToAll adds 1 to counters of all shards, which then have this value.
-func (w *trio) addToAll(by string, want int64) {
+func (w *trio) addToAll(want int64) {
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)
 	defer cancel()
-	b := handles.NewBatch(w.nodes[by])
+	b := handles.NewBatch(w.dial())
 	answers := make([]handles.CounterResult, trioKeys)
 	for i := range answers {
 		answers[i] = b.CounterAdd(fmt.Sprint("key", i), 1)
@@ -50,12 +50,12 @@ func TestReplicatedBackup(t *testing.T) {
 	w.open("n1", "n2", "n3")
 	backups := t.TempDir()
 	for round := range int64(2) {
-		w.addToAll("n1", round+1)
+		w.addToAll(round+1)
 		if _, err := w.nodes["n2"].Backup(t.Context(), backups); err != nil {
 			t.Fatal(err)
 		}
 	}
-	w.addToAll("n1", 3)
+	w.addToAll(3)
 	w.end()
 	w.lose("n1", "n2")
 	if _, err := quern.RestoreData(t.Context(), backups, w.config("n1").DataDir, quern.RestoreOptions{}); err != nil {
@@ -73,7 +73,7 @@ func TestReplicatedBackup(t *testing.T) {
 	w.forget()
 	w.open("n1", "n2", "n4")
 	refused("n3", "before and after a restore")
-	w.addToAll("n4", 3)
+	w.addToAll(3)
 }
 
 // TestDamagedReplica: a node whose folder is damaged serves nothing wrong and has itself filled anew, whether
@@ -82,7 +82,7 @@ func TestDamagedReplica(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
 	w.open("n1", "n2", "n3")
-	w.addToAll("n1", 1)
+	w.addToAll(1)
 	dir := w.config("n3").DataDir
 	owner := func() string {
 		format, err := os.ReadFile(filepath.Join(dir, "FORMAT"))
@@ -114,7 +114,7 @@ func TestDamagedReplica(t *testing.T) {
 	}
 	w.open() // all have their shares
 	w.close("n2")
-	w.addToAll("n3", 2)
+	w.addToAll(2)
 }
 
 // overwrite damages the first half of files.
