@@ -50,7 +50,7 @@ func TestReplicatedBackup(t *testing.T) {
 	w.open("n1", "n2", "n3")
 	backups := t.TempDir()
 	for round := range int64(2) {
-		w.addToAll(round+1)
+		w.addToAll(round + 1)
 		if _, err := w.nodes["n2"].Backup(t.Context(), backups); err != nil {
 			t.Fatal(err)
 		}
