@@ -172,7 +172,7 @@ func (s *shard) refusedSlow() error {
 }
 
 // slowIdle is how many goroutines wait for the next handler.
-const slowIdle = 1024
+const slowIdle = 64
 
 // slowWorkers are goroutines that have run a handler and wait for the next one: to grow a
 // new stack takes longer than a small handler.
