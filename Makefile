@@ -79,7 +79,7 @@ consul: ## Find or fetch consul, which the tests of many nodes need
 	@scripts/consul.sh
 
 .PHONY: test-long
-test-long: ## Run what takes minutes: the four targets below, in about an hour
+test-long: ## Run what takes minutes: the four targets below
 	$(MAKE) -k -j1 test-whole test-race test-faults test-race-faults
 
 # With the tag long these have more tests, longer faults, and bounds in real time.
