@@ -14,7 +14,9 @@ export CGO_ENABLED ?= 0
 ROOT := $(CURDIR)
 TOOL := go tool -modfile=$(ROOT)/tools/go.mod
 PLUGINS := $(ROOT)/.tools/bin
-LINTER := GOGC=400 $(ROOT)/.tools/golangci-lint/bin/golangci-lint
+# The linter's cache names files by their whole paths. Shared with another clone, it brings back findings
+# that no exclusion matches.
+LINTER := GOGC=400 GOLANGCI_LINT_CACHE=$(ROOT)/.tools/lint-cache $(ROOT)/.tools/golangci-lint/bin/golangci-lint
 WITH_PLUGINS := PATH="$(PLUGINS):$$PATH"
 BUF := cd proto && $(WITH_PLUGINS) buf
 
