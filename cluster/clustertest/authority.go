@@ -187,10 +187,14 @@ func (c *Client) Lead(ctx context.Context, s cluster.Session) (bool, error) {
 	defer cancel()
 	var leads bool
 	err := c.write(ctx, "take the lead", func(now time.Time) error {
+		k := key{cluster: c.cluster, kind: aLeader}
+		if s != "" && now.Before(c.consul.delays[k]) { // before the session, as in Acquire
+			return nil
+		}
 		if err := c.alive("take the lead", s); err != nil {
 			return err
 		}
-		v, _ := c.lock(key{cluster: c.cluster, kind: aLeader}, s, "", now)
+		v, _ := c.lock(k, s, "", now)
 		leads = v == cluster.Done
 		return nil
 	})

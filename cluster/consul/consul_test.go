@@ -121,6 +121,9 @@ func (h hands) Save(testing.TB) func(testing.TB) {
 func TestFakeIsAlike(t *testing.T) {
 	t.Parallel()
 	seed := rand.Uint64()
+	if testing.Short() {
+		seed = 7542770880251593356 // a lost session asks for a lead that is delayed
+	}
 	if text := os.Getenv("QUERN_SEED"); text != "" {
 		var err error
 		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
