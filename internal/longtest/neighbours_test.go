@@ -4,6 +4,7 @@ package longtest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -69,18 +70,23 @@ var neighbours = map[string]func(addr string) error{
 		})
 	},
 	"10,000 idle connections": func(addr string) error {
+		var all []net.Conn // or the collector closes them
 		for range 10_000 {
 			conn, err := net.Dial("tcp", addr)
 			if err != nil {
 				return err
 			}
+			all = append(all, conn)
 			// The preface of HTTP/2 and empty settings.
 			if _, err := conn.Write([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00")); err != nil {
 				return err
 			}
 		}
 		fmt.Println(begun)
-		select {}
+		for _, conn := range all {
+			_, _ = io.Copy(io.Discard, conn)
+		}
+		return errors.New("the node has closed all connections")
 	},
 }
 
@@ -220,7 +226,9 @@ func neighbour(t *testing.T, kind, addr string) (stop func()) {
 	}
 	return func() {
 		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
+		if err := cmd.Wait(); cmd.ProcessState.Exited() {
+			t.Errorf("the neighbour has ended by itself: %v", err)
+		}
 	}
 }
 
