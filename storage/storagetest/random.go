@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -143,10 +144,14 @@ func (p *player) commitSome() {
 func (p *player) readSome() {
 	shard := p.shard()
 	var keys []string
+	every := 1 + p.rng.IntN(6)
 	for i := range 60 {
-		if p.rng.IntN(6) == 0 {
+		if p.rng.IntN(every) == 0 {
 			keys = append(keys, name(i))
 		}
+	}
+	if p.rng.IntN(2) == 0 {
+		slices.Reverse(keys)
 	}
 	want := map[string]string{}
 	for _, key := range keys {

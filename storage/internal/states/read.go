@@ -2,20 +2,36 @@ package states
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2"
 )
 
 // Read looks keys up in the tails and then in pebble. It returns with how many it is done.
-func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) (int, error) {
+func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) (done int, err error) {
 	// The tails are loaded first: what they do not have any more by the time
 	// pebble is asked, pebble has.
 	t := d.tails.Load()
+	get := d.get
+	if len(keys) >= manyKeys && slices.IsSortedFunc(keys, bytes.Compare) {
+		var c cursor
+		c.Iterator, err = d.pebble.NewIter(&pebble.IterOptions{
+			LowerBound: appendStateKey(nil, shard, keys[0]),
+			UpperBound: append(appendStateKey(nil, shard, keys[len(keys)-1]), 0),
+		})
+		if err != nil {
+			return 0, fmt.Errorf("read shard %d: %w", shard, err)
+		}
+		defer func() { err = cmp.Or(err, c.Close()) }()
+		c.First()
+		get = c.get
+	}
 	var buf []byte
 	for i, key := range keys {
 		value, deleted, ok := t.get(shard, key)
@@ -26,11 +42,32 @@ func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) 
 			continue
 		}
 		buf = appendStateKey(buf[:0], shard, key)
-		if err := d.get(buf, i, found); err != nil {
+		if err := get(buf, i, found); err != nil {
 			return i, fmt.Errorf("read shard %d: %w", shard, err)
 		}
 	}
 	return len(keys), nil
+}
+
+// manyKeys is from how many keys on a cursor is cheaper than a look for each.
+const manyKeys = 16
+
+// cursor looks up keys in rising order, as an import has them. Those that are not there mostly
+// cost one comparison.
+type cursor struct{ *pebble.Iterator }
+
+func (c cursor) get(key []byte, i int, found func(i int, value []byte)) error {
+	if c.Valid() && bytes.Compare(c.Key(), key) < 0 {
+		c.SeekGE(key)
+	}
+	if !c.Valid() || !bytes.Equal(c.Key(), key) {
+		return c.Error()
+	}
+	value, err := c.ValueAndErr()
+	if err == nil {
+		found(i, value)
+	}
+	return err
 }
 
 // Reader calls its argument with one DB after another, until one has not failed under it.
