@@ -32,12 +32,11 @@ func (r *Runtime) ExportKeys(ctx context.Context, q *quernv1.TransferServiceExpo
 	}
 	p := &exporter{r: r, q: q, out: new(quernv1.TransferServiceExportResponse)}
 	err := p.page(ctx)
-	_, told := err.(*failure.Error) //nolint:errorlint // made here
 	switch {
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
-	case err != nil && !told:
-		err = unreadable(err)
+	case err != nil:
+		err = unlisted(err)
 	}
 	return p.out, err
 }
@@ -156,7 +155,7 @@ func (r *Runtime) countKeys(ctx context.Context, name, prefix string) (uint64, e
 	from := appendStateKey(nil, name, prefix)
 	shards, n := 0, 0
 	for shards < len(r.shards) && n < enough {
-		err := r.store.Scan(ctx, uint32(shards), from, prefixEnd(from), func([]byte, []byte) bool {
+		err := r.records.Scan(ctx, uint32(shards), from, prefixEnd(from), func([]byte, []byte) bool {
 			n++
 			return true
 		})

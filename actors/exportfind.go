@@ -34,7 +34,7 @@ func (r *Runtime) storedKinds(ctx context.Context) ([]string, error) {
 		for _, table := range []byte{tableState, tableDedup, tableGuard, tableMail} {
 			for from := []byte{table}; from != nil; {
 				next := []byte(nil)
-				err := r.store.Scan(ctx, shard, from, []byte{table + 1}, func(key, _ []byte) bool {
+				err := r.records.Scan(ctx, shard, from, []byte{table + 1}, func(key, _ []byte) bool {
 					name, ok := cutName(key[1:])
 					if ok && name[0] != '$' {
 						names[string(name)] = struct{}{}
@@ -142,7 +142,7 @@ func (t *tableScan) keys(ctx context.Context) (parts []shardPart, err error) {
 	for from := t.base; from != nil; {
 		var group []byte // of the next length
 		size := 0
-		err := t.r.store.Scan(ctx, t.shard, from, prefixEnd(t.base), func(record, _ []byte) bool {
+		err := t.r.records.Scan(ctx, t.shard, from, prefixEnd(t.base), func(record, _ []byte) bool {
 			if key, ok := cutName(record[len(t.base):]); ok {
 				size = len(key)
 				group = binary.AppendUvarint(bytes.Clone(t.base), uint64(len(key)))
@@ -187,7 +187,7 @@ func (t *tableScan) scan(ctx context.Context, group []byte, size int, exact bool
 	cut, most := false, shareOf(t.q.Most, len(t.r.shards))
 	for from != nil && bytes.Compare(from, to) < 0 {
 		same, again := 0, false
-		err = t.r.store.Scan(ctx, t.shard, from, to, func(record, _ []byte) bool {
+		err = t.r.records.Scan(ctx, t.shard, from, to, func(record, _ []byte) bool {
 			key := record[len(group):]
 			if exact {
 				key = key[:size]

@@ -22,7 +22,7 @@ import (
 // eachPosted calls visit with the messages that a shard has to other shards.
 func (r *Runtime) eachPosted(ctx context.Context, shard uint32, visit func(number uint64, l *letter, record []byte)) error {
 	var broken error
-	err := r.store.Scan(ctx, shard, []byte{tableOutbox}, []byte{tableOutbox + 1}, func(key, value []byte) bool {
+	err := r.records.Scan(ctx, shard, []byte{tableOutbox}, []byte{tableOutbox + 1}, func(key, value []byte) bool {
 		if len(key) != 1+4+8 {
 			broken = errRecordKey
 			return false
@@ -45,7 +45,7 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 	r := p.r
 	found, paused := make([]map[string][]comingLetter, len(r.shards)), make([]bool, len(r.shards))
 	err := r.eachShard(func(shard uint32) error {
-		err := r.store.Read(ctx, shard, [][]byte{{tablePause}}, func(int, []byte) { paused[shard] = true })
+		err := r.records.Read(ctx, shard, [][]byte{{tablePause}}, func(int, []byte) { paused[shard] = true })
 		if err != nil {
 			return err //nolint:wrapcheck // explained by its caller
 		}
@@ -104,7 +104,7 @@ func (p *exporter) readWhole(ctx context.Context, shard uint32, record *quernv1.
 	var state []byte
 	read := func(key []byte, to *[]byte) error {
 		*to = nil
-		return p.r.store.Read(ctx, shard, [][]byte{key}, func(_ int, value []byte) { *to = append([]byte{}, value...) }) //nolint:wrapcheck // explained by its caller
+		return p.r.records.Read(ctx, shard, [][]byte{key}, func(_ int, value []byte) { *to = append([]byte{}, value...) }) //nolint:wrapcheck // explained by its caller
 	}
 	around, err := p.readAround(ctx, shard, record.GetKey())
 	for err == nil {
@@ -156,7 +156,7 @@ func (p *exporter) readAround(ctx context.Context, shard uint32, key string) (fo
 		for i, l := range coming {
 			marks[i] = binary.BigEndian.AppendUint32([]byte{tableTaken}, l.from)
 		}
-		if err := p.r.store.Read(ctx, shard, marks, func(i int, value []byte) { add(marks[i], value) }); err != nil {
+		if err := p.r.records.Read(ctx, shard, marks, func(i int, value []byte) { add(marks[i], value) }); err != nil {
 			return nil, err //nolint:wrapcheck // explained by its caller
 		}
 	}
@@ -165,7 +165,7 @@ func (p *exporter) readAround(ctx context.Context, shard uint32, key string) (fo
 		prefixes = append(prefixes, mailPrefix(nil, p.name, key))
 	}
 	for _, prefix := range prefixes {
-		if err := p.r.store.Scan(ctx, shard, prefix, prefixEnd(prefix), add); err != nil {
+		if err := p.r.records.Scan(ctx, shard, prefix, prefixEnd(prefix), add); err != nil {
 			return nil, err //nolint:wrapcheck // as above
 		}
 	}

@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"math"
@@ -312,7 +311,7 @@ func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCom
 		for _, i := range places {
 			keys.add(r.kinds[index].Name(), records[i].GetKey())
 		}
-		if err := r.readNear(ctx, shard, keys.keys, func(n int, value []byte) { states[n] = append([]byte{}, value...) }); err != nil {
+		if err := r.records.Read(ctx, shard, keys.keys, func(n int, value []byte) { states[n] = append([]byte{}, value...) }); err != nil {
 			return err
 		}
 		look := r.newLook(index)
@@ -326,7 +325,7 @@ func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCom
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case err != nil:
-		return nil, unreadable(err)
+		return nil, unlisted(err)
 	}
 	for i, err := range failures {
 		if err != nil {
@@ -334,43 +333,6 @@ func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCom
 		}
 	}
 	return out, nil
-}
-
-// readNear is storage.Store.Read for keys of which most are neighbours, or are not there: it
-// looks at what is between the first and the last, unless that is much more than was asked for.
-func (r *Runtime) readNear(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
-	order := make([]int, len(keys))
-	for i := range order {
-		order[i] = i
-	}
-	slices.SortFunc(order, func(a, b int) int { return bytes.Compare(keys[a], keys[b]) })
-	type one struct {
-		i     int
-		value []byte
-	}
-	var there []one
-	at, seen := 0, 0
-	last := append(bytes.Clone(keys[order[len(order)-1]]), 0)
-	err := r.store.Scan(ctx, shard, keys[order[0]], last, func(key, value []byte) bool {
-		for at < len(order) && bytes.Compare(keys[order[at]], key) < 0 {
-			at++
-		}
-		for ; at < len(order) && bytes.Equal(keys[order[at]], key); at++ {
-			there = append(there, one{order[at], bytes.Clone(value)})
-		}
-		seen++
-		return seen <= 2*len(keys)
-	})
-	if err != nil {
-		return err //nolint:wrapcheck // as that of Read
-	}
-	if seen > 2*len(keys) {
-		return r.store.Read(ctx, shard, keys, found) //nolint:wrapcheck // stands in for it
-	}
-	for _, t := range there {
-		found(t.i, t.value)
-	}
-	return nil
 }
 
 // compare returns what an import of a key would find beside a stored state.

@@ -64,7 +64,7 @@ func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery) (page []FoundKey, n
 	case ctx.Err() != nil:
 		return nil, "", ctx.Err()
 	case err != nil:
-		return nil, "", unreadable(err)
+		return nil, "", unlisted(err)
 	}
 	look, size := r.newLook(index), 0
 	page = make([]FoundKey, 0, min(len(records), q.Most))
@@ -114,7 +114,7 @@ func (r *Runtime) readStates(ctx context.Context, shard uint32, name string, q *
 	named := len(prefix) - len(q.Prefix)
 	most, mostBytes := shareOf(q.Most, len(r.shards)), pageBytes/len(r.shards)
 	keys := make([]byte, 0, most*(len(q.Prefix)+usualKey))
-	err := r.store.Scan(ctx, shard, from, to, func(key, value []byte) bool {
+	err := r.records.Scan(ctx, shard, from, to, func(key, value []byte) bool {
 		if p.cut = len(p.ends) >= most || len(keys)+len(p.states) >= mostBytes; p.cut {
 			return false
 		}
@@ -142,7 +142,7 @@ func shareOf(most, shards int) int {
 // pageReaders is how many shards are read at a time. Reads of a store in this process leave half of the
 // processors to calls.
 func (r *Runtime) pageReaders() int {
-	if _, shared := r.store.(storage.Witness); shared {
+	if _, shared := r.store.(storage.Witness); shared || r.scattered() {
 		return remoteReaders
 	}
 	return max(1, runtime.GOMAXPROCS(0)/2)
@@ -323,63 +323,4 @@ func (l *stateLook) apply(key string, command, reply proto.Message) (changed boo
 	}
 	l.turn.Enter(key)
 	return l.state.Apply(l.turn, command, reply)
-}
-
-// commitChanges returns when the store has all that was answered before. A durable one has it
-// already.
-func (r *Runtime) commitChanges(ctx context.Context) error {
-	if r.gated {
-		return nil
-	}
-	committed := make(chan struct{}, len(r.shards))
-	for _, s := range r.shards {
-		s.box.post(func() { s.awaitCommit(committed) })
-	}
-	for range r.shards {
-		r.committer.commitNow()
-		select {
-		case <-committed:
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-r.courier.ctx.Done():
-			return errStopping
-		}
-	}
-	return nil
-}
-
-// commitWaiter wants to know when a shard has made so many commits.
-type commitWaiter struct {
-	after uint64
-	done  chan<- struct{}
-}
-
-// awaitCommit tells done when what has changed until now is committed.
-func (s *shard) awaitCommit(done chan<- struct{}) {
-	after := s.commits
-	if s.gate.inFlight {
-		after++
-	}
-	if len(s.gate.dirtyGrains) > 0 {
-		after++
-	}
-	s.commitWaiters = append(s.commitWaiters, commitWaiter{after, done})
-	s.tellCommitWaiters()
-	s.needsFlush = true
-}
-
-// commitEnded counts a commit that has its verdict, or had nothing to write.
-func (s *shard) commitEnded() {
-	s.commits++
-	s.tellCommitWaiters()
-}
-
-func (s *shard) tellCommitWaiters() {
-	s.commitWaiters = slices.DeleteFunc(s.commitWaiters, func(w commitWaiter) bool {
-		if w.after > s.commits {
-			return false
-		}
-		w.done <- struct{}{} // has room for all shards
-		return true
-	})
 }

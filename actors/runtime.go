@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -96,6 +97,9 @@ type Config struct {
 	OnFenced func(shard uint32, epoch, known uint64)
 	// Carrier takes messages to shards of other nodes; nil where there are none.
 	Carrier Carrier
+	// ReadAtOwner calls [Runtime.ReadOwned] of the node that owns a shard; nil where there are no
+	// others. It is used only where the store is not durable, and so not shared.
+	ReadAtOwner func(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error)
 	// Logger gets changes of state and defects; nil discards them.
 	Logger *slog.Logger
 	// Metrics gets the runtime's metrics; nil registers none.
@@ -146,6 +150,7 @@ func (c Config) withDefaults() (Config, error) {
 type Runtime struct {
 	cfg              Config
 	store            storage.Store
+	records          recordReader // of all shards, whoever owns them
 	log              *slog.Logger
 	kinds            []Kind          // the last is that of the sessions
 	kindNames        []kindName      // aliases, too
@@ -224,6 +229,9 @@ func New(cfg Config) (*Runtime, error) {
 	if !r.gated {
 		r.committer.pace = relaxedPace
 		r.passes = cfg.Carrier == nil && cfg.Now == nil
+	}
+	if r.records = r.store; r.scattered() {
+		r.records = atOwners{r}
 	}
 	r.epochRaiser.rt = r
 	r.confirmer.witness = cfg.Witness

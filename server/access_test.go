@@ -193,6 +193,7 @@ var rightsOf = map[string][]string{
 	"PeerService/Deliver":             nil,
 	"PeerService/Describe":            nil,
 	"PeerService/PauseShards":         nil,
+	"PeerService/Read":                nil,
 	"PeerService/Copy":                nil,
 }
 

@@ -2,11 +2,11 @@ package server
 
 import (
 	"context"
+	"path"
 	"strconv"
 	"time"
 
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -33,13 +33,14 @@ type Peer interface {
 	CloseSessionHere(shard uint32, id string, done func(epoch uint64, err error))
 	// ClusterID is the id of the cluster, which nodes that connect look for.
 	ClusterID() []byte
-	// Offer, Copy, Highest, Deliver, Describe and PauseShards are PeerService's.
+	// Offer, Copy, Highest, Deliver, Describe, PauseShards and Read are PeerService's.
 	Offer(ctx context.Context, in *quernv1.PeerServiceOfferRequest) (*quernv1.PeerServiceOfferResponse, error)
 	Copy(ctx context.Context, in *quernv1.PeerServiceCopyRequest) (*quernv1.PeerServiceCopyResponse, error)
 	Highest(ctx context.Context, in *quernv1.PeerServiceHighestRequest) (*quernv1.PeerServiceHighestResponse, error)
 	Deliver(ctx context.Context, in *quernv1.PeerServiceDeliverRequest) (*quernv1.PeerServiceDeliverResponse, error)
 	Describe(ctx context.Context, in *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error)
 	PauseShards(ctx context.Context, in *quernv1.PeerServicePauseShardsRequest) (*quernv1.PeerServicePauseShardsResponse, error)
+	Read(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error)
 }
 
 const (
@@ -161,52 +162,24 @@ func watchHops(ctx context.Context) uint32 {
 // peerMethods are those of PeerService, over gRPC alone, where the backend is one of
 // several nodes.
 var peerMethods = []endpoint{
-	unary(&handles.Method{Kind: "peer", Name: "Offer", Procedure: quernv1.PeerService_Offer_FullMethodName}, peerOffer),
-	unary(&handles.Method{Kind: "peer", Name: "Copy", Procedure: quernv1.PeerService_Copy_FullMethodName}, peerCopy),
-	unary(&handles.Method{Kind: "peer", Name: "Highest", Procedure: quernv1.PeerService_Highest_FullMethodName}, peerHighest),
-	unary(&handles.Method{Kind: "peer", Name: "Deliver", Procedure: quernv1.PeerService_Deliver_FullMethodName}, peerDeliver),
-	unary(&handles.Method{Kind: "peer", Name: "Describe", Procedure: quernv1.PeerService_Describe_FullMethodName}, peerDescribe),
-	unary(&handles.Method{Kind: "peer", Name: "PauseShards", Procedure: quernv1.PeerService_PauseShards_FullMethodName}, peerPauseShards),
+	peerMethod(quernv1.PeerService_Offer_FullMethodName, Peer.Offer),
+	peerMethod(quernv1.PeerService_Copy_FullMethodName, Peer.Copy),
+	peerMethod(quernv1.PeerService_Highest_FullMethodName, Peer.Highest),
+	peerMethod(quernv1.PeerService_Deliver_FullMethodName, Peer.Deliver),
+	peerMethod(quernv1.PeerService_Describe_FullMethodName, Peer.Describe),
+	peerMethod(quernv1.PeerService_PauseShards_FullMethodName, Peer.PauseShards),
+	peerMethod(quernv1.PeerService_Read_FullMethodName, Peer.Read),
 }
 
-func peerOffer(ctx context.Context, c *caller, in *quernv1.PeerServiceOfferRequest) (*quernv1.PeerServiceOfferResponse, error) {
-	return askAsNode(ctx, c, in, func(ctx context.Context) (*quernv1.PeerServiceOfferResponse, error) { return c.peers.Offer(ctx, in) })
-}
-
-func peerCopy(ctx context.Context, c *caller, in *quernv1.PeerServiceCopyRequest) (*quernv1.PeerServiceCopyResponse, error) {
-	return askAsNode(ctx, c, in, func(ctx context.Context) (*quernv1.PeerServiceCopyResponse, error) { return c.peers.Copy(ctx, in) })
-}
-
-func peerHighest(ctx context.Context, c *caller, in *quernv1.PeerServiceHighestRequest) (*quernv1.PeerServiceHighestResponse, error) {
-	return askAsNode(ctx, c, in, func(ctx context.Context) (*quernv1.PeerServiceHighestResponse, error) {
-		return c.peers.Highest(ctx, in)
-	})
-}
-
-func peerDeliver(ctx context.Context, c *caller, in *quernv1.PeerServiceDeliverRequest) (*quernv1.PeerServiceDeliverResponse, error) {
-	return askAsNode(ctx, c, in, func(ctx context.Context) (*quernv1.PeerServiceDeliverResponse, error) {
-		return c.peers.Deliver(ctx, in)
-	})
-}
-
-func peerDescribe(ctx context.Context, c *caller, in *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error) {
-	return askAsNode(ctx, c, in, func(ctx context.Context) (*quernv1.PeerServiceDescribeResponse, error) {
-		return c.peers.Describe(ctx, in)
-	})
-}
-
-func peerPauseShards(ctx context.Context, c *caller, in *quernv1.PeerServicePauseShardsRequest) (*quernv1.PeerServicePauseShardsResponse, error) {
-	return askAsNode(ctx, c, in, func(ctx context.Context) (*quernv1.PeerServicePauseShardsResponse, error) {
-		return c.peers.PauseShards(ctx, in)
-	})
-}
-
-// askAsNode is ask for what only nodes may.
-func askAsNode[R any](ctx context.Context, c *caller, in proto.Message, call func(context.Context) (*R, error)) (*R, error) {
-	return ask(ctx, c, in, func(ctx context.Context, _ *handles.Origin) (*R, error) {
-		if !c.fromNode(ctx) {
-			return nil, c.errNotNode()
-		}
-		return call(ctx)
+// peerMethod returns the endpoint of a method that only nodes may call.
+func peerMethod[Q, R any, PQ message[Q]](procedure string, do func(Peer, context.Context, *Q) (*R, error)) endpoint {
+	m := &handles.Method{Kind: "peer", Name: path.Base(procedure), Procedure: procedure}
+	return unary[Q, R, PQ](m, func(ctx context.Context, c *caller, in *Q) (*R, error) {
+		return ask(ctx, c, PQ(in), func(ctx context.Context, _ *handles.Origin) (*R, error) {
+			if !c.fromNode(ctx) {
+				return nil, c.errNotNode()
+			}
+			return do(c.peers, ctx, in)
+		})
 	})
 }

@@ -41,6 +41,10 @@ func (member) Copy(context.Context, *quernv1.PeerServiceCopyRequest) (*quernv1.P
 	return &quernv1.PeerServiceCopyResponse{}, nil
 }
 
+func (member) Read(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
+	return &quernv1.PeerServiceReadResponse{}, nil
+}
+
 func (member) PauseShards(context.Context, *quernv1.PeerServicePauseShardsRequest) (*quernv1.PeerServicePauseShardsResponse, error) {
 	return &quernv1.PeerServicePauseShardsResponse{}, nil
 }

@@ -230,6 +230,25 @@ func (r *Router) Carry(ctx context.Context, to, from uint32, numbers []uint64, m
 	return err
 }
 
+// ReadAtOwner asks the owner of a shard for records. It fails as Offer does, and with
+// UNKNOWN_METHOD if the owner's release gives none.
+func (r *Router) ReadAtOwner(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
+	owner := r.table.at(in.GetShard())
+	if owner.peer == nil {
+		return nil, r.notOwner(in.GetShard())
+	}
+	known := true // as in Copy
+	out, err := call(ctx, r, owner.peer.peerKey, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceReadResponse, error) {
+		out, err := quernv1.NewPeerServiceClient(c).Read(ctx, in, o)
+		known = status.Code(err) != codes.Unimplemented
+		return out, err //nolint:wrapcheck // for call
+	})
+	if !known {
+		return nil, failure.New(failure.UnknownMethod, "%s has a release that cannot list the keys in its memory: upgrade it", owner.peer.node)
+	}
+	return out, err
+}
+
 // routesOf asks a node for its table.
 func (r *Router) routesOf(ctx context.Context, to peerKey, version uint64) (*quernv1.ClusterServiceRoutesResponse, error) {
 	return call(ctx, r, to, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.ClusterServiceRoutesResponse, error) {

@@ -330,6 +330,11 @@ func (n *node) Offer(context.Context, *quernv1.PeerServiceOfferRequest) (*quernv
 	return &quernv1.PeerServiceOfferResponse{}, nil
 }
 
+// Read implements server.Peer.
+func (n *node) Read(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
+	return &quernv1.PeerServiceReadResponse{}, nil
+}
+
 // PauseShards implements server.Peer.
 func (n *node) PauseShards(context.Context, *quernv1.PeerServicePauseShardsRequest) (*quernv1.PeerServicePauseShardsResponse, error) {
 	return &quernv1.PeerServicePauseShardsResponse{}, nil

@@ -23,10 +23,9 @@ const (
 )
 
 // ListKeys returns a page of the keys of a kind. It fails with UNKNOWN_KIND, INVALID_FIELD and
-// STORE_UNAVAILABLE, and in a cluster whose nodes keep states in their own memory with
-// UNKNOWN_METHOD.
+// STORE_UNAVAILABLE.
 func (n *Node) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
-	if err := n.checkPage(in.GetPrefix(), in.GetLimit(), MaxPage); err != nil {
+	if err := checkPage(in.GetPrefix(), in.GetLimit(), MaxPage); err != nil {
 		return nil, err
 	}
 	q := &actors.KeyQuery{Kind: in.GetKind(), Prefix: in.GetPrefix(), After: in.GetAfter(), Most: int(in.GetLimit())}

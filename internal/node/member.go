@@ -96,6 +96,9 @@ func (m *member) openMemory(ctx context.Context) (storage.Store, error) {
 func (m *member) configure(cfg *actors.Config) {
 	cfg.Leased, cfg.Clock, cfg.Incarnation, cfg.Carrier = true, m.node.clocks.sinceBoot, m.node.incarnation, m
 	cfg.Witness = m.witness()
+	cfg.ReadAtOwner = func(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
+		return m.router.ReadAtOwner(ctx, in)
+	}
 	cfg.OnEpoch = func(shard uint32, epoch uint64) { m.controller.Load().EpochBumped(shard, epoch) }
 	cfg.OnFenced = func(shard uint32, epoch, known uint64) { m.controller.Load().Fenced(shard, epoch, known) }
 }

@@ -146,6 +146,11 @@ func (b memberBackend) PauseShards(ctx context.Context, in *quernv1.PeerServiceP
 	return &quernv1.PeerServicePauseShardsResponse{Shards: shards}, err
 }
 
+// Read implements server.Peer.
+func (b memberBackend) Read(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
+	return b.member.node.runtime.ReadOwned(ctx, in) //nolint:wrapcheck // a *failure.Error, or the context's
+}
+
 // Deliver implements server.Peer.
 func (b memberBackend) Deliver(ctx context.Context, in *quernv1.PeerServiceDeliverRequest) (*quernv1.PeerServiceDeliverResponse, error) {
 	err := b.member.node.runtime.Deliver(ctx, in.GetShard(), in.GetFromShard(), in.GetNumbers(), in.GetMessages())

@@ -16,7 +16,7 @@ const maxExport = 50_000
 
 // ExportKeys returns a page of what is stored. It fails as ListKeys does.
 func (n *Node) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
-	if err := n.checkPage(in.GetPrefix(), in.GetLimit(), maxExport); err != nil {
+	if err := checkPage(in.GetPrefix(), in.GetLimit(), maxExport); err != nil {
 		return nil, err
 	}
 	if in.GetLimit() == 0 {
@@ -30,10 +30,8 @@ func (n *Node) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExport
 }
 
 // checkPage refuses a page of keys that nobody can return.
-func (n *Node) checkPage(prefix string, limit, most uint32) error {
+func checkPage(prefix string, limit, most uint32) error {
 	switch {
-	case n.member != nil && !n.info.Durable:
-		return failure.New(failure.UnknownMethod, "this cluster keeps its states in its nodes' memory, so that no node can list them all")
 	case !utf8.ValidString(prefix) || len(prefix) > keyspace.MaxKeyBytes:
 		return failure.New(failure.InvalidField, "the prefix is not up to %d bytes of UTF-8", keyspace.MaxKeyBytes)
 	case limit > most:

@@ -21,6 +21,137 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type PeerServiceReadRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// Asks for one record for each, in their order: a deleted one where there is none.
+	Keys [][]byte `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	// Without keys: asks for up to limit records with from <= key < to. An empty to is no bound.
+	From          []byte `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To            []byte `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	Limit         uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerServiceReadRequest) Reset() {
+	*x = PeerServiceReadRequest{}
+	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerServiceReadRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerServiceReadRequest) ProtoMessage() {}
+
+func (x *PeerServiceReadRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerServiceReadRequest.ProtoReflect.Descriptor instead.
+func (*PeerServiceReadRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *PeerServiceReadRequest) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *PeerServiceReadRequest) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *PeerServiceReadRequest) GetFrom() []byte {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *PeerServiceReadRequest) GetTo() []byte {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *PeerServiceReadRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type PeerServiceReadResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first of those that were asked for; at least one if more is set.
+	Records       []*CopiedRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	More          bool            `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerServiceReadResponse) Reset() {
+	*x = PeerServiceReadResponse{}
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerServiceReadResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerServiceReadResponse) ProtoMessage() {}
+
+func (x *PeerServiceReadResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerServiceReadResponse.ProtoReflect.Descriptor instead.
+func (*PeerServiceReadResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *PeerServiceReadResponse) GetRecords() []*CopiedRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *PeerServiceReadResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
 type PeerServicePauseShardsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Lets them go on instead.
@@ -31,7 +162,7 @@ type PeerServicePauseShardsRequest struct {
 
 func (x *PeerServicePauseShardsRequest) Reset() {
 	*x = PeerServicePauseShardsRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -43,7 +174,7 @@ func (x *PeerServicePauseShardsRequest) String() string {
 func (*PeerServicePauseShardsRequest) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -56,7 +187,7 @@ func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsRequest.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{0}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PeerServicePauseShardsRequest) GetResume() bool {
@@ -76,7 +207,7 @@ type PeerServicePauseShardsResponse struct {
 
 func (x *PeerServicePauseShardsResponse) Reset() {
 	*x = PeerServicePauseShardsResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -88,7 +219,7 @@ func (x *PeerServicePauseShardsResponse) String() string {
 func (*PeerServicePauseShardsResponse) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -101,7 +232,7 @@ func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsResponse.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PeerServicePauseShardsResponse) GetShards() []uint32 {
@@ -123,7 +254,7 @@ type PeerServiceDescribeRequest struct {
 
 func (x *PeerServiceDescribeRequest) Reset() {
 	*x = PeerServiceDescribeRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -135,7 +266,7 @@ func (x *PeerServiceDescribeRequest) String() string {
 func (*PeerServiceDescribeRequest) ProtoMessage() {}
 
 func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -148,7 +279,7 @@ func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PeerServiceDescribeRequest) GetActivity() bool {
@@ -175,7 +306,7 @@ type PeerServiceDescribeResponse struct {
 
 func (x *PeerServiceDescribeResponse) Reset() {
 	*x = PeerServiceDescribeResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -187,7 +318,7 @@ func (x *PeerServiceDescribeResponse) String() string {
 func (*PeerServiceDescribeResponse) ProtoMessage() {}
 
 func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -200,7 +331,7 @@ func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PeerServiceDescribeResponse) GetNode() *ClusterNode {
@@ -230,7 +361,7 @@ type PeerServiceOfferRequest struct {
 
 func (x *PeerServiceOfferRequest) Reset() {
 	*x = PeerServiceOfferRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -242,7 +373,7 @@ func (x *PeerServiceOfferRequest) String() string {
 func (*PeerServiceOfferRequest) ProtoMessage() {}
 
 func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -255,7 +386,7 @@ func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PeerServiceOfferRequest) GetFrom() []byte {
@@ -299,7 +430,7 @@ type ShardOffer struct {
 
 func (x *ShardOffer) Reset() {
 	*x = ShardOffer{}
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -311,7 +442,7 @@ func (x *ShardOffer) String() string {
 func (*ShardOffer) ProtoMessage() {}
 
 func (x *ShardOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -324,7 +455,7 @@ func (x *ShardOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardOffer.ProtoReflect.Descriptor instead.
 func (*ShardOffer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ShardOffer) GetShard() uint32 {
@@ -377,7 +508,7 @@ type PeerServiceOfferResponse struct {
 
 func (x *PeerServiceOfferResponse) Reset() {
 	*x = PeerServiceOfferResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -389,7 +520,7 @@ func (x *PeerServiceOfferResponse) String() string {
 func (*PeerServiceOfferResponse) ProtoMessage() {}
 
 func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -402,7 +533,7 @@ func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 type PeerServiceHighestRequest struct {
@@ -419,7 +550,7 @@ type PeerServiceHighestRequest struct {
 
 func (x *PeerServiceHighestRequest) Reset() {
 	*x = PeerServiceHighestRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -431,7 +562,7 @@ func (x *PeerServiceHighestRequest) String() string {
 func (*PeerServiceHighestRequest) ProtoMessage() {}
 
 func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -444,7 +575,7 @@ func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PeerServiceHighestRequest) GetTo() []byte {
@@ -478,7 +609,7 @@ type PeerServiceHighestResponse struct {
 
 func (x *PeerServiceHighestResponse) Reset() {
 	*x = PeerServiceHighestResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -490,7 +621,7 @@ func (x *PeerServiceHighestResponse) String() string {
 func (*PeerServiceHighestResponse) ProtoMessage() {}
 
 func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -503,7 +634,7 @@ func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PeerServiceHighestResponse) GetEpochs() []uint64 {
@@ -535,7 +666,7 @@ type PeerServiceCopyRequest struct {
 
 func (x *PeerServiceCopyRequest) Reset() {
 	*x = PeerServiceCopyRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -547,7 +678,7 @@ func (x *PeerServiceCopyRequest) String() string {
 func (*PeerServiceCopyRequest) ProtoMessage() {}
 
 func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -560,7 +691,7 @@ func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PeerServiceCopyRequest) GetFrom() []byte {
@@ -631,7 +762,7 @@ type CopiedRecord struct {
 
 func (x *CopiedRecord) Reset() {
 	*x = CopiedRecord{}
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +774,7 @@ func (x *CopiedRecord) String() string {
 func (*CopiedRecord) ProtoMessage() {}
 
 func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +787,7 @@ func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecord.ProtoReflect.Descriptor instead.
 func (*CopiedRecord) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CopiedRecord) GetKey() []byte {
@@ -688,7 +819,7 @@ type PeerServiceCopyResponse struct {
 
 func (x *PeerServiceCopyResponse) Reset() {
 	*x = PeerServiceCopyResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -700,7 +831,7 @@ func (x *PeerServiceCopyResponse) String() string {
 func (*PeerServiceCopyResponse) ProtoMessage() {}
 
 func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -713,7 +844,7 @@ func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 type PeerServiceDeliverRequest struct {
@@ -730,7 +861,7 @@ type PeerServiceDeliverRequest struct {
 
 func (x *PeerServiceDeliverRequest) Reset() {
 	*x = PeerServiceDeliverRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +873,7 @@ func (x *PeerServiceDeliverRequest) String() string {
 func (*PeerServiceDeliverRequest) ProtoMessage() {}
 
 func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +886,7 @@ func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PeerServiceDeliverRequest) GetShard() uint32 {
@@ -794,7 +925,7 @@ type PeerServiceDeliverResponse struct {
 
 func (x *PeerServiceDeliverResponse) Reset() {
 	*x = PeerServiceDeliverResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +937,7 @@ func (x *PeerServiceDeliverResponse) String() string {
 func (*PeerServiceDeliverResponse) ProtoMessage() {}
 
 func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,14 +950,23 @@ func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"7\n" +
+	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"|\n" +
+	"\x16PeerServiceReadRequest\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
+	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\fR\x04from\x12\x0e\n" +
+	"\x02to\x18\x04 \x01(\fR\x02to\x12\x14\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\"_\n" +
+	"\x17PeerServiceReadResponse\x120\n" +
+	"\arecords\x18\x01 \x03(\v2\x16.quern.v1.CopiedRecordR\arecords\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"7\n" +
 	"\x1dPeerServicePauseShardsRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\bR\x06resume\"8\n" +
 	"\x1ePeerServicePauseShardsResponse\x12\x16\n" +
@@ -878,14 +1018,15 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"from_shard\x18\x02 \x01(\rR\tfromShard\x12\x18\n" +
 	"\anumbers\x18\x03 \x03(\x04R\anumbers\x12\x1a\n" +
 	"\bmessages\x18\x04 \x03(\fR\bmessages\"\x1c\n" +
-	"\x1aPeerServiceDeliverResponse2\x91\x04\n" +
+	"\x1aPeerServiceDeliverResponse2\xde\x04\n" +
 	"\vPeerService\x12N\n" +
 	"\x05Offer\x12!.quern.v1.PeerServiceOfferRequest\x1a\".quern.v1.PeerServiceOfferResponse\x12T\n" +
 	"\aHighest\x12#.quern.v1.PeerServiceHighestRequest\x1a$.quern.v1.PeerServiceHighestResponse\x12K\n" +
 	"\x04Copy\x12 .quern.v1.PeerServiceCopyRequest\x1a!.quern.v1.PeerServiceCopyResponse\x12T\n" +
 	"\aDeliver\x12#.quern.v1.PeerServiceDeliverRequest\x1a$.quern.v1.PeerServiceDeliverResponse\x12W\n" +
 	"\bDescribe\x12$.quern.v1.PeerServiceDescribeRequest\x1a%.quern.v1.PeerServiceDescribeResponse\x12`\n" +
-	"\vPauseShards\x12'.quern.v1.PeerServicePauseShardsRequest\x1a(.quern.v1.PeerServicePauseShardsResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
+	"\vPauseShards\x12'.quern.v1.PeerServicePauseShardsRequest\x1a(.quern.v1.PeerServicePauseShardsResponse\x12K\n" +
+	"\x04Read\x12 .quern.v1.PeerServiceReadRequest\x1a!.quern.v1.PeerServiceReadResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
 
 var (
 	file_quern_v1_peer_proto_rawDescOnce sync.Once
@@ -899,47 +1040,52 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_quern_v1_peer_proto_goTypes = []any{
-	(*PeerServicePauseShardsRequest)(nil),  // 0: quern.v1.PeerServicePauseShardsRequest
-	(*PeerServicePauseShardsResponse)(nil), // 1: quern.v1.PeerServicePauseShardsResponse
-	(*PeerServiceDescribeRequest)(nil),     // 2: quern.v1.PeerServiceDescribeRequest
-	(*PeerServiceDescribeResponse)(nil),    // 3: quern.v1.PeerServiceDescribeResponse
-	(*PeerServiceOfferRequest)(nil),        // 4: quern.v1.PeerServiceOfferRequest
-	(*ShardOffer)(nil),                     // 5: quern.v1.ShardOffer
-	(*PeerServiceOfferResponse)(nil),       // 6: quern.v1.PeerServiceOfferResponse
-	(*PeerServiceHighestRequest)(nil),      // 7: quern.v1.PeerServiceHighestRequest
-	(*PeerServiceHighestResponse)(nil),     // 8: quern.v1.PeerServiceHighestResponse
-	(*PeerServiceCopyRequest)(nil),         // 9: quern.v1.PeerServiceCopyRequest
-	(*CopiedRecord)(nil),                   // 10: quern.v1.CopiedRecord
-	(*PeerServiceCopyResponse)(nil),        // 11: quern.v1.PeerServiceCopyResponse
-	(*PeerServiceDeliverRequest)(nil),      // 12: quern.v1.PeerServiceDeliverRequest
-	(*PeerServiceDeliverResponse)(nil),     // 13: quern.v1.PeerServiceDeliverResponse
-	(*ClusterNode)(nil),                    // 14: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 15: quern.v1.NodeActivity
+	(*PeerServiceReadRequest)(nil),         // 0: quern.v1.PeerServiceReadRequest
+	(*PeerServiceReadResponse)(nil),        // 1: quern.v1.PeerServiceReadResponse
+	(*PeerServicePauseShardsRequest)(nil),  // 2: quern.v1.PeerServicePauseShardsRequest
+	(*PeerServicePauseShardsResponse)(nil), // 3: quern.v1.PeerServicePauseShardsResponse
+	(*PeerServiceDescribeRequest)(nil),     // 4: quern.v1.PeerServiceDescribeRequest
+	(*PeerServiceDescribeResponse)(nil),    // 5: quern.v1.PeerServiceDescribeResponse
+	(*PeerServiceOfferRequest)(nil),        // 6: quern.v1.PeerServiceOfferRequest
+	(*ShardOffer)(nil),                     // 7: quern.v1.ShardOffer
+	(*PeerServiceOfferResponse)(nil),       // 8: quern.v1.PeerServiceOfferResponse
+	(*PeerServiceHighestRequest)(nil),      // 9: quern.v1.PeerServiceHighestRequest
+	(*PeerServiceHighestResponse)(nil),     // 10: quern.v1.PeerServiceHighestResponse
+	(*PeerServiceCopyRequest)(nil),         // 11: quern.v1.PeerServiceCopyRequest
+	(*CopiedRecord)(nil),                   // 12: quern.v1.CopiedRecord
+	(*PeerServiceCopyResponse)(nil),        // 13: quern.v1.PeerServiceCopyResponse
+	(*PeerServiceDeliverRequest)(nil),      // 14: quern.v1.PeerServiceDeliverRequest
+	(*PeerServiceDeliverResponse)(nil),     // 15: quern.v1.PeerServiceDeliverResponse
+	(*ClusterNode)(nil),                    // 16: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 17: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
-	14, // 0: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	15, // 1: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	5,  // 2: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	10, // 3: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	4,  // 4: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	7,  // 5: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	9,  // 6: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	12, // 7: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	2,  // 8: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	0,  // 9: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	6,  // 10: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	8,  // 11: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	11, // 12: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	13, // 13: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	3,  // 14: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	1,  // 15: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	10, // [10:16] is the sub-list for method output_type
-	4,  // [4:10] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	12, // 0: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	16, // 1: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	17, // 2: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	7,  // 3: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	12, // 4: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	6,  // 5: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	9,  // 6: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	11, // 7: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	14, // 8: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	4,  // 9: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	2,  // 10: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	0,  // 11: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	8,  // 12: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	10, // 13: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	13, // 14: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	15, // 15: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	5,  // 16: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	3,  // 17: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	1,  // 18: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	12, // [12:19] is the sub-list for method output_type
+	5,  // [5:12] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -949,14 +1095,14 @@ func file_quern_v1_peer_proto_init() {
 	}
 	file_quern_v1_activity_proto_init()
 	file_quern_v1_cluster_proto_init()
-	file_quern_v1_peer_proto_msgTypes[9].OneofWrappers = []any{}
+	file_quern_v1_peer_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

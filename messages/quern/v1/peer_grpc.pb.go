@@ -25,6 +25,7 @@ const (
 	PeerService_Deliver_FullMethodName     = "/quern.v1.PeerService/Deliver"
 	PeerService_Describe_FullMethodName    = "/quern.v1.PeerService/Describe"
 	PeerService_PauseShards_FullMethodName = "/quern.v1.PeerService/PauseShards"
+	PeerService_Read_FullMethodName        = "/quern.v1.PeerService/Read"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -50,6 +51,9 @@ type PeerServiceClient interface {
 	// PauseShards pauses the grains of the shards that the receiver owns; see
 	// MaintenanceService.
 	PauseShards(ctx context.Context, in *PeerServicePauseShardsRequest, opts ...grpc.CallOption) (*PeerServicePauseShardsResponse, error)
+	// Read returns records of a shard that the receiver owns, with all that it has acknowledged.
+	// Nodes that share a store do without.
+	Read(ctx context.Context, in *PeerServiceReadRequest, opts ...grpc.CallOption) (*PeerServiceReadResponse, error)
 }
 
 type peerServiceClient struct {
@@ -120,6 +124,16 @@ func (c *peerServiceClient) PauseShards(ctx context.Context, in *PeerServicePaus
 	return out, nil
 }
 
+func (c *peerServiceClient) Read(ctx context.Context, in *PeerServiceReadRequest, opts ...grpc.CallOption) (*PeerServiceReadResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PeerServiceReadResponse)
+	err := c.cc.Invoke(ctx, PeerService_Read_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PeerServiceServer is the server API for PeerService service.
 // All implementations must embed UnimplementedPeerServiceServer
 // for forward compatibility.
@@ -143,6 +157,9 @@ type PeerServiceServer interface {
 	// PauseShards pauses the grains of the shards that the receiver owns; see
 	// MaintenanceService.
 	PauseShards(context.Context, *PeerServicePauseShardsRequest) (*PeerServicePauseShardsResponse, error)
+	// Read returns records of a shard that the receiver owns, with all that it has acknowledged.
+	// Nodes that share a store do without.
+	Read(context.Context, *PeerServiceReadRequest) (*PeerServiceReadResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }
 
@@ -170,6 +187,9 @@ func (UnimplementedPeerServiceServer) Describe(context.Context, *PeerServiceDesc
 }
 func (UnimplementedPeerServiceServer) PauseShards(context.Context, *PeerServicePauseShardsRequest) (*PeerServicePauseShardsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PauseShards not implemented")
+}
+func (UnimplementedPeerServiceServer) Read(context.Context, *PeerServiceReadRequest) (*PeerServiceReadResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
 }
 func (UnimplementedPeerServiceServer) mustEmbedUnimplementedPeerServiceServer() {}
 func (UnimplementedPeerServiceServer) testEmbeddedByValue()                     {}
@@ -300,6 +320,24 @@ func _PeerService_PauseShards_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PeerService_Read_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PeerServiceReadRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).Read(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_Read_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).Read(ctx, req.(*PeerServiceReadRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PeerService_ServiceDesc is the grpc.ServiceDesc for PeerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -330,6 +368,10 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PauseShards",
 			Handler:    _PeerService_PauseShards_Handler,
+		},
+		{
+			MethodName: "Read",
+			Handler:    _PeerService_Read_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

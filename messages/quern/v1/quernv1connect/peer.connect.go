@@ -5,12 +5,14 @@
 package quernv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/quern-io/quern/messages/quern/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+
+	v1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -45,6 +47,8 @@ const (
 	PeerServiceDescribeProcedure = "/quern.v1.PeerService/Describe"
 	// PeerServicePauseShardsProcedure is the fully-qualified name of the PeerService's PauseShards RPC.
 	PeerServicePauseShardsProcedure = "/quern.v1.PeerService/PauseShards"
+	// PeerServiceReadProcedure is the fully-qualified name of the PeerService's Read RPC.
+	PeerServiceReadProcedure = "/quern.v1.PeerService/Read"
 )
 
 // PeerServiceClient is a client for the quern.v1.PeerService service.
@@ -65,6 +69,9 @@ type PeerServiceClient interface {
 	// PauseShards pauses the grains of the shards that the receiver owns; see
 	// MaintenanceService.
 	PauseShards(context.Context, *v1.PeerServicePauseShardsRequest) (*v1.PeerServicePauseShardsResponse, error)
+	// Read returns records of a shard that the receiver owns, with all that it has acknowledged.
+	// Nodes that share a store do without.
+	Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error)
 }
 
 // NewPeerServiceClient constructs a client for the quern.v1.PeerService service. By default, it
@@ -114,6 +121,12 @@ func NewPeerServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(peerServiceMethods.ByName("PauseShards")),
 			connect.WithClientOptions(opts...),
 		),
+		read: connect.NewClient[v1.PeerServiceReadRequest, v1.PeerServiceReadResponse](
+			httpClient,
+			baseURL+PeerServiceReadProcedure,
+			connect.WithSchema(peerServiceMethods.ByName("Read")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -125,6 +138,7 @@ type peerServiceClient struct {
 	deliver     *connect.Client[v1.PeerServiceDeliverRequest, v1.PeerServiceDeliverResponse]
 	describe    *connect.Client[v1.PeerServiceDescribeRequest, v1.PeerServiceDescribeResponse]
 	pauseShards *connect.Client[v1.PeerServicePauseShardsRequest, v1.PeerServicePauseShardsResponse]
+	read        *connect.Client[v1.PeerServiceReadRequest, v1.PeerServiceReadResponse]
 }
 
 // Offer calls quern.v1.PeerService.Offer.
@@ -181,6 +195,15 @@ func (c *peerServiceClient) PauseShards(ctx context.Context, req *v1.PeerService
 	return nil, err
 }
 
+// Read calls quern.v1.PeerService.Read.
+func (c *peerServiceClient) Read(ctx context.Context, req *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error) {
+	response, err := c.read.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // PeerServiceHandler is an implementation of the quern.v1.PeerService service.
 type PeerServiceHandler interface {
 	// Offer announces that the sender will release shards to the receiver, which
@@ -199,6 +222,9 @@ type PeerServiceHandler interface {
 	// PauseShards pauses the grains of the shards that the receiver owns; see
 	// MaintenanceService.
 	PauseShards(context.Context, *v1.PeerServicePauseShardsRequest) (*v1.PeerServicePauseShardsResponse, error)
+	// Read returns records of a shard that the receiver owns, with all that it has acknowledged.
+	// Nodes that share a store do without.
+	Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error)
 }
 
 // NewPeerServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -244,6 +270,12 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(peerServiceMethods.ByName("PauseShards")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerServiceReadHandler := connect.NewUnaryHandlerSimple(
+		PeerServiceReadProcedure,
+		svc.Read,
+		connect.WithSchema(peerServiceMethods.ByName("Read")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/quern.v1.PeerService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case PeerServiceOfferProcedure:
@@ -258,6 +290,8 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 			peerServiceDescribeHandler.ServeHTTP(w, r)
 		case PeerServicePauseShardsProcedure:
 			peerServicePauseShardsHandler.ServeHTTP(w, r)
+		case PeerServiceReadProcedure:
+			peerServiceReadHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -289,4 +323,8 @@ func (UnimplementedPeerServiceHandler) Describe(context.Context, *v1.PeerService
 
 func (UnimplementedPeerServiceHandler) PauseShards(context.Context, *v1.PeerServicePauseShardsRequest) (*v1.PeerServicePauseShardsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.PeerService.PauseShards is not implemented"))
+}
+
+func (UnimplementedPeerServiceHandler) Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.PeerService.Read is not implemented"))
 }

@@ -1,0 +1,224 @@
+package actors
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Lists, exports and comparisons read the records of all shards, without turns. A durable store
+// has them. In a cluster that keeps its states in memory each owner has its own, and is asked.
+
+// recordReader is the reading half of a storage.Store.
+type recordReader interface {
+	Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error
+	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
+}
+
+// scattered reports whether only its owner has the records of a shard.
+func (r *Runtime) scattered() bool { return !r.gated && r.cfg.ReadAtOwner != nil }
+
+// unlisted returns an error of a recordReader as a failure.
+func unlisted(err error) error {
+	if _, told := err.(*failure.Error); told { //nolint:errorlint // not one that a store has wrapped
+		return err
+	}
+	return unreadable(err)
+}
+
+const (
+	// ownedBytes bounds an answer of an owner, but for one record; ownedKeys bounds a request.
+	ownedBytes = 1 << 20
+	ownedKeys  = 512
+	// firstOwned is how many records a scan asks for at first: most want few.
+	firstOwned = 64
+	// ownerAgain is the pause after which a shard that is between two owners is asked again.
+	ownerAgain = 20 * time.Millisecond
+	// commitPatience is how long an owner waits for a commit. A shard that it loses makes none.
+	commitPatience = time.Second
+)
+
+// atOwners is the recordReader that asks owners.
+type atOwners struct{ r *Runtime }
+
+func (a atOwners) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
+	for i := 0; i < len(keys); {
+		out, err := a.ask(ctx, &quernv1.PeerServiceReadRequest{Shard: shard, Keys: keys[i:min(len(keys), i+ownedKeys)]})
+		if err != nil {
+			return err
+		}
+		for _, record := range out.GetRecords() {
+			if !record.GetDeleted() {
+				found(i, record.GetValue())
+			}
+			i++
+		}
+	}
+	return nil
+}
+
+func (a atOwners) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	for limit := uint32(firstOwned); ; limit = min(4*limit, ownedBytes) {
+		out, err := a.ask(ctx, &quernv1.PeerServiceReadRequest{Shard: shard, From: from, To: to, Limit: limit})
+		if err != nil {
+			return err
+		}
+		for _, record := range out.GetRecords() {
+			if from = record.GetKey(); !yield(from, record.GetValue()) {
+				return nil
+			}
+		}
+		if !out.GetMore() {
+			return nil
+		}
+		from = append(bytes.Clone(from), 0)
+	}
+}
+
+// ask follows a shard that moves, for up to readTimeout.
+func (a atOwners) ask(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	again := time.NewTicker(ownerAgain)
+	defer again.Stop()
+	for {
+		read := a.r.cfg.ReadAtOwner
+		if a.r.Serving(in.GetShard()) {
+			read = a.r.ReadOwned
+		}
+		out, err := read(ctx, in)
+		if e, ok := errors.AsType[*failure.Error](err); !ok || !e.Retryable() {
+			return out, err
+		}
+		select {
+		case <-again.C:
+		case <-ctx.Done():
+			return nil, unreadable(err)
+		case <-a.r.courier.ctx.Done():
+			return nil, errStopping
+		}
+	}
+}
+
+// ReadOwned returns records of a shard, with all that it has acknowledged. It fails with MOVING
+// unless this node has served the shard from before the read until after it, and with
+// UNKNOWN_METHOD where whoever asks can read the store.
+func (r *Runtime) ReadOwned(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
+	if !r.scattered() {
+		return nil, failure.New(failure.UnknownMethod, "the nodes of this cluster share their store")
+	}
+	if err := r.checkShard(in.GetShard()); err != nil {
+		return nil, err
+	}
+	s := r.shards[in.GetShard()]
+	term := s.granted.Load()
+	served := func() bool {
+		return term != nil && s.ready.Load() && s.granted.Load() == term && int64(r.cfg.Clock()) < term.until.Load()
+	}
+	patience, cancel := context.WithTimeout(ctx, commitPatience)
+	defer cancel()
+	if served() && r.commitShards(patience, s) == nil {
+		if out, err := r.readStored(ctx, in); served() {
+			return out, err
+		}
+	}
+	return nil, failure.New(failure.Moving, "shard %d is between two owners", in.GetShard())
+}
+
+// readStored answers from the store of this node.
+func (r *Runtime) readStored(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
+	out, size := new(quernv1.PeerServiceReadResponse), 0
+	if len(in.GetKeys()) == 0 {
+		err := r.store.Scan(ctx, in.GetShard(), in.GetFrom(), in.GetTo(), func(key, value []byte) bool {
+			if out.More = size >= ownedBytes || len(out.GetRecords()) >= max(1, int(in.GetLimit())); out.GetMore() {
+				return false
+			}
+			out.Records = append(out.Records, &quernv1.CopiedRecord{Key: bytes.Clone(key), Value: bytes.Clone(value)})
+			size += len(key) + len(value)
+			return true
+		})
+		return out, err //nolint:wrapcheck // explained by its caller
+	}
+	for key := range slices.Chunk(in.GetKeys(), 1) {
+		if out.More = size >= ownedBytes; out.GetMore() {
+			break
+		}
+		record := &quernv1.CopiedRecord{Deleted: true}
+		err := r.store.Read(ctx, in.GetShard(), key, func(_ int, value []byte) { record.Value, record.Deleted = bytes.Clone(value), false })
+		if err != nil {
+			return nil, err //nolint:wrapcheck // as above
+		}
+		out.Records = append(out.Records, record)
+		size += len(record.GetValue())
+	}
+	return out, nil
+}
+
+// commitChanges returns when the records have all that was answered before. A durable store has
+// it already, and owners see to it when they are asked.
+func (r *Runtime) commitChanges(ctx context.Context) error {
+	if r.gated || r.scattered() {
+		return nil
+	}
+	return r.commitShards(ctx, r.shards...)
+}
+
+// commitShards returns when the store has all that the shards have answered before.
+func (r *Runtime) commitShards(ctx context.Context, shards ...*shard) error {
+	committed := make(chan struct{}, len(shards))
+	for _, s := range shards {
+		s.box.post(func() { s.awaitCommit(committed) })
+	}
+	for range shards {
+		r.committer.commitNow()
+		select {
+		case <-committed:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-r.courier.ctx.Done():
+			return errStopping
+		}
+	}
+	return nil
+}
+
+// commitWaiter wants to know when a shard has made so many commits.
+type commitWaiter struct {
+	after uint64
+	done  chan<- struct{}
+}
+
+// awaitCommit tells done when what has changed until now is committed.
+func (s *shard) awaitCommit(done chan<- struct{}) {
+	after := s.commits
+	if s.gate.inFlight {
+		after++
+	}
+	if len(s.gate.dirtyGrains) > 0 {
+		after++
+	}
+	s.commitWaiters = append(s.commitWaiters, commitWaiter{after, done})
+	s.tellCommitWaiters()
+	s.needsFlush = true
+}
+
+// commitEnded counts a commit that has its verdict, or had nothing to write.
+func (s *shard) commitEnded() {
+	s.commits++
+	s.tellCommitWaiters()
+}
+
+func (s *shard) tellCommitWaiters() {
+	s.commitWaiters = slices.DeleteFunc(s.commitWaiters, func(w commitWaiter) bool {
+		if w.after > s.commits {
+			return false
+		}
+		w.done <- struct{}{} // has room for all shards
+		return true
+	})
+}
