@@ -114,6 +114,10 @@ func (e *engine) runGroup(ctx context.Context, g *group) {
 	}
 	e.wakeWriters()
 	e.mu.Unlock()
+	if ctx.Done() == nil { // a select takes a tenth of a single call's time
+		<-g.wake
+		return
+	}
 	select {
 	case <-g.wake:
 	case <-ctx.Done():
@@ -364,9 +368,14 @@ func (e *engine) onBatchReply(b *batch, st *stream, replies [][]byte) {
 	if !b.calls[0].waits {
 		st.outstanding -= len(b.calls)
 	}
-	for i, c := range b.calls {
+	// The calls have left the processor's caches. In a loop as short as this it fetches many at a time.
+	for _, c := range b.calls {
 		if c.state != callInBatch { // abandoned, and counted then
 			e.stats.Operations--
+		}
+	}
+	for i, c := range b.calls {
+		if c.state != callInBatch {
 			continue
 		}
 		g := c.of

@@ -25,6 +25,7 @@ type reader struct {
 	buf        *[]byte // nil while there is nothing in it
 	begin, end int     // of what was not handed out
 	need       int     // the size of the record that has begun
+	last       int     // that of the one before, which the next one mostly has, too
 
 	tryRead func(fd uintptr, p []byte) (int, error)
 	// One attempt's answer, and the attempt, bound once.
@@ -42,6 +43,7 @@ func (r *reader) next() (kind byte, rest []byte, err error) {
 		} else if ok {
 			record := (*r.buf)[r.begin : r.begin+r.need]
 			r.begin += r.need
+			r.last = r.need
 			return record[0], record[headerSize:], nil
 		}
 		if err := r.fill(); err != nil {
@@ -109,7 +111,7 @@ func (r *reader) drop() {
 
 func (r *reader) hold() {
 	if r.buf == nil {
-		r.buf = getBuffer(leastBuffer)
+		r.buf = getBuffer(min(r.last, untimedChunk))
 	}
 }
 

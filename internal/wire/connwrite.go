@@ -13,6 +13,9 @@ import (
 // reads, is not cut off for its size.
 const writeChunk = 64 << 10
 
+// untimedChunk is that where there is no deadline: a client's full frame takes one system call.
+const untimedChunk = 256 << 10
+
 // writer sends records, one after the other.
 type writer struct {
 	conn    net.Conn
@@ -43,15 +46,19 @@ func (w *writer) record(kind byte, b []byte) error {
 		return net.ErrClosed
 	}
 	w.ended = kind == kindEnd
-	chunk := getBuffer(min(headerSize+len(b), writeChunk))
+	size := writeChunk
+	if w.timeout == 0 {
+		size = untimedChunk
+	}
+	chunk := getBuffer(min(headerSize+len(b), size))
 	(*chunk)[0] = kind
 	binary.BigEndian.PutUint32((*chunk)[1:], uint32(len(b))) //nolint:gosec // the callers' frames are below that
-	n := copy((*chunk)[headerSize:min(len(*chunk), writeChunk)], b)
+	n := copy((*chunk)[headerSize:min(len(*chunk), size)], b)
 	err := w.chunk((*chunk)[:headerSize+n])
 	putBuffer(chunk)
-	for ; err == nil && n < len(b); n += writeChunk {
+	for ; err == nil && n < len(b); n += size {
 		w.moved.Store(int64(time.Since(w.began)))
-		err = w.chunk(b[n:min(n+writeChunk, len(b))])
+		err = w.chunk(b[n:min(n+size, len(b))])
 	}
 	if kind == kindFrame && err == nil {
 		w.moved.Store(int64(time.Since(w.began)))
