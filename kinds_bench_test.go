@@ -1,6 +1,7 @@
 package quern_test
 
 import (
+	"runtime"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -40,7 +41,7 @@ func BenchmarkKinds(b *testing.B) {
 	}
 }
 
-// BenchmarkKindsOverNetwork compares them over a stream, with a thousand callers.
+// BenchmarkKindsOverNetwork compares them over a stream, with 64 callers and with 1,000.
 func BenchmarkKindsOverNetwork(b *testing.B) {
 	node, err := quern.Open(b.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Kinds: []*grains.Kind{accounts(), tallies()}})
 	if err != nil {
@@ -62,28 +63,34 @@ func BenchmarkKindsOverNetwork(b *testing.B) {
 		{"struct", func(key string) error { _, err := deposit.Call(ctx, c, key, 1); return err }},
 		{"message", func(key string) error { _, err := jump.Call(ctx, c, key, flat); return err }},
 	} {
-		b.Run(way.name, func(b *testing.B) {
-			names := make([]string, 10_000)
-			for i := range names {
-				names[i] = "k" + strconv.Itoa(i)
-				if err := way.write(names[i]); err != nil {
-					b.Fatal(err)
-				}
-			}
-			b.ReportAllocs()
-			b.SetParallelism(500)
-			var callers atomic.Int64
-			b.ResetTimer()
-			cpu, before := machine.CPUTime(), c.Stats()
-			b.RunParallel(func(pb *testing.PB) {
-				for at := int(callers.Add(7919)); pb.Next(); at += 7919 {
-					if err := way.write(names[at%len(names)]); err != nil {
-						b.Fatal(err)
-					}
-				}
-			})
-			b.ReportMetric(float64(machine.CPUTime()-cpu)/float64(b.N), "cpu-ns/op")
-			b.ReportMetric(float64(c.Stats().Operations-before.Operations)/float64(c.Stats().Frames-before.Frames), "ops/frame")
-		})
+		for _, callers := range []int{64, 1000} {
+			b.Run(way.name+"/"+strconv.Itoa(callers), func(b *testing.B) { writeKeys(b, c, callers, way.write) })
+		}
 	}
+}
+
+// writeKeys has callers write to 1,000 keys.
+func writeKeys(b *testing.B, c *client.Client, callers int, write func(key string) error) {
+	b.Helper()
+	names := make([]string, 1000)
+	for i := range names {
+		names[i] = "k" + strconv.Itoa(i)
+		if err := write(names[i]); err != nil {
+			b.Fatal(err)
+		}
+	}
+	b.ReportAllocs()
+	b.SetParallelism(max(1, callers/runtime.GOMAXPROCS(0)))
+	var first atomic.Int64
+	b.ResetTimer()
+	cpu, before := machine.CPUTime(), c.Stats()
+	b.RunParallel(func(pb *testing.PB) {
+		for at := int(first.Add(7907)); pb.Next(); at += 7919 {
+			if err := write(names[at%len(names)]); err != nil {
+				b.Fatal(err)
+			}
+		}
+	})
+	b.ReportMetric(float64(machine.CPUTime()-cpu)/float64(b.N), "cpu-ns/op")
+	b.ReportMetric(float64(c.Stats().Operations-before.Operations)/float64(c.Stats().Frames-before.Frames), "ops/frame")
 }

@@ -43,7 +43,7 @@ type mailbox struct {
 	suspended bool
 	// stopped: the actor has ended; dead answers later calls.
 	stopped  bool
-	schedule func(func())
+	schedule func() // has another goroutine call driveMore
 	dead     func(*call)
 	// interrupted answers the call whose turn ended its goroutine.
 	interrupted func()
@@ -171,7 +171,7 @@ func (m *mailbox) drive(quota int, own *call) {
 			continue
 		}
 		if m.quota == 0 {
-			m.schedule(m.driveMore)
+			m.schedule()
 			break
 		}
 		if m.stopped {
@@ -232,13 +232,13 @@ func (m *mailbox) recover(reason any) {
 	if reason != nil {
 		m.invoker.EscalateFailure(reason, nil)
 	}
-	m.schedule(m.driveMore)
+	m.schedule()
 }
 
 // takeOver replaces a runner that does not return. The caller has the shard.
 func (m *mailbox) takeOver() {
 	m.unwound = true
-	m.schedule(m.driveMore)
+	m.schedule()
 }
 
 func (m *mailbox) runSystem() {
@@ -281,7 +281,8 @@ func (m *mailbox) PostUserMessage(message any) {
 // RegisterHandlers implements pactor.Mailbox.
 func (m *mailbox) RegisterHandlers(invoker pactor.MessageInvoker, dispatcher pactor.Dispatcher) {
 	m.invoker = invoker
-	m.schedule = dispatcher.Schedule
+	more := m.driveMore
+	m.schedule = func() { dispatcher.Schedule(more) }
 }
 
 // Start implements pactor.Mailbox.

@@ -181,7 +181,7 @@ type Runtime struct {
 	confirmer       confirmer
 	loader          loader
 	sweeper         sync.WaitGroup
-	slowWorkers     slowWorkers
+	workers         workers
 	watchNotifier   watchNotifier
 	ownershipEvents ownershipEvents
 	courier         courier
@@ -273,6 +273,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 	for _, s := range r.shards {
 		props := pactor.PropsFromProducer(func() pactor.Actor { return s },
 			pactor.WithMailbox(func() pactor.Mailbox { return s.box }),
+			pactor.WithDispatcher(&r.workers),
 			pactor.WithGuardian(pactor.NewRestartingStrategy()))
 		pid, err := r.system.Root.SpawnNamed(props, "shard-"+strconv.Itoa(int(s.id)))
 		if err != nil {
@@ -428,7 +429,7 @@ func (r *Runtime) end() error {
 	r.sweeper.Wait()
 	r.watchNotifier.end()
 	r.courier.remote.Wait()
-	r.slowWorkers.close()
+	r.workers.close()
 	if r.cfg.Leased {
 		r.ownershipEvents.end()
 	}

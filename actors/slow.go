@@ -161,7 +161,7 @@ func (r *slowCall) start() {
 	s.slow.running = append(s.slow.running, r)
 	s.slow.n.Store(int32(len(s.slow.running))) //nolint:gosec // fewer than calls
 	r.identity = c.identify()
-	s.rt.slowWorkers.run(r)
+	s.rt.workers.run(r)
 }
 
 func (s *shard) refusedSlow() error {
@@ -169,58 +169,6 @@ func (s *shard) refusedSlow() error {
 		return errStopping
 	}
 	return s.refused()
-}
-
-// slowIdle is how many goroutines wait for the next handler.
-const slowIdle = 64
-
-// slowWorkers are goroutines that have run a handler and wait for the next one: to grow a
-// new stack takes longer than a small handler.
-type slowWorkers struct {
-	mu     sync.Mutex
-	idle   []chan *slowCall
-	closed bool
-}
-
-// run runs a handler on a goroutine of its own.
-func (w *slowWorkers) run(r *slowCall) {
-	w.mu.Lock()
-	last := len(w.idle) - 1
-	if last < 0 {
-		w.mu.Unlock()
-		go w.work(r)
-		return
-	}
-	next := w.idle[last]
-	w.idle = w.idle[:last]
-	w.mu.Unlock()
-	next <- r
-}
-
-func (w *slowWorkers) work(r *slowCall) {
-	next := make(chan *slowCall, 1)
-	for r != nil {
-		r.run()
-		w.mu.Lock()
-		if w.closed || len(w.idle) == slowIdle {
-			w.mu.Unlock()
-			return
-		}
-		w.idle = append(w.idle, next)
-		w.mu.Unlock()
-		r = <-next
-	}
-}
-
-// close ends the goroutines, each when its handler has ended.
-func (w *slowWorkers) close() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.closed = true
-	for _, next := range w.idle {
-		close(next)
-	}
-	w.idle = nil
 }
 
 // run runs the handler, and sends its call back to the shard.

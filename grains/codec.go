@@ -182,12 +182,13 @@ func (c coder[T]) check(v T) error {
 	return nil
 }
 
-func (c coder[T]) decode(b []byte, as quernv1.Encoding, strict bool) (v T, err error) {
+func (c coder[T]) decode(b []byte, as quernv1.Encoding, strict bool) (T, error) {
 	if c.message == nil {
-		err = decodeJSON(b, &v, strict)
+		var v T // goes to the heap, so that messages have their own
+		err := decodeJSON(b, &v, strict)
 		return v, err
 	}
-	v = c.message()
+	v := c.message()
 	return v, c.decodeInto(b, v, as, strict)
 }
 
