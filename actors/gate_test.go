@@ -44,7 +44,8 @@ func get(r *rig, key string) func() (int64, error) {
 // await returns when n operations wait in the key's shard, all of them after
 // their turn.
 func await(r *rig, key string, n int) {
-	for r.Waiting(key) < n { //nolint:revive // each look is a turn of the shard itself
+	for r.Waiting(key) < n {
+		runtime.Gosched()
 	}
 }
 
