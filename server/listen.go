@@ -8,7 +8,10 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
+
+	"github.com/quern-io/quern/internal/machine"
 )
 
 // writeChunk is how much of a write shares one deadline: a client that reads
@@ -30,9 +33,10 @@ type listener struct {
 	conns  sync.Map     // *conn to nothing: those that are open
 }
 
-// listen binds an address for a server. purpose and flag are for the error.
+// listen binds an address for a server, also one of a process that is just ending. purpose and flag
+// are for the error.
 func listen(ctx context.Context, addr, purpose, flag string, cfg *Config, all *descriptors) (*listener, error) {
-	lis, err := (&net.ListenConfig{}).Listen(ctx, "tcp", addr)
+	lis, err := machine.TakeOver(func() (net.Listener, error) { return new(net.ListenConfig).Listen(ctx, "tcp", addr) }, syscall.EADDRINUSE)
 	if err != nil {
 		return nil, fmt.Errorf("server: listen for %s on %s (another address: %s): %w", purpose, addr, flag, err)
 	}

@@ -10,10 +10,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
@@ -147,10 +149,11 @@ func NotOurs(dir string, names []string) error {
 	return fmt.Errorf("%w: %s holds %s and no %s file: name an empty folder or a Quern one", ErrForeign, dir, names[i], FormatFile)
 }
 
-// Lock takes the folder for this process. Errors: ErrLocked, ErrUnwritable.
+// Lock takes the folder for this process. It waits for one that is just ending. Errors: ErrLocked,
+// ErrUnwritable.
 func Lock(fsys vfs.FS, dir string) (io.Closer, error) {
 	path := fsys.PathJoin(dir, lockFile)
-	lock, err := fsys.Lock(path)
+	lock, err := machine.TakeOver(func() (io.Closer, error) { return fsys.Lock(path) }, syscall.EAGAIN)
 	if err == nil {
 		return lock, nil
 	}
