@@ -216,8 +216,11 @@ func (r topResult) write(w io.Writer, rows int) {
 		}
 		fmt.Fprintf(w, "\n%s %s%s\n  %s\n", mark, printable(about), printable(f.What), f.Remedy)
 	}
-	fmt.Fprintf(w, "\n%s operations a second, half of them within %s, 99 of 100 within %s; %d of %d shards served\n\n",
-		rate(r.Operations), seconds(r.Median), seconds(r.Slowest), r.Status.ShardsOwned, r.Status.ShardsTotal)
+	fmt.Fprintf(w, "\n%s operations a second", rate(r.Operations))
+	if r.Slowest > 0 {
+		fmt.Fprintf(w, ", half of them within %s, 99 of 100 within %s", seconds(r.Median), seconds(r.Slowest))
+	}
+	fmt.Fprintf(w, "; %d of %d shards served\n\n", r.Status.ShardsOwned, r.Status.ShardsTotal)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tSTATE\tSHARDS\tPER SECOND\t99 WITHIN\tWAITING\tGRAINS")
 	for i, n := range r.Nodes[:min(len(r.Nodes), rows)] {

@@ -395,12 +395,8 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 	out := &quernv1.ClusterServiceStatusResponse{
 		Cluster: m.node.cfg.Cluster, Store: m.node.info.Name, Durable: m.node.info.Durable, ShardsTotal: m.node.info.Shards,
 	}
-	for i, owned := range v.Owned() {
-		member := &v.Members[i]
-		if owned == 0 && !member.Passing && slices.ContainsFunc(v.Members, func(o cluster.Member) bool { return o.Passing && o.Name == member.Name }) {
-			continue // a process that has ended, whose node runs again
-		}
-		c := &quernv1.ClusterNode{Node: member.Name, Addr: member.Addr, State: stateOf(member), Shards: uint32(owned)} //nolint:gosec // at most keyspace.MaxShards
+	for _, member := range byNode(v.Members, v.Owned()) {
+		c := &quernv1.ClusterNode{Node: member.Name, Addr: member.Addr, State: stateOf(member.Member), Shards: uint32(member.owned)} //nolint:gosec // at most keyspace.MaxShards
 		if member.Kinds != "" {
 			c.Kinds = strings.Split(member.Kinds, ",")
 		}
@@ -415,6 +411,32 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 	m.describe(ctx, out.GetNodes())
 	m.describeReplicas(out)
 	return out
+}
+
+// ownerProcess is a process of a node, and the number of its shards.
+type ownerProcess struct {
+	*cluster.Member
+
+	owned int
+}
+
+// byNode returns one process for each node. Consul lists those that have ended for a while: they
+// give way to one that runs, and else count as one.
+func byNode(members []cluster.Member, owned []int) (nodes []ownerProcess) {
+	places := make(map[string]int, len(members))
+	for i := range members {
+		p := ownerProcess{&members[i], owned[i]}
+		switch at, known := places[p.Name]; {
+		case !known:
+			places[p.Name], nodes = len(nodes), append(nodes, p)
+		case nodes[at].Passing:
+		case p.Passing:
+			nodes[at] = p
+		default:
+			nodes[at].owned += p.owned
+		}
+	}
+	return nodes
 }
 
 // where returns the owner of a key.
