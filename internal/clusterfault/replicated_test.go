@@ -2,14 +2,11 @@ package clusterfault
 
 import (
 	"os"
-	"path/filepath"
 	"regexp"
-	"strconv"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/internal/clusterproc"
-	"github.com/quern-io/quern/storage/replicated"
 )
 
 // TestReplicated does everything to three nodes that keep a replica of the store each.
@@ -37,7 +34,7 @@ func TestReplicated(t *testing.T) {
 	})
 }
 
-var leaderLine = regexp.MustCompile(`msg=leader .*member=(\d+)`)
+var leaderLine = regexp.MustCompile(`msg=leader .*node=(\S+)`)
 
 // killStoreLeader kills the node that leads raft. The keys of the others wait for an election alone.
 func killStoreLeader(w *testCluster, o *observed) {
@@ -45,9 +42,7 @@ func killStoreLeader(w *testCluster, o *observed) {
 	w.check(err)
 	leaders := leaderLine.FindAllSubmatch(log, -1)
 	for node := 1; node <= w.nodes; node++ {
-		folder, err := replicated.Inspect(filepath.Join(w.folder, clusterproc.Name(node)))
-		w.check(err)
-		if strconv.FormatUint(folder.Member, 10) == string(leaders[len(leaders)-1][1]) {
+		if clusterproc.Name(node) == string(leaders[len(leaders)-1][1]) {
 			owners := w.owners()
 			o.spared = func(key uint32) bool { return owners[counterKey(key)] != clusterproc.Name(node) }
 			kill(w, o, node)

@@ -27,7 +27,8 @@ type replica struct {
 	member *member
 	dir    string
 	store  renewable
-	router atomic.Pointer[routing.Router] // nil until the node listens
+	router atomic.Pointer[routing.Router]         // nil until the node listens
+	peers  atomic.Pointer[map[string]replicaPeer] // of file, for the log
 
 	following, serving sync.WaitGroup
 	unfollow           context.CancelFunc // nil before follow
@@ -57,6 +58,7 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 	if err != nil {
 		return nil, err
 	}
+	r.peers.Store(new(r.file.Peers))
 	r.mu.Lock() // the store dials at once
 	defer r.mu.Unlock()
 	s, err := replicated.Open(r.options()) //nolint:contextcheck // it lasts until Close
@@ -74,7 +76,8 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 }
 
 func (r *replica) options() replicated.Options {
-	return replicated.Options{Dir: r.dir, Dial: r.dial, MinFreeBytes: r.member.node.cfg.MinFreeBytes, Logger: r.member.node.cfg.Logger}
+	cfg := &r.member.node.cfg
+	return replicated.Options{Dir: r.dir, Dial: r.dial, MinFreeBytes: cfg.MinFreeBytes, Logger: slog.New(replicaNames{cfg.Logger.Handler(), &r.peers})}
 }
 
 // begin makes a new replica. Its id is durable before anybody hears of it, so that a crash

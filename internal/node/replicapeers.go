@@ -133,6 +133,7 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	news := r.file.setPeers(v.Replicas)
+	r.peers.Store(new(r.file.Peers))
 	if r.file.Protocol != v.Record.Protocol {
 		r.file.Protocol, news = v.Record.Protocol, true
 	}

@@ -188,7 +188,7 @@ func (c *core) step(m *raftpb.Message) {
 		err = c.raw.Step(m)
 	}
 	if err != nil {
-		c.log.Debug("message ignored", slog.Uint64("peer", m.GetFrom()), slog.Any("err", err))
+		c.log.Debug("message ignored", slog.Uint64("member", m.GetFrom()), slog.Any("err", err))
 	}
 }
 
@@ -248,7 +248,7 @@ func (c *core) knowsCommitted() bool { return c.leader != c.self || c.appliedTer
 func (c *core) install(m *raftpb.Message, image received) {
 	c.image = image
 	if err := c.raw.Step(m); err != nil {
-		c.log.Debug("image ignored", slog.Uint64("peer", m.GetFrom()), slog.Any("err", err))
+		c.log.Debug("image ignored", slog.Uint64("member", m.GetFrom()), slog.Any("err", err))
 	}
 	c.flush()
 	if c.image != nil {

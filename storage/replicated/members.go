@@ -103,6 +103,11 @@ func (s standing) order(leader uint64) int {
 // noVote is the order of who cannot have one.
 const noVote = 5
 
+// roles say in the log what a change makes of a member.
+var roles = map[raftpb.ConfChangeType]string{
+	raftpb.ConfChangeAddNode: "voter", raftpb.ConfChangeAddLearnerNode: "learner", raftpb.ConfChangeRemoveNode: "removed",
+}
+
 // look brings the group a step towards who should be in it. The core calls it at each tick.
 func (c *core) look() {
 	ms := &c.membership
@@ -123,7 +128,9 @@ func (c *core) look() {
 	if len(changes) == 0 {
 		return
 	}
-	c.log.Info("members change", slog.String("changes", raftpb.ConfChangesToString(changes)))
+	for _, change := range changes {
+		c.log.Info("member changes", slog.Uint64("member", change.GetNodeId()), slog.String("to", roles[change.GetType()]))
+	}
 	if err := c.raw.ProposeConfChange(&raftpb.ConfChangeV2{Changes: changes}); err != nil {
 		c.log.Debug("members not changed", slog.Any("err", err)) // the next look tries again
 	}

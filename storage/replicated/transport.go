@@ -86,7 +86,7 @@ func (t *transport) send(m *raftpb.Message) {
 	select {
 	case lane <- m:
 	default:
-		t.log.Debug("message lost, too many wait", slog.Uint64("peer", m.GetTo()))
+		t.log.Debug("message lost, too many wait", slog.Uint64("member", m.GetTo()))
 	}
 }
 
@@ -104,7 +104,7 @@ func (t *transport) carry(key laneKey, lane chan *raftpb.Message) {
 			}
 			was := reached
 			if reached = !errors.Is(err, errUnreached); (was || reached) && key.carries == carriesUrgent {
-				t.log.Info("member lost", slog.Uint64("peer", key.member), slog.Any("err", err))
+				t.log.Info("member lost", slog.Uint64("member", key.member), slog.Any("err", err))
 			}
 			ended := key.carries == carriesUrgent && process != 0 && t.process(key) != process
 			t.group.do(func(c *core) {
@@ -314,11 +314,11 @@ func (t *transport) fill(m *raftpb.Message) {
 	}
 	t.filling[to] = true
 	t.running.Go(func() {
-		t.log.Info("filling a member", slog.Uint64("peer", to))
+		t.log.Info("filling a member", slog.Uint64("member", to))
 		status := raft.SnapshotFinish
 		if err := t.sendImage(m); err != nil {
 			status = raft.SnapshotFailure
-			t.log.Info("member not filled", slog.Uint64("peer", to), slog.Any("err", err))
+			t.log.Info("member not filled", slog.Uint64("member", to), slog.Any("err", err))
 		}
 		t.mu.Lock()
 		delete(t.filling, to)
@@ -382,7 +382,7 @@ func (t *transport) takeImage(f *frames, from uint64) error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	t.log.Info("being filled", slog.Uint64("peer", from))
+	t.log.Info("being filled", slog.Uint64("member", from))
 	image, err := t.disk.Receive(ctx, m.GetSnapshot().GetMetadata(), &content{frames: f})
 	if err != nil {
 		return err
