@@ -71,7 +71,7 @@ WAITING = ./internal/clusterfault ./internal/crashtest ./storage/postgres ./cmd/
 
 # BRIEF=1 shortens some tests and leaves these to make test-long: clusters of processes
 # under faults, which take minutes of both processors, and what measures memory.
-LONG = ^(TestShared|TestReplicated|TestMemory|TestMemoryMoves|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgrade|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestIdleTLS|TestFloods)$$
+LONG = ^(TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgradeOfKinds|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestIdleTLS|TestFloods)$$
 
 .PHONY: services
 services: redis consul postgres grpcio grpcurl prometheus chromium

@@ -69,8 +69,8 @@ func TestMemory(t *testing.T) {
 	})
 }
 
-// TestMemoryMoves: states in the memory of nodes go along when these give their shards away.
-func TestMemoryMoves(t *testing.T) {
+// TestMemoryHandedOver: states in the memory of nodes go along when these give their shards away.
+func TestMemoryHandedOver(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
 	w.witness.Durable = true // nobody is lost

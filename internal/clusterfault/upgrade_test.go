@@ -227,11 +227,11 @@ func (c *customers) leave() {
 	}
 }
 
-// TestUpgrade replaces the program of three nodes under load, one after the other,
+// TestUpgradeOfKinds replaces the program of three nodes under load, one after the other,
 // by versions that add a field, a method and a kind. Nothing is lost or doubled,
 // what newer code has written into the field stays, also when older code writes,
 // and nobody sees an error but that a method or a kind is not there yet.
-func TestUpgrade(t *testing.T) {
+func TestUpgradeOfKinds(t *testing.T) {
 	t.Parallel()
 	s := newShop(t)
 	type step struct {

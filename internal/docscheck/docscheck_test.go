@@ -214,6 +214,24 @@ func TestMakeHelp(t *testing.T) {
 	}
 }
 
+// TestLongTests: each name that the Makefile leaves to make test-long is that of one test. A namesake
+// in another package would be left out of .ci/run with it.
+func TestLongTests(t *testing.T) {
+	t.Parallel()
+	declared, test := make(map[string][]string), regexp.MustCompile(`(?m)^func (Test\w+)\(`)
+	for _, file := range goFiles(t) {
+		for _, m := range test.FindAllStringSubmatch(read(t, file), -1) {
+			declared[m[1]] = append(declared[m[1]], file)
+		}
+	}
+	long := regexp.MustCompile(`(?m)^LONG = \^\((.*)\)`).FindStringSubmatch(read(t, "Makefile"))
+	for name := range strings.SplitSeq(long[1], "|") {
+		if len(declared[name]) != 1 {
+			t.Errorf("%s is declared in %q", name, declared[name])
+		}
+	}
+}
+
 // documents returns the Markdown files of the project, from its root.
 func documents(t *testing.T) []string {
 	t.Helper()
