@@ -94,7 +94,12 @@ func (p *exporter) find(ctx context.Context) (found []listedRecord, complete boo
 	if err != nil {
 		return nil, false, err
 	}
-	found, complete = merge(append(slices.Concat(parts...), p.comingKeys()))
+	all := page{parts: append(slices.Concat(parts...), p.comingKeys())}
+	complete = all.merge()
+	found = make([]listedRecord, len(all.places))
+	for i := range found {
+		found[i] = all.at(i)
+	}
 	return slices.CompactFunc(found, func(a, b listedRecord) bool { return a.key == b.key }), complete, nil
 }
 

@@ -39,67 +39,67 @@ type KeyQuery struct {
 	Get func(key string) (command, reply proto.Message)
 }
 
-// FoundKey is a key of a page. Reply is nil where no value was asked for, or where it is not
-// readable.
-type FoundKey struct {
-	Key   string
-	Reply proto.Message
-}
-
-// ListKeys returns a page in the order of the keys' bytes, and where the next one begins;
-// that is empty on the last page.
-func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery) (page []FoundKey, next string, err error) {
+// ListKeys calls found for the keys of a page, in the order of their bytes, and returns where the next
+// page begins; that is empty on the last one. value is the reply to q.Get, nil where there is none or the
+// state is not readable.
+func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery, found func(key string, value proto.Message)) (next string, err error) {
 	index := r.kindOf(q.Kind)
 	if index < 0 {
-		return nil, "", r.unknownKind(q.Kind)
+		return "", r.unknownKind(q.Kind)
 	}
 	if r.stopping.Load() {
-		return nil, "", errStopping
+		return "", errStopping
 	}
 	if err := r.commitChanges(ctx); err != nil {
-		return nil, "", err
+		return "", err
 	}
-	records, complete, err := r.readPage(ctx, r.kinds[index].Name(), q)
+	p, ok := r.pages.Get().(*page)
+	if !ok {
+		p = &page{parts: make([]shardPart, len(r.shards))}
+	}
+	defer r.pages.Put(p)
+	err = r.eachShard(func(shard uint32) error { return r.readStates(ctx, shard, r.kinds[index].Name(), q, &p.parts[shard]) })
 	switch {
 	case ctx.Err() != nil:
-		return nil, "", ctx.Err()
+		return "", ctx.Err()
 	case err != nil:
-		return nil, "", unlisted(err)
+		return "", unlisted(err)
 	}
-	look, size := r.newLook(index), 0
-	page = make([]FoundKey, 0, min(len(records), q.Most))
-	for i := range records {
-		if len(page) == q.Most || size > pageBytes {
-			return page, records[i-1].key, nil
+	complete := p.merge()
+	look, keys, size := r.newLook(index), 0, 0
+	for i := range p.places {
+		if keys == q.Most || size > pageBytes {
+			return next, nil
 		}
-		size += len(records[i].state)
-		if found, there := look.at(&records[i], q); there {
-			page = append(page, found)
+		record := p.at(i)
+		next = record.key
+		size += len(record.state)
+		if value, there := look.at(&record, q); there {
+			found(record.key, value)
+			keys++
 		}
 	}
-	if !complete {
-		next = records[len(records)-1].key
+	if complete {
+		return "", nil
 	}
-	return page, next, nil
+	return next, nil
 }
+
+// page has the records behind the last page's end. Lists use its memory again: beside a large heap, new
+// memory costs more than all else.
+type page struct {
+	parts  []shardPart
+	places []place // of the records, in their order
+}
+
+// at returns a record, which lasts until the parts are read anew. Its key is for keeps.
+func (p *page) at(i int) listedRecord { return p.parts[p.places[i].part].at(int(p.places[i].index)) }
 
 // listedRecord is the state of a key in the store.
 type listedRecord struct {
 	key   string
 	state []byte
 	more  bool // see shardPart
-}
-
-// readPage returns the records behind the last page's end, in their order and without a gap,
-// and whether these are all.
-func (r *Runtime) readPage(ctx context.Context, name string, q *KeyQuery) (records []listedRecord, complete bool, err error) {
-	parts := make([]shardPart, len(r.shards))
-	err = r.eachShard(func(shard uint32) error { return r.readStates(ctx, shard, name, q, &parts[shard]) })
-	if err != nil {
-		return nil, false, err
-	}
-	records, complete = merge(parts)
-	return records, complete, nil
 }
 
 // readStates reads what a page takes from a shard.
@@ -113,19 +113,17 @@ func (r *Runtime) readStates(ctx context.Context, shard uint32, name string, q *
 	}
 	named := len(prefix) - len(q.Prefix)
 	most, mostBytes := shareOf(q.Most, len(r.shards)), pageBytes/len(r.shards)
-	keys := make([]byte, 0, most*(len(q.Prefix)+usualKey))
+	keys := slices.Grow(p.buffer[:0], most*(len(q.Prefix)+usualKey))
+	p.states, p.ends, p.cut = p.states[:0], slices.Grow(p.ends[:0], most), false
 	err := r.records.Scan(ctx, shard, from, to, func(key, value []byte) bool {
 		if p.cut = len(p.ends) >= most || len(keys)+len(p.states) >= mostBytes; p.cut {
 			return false
-		}
-		if p.ends == nil {
-			p.ends = make([]recordEnd, 0, most)
 		}
 		keys, p.states = append(keys, key[named:]...), append(p.states, value...)
 		p.ends = append(p.ends, recordEnd{uint32(len(keys)), uint32(len(p.states))}) //nolint:gosec // a record has less than 4 GiB
 		return true
 	})
-	p.keys = string(keys)
+	p.keys, p.buffer = string(keys), keys
 	return err //nolint:wrapcheck // explained by its caller
 }
 
@@ -174,6 +172,7 @@ func (r *Runtime) eachShard(read func(shard uint32) error) error {
 type shardPart struct {
 	more   bool
 	keys   string // one behind the other, as the states
+	buffer []byte // in which keys were gathered
 	states []byte
 	ends   []recordEnd
 	cut    bool // there are more
@@ -197,26 +196,26 @@ type place struct {
 	part, index uint32
 }
 
-// merge returns the records of all parts in the order of their keys, up to the first one
-// behind which a part lacks some, and whether these are all that there are.
-func merge(parts []shardPart) (records []listedRecord, complete bool) {
-	complete = true
+// merge puts the records of all parts in the order of their keys, up to the first one behind which a
+// part lacks some, and reports whether these are all that there are.
+func (p *page) merge() (complete bool) {
+	parts, complete := p.parts, true
 	var first, last, end string
 	n := 0
 	for i := range parts {
-		p := &parts[i]
-		if len(p.ends) == 0 {
+		part := &parts[i]
+		if len(part.ends) == 0 {
 			continue
 		}
-		low, high := p.at(0).key, p.at(len(p.ends)-1).key
+		low, high := part.at(0).key, part.at(len(part.ends)-1).key
 		if n == 0 || low < first {
 			first = low
 		}
 		last = max(last, high)
-		if p.cut && (complete || high < end) {
+		if part.cut && (complete || high < end) {
 			complete, end = false, high
 		}
-		n += len(p.ends)
+		n += len(part.ends)
 	}
 	if !complete {
 		last = end
@@ -225,7 +224,7 @@ func merge(parts []shardPart) (records []listedRecord, complete bool) {
 	for shared < min(len(first), len(last)) && first[shared] == last[shared] {
 		shared++
 	}
-	places := make([]place, 0, n)
+	places := slices.Grow(p.places[:0], n)
 	for i := range parts {
 		for j := range parts[i].ends {
 			key := parts[i].at(j).key
@@ -245,11 +244,8 @@ func merge(parts []shardPart) (records []listedRecord, complete bool) {
 		}
 		return cmp.Compare(one.key, other.key)
 	})
-	records = make([]listedRecord, len(places))
-	for i, at := range places {
-		records[i] = parts[at.part].at(int(at.index))
-	}
-	return records, complete
+	p.places = places
+	return complete
 }
 
 // beginning returns the first 8 bytes of a key, so that they compare as the keys do.
@@ -291,30 +287,29 @@ func (r *Runtime) newLook(index int) *stateLook {
 }
 
 // at returns what a record holds, and whether that is still there.
-func (l *stateLook) at(record *listedRecord, q *KeyQuery) (found FoundKey, there bool) {
-	found.Key = record.key
+func (l *stateLook) at(record *listedRecord, q *KeyQuery) (value proto.Message, there bool) {
 	if q.Get == nil && !l.ends {
-		return found, true
+		return nil, true
 	}
 	if l.state.Decode(record.state) != nil {
-		return found, true
+		return nil, true
 	}
 	if due := l.state.Due(); due != 0 && due <= l.now {
 		if _, err := l.apply(record.key, nil, nil); err != nil {
-			return found, true
+			return nil, true
 		}
 		if left, err := l.state.Append(nil); err == nil && len(left) == 0 {
-			return found, false
+			return nil, false
 		}
 	}
 	if q.Get == nil {
-		return found, true
+		return nil, true
 	}
 	command, reply := q.Get(record.key)
-	if _, err := l.apply(record.key, command, reply); err == nil {
-		found.Reply = reply
+	if _, err := l.apply(record.key, command, reply); err != nil {
+		return nil, true
 	}
-	return found, true
+	return reply, true
 }
 
 func (l *stateLook) apply(key string, command, reply proto.Message) (changed bool, err error) {

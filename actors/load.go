@@ -15,9 +15,12 @@ import (
 // loadQueue gathers the reads of a shard. One read is under way at a time; what is
 // wanted meanwhile goes together into the next.
 type loadQueue struct {
-	wanted   []wanted
+	next     *loadList // nil where nothing is wanted
 	underWay bool
 }
+
+// loadList is what one read loads.
+type loadList struct{ wanted []wanted }
 
 // wanted is a grain to load: its record, and its kept answers or guards if asked for.
 type wanted struct {
@@ -32,7 +35,8 @@ type wanted struct {
 	err     error
 }
 
-func (l *loadQueue) want(g *grain, dedup, guards, mail bool) {
+// want queues the read of a grain.
+func (s *shard) want(g *grain, dedup, guards, mail bool) {
 	if dedup {
 		g.extras().loadDedup = true
 	}
@@ -41,6 +45,13 @@ func (l *loadQueue) want(g *grain, dedup, guards, mail bool) {
 	}
 	if mail {
 		g.extras().loadMail = true
+	}
+	l := s.load.next
+	if l == nil {
+		if l, _ = s.rt.loads.Get().(*loadList); l == nil {
+			l = new(loadList)
+		}
+		s.load.next = l
 	}
 	l.wanted = append(l.wanted, wanted{grain: g, dedup: dedup, guards: guards, mail: mail})
 }
@@ -56,21 +67,26 @@ func (s *shard) needsLoad(g *grain, dedup, guards, mail bool) bool {
 	x := g.extras()
 	dedup, guards, mail = dedup && !x.loadDedup, guards && !x.loadGuards, mail && !x.loadMail
 	if dedup || guards || mail {
-		s.load.want(g, dedup, guards, mail)
+		s.want(g, dedup, guards, mail)
 	}
 	return true
 }
 
 // startLoad passes the wanted grains to the loader, unless a read is under way.
 func (s *shard) startLoad() {
-	if s.load.underWay || len(s.load.wanted) == 0 {
+	if s.load.underWay || s.load.next == nil {
 		return
 	}
-	items, activation := s.load.wanted, s.activation
-	s.load.wanted, s.load.underWay = nil, true
+	l, activation := s.load.next, s.activation
+	s.load = loadQueue{underWay: true}
 	s.rt.loader.run(func(ctx context.Context) {
-		s.rt.read(ctx, s.id, items)
-		s.box.post(func() { s.loaded(activation, items) })
+		s.rt.read(ctx, s.id, l.wanted)
+		s.box.post(func() {
+			s.loaded(activation, l.wanted)
+			clear(l.wanted)
+			l.wanted = l.wanted[:0]
+			s.rt.loads.Put(l)
+		})
 	})
 }
 

@@ -172,7 +172,9 @@ type Runtime struct {
 
 	calls           callPool
 	activity        activity
-	messageCaches   sync.Pool // of *workbench
+	messageCaches   sync.Pool // of *messageCache
+	pages           sync.Pool // of *page
+	loads           sync.Pool // of *loadList
 	shards          []*shard
 	system          *pactor.ActorSystem
 	pids            []*pactor.PID

@@ -398,7 +398,7 @@ func (s *shard) find(kindIndex int, key string) *grain {
 	}
 	g = s.newGrain(k, key)
 	g.set(loading)
-	s.load.want(g, false, false, k.sends)
+	s.want(g, false, false, k.sends)
 	return g
 }
 

@@ -35,17 +35,33 @@ func (n *Node) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) 
 	if in.GetValues() {
 		q.Get = valueOf(in.GetKind())
 	}
-	page, next, err := n.runtime.ListKeys(ctx, q)
+	out := new(quernv1.KeyServiceListResponse)
+	var keys slab[quernv1.ListedKey]
+	next, err := n.runtime.ListKeys(ctx, q, func(key string, value proto.Message) {
+		one := keys.next()
+		list(one, key, value)
+		if out.Keys == nil {
+			out.Keys = make([]*quernv1.ListedKey, 0, q.Most)
+		}
+		out.Keys = append(out.Keys, one)
+	})
 	if err != nil {
 		return nil, err //nolint:wrapcheck // a *failure.Error, or the context's
 	}
-	out := &quernv1.KeyServiceListResponse{Keys: make([]*quernv1.ListedKey, len(page)), Next: next}
-	keys := make([]quernv1.ListedKey, len(page)) // one allocation for all
-	for i := range page {
-		out.Keys[i] = &keys[i]
-		list(&keys[i], page[i].Key, page[i].Reply)
-	}
+	out.Next = next
 	return out, nil
+}
+
+// slab makes many values by one allocation.
+type slab[T any] struct{ free []T }
+
+func (s *slab[T]) next() *T {
+	if len(s.free) == 0 {
+		s.free = make([]T, 128)
+	}
+	one := &s.free[0]
+	s.free = s.free[1:]
+	return one
 }
 
 // valueOf returns what makes the command that reads the value of a key, and its reply, for
@@ -53,9 +69,10 @@ func (n *Node) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) 
 func valueOf(kind string) func(key string) (command, reply proto.Message) {
 	if kind == handles.KindCounter { // there are many, and they are small
 		command := new(quernv1.CounterServiceGetRequest)
+		var replies slab[quernv1.CounterServiceGetResponse]
 		return func(key string) (proto.Message, proto.Message) {
 			command.Key = key
-			return command, new(quernv1.CounterServiceGetResponse)
+			return command, replies.next()
 		}
 	}
 	return func(key string) (command, reply proto.Message) {

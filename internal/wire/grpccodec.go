@@ -34,8 +34,9 @@ func (c GRPCCodec) Marshal(v any) (mem.BufferSlice, error) {
 		return mem.BufferSlice{mem.NewBuffer(&f.Bytes, mem.DefaultBufferPool())}, nil
 	}
 	if page, ok := v.(*quernv1.KeyServiceListResponse); ok {
-		b, err := page.MarshalVT()
-		return mem.BufferSlice{mem.SliceBuffer(b)}, err //nolint:wrapcheck // stands in for it
+		b := mem.DefaultBufferPool().Get(page.SizeVT())
+		_, err := page.MarshalToSizedBufferVT(*b)
+		return mem.BufferSlice{mem.NewBuffer(b, mem.DefaultBufferPool())}, err //nolint:wrapcheck // stands in for it
 	}
 	return c.CodecV2.Marshal(v) //nolint:wrapcheck // stands in for it
 }
@@ -48,7 +49,9 @@ func (c GRPCCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	}
 	if page, ok := v.(*quernv1.KeyServiceListResponse); ok {
 		page.Reset()
-		return page.UnmarshalVT(data.Materialize()) //nolint:wrapcheck // stands in for it
+		b := data.MaterializeToBuffer(mem.DefaultBufferPool())
+		defer b.Free()
+		return page.UnmarshalVT(b.ReadOnlyData()) //nolint:wrapcheck // stands in for it
 	}
 	return c.CodecV2.Unmarshal(data, v) //nolint:wrapcheck // stands in for it
 }

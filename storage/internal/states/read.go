@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2"
@@ -121,9 +122,11 @@ func (d *DB) get(key []byte, i int, found func(i int, value []byte)) error {
 func (d *DB) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) (err error) {
 	t := d.tails.Load()
 	active := newRun(t.active, shard, from, to)
+	defer active.end()
 	frozen := new(run)
 	if t.frozen != nil {
 		frozen = newRun(t.frozen.Tail, shard, from, to)
+		defer frozen.end()
 	}
 	it, err := d.pebble.NewIter(&pebble.IterOptions{
 		LowerBound: appendStateKey(nil, shard, from),
@@ -153,23 +156,41 @@ const scanCheck = 1024
 // takes four times as many.
 const firstItems = 64
 
+// keptItems bounds the memory of a part that is used again.
+const keptItems = 1024
+
 // run has the records of a tail that a scan goes through, a part at a time.
 type run struct {
 	tail  *Tail
 	shard uint32
 	to    []byte
-	items []Item // from the next one on
+	part  []Item
+	items []Item // of part, from the next one on
 	most  int    // in the next part; 0 where nothing is behind items
 }
 
+// runs has those that have ended, for the memory of their parts.
+var runs = sync.Pool{New: func() any { return new(run) }}
+
 func newRun(t *Tail, shard uint32, from, to []byte) *run {
-	r := &run{tail: t, shard: shard, to: to, most: firstItems}
+	r, _ := runs.Get().(*run)
+	*r = run{tail: t, shard: shard, to: to, part: r.part, most: firstItems}
 	r.take(from)
 	return r
 }
 
+// end gives the run back, without what would keep its tail in memory.
+func (r *run) end() {
+	if cap(r.part) <= keptItems {
+		clear(r.part[:cap(r.part)])
+		*r = run{part: r.part}
+		runs.Put(r)
+	}
+}
+
 func (r *run) take(from []byte) {
-	r.items = r.tail.first(r.items[:0], r.shard, from, r.to, r.most)
+	r.part = r.tail.first(r.part[:0], r.shard, from, r.to, r.most)
+	r.items = r.part
 	if len(r.items) < r.most {
 		r.most = 0
 	} else {
