@@ -31,7 +31,7 @@ func Parse(text []byte) (*Policy, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &Policy{Version: hex.EncodeToString(sum(text))[:12]}
+	p := new(Policy)
 	err = fields(file, "the file", map[string]func(*yaml.Node) error{
 		"enforce": func(v *yaml.Node) error {
 			if v.ShortTag() != "!!bool" || v.Decode(&p.Enforce) != nil {
@@ -48,12 +48,18 @@ func Parse(text []byte) (*Policy, error) {
 		return nil, errors.New("there are no users: nobody could do anything")
 	}
 	p.index()
+	p.Version = p.version()
 	return p, nil
 }
 
-func sum(text []byte) []byte {
-	d := sha256.Sum256(text)
-	return d[:]
+// version is the same for files that say the same, however they were saved.
+func (p *Policy) version() string {
+	sum := sha256.New()
+	fmt.Fprintln(sum, p.Enforce)
+	for _, u := range p.users {
+		fmt.Fprintf(sum, "%q %x %q %d %q\n", u.name, u.secrets, u.certificates, u.until.Unix(), u.lines)
+	}
+	return hex.EncodeToString(sum.Sum(nil))[:12]
 }
 
 // document returns the only document of a file.

@@ -38,6 +38,31 @@ func TestParse(t *testing.T) {
 	}
 }
 
+// TestVersion: nodes whose files were saved in other ways do not differ; those whose files say
+// something else do.
+func TestVersion(t *testing.T) {
+	t.Parallel()
+	file := "enforce: true\nusers:\n  shop:\n    secrets: [" + Digest("a") + "]\n    certificate: c\n    until: 2027-12-31\n    rights: [read map x]\n"
+	version := func(old, changed string) string {
+		p, err := Parse([]byte(strings.ReplaceAll(file, old, changed)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return p.Version
+	}
+	usual := version("", "")
+	for _, ends := range []string{"\r\n", " # why\n", "\n\n"} {
+		if version("\n", ends) != usual {
+			t.Errorf("lines that end with %q make another version", ends)
+		}
+	}
+	for old, changed := range map[string]string{"true": "false", "shop": "ops", Digest("a"): Digest("b"), ": c": ": d", "2027": "2028", "read": "write"} {
+		if version(old, changed) == usual {
+			t.Errorf("%s for %s makes the same version", changed, old)
+		}
+	}
+}
+
 func TestMistakesAreNamed(t *testing.T) {
 	t.Parallel()
 	user := func(lines string) string { return "users:\n  u:\n    certificate: c.example\n" + lines }

@@ -15,7 +15,7 @@ const anonymous = "anonymous"
 type Policy struct {
 	// Enforce is false where refusals are only logged and counted.
 	Enforce bool
-	// Version names the file's text, to compare those of several nodes.
+	// Version names what the file says, to compare those of several nodes.
 	Version string
 	users   []*user // as in the file
 	// secrets finds the secrets by their first bytes.
