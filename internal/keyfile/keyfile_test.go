@@ -235,8 +235,9 @@ func TestWhatIsWrongIsNamed(t *testing.T) {
 	t.Parallel()
 	const head, end = `{"quern_export":1}` + "\n", `{"quern_export":"end"}` + "\n"
 	for file, says := range map[string]string{
-		"":                             "the file is empty",
-		head + end:                     "",
+		"":         "the file is empty",
+		head + end: "",
+		head + `{"kind":"map","key":"a","text":"x","version":5.0}` + "\n" + end: "",
 		head:                           "cut",
 		`{"kind":"counter","key":"a"}`: "line 1: a line such as",
 		head + `{"kind":"counter","key":"a","value":1}` + "\n" + `{"kind":"counter","key`: "line 3: the file was cut",

@@ -226,10 +226,13 @@ func parseUint(value []byte) (uint64, error) {
 		return 0, nil
 	}
 	n, err := strconv.ParseUint(bare(value), 10, 64)
-	if err != nil {
-		return 0, fmt.Errorf("%s: %w; has a program rounded it?", value, errNumber)
+	if err == nil {
+		return n, nil
 	}
-	return n, nil
+	if small, err := parseInt(value); err == nil && small >= 0 {
+		return uint64(small), nil
+	}
+	return 0, fmt.Errorf("%s: %w; has a program rounded it?", value, errNumber)
 }
 
 // parseTime takes a time as RFC 3339 has it, or Unix milliseconds.
