@@ -84,9 +84,9 @@ type Config struct {
 	// AllowPlaintext has the listeners take plain text beside TLS, also from nodes.
 	AllowPlaintext bool
 	// Shards is the number of shards of a new store: a power of two, at most
-	// 65,536; default 64, and 256 on PostgreSQL and in a cluster. It cannot be
-	// changed later: an existing store with another number is refused, and 0 takes
-	// what it has.
+	// 65,536; default 256, and 64 on the embedded store and in memory without Listen.
+	// With fewer, more commands share a batch. It cannot be changed later: an existing
+	// store with another number is refused, and 0 takes what it has.
 	Shards uint32
 	// ResidentLimit is the number of grains kept in memory; default one for each
 	// 2 KiB of memory. Beyond it the least recently used ones are evicted, and

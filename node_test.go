@@ -147,3 +147,22 @@ func TestAddAllocatesNothing(t *testing.T) { //nolint:paralleltest // counts all
 		t.Errorf("%.2f allocations an add", each)
 	}
 }
+
+// TestClientOutlivesAReleasedNodeInMemory: clients refuse a node with another number of shards than
+// the one that they have found first, and the released version had 256.
+func TestClientOutlivesAReleasedNodeInMemory(t *testing.T) {
+	t.Parallel()
+	n, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close(t.Context())
+	c, err := client.Dial(t.Context(), n.GRPCAddr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if c.Shards() != 256 {
+		t.Errorf("the node has %d shards", c.Shards())
+	}
+}

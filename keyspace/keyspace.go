@@ -19,7 +19,7 @@ const (
 	// MaxKeyBytes is the length of the longest key.
 	MaxKeyBytes = 512
 	// DefaultShards is the number of shards of a new store that several nodes can
-	// share.
+	// share, and of one in memory that clients call.
 	DefaultShards = 256
 	// SingleNodeShards is that of one which a single node has for itself. A shard runs
 	// on one processor at a time, and the fewer there are, the more commands travel

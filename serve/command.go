@@ -51,7 +51,7 @@ type Command struct {
 	TLSKey        string        `name:"tls-key" env:"QUERN_TLS_KEY" placeholder:"FILE" help:"Key of --tls-cert."`
 	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" help:"Authorities of the certificates of clients and other nodes."`
 	AllowPlain    bool          `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Take plain text beside TLS on the same ports."`
-	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards of a new store, a power of two (default what the store has; for a new one 64, or 256 on PostgreSQL and in a cluster)."`
+	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards of a new store, a power of two (default what the store has; for a new one 256, or 64 on the embedded store)."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains kept in memory (default: one per 2 KiB of memory)."`
 	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" help:"Folder for the backups that quern backup asks for (default: none, and no backups while the node runs)."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long a stop may take to answer calls that have begun."`

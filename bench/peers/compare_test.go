@@ -155,10 +155,15 @@ func (c redisCase) compare(t *testing.T, addr, store string, rounds int, d time.
 	return result
 }
 
-// startQuern starts a node as a process and returns its address.
+// startQuern starts a node as a process and returns its address. One in memory has the shards that
+// the manual advises: it keeps the released number by default for the sake of running clients.
 func startQuern(t *testing.T, binary, data, store string) string {
 	t.Helper()
-	return addrOf(t, serve(t, binary, data, "--store", store))
+	args := []string{"--store", store}
+	if store == quern.StoreMemory {
+		args = append(args, "--shards", "16")
+	}
+	return addrOf(t, serve(t, binary, data, args...))
 }
 
 func serve(t *testing.T, binary, data string, args ...string) *nodeproc.Process {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -133,11 +134,12 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 		return n.member.openMemory(ctx)
 	}
 	if cfg.Store == StoreMemory {
-		shards := cfg.Shards
-		if shards == 0 {
-			shards = keyspace.SingleNodeShards
+		usual := uint32(keyspace.SingleNodeShards)
+		if cfg.Listen != "" {
+			// Clients outlive such a node, and refuse its successor if that has another number.
+			usual = keyspace.DefaultShards
 		}
-		return memory.New(shards), nil
+		return memory.New(cmp.Or(cfg.Shards, usual)), nil
 	}
 	return embedded.Open(ctx, embedded.Options{ //nolint:wrapcheck // says all there is to say
 		Dir: cfg.DataDir, Shards: cfg.Shards, MinFreeBytes: cfg.MinFreeBytes,
