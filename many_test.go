@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/keyspace"
@@ -266,4 +267,35 @@ func BenchmarkAddMany(b *testing.B) {
 		}
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*each), "ns/add")
+}
+
+// TestBatchForgetsIdempotencyKeys: what a batch sends after Reset is no repeat of what it has sent before.
+func TestBatchForgetsIdempotencyKeys(t *testing.T) {
+	t.Parallel()
+	n, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close(t.Context())
+	unary, err := client.DialWith(t.Context(), n.GRPCAddr(), client.Options{Unary: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unary.Close()
+	for name, to := range map[string]handles.Invoker{"node": openMemory(t), "stream": remote(t, 1), "unary": unary} {
+		b := handles.NewBatch(to)
+		for round := range int64(3) {
+			add, set, put := b.CounterAdd("added", 1), b.CounterSet("set", round), b.MapPut("put", []byte{byte(round)})
+			if round == 0 {
+				add.Once("first")
+				set.Once("first")
+				put.Once("first")
+			}
+			err := b.Do(t.Context())
+			if n, _ := add.Value(); n != round+1 || err != nil {
+				t.Errorf("%s: add %d has made %d, %v", name, round+1, n, err)
+			}
+			b.Reset()
+		}
+	}
 }

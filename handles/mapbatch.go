@@ -31,9 +31,7 @@ type (
 // one. Do not change the value before Do returns, and after an error not at all.
 func (b *Batch) MapPut(key string, value []byte) MapAnswer {
 	s := b.puts.next()
-	s.request.Reset()
-	s.reply.Reset()
-	s.request.Key, s.request.Value = key, value
+	s.request, s.reply = quernv1.MapServicePutRequest{Key: key, Value: value}, quernv1.MapServicePutResponse{}
 	s.op = Operation{Method: MapPut, Key: key, Request: &s.request, Reply: &s.reply}
 	b.add(&s.op)
 	return MapAnswer{&s.op}
@@ -42,9 +40,7 @@ func (b *Batch) MapPut(key string, value []byte) MapAnswer {
 // MapGet adds a [MapEntry.Get].
 func (b *Batch) MapGet(key string) MapAnswer {
 	s := b.look.next()
-	s.request.Reset()
-	s.reply.Reset()
-	s.request.Key = key
+	s.request, s.reply = quernv1.MapServiceGetRequest{Key: key}, quernv1.MapServiceGetResponse{}
 	s.op = Operation{Method: MapGet, Key: key, Request: &s.request, Reply: &s.reply}
 	b.add(&s.op)
 	return MapAnswer{&s.op}

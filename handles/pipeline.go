@@ -68,8 +68,7 @@ type (
 func (b *Batch) CounterAdd(key string, delta int64) CounterAnswer {
 	s := b.adds.next()
 	s.delta = delta
-	s.reply.Reset()
-	s.request.Key, s.request.Delta = key, &s.delta // the rest is never set: Reset would cost more than the add
+	s.request, s.reply = quernv1.CounterServiceAddRequest{Key: key, Delta: &s.delta}, quernv1.CounterServiceAddResponse{}
 	s.op = Operation{Method: CounterAdd, Key: key, Request: &s.request, Reply: &s.reply}
 	return b.put(&s.op)
 }
@@ -77,9 +76,7 @@ func (b *Batch) CounterAdd(key string, delta int64) CounterAnswer {
 // CounterGet adds a [Counter.Get].
 func (b *Batch) CounterGet(key string) CounterAnswer {
 	s := b.gets.next()
-	s.request.Reset()
-	s.reply.Reset()
-	s.request.Key = key
+	s.request, s.reply = quernv1.CounterServiceGetRequest{Key: key}, quernv1.CounterServiceGetResponse{}
 	s.op = Operation{Method: CounterGet, Key: key, Request: &s.request, Reply: &s.reply}
 	return b.put(&s.op)
 }
@@ -87,9 +84,7 @@ func (b *Batch) CounterGet(key string) CounterAnswer {
 // CounterSet adds a [Counter.Set]. The result is the counter's new value.
 func (b *Batch) CounterSet(key string, value int64) CounterAnswer {
 	s := b.sets.next()
-	s.request.Reset()
-	s.reply.Reset()
-	s.request.Key, s.request.Value = key, value
+	s.request, s.reply = quernv1.CounterServiceSetRequest{Key: key, Value: value}, quernv1.CounterServiceSetResponse{}
 	s.op = Operation{Method: CounterSet, Key: key, Request: &s.request, Reply: &s.reply}
 	return b.put(&s.op)
 }
