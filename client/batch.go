@@ -25,7 +25,7 @@ type batch struct {
 	first      uint64
 	generation uint32
 	writes     uint32
-	requests   []byte
+	bytes      int             // of the requests, which lie in the groups of the calls
 	method     *handles.Method // of all calls, if methods is empty
 	methods    []uint32
 	deadline   time.Time // the latest of the calls; zero if one has none
@@ -38,9 +38,8 @@ const (
 	batchBytes = 64 << 10
 	// batchHead estimates the size of a batch without its requests.
 	batchHead = 24
-	// keptBatches and keptRequests bound the batches that are kept for reuse.
-	keptBatches  = 4096
-	keptRequests = 4 << 10
+	// keptBatches bounds the batches that are kept for reuse.
+	keptBatches = 4096
 )
 
 // single reports whether a call cannot join a batch: one that may wait is canceled by
@@ -50,7 +49,7 @@ func (c *call) single() bool { return c.waits || c.idempotent }
 // fits reports whether a call can join the batch.
 func (b *batch) fits(c *call, size int) bool {
 	st := b.stream
-	return len(b.calls) < batchCalls && len(b.requests)+size <= min(batchBytes, int(st.hello.GetMaxFrameBytes())/2) &&
+	return len(b.calls) < batchCalls && b.bytes+size <= min(batchBytes, int(st.hello.GetMaxFrameBytes())/2) &&
 		!st.stopping && st.outstanding < int(st.hello.GetWindow()) && (c.number == 0) == (b.first == 0) &&
 		(c.number == 0 || c.number == b.first+uint64(b.writes) && c.generation == b.generation)
 }
@@ -59,10 +58,10 @@ func (b *batch) fits(c *call, size int) bool {
 // stream or the group's. The stream's writer sends it later. It returns false if no
 // stream has room.
 func (e *engine) enqueue(c *call) bool {
-	request := c.request.of(c.of.requests)
+	size := c.request.len()
 	owner := e.owner(c.shard)
 	b := e.openBatches[c.shard]
-	if b == nil || c.single() || owner != nil && owner != b.stream || !b.fits(c, len(request)) {
+	if b == nil || c.single() || owner != nil && owner != b.stream || !b.fits(c, size) {
 		st := owner
 		if st == nil {
 			st = e.pickStream(c)
@@ -72,7 +71,7 @@ func (e *engine) enqueue(c *call) bool {
 		}
 		b = e.newBatch(st, c)
 	}
-	b.add(c, request)
+	b.add(c)
 	c.state, c.batch = callInBatch, b
 	if c.attempts++; c.attempts > 1 {
 		e.stats.Retries++
@@ -81,14 +80,14 @@ func (e *engine) enqueue(c *call) bool {
 	if !c.waits {
 		st.outstanding++
 	}
-	if st.bytes += len(request); st.bytes >= fullFrame {
+	if st.bytes += size; st.bytes >= fullFrame {
 		st.seal()
 		st.wakeWriter()
 	}
 	return true
 }
 
-func (b *batch) add(c *call, request []byte) {
+func (b *batch) add(c *call) {
 	if c.method != b.method && len(b.methods) == 0 {
 		for range b.calls {
 			b.methods = append(b.methods, b.stream.ref(b.method))
@@ -97,7 +96,7 @@ func (b *batch) add(c *call, request []byte) {
 	if len(b.methods) > 0 || c.method != b.method {
 		b.methods = append(b.methods, b.stream.ref(c.method))
 	}
-	b.requests = append(b.requests, request...)
+	b.bytes += c.request.len()
 	if c.session != nil && !b.single {
 		c.offset = b.writes
 		b.writes++
@@ -152,10 +151,10 @@ func (c *call) leaveBatch() {
 func (b *batch) filter(stays func(*call) bool) {
 	all := slices.Clone(b.calls)
 	clear(b.calls)
-	b.calls, b.requests, b.methods, b.writes = b.calls[:0], b.requests[:0], b.methods[:0], 0
+	b.calls, b.bytes, b.methods, b.writes = b.calls[:0], 0, b.methods[:0], 0
 	for _, c := range all {
 		if stays(c) {
-			b.add(c, c.request.of(c.of.requests))
+			b.add(c)
 		}
 	}
 }
@@ -226,7 +225,11 @@ func (st *stream) encodeBatch(b *batch) {
 	}
 	before := len(st.out.operations)
 	out, start := wire.AppendBatch(st.out.operations, in)
-	st.out.operations = wire.End(append(out, b.requests...), start)
+	out = wire.EndAhead(out, start, b.bytes)
+	for _, c := range b.calls {
+		out = append(out, c.request.of(c.of.requests)...)
+	}
+	st.out.operations = out
 	st.bound(b, before)
 }
 
@@ -426,11 +429,11 @@ func (st *stream) release(b *batch) {
 
 // recycle keeps a batch for reuse.
 func (e *engine) recycle(b *batch) {
-	if len(e.spareBatches) == keptBatches || cap(b.requests) > keptRequests {
+	if len(e.spareBatches) == keptBatches {
 		return
 	}
 	clear(b.calls)
-	*b = batch{calls: b.calls[:0], requests: b.requests[:0], methods: b.methods[:0]}
+	*b = batch{calls: b.calls[:0], methods: b.methods[:0]}
 	e.spareBatches = append(e.spareBatches, b)
 }
 

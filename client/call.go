@@ -49,6 +49,8 @@ type span struct{ from, to uint32 }
 
 func (s span) of(b []byte) []byte { return b[s.from:s.to:s.to] }
 
+func (s span) len() int { return int(s.to - s.from) }
+
 type callState uint8
 
 const (

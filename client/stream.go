@@ -72,7 +72,7 @@ func (o *outgoing) len() int { return len(o.head) + len(o.operations) + len(o.la
 
 const (
 	// keptBuffer is the largest buffer that is kept for another frame, keptBuffers
-	// the number that all streams of a client keep together.
+	// the number that a client keeps beside one for each stream.
 	keptBuffer  = 256 << 10
 	keptBuffers = 16
 	// fullFrame is the size at which a frame is finished, so that the node can work on
@@ -290,7 +290,7 @@ func (st *stream) headRoom() {
 
 // putBuffer keeps the buffer of a sent frame for another one.
 func (st *stream) putBuffer(b []byte) {
-	if e := st.engine; len(e.spare) < keptBuffers && cap(b) > 0 && cap(b) <= keptBuffer {
+	if e := st.engine; len(e.spare) < keptBuffers+len(e.streams) && cap(b) > 0 && cap(b) <= keptBuffer {
 		e.spare = append(e.spare, b[:0])
 	}
 }

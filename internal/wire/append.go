@@ -49,10 +49,17 @@ func end(b []byte, start int) []byte {
 		b[start-1] = byte(n) //nolint:gosec // below 1<<7
 		return b
 	}
-	width := protowire.SizeVarint(uint64(n))
-	b = append(b, make([]byte, width-1)...)
-	copy(b[start+width-1:], b[start:start+n])
-	protowire.AppendVarint(b[:start-1], uint64(n))
+	return endAhead(b, start, 0)
+}
+
+func endAhead(b []byte, start, more int) []byte {
+	n := len(b) - start
+	size := uint64(n + more) //nolint:gosec // not negative
+	if width := protowire.SizeVarint(size); width > 1 {
+		b = append(b, make([]byte, width-1)...)
+		copy(b[start+width-1:], b[start:start+n])
+	}
+	protowire.AppendVarint(b[:start-1], size)
 	return b
 }
 

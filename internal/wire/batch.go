@@ -47,6 +47,9 @@ func BeginBatchRequest(b []byte) (_ []byte, start int) { return begin(b, batchRe
 // End ends what a Begin function has begun at start.
 func End(b []byte, start int) []byte { return end(b, start) }
 
+// EndAhead is End for what will have so many more bytes, which then need not move.
+func EndAhead(b []byte, start, more int) []byte { return endAhead(b, start, more) }
+
 // AppendBatch appends a batch up to its requests, which are to follow, each as between
 // BeginBatchRequest and End. Behind them comes End.
 func AppendBatch(b []byte, in *Batch) (_ []byte, start int) {
