@@ -15,7 +15,7 @@ import (
 // BenchmarkReminders measures what it takes that a grain is to be reminded tomorrow: the
 // memory beside that of a grain without a reminder, and the time until all were reminded.
 func BenchmarkReminders(b *testing.B) {
-	const count = 100_000
+	const count = 1_000_000 // beside fewer, the store's bounded memory would count
 	touch := grains.Write[bool, struct{}]("Sleeper", "Touch")
 	kind := grains.New("Sleeper", grains.OnWrite(touch, func(s *ledger, t *grains.Turn, remind bool) (struct{}, error) {
 		s.Sent++
