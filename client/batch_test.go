@@ -339,3 +339,39 @@ func TestMethodsOfABatch(t *testing.T) {
 		_ = c.Close()
 	})
 }
+
+// TestQueueBeyondTheNumbersOfASession: calls that have waited for a stream are all sent, also where they
+// are more than their shard has numbers.
+func TestQueueBeyondTheNumbersOfASession(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const calls = 3000
+		g := newFakeNode(t)
+		g.batches, g.window = true, 4096
+		c, s := g.dial(client.Options{KeepAlive: -1})
+		defer c.Close()
+		one := addTo(t.Context(), c, "first", 1)
+		s.answer(s.batch(sessionOne), 1)
+		<-one
+		g.fail(errRefused)
+		s.Close()
+		synctest.Wait()
+		b, done := handles.NewBatch(c), make(chan error, 1)
+		for range calls {
+			b.MapPut("k", make([]byte, 100))
+		}
+		go func() { done <- b.Do(t.Context()) }()
+		synctest.Wait()
+		g.fail(nil)
+		s = <-g.streams
+		for sent := 0; sent < calls; {
+			for _, batch := range s.next().GetBatches() {
+				sent += len(batch.GetRequests())
+				s.answer(batch, slices.Repeat([]any{1}, len(batch.GetRequests()))...)
+			}
+		}
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+}

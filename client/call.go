@@ -41,6 +41,7 @@ type call struct {
 	// generation is that of the session that gave the number. A later session does not
 	// know the number.
 	generation uint32
+	listed     bool // it is in a callList
 	err        error
 }
 
@@ -155,13 +156,20 @@ func (p *groupPool) put(g *group) {
 type callList struct{ first, last *call }
 
 func (l *callList) push(c *call) {
-	c.next = nil
+	c.next, c.listed = nil, true
 	if l.last == nil {
 		l.first = c
 	} else {
 		l.last.next = c
 	}
 	l.last = c
+}
+
+func (l *callList) pushFront(c *call) {
+	c.next, c.listed, l.first = l.first, true, c
+	if l.last == nil {
+		l.last = c
+	}
 }
 
 func (l *callList) pop() *call {
@@ -173,7 +181,7 @@ func (l *callList) pop() *call {
 	if l.first == nil {
 		l.last = nil
 	}
-	c.next = nil
+	c.next, c.listed = nil, false
 	return c
 }
 

@@ -140,7 +140,11 @@ func (e *engine) abandonGroup(ctx context.Context, g *group) {
 	defer e.mu.Unlock()
 	e.removeWaiting(g)
 	for i := range g.calls {
-		if c := &g.calls[i]; c.state != callAnswered {
+		c := &g.calls[i]
+		if c.listed { // again, since another one has left its batch
+			e.removeWaiting(g)
+		}
+		if c.state != callAnswered {
 			e.abandon(c, contextEnded(ctx.Err()))
 		}
 	}
@@ -310,16 +314,13 @@ func (e *engine) anyStream() *stream {
 
 // drainQueue sends the queued calls for which the streams have room.
 func (e *engine) drainQueue() {
-	for c := e.queue.first; c != nil; c = e.queue.first {
+	for c := e.queue.pop(); c != nil; c = e.queue.pop() { // first: enqueue may put it into another list
 		if s := c.session; s != nil && c.number != 0 && c.generation != s.generation {
-			e.queue.pop()
 			e.begin(c) // its session was replaced while it waited
-			continue
-		}
-		if !e.enqueue(c) {
+		} else if !e.enqueue(c) {
+			e.queue.pushFront(c)
 			return
 		}
-		e.queue.pop()
 	}
 }
 

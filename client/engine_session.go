@@ -148,6 +148,7 @@ func (e *engine) endCalls() {
 			}
 		})
 	}
+	e.giveUpAll(errClosed) // those that had to wait when others left their batches
 }
 
 // closeSessions asks the node to close all sessions, and reports whether there was any.

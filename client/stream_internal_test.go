@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"strconv"
 	"strings"
 	"testing"
@@ -168,4 +169,31 @@ func TestFramesFitTheNode(t *testing.T) {
 		}
 		check(t, st, 300)
 	})
+}
+
+// TestAbandonedCallsAreNotQueued: the repeats of a caller that leaves are not sent, though the first one that
+// leaves their batch sends the others on.
+func TestAbandonedCallsAreNotQueued(t *testing.T) {
+	t.Parallel()
+	e := newEngine(Options{})
+	e.shards, e.home, e.openBatches, e.sessions = 1, 1, make([]*batch, 1), []*session{{state: sessionOpen}}
+	e.streams = []*stream{newStream(e, 0, nil, &quernv1.StreamHello{Window: 2, MaxFrameBytes: 4096, Batches: true})}
+	begin := func(repeats int) *group {
+		g := e.groups.get(repeats)
+		for i := range g.calls {
+			if err := g.add(i, &handles.Operation{Method: handles.CounterAdd, Key: "k", Request: new(quernv1.CounterServiceAddRequest)}, 1); err != nil {
+				t.Fatal(err)
+			}
+			g.calls[i].number = e.sessions[0].usual.take(1)
+			e.begin(&g.calls[i])
+		}
+		return g
+	}
+	leaving, queued := begin(2), begin(1)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	e.abandonGroup(ctx, leaving)
+	if e.queue.first != &queued.calls[0] || e.queue.last != e.queue.first {
+		t.Error("an answered call waits to be sent")
+	}
 }
