@@ -208,7 +208,7 @@ func (p *pool[Q, A]) put(c *call[Q, A]) { p.free.Put(c) }
 // handOver runs a handler on a request that came as a value, and leaves its reply
 // as one. It returns false, and has done nothing, where the request was encoded,
 // or caller and handler have declared other types. keeps says that the state can
-// hold a message: then the handler gets one of its own.
+// hold a message: then the handler gets one of its own, and so does the caller.
 func handOver[S, T, Q, A any](m *method[Q, A], run func(*S, T, Q) (A, error), s *S, t *Turn, face func(*Turn) T, command, answer proto.Message, keeps bool) (done bool, err error) {
 	q, ok := command.(*request[Q, A])
 	a, okay := answer.(*reply[Q, A])
@@ -229,7 +229,7 @@ func handOver[S, T, Q, A any](m *method[Q, A], run func(*S, T, Q) (A, error), s 
 		}
 	}
 	if m.reply.message != nil {
-		if at := pointer(&out); at == nil || at == unsafe.Pointer(s) || at == pointer(&q.in) {
+		if at := pointer(&out); keeps || at == nil || at == unsafe.Pointer(s) || at == pointer(&q.in) {
 			out = m.ownReply(out) // what the caller gets is the caller's alone
 		}
 	}

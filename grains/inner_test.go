@@ -132,3 +132,30 @@ func TestInnerCallsAreNotRepeated(t *testing.T) {
 		}
 	})
 }
+
+// TestHandlerThatBeginsAnewHasItsLock, under the same token, and does not wait for its first run.
+func TestHandlerThatBeginsAnewHasItsLock(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var tokens []uint64
+		enter := grains.Write[string, int64]("Guest", "Enter")
+		guest := grains.New("Guest", grains.OnWrite(enter, func(_ *traveller, t *grains.SlowTurn, _ string) (int64, error) {
+			grant, err := handles.NewLock(t, "gate").Grant(t, handles.LockOptions{TTL: time.Hour})
+			if tokens = append(tokens, grant.Token); err == nil && len(tokens) == 1 {
+				err = errors.New("crashed")
+			}
+			return 0, err
+		}))
+		node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Kinds: []*grains.Kind{guest}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = node.Close(context.WithoutCancel(t.Context())) }()
+		for range 2 {
+			_, err = enter.Once("visit").Call(t.Context(), node, "alice", "")
+		}
+		if err != nil || len(tokens) != 2 || tokens[0] == 0 || tokens[0] != tokens[1] {
+			t.Errorf("tokens %v, %v", tokens, err)
+		}
+	})
+}

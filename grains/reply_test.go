@@ -1,0 +1,32 @@
+package grains_test
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/quern-io/quern/grains"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// TestReplyIsNoPartOfTheState, though the handler has returned one: the caller in the same process may
+// keep and change it.
+func TestReplyIsNoPartOfTheState(t *testing.T) {
+	t.Parallel()
+	extend := grains.Write[*durationpb.Duration, *durationpb.Duration]("Timer", "Extend")
+	r := newRig(t, newStore(), grains.New("Timer",
+		grains.OnWrite(extend, func(s *quernv1.CounterEvent, _ *grains.Turn, by *durationpb.Duration) (*durationpb.Duration, error) {
+			if s.GetTtl() == nil {
+				s.Ttl = new(durationpb.Duration)
+			}
+			s.Ttl.Seconds += by.GetSeconds()
+			return s.GetTtl(), nil
+		})))
+	for want := int64(1); want <= 2; want++ {
+		left, err := extend.Call(t.Context(), r, "k", &durationpb.Duration{Seconds: 1})
+		if err != nil || left.GetSeconds() != want {
+			t.Fatalf("%v, %v; want %d s", left, err, want)
+		}
+		left.Seconds = 100
+	}
+}
