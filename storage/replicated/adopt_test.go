@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -171,10 +170,7 @@ func TestAdoptReleased(t *testing.T) {
 		var dirs [2]string
 		for i := range dirs {
 			dirs[i] = t.TempDir()
-			archive := "../../internal/compat/testdata/embedded-" + end + ".tar.gz"
-			if out, err := exec.CommandContext(t.Context(), "tar", "-xzf", archive, "-C", dirs[i]).CombinedOutput(); err != nil {
-				t.Fatalf("%v: %s", err, out)
-			}
+			tar(t, "-xzf", "../../internal/compat/testdata/embedded-"+end+".tar.gz", "-C", dirs[i])
 		}
 		s, err := embedded.Open(t.Context(), embedded.Options{Dir: dirs[0]})
 		if err != nil {

@@ -68,6 +68,8 @@ type core struct {
 	turn int
 	// age counts ticks since the start, alone those since this member was in touch with a majority.
 	age, alone int
+	// clogged is set while the states take no entries. Further ones would pile up in memory.
+	clogged bool
 	// old is set when the disk turns out to be an old copy. Nothing may go on then.
 	old bool
 }
@@ -165,6 +167,10 @@ func (c *core) step(m *raftpb.Message) {
 		if c.knowsCommitted() {
 			err = c.raw.Step(m)
 			c.owed[m.GetFrom()] = max(c.owed[m.GetFrom()], c.last)
+		}
+	case raftpb.MsgApp:
+		if !c.clogged {
+			err = c.raw.Step(m)
 		}
 	case raftpb.MsgVote, raftpb.MsgPreVote:
 		if c.age >= abstainTicks {

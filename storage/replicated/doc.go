@@ -84,7 +84,8 @@
 //     never be written; else it is Unclear. Raises, confirmations and reads that need a barrier
 //     fail with ErrNoMajority.
 //   - A write fails, or hangs: it is repeated until it succeeds. Meanwhile this member acknowledges
-//     nothing to others and applies nothing; if it led, another one leads.
+//     nothing to others and applies nothing; if it led, another one leads. The same holds after 4 s where the
+//     log is written and the states are not.
 //   - Disks are full: while a majority of the voters has no room beyond the reserve, commits are Refused
 //     with ErrDiskFull. Raises and reads go on.
 //   - A checksum of log or states does not fit: the member stops with ErrCorrupt, and Renew has it filled

@@ -36,7 +36,11 @@ type group struct {
 	// stuck counts the ticks that the save under way takes. After failingTicks of them, or without a
 	// majority, the member is failing.
 	stuck, failingTicks int
-	failing             atomic.Pointer[error]
+	// stalled counts the ticks in which entries are to be applied and none behind stalledAt is. It may
+	// be twice as many: a backup holds them up for a checkpoint.
+	stalled   int
+	stalledAt uint64
+	failing   atomic.Pointer[error]
 	// diskErr is why the disk did not take the last write, nil where it did.
 	diskErr atomic.Pointer[error]
 
@@ -198,11 +202,18 @@ func (g *group) next(tick <-chan time.Time) bool {
 func (g *group) look() {
 	if g.stuck++; !g.core.saving {
 		g.stuck = 0
-	} else if g.stuck > stuckTicks {
+	}
+	if g.stalled++; !g.applying {
+		g.stalled = 0
+	} else if at := g.disk.Applied(); at != g.stalledAt {
+		g.stalled, g.stalledAt = 0, at
+	}
+	g.core.clogged = g.stalled > 2*g.failingTicks
+	if g.stuck > stuckTicks || g.core.clogged {
 		g.core.resign()
 	}
 	var why error
-	if g.stuck > g.failingTicks {
+	if g.stuck > g.failingTicks || g.core.clogged {
 		why = ErrDisk
 		if err := g.diskErr.Load(); err != nil {
 			why = fmt.Errorf("%w: %w", ErrDisk, *err)

@@ -68,6 +68,41 @@ func TestFailing(t *testing.T) {
 	})
 }
 
+// TestStatesStall: a member whose log goes on while its states take nothing says so, leads no more, and piles up
+// no entries.
+func TestStatesStall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		own := g.leader()
+		other := (own + 1) % 3
+		g.raise(other, 1, 1)
+		stall := make(chan struct{})
+		g.disks[own].stall.Store(&stall)
+		commit := func(value string) (last uint64) {
+			if v := g.commit(other, 1, 1, "k", value); v.Status != storage.Done {
+				t.Error(v)
+			}
+			time.Sleep(6 * time.Second) //nolint:forbidigo // virtual time
+			last, _ = g.disks[own].LastIndex()
+			return last
+		}
+		before := commit("first")
+		if err := g.stores[own].Failing(); !errors.Is(err, ErrDisk) || g.leader() == own {
+			t.Errorf("it says %v, and member %d leads", err, g.leader())
+		}
+		if after := commit("second"); after != before {
+			t.Errorf("its log went from %d to %d", before, after)
+		}
+		g.disks[own].stall.Store(nil)
+		close(stall)
+		commit("third")
+		if value, err := g.read(own, 1, "k"); value != "third" || err != nil || g.stores[own].Failing() != nil {
+			t.Errorf("afterwards: %q, %v, %v", value, err, g.stores[own].Failing())
+		}
+	})
+}
+
 // TestClock: the middle one of three clocks counts, whichever is off; without a majority none does.
 func TestClock(t *testing.T) {
 	t.Parallel()

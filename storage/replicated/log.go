@@ -406,6 +406,8 @@ func readLog(folder *journal.Folder, o logOptions, log *slog.Logger, position ui
 			return nil, nil, err
 		}
 	}
+	// A save may have ended behind a frame that tells of the commit of its later entries.
+	l.hard.commit = min(l.hard.commit, l.last.index)
 	for _, e := range l.recent { // else they hold the whole files
 		e.Data = bytes.Clone(e.Data)
 	}

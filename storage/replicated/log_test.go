@@ -263,3 +263,26 @@ func TestLongBacklog(t *testing.T) {
 		t.Errorf("%d entries were copied, %d bytes are left", copied, l.recentSize)
 	}
 }
+
+// TestCrashBehindANewFile: a follower hears of entries together with their commit. The file that it begins for
+// them must not make raft believe in entries that never came.
+func TestCrashBehindANewFile(t *testing.T) {
+	t.Parallel()
+	r, err := newLogRig(1, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	entry := func(index uint64) []*raftpb.Entry {
+		return []*raftpb.Entry{{Type: raftpb.EntryNormal.Enum(), Index: new(index), Term: new(uint64(1)), Data: make([]byte, smallLog.fileBytes)}}
+	}
+	if err := errors.Join(r.log.save(hardState{term: 1}, entry(1), true), r.log.ready(hardState{term: 1, commit: 2}, place{1, 1}, entry(2))); err != nil {
+		t.Fatal(err)
+	}
+	l, err := openLog(r.folder(r.disk.CrashClone(vfs.CrashCloneCfg{}), nil), smallLog, slog.New(slog.DiscardHandler), 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if l.lastIndex() != 1 || l.hard.commit != 1 {
+		t.Errorf("%d entries, of which %d are committed", l.lastIndex(), l.hard.commit)
+	}
+}

@@ -30,10 +30,11 @@ type memDisk struct {
 	kept memStates
 	// changed is the entry that has changed the members last, since the start.
 	changed uint64
-	// fail, where not nil, is asked before each Save and Apply, hang before each Save.
-	fail func() error
-	hang atomic.Pointer[chan struct{}]
-	full atomic.Bool
+	// fail, where not nil, is asked before each Save and Apply, hang before each Save, stall before
+	// each Apply.
+	fail        func() error
+	hang, stall atomic.Pointer[chan struct{}]
+	full        atomic.Bool
 	// syncs counts them.
 	syncs int
 }
@@ -207,6 +208,9 @@ func (d *memDisk) Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync boo
 }
 
 func (d *memDisk) Apply(index, term uint64, e *effects) error {
+	if stall := d.stall.Load(); stall != nil {
+		<-*stall
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.fail != nil {

@@ -1,0 +1,79 @@
+package replicated
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"os/exec"
+	"testing"
+
+	"github.com/quern-io/quern/storage"
+)
+
+var record = flag.String("record", "", "write a member's folder into this archive, once for each format")
+
+// TestFormat1 opens the folder of a member as format 1 has it: with states, and a log that goes beyond them.
+func TestFormat1(t *testing.T) {
+	t.Parallel()
+	archive, dir := "testdata/format1.tar.gz", t.TempDir()
+	if *record != "" {
+		archive = *record
+		recordFolder(t, archive)
+	}
+	tar(t, "-xzf", archive, "-C", dir)
+	s := openAlone(t, dir)
+	got := everything(t, s.Info().Shards, s)
+	if text := fmt.Sprint(got); text != "map[1/log:3 1/state:1]" {
+		t.Error(text)
+	}
+	if raised, err := s.Raise(t.Context(), []storage.Raise{{Shard: 1, Epoch: 5}}); err != nil || raised[0].OK || raised[0].Epoch != 5 {
+		t.Errorf("the epoch: %+v, %v", raised, err)
+	}
+}
+
+func recordFolder(t *testing.T, archive string) {
+	t.Helper()
+	dir := t.TempDir()
+	if err := Create(Options{Dir: dir}, 7, Founding{Cluster: [16]byte{1}, Shards: 2, Founders: []uint64{7}}); err != nil {
+		t.Fatal(err)
+	}
+	s := openAlone(t, dir)
+	commit := func(records ...storage.Record) {
+		if v := s.Commit(t.Context(), []storage.Batch{{Shard: 1, Epoch: 5, Records: records}}); v[0].Status != storage.Done {
+			t.Fatal(v)
+		}
+	}
+	if _, err := s.Raise(t.Context(), []storage.Raise{{Shard: 1, Epoch: 5}}); err != nil {
+		t.Fatal(err)
+	}
+	commit(storage.Record{Key: []byte("state"), Value: []byte("1")}, storage.Record{Key: []byte("deleted"), Value: []byte("2")})
+	snapshot, err := s.Snapshot(t.Context()) // makes a checkpoint
+	if err == nil {
+		err = snapshot.Close()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	commit(storage.Record{Key: []byte("log"), Value: []byte("3")}, storage.Record{Key: []byte("deleted"), Delete: true})
+	tar(t, "--owner=0", "--group=0", "--numeric-owner", "--exclude=LOCK", "-czf", archive, "-C", dir, ".") // as after kill -9
+}
+
+func openAlone(t *testing.T, dir string) *Store {
+	t.Helper()
+	s, err := Open(Options{Dir: dir, Logger: logger()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = s.Close(context.WithoutCancel(t.Context())) })
+	if err := s.Ready(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func tar(t *testing.T, args ...string) {
+	t.Helper()
+	if out, err := exec.CommandContext(t.Context(), "tar", args...).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+}
