@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -56,35 +57,11 @@ func (k *clearing) clear(ctx context.Context, a *app, kind string, remove func(k
 		return err
 	}
 	defer c.Close() //nolint:errcheck // the answers are there
-	n := 0
-	var ops []*handles.Operation
-	flush := func() error {
-		a.writes = a.writes || len(ops) > 0
-		handles.InvokeAll(ctx, c, ops)
-		for _, op := range ops {
-			if op.Err != nil {
-				return fmt.Errorf("after %d keys, at %s: %w", n, strconv.Quote(op.Key), op.Err)
-			}
-			n++
-		}
-		ops = ops[:0]
-		return nil
-	}
-	for one, err := range handles.Keys(ctx, c, kind, handles.KeyOptions{Prefix: k.Prefix}) {
-		switch {
-		case err != nil:
-			return err //nolint:wrapcheck // a *failure.Error says it all
-		case k.DryRun:
-			n++
-			continue
-		}
-		if ops = append(ops, remove(one.GetKey())); len(ops) == clearedTogether {
-			if err := flush(); err != nil {
-				return err
-			}
-		}
-	}
-	if err := flush(); err != nil {
+	n, err := k.remove(ctx, a, c, kind, remove)
+	switch {
+	case err != nil && n > 0 && !k.DryRun:
+		return failure.New(failure.OutcomeUnknown, "%d keys are removed, and the same command goes on: %s", n, oneLine(err.Error()))
+	case err != nil:
 		return err
 	}
 	if k.JSON {
@@ -97,4 +74,42 @@ func (k *clearing) clear(ctx context.Context, a *app, kind string, remove func(k
 	}
 	fmt.Fprintln(a.stdout, n)
 	return nil
+}
+
+// remove returns how many keys it has removed, or found in a dry run; after an error too.
+func (k *clearing) remove(ctx context.Context, a *app, c connection, kind string, remove func(key string) *handles.Operation) (n int, err error) {
+	shown, what := newProgress(a.stderr), "removed"
+	defer shown.clear()
+	if k.DryRun {
+		what = "found"
+	}
+	var ops []*handles.Operation
+	flush := func() (failed error) {
+		if !k.DryRun && len(ops) > 0 {
+			a.writes = true
+			handles.InvokeAll(ctx, c, ops)
+		}
+		for _, op := range ops {
+			if op.Err == nil {
+				n++
+			} else if failed == nil {
+				failed = prefixed(strconv.Quote(op.Key), op.Err)
+			}
+		}
+		ops = ops[:0]
+		shown.amount(what, int64(n), 0, "keys")
+		return failed
+	}
+	for one, err := range handles.Keys(ctx, c, kind, handles.KeyOptions{Prefix: k.Prefix}) {
+		if err != nil {
+			return n, err //nolint:wrapcheck // a *failure.Error says it all
+		}
+		if ops = append(ops, remove(one.GetKey())); len(ops) == clearedTogether {
+			if err := flush(); err != nil {
+				return n, err
+			}
+		}
+	}
+	err = flush()
+	return n, err
 }

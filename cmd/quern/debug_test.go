@@ -10,12 +10,15 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/pgproc"
+	"github.com/quern-io/quern/internal/testservice"
 )
 
 // TestDebug gathers the files of a node, whose store's URL has a password.
 func TestDebug(t *testing.T) {
 	t.Parallel()
-	n, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Shards: 8, Node: "n1", Listen: "127.0.0.1:0"})
+	store := testservice.Postgres(t).URLAs(pgproc.Role, "a-password", pgproc.Role)
+	n, err := quern.Open(t.Context(), quern.Config{Store: store, Shards: 8, Node: "n1", Listen: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,8 +47,8 @@ func TestDebug(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if texts[f.Name] = string(text); strings.Contains(string(text), "a value") {
-			t.Errorf("%s has a value", f.Name)
+		if texts[f.Name] = string(text); strings.Contains(string(text), "a value") || strings.Contains(string(text), "a-password") {
+			t.Errorf("%s has a value or the password", f.Name)
 		}
 	}
 	for name, has := range map[string]string{

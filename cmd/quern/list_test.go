@@ -1,8 +1,15 @@
 package main
 
 import (
+	"context"
+	"io"
 	"strings"
 	"testing"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 func TestListCommands(t *testing.T) {
@@ -43,5 +50,38 @@ func TestListCommands(t *testing.T) {
 	}
 	if r := try("", "grain", "list", "Nobody"); r.code != 1 || !strings.Contains(r.stderr, "UNKNOWN_KIND") {
 		t.Errorf("a kind that is not there: %+v", r)
+	}
+}
+
+// TestClearThatIsCutShort says how far it has come, and not that nothing was done.
+func TestClearThatIsCutShort(t *testing.T) {
+	t.Parallel()
+	var stderr strings.Builder
+	a := &app{stdout: io.Discard, stderr: &stderr, out: &output{Writer: io.Discard}}
+	a.dial = func(context.Context, string, client.Options) (connection, error) { return halfGone{}, nil }
+	if code := a.fail(a.execute(t.Context(), []string{"counter", "clear", "p"}), false); code != exitUnknown || !strings.Contains(stderr.String(), "1 keys are removed") {
+		t.Errorf("%d: %s", code, stderr.String())
+	}
+}
+
+// halfGone is a node that removes one of its two keys.
+type halfGone struct{ connection }
+
+func (halfGone) Close() error { return nil }
+
+func (halfGone) ListKeys(context.Context, *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
+	return &quernv1.KeyServiceListResponse{Keys: []*quernv1.ListedKey{{Key: "p1"}, {Key: "p2"}}}, nil
+}
+
+func (halfGone) Invoke(_ context.Context, op *handles.Operation) error {
+	if op.Key == "p1" {
+		return failure.New(failure.Unreachable, "gone")
+	}
+	return nil
+}
+
+func (h halfGone) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	for _, op := range ops {
+		op.Err = h.Invoke(ctx, op)
 	}
 }

@@ -69,7 +69,7 @@ func (k *restoreCommand) Run(ctx context.Context, a *app) error {
 		fmt.Fprintf(a.stdout, "%s begins a store anew. Stop all nodes of the cluster, run consul kv delete -recurse quern/CLUSTER/ with its name, and start "+
 			"this one, then the others on empty folders.\n%s\n", k.Data, resumeHint)
 	default:
-		fmt.Fprintf(a.stdout, "%s has what was there on %s.\n%s\n", k.Data, made.Format(time.DateTime), resumeHint)
+		fmt.Fprintf(a.stdout, "%s has what was there on %s. In a cluster start its node first.\n%s\n", k.Data, made.Format(time.DateTime), resumeHint)
 	}
 	return nil
 }

@@ -153,7 +153,7 @@ var ofTransaction = []string{"--addr", "--timeout", "--json", "--id"}
 
 // note returns the operations that a command asks for.
 func (l txnLine) note(ctx context.Context) ([]*quernv1.TransactionOperation, error) {
-	if len(l.words) < 2 || l.words[0] != "counter" && l.words[0] != "map" || l.words[1] == "watch" {
+	if len(l.words) < 2 || l.words[0] != "counter" && l.words[0] != "map" || slices.Contains([]string{"watch", "list", "clear"}, l.words[1]) {
 		return nil, fmt.Errorf("%q cannot be a part of a transaction; see quern txn --help", strings.Join(l.words[:min(2, len(l.words))], " "))
 	}
 	for _, word := range l.words {

@@ -79,6 +79,8 @@ func TestTransactionMistakes(t *testing.T) {
 	for text, says := range map[string]string{
 		"":                                  "there is no command",
 		"counter add a\nserve":              `line 2: "serve" cannot be a part`,
+		"counter list":                      `line 1: "counter list" cannot be a part`,
+		"map clear a":                       `line 1: "map clear" cannot be a part`,
 		"counter watch a":                   `line 1: "counter watch" cannot be a part`,
 		"counter add a one":                 "line 1: ",
 		"counter add a --addr 127.0.0.1:1":  "line 1: --addr is the whole transaction's",
