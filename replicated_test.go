@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -17,6 +18,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/internal/consulproc"
 	"github.com/quern-io/quern/internal/testservice"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // trio is a cluster whose nodes keep a replica of the store each, in folders of their own.
@@ -338,25 +340,9 @@ func (w *trio) votes() {
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)
 	defer cancel()
-	look := time.NewTicker(50 * time.Millisecond)
-	defer look.Stop()
-	for {
-		s, err := w.nodes["n1"].Status(ctx)
-		votes := 0
-		for _, n := range s.GetNodes() {
-			if n.GetReplica() == "votes" {
-				votes++
-			}
-		}
-		if votes == 3 {
-			return
-		}
-		select {
-		case <-look.C:
-		case <-ctx.Done():
-			w.Fatalf("not all vote: %v, %v", s, err)
-		}
-	}
+	w.until(ctx, "n1", func(s *quernv1.ClusterServiceStatusResponse) bool {
+		return len(slices.DeleteFunc(s.GetNodes(), func(n *quernv1.ClusterNode) bool { return n.GetReplica() != "votes" })) == 3
+	})
 }
 
 func folderWith(t *testing.T, name string) string {
