@@ -118,7 +118,9 @@ func (f *founding) join(ctx context.Context) (cluster.Record, error) {
 	case r.Store != f.want.Store: // one of the first release does not say
 		err = fmt.Errorf("controller: %w: it names no store, this node has %s: name the cluster's own", cluster.ErrRecord, f.want.Store)
 	case id != [16]byte{} && id != r.ClusterID:
-		err = fmt.Errorf("%w: this one has %s, and the folder of %s has data of %s: give that node an empty folder", ErrTwoStores, uuid.UUID(r.ClusterID), f.self.Node, uuid.UUID(id))
+		err = fmt.Errorf("%w: this one has %s, and the folder of %s has data of %s: give that node an empty folder; "+
+			"to go on with that data, stop all nodes, delete the cluster's keys in Consul, empty the other folders, and start that node first",
+			ErrTwoStores, uuid.UUID(r.ClusterID), f.self.Node, uuid.UUID(id))
 	case id != [16]byte{} && r.Founders[0] != f.self.ID: // it would lead a second group of the same id
 		err = fmt.Errorf("%w: this one has begun, and the folder of %s has a backup or an earlier copy of it. Give that node an empty folder; "+
 			"to go back to that data, stop all nodes and delete the cluster's keys in Consul, see quern help backup", ErrTwoStores, f.self.Node)
