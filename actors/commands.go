@@ -404,20 +404,31 @@ type commandItem struct {
 	number uint64
 }
 
-// loseCommand fails the running command, whose outcome is unknown, and leaves all
-// others for the caller. Those that have run get their results from the session.
+// loseCommand fails the running command, whose outcome is unknown, and leaves those that have not
+// run for the caller. Writes that have run are repeated by the client, and get their results from the
+// session: left to the caller, they could be refused as not done.
 func (s *shard) loseCommand(c *call, why *failure.Error) error {
 	b, lost := c.commands, c.running
 	if c.client == nil {
 		return why
 	}
 	s.resultKept(c, c.weight, c.bytes)
-	b.LeaveAll()
-	b.Left = slices.Delete(b.Left, lost.index, lost.index+1)
-	b.Replies = b.Replies[:0]
-	b.Fail(lost.index, why)
+	left := slices.Clone(b.Left)
+	b.Left, b.Failed, b.Replies = b.Left[:0], b.Failed[:0], b.Replies[:0]
+	for place := range b.Requests {
+		switch at := uint32(place); {
+		case place == lost.index:
+			b.Fail(place, why)
+		case place < lost.index && b.Method(place).Write && !slices.Contains(left, at):
+			b.Fail(place, errReplyLost)
+		default:
+			b.Left = append(b.Left, at)
+		}
+	}
 	return nil
 }
+
+var errReplyLost = failure.New(failure.OutcomeUnknown, "the reply was lost with the handler of another call; a repeat gets it")
 
 // takeBackCommands fails the commands that changed a grain whose change is rolled back.
 // It removes their results from the session and adds them to changed.

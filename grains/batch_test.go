@@ -76,8 +76,8 @@ func TestBatch(t *testing.T) {
 		want failure.Reason
 		left []uint32 // to be run by themselves
 	}{
-		"lost":   {command("bob", "Hang", `""`), failure.OutcomeUnknown, []uint32{0, 2}},
-		"ended":  {command("bob", "Quit", `""`), failure.HandlerFailed, []uint32{0, 2}},
+		"lost":   {command("bob", "Hang", `""`), failure.OutcomeUnknown, []uint32{2}},
+		"ended":  {command("bob", "Quit", `""`), failure.HandlerFailed, []uint32{2}},
 		"panic":  {command("bob", "Quit", `"panic"`), failure.HandlerFailed, nil},
 		"method": {command("bob", "None", `""`), failure.UnknownMethod, nil},
 	} {
@@ -104,6 +104,12 @@ func TestBatch(t *testing.T) {
 					}
 				}
 				c, err := b.together(4, command("alice", "Give", "2"), row.bad, command("carol", "Give", "3"))
+				if err == nil && row.left != nil { // the write that has run is not left as if it had not
+					if first := c.Failed[0]; first.Place != 0 || first.Err.Outcome() != failure.Unknown {
+						t.Fatalf("failed %v", c.Failed)
+					}
+					c.Failed = c.Failed[1:]
+				}
 				if err != nil || len(c.Failed) != 1 || c.Failed[0].Place != 1 || c.Failed[0].Err.Reason != row.want || !slices.Equal(c.Left, row.left) {
 					t.Fatalf("%v, failed %v, left %v", err, c.Failed, c.Left)
 				}
