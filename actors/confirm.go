@@ -66,7 +66,7 @@ func (c *confirmer) look(ctx context.Context) {
 type unconfirmed struct {
 	look  uint64 // the first that counts
 	calls callList
-	beats []chan<- struct{}
+	beats []chan<- bool // each has room for whether the epoch was found
 }
 
 // awaitLook returns those that wait for the next look.
@@ -106,9 +106,9 @@ func (s *shard) looked(q question, look uint64, verdict storage.Verdict) {
 	switch {
 	case q.activation != s.activation:
 	case verdict.Status == storage.Done:
-		s.releaseConfirmed(look, func(c *call) { c.complete(c.err) })
+		s.releaseConfirmed(look, true, func(c *call) { c.complete(c.err) })
 	case verdict.Status != storage.Fenced:
-		s.releaseConfirmed(look, func(c *call) { c.complete(notConfirmed(c, verdict.Err)) })
+		s.releaseConfirmed(look, false, func(c *call) { c.complete(notConfirmed(c, verdict.Err)) })
 	case s.rise != nil || q.epoch != s.epoch.Load(): // perhaps it is this node's next epoch
 		s.rt.confirmer.ask(s)
 	default:
@@ -126,7 +126,7 @@ func notConfirmed(c *call, err error) error {
 }
 
 // releaseConfirmed answers the calls that have waited for a look.
-func (s *shard) releaseConfirmed(look uint64, answer func(*call)) {
+func (s *shard) releaseConfirmed(look uint64, found bool, answer func(*call)) {
 	for len(s.unconfirmed) > 0 && s.unconfirmed[0].look <= look {
 		u := s.unconfirmed[0]
 		s.unconfirmed = s.unconfirmed[1:]
@@ -135,7 +135,7 @@ func (s *shard) releaseConfirmed(look uint64, answer func(*call)) {
 			answer(c)
 		}
 		for _, beat := range u.beats {
-			close(beat)
+			beat <- found
 		}
 	}
 	if len(s.unconfirmed) == 0 {
@@ -153,9 +153,9 @@ func (s *shard) withholdUnconfirmed() {
 }
 
 // confirmed waits until a look that begins after the call has found the shard's epoch. It
-// returns false if changed is closed first, as it is when the shard is lost, or ctx ends.
+// returns false if the look fails, if changed is closed first, as it is when the shard is lost, or ctx ends.
 func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
-	beat, s := make(chan struct{}), w.shard
+	beat, s := make(chan bool, 1), w.shard
 	s.box.post(func() {
 		if w.topic.ended.Load() == nil {
 			u := s.awaitLook()
@@ -163,8 +163,8 @@ func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
 		}
 	})
 	select {
-	case <-beat:
-		return true
+	case found := <-beat:
+		return found
 	case <-changed:
 	case <-ctx.Done():
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -260,4 +261,26 @@ func TestFencedTurnLeavesNoReply(t *testing.T) {
 	if err := r.Invoke(t.Context(), op); err != nil || reply.GetHeld() || reply.GetToken() != 0 {
 		t.Errorf("while another one holds the lock: %v, %v", &reply, err)
 	}
+}
+
+// TestNoHeartbeatWithoutWitness: a watcher that hears nothing begins anew elsewhere.
+func TestNoHeartbeatWithoutWitness(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r, store := newConfirmed(t)
+		r.serve(t, "{x}", 5, time.Second)
+		watch := r.observe(t, "{x}a", time.Second)
+		<-watch.events
+		r.clock.set(time.Hour)
+		store.rule(nil, nil, true)
+		select {
+		case e := <-watch.events:
+			t.Errorf("unconfirmed: %+v", e)
+		case <-time.After(time.Minute): //nolint:forbidigo // in a bubble
+		}
+		store.rule(nil, nil, false)
+		if e := <-watch.events; !e.beat {
+			t.Errorf("confirmed: %+v", e)
+		}
+	})
 }
