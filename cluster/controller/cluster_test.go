@@ -259,6 +259,8 @@ type rows struct {
 	// for a move.
 	written  map[uint32]lastServed
 	received map[uint32]received
+	// installed counts the copies that became states here.
+	installed int
 }
 
 type received struct {
@@ -344,6 +346,7 @@ func (c copies) Install(shard uint32, handoff cluster.HandoffID) (int64, bool) {
 	got, ok := r.received[shard]
 	if ok = ok && got.handoff == handoff; ok {
 		r.written[shard] = got.states
+		r.installed++
 	}
 	delete(r.received, shard)
 	return 0, ok

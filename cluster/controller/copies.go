@@ -60,7 +60,7 @@ func (c *core) copied(ctx context.Context, shard uint32, epoch uint64, to cluste
 		return k.ready
 	}
 	c.endCopy(shard)
-	if m.copying >= maxCopies {
+	if m.copying >= maxCopies || m.failing[to.Incarnation] && m.copiesTo(to.Incarnation) {
 		return false
 	}
 	m.copying++
@@ -72,6 +72,16 @@ func (c *core) copied(ctx context.Context, shard uint32, epoch uint64, to cluste
 		err := k.copy.Send(ctx, false)
 		ctl.events.post(func(c *core) { c.copyDone(shard, k, to.Name, err) })
 	})
+	return false
+}
+
+// copiesTo reports whether a copy to a member is under way.
+func (m *moves) copiesTo(to cluster.Incarnation) bool {
+	for _, k := range m.copies {
+		if k.to == to && !k.ready && k.again == 0 {
+			return true
+		}
+	}
 	return false
 }
 
@@ -89,7 +99,12 @@ func (c *core) copyDone(shard uint32, k *copying, to string, err error) {
 	case c.moves.copies[shard] != k:
 	case err == nil, errors.Is(err, errors.ErrUnsupported):
 		k.ready = true
+		delete(c.moves.failing, k.to)
 	default:
+		if c.moves.failing == nil {
+			c.moves.failing = make(map[cluster.Incarnation]bool)
+		}
+		c.moves.failing[k.to] = true
 		if c.moves.retryAt == 0 { // several fail together
 			c.offerDone(false)
 		}

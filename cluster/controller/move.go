@@ -52,6 +52,9 @@ type moves struct {
 	// copies are those of shards that are to move, and copying counts those under way.
 	copies  map[uint32]*copying
 	copying int
+	// failing are the members to which the last copy has failed. Each gets one at a time, so that others
+	// get theirs.
+	failing map[cluster.Incarnation]bool
 	// givenUp are the shards whose locks are being released for a receiver, and news is what
 	// the receivers have not been told yet.
 	givenUp map[uint32]givenUp
@@ -338,7 +341,7 @@ func (c *core) leave(gone chan<- error) {
 		gone <- ErrClosed
 		return
 	}
-	c.moves.leaving = &leaving{done: gone}
+	c.moves.leaving, c.moves.failures = &leaving{done: gone}, 0 // those were perhaps of a member that is gone
 	c.placement.reapply, c.moves.pending = true, true
 	c.status.requested, c.status.announceAt = cluster.Draining, 0
 	c.setState()

@@ -61,16 +61,23 @@ type statesCopy struct {
 
 // Send implements controller.Copy.
 func (s *statesCopy) Send(ctx context.Context, frozen bool) error {
-	for before := 0; ; {
+	for pass, sent := 0, 0; ; { // of what has changed: how much there was, and how much has gone since
 		p, left := s.Next(partBytes, frozen)
 		if err := s.send(ctx, &p); err != nil {
 			return err
 		}
-		// A shard may change faster than it is copied.
-		if p.Last || !frozen && !p.More && (left < fewLeft || before != 0 && left >= before) {
+		switch sent += len(p.Records); {
+		case p.Last:
 			return nil
+		case frozen || p.More || !s.Walked():
+		case left < fewLeft:
+			return nil
+		case sent < pass:
+		case pass != 0 && left >= pass: // the shard changes faster than it is copied
+			return nil
+		default:
+			pass, sent = left, 0
 		}
-		before = left
 	}
 }
 

@@ -58,6 +58,13 @@ func (c *Copy) Next(size int, frozen bool) (p Part, left int) {
 	return p, left
 }
 
+// Walked reports whether every record was in a part once.
+func (c *Copy) Walked() bool {
+	c.sh.mu.Lock()
+	defer c.sh.mu.Unlock()
+	return c.walked
+}
+
 // add adds a record, or what fits of it, and returns the size that is left.
 func (c *Copy) add(p *Part, r storage.Record, size int) int {
 	c.rest = storage.Record{}
