@@ -123,6 +123,7 @@ func (s *shard) detach(g *grain, method string) {
 	x.lost.quarantine = min(2*x.lost.quarantine, maxQuarantine)
 	x.lost.until = s.now() + x.lost.quarantine.Milliseconds()
 	g.set(quarantined)
+	s.timers.sweepAt(x.lost.until)
 }
 
 // refuseQuarantined refuses a call while its grain is in quarantine, and ends a
@@ -132,6 +133,9 @@ func (s *shard) refuseQuarantined(g *grain, c *call) bool {
 	if left <= 0 {
 		g.clear(quarantined)
 		return false
+	}
+	if c.internal() {
+		s.timers.sweepAt(g.extra.lost.until)
 	}
 	wait := time.Duration(left) * time.Millisecond
 	c.complete(failure.New(failure.Overloaded, "%s of %s did not end; the grain takes no calls for %v", g.extra.lost.method, g.key, wait).After(wait))

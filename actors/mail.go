@@ -102,6 +102,9 @@ func (s *shard) refuseSend(g *grain, of *letter) error {
 		bytes -= of.bytes
 	}
 	full := waiting >= mailLimit || bytes >= mailBytes
+	if full && of != nil && of.sentBy(g) { // the mailbox would never shrink, which one turn has filled beyond its limit
+		full = s.staying(g) > 1
+	}
 	if !full && !s.outbox.full() && !s.rt.courier.passages.full() {
 		return nil
 	}
@@ -119,6 +122,16 @@ func (s *shard) refuseSend(g *grain, of *letter) error {
 		}
 	}
 	return nil
+}
+
+// staying counts what a grain's turn has sent that waits in the grain's own mailbox.
+func (s *shard) staying(g *grain) (n int) {
+	for i := range s.turnArg.Sent {
+		if sent := &s.turnArg.Sent[i]; !sent.Cancel && (sent.Due > s.now() || sent.Key == g.key) {
+			n++
+		}
+	}
+	return n
 }
 
 // readMail has a turn run again once its grain's mailbox was read.
@@ -166,11 +179,11 @@ func (s *shard) send(g *grain) (behind *passage) {
 	return behind
 }
 
-// cancelSent removes what the grain has sent under a name and has not left; an empty name is
-// all of it.
+// cancelSent removes what the grain has sent under a name to leave later, and is still in its
+// mailbox, as a reminder is whose handler has failed. An empty name is all of it.
 func (s *shard) cancelSent(g *grain, m *mail, name string) {
 	for _, l := range slices.Backward(m.letters) {
-		if l.waitsToLeave(g) && (name == "" || l.GetName() == name) {
+		if l.sentBy(g) && l.GetRefusal() == nil && l.GetDueAtMs() > l.GetSentAtMs() && (name == "" || l.GetName() == name) {
 			s.remove(g, m, l)
 		}
 	}

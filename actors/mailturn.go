@@ -38,7 +38,7 @@ func (s *shard) mailTurn(g *grain, c *call) {
 	case s.mailWaits():
 	case g.is(busy): // when it has ended, it calls again
 	case l == nil:
-		if m.timer != 0 && m.timer <= s.now() {
+		if m.timerPassed(s.now()) {
 			s.markDirty(g) // moves the timer
 		}
 	case l.GetRefusal() == nil && (l.GetKey() != g.key || s.rt.kindOf(l.GetKind()) != c.kindIndex):
@@ -52,6 +52,9 @@ func (s *shard) mailTurn(g *grain, c *call) {
 	}
 	c.complete(nil)
 }
+
+// timerPassed reports whether the mailbox's timer is due, or has to be moved.
+func (m *mail) timerPassed(now int64) bool { return m.timer != 0 && m.timer <= now }
 
 // callForMore queues another call if there is another letter to take.
 func (s *shard) callForMore(g *grain, m *mail, c *call) {

@@ -273,7 +273,7 @@ func (s *shard) leaveSlow(r *slowCall) {
 	}
 	g.extra.slow = nil
 	g.clear(busy)
-	if m := g.mail(); m != nil && m.next(s.now()) != nil {
+	if m := g.mail(); m != nil && (m.next(s.now()) != nil || m.timerPassed(s.now())) {
 		s.callMail(r.call.kindIndex, g)
 	}
 	s.resumeBusy(g)

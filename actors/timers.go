@@ -55,10 +55,15 @@ func (t *timers) nextPage(s *shard) {
 // add notes a timer that goes with the next commit.
 func (t *timers) add(due int64) {
 	t.committing = earlier(t.committing, due)
+	t.sweepAt(due)
+}
+
+// sweepAt has the table read at a time. A timer whose turn has not moved it is found only by that.
+func (t *timers) sweepAt(at int64) {
 	if t.underWay {
-		t.missed = earlier(t.missed, due)
+		t.missed = earlier(t.missed, at)
 	}
-	t.next.Store(earlier(t.next.Load(), due))
+	t.next.Store(earlier(t.next.Load(), at))
 }
 
 // earlier returns the earlier of two times; 0 means never.

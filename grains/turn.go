@@ -81,9 +81,11 @@ func (e *effects) begin(t *kind.Turn, stored string) {
 func (e *effects) Delete() { e.deleted = true }
 
 // Cancel cancels the message that the grain has sent under a name, by [Named], unless
-// that has left.
+// that has left for another grain or was applied. No message has the empty name.
 func (e *effects) Cancel(name string) {
-	e.sent = append(e.sent, kind.Message{Name: name, Cancel: true})
+	if name != "" {
+		e.sent = append(e.sent, kind.Message{Name: name, Cancel: true})
+	}
 }
 
 // ID returns 26 letters and digits that belong to this call or message alone: every
