@@ -64,10 +64,10 @@ type comingLetter struct {
 func (p *exporter) page(ctx context.Context) (err error) {
 	if p.q.GetAfter() == "" {
 		p.name, err = p.first(ctx)
-	} else if name, after, ok := strings.Cut(p.q.GetAfter(), "/"); ok && name != "" {
+	} else if name, after, ok := strings.Cut(p.q.GetAfter(), "/"); ok && name != "" && p.asksFor(name) {
 		p.name, p.after = name, after
 	} else {
-		return failure.New(failure.InvalidField, "the place %q is none of an export", p.q.GetAfter())
+		return failure.New(failure.InvalidField, "the place %q is none of this export", p.q.GetAfter())
 	}
 	if err != nil || p.name == "" {
 		return err
@@ -97,6 +97,16 @@ func (p *exporter) page(ctx context.Context) (err error) {
 		}
 	}
 	return nil
+}
+
+// asksFor reports whether a kind, as it is stored, is of the export. The caller's right is to the kind that it
+// names, whatever its place says.
+func (p *exporter) asksFor(stored string) bool {
+	asked := p.q.GetKind()
+	if index := p.r.kindOf(asked); index >= 0 {
+		asked = p.r.kinds[index].Name()
+	}
+	return asked == "" || asked == stored
 }
 
 // first returns the kind with which an export begins, as it is stored; empty where there is

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -599,5 +600,44 @@ func TestMetricsAndHealth(t *testing.T) {
 		if got := connect.Code(status.Code(err)); errors.Is(err, io.EOF) != (want == 0) || want != 0 && got != want {
 			t.Errorf("reflection for %s: %v", token, err)
 		}
+	}
+}
+
+// grants is a backend whose locks are free, and that counts their releases.
+type grants struct {
+	fake
+
+	releases atomic.Int32
+}
+
+func (b *grants) Invoke(_ context.Context, o *handles.Operation) error {
+	if granted, ok := o.Reply.(*quernv1.LockServiceAcquireResponse); ok {
+		granted.Held, granted.Token, granted.Ttl = true, 1, durationpb.New(time.Hour)
+	}
+	if o.Method == handles.LockRelease {
+		b.releases.Add(1)
+	}
+	return nil
+}
+
+// TestHoldWithoutItsRight ends, and its lock with its lease: the holder has to hear of it first.
+func TestHoldWithoutItsRight(t *testing.T) {
+	t.Parallel()
+	file, control := controlled(t, map[string][]string{"shop": {"write lock *"}})
+	b := new(grants)
+	ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer shop")
+	hold, err := quernv1.NewLockServiceClient(plain(t, start(t, b, control).GRPCAddr())).Hold(ctx, &quernv1.LockServiceHoldRequest{Key: "k", Ttl: durationpb.New(time.Hour)})
+	if err == nil {
+		_, err = hold.Recv()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	file.enforce(map[string][]string{"shop": {"read map *"}})
+	for err == nil {
+		_, err = hold.Recv()
+	}
+	if e, _ := wire.FromStatus(status.Convert(err)); told(e) != "DENIED: write lock k" || b.releases.Load() != 0 {
+		t.Errorf("%v, and %d releases", err, b.releases.Load())
 	}
 }

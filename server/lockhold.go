@@ -36,9 +36,14 @@ func serveLockHold(ctx context.Context, b Backend, c *watchCaller, in keyedMessa
 		return err //nolint:wrapcheck // mapped by its caller
 	}
 	defer func() {
+		end := lease.Release
+		if why := context.Cause(ctx); errors.Is(why, failure.Denied) || errors.Is(why, failure.Unauthenticated) {
+			// The holder has not left, and perhaps still works.
+			end = func(ctx context.Context) error { return lease.Leave(ctx, lease.TTL()) }
+		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), holdRelease)
 		defer cancel()
-		if e := lease.Release(ctx); e != nil && !errors.Is(e, failure.NotHolder) {
+		if e := end(ctx); e != nil && !errors.Is(e, failure.NotHolder) {
 			err = errors.Join(err, e)
 		}
 	}()

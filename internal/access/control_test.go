@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -104,6 +105,9 @@ func TestDecisions(t *testing.T) {
 		{shop, quernv1.GrainService_Write_FullMethodName, &quernv1.GrainCommand{Kind: "bank.Account", Key: "a"}, "DENIED: write bank.Account a"},
 		{shop, quernv1.KeyService_List_FullMethodName, &quernv1.KeyServiceListRequest{Kind: "counter", Prefix: "page:"}, "done"},
 		{shop, quernv1.KeyService_List_FullMethodName, &quernv1.KeyServiceListRequest{Kind: "counter"}, "DENIED: read counter *"},
+		{shop, quernv1.TransferService_Import_FullMethodName, &quernv1.TransferServiceImportRequest{
+			Kind: "counter", Keys: []*quernv1.KeyRecord{{Key: "page:1"}, {Key: "page:2", Guards: []*storev1.GuardMark{{Lock: "nightly", Token: 1}}}},
+		}, "DENIED: write lock nightly"},
 		{shop, quernv1.ClusterService_Status_FullMethodName, nil, "DENIED: operate"},
 		{shop, quernv1.ClusterService_Routes_FullMethodName, nil, "done"},
 		{shop, "/quern.v1.CounterService/Undeclared", add("page:1"), "DENIED: the method does not say what it needs"},

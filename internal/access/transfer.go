@@ -3,6 +3,7 @@ package access
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -22,7 +23,8 @@ func exportPart(request proto.Message, i int) (right, bool) {
 	return r, i == 0
 }
 
-// importPart is each key that is written, and behind it those to which its messages go.
+// importPart is each key that is written, and behind it those to which its messages go and the locks
+// under whose tokens it is written.
 func importPart(request proto.Message, i int) (right, bool) {
 	q, ok := request.(interface {
 		GetKind() string
@@ -31,35 +33,41 @@ func importPart(request proto.Message, i int) (right, bool) {
 	if !ok {
 		return right{}, i == 0
 	}
-	if i/2 >= len(q.GetKeys()) {
+	if i/3 >= len(q.GetKeys()) {
 		r := right{verb: known}
 		if raise, ok := request.(*quernv1.TransferServiceImportRequest); ok { // the epoch of a key's shard
 			r = right{verb: write, kind: q.GetKind(), key: raise.GetKey()}
 		}
 		return r, i == 0
 	}
-	record := q.GetKeys()[i/2]
-	if i%2 == 0 {
-		return right{verb: write, kind: q.GetKind(), key: record.GetKey()}, true
-	}
-	return receivers(q.GetKind(), record), true
-}
-
-// receivers are the other grains that messages of a grain go to: all that begin as these do.
-func receivers(kind string, record *quernv1.KeyRecord) right {
-	r := right{verb: anything}
-	for _, m := range record.GetMessages() {
-		switch {
-		case m.GetKind() == kind && m.GetKey() == record.GetKey():
-		case r.verb == anything:
-			r = right{verb: write, kind: m.GetKind(), key: m.GetKey()}
-		case r.kind != m.GetKind():
-			return right{verb: write, kind: anyKind, all: true}
-		case r.key != m.GetKey():
-			r.key, r.all = r.key[:shared(r.key, m.GetKey())], true
+	record, all := q.GetKeys()[i/3], right{verb: anything}
+	switch i % 3 {
+	case 0:
+		all.addWrite(q.GetKind(), record.GetKey())
+	case 1:
+		for _, m := range record.GetMessages() {
+			if m.GetKind() != q.GetKind() || m.GetKey() != record.GetKey() {
+				all.addWrite(m.GetKind(), m.GetKey())
+			}
+		}
+	default:
+		for _, mark := range record.GetGuards() {
+			all.addWrite(handles.KindLock, mark.GetLock())
 		}
 	}
-	return r
+	return all, true
+}
+
+// addWrite widens a right so that it covers the write of another key: to all that begin as these do.
+func (r *right) addWrite(kind, key string) {
+	switch {
+	case r.verb == anything:
+		*r = right{verb: write, kind: kind, key: key}
+	case r.kind != kind:
+		*r = right{verb: write, kind: anyKind, all: true}
+	case r.key != key:
+		r.key, r.all = r.key[:shared(r.key, key)], true
+	}
 }
 
 // shared returns the length of what two keys begin with.
