@@ -30,7 +30,7 @@ type timers struct {
 	underWay bool
 	restart  bool // the sweep under way comes too early
 	// committing is the earliest timer in the commit under way, missed the earliest
-	// that the sweep under way may not have seen; 0 is none.
+	// that the pages of the present sweep may not have seen; 0 is none.
 	committing, missed int64
 }
 
@@ -60,7 +60,7 @@ func (t *timers) add(due int64) {
 
 // sweepAt has the table read at a time. A timer whose turn has not moved it is found only by that.
 func (t *timers) sweepAt(at int64) {
-	if t.underWay {
+	if t.underWay || t.cursor != nil {
 		t.missed = earlier(t.missed, at)
 	}
 	t.next.Store(earlier(t.next.Load(), at))
@@ -102,7 +102,10 @@ func (s *shard) sweep() {
 	if s.phase != serving || s.timers.underWay || s.shutDownDone != nil {
 		return
 	}
-	s.timers.underWay, s.timers.missed = true, s.timers.committing
+	if s.timers.cursor == nil {
+		s.timers.missed = 0
+	}
+	s.timers.underWay, s.timers.missed = true, earlier(s.timers.missed, s.timers.committing)
 	activation, now, from := s.activation, s.now(), s.timers.cursor
 	s.rt.loader.run(func(ctx context.Context) {
 		page, err := s.rt.readTimers(ctx, s.id, from, now)

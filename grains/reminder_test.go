@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -44,6 +45,7 @@ func TestReminderOnABadDay(t *testing.T) {
 		"its former time passes beside a handler that waits": {[]string{"set", "1s", "later", "58s", "wait"}, 1},
 		"its grain cannot be read":                           {[]string{"set", "50s", "unread"}, 1},
 		"its grain is in quarantine":                         {[]string{"set", "53s", "hang"}, 1},
+		"it is the first of many, and cannot be read":        {[]string{"set", "set others", "50s", "unread"}, 301},
 		"an empty name is cancelled":                         {[]string{"set", "cancel nothing"}, 1},
 		"it is cancelled after it has failed":                {[]string{"set failing", "62s", "cancel"}, 0},
 		"there are too many, and each sends":                 {[]string{"set many"}, 1500},
@@ -63,6 +65,10 @@ func TestReminderOnABadDay(t *testing.T) {
 						case "set many":
 							for range 1500 {
 								ring.Send(t, t.Key(), what, grains.After(time.Minute))
+							}
+						case "set others":
+							for i := range 300 {
+								do.Send(t, strconv.Itoa(i), "set")
 							}
 						case "cancel":
 							t.Cancel("x")
