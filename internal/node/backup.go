@@ -132,8 +132,8 @@ func (n *Node) BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBac
 	return job.told()
 }
 
-// find returns the backup with an id, or the one into a folder, which it begins where none is
-// under way.
+// find returns the backup with an id, or begins one into a folder. One that is under way there lacks what
+// was acknowledged since it began: it is given up, and the new one goes on with its files.
 func (b *backups) find(id, dir string, begin func() *backupJob) (*backupJob, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -143,7 +143,11 @@ func (b *backups) find(id, dir string, begin func() *backupJob) (*backupJob, err
 		return nil, failure.New(failure.ConditionFailed, "that backup is not under way any more: begin it again, and it goes on")
 	case underWay && b.job.dir != dir:
 		return nil, failure.New(failure.Overloaded, "another backup is under way, into %s", b.job.dir).After(backupPatience)
-	case id == "" && !underWay:
+	case id == "":
+		if underWay {
+			b.job.give()
+			<-b.job.done
+		}
 		b.job = begin()
 	}
 	return b.job, nil

@@ -1,0 +1,17 @@
+package node
+
+import "testing"
+
+// TestBackupBeginsAnew: one that is under way lacks what was acknowledged since it began.
+func TestBackupBeginsAnew(t *testing.T) {
+	t.Parallel()
+	begin := func() *backupJob {
+		done := make(chan struct{})
+		return &backupJob{dir: "backups", done: done, give: func() { close(done) }}
+	}
+	var all backups
+	first, _ := all.find("", "backups", begin)
+	if second, err := all.find("", "backups", begin); err != nil || second == first || !first.ended() {
+		t.Errorf("it goes on with the first one, or beside it: %v", err)
+	}
+}
