@@ -24,8 +24,10 @@ import (
 const (
 	// remoteReaders is how many shards are read at a time where each read waits for the network.
 	remoteReaders = 16
-	// pageBytes bounds the records that a page is made of, but for one of each shard.
-	pageBytes = 8 << 20
+	// pageBytes bounds the records that a page is made of, but for a few of each shard: a page ends where
+	// the first shard's part does, and with one of each it would have one key.
+	pageBytes            = 8 << 20
+	fewRecords, fewBytes = 4, 256 << 10
 )
 
 // KeyQuery asks for a page of the keys of a kind.
@@ -116,7 +118,7 @@ func (r *Runtime) readStates(ctx context.Context, shard uint32, name string, q *
 	keys := slices.Grow(p.buffer[:0], most*(len(q.Prefix)+usualKey))
 	p.states, p.ends, p.cut = p.states[:0], slices.Grow(p.ends[:0], most), false
 	err := r.records.Scan(ctx, shard, from, to, func(key, value []byte) bool {
-		if p.cut = len(p.ends) >= most || len(keys)+len(p.states) >= mostBytes; p.cut {
+		if p.cut = len(p.ends) >= most || len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes); p.cut {
 			return false
 		}
 		keys, p.states = append(keys, key[named:]...), append(p.states, value...)

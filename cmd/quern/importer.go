@@ -92,6 +92,8 @@ const (
 	// batchKeys and batchBytes bound a request.
 	batchKeys  = 10_000
 	batchBytes = 512 << 10
+	// comparedBytes is the largest key that a request takes whole. A state can be larger as JSON.
+	comparedBytes = 1<<20 - 48
 	// keysTogether and bytesTogether bound the requests that are under way together.
 	keysTogether  = 32 << 10
 	bytesTogether = 8 << 20
@@ -198,10 +200,19 @@ func (i *importer) compare(ctx context.Context) error {
 		return i.fly(func() error { return i.compareBatch(ctx, full) })
 	}
 	err := i.each(ctx, "compared", func(kind string, line int, record *quernv1.KeyRecord) error {
-		if kind != batch.kind || batch.full() {
+		if kind != batch.kind || batch.full() || batch.bytes+len(record.GetState()) > batchBytes {
 			if err := flush(kind); err != nil {
 				return err
 			}
+		}
+		if i.kinds == nil {
+			i.first = record.GetKey()
+		}
+		if !slices.Contains(i.kinds, kind) {
+			i.kinds = append(i.kinds, kind)
+		}
+		if len(record.GetState())+len(record.GetKey())+len(kind) > comparedBytes { // its write tells what was there
+			return i.fly(func() error { i.found.Added++; return nil })
 		}
 		if record.Answers != nil || record.Guards != nil || record.Messages != nil {
 			record = &quernv1.KeyRecord{Key: record.GetKey(), State: record.GetState()}
@@ -228,12 +239,6 @@ func (i *importer) compare(ctx context.Context) error {
 }
 
 func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
-	if i.kinds == nil {
-		i.first = b.keys[0].GetKey()
-	}
-	if !slices.Contains(i.kinds, b.kind) {
-		i.kinds = append(i.kinds, b.kind)
-	}
 	a, err := i.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: b.kind, Keys: b.keys, Epoch: b.head.Epoch, AtMs: max(b.head.Time.UnixMilli(), 0)})
 	if err == nil {
 		err = b.failures(a.GetFailures())
