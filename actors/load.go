@@ -281,8 +281,10 @@ func (s *shard) failLoad(g *grain, err error) {
 		s.residents.drop(g)
 		s.loosen(g)
 	}
-	if errors.Is(err, failure.StoreUnavailable) { // a timer of the grain is perhaps due
-		s.timers.sweepAt(s.now() + time.Second.Milliseconds())
+	for c := waiting.first; c != nil; c = c.next {
+		if c.internal() && errors.Is(err, failure.StoreUnavailable) { // only its timer tries it again
+			s.timers.sweepAt(s.now() + time.Second.Milliseconds())
+		}
 	}
 	if errors.Is(err, failure.Internal) {
 		s.passOver(g, &waiting, err)
