@@ -116,8 +116,8 @@ func (k *lockRunCommand) Run(ctx context.Context, a *app) error {
 		return notRun(err)
 	}
 	signals := make(chan os.Signal, 16) // more at once are dropped, as by the kernel
+	// For the rest of the process: a late signal must not replace the exit code.
 	signal.Notify(signals, job.Signals()...)
-	defer signal.Stop(signals)
 	return k.locked(ctx, a, path, o, signals)
 }
 
