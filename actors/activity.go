@@ -99,7 +99,7 @@ func (a *activity) measured(c *call) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.taken++; a.taken%burstSamples == 0 {
-		a.setChance(1 / stands / 8)
+		a.setChance(1 / stands / 4)
 	}
 	operations := max(1, len(c.steps))
 	if c.commands != nil {
