@@ -43,31 +43,32 @@ func importPart(request proto.Message, i int) (right, bool) {
 	record, all := q.GetKeys()[i/3], right{verb: anything}
 	switch i % 3 {
 	case 0:
-		all.addWrite(q.GetKind(), record.GetKey())
+		all = all.withWrite(q.GetKind(), record.GetKey())
 	case 1:
 		for _, m := range record.GetMessages() {
 			if m.GetKind() != q.GetKind() || m.GetKey() != record.GetKey() {
-				all.addWrite(m.GetKind(), m.GetKey())
+				all = all.withWrite(m.GetKind(), m.GetKey())
 			}
 		}
 	default:
 		for _, mark := range record.GetGuards() {
-			all.addWrite(handles.KindLock, mark.GetLock())
+			all = all.withWrite(handles.KindLock, mark.GetLock())
 		}
 	}
 	return all, true
 }
 
-// addWrite widens a right so that it covers the write of another key: to all that begin as these do.
-func (r *right) addWrite(kind, key string) {
+// withWrite returns the right widened so that it covers the write of another key: to all that begin as these do.
+func (r right) withWrite(kind, key string) right {
 	switch {
 	case r.verb == anything:
-		*r = right{verb: write, kind: kind, key: key}
+		return right{verb: write, kind: kind, key: key}
 	case r.kind != kind:
-		*r = right{verb: write, kind: anyKind, all: true}
+		return right{verb: write, kind: anyKind, all: true}
 	case r.key != key:
 		r.key, r.all = r.key[:shared(r.key, key)], true
 	}
+	return r
 }
 
 // shared returns the length of what two keys begin with.
