@@ -80,7 +80,7 @@ func start(t *testing.T, rules []byte, nodes ...string) *prometheus {
 			return false
 		}
 		p.url = "http://" + found[1]
-		return true
+		return strings.Contains(said.String(), "Server is ready") // it listens earlier
 	})
 	version, _ := exec.CommandContext(t.Context(), program, "--version").CombinedOutput()
 	first, _, _ := strings.Cut(string(version), "\n")
