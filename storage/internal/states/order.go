@@ -4,136 +4,63 @@ import (
 	"bytes"
 	"slices"
 	"sort"
-
-	"github.com/quern-io/quern/storage/internal/payload"
 )
 
-// A tail's tables have no order. A scan that goes through many records would look at all of
-// them again and again, as one does that lists keys page by page. So the first that finds
-// more than it has taken leaves their order behind, for itself and the next ones.
-
-// tailOrder has the records that a shard's table had at some time.
-type tailOrder struct {
-	refs   []uint64 // in the order of their keys
-	newest uint64   // what has come since has higher refs
-}
-
-// maxRecent is how many records may have come since an order was made, beside a quarter of
-// those in it; beyond it is not used any more.
-const maxRecent = 1024
+// A tail's tables have no order, which writes and reads do not need. The first scan of a shard
+// lists its slots by their keys. From then on the writer appends each new key to that list, and
+// the next scan sorts in what has come: a scan costs what it takes and what is new, however much
+// the shard has.
 
 // first appends the first records of a shard with from <= key < to to items, most at most.
 func (t *Tail) first(items []Item, shard uint32, from, to []byte, most int) []Item {
 	s := &t.shards[shard]
-	s.mu.RLock()
-	defer s.mu.RUnlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	chunks := *t.chunks.Load()
-	if o := s.order.Load(); o != nil {
-		if recent, few := s.since(o, chunks, from, to); few {
-			return o.first(items, recent, chunks, from, to, most)
+	s.sort(chunks)
+	for _, i := range s.order[s.search(chunks, len(s.order), from):] {
+		one := itemAt(chunks, s.slots[i].ref)
+		if len(items) == most || len(to) > 0 && bytes.Compare(one.Key, to) >= 0 {
+			break
 		}
-		s.order.Store(nil)
-	}
-	var end []byte // where the first most of those seen so far end
-	for _, e := range s.slots {
-		if e.ref == 0 {
-			continue
-		}
-		one := itemAt(chunks, e.ref)
-		if !within(one.Key, from, to) || end != nil && bytes.Compare(one.Key, end) >= 0 {
-			continue
-		}
-		if items = append(items, one); len(items) == 2*most {
-			sortItems(items)
-			items = items[:most]
-			end = items[most-1].Key
-		}
-	}
-	sortItems(items)
-	if len(items) < most {
-		return items
-	}
-	s.order.Store(s.inOrder(chunks))
-	return items[:most]
-}
-
-func itemAt(chunks [][]byte, ref uint64) Item {
-	k, v, deleted, _, _ := payload.DecodeRecord(at(chunks, ref))
-	return Item{Key: k, Value: v, Deleted: deleted}
-}
-
-func within(key, from, to []byte) bool {
-	return bytes.Compare(key, from) >= 0 && (len(to) == 0 || bytes.Compare(key, to) < 0)
-}
-
-// placed is a record and where it stands.
-type placed struct {
-	Item
-
-	ref uint64
-}
-
-// inOrder needs mu.
-func (s *shardTail) inOrder(chunks [][]byte) *tailOrder {
-	all := make([]placed, 0, s.count)
-	o := &tailOrder{refs: make([]uint64, s.count), newest: s.newest}
-	for _, e := range s.slots {
-		if e.ref != 0 {
-			all = append(all, placed{itemAt(chunks, e.ref), e.ref})
-		}
-	}
-	slices.SortFunc(all, func(a, b placed) int { return bytes.Compare(a.Key, b.Key) })
-	for i := range all {
-		o.refs[i] = all[i].ref
-	}
-	return o
-}
-
-// since returns the records of a range that an order lacks, and whether there are few of
-// them. It needs mu.
-func (s *shardTail) since(o *tailOrder, chunks [][]byte, from, to []byte) (recent []Item, few bool) {
-	if s.newest == o.newest {
-		return nil, true
-	}
-	n := 0
-	for _, e := range s.slots {
-		if e.ref <= o.newest {
-			continue
-		}
-		if n++; n > maxRecent+len(o.refs)/4 {
-			return nil, false
-		}
-		if one := itemAt(chunks, e.ref); within(one.Key, from, to) {
-			recent = append(recent, one)
-		}
-	}
-	sortItems(recent)
-	return recent, true
-}
-
-// first merges what was there with what has come since: of a key that is in both, the latter
-// counts.
-func (o *tailOrder) first(items, recent []Item, chunks [][]byte, from, to []byte, most int) []Item {
-	i := sort.Search(len(o.refs), func(i int) bool { return bytes.Compare(keyAt(chunks, o.refs[i]), from) >= 0 })
-	for len(items) < most {
-		var one Item
-		there := i < len(o.refs)
-		if there {
-			one = itemAt(chunks, o.refs[i])
-			there = within(one.Key, from, to)
-		}
-		switch {
-		case len(recent) > 0 && (!there || bytes.Compare(recent[0].Key, one.Key) <= 0):
-			if there && bytes.Equal(recent[0].Key, one.Key) {
-				i++
-			}
-			items, recent = append(items, recent[0]), recent[1:]
-		case there:
-			items = append(items, one)
-			i++
-		default:
-			return items
-		}
+		items = append(items, one)
 	}
 	return items
+}
+
+// search returns how many of the first n keys in order are below key. It needs mu.
+func (s *shardTail) search(chunks [][]byte, n int, key []byte) int {
+	return sort.Search(n, func(i int) bool { return bytes.Compare(keyAt(chunks, s.slots[s.order[i]].ref), key) >= 0 })
+}
+
+// sort brings all keys into order. It needs mu.
+func (s *shardTail) sort(chunks [][]byte) {
+	if s.sorted == s.count {
+		return
+	}
+	if s.order == nil {
+		s.order = make([]uint32, 0, s.count)
+		for i, e := range s.slots {
+			if e.ref != 0 {
+				s.order = append(s.order, uint32(i))
+			}
+		}
+	}
+	type keyed struct {
+		key  []byte
+		slot uint32
+	}
+	come := make([]keyed, s.count-s.sorted)
+	for n, i := range s.order[s.sorted:] {
+		come[n] = keyed{keyAt(chunks, s.slots[i].ref), i}
+	}
+	slices.SortFunc(come, func(a, b keyed) int { return bytes.Compare(a.key, b.key) })
+	// From the highest down, so that no key moves twice.
+	end := s.sorted
+	for below, k := range slices.Backward(come) {
+		at := s.search(chunks, end, k.key)
+		copy(s.order[at+below+1:], s.order[at:end])
+		s.order[at+below], end = k.slot, at
+	}
+	s.sorted = s.count
 }

@@ -48,9 +48,10 @@ type shardTail struct {
 	mu    sync.RWMutex
 	slots []slot
 	count int
-	// newest is the highest ref in slots.
-	newest uint64
-	order  atomic.Pointer[tailOrder] // of scans; nil until one needs it
+	// order has the indexes of all slots in use, nil until a scan needs it. The first sorted of
+	// them are in the order of their keys.
+	order  []uint32
+	sorted int
 }
 
 // slot is empty where ref is 0: offset 0 of chunk 0 is a frame's or a file's
@@ -143,7 +144,6 @@ func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) {
 	if s.count*4 >= len(s.slots)*3 {
 		s.grow()
 	}
-	s.newest = ref
 	mask := uint64(len(s.slots) - 1)
 	i := hash & mask
 	for ; s.slots[i].ref != 0; i = (i + 1) & mask {
@@ -154,22 +154,36 @@ func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) {
 	}
 	s.slots[i] = slot{hash: hash, ref: ref}
 	s.count++
+	if s.order != nil {
+		s.order = append(s.order, uint32(i)) //nolint:gosec // a tail has far fewer slots
+	}
 }
 
 func (s *shardTail) grow() {
 	old := s.slots
 	s.slots = make([]slot, max(minSlots, 2*len(old)))
-	mask := uint64(len(s.slots) - 1)
-	for _, e := range old {
-		if e.ref == 0 {
-			continue
+	if s.order != nil {
+		for n, i := range s.order {
+			s.order[n] = s.place(old[i])
 		}
-		i := e.hash & mask
-		for s.slots[i].ref != 0 {
-			i = (i + 1) & mask
-		}
-		s.slots[i] = e
+		return
 	}
+	for _, e := range old {
+		if e.ref != 0 {
+			s.place(e)
+		}
+	}
+}
+
+// place puts a key that is not in the table into its slot, and returns the index of that.
+func (s *shardTail) place(e slot) uint32 {
+	mask := uint64(len(s.slots) - 1)
+	i := e.hash & mask
+	for s.slots[i].ref != 0 {
+		i = (i + 1) & mask
+	}
+	s.slots[i] = e
+	return uint32(i) //nolint:gosec // as above
 }
 
 // Item is one record of a tail, in memory that never changes.
@@ -180,6 +194,11 @@ type Item struct {
 
 	Key, Value []byte
 	Deleted    bool
+}
+
+func itemAt(chunks [][]byte, ref uint64) Item {
+	k, v, deleted, _, _ := payload.DecodeRecord(at(chunks, ref))
+	return Item{Key: k, Value: v, Deleted: deleted}
 }
 
 func keyPrefix(key []byte) uint64 {
