@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"slices"
 	"strconv"
 	"sync"
@@ -175,6 +176,7 @@ type Runtime struct {
 	messageCaches   sync.Pool // of *messageCache
 	pages           sync.Pool // of *page
 	loads           sync.Pool // of *loadList
+	extras          sync.Pool // of *extra, for grains that become busy
 	shards          []*shard
 	system          *pactor.ActorSystem
 	pids            []*pactor.PID
@@ -183,6 +185,7 @@ type Runtime struct {
 	confirmer       confirmer
 	loader          loader
 	sweeper         sync.WaitGroup
+	behind          chan *shard // those with a backlog of timers; it has room for all
 	workers         workers
 	watchNotifier   watchNotifier
 	ownershipEvents ownershipEvents
@@ -236,6 +239,7 @@ func New(cfg Config) (*Runtime, error) {
 		r.records = atOwners{r}
 	}
 	r.epochRaiser.rt = r
+	r.behind = make(chan *shard, shards)
 	r.confirmer.witness = cfg.Witness
 	for id := range info.Shards {
 		r.shards = append(r.shards, newShard(r, id))
@@ -270,6 +274,9 @@ func (r *Runtime) Start(ctx context.Context) error {
 		r.ownershipEvents.start(r.ownershipEvents.deliver)
 	}
 	r.sweeper.Go(func() { r.sweepAll(ctx) })
+	for range max(1, runtime.GOMAXPROCS(0)/2) {
+		r.sweeper.Go(func() { r.catchUp(ctx) })
+	}
 
 	r.system = pactor.NewActorSystem(pactor.WithLoggerFactory(func(*pactor.ActorSystem) *slog.Logger { return r.log }))
 	for _, s := range r.shards {

@@ -204,7 +204,7 @@ func (s *shard) endBatch() {
 	s.continueRise()
 	s.sendParcels()
 	s.unstall()
-	s.timers.nextPage(s)
+	s.nextPage()
 	if s.term != nil {
 		s.releaseReplies()
 	}

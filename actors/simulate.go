@@ -58,7 +58,7 @@ func (s *shard) settle() {
 // underWay reports whether the shard will do more without being called. It is asked when
 // commits and loads that were wanted have begun.
 func (s *shard) underWay() bool {
-	return !s.quiet() || !s.box.empty() || s.load.underWay || s.timers.underWay ||
+	return !s.quiet() || !s.box.empty() || s.load.underWay || s.timers.underWay || s.timers.behind ||
 		s.outbox.reading || s.outbox.flying > 0 || len(s.outbox.ready) > 0
 }
 

@@ -15,9 +15,12 @@ import (
 // that wait for an expiry.
 const sweepEvery = 100 * time.Millisecond
 
-// sweepPage is how many timers of a shard one sweep runs. The next one follows
-// when these have had their turns.
-const sweepPage = 128
+// A sweep runs the first firstPage timers of a shard at once. The others are its backlog, which
+// follows in pages of sweepPage.
+const (
+	firstPage = 16
+	sweepPage = 128
+)
 
 // timers is a shard's view of its timer table.
 type timers struct {
@@ -32,6 +35,10 @@ type timers struct {
 	// committing is the earliest timer in the commit under way, missed the earliest
 	// that the pages of the present sweep may not have seen; 0 is none.
 	committing, missed int64
+	// behind: the shard is in Runtime.behind. through, unless nil, is closed when the page that
+	// it was given then has had its turns.
+	behind  bool
+	through chan<- struct{}
 }
 
 func (t *timers) reset() {
@@ -43,13 +50,6 @@ func (t *timers) reset() {
 func (t *timers) again() {
 	t.cursor, t.restart = nil, t.underWay
 	t.next.Store(1)
-}
-
-// nextPage reads the next page once the turns of the last one are over.
-func (t *timers) nextPage(s *shard) {
-	if t.cursor != nil && s.box.ready.n == 0 {
-		s.sweep()
-	}
 }
 
 // add notes a timer that goes with the next commit.
@@ -99,6 +99,16 @@ func (s *shard) encodeTimer(f *pendingCommit, g *grain, class byte, timer *int64
 
 // sweep starts to read the timers that are due.
 func (s *shard) sweep() {
+	if s.timers.cursor == nil {
+		s.readPage()
+		return
+	}
+	s.fallBehind()
+	s.expireAwaited()
+}
+
+// readPage starts to read the next page of timers.
+func (s *shard) readPage() {
 	if s.phase != serving || s.timers.underWay || s.shutDownDone != nil {
 		return
 	}
@@ -126,9 +136,9 @@ type timerPage struct {
 func (r *Runtime) readTimers(ctx context.Context, shard uint32, from []byte, now int64) (page timerPage, err error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	table := []byte{tableTimer}
+	table, most := []byte{tableTimer}, sweepPage
 	if from == nil {
-		from = table
+		from, most = table, firstPage
 	}
 	err = r.store.Scan(ctx, shard, from, prefixEnd(table), func(key, _ []byte) bool {
 		t, err := parseTimerKey(key)
@@ -140,7 +150,7 @@ func (r *Runtime) readTimers(ctx context.Context, shard uint32, from []byte, now
 		case t.due > now:
 			page.next = t.due
 			return false
-		case len(page.due) == sweepPage:
+		case len(page.due) == most:
 			page.cursor = append([]byte{}, key...)
 			return false
 		}
@@ -158,6 +168,7 @@ func (s *shard) swept(activation uint64, page timerPage, err error) {
 	s.timers.underWay = false
 	if err != nil {
 		s.rt.log.Warn("timers not read", slog.Any("shard", s.id), slog.Any("err", err))
+		s.timers.again() // with the sweeper's next round
 		return
 	}
 	if s.timers.restart {

@@ -1,0 +1,83 @@
+package actors_test
+
+import (
+	"fmt"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/handles"
+)
+
+// endTogether has n leases end a second from now, of the keys that format gives.
+func (r *rig) endTogether(t *testing.T, n int, format string) {
+	t.Helper()
+	var group sync.WaitGroup
+	for i := range n {
+		group.Go(func() {
+			g, err := r.lock(fmt.Sprintf(format, i)).Grant(t.Context(), handles.LockOptions{Owner: "o", TTL: time.Second, Wait: -1})
+			if err != nil || !g.Held {
+				t.Errorf("%+v, %v", g, err)
+			}
+		})
+	}
+	group.Wait()
+}
+
+// TestBacklogsTakeTurns: all shards have more timers due than a first page takes. They read the rest one
+// after another, so that the reads of calls find room, and nothing is left in the end.
+func TestBacklogsTakeTurns(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStore()
+		r := newRig(t, store, withLock)
+		r.endTogether(t, 64*64, "%d")
+		time.Sleep(500 * time.Millisecond) //nolint:forbidigo // in a bubble; a new shard looks once at what is due
+		var scans [64]atomic.Int32
+		var later, most atomic.Int32
+		store.set(func(f *faultStore) {
+			f.scan = func(shard uint32) {
+				if scans[shard].Add(1) == 2 {
+					most.Store(max(most.Load(), later.Add(1)))
+					defer later.Add(-1)
+				}
+				time.Sleep(time.Millisecond) //nolint:forbidigo // in a bubble
+			}
+		})
+		time.Sleep(2 * time.Second) //nolint:forbidigo // in a bubble
+		if n := int(most.Load()); n == 0 || n > max(1, runtime.GOMAXPROCS(0)/2) {
+			t.Errorf("%d shards have read their backlogs at a time", n)
+		}
+		for shard := range r.shards {
+			if left := r.TimersAt(shard); left > 0 {
+				t.Errorf("shard %d has %d timers left", shard, left)
+			}
+		}
+	})
+}
+
+// TestLockPassesOnAheadOfABacklog: the end of a lease that somebody waits for is behind seconds of other timers.
+func TestLockPassesOnAheadOfABacklog(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStore()
+		r := newRig(t, store, withLock)
+		r.endTogether(t, 4000, "{l}%d")
+		const ttl = 1500 * time.Millisecond
+		began := time.Now()
+		r.hold(t, "{l}awaited", "holder", ttl)
+		store.set(func(f *faultStore) {
+			f.scan = func(uint32) { time.Sleep(130 * time.Millisecond) } //nolint:forbidigo // in a bubble
+		})
+		g := <-r.beginWait(t.Context(), "{l}awaited", "next")
+		if took := time.Since(began); g.err != nil || !g.Held || took < ttl || took > ttl+200*time.Millisecond {
+			t.Errorf("after %v: %+v", took, g)
+		}
+		if r.TimersAt(r.shardOf("{l}")) < 2000 {
+			t.Error("there was no backlog")
+		}
+	})
+}
