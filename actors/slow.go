@@ -47,14 +47,17 @@ type slowCall struct { //nolint:errname // it takes an error's place and is none
 	handler    kind.Slow
 	identity   kind.Identity
 	activation uint64
-	index      int       // in slowCalls.running; -1 where it is not there
-	over       time.Time // when the handler should have ended
-	stopping   bool      // its context was ended because the node stops
+	index      int           // in slowCalls.running; -1 where it is not there
+	over       time.Duration // when the handler should have ended, since clockOrigin
+	broken     *brokenHandler
 	// state decides who has the call: its handler's goroutine, or the shard.
-	state atomic.Uint32
-	// Where the handler has not returned: its panic, nil for a runtime.Goexit.
-	broken bool
-	reason any
+	state    atomic.Uint32
+	stopping bool // its context was ended because the node stops
+}
+
+// brokenHandler is one that has not returned.
+type brokenHandler struct {
+	reason any // of its panic; nil for a runtime.Goexit
 	stack  []byte
 }
 
@@ -68,10 +71,9 @@ const (
 // Error implements error.
 func (r *slowCall) Error() string { return r.handler.Error() }
 
-// slowContext is the context of a handler. Most handlers need no more of it than its
-// deadline, so the rest is made when it is asked for.
+// slowContext is the context of a handler. It is made when the handler first looks at it.
 type slowContext struct {
-	until  time.Time
+	until  time.Duration // since clockOrigin
 	mu     sync.Mutex
 	made   context.Context //nolint:containedctx // this is a context
 	cancel context.CancelFunc
@@ -79,7 +81,7 @@ type slowContext struct {
 }
 
 // Deadline implements context.Context.
-func (c *slowContext) Deadline() (time.Time, bool) { return c.until, true }
+func (c *slowContext) Deadline() (time.Time, bool) { return c.whole().Deadline() }
 
 // Done implements context.Context.
 func (c *slowContext) Done() <-chan struct{} { return c.whole().Done() }
@@ -94,7 +96,8 @@ func (c *slowContext) whole() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.made == nil {
-		c.made, c.cancel = context.WithDeadline(context.Background(), c.until)
+		now := time.Now()
+		c.made, c.cancel = context.WithDeadline(context.Background(), now.Add(c.until-now.Sub(clockOrigin)))
 		if c.ended {
 			c.cancel()
 		}
@@ -126,6 +129,9 @@ func (s *shard) beginSlow(g *grain, c *call, handler kind.Slow) {
 	}
 	r := &slowCall{shard: s, call: c, grain: g, handler: handler, activation: s.activation, index: -1}
 	c.plain, c.wrote, c.slow = false, false, r
+	if g.extra == nil {
+		g.extra, _ = s.rt.extras.Get().(*extra)
+	}
 	g.extras().slow = r
 	g.set(busy)
 	s.answer(g, 0, c, r)
@@ -148,12 +154,9 @@ func (r *slowCall) start() {
 		c.identity = s.rt.newIdentity()
 	}
 	c.err, c.grain = nil, nil
-	now := time.Now()
-	r.until = now.Add(kind.SlowLimit)
+	r.until = time.Since(clockOrigin) + kind.SlowLimit
 	if c.deadline != 0 {
-		if left := time.Duration(c.deadline) - now.Sub(clockOrigin); left < kind.SlowLimit {
-			r.until = now.Add(left)
-		}
+		r.until = min(r.until, time.Duration(c.deadline))
 	}
 	r.over = r.until
 	r.state.Store(slowRuns)
@@ -173,16 +176,18 @@ func (s *shard) refusedSlow() error {
 
 // run runs the handler, and sends its call back to the shard.
 func (r *slowCall) run() {
-	r.broken = true
-	defer r.sendBack()
+	returned := false
+	defer func() {
+		if !returned {
+			r.broken = &brokenHandler{recover(), debug.Stack()}
+		}
+		r.sendBack()
+	}()
 	r.handler.Run(&r.slowContext, r.identity)
-	r.broken = false
+	returned = true
 }
 
 func (r *slowCall) sendBack() {
-	if r.broken {
-		r.reason, r.stack = recover(), debug.Stack()
-	}
 	r.end()
 	if !r.state.CompareAndSwap(slowRuns, slowEnded) {
 		return // the shard has gone on without it
@@ -244,11 +249,11 @@ func (s *shard) introduce(c *call) {
 
 // slowFailed is the end of a handler that has panicked.
 func (s *shard) slowFailed(g *grain, c *call) error {
-	reason := c.slow.reason
+	reason := c.slow.broken.reason
 	if reason == nil {
 		reason = "runtime.Goexit"
 	}
-	return s.panicked(g, c, reason, c.slow.stack)
+	return s.panicked(g, c, reason, c.slow.broken.stack)
 }
 
 // takeBack takes the call from a handler that runs, and ends the handler's context. It
@@ -281,14 +286,19 @@ func (s *shard) leaveSlow(r *slowCall) {
 
 // resumeBusy runs the calls that waited for a busy grain.
 func (s *shard) resumeBusy(g *grain) {
-	l := &g.extra.busyCalls
-	s.rt.parked.Add(-int64(l.n))
-	g.extra.holds += l.n
-	for c := l.first; c != nil; c = c.next {
-		c.grain = g
+	x := g.extra
+	if l := &x.busyCalls; l.n > 0 {
+		s.rt.parked.Add(-int64(l.n))
+		x.holds += l.n
+		for c := l.first; c != nil; c = c.next {
+			c.grain = g
+		}
+		s.box.ready.append(l)
 	}
-	s.box.ready.append(l)
-	g.tidy()
+	if g.tidy(); g.extra == nil {
+		*x = extra{}
+		s.rt.extras.Put(x)
+	}
 }
 
 // awaitSlow keeps a call that would change a busy grain until that has ended.
@@ -338,7 +348,7 @@ func (s *shard) sweepSlow() {
 	s.cutSlow(now)
 	for _, r := range slices.Clone(s.slow.running) {
 		s.endOverdueBusy(r.grain, now)
-		if now.Sub(r.over) >= slowGrace && r.takeBack() {
+		if now.Sub(clockOrigin)-r.over >= slowGrace && r.takeBack() {
 			s.giveUpSlow(r)
 		}
 	}
@@ -371,7 +381,7 @@ func (s *shard) endOverdueBusy(g *grain, now time.Time) {
 // endSlow ends the contexts of all handlers that may wait, and answers the calls that wait
 // for their grains, since the node stops.
 func (s *shard) endSlow() {
-	now := time.Now()
+	now := time.Since(clockOrigin)
 	for _, r := range s.slow.running {
 		if !r.stopping {
 			r.over, r.stopping = now, true

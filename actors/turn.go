@@ -177,7 +177,7 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 	s.turnArg.Enter(g.key)
 	s.turnArg.ReadOnly = c.readOnly
 	if !c.plain || s.turnArg.Identity.Of != "" {
-		if s.introduce(c); c.finished && c.slow.broken {
+		if s.introduce(c); c.finished && c.slow.broken != nil {
 			returned = true
 			return false, s.slowFailed(g, c)
 		}
