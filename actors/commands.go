@@ -3,7 +3,6 @@ package actors
 import (
 	"math/rand/v2"
 	"runtime/debug"
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -413,13 +412,16 @@ func (s *shard) loseCommand(c *call, why *failure.Error) error {
 		return why
 	}
 	s.resultKept(c, c.weight, c.bytes)
-	left := slices.Clone(b.Left)
+	left := make(map[uint32]bool, len(b.Left))
+	for _, at := range b.Left {
+		left[at] = true
+	}
 	b.Left, b.Failed, b.Replies = b.Left[:0], b.Failed[:0], b.Replies[:0]
 	for place := range b.Requests {
 		switch at := uint32(place); {
 		case place == lost.index:
 			b.Fail(place, why)
-		case place < lost.index && b.Method(place).Write && !slices.Contains(left, at):
+		case place < lost.index && b.Method(place).Write && !left[at]:
 			b.Fail(place, errReplyLost)
 		default:
 			b.Left = append(b.Left, at)
