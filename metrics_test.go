@@ -14,11 +14,13 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/manual"
 	"github.com/quern-io/quern/internal/testcert"
 	"github.com/quern-io/quern/internal/testservice"
@@ -248,5 +250,47 @@ func TestClientsCountTogether(t *testing.T) {
 	}
 	if !strings.Contains(page.String(), "quern_client_operations_total 2\n") {
 		t.Errorf("two clients with an operation each: %s", page.String())
+	}
+}
+
+// TestMetricsOfMessages: one message is applied, one is refused and nobody makes good, one fails.
+func TestMetricsOfMessages(t *testing.T) {
+	t.Parallel()
+	node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), HTTP: "127.0.0.1:0", Kinds: []*grains.Kind{grains.New("Purse",
+		grains.OnWrite(purseDeposit, func(_ *purse, t *grains.Turn, _ int64) (int64, error) {
+			return 0, map[string]error{"closed": closed, "broken": errors.New("no till")}[t.Key()]
+		}),
+		grains.OnWrite(pursePay, func(_ *purse, t *grains.Turn, to payment) (int64, error) {
+			purseDeposit.Send(t, to.To, to.Cents)
+			return 0, nil
+		}))}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer node.Close(context.Background())
+	type counts struct{ ended, timed, refused, kept, failed, outgoing float64 }
+	for _, step := range []struct {
+		to   string
+		want counts
+	}{
+		{"bob", counts{ended: 1, timed: 1}},
+		{"closed", counts{ended: 2, timed: 2, refused: 1, kept: 1}},
+		{"broken", counts{ended: 2, timed: 2, refused: 1, kept: 1, failed: 1}},
+	} {
+		if _, err := pursePay.Call(t.Context(), node, "alice", payment{To: step.to}); err != nil {
+			t.Fatal(err)
+		}
+		var got counts
+		for began := time.Now(); got != step.want; {
+			if time.Since(began) > time.Minute {
+				t.Fatalf("after a message to %s: %+v, want %+v", step.to, got, step.want)
+			}
+			page := scrape(t, node.HTTPAddr())
+			got = counts{
+				page["quern_shard_messages_total{}"], page["quern_shard_message_delay_seconds_count{}"],
+				page["quern_shard_messages_refused_total{}"], page["quern_shard_messages_kept_total{}"],
+				min(1, page["quern_shard_message_failures_total{}"]), page["quern_shard_messages_outgoing{}"], // it fails again and again
+			}
+		}
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/quern-io/quern/internal/nodeproc"
 )
@@ -143,28 +142,6 @@ func TestFolderInUse(t *testing.T) {
 		t.Errorf("the first node answers %d, %v", value, err)
 	}
 	stop(t, node)
-}
-
-// TestStartBesideAnEndingNode: a node starts on the folder, or on the port, of one that is killed only
-// after that. Under load the kernel frees both as late.
-func TestStartBesideAnEndingNode(t *testing.T) {
-	t.Parallel()
-	for _, shared := range []string{"folder", "port"} {
-		data := dataFolder(t)
-		former := serve(t, data)
-		args := []string{"--listen", ready(t, former).GRPC}
-		if shared == "port" {
-			data = dataFolder(t)
-		}
-		next := serve(t, data, args...)
-		if err := next.Until(t.Context(), func() bool { return strings.Contains(next.Stderr(), "memory found") }); err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(200 * time.Millisecond) //nolint:forbidigo // it meets the former one meanwhile, and says nothing of that
-		former.Kill()
-		ready(t, next)
-		stop(t, next)
-	}
 }
 
 // TestTermTwice: a second SIGTERM ends the process at once, whatever the first

@@ -56,6 +56,7 @@ func TestMain(m *testing.M) { os.Exit(enter(m)) }
 
 // enter runs the tests in a network of their own where the machine allows it.
 func enter(m *testing.M) int {
+	_ = os.Unsetenv("QUERN_ADDR") // of whoever runs the tests: the listings would wait for that node
 	if clusterproc.Entered() {
 		if err := clusterproc.Begin(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
