@@ -1,0 +1,126 @@
+package actors
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"log/slog"
+	"time"
+)
+
+// How a shard takes up the outbox that the store has.
+
+// readOutbox reads what the store has of the outbox.
+func (s *shard) readOutbox() {
+	if s.outbox.reading || s.outbox.read {
+		return
+	}
+	s.outbox.reading = true
+	activation := s.activation
+	s.rt.loader.run(func(ctx context.Context) {
+		found, err := s.rt.scanOutbox(ctx, s.id)
+		s.box.post(func() { s.outboxRead(activation, found, err) })
+	})
+}
+
+// storedOutbox is what the store has of an outbox.
+type storedOutbox struct {
+	letters []*letter
+	to      []uint32 // of each letter
+	taken   map[uint32]*taken
+	paused  int64
+}
+
+func (r *Runtime) scanOutbox(ctx context.Context, shard uint32) (found storedOutbox, err error) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	found.taken = make(map[uint32]*taken)
+	var broken error
+	// The tables are neighbours.
+	err = r.store.Scan(ctx, shard, []byte{tableOutbox}, []byte{tablePause + 1}, func(key, value []byte) bool {
+		switch {
+		case key[0] == tableOutbox && len(key) == 1+4+8:
+			l, err := readLetter(binary.BigEndian.Uint64(key[5:]), value)
+			if err != nil {
+				broken = err
+				return false
+			}
+			l.durable = true
+			found.letters, found.to = append(found.letters, l), append(found.to, binary.BigEndian.Uint32(key[1:]))
+		case key[0] == tableTaken && len(key) == 1+4 && len(value) == 8:
+			from, highest := binary.BigEndian.Uint32(key[1:]), binary.BigEndian.Uint64(value)
+			found.taken[from] = &taken{from: from, highest: highest, stored: highest}
+		case key[0] == tablePause && len(key) == 1 && len(value) == 8:
+			found.paused = int64(binary.BigEndian.Uint64(value)) //nolint:gosec // a time
+		default:
+			broken = errRecordKey
+		}
+		return broken == nil
+	})
+	return found, cmp.Or(err, broken)
+}
+
+// outboxRead takes what was read. Letters that were sent meanwhile have higher numbers.
+func (s *shard) outboxRead(activation uint64, found storedOutbox, err error) {
+	o := &s.outbox
+	if activation != s.activation {
+		return
+	}
+	o.reading = false
+	if err != nil {
+		s.rt.log.Error("messages to other shards not read; trying again", slog.Any("shard", s.id), slog.Any("err", err))
+		s.failAll(&o.deliveries, unreadable(err))
+		s.parcelRetry.Store(int64(time.Since(clockOrigin) + time.Second))
+		return
+	}
+	o.read, o.taken, o.pause = true, found.taken, grainPause{since: found.paused, stored: found.paused}
+	if o.passedOver {
+		s.timers.again()
+	}
+	came := make(map[uint64]bool, len(o.posted)+len(o.committing))
+	for _, lane := range o.lanes {
+		for _, l := range lane.letters {
+			came[l.number] = true
+		}
+	}
+	before := make(map[*lane][]*letter)
+	for i, l := range found.letters {
+		if came[l.number] {
+			continue
+		}
+		l.lane = o.lane(found.to[i])
+		before[l.lane] = append(before[l.lane], l)
+		o.n++
+		o.bytes += l.bytes
+		o.orphans++
+	}
+	for lane, letters := range before {
+		lane.letters = append(letters, lane.letters...)
+	}
+	for _, lane := range o.lanes {
+		o.enqueue(lane)
+	}
+	s.resume(&o.deliveries)
+}
+
+// adopt has the letters of a grain, which were read before its mailbox, count for that. It
+// returns how many there are.
+func (o *outbox) adopt(g *grain, m *mail) (n int) {
+	if o.orphans == 0 {
+		return 0
+	}
+	for _, lane := range o.lanes {
+		for _, l := range lane.letters {
+			if l.sender == nil && l.GetRefusal() == nil && l.GetFromKey() == g.key && l.GetFromKind() == g.kind.kind.Name() {
+				l.sender = m
+				o.orphans--
+				n++
+			}
+		}
+	}
+	return n
+}
+
+func appendOutboxKey(b []byte, to uint32, number uint64) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(append(b, tableOutbox), to), number)
+}

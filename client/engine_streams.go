@@ -1,0 +1,98 @@
+package client
+
+import (
+	"time"
+
+	"github.com/quern-io/quern/failure"
+)
+
+// What becomes of calls when streams break, come back, or stay away.
+
+// onDisconnect handles the end of a stream. It sends the calls again whose callers
+// still wait.
+func (e *engine) onDisconnect(st *stream, err error) {
+	now := time.Now()
+	e.streams[st.index] = nil
+	if e.anyStream() == nil {
+		e.dialErr = err
+	}
+	for shard, b := range e.openBatches {
+		if b != nil && b.stream == st {
+			e.openBatches[shard] = nil
+		}
+	}
+	st.each(func(c *call) {
+		c.maybeApplied = c.maybeApplied || c.batch.id != 0
+		c.leaveBatch()
+		if c.state == callAbandoned {
+			e.settle(c)
+			return
+		}
+		if now.After(c.of.patience) {
+			e.answer(c, unreached(c, err))
+			return
+		}
+		e.begin(c)
+	})
+	for _, s := range e.sessions {
+		if s != nil && s.state == sessionOpening && s.opener == st {
+			s.state = sessionNone
+			if s.wanted() {
+				e.open(s)
+			}
+		}
+	}
+	e.wakeWriters()
+}
+
+// onConnect adds a new stream.
+func (e *engine) onConnect(st *stream) {
+	e.streams[st.index], e.dialErr = st, nil
+	e.stats.Connects++
+	for _, s := range e.sessions {
+		if s != nil && s.wanted() {
+			e.open(s)
+		}
+	}
+	e.drainQueue()
+	e.wakeWriters()
+}
+
+// giveUp fails the waiting calls whose patience has ended.
+func (e *engine) giveUp(now time.Time, why error) {
+	e.failWaiting(func(c *call) error {
+		if now.Before(c.of.patience) {
+			return nil
+		}
+		return unreached(c, why)
+	})
+}
+
+// giveUpAll fails all waiting calls.
+func (e *engine) giveUpAll(why *failure.Error) {
+	e.failWaiting(func(c *call) error { return c.verdict(why) })
+}
+
+// failWaiting ends each waiting call for which why returns an error.
+func (e *engine) failWaiting(why func(*call) error) {
+	late := func(c *call) bool {
+		err := why(c)
+		if err != nil {
+			e.answer(c, err)
+		}
+		return err != nil
+	}
+	e.queue.remove(late)
+	for _, s := range e.sessions {
+		if s != nil {
+			s.remove(late)
+		}
+	}
+	e.wakeWriters()
+}
+
+// unreached returns the error of a call that found no node.
+func unreached(c *call, err error) *failure.Error {
+	e := failure.Wrap(&unreachable{err: err}, failure.Unreachable, "no node can be reached: %v", err)
+	return c.verdict(e)
+}

@@ -1,0 +1,95 @@
+package replicated
+
+import (
+	"bytes"
+	"errors"
+	"log/slog"
+	"slices"
+
+	"github.com/quern-io/quern/storage/internal/files"
+	"github.com/quern-io/quern/storage/internal/journal"
+)
+
+// How a log is read back from its files at a start.
+
+// openLog opens the log of a folder whose states are at position. Entries behind it are needed.
+// Damage before it costs the log up to there, which only members that are behind miss.
+func openLog(folder *journal.Folder, o logOptions, log *slog.Logger, position uint64) (*entryLog, error) {
+	l, damage, err := readLog(folder, o, log, position)
+	if err != nil {
+		return nil, err
+	}
+	switch {
+	case len(l.files) == 0 || l.base.index > position:
+		return nil, errors.Join(damage, files.Corrupt(folder.Dir, 0, "the states end at entry %d and the log begins behind %d", position, l.base.index))
+	case l.last.index < position:
+		return nil, errors.Join(damage, files.Corrupt(folder.Dir, 0, "the states end at entry %d and the log at %d", position, l.last.index))
+	case damage != nil:
+		log.Error("a damaged part of the log is dropped; the states have it", slog.String("err", damage.Error()))
+	}
+	return l, l.renew()
+}
+
+// readLog reads all files. damage is why it has forgotten what came before a file.
+func readLog(folder *journal.Folder, o logOptions, log *slog.Logger, position uint64) (l *entryLog, damage, err error) {
+	l = &entryLog{o: o, folder: folder, log: log, applied: position}
+	folder.Clear(nil)
+	all, err := folder.Files()
+	if err != nil {
+		return nil, nil, err
+	}
+	for i, f := range slices.Backward(all) {
+		if f.Rewritten {
+			all = all[i:]
+			break
+		}
+	}
+	for i, f := range all {
+		until := uint64(0)
+		if i+1 < len(all) {
+			until = all[i+1].First
+		}
+		err := l.replay(f, until)
+		if errors.Is(err, files.ErrCorrupt) {
+			damage = err
+			l.reset(place{})
+		} else if err != nil {
+			return nil, nil, err
+		}
+	}
+	// A save may have ended behind a frame that tells of the commit of its later entries.
+	l.hard.commit = min(l.hard.commit, l.last.index)
+	for _, e := range l.recent { // else they hold the whole files
+		e.Data = bytes.Clone(e.Data)
+	}
+	return l, damage, nil
+}
+
+// replay takes in one file. until is the first sequence number of the next one, 0 for the last.
+func (l *entryLog) replay(f journal.File, until uint64) error {
+	data, err := files.Read(l.folder.FS, f.Path, -1)
+	if err != nil {
+		return err
+	}
+	var file *logFile
+	_, _, err = l.folder.Frames(f, data, until, func(seq uint64, off int64, content []byte) error {
+		frame, err := decodeLogFrame(content)
+		switch {
+		case err != nil:
+		case frame.begins != (file == nil):
+			err = errLogFrame
+		case frame.begins:
+			file = l.addFile(f, frame.last)
+		case len(frame.entries) > 0:
+			err = l.add(frame.entries, file, off, seq)
+			l.forget()
+		}
+		if err != nil {
+			return files.Corrupt(f.Path, off, "frame %d: %v", seq, err)
+		}
+		l.hard = frame.hard
+		file.size, file.next = off+journal.HeaderSize+int64(len(content)), seq+1
+		return nil
+	})
+	return err
+}

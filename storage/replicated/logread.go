@@ -1,0 +1,133 @@
+package replicated
+
+import (
+	"log/slog"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/quern-io/quern/storage/internal/journal"
+)
+
+// How raft reads entries: the last ones from memory, others from the files.
+
+// lastIndex, firstIndex, term and entries are those of raft.Storage.
+func (l *entryLog) lastIndex() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.last.index
+}
+
+func (l *entryLog) firstIndex() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.base.index + 1
+}
+
+func (l *entryLog) term(index uint64) (uint64, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case index < l.base.index:
+		return 0, raft.ErrCompacted
+	case index > l.last.index:
+		return 0, raft.ErrUnavailable
+	}
+	return l.termOf(index), nil
+}
+
+// entries returns what there is from lo on, up to hi.
+func (l *entryLog) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
+	for {
+		l.mu.Lock()
+		if lo <= l.base.index || hi > l.last.index+1 {
+			defer l.mu.Unlock()
+			if lo <= l.base.index {
+				return nil, raft.ErrCompacted
+			}
+			return nil, raft.ErrUnavailable
+		}
+		if len(l.recent) > 0 && l.recent[0].GetIndex() <= lo {
+			defer l.mu.Unlock()
+			first := l.recent[0].GetIndex()
+			return limit(l.recent[lo-first:hi-first], maxSize), nil
+		}
+		r := l.find(lo, hi)
+		l.mu.Unlock()
+		found, err := r.read(l.folder, maxSize)
+		if err == nil {
+			return found, nil
+		}
+		l.mu.Lock()
+		moved := r.mark.file.Path != r.file.Path
+		l.mu.Unlock()
+		if !moved {
+			l.log.Error("a part of the log is damaged; members that miss it get an image", slog.String("err", err.Error()))
+			return nil, raft.ErrCompacted
+		}
+	}
+}
+
+func limit(entries []*raftpb.Entry, maxSize uint64) []*raftpb.Entry {
+	size := uint64(0)
+	for i, e := range entries {
+		if size += uint64(entrySize(e)); i > 0 && size > maxSize {
+			return entries[:i:i]
+		}
+	}
+	return slices.Clip(entries)
+}
+
+// search is for entries in one file.
+type search struct {
+	lo, hi uint64
+	mark   mark
+	file   journal.File
+	// terms and base tell an entry from one that it replaced.
+	terms []place
+	base  place
+}
+
+// find begins a search. l.mu is held.
+func (l *entryLog) find(lo, hi uint64) search {
+	i := len(l.marks) - 1
+	for ; l.marks[i].index > lo; i-- {
+		if l.marks[i].file != l.marks[i-1].file {
+			hi = min(hi, l.marks[i].index)
+		}
+	}
+	return search{lo: lo, hi: hi, mark: l.marks[i], file: l.marks[i].file.File, terms: slices.Clone(l.terms), base: l.base}
+}
+
+// read returns entries from lo on, as many as maxSize allows and one at least.
+func (s *search) read(folder *journal.Folder, maxSize uint64) (found []*raftpb.Entry, err error) {
+	r, err := folder.Read(s.file, s.mark.off, s.mark.seq)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = r.Close() }()
+	size := uint64(0)
+	for {
+		content, err := r.Next()
+		if err != nil {
+			return nil, err
+		}
+		frame, err := decodeLogFrame(content)
+		if err != nil {
+			return nil, err
+		}
+		for _, e := range frame.entries {
+			next := s.lo + uint64(len(found))
+			if e.GetIndex() != next || e.GetTerm() != termAmong(s.terms, s.base, next) {
+				continue
+			}
+			if size += uint64(entrySize(e)); len(found) > 0 && size > maxSize {
+				return found, nil
+			}
+			if found = append(found, e); next+1 == s.hi {
+				return found, nil
+			}
+		}
+	}
+}
