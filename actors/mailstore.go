@@ -58,7 +58,9 @@ func (s *shard) forgetResting() {
 		g.extra.mail = nil
 		g.tidy()
 	}
-	s.resting = slices.Delete(s.resting, 0, n)
+	if s.resting = slices.Delete(s.resting, 0, n); len(s.resting) == 0 {
+		s.resting = nil
+	}
 	s.showResting()
 }
 

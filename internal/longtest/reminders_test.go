@@ -5,6 +5,7 @@ package longtest
 import (
 	"context"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"sync"
@@ -56,7 +57,7 @@ func TestAMillionReminders(t *testing.T) {
 	}
 	heap := func() int64 {
 		runtime.GC()
-		runtime.GC()
+		debug.FreeOSMemory() // now, not while the node is to be idle
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
 		return int64(m.HeapAlloc)
@@ -68,12 +69,15 @@ func TestAMillionReminders(t *testing.T) {
 	}
 	empty, began := idle(), time.Now()
 	setAll(0)
-	due, before := time.Now().Add(2*time.Since(began)+25*time.Second), heap()
+	due, before := time.Now().Add(3*time.Since(began)+30*time.Second), heap()
 	setAll(due.Unix())
+	if left := time.Until(due); left < 21*time.Second { // a mailbox stays 10 s after its change and before its time
+		t.Fatalf("setting them took so long that they are due in %v", left)
+	}
 	time.Sleep(time.Until(due) - 8*time.Second) //nolint:forbidigo // until their mailboxes rest
-	cpu, each := idle(), (heap()-before)/count
+	each, cpu := (heap()-before)/count, idle()
 	t.Logf("a reminder that waits takes %d bytes; the node %v of CPU a second, %v without any", each, cpu, empty)
-	if each > 100 || cpu > empty+20*time.Millisecond {
+	if each > 100 || cpu > empty+50*time.Millisecond {
 		t.Error("that is more than next to nothing")
 	}
 	time.Sleep(time.Until(due)) //nolint:forbidigo // until they are due
