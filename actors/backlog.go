@@ -15,6 +15,8 @@ const pagePatience = 20 * time.Millisecond
 
 // catchUp gives one shard after another its next page.
 func (r *Runtime) catchUp(ctx context.Context) {
+	patience := time.NewTimer(pagePatience)
+	defer patience.Stop()
 	for {
 		var s *shard
 		select {
@@ -27,9 +29,10 @@ func (r *Runtime) catchUp(ctx context.Context) {
 			s.timers.behind, s.timers.through = false, through
 			s.readPage()
 		})
+		patience.Reset(pagePatience)
 		select {
 		case <-through:
-		case <-time.After(pagePatience):
+		case <-patience.C:
 		}
 	}
 }

@@ -155,7 +155,7 @@ func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) {
 	s.slots[i] = slot{hash: hash, ref: ref}
 	s.count++
 	if s.order != nil {
-		s.order = append(s.order, uint32(i)) //nolint:gosec // a tail has far fewer slots
+		s.order = append(s.order, uint32(i))
 	}
 }
 
@@ -183,7 +183,7 @@ func (s *shardTail) place(e slot) uint32 {
 		i = (i + 1) & mask
 	}
 	s.slots[i] = e
-	return uint32(i) //nolint:gosec // as above
+	return uint32(i)
 }
 
 // Item is one record of a tail, in memory that never changes.
