@@ -168,7 +168,8 @@ func isOverloaded(err error) bool {
 func (s *shard) letterDone(l *letter) {
 	s.counts.delivered.Add(1)
 	if h := s.rt.mailDelay; h != nil {
-		h.Update(float64(s.now()-max(l.GetSentAtMs(), l.GetDueAtMs())) / 1000)
+		late := s.now() - max(l.GetSentAtMs(), l.GetDueAtMs())
+		h.Update(float64(max(0, late)) / 1000) // the sender's clock may be ahead, and the histogram drops what is negative
 	}
 }
 
