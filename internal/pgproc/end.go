@@ -51,9 +51,9 @@ func (s *Server) Kill() error {
 	}
 	pid := s.process.PID()
 	// Stopped, it has no more children than those that are found.
-	_ = syscall.Kill(pid, syscall.SIGSTOP) // one that has ended needs no stop
+	stop(pid)
 	children := childrenOf(pid)
-	_ = syscall.Kill(pid, syscall.SIGKILL) // as above
+	_ = syscall.Kill(pid, syscall.SIGKILL) // it has ended where that fails
 	for _, child := range children {
 		_ = syscall.Kill(child, syscall.SIGKILL) // as above
 	}
@@ -140,7 +140,7 @@ func (s *Server) Stop() error {
 	}
 }
 
-// stop stops a process and returns when it stands still: until then it could commit.
+// stop stops a process and returns when it stands still: until then it could commit, or fork.
 func stop(pid int) {
 	for syscall.Kill(pid, syscall.SIGSTOP) == nil {
 		if state, _ := status(pid); state == "" || strings.Contains("TtZX", state) {
