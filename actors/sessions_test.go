@@ -405,32 +405,34 @@ func TestSessionsOfAShardAreBounded(t *testing.T) {
 // TestSessionClosedWhileTheyAreCounted does not count.
 func TestSessionClosedWhileTheyAreCounted(t *testing.T) {
 	t.Parallel()
-	store := newFaultStore()
-	r := newRig(t, store)
-	id := r.mustOpen(t, "a")
-	r.Crash(r.shardOf("a"))
-	scanned, goOn := make(chan struct{}, 100), make(chan struct{})
-	store.set(func(f *faultStore) {
-		f.scan = func(uint32) {
-			scanned <- struct{}{}
-			<-goOn
+	synctest.Test(t, func(t *testing.T) { // in which no sweep of timers comes between
+		store := newFaultStore()
+		r := newRig(t, store)
+		id := r.mustOpen(t, "a")
+		r.Crash(r.shardOf("a"))
+		scanned, goOn := make(chan struct{}, 100), make(chan struct{})
+		store.set(func(f *faultStore) {
+			f.scan = func(uint32) {
+				scanned <- struct{}{}
+				<-goOn
+			}
+		})
+		opened := begin(func() (int64, error) {
+			_, err := r.open("a")
+			return 0, err
+		})
+		<-scanned
+		if err := r.shut("a", id); err != nil {
+			t.Error(err)
+		}
+		close(goOn)
+		if got := <-opened; got.err != nil {
+			t.Error(got.err)
+		}
+		if n := r.SessionsAt(r.shardOf("a")); n != 1 {
+			t.Errorf("%d sessions are counted, want 1", n)
 		}
 	})
-	opened := begin(func() (int64, error) {
-		_, err := r.open("a")
-		return 0, err
-	})
-	<-scanned
-	if err := r.shut("a", id); err != nil {
-		t.Error(err)
-	}
-	close(goOn)
-	if got := <-opened; got.err != nil {
-		t.Error(got.err)
-	}
-	if n := r.SessionsAt(r.shardOf("a")); n != 1 {
-		t.Errorf("%d sessions are counted, want 1", n)
-	}
 }
 
 // TestSessionsWithoutMemory: with room for one grain in a shard, operations that
