@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -182,6 +183,7 @@ func (f *flooded) Invoke(ctx context.Context, op *handles.Operation) error {
 // hold the connection back or close it; it must not pay with memory, nor with
 // the calls of others.
 func TestFloods(t *testing.T) { //nolint:paralleltest // measures the process
+	defer debug.SetGCPercent(debug.SetGCPercent(100)) // the peak has garbage in it, as much as GOGC allows
 	headers := requestHeaders(t, addPath)
 	for _, flood := range []struct {
 		name  string
