@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 
 	"github.com/quern-io/quern/internal/consulproc"
 )
@@ -34,11 +35,17 @@ func (c *Consul) Log() string { return c.p.Log() }
 // Kill ends the agent at once.
 func (c *Consul) Kill() { c.p.Kill() }
 
-// Empty kills the agent, removes all that it kept and starts it again. It
-// returns when the agent accepts writes.
+// Empty kills the agent, removes all that it kept but its id, and starts it again. It returns when the agent
+// accepts writes. Under a new id it could not register beside its former self in a snapshot that is restored.
 func (c *Consul) Empty(ctx context.Context) error {
 	c.p.Kill()
-	if err := os.RemoveAll(c.folder); err != nil {
+	kept, err := os.ReadDir(c.folder)
+	for _, e := range kept {
+		if e.Name() != "node-id" {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(c.folder, e.Name())))
+		}
+	}
+	if err != nil {
 		return fmt.Errorf("clusterproc: %w", err)
 	}
 	return c.Again(ctx)
