@@ -253,7 +253,7 @@ func TestClientsCountTogether(t *testing.T) {
 	}
 }
 
-// TestMetricsOfMessages: one message is applied, one is refused and nobody makes good, one fails.
+// TestMetricsOfMessages: one message is applied, one is refused and nobody makes good, one fails, one waits.
 func TestMetricsOfMessages(t *testing.T) {
 	t.Parallel()
 	node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), HTTP: "127.0.0.1:0", Kinds: []*grains.Kind{grains.New("Purse",
@@ -270,27 +270,35 @@ func TestMetricsOfMessages(t *testing.T) {
 	defer node.Close(context.Background())
 	type counts struct{ ended, timed, refused, kept, failed, outgoing float64 }
 	for _, step := range []struct {
-		to   string
-		want counts
+		to     string
+		paused bool
+		want   counts
 	}{
-		{"bob", counts{ended: 1, timed: 1}},
-		{"closed", counts{ended: 2, timed: 2, refused: 1, kept: 1}},
-		{"broken", counts{ended: 2, timed: 2, refused: 1, kept: 1, failed: 1}},
+		{"bob", false, counts{ended: 1, timed: 1}},
+		{"closed", false, counts{ended: 2, timed: 2, refused: 1, kept: 1}},
+		{"broken", false, counts{ended: 2, timed: 2, refused: 1, kept: 1, failed: 1}},
+		{"bob", true, counts{ended: 2, timed: 2, refused: 1, kept: 1, failed: 1, outgoing: 1}},
 	} {
+		if step.paused {
+			if err := node.PauseGrains(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
 		if _, err := pursePay.Call(t.Context(), node, "alice", payment{To: step.to}); err != nil {
 			t.Fatal(err)
 		}
-		var got counts
-		for began := time.Now(); got != step.want; {
-			if time.Since(began) > time.Minute {
-				t.Fatalf("after a message to %s: %+v, want %+v", step.to, got, step.want)
-			}
+		began := time.Now()
+		await(t, func() bool {
 			page := scrape(t, node.HTTPAddr())
-			got = counts{
+			got := counts{
 				page["quern_shard_messages_total{}"], page["quern_shard_message_delay_seconds_count{}"],
 				page["quern_shard_messages_refused_total{}"], page["quern_shard_messages_kept_total{}"],
 				min(1, page["quern_shard_message_failures_total{}"]), page["quern_shard_messages_outgoing{}"], // it fails again and again
 			}
-		}
+			if got != step.want && time.Since(began) > time.Minute {
+				t.Fatalf("after a message to %s: %+v, want %+v", step.to, got, step.want)
+			}
+			return got == step.want
+		})
 	}
 }

@@ -1,6 +1,7 @@
 package actors_test
 
 import (
+	"context"
 	"fmt"
 	"runtime"
 	"sync"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/storage"
 )
 
 // endTogether has n leases end a second from now, of the keys that format gives.
@@ -37,23 +39,25 @@ func TestBacklogsTakeTurns(t *testing.T) {
 		r.endTogether(t, 64*64, "%d")
 		time.Sleep(500 * time.Millisecond) //nolint:forbidigo // in a bubble; a new shard looks once at what is due
 		var scans [64]atomic.Int32
-		var later, most atomic.Int32
+		var later, crowded atomic.Int32
 		store.set(func(f *faultStore) {
 			f.scan = func(shard uint32) {
 				if scans[shard].Add(1) == 2 {
-					most.Store(max(most.Load(), later.Add(1)))
+					if int(later.Add(1)) > max(1, runtime.GOMAXPROCS(0)/2) {
+						crowded.Add(1)
+					}
 					defer later.Add(-1)
 				}
 				time.Sleep(time.Millisecond) //nolint:forbidigo // in a bubble
 			}
 		})
 		time.Sleep(2 * time.Second) //nolint:forbidigo // in a bubble
-		if n := int(most.Load()); n == 0 || n > max(1, runtime.GOMAXPROCS(0)/2) {
-			t.Errorf("%d shards have read their backlogs at a time", n)
+		if n := crowded.Load(); n > 0 {
+			t.Errorf("%d shards have read their backlogs out of turn", n)
 		}
 		for shard := range r.shards {
-			if left := r.TimersAt(shard); left > 0 {
-				t.Errorf("shard %d has %d timers left", shard, left)
+			if pages, left := scans[shard].Load(), r.TimersAt(shard); pages < 2 || left > 0 {
+				t.Errorf("shard %d has %d timers left after %d pages", shard, left, pages)
 			}
 		}
 	})
@@ -78,6 +82,40 @@ func TestLockPassesOnAheadOfABacklog(t *testing.T) {
 		}
 		if r.TimersAt(r.shardOf("{l}")) < 2000 {
 			t.Error("there was no backlog")
+		}
+	})
+}
+
+// badPages is a store whose scans fail where they begin behind a table's first record, so many times.
+type badPages struct {
+	storage.Store
+
+	left atomic.Int32
+}
+
+func (b *badPages) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	if len(from) > 1 && b.left.Add(-1) >= 0 {
+		return errBroken
+	}
+	return b.Store.Scan(ctx, shard, from, to, yield)
+}
+
+// TestBacklogThatCannotBeRead is asked for at the pace of the sweeps, and runs once it can be read.
+func TestBacklogThatCannotBeRead(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := &badPages{Store: newFaultStore()}
+		r := newRig(t, store, withLock)
+		r.endTogether(t, 1000, "{l}%d")
+		const failures = 20
+		store.left.Store(failures)
+		time.Sleep(2 * time.Second) //nolint:forbidigo // in a bubble: ten sweeps after the leases' end
+		if left := store.left.Load(); left <= 0 || left == failures {
+			t.Errorf("it was asked for %d times within a second", failures-left)
+		}
+		time.Sleep(2 * time.Second) //nolint:forbidigo // in a bubble
+		if left := r.TimersAt(r.shardOf("{l}")); left > 0 {
+			t.Errorf("%d timers are left", left)
 		}
 	})
 }

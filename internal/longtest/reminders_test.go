@@ -4,7 +4,6 @@ package longtest
 
 import (
 	"context"
-	"runtime"
 	"runtime/debug"
 	"slices"
 	"strconv"
@@ -55,29 +54,23 @@ func TestAMillionReminders(t *testing.T) {
 		}
 		all.Wait()
 	}
-	heap := func() int64 {
-		runtime.GC()
-		debug.FreeOSMemory() // now, not while the node is to be idle
-		var m runtime.MemStats
-		runtime.ReadMemStats(&m)
-		return int64(m.HeapAlloc)
-	}
 	idle := func() time.Duration { // CPU a second
+		debug.FreeOSMemory() // or the runtime would, meanwhile
 		cpu := machine.CPUTime()
 		time.Sleep(2 * time.Second) //nolint:forbidigo // it measures
 		return (machine.CPUTime() - cpu) / 2
 	}
 	empty, began := idle(), time.Now()
 	setAll(0)
-	due, before := time.Now().Add(3*time.Since(began)+30*time.Second), heap()
+	due, before := time.Now().Add(3*time.Since(began)+30*time.Second), int64(inUse())
 	setAll(due.Unix())
 	if left := time.Until(due); left < 21*time.Second { // a mailbox stays 10 s after its change and before its time
 		t.Fatalf("setting them took so long that they are due in %v", left)
 	}
 	time.Sleep(time.Until(due) - 8*time.Second) //nolint:forbidigo // until their mailboxes rest
-	each, cpu := (heap()-before)/count, idle()
+	each, cpu := (int64(inUse())-before)/count, idle()
 	t.Logf("a reminder that waits takes %d bytes; the node %v of CPU a second, %v without any", each, cpu, empty)
-	if each > 100 || cpu > empty+50*time.Millisecond {
+	if each > 100 || cpu > empty+20*time.Millisecond {
 		t.Error("that is more than next to nothing")
 	}
 	time.Sleep(time.Until(due)) //nolint:forbidigo // until they are due
