@@ -341,3 +341,21 @@ func TestConfig(t *testing.T) {
 		t.Errorf("asked %d times", asked)
 	}
 }
+
+// TestAgentThatDoesNotSync: an agent whose servers refuse it, as they do after a restore that
+// has its name under another id, takes registrations and passes none on.
+func TestAgentThatDoesNotSync(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		a := scripted(t, func(r *http.Request) (*http.Response, error) {
+			if r.URL.Path == "/v1/session/create" {
+				return answer(http.StatusInternalServerError, "Missing check 'check-a' registration"), nil
+			}
+			return answer(http.StatusOK, "[]"), nil
+		})
+		_, err := a.Join(t.Context(), member("a"), cluster.MaxLockDelay)
+		if !errors.Is(err, cluster.ErrUnreachable) || !strings.Contains(err.Error(), "the agent's log says why") {
+			t.Error(err)
+		}
+	})
+}

@@ -99,7 +99,7 @@ func tokenAdvice(err error, needs string) string {
 	return "the token of CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE is missing, or needs " + needs
 }
 
-// advices are what to do about errors of the connection, by their words.
+// advices are what to do about errors of the connection and of the agent, by their words.
 var advices = []struct{ words, advice string }{
 	{"HTTP request to an HTTPS server", "Consul expects TLS there: write https:// before its address"},
 	{"does not speak TLS", "Consul speaks no TLS there: write http:// before its address, or name its HTTPS port"},
@@ -107,10 +107,11 @@ var advices = []struct{ words, advice string }{
 	{"certificate is valid for", "name one of these hosts in CONSUL_TLS_SERVER_NAME"},
 	{"doesn't contain any IP SANs", "name the host of Consul's certificate in CONSUL_TLS_SERVER_NAME"},
 	{"the clock of this machine says", "give Consul a new certificate, or set the clock"},
+	{saysCheckMissing, "the agent does not get this node's registration to its servers; the agent's log says why"},
 	{"remote error: tls: ", "Consul wants a certificate of an authority that it knows, which has not expired: name it and its key in CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY"},
 }
 
-// advise adds to an error of the connection what to do about it.
+// advise adds to an error what to do about it.
 func advise(err error) error {
 	for _, a := range advices {
 		if contains(err, a.words) {

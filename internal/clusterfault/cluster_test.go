@@ -217,7 +217,9 @@ func (w *testCluster) settle() {
 		}
 		status, err := w.readers[w.present()-1].Status(ctx)
 		if err != nil {
-			last = err.Error()
+			if ctx.Err() == nil || last == "" {
+				last = err.Error()
+			}
 			continue
 		}
 		last = status.String()

@@ -421,7 +421,8 @@ type ownerProcess struct {
 }
 
 // byNode returns one process for each node. Consul lists those that have ended for a while: they
-// give way to one that runs, and else count as one.
+// give way to one that runs, and else count as one. After a restore of Consul they may even pass:
+// then the one that runs is told by its shards.
 func byNode(members []cluster.Member, owned []int) (nodes []ownerProcess) {
 	places := make(map[string]int, len(members))
 	for i := range members {
@@ -429,10 +430,9 @@ func byNode(members []cluster.Member, owned []int) (nodes []ownerProcess) {
 		switch at, known := places[p.Name]; {
 		case !known:
 			places[p.Name], nodes = len(nodes), append(nodes, p)
-		case nodes[at].Passing:
-		case p.Passing:
+		case p.Passing && (!nodes[at].Passing || p.owned > nodes[at].owned):
 			nodes[at] = p
-		default:
+		case !nodes[at].Passing:
 			nodes[at].owned += p.owned
 		}
 	}

@@ -68,13 +68,14 @@ func (m *member) awaitState(ctx context.Context, name string, state cluster.Stat
 }
 
 // named returns the member of a name: the one that runs, if any.
-func (m *member) named(name string) (found cluster.Member, ok bool) {
-	for _, other := range m.seen().Members {
-		if other.Name == name && (!ok || other.Passing) {
-			found, ok = other, true
+func (m *member) named(name string) (cluster.Member, bool) {
+	v := m.seen()
+	for _, p := range byNode(v.Members, v.Owned()) {
+		if p.Name == name {
+			return *p.Member, true
 		}
 	}
-	return found, ok
+	return cluster.Member{}, false
 }
 
 func (m *member) names() []string {
