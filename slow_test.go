@@ -149,3 +149,23 @@ func TestHandlersCallAcrossNodes(t *testing.T) {
 		}
 	}
 }
+
+// TestCallsHaveTheirOwnIDs, whichever shards their grains are in.
+func TestCallsHaveTheirOwnIDs(t *testing.T) {
+	t.Parallel()
+	name := grains.Write[struct{}, string]("Account", "Name")
+	kind := grains.New("Account", grains.OnWrite(name, func(_ *account, t *grains.SlowTurn, _ struct{}) (string, error) { return t.ID(), nil }))
+	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Shards: 8, Kinds: []*grains.Kind{kind}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = node.Close(context.WithoutCancel(t.Context())) }()
+	seen := make(map[string]bool)
+	for i := range 200 {
+		id, err := name.Call(t.Context(), node, "k"+strconv.Itoa(i%50), struct{}{})
+		if err != nil || seen[id] {
+			t.Fatalf("call %d has the ID %q, %v", i, id, err)
+		}
+		seen[id] = true
+	}
+}

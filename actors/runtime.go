@@ -162,13 +162,12 @@ type Runtime struct {
 	userCode         []bool          // by index in kinds: its handlers are the user's code
 	plain            []bool          // by index in kinds: it neither parks nor composes
 	parked           atomic.Int64
-	noWaits          atomic.Bool   // set by EndWaits: no call may wait for a wake-up
-	process          string        // names the calls that have no name; see call.identity
-	unnamed          atomic.Uint64 // numbers them
-	gated            bool          // replies wait for the commit
-	passes           bool          // messages go from shard to shard in memory
-	openWatches      bool          // events do not
-	ignoreLeaseEnd   bool          // for tests: replies leave after the lease has ended
+	noWaits          atomic.Bool // set by EndWaits: no call may wait for a wake-up
+	process          string      // names the calls that have no name; see call.identity
+	gated            bool        // replies wait for the commit
+	passes           bool        // messages go from shard to shard in memory
+	openWatches      bool        // events do not
+	ignoreLeaseEnd   bool        // for tests: replies leave after the lease has ended
 	residentPerShard int
 
 	calls           callPool
@@ -358,6 +357,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		}
 		r.epochRaiser.refuseHeld(now)
 		r.courier.watch()
+		r.workers.trim()
 		r.activity.tick(now.Sub(clockOrigin))
 		r.note(now)
 		for _, s := range r.shards {

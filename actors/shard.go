@@ -62,8 +62,9 @@ type shard struct {
 	undone      undoLog
 	parked      parkedCalls
 	slow        slowCalls
-	held        callList // arrived while raising or frozen
-	frozen      *freeze  // nil but while phase is frozen
+	unnamed     atomic.Uint64 // counts the identities made for calls
+	held        callList      // arrived while raising or frozen
+	frozen      *freeze       // nil but while phase is frozen
 	sessions    sessionTable
 	outbox      outbox
 	resting     []restingMail     // by time
@@ -118,7 +119,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 	}
 	s.turnArg = kind.NewTurn(kind.Shard{
 		Now: s.now, Seen: s.clock.seen, Next: s.next, Wake: func(waiter string) { s.woken = append(s.woken, waiter) }, Log: rt.log,
-		Cluster: rt.store.Info().ClusterID, Unnamed: rt.newIdentity, Invoker: rt.cfg.Invoker,
+		Cluster: rt.store.Info().ClusterID, Unnamed: s.newIdentity, Invoker: rt.cfg.Invoker,
 	})
 	s.turnArg.Outside = &kind.Outside{Long: s.handlerWasLong}
 	s.forget()

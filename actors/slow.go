@@ -151,7 +151,7 @@ func (r *slowCall) start() {
 		return
 	}
 	if c.session.ID == "" && c.idempotencyKey == "" && c.identity.Of == "" {
-		c.identity = s.rt.newIdentity()
+		c.identity = s.newIdentity()
 	}
 	c.err, c.grain = nil, nil
 	r.until = time.Since(clockOrigin) + kind.SlowLimit
@@ -235,8 +235,8 @@ func (c *call) identify() kind.Identity {
 }
 
 // newIdentity returns one for a call that nobody repeats by a name.
-func (r *Runtime) newIdentity() kind.Identity {
-	return kind.Identity{Of: r.process, Number: r.unnamed.Add(1)}
+func (s *shard) newIdentity() kind.Identity {
+	return kind.Identity{Of: s.rt.process, Number: s.unnamed.Add(1)*uint64(len(s.rt.shards)) + uint64(s.id)}
 }
 
 // introduce tells the turn of a call that is not plain whose it is.

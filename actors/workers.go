@@ -1,9 +1,10 @@
 package actors
 
-import "sync"
-
-// idleWorkers is how many goroutines are kept for the next job.
-const idleWorkers = 64
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+)
 
 // job is what a worker runs. It may end the goroutine, or never return.
 type job interface{ run() }
@@ -15,10 +16,26 @@ func (f jobFunc) run() { f() }
 // workers run shards and handlers that may wait, each on a goroutine of its own. Goroutines are
 // used again, since the stack of a new one has to grow. It is the Dispatcher of the shards' actors.
 type workers struct {
+	// idle keeps a worker near the processor that has its stack in its cache. A pool may
+	// lose what it keeps, so all has them too, for trim.
+	idle   sync.Pool
+	closed atomic.Bool
 	mu     sync.Mutex
-	idle   []chan job
-	closed bool
+	all    []*worker
 }
+
+// worker is a goroutine. Another one that swaps its state away from workerIdle sends it a job,
+// or closes next.
+type worker struct {
+	state atomic.Uint32
+	next  chan job
+}
+
+const (
+	workerBusy uint32 = iota
+	workerIdle
+	workerEnded
+)
 
 // Schedule implements pactor.Dispatcher.
 func (w *workers) Schedule(f func()) { w.run(jobFunc(f)) }
@@ -28,41 +45,53 @@ func (*workers) Throughput() int { return inlineCalls }
 
 // run begins a job at once.
 func (w *workers) run(j job) {
-	w.mu.Lock()
-	last := len(w.idle) - 1
-	if last < 0 {
-		w.mu.Unlock()
-		go w.work(j)
-		return
+	for {
+		k, found := w.idle.Get().(*worker)
+		if !found {
+			go w.work(j)
+			return
+		}
+		if k.state.CompareAndSwap(workerIdle, workerBusy) {
+			k.next <- j
+			return
+		}
 	}
-	next := w.idle[last]
-	w.idle = w.idle[:last]
-	w.mu.Unlock()
-	next <- j
 }
 
 func (w *workers) work(j job) {
-	next := make(chan job, 1)
-	for j != nil {
-		j.run()
-		w.mu.Lock()
-		if w.closed || len(w.idle) == idleWorkers {
-			w.mu.Unlock()
+	j.run()
+	k := &worker{next: make(chan job, 1)}
+	defer k.state.Store(workerEnded)
+	w.mu.Lock()
+	w.all = append(w.all, k)
+	w.mu.Unlock()
+	for {
+		k.state.Store(workerIdle)
+		if w.closed.Load() && k.state.CompareAndSwap(workerIdle, workerEnded) {
 			return
 		}
-		w.idle = append(w.idle, next)
-		w.mu.Unlock()
-		j = <-next
+		w.idle.Put(k)
+		if j = <-k.next; j == nil {
+			return
+		}
+		j.run()
 	}
+}
+
+// trim ends the goroutines that have no job.
+func (w *workers) trim() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.all = slices.DeleteFunc(w.all, func(k *worker) bool {
+		if k.state.CompareAndSwap(workerIdle, workerEnded) {
+			close(k.next)
+		}
+		return k.state.Load() == workerEnded
+	})
 }
 
 // close ends the goroutines, each when its job has ended.
 func (w *workers) close() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.closed = true
-	for _, next := range w.idle {
-		close(next)
-	}
-	w.idle = nil
+	w.closed.Store(true)
+	w.trim()
 }

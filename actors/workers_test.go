@@ -1,0 +1,43 @@
+package actors
+
+import (
+	"runtime"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+)
+
+// TestWorkers run every job once, whatever trims them meanwhile, and leave no goroutine
+// behind: a bubble that ends with one fails.
+func TestWorkers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const jobs = 20_000
+		var (
+			w   workers
+			ran atomic.Int64
+		)
+		late := make(chan struct{})
+		for i := range jobs {
+			w.Schedule(func() {
+				ran.Add(1)
+				switch i % 100 {
+				case 0:
+					runtime.Goexit()
+				case 1:
+					<-late
+				case 2, 3, 4:
+					w.trim()
+				default:
+				}
+			})
+			runtime.Gosched()
+		}
+		synctest.Wait()
+		if w.trim(); ran.Load() != jobs || len(w.all) > jobs/100 {
+			t.Errorf("%d jobs have run, and %d workers are kept for %d that wait", ran.Load(), len(w.all), jobs/100)
+		}
+		w.close()
+		close(late)
+	})
+}
