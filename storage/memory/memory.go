@@ -144,7 +144,7 @@ func (s *Store) Scan(
 	}
 	start := btreemap.GE(string(from))
 	// Most readers want a few records or all of them.
-	for size := 16; ; size = min(2*size, 1024) {
+	for size := 4; ; size = min(2*size, 1024) {
 		page := s.shards[shard].page(start, to, size)
 		for _, r := range page {
 			if !yield(r.Key, r.Value) {
