@@ -13,6 +13,7 @@ import (
 func TestReplicated(t *testing.T) {
 	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, replicated: true, consul: true, rate: 1500})
+	var snapshot []byte
 	w.all([]event{
 		{"SIGTERM of a node, which joins again", planned, func(w *testCluster, o *observed) {
 			terminate(w, o)
@@ -29,6 +30,11 @@ func TestReplicated(t *testing.T) {
 		{"Consul stopped", unnoticed, stopConsul},
 		{"kill -9 while Consul is away", 7 * time.Second, killWithoutConsul},
 		{"cut from everything", takeover, cutFromEverything},
+		{"lock keys deleted by hand", takeover, func(w *testCluster, o *observed) {
+			snapshot = w.snapshot()
+			deleteLocks(w, o)
+		}},
+		{"Consul restored", takeover, func(w *testCluster, o *observed) { w.restore(snapshot, o) }},
 		{"Consul emptied", takeover, emptyConsul},
 		{"all killed", 0, killAll},
 	})

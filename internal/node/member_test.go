@@ -12,8 +12,15 @@ import (
 func TestNodesAreListedOnce(t *testing.T) {
 	t.Parallel()
 	members := []cluster.Member{
-		{Name: "n1"}, {Name: "n1"}, {Name: "n2"}, {Name: "n2", Passing: true}, {Name: "n3", Passing: true}, {Name: "n3"},
-		{Name: "n4", Passing: true}, {Name: "n4", Passing: true}, {Name: "n4", Passing: true},
+		{Name: "n1"},
+		{Name: "n1"},
+		{Name: "n2"},
+		{Name: "n2", Passing: true},
+		{Name: "n3", Passing: true},
+		{Name: "n3"},
+		{Name: "n4", Passing: true},
+		{Name: "n4", Passing: true},
+		{Name: "n4", Passing: true},
 	}
 	var got []string
 	for _, p := range byNode(members, []int{1, 2, 4, 8, 16, 32, 0, 64, 0}) {
