@@ -284,3 +284,13 @@ func (r *Runtime) PassesFull(bytes int) (before, after bool) {
 
 // TakeNoSamples draws no lots until the next sweep.
 func (r *Runtime) TakeNoSamples() { r.activity.passed.Store(math.MaxUint64) }
+
+// Schedule runs f on one of the runtime's workers.
+func (r *Runtime) Schedule(f func()) { r.workers.Schedule(f) }
+
+// KeptWorkers returns how many goroutines have had a job and are kept for another.
+func (r *Runtime) KeptWorkers() int {
+	r.workers.mu.Lock()
+	defer r.workers.mu.Unlock()
+	return len(r.workers.all)
+}

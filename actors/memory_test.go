@@ -4,6 +4,8 @@ import (
 	"runtime"
 	"strconv"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/quern-io/quern/actors"
 )
@@ -43,4 +45,23 @@ func heapInUse() uint64 {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return m.HeapAlloc
+}
+
+// TestWorkersOfABurstEnd with the next sweep: nothing else bounds the idle ones.
+func TestWorkersOfABurstEnd(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const burst = 1000
+		r, hold := newRig(t, newFaultStore()), make(chan struct{})
+		for range burst {
+			r.Schedule(func() { <-hold })
+		}
+		close(hold)
+		synctest.Wait()
+		kept := r.KeptWorkers()
+		time.Sleep(time.Second) //nolint:forbidigo // in a bubble: sweeps come by the clock
+		if left := r.KeptWorkers(); kept < burst || left > 0 {
+			t.Errorf("%d workers were kept, and %d a second later", kept, left)
+		}
+	})
 }
