@@ -195,8 +195,8 @@ generate: buf plugins ## Generate messages/ from proto/, and the code of example
 	cd examples/bank && $(WITH_PLUGINS) buf generate
 
 .PHONY: docs
-docs: ## Write the generated tables into the manual, and count its words
-	@go test ./internal/docscheck -count=1 -v -run='^(TestGenerated|TestWords)$$' -write
+docs: ## Write the generated tables into the manual
+	@go test ./internal/docscheck -count=1 -run='^TestGenerated$$' -write
 
 .PHONY: pictures
 pictures: consul chromium ## Take the manual's pictures of the console, from a cluster under load

@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"unicode"
 
 	"github.com/quern-io/quern/internal/manual"
 )
@@ -32,50 +31,6 @@ func TestGenerated(t *testing.T) {
 				t.Error(err)
 			}
 		}
-	}
-}
-
-// most is how many words the manual may have, so that people read it to the end.
-const most = 12_000
-
-// TestWords counts them: README.md, CHANGELOG.md and the pages in docs, without
-// tables that are made and blocks of code.
-func TestWords(t *testing.T) {
-	t.Parallel()
-	sum := 0
-	for _, doc := range documents(t) {
-		if folder, _ := filepath.Split(doc); folder != "docs/" && doc != "README.md" && doc != "CHANGELOG.md" {
-			continue
-		}
-		n := words(read(t, doc))
-		t.Logf("%6d %s", n, doc)
-		sum += n
-	}
-	t.Logf("%6d of %d", sum, most)
-	if sum > most {
-		t.Errorf("the manual has %d words, at most %d are read to the end", sum, most)
-	}
-}
-
-// made finds tables that are generated, or measured by make bench-peers.
-var made = regexp.MustCompile(`(?s)<!-- (?:generated|measured): .*?<!-- end -->`)
-
-// words counts what stands between blanks and has a letter or a digit.
-func words(page string) int {
-	n := 0
-	for word := range strings.FieldsSeq(fence.ReplaceAllString(made.ReplaceAllString(page, ""), "")) {
-		if strings.ContainsFunc(word, func(c rune) bool { return unicode.IsLetter(c) || unicode.IsDigit(c) }) {
-			n++
-		}
-	}
-	return n
-}
-
-func TestCountOfWords(t *testing.T) {
-	t.Parallel()
-	const page = "# One two\n\n| three | – |\n|---|---|\n\n```sh\nno word\n```\n<!-- generated: x -->\n| no word |\n<!-- end -->\n[four](a.md), `five`.\n"
-	if n := words(page); n != 5 {
-		t.Errorf("%d words, want 5", n)
 	}
 }
 

@@ -30,7 +30,7 @@ var reasons = []reasonText{
 	{failure.NotOwner, "This node does not serve the key.", "Ask the node that the error names, or any other."},
 	{failure.Stopping, "The node is shutting down.", "Ask another node, or this one once it is back."},
 	{failure.Unreachable, "The client found no node; nothing was sent.", "Check the address, and whether the node runs. Repeat it."},
-	{failure.StateTooNew, "A newer version of your program stored this grain.", "Repeat it, and [upgrade](operations.md#upgrade-and-go-back) the nodes that are left."},
+	{failure.StateTooNew, "A newer version of your program stored this grain.", "Repeat it, and [upgrade](upgrade.md) the nodes that are left."},
 
 	{failure.Refused, "Your own kind refused the call, by a name such as `NO_FUNDS`.", "What that name asks for."},
 	{failure.ConditionFailed, "A condition of the call did not hold, or others hold the lock.", "Read the value and decide anew."},
