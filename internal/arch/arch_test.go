@@ -71,7 +71,7 @@ var confined = []struct {
 	{"internal/op", []string{"actors", "client", "cluster", "server", "internal/node"}, "programs need package handles alone"},
 	{"github.com/hashicorp/consul/api", []string{"cluster/consul", "bench/peers"}, "an authority is an interface elsewhere"},
 	{"github.com/asynkron/protoactor-go", []string{"actors", "bench/peers"}, "the engine is hidden behind actors"},
-	{"github.com/cockroachdb/pebble", []string{"storage/embedded", "storage/internal", "storage/replicated"}, "a store is an interface elsewhere"},
+	{"github.com/cockroachdb/pebble", []string{"storage/embedded", "storage/internal", "storage/replicated", "internal/node"}, "a store is an interface elsewhere; a node only passes on its file system"},
 	{"go.etcd.io/raft", []string{"storage/replicated"}, "a store is an interface elsewhere"},
 	{"github.com/jackc/pgx", []string{"storage/postgres"}, "a store is an interface elsewhere"},
 	{"database/sql", []string{"storage/postgres"}, "a store is an interface elsewhere"},

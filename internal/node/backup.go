@@ -44,7 +44,7 @@ func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 	if !ok {
 		return Backup{}, n.noBackups()
 	}
-	return writeBackup(ctx, store, backup.Options{Dir: dir, Gentle: true}, nil)
+	return writeBackup(ctx, store, backup.Options{Dir: dir, FS: n.env.FS, Gentle: true}, nil)
 }
 
 func writeBackup(ctx context.Context, store backup.Store, o backup.Options, progress func(done, total int64)) (Backup, error) {

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
@@ -10,11 +9,6 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/memory"
 )
-
-// OpenWithClock is Open with a clock in place of CLOCK_BOOTTIME.
-func OpenWithClock(ctx context.Context, cfg Config, clock func() time.Duration) (*Node, error) {
-	return open(ctx, cfg, clocks{sinceBoot: clock}, nil)
-}
 
 // OfRuntime returns what a controller has of a runtime whose store is shared.
 func OfRuntime(r *actors.Runtime) (controller.Store, controller.Shards) {

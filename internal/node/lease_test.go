@@ -22,7 +22,7 @@ func TestLoneNodeThatWasStopped(t *testing.T) {
 	server := testservice.Postgres(t)
 	var stopped atomic.Int64
 	clock := func() time.Duration { return clock.SinceBoot() + time.Duration(stopped.Load()) }
-	n, err := node.OpenWithClock(t.Context(), node.Config{Store: server.URL(), Shards: 8}, clock)
+	n, err := node.OpenIn(t.Context(), node.Config{Store: server.URL(), Shards: 8}, node.Environment{SinceBoot: clock})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -46,7 +46,7 @@ func (n *Node) protocol() uint32 {
 // member is what a node has beyond a lone one.
 type member struct {
 	node      *Node
-	authority *consul.Authority
+	authority Authority
 	router    *routing.Router
 	replica   *replica // nil with another store
 	// controller is nil until the listeners accept, whose address it announces.
@@ -57,6 +57,9 @@ type member struct {
 
 // newMember prepares the way to the authority. It does no I/O.
 func newMember(n *Node) (*member, error) {
+	if n.env.Authority != nil {
+		return &member{node: n, authority: n.env.Authority}, nil
+	}
 	a, err := consul.New(consul.Config{Cluster: n.cfg.Cluster, Address: n.cfg.Consul, Logger: n.cfg.Logger})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
@@ -94,7 +97,7 @@ func (m *member) openMemory(ctx context.Context) (storage.Store, error) {
 
 // configure makes the runtime serve shards by leases.
 func (m *member) configure(cfg *actors.Config) {
-	cfg.Leased, cfg.Clock, cfg.Incarnation, cfg.Carrier = true, m.node.clocks.sinceBoot, m.node.incarnation, m
+	cfg.Leased, cfg.Clock, cfg.Incarnation, cfg.Carrier = true, m.node.env.SinceBoot, m.node.incarnation, m
 	cfg.Witness = m.witness()
 	cfg.ReadAtOwner = func(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 		return m.router.ReadAtOwner(ctx, in)
@@ -156,7 +159,7 @@ func (m *member) start(ctx context.Context) error {
 		},
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
 		Copies: m.copies(), Filling: m.replica != nil, Failing: failing,
-		Skew: m.skew(), Clock: n.clocks.sinceBoot, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		Skew: m.skew(), Clock: n.env.SinceBoot, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	})
 	if err != nil {
 		return err //nolint:wrapcheck // a defect

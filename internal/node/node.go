@@ -35,7 +35,7 @@ type Node struct {
 	cfg     Config
 	log     *recentLog
 	kinds   []actors.Kind // of cfg.Kinds
-	clocks  clocks
+	env     Environment
 	store   storage.Store
 	info    storage.Info
 	runtime *actors.Runtime
@@ -60,23 +60,17 @@ type Node struct {
 const undoTimeout = 10 * time.Second
 
 // Open starts a node; see quern.Open.
-func Open(ctx context.Context, cfg Config) (*Node, error) { return open(ctx, cfg, clocks{}, nil) }
+func Open(ctx context.Context, cfg Config) (*Node, error) { return OpenIn(ctx, cfg, Environment{}) }
 
-// clocks are those that tests replace; a nil one is the machine's.
-type clocks struct {
-	sinceBoot func() time.Duration // for leases
-	now       func() time.Time     // for grains
-}
-
-// open starts a node. A nil store is the one that cfg names.
-func open(ctx context.Context, cfg Config, by clocks, store storage.Store) (_ *Node, failed error) {
+// OpenIn starts a node in the given environment.
+func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed error) {
 	cfg, kinds, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
 	log := new(recentLog)
 	cfg.Logger = log.remember(cfg.Logger)
-	n := &Node{cfg: cfg, log: log, kinds: kinds, clocks: by, store: store, incarnation: cluster.NewIncarnation(), closed: make(chan struct{})}
+	n := &Node{cfg: cfg, log: log, kinds: kinds, env: env.withDefaults(), store: env.Store, incarnation: cluster.NewIncarnation(), closed: make(chan struct{})}
 	if n.certs, err = cfg.openCertificates(); err != nil { //nolint:contextcheck // they last until Close
 		return nil, err
 	}
@@ -124,7 +118,7 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 		o := cfg.postgresOptions()
 		o.BeforeCreate = canListen
 		o.Lone, o.Cluster = n.member == nil, cfg.Cluster
-		o.OnLost, o.OnProof, o.Clock = n.lost, n.leaseExtended, n.clocks.sinceBoot
+		o.OnLost, o.OnProof, o.Clock = n.lost, n.leaseExtended, n.env.SinceBoot
 		return postgres.Open(ctx, o) //nolint:wrapcheck // says all there is to say
 	}
 	if cfg.Store == StoreReplicated {
@@ -142,7 +136,7 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 		return memory.New(cmp.Or(cfg.Shards, usual)), nil
 	}
 	return embedded.Open(ctx, embedded.Options{ //nolint:wrapcheck // says all there is to say
-		Dir: cfg.DataDir, Shards: cfg.Shards, MinFreeBytes: cfg.MinFreeBytes,
+		Dir: cfg.DataDir, FS: n.env.FS, Shards: cfg.Shards, MinFreeBytes: cfg.MinFreeBytes,
 		Logger: cfg.Logger, Metrics: cfg.Metrics, BeforeCreate: canListen,
 	})
 }
@@ -151,7 +145,7 @@ func (n *Node) start(ctx context.Context) error {
 	cfg := actors.Config{
 		Store: n.store, Node: n.cfg.Node, Invoker: n,
 		Kinds:         append([]actors.Kind{counter.Kind{}, lock.Kind{}, mapentry.Kind{}, transaction.Kind{}, many.Kind{}}, n.kinds...),
-		ResidentLimit: n.cfg.ResidentLimit, Now: n.clocks.now, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		ResidentLimit: n.cfg.ResidentLimit, Now: n.env.Now, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	}
 	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
 		cfg.Witness, _ = n.store.(storage.Witness)
@@ -160,7 +154,7 @@ func (n *Node) start(ctx context.Context) error {
 	case n.member != nil:
 		n.member.configure(&cfg)
 	case n.cfg.postgres():
-		cfg.Leased, cfg.Clock, cfg.Incarnation = true, n.clocks.sinceBoot, n.incarnation
+		cfg.Leased, cfg.Clock, cfg.Incarnation = true, n.env.SinceBoot, n.incarnation
 	}
 	var err error
 	if n.runtime, err = actors.New(cfg); err != nil {

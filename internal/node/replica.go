@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/cluster/routing"
@@ -25,6 +27,7 @@ const fillPatience = 5 * time.Second
 // replica is this node's copy of the replicated store, and the way to the others.
 type replica struct {
 	member *member
+	fs     vfs.FS
 	dir    string
 	store  renewable
 	router atomic.Pointer[routing.Router]         // nil until the node listens
@@ -45,10 +48,10 @@ type replica struct {
 // openReplica opens this node's replica. A new one is made, together with the others' where the
 // store has not begun. canListen is asked before anything is written.
 func (m *member) openReplica(ctx context.Context, canListen func() error) (storage.Store, error) {
-	r := &replica{member: m, dir: m.node.cfg.DataDir, away: make(map[uint64]error), changed: make(chan struct{}, 1)}
-	has, err := replicated.Inspect(r.dir)
+	r := &replica{member: m, fs: m.node.env.FS, dir: m.node.cfg.DataDir, away: make(map[uint64]error), changed: make(chan struct{}, 1)}
+	has, err := replicated.InspectIn(r.fs, r.dir)
 	if err == nil {
-		r.file, err = readReplicaFile(r.dir)
+		r.file, err = readReplicaFile(r.fs, r.dir)
 	}
 	if err == nil && has.Store != StoreReplicated {
 		if err = canListen(); err == nil {
@@ -77,7 +80,7 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 
 func (r *replica) options() replicated.Options {
 	cfg := &r.member.node.cfg
-	return replicated.Options{Dir: r.dir, Dial: r.dial, MinFreeBytes: cfg.MinFreeBytes, Logger: slog.New(replicaNames{cfg.Logger.Handler(), &r.peers})}
+	return replicated.Options{Dir: r.dir, FS: r.fs, Dial: r.dial, MinFreeBytes: cfg.MinFreeBytes, Logger: slog.New(replicaNames{cfg.Logger.Handler(), &r.peers})}
 }
 
 // begin makes a new replica. Its id is durable before anybody hears of it, so that a crash
@@ -86,7 +89,7 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	m, cfg := r.member, &r.member.node.cfg
 	if r.file.ID == 0 || r.file.Made {
 		r.file = replicaFile{ID: newReplicaID()}
-		if err := r.file.write(r.dir); err != nil {
+		if err := r.file.write(r.fs, r.dir); err != nil {
 			return err
 		}
 	}
@@ -98,7 +101,7 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	for i, id := range record.Founders {
 		r.file.Founders[i] = replicaID(id)
 	}
-	if err := r.file.write(r.dir); err != nil {
+	if err := r.file.write(r.fs, r.dir); err != nil {
 		return err
 	}
 	founders := slices.DeleteFunc(record.Founders[:], func(id uint64) bool { return id == 0 })
@@ -116,7 +119,7 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 		return err //nolint:wrapcheck // says all there is to say
 	}
 	r.file.Made = true
-	return r.file.write(r.dir)
+	return r.file.write(r.fs, r.dir)
 }
 
 // start tells the others of this replica, follows what is known of theirs, and returns when this

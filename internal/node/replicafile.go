@@ -4,12 +4,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"strconv"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/cluster"
 )
@@ -59,12 +60,17 @@ func (id replicaID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
 // newReplicaID draws an id, which no replica has.
 func newReplicaID() replicaID { return replicaID(rand.Uint64()>>1 + 1) } //nolint:gosec // it is no secret
 
-// readReplicaFile returns the zero file where there is none.
-func readReplicaFile(dir string) (f replicaFile, err error) {
-	path := filepath.Join(dir, replicaFileName)
-	text, err := os.ReadFile(path) //nolint:gosec // the operator's folder
+// readReplicaFile returns the zero value if the directory has no such file.
+func readReplicaFile(fsys vfs.FS, dir string) (f replicaFile, err error) {
+	path := fsys.PathJoin(dir, replicaFileName)
+	file, err := fsys.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return f, nil
+	}
+	var text []byte
+	if err == nil {
+		text, err = io.ReadAll(file)
+		err = errors.Join(err, file.Close())
 	}
 	if err == nil {
 		err = json.Unmarshal(text, &f)
@@ -75,27 +81,27 @@ func readReplicaFile(dir string) (f replicaFile, err error) {
 	return f, nil
 }
 
-// write makes the file durable in its folder.
-func (f *replicaFile) write(dir string) error {
+// write makes the file durable in dir.
+func (f *replicaFile) write(fsys vfs.FS, dir string) error {
 	text, err := json.MarshalIndent(f, "", "  ")
 	if err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
-	if err := os.MkdirAll(dir, 0o750); err != nil {
+	if err := fsys.MkdirAll(dir, 0o750); err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
-	temp := filepath.Join(dir, replicaFileTemp)
-	if err := writeSynced(temp, append(text, '\n')); err != nil {
+	temp := fsys.PathJoin(dir, replicaFileTemp)
+	if err := writeSynced(fsys, temp, append(text, '\n')); err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
-	if err := os.Rename(temp, filepath.Join(dir, replicaFileName)); err != nil {
+	if err := fsys.Rename(temp, fsys.PathJoin(dir, replicaFileName)); err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
-	return syncFolder(dir)
+	return syncDir(fsys, dir)
 }
 
-func writeSynced(path string, text []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600) //nolint:gosec // the operator's folder
+func writeSynced(fsys vfs.FS, path string, text []byte) error {
+	f, err := fsys.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err //nolint:wrapcheck // it names the file
 	}
@@ -105,8 +111,8 @@ func writeSynced(path string, text []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-func syncFolder(dir string) error {
-	f, err := os.Open(dir) //nolint:gosec // the operator's folder
+func syncDir(fsys vfs.FS, dir string) error {
+	f, err := fsys.OpenDir(dir)
 	if err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}

@@ -140,5 +140,5 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	if !news {
 		return nil
 	}
-	return r.file.write(r.dir)
+	return r.file.write(r.fs, r.dir)
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/google/uuid"
 
 	"github.com/quern-io/quern/actors"
@@ -31,6 +32,11 @@ type RestoreOptions struct {
 
 // RestoreData makes a data folder of a backup; see quern.RestoreData.
 func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Backup, error) {
+	return RestoreDataIn(ctx, vfs.Default, from, data, o)
+}
+
+// RestoreDataIn is [RestoreData] for directories of the file system fsys.
+func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Backup, error) {
 	tell := func(what string) func(backup.Progress) {
 		return func(p backup.Progress) {
 			if o.Progress != nil {
@@ -38,10 +44,10 @@ func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Back
 			}
 		}
 	}
-	if f, err := replicated.Inspect(from); err == nil && f.Store == StoreReplicated {
-		return recoverReplica(ctx, from, data, o.DryRun)
+	if f, err := replicated.InspectIn(fsys, from); err == nil && f.Store == StoreReplicated {
+		return recoverReplica(ctx, fsys, from, data, o.DryRun)
 	}
-	b, err := backup.Find(nil, from)
+	b, err := backup.Find(fsys, from)
 	if b == nil {
 		return Backup{}, err //nolint:wrapcheck // says all there is to say
 	}
@@ -63,25 +69,21 @@ func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Back
 
 // recoverReplica begins a store anew with what one node had, since most others have lost their
 // disks.
-func recoverReplica(ctx context.Context, from, data string, dryRun bool) (Backup, error) {
+func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, dryRun bool) (Backup, error) {
 	found := Backup{Path: from, MadeAt: time.Now(), Replica: true}
-	one, err := os.Stat(from)
-	if err != nil {
-		return found, fmt.Errorf("quern: %w", err)
-	}
-	if other, err := os.Stat(data); err != nil || !os.SameFile(one, other) {
+	if !sameDir(from, data) {
 		return found, fmt.Errorf("%w: %s is a node's copy of a replicated store, which begins anew in that folder itself: copy it if you want to keep it, and name it with --data, too", ErrConfig, from)
 	}
 	if dryRun {
 		return found, nil
 	}
-	options := replicated.Options{Dir: from}
+	options := replicated.Options{Dir: from, FS: fsys}
 	file := replicaFile{ID: newReplicaID(), Made: true, Filled: true}
 	file.Founders[0] = file.ID
 	if err := replicated.Recover(ctx, options, uint64(file.ID), uuid.New()); err != nil {
 		return found, err //nolint:wrapcheck // says all there is to say
 	}
-	if err := file.write(from); err != nil {
+	if err := file.write(fsys, from); err != nil {
 		return found, err
 	}
 	s, err := replicated.Open(options) //nolint:contextcheck // it is closed here
@@ -89,6 +91,13 @@ func recoverReplica(ctx context.Context, from, data string, dryRun bool) (Backup
 		return found, err //nolint:wrapcheck // as above
 	}
 	return found, errors.Join(revive(ctx, s), s.Close(context.WithoutCancel(ctx)))
+}
+
+// sameDir reports whether two paths name one directory.
+func sameDir(a, b string) bool {
+	one, errA := os.Stat(a)
+	other, errB := os.Stat(b)
+	return a == b || errA == nil && errB == nil && os.SameFile(one, other)
 }
 
 func revive(ctx context.Context, s storage.Store) error {

@@ -28,7 +28,7 @@ func OpenSimulated(ctx context.Context, cfg Config) (*Simulated, error) {
 	s := &Simulated{clock: newSimulatedClock(), disk: simulatedDisk{Store: memory.New(cfg.Shards)}}
 	s.disk.crash = s.Crash
 	var err error
-	s.Node, err = open(ctx, cfg, clocks{now: s.clock.now}, &s.disk)
+	s.Node, err = OpenIn(ctx, cfg, Environment{Now: s.clock.now, Store: &s.disk})
 	return s, err
 }
 

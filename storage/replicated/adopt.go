@@ -27,8 +27,10 @@ type Folder struct {
 }
 
 // Inspect looks at a folder, which is perhaps not there, and changes nothing.
-func Inspect(dir string) (Folder, error) {
-	fs := vfs.Default
+func Inspect(dir string) (Folder, error) { return InspectIn(vfs.Default, dir) }
+
+// InspectIn is [Inspect] for a directory of the file system fs.
+func InspectIn(fs vfs.FS, dir string) (Folder, error) {
 	if _, err := fs.Stat(dir); files.IsNotExist(err) {
 		return Folder{}, nil
 	}

@@ -6,6 +6,8 @@ import (
 	"net"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/quern-io/quern/internal/clock"
 )
 
@@ -13,6 +15,8 @@ import (
 type Options struct {
 	// Dir is the member's folder, on a disk of its own if possible.
 	Dir string
+	// FS is the file system that holds Dir. Nil is the machine's.
+	FS vfs.FS
 	// Dial opens a connection to another member, for its Serve. The store closes it. A group of one
 	// needs none.
 	Dial func(ctx context.Context, member uint64) (net.Conn, error)
@@ -35,6 +39,9 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
+	if o.FS == nil {
+		o.FS = vfs.Default
+	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -16,7 +16,7 @@ func (s *Store) Stopped() <-chan struct{} { return s.group.quit }
 
 // stopped returns a member that cannot begin on its folder.
 func stopped(o Options, why error) (*Store, error) {
-	f, err := Inspect(o.Dir)
+	f, err := InspectIn(o.FS, o.Dir)
 	if err != nil {
 		return nil, err
 	}

@@ -94,7 +94,7 @@ func Open(o Options) (*Store, error) {
 }
 
 func (o Options) folder() folderOptions {
-	return folderOptions{dir: o.Dir, log: o.Logger, minFreeBytes: o.MinFreeBytes}
+	return folderOptions{dir: o.Dir, fs: o.FS, log: o.Logger, minFreeBytes: o.MinFreeBytes}
 }
 
 // open starts a member on its disk, which it closes.

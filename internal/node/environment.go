@@ -1,0 +1,43 @@
+package node
+
+import (
+	"context"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/storage"
+)
+
+// Environment is everything outside the process that a node depends on. The zero value is the
+// real machine. Tests and simulations replace the parts that they want to control.
+type Environment struct {
+	// FS holds the data directory and the backups.
+	FS vfs.FS
+	// Authority replaces the Consul agent that Config.Consul names.
+	Authority Authority
+	// Store replaces the store that Config.Store names.
+	Store storage.Store
+	// SinceBoot is the clock for leases.
+	SinceBoot func() time.Duration
+	// Now is the clock for grains.
+	Now func() time.Time
+}
+
+// Authority is a cluster.Authority with the lifecycle of a client of Consul.
+type Authority interface {
+	cluster.Authority
+
+	// Watch follows the client's credentials until ctx ends.
+	Watch(ctx context.Context)
+	// Close releases the client's connections.
+	Close()
+}
+
+func (e Environment) withDefaults() Environment {
+	if e.FS == nil {
+		e.FS = vfs.Default
+	}
+	return e
+}
