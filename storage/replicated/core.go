@@ -47,6 +47,10 @@ type core struct {
 	applied, appliedTerm uint64
 	// image is one that raft has not taken yet.
 	image received
+	// changing is the last membership change that raft has handed out for applying. An image that arrives before
+	// that change is applied waits in early.
+	changing uint64
+	early    *arrival
 
 	// saving is set while the disk is at a save.
 	saving   bool
@@ -82,6 +86,12 @@ type save struct {
 	entries   []*raftpb.Entry
 	sync      bool
 	responses []*raftpb.Message
+}
+
+// arrival is an image with the message that announces it.
+type arrival struct {
+	message *raftpb.Message
+	image   received
 }
 
 // applying are committed entries, and what became of them.
@@ -251,7 +261,17 @@ func (c *core) knowsCommitted() bool { return c.leader != c.self || c.appliedTer
 
 // install takes over another member's states, which message m announces, unless raft has no use
 // for them.
+//
+// Raft adopts an image's configuration at once. A membership change that it has already handed out is older than
+// the image and would be applied on top of that configuration, so the image waits until no such change is left.
 func (c *core) install(m *raftpb.Message, image received) {
+	if c.applied < c.changing {
+		if c.early != nil {
+			_ = c.early.image.Close()
+		}
+		c.early = &arrival{m, image}
+		return
+	}
 	c.image = image
 	if err := c.raw.Step(m); err != nil {
 		c.log.Debug("image ignored", slog.Uint64("member", m.GetFrom()), slog.Any("err", err))
@@ -297,6 +317,10 @@ func (c *core) appliedAll(a *applying) {
 	c.proposals.reached(last.GetTerm())
 	c.barriers.reached(c.applied)
 	c.deliver(a.responses)
+	if early := c.early; early != nil {
+		c.early = nil
+		c.install(early.message, early.image)
+	}
 }
 
 // silence is for how many ticks nothing was heard of a member, as far as this leader knows.
@@ -372,8 +396,11 @@ func (c *core) take(ready raft.Ready) {
 			c.addSave(m)
 		case raft.LocalApplyThread:
 			c.applies = append(c.applies, &applying{entries: m.GetEntries(), responses: m.GetResponses()})
-			if slices.ContainsFunc(m.GetEntries(), func(e *raftpb.Entry) bool { return e.GetType() != raftpb.EntryNormal }) {
-				c.keepCommitted()
+			for _, e := range m.GetEntries() {
+				if e.GetType() != raftpb.EntryNormal {
+					c.changing = e.GetIndex()
+					c.keepCommitted()
+				}
 			}
 		default:
 			if c.needless(m) {
