@@ -22,7 +22,7 @@ type trio struct {
 	stores  []*Store
 	options Options
 	// ahead is by how much the clock of each is.
-	ahead [4]atomic.Int64
+	ahead [5]atomic.Int64
 }
 
 func startTrio(t *testing.T, o Options) *trio {
@@ -47,6 +47,54 @@ func (g *trio) start(i int) {
 	o.Logger = logger()
 	o.now = func() time.Time { return time.Now().Add(time.Duration(g.ahead[i].Load())) }
 	g.stores[i] = g.network.open(g, g.disks[i], o)
+}
+
+// join starts another member on an empty disk. Like a founder's, its id is its position plus one.
+func (g *trio) join() {
+	i := len(g.stores)
+	g.disks = append(g.disks, newMemDisk(identity{[16]byte{1}, uint64(i) + 1, storagetest.Shards}))
+	g.stores = append(g.stores, nil)
+	g.start(i)
+}
+
+// setMembers tells every member who belongs to the cluster.
+func (g *trio) setMembers(ids ...uint64) {
+	for _, s := range g.stores {
+		s.SetMembers(ids)
+	}
+}
+
+// roles waits for a leader and returns its position and the positions of the two other founders.
+func (g *trio) roles() (leader, follower, third int) {
+	leader = g.leader()
+	return leader, (leader + 1) % 3, (leader + 2) % 3
+}
+
+// id returns the id of the member at a position.
+func (g *trio) id(i int) uint64 { return g.stores[i].Member() }
+
+// pass lets virtual time pass.
+func pass(d time.Duration) { time.Sleep(d) } //nolint:forbidigo // virtual time
+
+// write makes n commits to shard 1, whose epoch must be 1. Each travels in a message of its own.
+func (g *trio) write(i, n int) {
+	g.Helper()
+	for k := range n {
+		if v := g.commit(i, 1, 1, "k", fmt.Sprint(k)); v.Status != storage.Done {
+			g.Fatalf("commit %d of %d: %+v", k+1, n, v)
+		}
+		synctest.Wait()
+	}
+}
+
+// stall keeps a member from applying entries until resume is called.
+func (g *trio) stall(i int) (resume func()) {
+	stall := make(chan struct{})
+	g.disks[i].stall.Store(&stall)
+	return func() {
+		g.disks[i].stall.Store(nil)
+		close(stall)
+	}
 }
 
 // restart crashes a member and starts it on what its disk has left.

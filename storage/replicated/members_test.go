@@ -170,11 +170,8 @@ func TestAwayForLong(t *testing.T) {
 		own := g.leader()
 		away := (own + 1) % 3
 		g.raise(own, 1, 1)
-		g.disks, g.stores = append(g.disks, newMemDisk(identity{[16]byte{1}, 4, storagetest.Shards})), append(g.stores, nil)
-		g.start(3)
-		for _, s := range g.stores {
-			s.SetMembers([]uint64{1, 2, 3, 4})
-		}
+		g.join()
+		g.setMembers(1, 2, 3, 4)
 		if err := g.stores[3].Ready(t.Context()); err != nil {
 			t.Error(err)
 		}

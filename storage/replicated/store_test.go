@@ -42,13 +42,19 @@ type network struct {
 	mu      sync.Mutex
 	members map[uint64]*Store
 	away    map[uint64]bool
-	stalled map[uint64]bool     // reads nothing
-	conns   map[net.Conn]uint64 // by the member that opened it
+	stalled map[uint64]bool // reads nothing
+	severed map[link]bool
+	conns   map[net.Conn]link
 	serving sync.WaitGroup
 }
 
+// link is the direction in which a connection was opened, and in which its messages travel.
+type link struct{ from, to uint64 }
+
 func newNetwork() *network {
-	return &network{members: map[uint64]*Store{}, away: map[uint64]bool{}, stalled: map[uint64]bool{}, conns: map[net.Conn]uint64{}}
+	return &network{
+		members: map[uint64]*Store{}, away: map[uint64]bool{}, stalled: map[uint64]bool{}, severed: map[link]bool{}, conns: map[net.Conn]link{},
+	}
 }
 
 // open starts a member on a disk.
@@ -77,14 +83,14 @@ func (n *network) dial(from, to uint64) (net.Conn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := n.members[to]
-	if s == nil || n.away[from] || n.away[to] {
+	if s == nil || n.away[from] || n.away[to] || n.severed[link{from, to}] {
 		return nil, errors.New("unreachable")
 	}
 	near, far, err := n.pair()
 	if err != nil {
 		return nil, err
 	}
-	n.conns[near] = from
+	n.conns[near] = link{from, to}
 	n.serving.Go(func() {
 		_ = s.Serve(slowConn{far, n, to})
 		n.mu.Lock()
@@ -143,8 +149,20 @@ func (n *network) cut(member uint64, away bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.away[member] = away
-	for conn, from := range n.conns {
-		if from == member || away {
+	for conn, l := range n.conns {
+		if l.from == member || away {
+			_ = conn.Close()
+		}
+	}
+}
+
+// sever loses all messages in one direction between two members, or ends that.
+func (n *network) sever(from, to uint64, severed bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.severed[link{from, to}] = severed
+	for conn, l := range n.conns {
+		if n.severed[l] {
 			_ = conn.Close()
 		}
 	}

@@ -1,0 +1,100 @@
+package replicated
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// voters returns the voters of raft's configuration at a member.
+func (g *trio) voters(i int) (ids []uint64) {
+	for _, m := range g.stores[i].Members() {
+		if m.Votes {
+			ids = append(ids, m.ID)
+		}
+	}
+	return ids
+}
+
+// outrun makes the leader drop entries that a stalled member lacks, so that the member is sent an image.
+func (g *trio) outrun(leader int) {
+	g.Helper()
+	g.write(leader, 300)
+	g.disks[leader].checkpoint(0)
+	pass(2 * time.Second)
+}
+
+// TestGrowthBehindImage grows a group from three to five while one member applies nothing. That member receives an
+// image while older membership changes still wait to be applied. They must not override the image's configuration,
+// or both sides of a partition would have a majority.
+func TestGrowthBehindImage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		leader, slow, third := g.roles()
+		g.raise(leader, 1, 1)
+		g.raise(slow, 2, 1)
+		resume := g.stall(slow)
+		g.write(leader, 1)
+		all := []uint64{1, 2, 3, 4, 5}
+		g.setMembers(all...)
+		pass(7 * time.Second) // both newcomers are learners
+		g.join()
+		g.join()
+		g.setMembers(all...)
+		pass(7 * time.Second) // both vote
+		g.outrun(leader)
+		resume()
+		pass(time.Minute)
+		for i := range g.stores {
+			if got := g.voters(i); !slices.Equal(got, all) {
+				t.Errorf("member %d has the voters %v, want %v", g.id(i), got, all)
+			}
+		}
+
+		for _, a := range []int{slow, third} {
+			for _, b := range []int{leader, 3, 4} {
+				g.network.sever(g.id(a), g.id(b), true)
+				g.network.sever(g.id(b), g.id(a), true)
+			}
+		}
+		pass(5 * time.Second)
+		if v := g.commit(slow, 2, 1, "k", "minority"); v.Status == storage.Done {
+			t.Error("two of five members acknowledged a commit")
+		}
+		g.write(leader, 1)
+	})
+}
+
+// TestReplacementBehindImage replaces a disk while another member applies nothing. The entry that ends the joint
+// configuration still waits at that member when an image arrives.
+func TestReplacementBehindImage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		leader, slow, lost := g.roles()
+		g.raise(leader, 1, 1)
+		g.network.cut(g.id(lost), true)
+		g.join()
+		want := slices.Sorted(slices.Values([]uint64{g.id(leader), g.id(slow), 4}))
+		g.setMembers(want...)
+		for len(g.stores[leader].Members()) < 4 {
+			pass(time.Millisecond)
+		}
+		pass(time.Second)
+		resume := g.stall(slow)
+		pass(6 * time.Second)
+		g.outrun(leader)
+		resume()
+		pass(10 * time.Second)
+		if err := g.stores[slow].Failing(); err != nil {
+			t.Error(err)
+		}
+		if got := g.voters(slow); !slices.Equal(got, want) {
+			t.Errorf("the voters are %v, want %v", got, want)
+		}
+	})
+}
