@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/replicated"
 )
 
 // Environment is everything outside the process that a node depends on. The zero value is the
@@ -23,6 +24,8 @@ type Environment struct {
 	SinceBoot func() time.Duration
 	// Now is the clock for grains.
 	Now func() time.Time
+	// Replica adjusts the options of the replicated store each time they are used.
+	Replica func(*replicated.Options)
 }
 
 // Authority is a cluster.Authority with the lifecycle of a client of Consul.

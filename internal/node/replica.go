@@ -80,7 +80,20 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 
 func (r *replica) options() replicated.Options {
 	cfg := &r.member.node.cfg
-	return replicated.Options{Dir: r.dir, FS: r.fs, Dial: r.dial, MinFreeBytes: cfg.MinFreeBytes, Logger: slog.New(replicaNames{cfg.Logger.Handler(), &r.peers})}
+	o := replicated.Options{Dir: r.dir, FS: r.fs, Dial: r.dial, MinFreeBytes: cfg.MinFreeBytes, Logger: slog.New(replicaNames{cfg.Logger.Handler(), &r.peers})}
+	if adjust := r.member.node.env.Replica; adjust != nil {
+		adjust(&o)
+	}
+	return o
+}
+
+// Replica returns the node's member of the replicated store, or nil if the node uses another store. A replica
+// that is refilled becomes a new member, so callers must not keep the result.
+func (n *Node) Replica() *replicated.Store {
+	if n.member == nil || n.member.replica == nil {
+		return nil
+	}
+	return n.member.replica.store.Load()
 }
 
 // begin makes a new replica. Its id is durable before anybody hears of it, so that a crash

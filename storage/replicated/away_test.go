@@ -31,15 +31,17 @@ func startTrio(t *testing.T, o Options) *trio {
 	for i := range g.disks {
 		g.start(i)
 	}
-	t.Cleanup(func() {
-		for _, s := range g.stores {
-			if err := s.Close(t.Context()); err != nil && !errors.Is(err, t.Context().Err()) {
-				t.Error(err)
-			}
-		}
-		g.network.serving.Wait()
-	})
+	t.Cleanup(g.close)
 	return g
+}
+
+func (g *trio) close() {
+	for _, s := range g.stores {
+		if err := s.Close(g.Context()); err != nil && !errors.Is(err, g.Context().Err()) {
+			g.Error(err)
+		}
+	}
+	g.network.serving.Wait()
 }
 
 func (g *trio) start(i int) {

@@ -14,10 +14,7 @@ const (
 	// electionTicks is how long a member hears nothing of a leader before it asks for votes:
 	// once to twice as many ticks.
 	electionTicks = 8
-	// Bounds of what is under way to another member, and of what is applied at a time.
-	maxInflightMessages = 256
-	maxInflightBytes    = 64 << 20
-	maxApplyBytes       = 16 << 20
+	// maxUncommittedBytes bounds the entries that a leader has appended and not yet applied.
 	maxUncommittedBytes = 256 << 20
 	// abstainTicks is for how long a member votes for nobody after its start. A leader that lives
 	// tells it by then whether its disk is an old copy. Who starts at the same time asks later.
@@ -102,7 +99,8 @@ type applying struct {
 }
 
 // newCore starts raft on a disk. origin is random.
-func newCore(d disk, origin uint64, log *slog.Logger) (*core, error) {
+func newCore(d disk, origin uint64, limits Limits, log *slog.Logger) (*core, error) {
+	limits = limits.withDefaults()
 	hard, members, err := d.InitialState()
 	if err != nil {
 		return nil, err
@@ -117,11 +115,11 @@ func newCore(d disk, origin uint64, log *slog.Logger) (*core, error) {
 		Storage:                   d,
 		Applied:                   c.applied,
 		AsyncStorageWrites:        true,
-		MaxSizePerMsg:             messageBytes,
-		MaxCommittedSizePerReady:  maxApplyBytes,
+		MaxSizePerMsg:             uint64(limits.AppendBytes),
+		MaxCommittedSizePerReady:  uint64(limits.ApplyBytes),
 		MaxUncommittedEntriesSize: maxUncommittedBytes,
-		MaxInflightMsgs:           maxInflightMessages,
-		MaxInflightBytes:          maxInflightBytes,
+		MaxInflightMsgs:           int(limits.InflightMessages),
+		MaxInflightBytes:          uint64(limits.InflightBytes),
 		CheckQuorum:               true,
 		PreVote:                   true,
 		StepDownOnRemoval:         true,

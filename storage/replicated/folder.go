@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -66,9 +67,10 @@ func (o folderOptions) withDefaults() folderOptions {
 	if o.retry == 0 {
 		o.retry = 100 * time.Millisecond
 	}
-	if o.logs == (logOptions{}) {
-		o.logs = logOptions{fileBytes: o.tailBytes, growBytes: 1 << 20, keepBytes: 8 * o.tailBytes, recentBytes: o.tailBytes / 2}
-	}
+	o.logs.fileBytes = cmp.Or(o.logs.fileBytes, o.tailBytes)
+	o.logs.growBytes = cmp.Or(o.logs.growBytes, min(max(o.logs.fileBytes, 4<<10), 1<<20))
+	o.logs.keepBytes = cmp.Or(o.logs.keepBytes, 8*o.tailBytes)
+	o.logs.recentBytes = cmp.Or(o.logs.recentBytes, o.tailBytes/2)
 	return o
 }
 
@@ -172,7 +174,7 @@ func (o folderOptions) beginLog(id identity, in string, behind place) error {
 
 func (o folderOptions) states(id identity, dir string) states.Options {
 	return states.Options{
-		FS: o.fs, Dir: o.path(dir), Cluster: id.cluster, CacheBytes: o.cacheBytes, Logger: o.log,
+		FS: o.fs, Dir: o.path(dir), Cluster: id.cluster, CacheBytes: o.cacheBytes, TailBytes: o.tailBytes, Logger: o.log,
 		Spare: func() error { return nil }, Failed: func(error) {},
 	}
 }

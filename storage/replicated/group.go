@@ -311,16 +311,7 @@ func (g *group) resign(tick time.Duration) {
 	timer := time.NewTicker(tick)
 	defer timer.Stop()
 	for range electionTicks {
-		leads := make(chan bool, 1)
-		if !g.do(func(c *core) { leads <- c.resign() }) {
-			return
-		}
-		select {
-		case still := <-leads:
-			if !still {
-				return
-			}
-		case <-g.quit:
+		if leads, _ := ask(g, (*core).resign); !leads {
 			return
 		}
 		<-timer.C
@@ -329,15 +320,21 @@ func (g *group) resign(tick time.Duration) {
 
 // changeMembers tells raft of a change, for the machine.
 func (g *group) changeMembers(change *raftpb.ConfChangeV2) *raftpb.ConfState {
-	all := make(chan *raftpb.ConfState, 1)
-	if !g.do(func(c *core) { all <- c.raw.ApplyConfChange(change) }) {
-		return nil
+	members, _ := ask(g, func(c *core) *raftpb.ConfState { return c.raw.ApplyConfChange(change) })
+	return members
+}
+
+// ask has the core's owner make a call, and returns its result. ok is false if the group has ended.
+func ask[T any](g *group, call func(*core) T) (result T, ok bool) {
+	done := make(chan T, 1)
+	if !g.do(func(c *core) { done <- call(c) }) {
+		return result, false
 	}
 	select {
-	case members := <-all:
-		return members
+	case result = <-done:
+		return result, true
 	case <-g.quit:
-		return nil
+		return result, false
 	}
 }
 

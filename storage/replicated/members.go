@@ -38,16 +38,8 @@ type Member struct {
 
 // Members returns who is in the group, as this member knows it, in the order of their ids; nil after Close.
 func (s *Store) Members() []Member {
-	all := make(chan []Member, 1)
-	if !s.group.do(func(c *core) { all <- c.members(s.options.Tick) }) {
-		return nil
-	}
-	select {
-	case members := <-all:
-		return members
-	case <-s.group.quit:
-		return nil
-	}
+	members, _ := ask(s.group, func(c *core) []Member { return c.members(s.options.Tick) })
+	return members
 }
 
 func (c *core) members(tick time.Duration) []Member {

@@ -219,7 +219,7 @@ func TestOldFolder(t *testing.T) {
 		}
 
 		// By hand, to see what it says to a candidate.
-		c, err := newCore(copied.crash(), 1, slog.New(slog.DiscardHandler))
+		c, err := newCore(copied.crash(), 1, Limits{}, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

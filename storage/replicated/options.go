@@ -33,6 +33,8 @@ type Options struct {
 	// LostAfter is for how long a voter may be away until another member votes in its place.
 	// Default 10 min.
 	LostAfter time.Duration
+	// Limits are the sizes of buffers, files and windows.
+	Limits Limits
 
 	// now returns the time of day. Tests set it.
 	now func() time.Time

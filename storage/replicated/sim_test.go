@@ -131,7 +131,7 @@ func (s *sim) start(m *simMember) {
 	if os.Getenv("QUERN_TEST_LOG") != "" {
 		log = logger().With(slog.Uint64("self", m.disk.id.member))
 	}
-	c, err := newCore(m.disk, s.origins<<32, log)
+	c, err := newCore(m.disk, s.origins<<32, Limits{}, log)
 	if err != nil {
 		s.fail("start: %v", err)
 		return

@@ -94,13 +94,17 @@ func Open(o Options) (*Store, error) {
 }
 
 func (o Options) folder() folderOptions {
-	return folderOptions{dir: o.Dir, fs: o.FS, log: o.Logger, minFreeBytes: o.MinFreeBytes}
+	return folderOptions{
+		dir: o.Dir, fs: o.FS, log: o.Logger, minFreeBytes: o.MinFreeBytes,
+		tailBytes: int64(o.Limits.TailBytes), cacheBytes: int64(o.Limits.CacheBytes),
+		logs: logOptions{fileBytes: int64(o.Limits.LogFileBytes), keepBytes: int64(o.Limits.LogKeepBytes)},
+	}
 }
 
 // open starts a member on its disk, which it closes.
 func open(d disk, options Options) (*Store, error) {
 	o := options.withDefaults()
-	core, err := newCore(d, rand.Uint64(), o.Logger) //nolint:gosec // it is no secret
+	core, err := newCore(d, rand.Uint64(), o.Limits, o.Logger) //nolint:gosec // it is no secret
 	if err != nil {
 		return nil, fmt.Errorf("replicated: start raft: %w", err)
 	}

@@ -24,7 +24,10 @@ type Options struct {
 	Cluster [16]byte
 	// CacheBytes is the size of pebble's block cache.
 	CacheBytes int64
-	Logger     *slog.Logger
+	// TailBytes is the size at which the store freezes a tail, or zero. If it is below ChunkSize, tails and
+	// pebble's memtables allocate less memory at a time.
+	TailBytes int64
+	Logger    *slog.Logger
 
 	// Spare refuses pebble a new table while the disk is nearly full, so that what is
 	// left is for pebble's MANIFEST and the log.
@@ -41,6 +44,14 @@ type Options struct {
 	// code, Begun ahead of each checkpoint.
 	Reached func(point string)
 	Begun   func(f *Frozen)
+}
+
+// chunkBytes is how much memory a tail allocates at a time.
+func (o *Options) chunkBytes() int {
+	if o.TailBytes == 0 {
+		return ChunkSize
+	}
+	return int(min(max(o.TailBytes, minChunkSize), ChunkSize))
 }
 
 // DB is one opening of the states. A failure ends it; the fence keeps its hands off the disk
@@ -121,6 +132,7 @@ func (d *DB) at(point string) {
 
 // Start makes t the active tail and begins to take checkpoints.
 func (d *DB) Start(t *Tail) {
+	t.chunkBytes = d.o.chunkBytes()
 	d.tails.Store(&tails{active: t})
 	go d.checkpointer()
 }
@@ -144,7 +156,9 @@ func (d *DB) Frozen() bool { return d.tails.Load().frozen != nil }
 // frozen one.
 func (d *DB) Freeze(rows []payload.Row, position Position, log uint64) {
 	f := &Frozen{Tail: d.Active(), Rows: rows, Position: position, Log: log}
-	d.tails.Store(&tails{active: NewTail(len(rows)), frozen: f})
+	next := NewTail(len(rows))
+	next.chunkBytes = f.chunkBytes
+	d.tails.Store(&tails{active: next, frozen: f})
 	signal(d.kick)
 }
 

@@ -22,7 +22,8 @@ const (
 	// pebbleFormat is pebble's on-disk format. It is raised by hand only.
 	pebbleFormat = pebble.FormatValueSeparation
 
-	memTableBytes = 8 << 20
+	// memTableChunks is the size of a memtable, in chunks of a tail.
+	memTableChunks = 8
 	// checkpointBatch is the size of the batches that a checkpoint writes.
 	checkpointBatch = 512 << 10
 	// l0Patience is the number of level-0 sublevels at which a checkpoint
@@ -77,7 +78,7 @@ func (d *DB) Open() error {
 		MaxOpenFiles:       1000,
 		// Each snapshot copies it.
 		MaxManifestFileSize: 4 << 20,
-		MemTableSize:        memTableBytes,
+		MemTableSize:        uint64(memTableChunks * d.o.chunkBytes()),
 		// Writes never stall inside pebble, where nothing could end the
 		// wait: a checkpoint is at most a few memtables and waits for
 		// level 0 by itself.

@@ -16,9 +16,10 @@ import (
 
 const (
 	// ChunkSize is what a tail takes of memory at once.
-	ChunkSize  = 1 << 20
-	minSlots   = 8
-	chunkShift = 32
+	ChunkSize    = 1 << 20
+	minChunkSize = 32 << 10
+	minSlots     = 8
+	chunkShift   = 32
 )
 
 // Tail holds the records that are not in pebble yet: the last value of each key that the
@@ -34,6 +35,8 @@ type Tail struct {
 	// chunks only ever grows at its end; bytes that were accepted never change.
 	chunks atomic.Pointer[[][]byte]
 
+	// chunkBytes is the size of a new chunk. Writer only.
+	chunkBytes int
 	// used is the accepted part of the last chunk. Writer only.
 	used int
 	// bytes is the size of what was accepted. Writer only.
@@ -63,7 +66,7 @@ type slot struct {
 
 // NewTail returns an empty one.
 func NewTail(shards int) *Tail {
-	t := &Tail{shards: make([]shardTail, shards)}
+	t := &Tail{shards: make([]shardTail, shards), chunkBytes: ChunkSize}
 	t.chunks.Store(&[][]byte{})
 	return t
 }
@@ -73,7 +76,7 @@ func NewTail(shards int) *Tail {
 func (t *Tail) Room(n int) []byte {
 	chunks := *t.chunks.Load()
 	if len(chunks) == 0 || len(chunks[len(chunks)-1])-t.used < n {
-		t.addChunk(make([]byte, max(ChunkSize, n)))
+		t.addChunk(make([]byte, max(t.chunkBytes, n)))
 		t.used = 0
 		chunks = *t.chunks.Load()
 	}

@@ -1,0 +1,84 @@
+package replicated
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// tiny are limits at which nearly every commit causes a checkpoint and fills the window.
+var tiny = Limits{
+	TailBytes: 200, CacheBytes: 1, LogFileBytes: 1, LogKeepBytes: 1, InflightMessages: 1, InflightBytes: 1, AppendBytes: 100, ApplyBytes: 1,
+}
+
+// startFolders starts three founders on real folders in memory, each with its own limits.
+func startFolders(t *testing.T, limits [3]Limits) *trio {
+	t.Helper()
+	g := &trio{T: t, network: newNetwork()}
+	for i, l := range limits {
+		id := uint64(i) + 1
+		o := Options{Dir: "/data", FS: vfs.NewMem(), MinFreeBytes: -1, Dial: g.network.dialer(id), Logger: logger(), Limits: l}
+		if err := Create(o, id, Founding{Cluster: [16]byte{1}, Shards: 4, Founders: []uint64{1, 2, 3}}); err != nil {
+			t.Fatal(err)
+		}
+		s, err := Open(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		g.network.add(s)
+		g.stores = append(g.stores, s)
+	}
+	t.Cleanup(g.close)
+	return g
+}
+
+func (g *trio) audit(i int) Audit {
+	g.Helper()
+	a, err := g.stores[i].Audit(g.Context())
+	if err != nil {
+		g.Fatal(err)
+	}
+	return a
+}
+
+// TestAudit checks that members have equal audits whatever their limits are, also after one received an image,
+// and that a record and an epoch each change the digest.
+func TestAudit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startFolders(t, [3]Limits{tiny, tiny, {TailBytes: 1000, LogKeepBytes: 1}})
+		leader, late, _ := g.roles()
+		g.raise(leader, 1, 1)
+		g.network.cut(g.id(late), true)
+		for i := range 60 {
+			if v := g.commit(leader, 1, 1, fmt.Sprint(i), "value"); v.Status != storage.Done {
+				t.Fatal(v)
+			}
+		}
+		if first, _ := g.stores[leader].disk.FirstIndex(); first < 10 {
+			t.Errorf("the log begins at %d: the limits have no effect", first)
+		}
+		g.network.cut(g.id(late), false)
+		var digests [][32]byte
+		for _, change := range []func(){func() {}, func() { g.write(leader, 1) }, func() { g.raise(leader, 2, 1) }} {
+			change()
+			pass(10 * time.Second)
+			want := g.audit(leader)
+			if !slices.Equal(want.Stored.Voters, []uint64{1, 2, 3}) || slices.Contains(digests, want.Digest) {
+				t.Errorf("the leader's audit is %+v, after the digests %x", want, digests)
+			}
+			digests = append(digests, want.Digest)
+			for i := range g.stores {
+				if got := g.audit(i); got.Applied != want.Applied || got.Digest != want.Digest || !got.Running.Equal(want.Stored) {
+					t.Errorf("member %d has %+v, the leader has %+v", g.id(i), got, want)
+				}
+			}
+		}
+	})
+}
