@@ -326,6 +326,9 @@ func (s *shard) parcelAnswered(p *parcel, err error) {
 
 // retryParcels sends again what was not taken. The sweeper calls it.
 func (s *shard) retryParcels() {
+	if !s.phase.active() { // The outbox in the store is another owner's now, or a commit may still change it.
+		return
+	}
 	o, now := &s.outbox, int64(time.Since(clockOrigin))
 	next := int64(0)
 	s.readOutbox() // where that has failed

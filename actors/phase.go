@@ -27,6 +27,10 @@ const (
 	frozen   // runs no turns, but may do so again
 )
 
+// active reports whether the shard has an activation. Only then may it keep in memory what it
+// reads from the store: between two activations, other owners change the store.
+func (p phase) active() bool { return p == serving || p.turnless() }
+
 // turnless reports whether the shard only finishes what it has begun.
 func (p phase) turnless() bool { return p == draining || p == frozen }
 
@@ -162,6 +166,7 @@ func (s *shard) endActivation(err error) {
 	s.sessions = sessionTable{}
 	s.hold(&s.outbox.deliveries)
 	s.outbox, s.resting, s.moved = outbox{}, nil, nil
+	s.parcelRetry.Store(0)
 	s.stateParts, s.nextEpoch = nil, 0
 	s.showResting()
 	s.holdParked()
