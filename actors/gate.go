@@ -315,7 +315,8 @@ func (s *shard) rollback(err error) {
 	g.committingGrains, g.dirtyGrains, g.weight, g.inFlight = g.committingGrains[:0], g.dirtyGrains[:0], 0, false
 	s.dropEvents()
 	s.outbox.rollback()
-	g.loose, s.moved = nil, nil
+	// The deletions may belong to messages that the dropped grains were to take over.
+	g.loose, g.deletions, s.moved = nil, nil, nil
 	s.timers.again() // finds the messages that are stored
 	g.allOrNothing, g.encodeErr = false, nil
 	s.sessions.recount()
