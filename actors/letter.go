@@ -1,8 +1,10 @@
 package actors
 
 import (
+	"strings"
 	"sync"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -59,6 +61,12 @@ func (l *letter) identity() kind.Identity {
 
 // kept reports whether the letter waits for somebody to look at it.
 func (l *letter) kept() bool { return l.GetNextAtMs() == 0 }
+
+// awaitsMethod reports whether the last attempt found no handler, as happens on a node that
+// runs the older program during a rolling upgrade. Such a letter has not failed: it waits.
+func (l *letter) awaitsMethod() bool {
+	return strings.HasPrefix(l.GetFailure(), failure.UnknownMethod.String()+":")
+}
 
 func (l *letter) measure() int {
 	return len(l.GetRequest()) + len(l.GetKey()) + len(l.GetFromKey()) + recordOverhead

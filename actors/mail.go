@@ -78,7 +78,7 @@ func (m *mail) clogged(g *grain) bool {
 		return false
 	}
 	first := slices.IndexFunc(m.letters, func(l *letter) bool { return !l.kept() && !l.sentBy(g) })
-	return first >= 0 && m.letters[first].GetFailures() > 0
+	return first >= 0 && m.letters[first].GetFailures() > 0 && !m.letters[first].awaitsMethod()
 }
 
 // errMailUnread is the end of a turn that has sent something before the grain's mailbox was

@@ -152,8 +152,11 @@ func (s *shard) letterTaken(g *grain, m *mail, l *letter, err error) {
 		l.Failure = failureText(err)
 		s.noteLetter(g, l)
 		s.letterFailed(g, l, err)
-		if isOverloaded(err) { // no fault of the letter's: it is tried every 32 s, and none passes it
-			l.Failures = min(l.GetFailures(), patience/2)
+		switch { // Neither is the letter's fault, so no later letter passes it.
+		case isOverloaded(err):
+			l.Failures = min(l.GetFailures(), patience/2) // It is tried every 32 s.
+		case l.awaitsMethod():
+			l.Failures = min(l.GetFailures(), 3) // It is tried every 8 s.
 		}
 	}
 }
