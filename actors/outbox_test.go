@@ -1,0 +1,222 @@
+package actors_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/grains"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// inbox is the state of a grain that sends numbers and keeps those that it receives.
+type inbox struct{ Got []int }
+
+// numbers asks a grain to send the numbers from First to Last.
+type numbers struct {
+	To          string
+	First, Last int
+	// New sends them to the method that only the new program has.
+	New bool
+}
+
+var (
+	sendNumbers = grains.Write[numbers, struct{}]("Inbox", "Send")
+	takeOld     = grains.Write[int, struct{}]("Inbox", "Old")
+	takeNew     = grains.Write[int, struct{}]("Inbox", "New")
+	gotNumbers  = grains.Read[struct{}, []int]("Inbox", "Got")
+)
+
+func (*inbox) send(t *grains.Turn, q numbers) (none struct{}, err error) {
+	method := takeOld
+	if q.New {
+		method = takeNew
+	}
+	for n := q.First; n <= q.Last; n++ {
+		method.Send(t, q.To, n)
+	}
+	return none, nil
+}
+
+func (b *inbox) take(_ *grains.Turn, n int) (none struct{}, err error) {
+	b.Got = append(b.Got, n)
+	return none, nil
+}
+
+func (b *inbox) got(*grains.View, struct{}) ([]int, error) { return b.Got, nil }
+
+// withInboxes has a runtime serve the kind Inbox, with more parts than the old program has.
+func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) {
+	t.Helper()
+	kinds, err := grains.Engines([]*grains.Kind{grains.New("Inbox", append(more,
+		grains.OnWrite(sendNumbers, (*inbox).send),
+		grains.OnWrite(takeOld, (*inbox).take),
+		grains.OnRead(gotNumbers, (*inbox).got))...)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return func(c *actors.Config) { c.Kinds = kinds }
+}
+
+// inPresentBubble runs a test in a bubble whose clock is ahead of the start of the process, as
+// the pauses between parcels require.
+func inPresentBubble(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	present := time.Now().Add(time.Second)
+	synctest.Test(t, func(t *testing.T) {
+		pass(time.Until(present))
+		test(t)
+	})
+}
+
+// pass lets virtual time pass.
+func pass(d time.Duration) { <-time.After(d) }
+
+// switchedCarrier refuses parcels until it is opened, and then records their requests.
+type switchedCarrier struct {
+	mu      sync.Mutex
+	open    bool
+	carried []int
+}
+
+func (c *switchedCarrier) Carry(_ context.Context, _, _ uint32, _ []uint64, messages [][]byte) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.open {
+		return errors.New("the receiver's shard has no owner")
+	}
+	for _, b := range messages {
+		var (
+			m storev1.MessageRecord
+			n int
+		)
+		if err := proto.Unmarshal(b, &m); err != nil {
+			return err
+		}
+		if err := json.Unmarshal(m.GetRequest(), &n); err != nil {
+			return err
+		}
+		c.carried = append(c.carried, n)
+	}
+	return nil
+}
+
+// TestShardReturnsToItsFormerOwner checks that a process keeps nothing of the outbox of a shard
+// that has left, although a parcel was waiting for a retry at that time.
+func TestShardReturnsToItsFormerOwner(t *testing.T) {
+	t.Parallel()
+	inPresentBubble(t, func(t *testing.T) {
+		store, carrier := newFaultStore(), new(switchedCarrier)
+		carries := func(c *actors.Config) { c.Carrier = carrier }
+		a, b := newLeased(t, store, withInboxes(t), carries), newLeased(t, store, withInboxes(t), carries)
+		for i, owner := range []leased{a, b, a} {
+			n := i + 1
+			owner.serve(t, "ann", uint64(n), time.Hour)
+			if _, err := sendNumbers.Call(t.Context(), owner, "ann", numbers{To: "bob", First: n, Last: n}); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			if n < 3 {
+				owner.Revoke(owner.shardOf("ann"), uint64(n))
+				pass(time.Second)
+			}
+		}
+		carrier.mu.Lock()
+		carrier.open = true
+		carrier.mu.Unlock()
+		pass(time.Second)
+		carrier.mu.Lock()
+		defer carrier.mu.Unlock()
+		if want := []int{1, 2, 3}; !slices.Equal(carrier.carried, want) {
+			t.Errorf("the messages %v were carried, want %v", carrier.carried, want)
+		}
+	})
+}
+
+// TestMessagesWaitForAMissingMethod checks that a message to a method that the owner's program
+// lacks is neither overtaken nor bounced, however long it waits and however many wait behind it.
+func TestMessagesWaitForAMissingMethod(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		behind int
+		wait   time.Duration
+	}{"for long": {2, 20 * time.Minute}, "with a backlog": {1200, time.Second}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			inPresentBubble(t, func(t *testing.T) {
+				store := newFaultStore()
+				old := newLeased(t, store, withInboxes(t), actors.SweepSeldom)
+				old.serve(t, "{s}ann", 1, time.Hour)
+				last := 1 + c.behind
+				for _, q := range []numbers{{First: 1, Last: 1, New: true}, {First: 2, Last: last / 2}, {First: last/2 + 1, Last: last}} {
+					q.To = "{s}bob"
+					if _, err := sendNumbers.Call(t.Context(), old, "{s}ann", q); err != nil {
+						t.Fatal(err)
+					}
+				}
+				pass(c.wait)
+				old.Revoke(old.shardOf("{s}ann"), 1)
+
+				upgraded := newLeased(t, store, withInboxes(t, grains.OnWrite(takeNew, (*inbox).take)))
+				upgraded.serve(t, "{s}ann", 2, time.Hour)
+				pass(10 * time.Second)
+				got, err := gotNumbers.Call(t.Context(), upgraded, "{s}bob", struct{}{})
+				if err != nil || len(got) != last || !slices.IsSorted(got) {
+					t.Errorf("%d of %d messages arrived, the first ones as %v: %v", len(got), last, got[:min(5, len(got))], err)
+				}
+			})
+		})
+	}
+}
+
+// TestRefusedCommitKeepsMessagesUnderAnotherName checks that messages which a node stored under a
+// kind's new name survive a refused commit while they are moved to the kind's mailbox.
+func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
+	t.Parallel()
+	inPresentBubble(t, func(t *testing.T) {
+		var (
+			tell   = grains.Write[int, struct{}]("Inbox", "Tell")
+			take   = grains.Write[int, struct{}]("Box", "Take")
+			gotNow = grains.Read[struct{}, []int]("Box", "Got")
+		)
+		store := newFaultStore()
+		old := newLeased(t, store, withInboxes(t, grains.OnWrite(tell, func(_ *inbox, t *grains.Turn, n int) (none struct{}, err error) {
+			take.Send(t, "{s}bob", n)
+			return none, nil
+		})))
+		old.serve(t, "{s}ann", 1, time.Hour)
+		if _, err := tell.Call(t.Context(), old, "{s}ann", 1); err != nil {
+			t.Fatal(err)
+		}
+		old.Revoke(old.shardOf("{s}ann"), 1)
+
+		kinds, err := grains.Engines([]*grains.Kind{grains.New("Box",
+			grains.OnWrite(take, (*inbox).take), grains.OnRead(gotNow, (*inbox).got)).StoredAs("Inbox")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		renamed := newLeased(t, store, func(c *actors.Config) { c.Kinds = kinds })
+		hold := make(chan struct{})
+		store.set(func(f *faultStore) {
+			f.hold, f.verdict = hold, func(storage.Batch) storage.Status { return storage.Refused }
+		})
+		renamed.serve(t, "{s}ann", 2, time.Hour)
+		go func() { _, _ = take.Call(t.Context(), renamed, "{s}carl", 0) }()
+		pass(time.Second) // The message is moved while that call's commit is under way.
+		store.set(func(f *faultStore) { f.hold, f.verdict = nil, nil })
+		close(hold)
+		pass(time.Second)
+		if got, err := gotNow.Call(t.Context(), renamed, "{s}bob", struct{}{}); err != nil || !slices.Equal(got, []int{1}) {
+			t.Errorf("the messages %v arrived, want [1]: %v", got, err)
+		}
+	})
+}
