@@ -197,6 +197,11 @@ func (c *core) step(m *raftpb.Message) {
 		}
 	case raftpb.MsgHeartbeatResp:
 		c.heard[m.GetFrom()], c.room.short[m.GetFrom()] = c.age, m.GetReject()
+		// Raft answers a member that lacks entries with an append, which is empty if all were sent or the window is
+		// full. Only that append reveals a lost message, so it is never needless.
+		if _, waits := c.owed[m.GetFrom()]; !waits {
+			c.owed[m.GetFrom()] = 0
+		}
 		err = c.raw.Step(m)
 	default:
 		err = c.raw.Step(m)
