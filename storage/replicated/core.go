@@ -36,6 +36,7 @@ type core struct {
 	doors      doors
 	barriers   barriers
 	membership membership
+	votes      votes
 
 	term, leader uint64
 	// hard has the term and the vote that are saved, or on their way there.
@@ -108,6 +109,7 @@ func newCore(d disk, origin uint64, limits Limits, log *slog.Logger) (*core, err
 	c := &core{disk: d, self: d.Identity().member, log: log, applied: d.Applied(), term: hard.GetTerm(), hard: hard, doors: doors{}}
 	c.heard, c.room.short, c.owed = map[uint64]int{}, map[uint64]bool{}, map[uint64]uint64{}
 	c.proposals.origin, c.proposals.stream, c.barriers.question = origin, origin, origin
+	c.votes = newVotes(members)
 	c.raw, err = raft.NewRawNode(&raft.Config{
 		ID:                        c.self,
 		ElectionTick:              electionTicks,
@@ -146,6 +148,7 @@ func (c *core) tick() {
 	}
 	c.barriers.tick(c.raw)
 	c.look()
+	c.votes.tick(c)
 	c.alone++
 	if c.leader == c.self {
 		c.room.count(c)
@@ -162,6 +165,7 @@ func (c *core) step(m *raftpb.Message) {
 	if m.GetTo() != c.self || raft.IsLocalMsg(m.GetType()) || m.GetType() == raftpb.MsgSnap {
 		return
 	}
+	c.votes.hear(m)
 	var err error
 	switch m.GetType() {
 	case raftpb.MsgProp:
@@ -302,6 +306,9 @@ func (c *core) nextSave() *save {
 // saved is called when all of a save is on disk.
 func (c *core) saved(s *save) {
 	c.saving = false
+	if s == c.votes.keeping {
+		c.votes.keeping = nil
+	}
 	if s.image != nil {
 		c.applied, c.appliedTerm = s.image.Meta().GetIndex(), s.image.Meta().GetTerm()
 		c.proposals.skipped()
@@ -410,6 +417,7 @@ func (c *core) take(ready raft.Ready) {
 				continue
 			}
 			c.room.tell(m, c.disk)
+			c.votes.tell(m)
 			if m.GetType() == raftpb.MsgHeartbeat {
 				// For how long the leader was not in touch with a majority, or with this member. Raft has no
 				// use for the hint there.
@@ -511,6 +519,7 @@ func (c *core) keepCommitted() {
 	}
 	last := c.saves[len(c.saves)-1]
 	last.hard, last.sync = c.hard, true
+	c.votes.keeping = last
 }
 
 // appendEntries returns all with more behind them, which replace those of the same and of

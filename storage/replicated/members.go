@@ -28,7 +28,8 @@ type membership struct {
 
 // Member is one of the group.
 type Member struct {
-	ID           uint64
+	ID uint64
+	// Votes is set for a new voter only when the group can rely on its vote.
 	Votes, Leads bool
 	// Behind counts the committed entries that it has not, and Away is for how long nothing was heard
 	// of it. The leader knows that; at others both are 0.
@@ -54,7 +55,7 @@ func (c *core) members(tick time.Duration) []Member {
 		all = append(all, m)
 	}
 	for id := range now.Config.Voters.IDs() {
-		add(id, true)
+		add(id, slices.Contains(c.votes.reliable, id))
 	}
 	for id := range now.Config.Learners {
 		add(id, false)
