@@ -40,6 +40,7 @@ func (g *trio) close() {
 		if err := s.Close(g.Context()); err != nil && !errors.Is(err, g.Context().Err()) {
 			g.Error(err)
 		}
+		<-s.done
 	}
 	g.network.serving.Wait()
 }

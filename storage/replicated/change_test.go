@@ -77,10 +77,8 @@ func TestReplacementBehindImage(t *testing.T) {
 		g := startTrio(t, Options{})
 		leader, slow, lost := g.roles()
 		g.raise(leader, 1, 1)
-		g.network.cut(g.id(lost), true)
-		g.join()
+		g.replace(lost)
 		want := slices.Sorted(slices.Values([]uint64{g.id(leader), g.id(slow), 4}))
-		g.setMembers(want...)
 		for len(g.stores[leader].Members()) < 4 {
 			pass(time.Millisecond)
 		}
@@ -95,6 +93,63 @@ func TestReplacementBehindImage(t *testing.T) {
 		}
 		if got := g.voters(slow); !slices.Equal(got, want) {
 			t.Errorf("the voters are %v, want %v", got, want)
+		}
+	})
+}
+
+// votes reports whether a member says that it votes.
+func (g *trio) votes(i int) bool { return slices.Contains(g.voters(i), g.id(i)) }
+
+// replace takes a founder off the network for good, and starts member 4 in its place.
+func (g *trio) replace(lost int) {
+	g.network.cut(g.id(lost), true)
+	g.join()
+	ids := []uint64{1, 2, 3}
+	ids[lost] = 4
+	g.setMembers(ids...)
+}
+
+// TestVotesMeansSafe replaces a follower's disk, and loses the leader's disk as soon as the newcomer says that it
+// votes. The two members that are left must go on.
+func TestVotesMeansSafe(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		leader, follower, lost := g.roles()
+		g.raise(follower, 1, 1)
+		for _, d := range g.disks {
+			d.syncTime.Store(int64(150 * time.Millisecond))
+		}
+		g.replace(lost)
+		for !g.votes(3) {
+			pass(time.Millisecond)
+		}
+		g.network.cut(g.id(leader), true)
+		pass(10 * time.Second)
+		g.write(follower, 1)
+	})
+}
+
+// TestVotesWaitsForOtherVoters checks that a newcomer does not say that it votes while another voter could forget
+// the change in a crash, and that the other voters say throughout that they vote.
+func TestVotesWaitsForOtherVoters(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		leader, follower, lost := g.roles()
+		g.disks[follower].syncTime.Store(int64(time.Second))
+		g.replace(lost)
+		for ; !g.votes(3); pass(10 * time.Millisecond) {
+			if !g.votes(leader) || !g.votes(follower) {
+				t.Fatal("a founder says that it does not vote")
+			}
+		}
+		synctest.Wait()
+		for _, i := range []int{leader, follower, 3} {
+			d := g.disks[i]
+			if now := d.states.Members; !d.knows() || !slices.Contains(now.GetVoters(), 4) || len(now.GetVotersOutgoing()) > 0 {
+				t.Errorf("member %d has %v; durable: %v", g.id(i), now, d.knows())
+			}
 		}
 	})
 }

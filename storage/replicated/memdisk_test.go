@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -35,6 +36,8 @@ type memDisk struct {
 	fail        func() error
 	hang, stall atomic.Pointer[chan struct{}]
 	full        atomic.Bool
+	// syncTime is how long a sync takes, as a time.Duration.
+	syncTime atomic.Int64
 	// syncs counts them.
 	syncs int
 }
@@ -182,6 +185,9 @@ func (d *memDisk) Snapshot() (*raftpb.Snapshot, error) {
 func (d *memDisk) Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 	if hang := d.hang.Load(); hang != nil {
 		<-*hang
+	}
+	if sync {
+		pass(time.Duration(d.syncTime.Load()))
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
