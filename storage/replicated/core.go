@@ -139,13 +139,7 @@ func newCore(d disk, origin uint64, limits Limits, log *slog.Logger) (*core, err
 
 func (c *core) tick() {
 	c.age++
-	c.raw.Tick()
-	if c.turn--; c.turn == 0 && c.leader == raft.None {
-		c.turn = turnsTicks // another one perhaps did not know yet that the leader is gone
-		if err := c.raw.Campaign(); err != nil {
-			c.log.Debug("no election", slog.Any("err", err))
-		}
-	}
+	c.tickElection()
 	c.barriers.tick(c.raw)
 	c.look()
 	c.votes.tick(c)
@@ -157,6 +151,21 @@ func (c *core) tick() {
 	c.proposals.forget()
 	if again, first := c.proposals.overdue(); len(again) > 0 && c.leader != c.self && c.leader != raft.None {
 		c.messages = append(c.messages, c.proposals.messages(c.self, c.leader, again, first)...)
+	}
+}
+
+// tickElection advances raft's clock and this member's turn. Without a leader both stand still during a save: a
+// vote counts only once it is synced, and a new campaign would void the one that waits for the disk.
+func (c *core) tickElection() {
+	if c.leader == raft.None && c.saving {
+		return
+	}
+	c.raw.Tick()
+	if c.turn--; c.turn == 0 && c.leader == raft.None {
+		c.turn = turnsTicks // the others may not have known yet that the leader is gone
+		if err := c.raw.Campaign(); err != nil {
+			c.log.Debug("no election", slog.Any("err", err))
+		}
 	}
 }
 
@@ -438,6 +447,7 @@ func (c *core) lead(term, leader uint64) {
 	}
 	if term != c.term {
 		c.doors = doors{}
+		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts the next
 	}
 	c.heard, c.since = map[uint64]int{}, c.age
 	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
