@@ -153,3 +153,29 @@ func TestVotesWaitsForOtherVoters(t *testing.T) {
 		}
 	})
 }
+
+// TestJointEndsWhenIdle has the leader drop the proposal that ends a joint configuration, which raft does while the
+// leadership is being handed over. No commit follows that would make raft propose it again.
+func TestJointEndsWhenIdle(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		leader, _, lost := g.roles()
+		g.replace(lost)
+		for len(g.stores[leader].Members()) < 4 {
+			pass(time.Millisecond)
+		}
+		pass(time.Second)
+		resume := g.stall(leader)
+		group := g.stores[leader].group
+		for joint := false; !joint; pass(10 * time.Millisecond) {
+			joint, _ = ask(group, func(c *core) bool { return len(c.configuration().Outgoing) > 0 })
+		}
+		group.do(func(c *core) { c.raw.TransferLeader(g.id(lost)) })
+		resume()
+		pass(10 * time.Second)
+		if now, _ := ask(group, (*core).configuration); len(now.Outgoing) > 0 {
+			t.Errorf("the configuration is still %+v", now)
+		}
+	})
+}

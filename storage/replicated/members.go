@@ -115,7 +115,10 @@ func (c *core) look() {
 	all := c.standings(&now)
 	ms.committed = now.GetCommit()
 	if len(now.Config.Voters[1]) > 0 {
-		return // the last change is still under way
+		// Raft proposes the end of a joint configuration only when it applies an entry, and may drop that proposal.
+		// It ignores this one if the end is on its way.
+		_ = c.raw.ProposeConfChange(&raftpb.ConfChangeV2{})
+		return
 	}
 	changes := plan(c.self, all)
 	if len(changes) == 0 {
