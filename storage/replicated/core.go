@@ -333,6 +333,7 @@ func (c *core) appliedAll(a *applying) {
 	}
 	last := a.entries[len(a.entries)-1]
 	c.applied, c.appliedTerm = last.GetIndex(), last.GetTerm()
+	c.disk.Release(c.applied)
 	c.proposals.reached(last.GetTerm())
 	c.barriers.reached(c.applied)
 	c.deliver(a.responses)

@@ -35,6 +35,10 @@ type disk interface {
 	// effects are durable.
 	Apply(index, term uint64, e *effects) error
 
+	// Release says that raft counts the entries up to index as applied. It reads later ones again even if they took
+	// effect, so the log must keep them.
+	Release(index uint64)
+
 	// Row is the shard's row as of the last Apply, for who calls that.
 	Row(shard uint32) row
 	// Epoch is that of the row, for anybody.

@@ -120,6 +120,7 @@ func (r *diskRig) apply(d disk, last uint64) error {
 		if err := r.again(func() error { return d.Apply(index, found[0].GetTerm(), r.made[n]) }); err != nil {
 			return err
 		}
+		d.Release(index)
 	}
 	return nil
 }

@@ -152,9 +152,11 @@ func (d *folderDisk) Apply(index, term uint64, e *effects) error {
 		d.members = e.members
 	}
 	d.mu.Unlock()
-	d.log.setApplied(index)
 	return nil
 }
+
+// Release implements disk.
+func (d *folderDisk) Release(index uint64) { d.log.setApplied(index) }
 
 // makeRoom begins a checkpoint where the tail is large enough. d.applying is held.
 func (d *folderDisk) makeRoom() error {

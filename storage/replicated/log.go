@@ -211,7 +211,7 @@ func (l *entryLog) forget() {
 	}
 }
 
-// setApplied says that entries up to index took effect.
+// setApplied says that raft counts the entries up to index as applied. Later ones are never dropped.
 func (l *entryLog) setApplied(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -389,6 +389,7 @@ func (l *entryLog) drop(flushed uint64, keep int64) {
 func (l *entryLog) cut(flushed uint64, keep int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	flushed = min(flushed, l.applied)
 	total := int64(0)
 	for _, f := range l.files {
 		total += f.size

@@ -29,6 +29,8 @@ type memDisk struct {
 	states memStates
 	// kept are the states that a crash leaves; the log has all behind them.
 	kept memStates
+	// released is the last entry that the log may drop.
+	released uint64
 	// changed is the entry that has changed the members last, since the start.
 	changed uint64
 	// fail, where not nil, is asked before each Save and Apply, hang before each Save, stall before
@@ -105,7 +107,7 @@ func (d *memDisk) checkpoint(keep uint64) {
 	defer d.mu.Unlock()
 	d.kept = d.states.clone()
 	for _, l := range []*memLog{&d.log, &d.synced} {
-		if upTo := min(d.kept.Index, l.last()); upTo > l.index+keep {
+		if upTo := min(d.kept.Index, d.released, l.last()); upTo > l.index+keep {
 			n := upTo - keep - l.index
 			l.index, l.term = upTo-keep, l.entries[n-1].GetTerm()
 			l.entries = slices.Clone(l.entries[n:])
@@ -246,6 +248,12 @@ func (d *memDisk) Apply(index, term uint64, e *effects) error {
 		}
 	}
 	return nil
+}
+
+func (d *memDisk) Release(index uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.released = index
 }
 
 func (d *memDisk) Row(shard uint32) row {
