@@ -61,8 +61,9 @@ type core struct {
 	last uint64
 	owed map[uint64]uint64
 
-	disk disk // raft reads its log
-	room room
+	disk     disk
+	rationed rationedLog // raft reads the disk through it
+	room     room
 	// heard has the tick in which each member answered a heartbeat, since this one leads.
 	heard map[uint64]int
 	since int
@@ -107,6 +108,7 @@ func newCore(d disk, origin uint64, limits Limits, log *slog.Logger) (*core, err
 		return nil, err
 	}
 	c := &core{disk: d, self: d.Identity().member, log: log, applied: d.Applied(), term: hard.GetTerm(), hard: hard, doors: doors{}}
+	c.rationed = rationedLog{disk: d, applied: &c.applied}
 	c.heard, c.room.short, c.owed = map[uint64]int{}, map[uint64]bool{}, map[uint64]uint64{}
 	c.proposals.origin, c.proposals.stream, c.barriers.question = origin, origin, origin
 	c.votes = newVotes(members)
@@ -114,7 +116,7 @@ func newCore(d disk, origin uint64, limits Limits, log *slog.Logger) (*core, err
 		ID:                        c.self,
 		ElectionTick:              electionTicks,
 		HeartbeatTick:             1,
-		Storage:                   d,
+		Storage:                   &c.rationed,
 		Applied:                   c.applied,
 		AsyncStorageWrites:        true,
 		MaxSizePerMsg:             uint64(limits.AppendBytes),
@@ -393,6 +395,7 @@ func (c *core) deliver(responses []*raftpb.Message) {
 
 // flush finds out what is to be done.
 func (c *core) flush() {
+	c.rationed.read = 0
 	for {
 		if c.leader != raft.None {
 			c.send()

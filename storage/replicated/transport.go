@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -230,22 +232,24 @@ func (t *transport) greet(f *frames, key laneKey) error {
 	return f.conn.SetDeadline(time.Time{})
 }
 
-// keep notes a connection, which close ends. Where the transport has ended it is closed at once.
+// keep notes a connection, which close ends. If the transport has ended, keep closes it and returns false.
 func (t *transport) keep(conn net.Conn) bool {
 	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.ended {
-		_ = conn.Close()
-		return false
-	}
+	ended := t.ended
 	t.conns[conn] = struct{}{}
-	return true
+	t.mu.Unlock()
+	if ended {
+		t.close(conn)
+	}
+	return !ended
 }
 
+// close closes a connection without holding t.mu, which raft's goroutine needs to send. Closing a TLS connection
+// takes seconds if the peer reads nothing.
 func (t *transport) close(conn net.Conn) {
 	t.mu.Lock()
-	defer t.mu.Unlock()
 	delete(t.conns, conn)
+	t.mu.Unlock()
 	_ = conn.Close()
 }
 
@@ -253,10 +257,11 @@ func (t *transport) close(conn net.Conn) {
 func (t *transport) end() {
 	t.mu.Lock()
 	t.ended = true
-	for conn := range t.conns {
-		_ = conn.Close()
-	}
+	conns := slices.Collect(maps.Keys(t.conns))
 	t.mu.Unlock()
+	for _, conn := range conns {
+		t.close(conn)
+	}
 	t.running.Wait()
 }
 
