@@ -17,22 +17,22 @@ var tiny = Limits{
 	TailBytes: 200, CacheBytes: 1, LogFileBytes: 1, LogKeepBytes: 1, InflightMessages: 1, InflightBytes: 1, AppendBytes: 100, ApplyBytes: 1,
 }
 
-// startFolders starts three founders on real folders in memory, each with its own limits.
-func startFolders(t *testing.T, limits [3]Limits) *trio {
+// startFolders starts three founders on real folders in memory, each with its own limits. The stores use the
+// disks that wrap returns.
+func startFolders(t *testing.T, o Options, limits [3]Limits, wrap func(disk) disk) *trio {
 	t.Helper()
 	g := &trio{T: t, network: newNetwork()}
 	for i, l := range limits {
 		id := uint64(i) + 1
-		o := Options{Dir: "/data", FS: vfs.NewMem(), MinFreeBytes: -1, Dial: g.network.dialer(id), Logger: logger(), Limits: l}
+		o.Dir, o.FS, o.MinFreeBytes, o.Logger, o.Limits = "/data", vfs.NewMem(), -1, logger(), l
 		if err := Create(o, id, Founding{Cluster: [16]byte{1}, Shards: 4, Founders: []uint64{1, 2, 3}}); err != nil {
 			t.Fatal(err)
 		}
-		s, err := Open(o)
+		d, err := openFolder(o.folder())
 		if err != nil {
 			t.Fatal(err)
 		}
-		g.network.add(s)
-		g.stores = append(g.stores, s)
+		g.stores = append(g.stores, g.network.open(t, wrap(d), o))
 	}
 	t.Cleanup(g.close)
 	return g
@@ -52,7 +52,7 @@ func (g *trio) audit(i int) Audit {
 func TestAudit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := startFolders(t, [3]Limits{tiny, tiny, {TailBytes: 1000, LogKeepBytes: 1}})
+		g := startFolders(t, Options{}, [3]Limits{tiny, tiny, {TailBytes: 1000, LogKeepBytes: 1}}, func(d disk) disk { return d })
 		leader, late, _ := g.roles()
 		g.raise(leader, 1, 1)
 		g.network.cut(g.id(late), true)

@@ -59,6 +59,8 @@ type disk interface {
 
 	// Image opens all states as of the last Apply. The log behind them is kept while it is open.
 	Image() (image, error)
+	// Hold keeps the log behind index until release is called, within the same bounds as an open image.
+	Hold(index uint64) (release func())
 	// Receive keeps an image that r has, beside the states and without a change of them, and
 	// returns when it is whole and durable. Install then replaces states and log by it, at once.
 	// An image that is not installed is closed.

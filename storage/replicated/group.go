@@ -296,13 +296,21 @@ func (g *group) persist(what string, do func() error) bool {
 		}
 		g.diskErr.Store(&err)
 		g.log.Error("disk failed", slog.String("op", what), slog.Any("err", err))
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-g.quit:
-			timer.Stop()
+		if !g.sleep(pause) {
 			return false
 		}
+	}
+}
+
+// sleep waits for d. It returns false if the group ends first.
+func (g *group) sleep(d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-g.quit:
+		return false
 	}
 }
 

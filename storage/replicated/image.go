@@ -59,6 +59,12 @@ func (d *folderDisk) Image() (image, error) {
 	return i, nil
 }
 
+// Hold implements disk.
+func (d *folderDisk) Hold(index uint64) (release func()) {
+	d.log.hold(index)
+	return func() { d.log.release(index) }
+}
+
 // askImage has pebble get all that was applied, and asks for a view of that.
 func (d *folderDisk) askImage() (*folderImage, states.Snapshot, error) {
 	d.applying.Lock()

@@ -329,6 +329,9 @@ func (d *memDisk) Image() (image, error) {
 	return &memImage{&b, d.states}, nil
 }
 
+// Hold does nothing: tests say by checkpoint what the log keeps.
+func (*memDisk) Hold(uint64) (release func()) { return func() {} }
+
 func (d *memDisk) Receive(_ context.Context, meta *raftpb.SnapshotMetadata, r io.Reader) (received, error) {
 	content, err := io.ReadAll(r)
 	if err != nil {

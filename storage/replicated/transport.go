@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -45,7 +44,9 @@ type transport struct {
 	ended bool
 	// filling are the members to which an image is under way.
 	filling map[uint64]bool
-	running sync.WaitGroup
+	// fillPause is the last pause for each member whose last image has failed.
+	fillPause map[uint64]time.Duration
+	running   sync.WaitGroup
 }
 
 // laneKey names the connection for some messages to a member.
@@ -57,7 +58,8 @@ type laneKey struct {
 func newTransport(id identity, d disk, o *Options) *transport {
 	return &transport{
 		id: id, disk: d, dial: o.Dial, log: o.Logger, now: o.now,
-		lanes: map[laneKey]chan *raftpb.Message{}, conns: map[net.Conn]struct{}{}, filling: map[uint64]bool{},
+		lanes: map[laneKey]chan *raftpb.Message{}, conns: map[net.Conn]struct{}{},
+		filling: map[uint64]bool{}, fillPause: map[uint64]time.Duration{},
 	}
 }
 
@@ -307,94 +309,4 @@ func (t *transport) serve(conn net.Conn) error {
 			return ErrClosed
 		}
 	}
-}
-
-// fill sends an image to a member that the log does not reach any more, one at a time.
-func (t *transport) fill(m *raftpb.Message) {
-	to := m.GetTo()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.ended || t.filling[to] {
-		return
-	}
-	t.filling[to] = true
-	t.running.Go(func() {
-		t.log.Info("filling a member", slog.Uint64("member", to))
-		status := raft.SnapshotFinish
-		if err := t.sendImage(m); err != nil {
-			status = raft.SnapshotFailure
-			t.log.Info("member not filled", slog.Uint64("member", to), slog.Any("err", err))
-		}
-		t.mu.Lock()
-		delete(t.filling, to)
-		t.mu.Unlock()
-		t.group.do(func(c *core) { c.raw.ReportSnapshot(to, status) })
-	})
-}
-
-// sendImage returns when the member has taken the image, or not.
-func (t *transport) sendImage(m *raftpb.Message) error {
-	f, err := t.open(context.Background(), laneKey{m.GetTo(), carriesImage})
-	if err != nil {
-		return err
-	}
-	defer t.close(f.conn)
-	i, err := t.disk.Image()
-	if err != nil {
-		return err
-	}
-	defer func() { _ = i.Close() }()
-	// The image is as of now, which is perhaps later than what raft knew.
-	announced := &raftpb.Message{
-		Type: m.Type, From: m.From, To: m.To, Term: m.Term, Snapshot: &raftpb.Snapshot{Metadata: i.Meta()},
-	}
-	if err := f.writeMessage(announced); err != nil {
-		return err
-	}
-	chunk := make([]byte, chunkBytes)
-	for {
-		n, err := io.ReadFull(i, chunk)
-		if n > 0 {
-			if err := f.write(chunk[:n]); err != nil {
-				return err
-			}
-		}
-		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			break
-		} else if err != nil {
-			return err
-		}
-	}
-	if err := f.write(nil); err != nil {
-		return err
-	}
-	if err := f.w.Flush(); err != nil {
-		return err
-	}
-	// The other end makes it durable now, which takes as long as it takes.
-	_, err = f.r.ReadByte()
-	return err
-}
-
-// takeImage keeps an image and tells raft of it once it is whole.
-func (t *transport) takeImage(f *frames, from uint64) error {
-	m, err := f.readMessage()
-	if err != nil {
-		return err
-	}
-	if m.GetType() != raftpb.MsgSnap || m.GetFrom() != from || m.GetTo() != t.id.member {
-		return errFrame
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	t.log.Info("being filled", slog.Uint64("member", from))
-	image, err := t.disk.Receive(ctx, m.GetSnapshot().GetMetadata(), &content{frames: f})
-	if err != nil {
-		return err
-	}
-	if !t.group.do(func(c *core) { c.install(m, image) }) {
-		return errors.Join(ErrClosed, image.Close())
-	}
-	_, err = f.conn.Write([]byte{1})
-	return err
 }
