@@ -4,6 +4,8 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -227,4 +229,51 @@ func FuzzLogFrame(f *testing.F) {
 			t.Errorf("%x came back as %x: %v", b, again, err)
 		}
 	})
+}
+
+// TestFilesLost removes or truncates each file and directory of log and states in turn. The member must either
+// find all its data, or report ErrCorrupt, so that it is refilled.
+func TestFilesLost(t *testing.T) {
+	t.Parallel()
+	r, err := newDiskRig(1, 7)
+	for i := 0; i < 100 && err == nil; i++ {
+		err = r.step()
+	}
+	if err := errors.Join(err, r.disk.Close()); err != nil {
+		t.Fatal(err)
+	}
+	whole, paths := r.mem, []string{"/data/" + logDir, "/data/" + statesDir}
+	for _, dir := range paths[:2] {
+		names, _ := whole.List(dir)
+		for _, name := range names {
+			paths = append(paths, dir+"/"+name)
+		}
+	}
+	if !slices.ContainsFunc(paths, func(path string) bool { return strings.HasSuffix(path, ".sst") }) {
+		t.Fatalf("no table is among %v", paths)
+	}
+	for i, path := range paths {
+		for how, damage := range map[string]func() error{
+			"removed": func() error { return r.mem.RemoveAll(path) },
+			"truncated": func() error {
+				content, err := files.Read(r.mem, path, -1)
+				return errors.Join(err, files.WriteSynced(r.mem, path, content[:len(content)/2]))
+			},
+		} {
+			// A log whose end is missing looks like an old copy, which only the leader can tell.
+			if i < 2 && how == "truncated" || strings.HasPrefix(path, "/data/"+logDir+"/") {
+				continue
+			}
+			r.mem = whole.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: r.rng})
+			if err := damage(); err != nil {
+				t.Fatal(err)
+			}
+			if r.disk, err = openFolder(r.options()); err == nil {
+				err = errors.Join(r.apply(r.disk, r.model.Applied()), r.same(), r.disk.Close())
+			}
+			if err != nil && !errors.Is(err, ErrCorrupt) {
+				t.Errorf("%s is %s: %v", path, how, err)
+			}
+		}
+	}
 }

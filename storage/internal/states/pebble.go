@@ -106,10 +106,18 @@ func (d *DB) Open() error {
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	var err error
 	d.pebble, err = isolated(func() (*pebble.DB, error) { return pebble.Open(d.o.Dir, o) })
-	if pebble.IsCorruptionError(err) {
+	if err != nil && damaged(err) {
 		err = fmt.Errorf("%w: %w", files.ErrCorrupt, err)
 	}
 	return errors.Join(err, d.Failure())
+}
+
+// damaged reports whether an error of pebble.Open says that its files are changed, missing or truncated. Pebble marks
+// only the first kind as corruption, and has no sentinel for a table of the wrong size [source: open.go,
+// checkConsistency].
+func damaged(err error) bool {
+	return pebble.IsCorruptionError(err) || files.IsNotExist(err) || errors.Is(err, pebble.ErrDBNotPristine) ||
+		strings.Contains(err.Error(), "object size mismatch")
 }
 
 // removeLogs deletes pebble's own logs, which are empty. Open would flush for each
