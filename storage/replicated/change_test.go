@@ -179,3 +179,35 @@ func TestJointEndsWhenIdle(t *testing.T) {
 		}
 	})
 }
+
+// TestAwaitsVote checks that a newcomer awaits its vote exactly as long as one is in prospect.
+func TestAwaitsVote(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name  string
+		join  func(g *trio, lost int)
+		votes bool
+	}{
+		{"in place of a lost disk", (*trio).replace, true},
+		{"as the fourth", func(g *trio, _ int) { g.join(); g.setMembers(1, 2, 3, 4) }, false},
+		{"with a fifth", func(g *trio, _ int) { g.join(); g.join(); g.setMembers(1, 2, 3, 4, 5) }, true},
+		{"with a fifth that never comes", func(g *trio, _ int) { g.join(); g.setMembers(1, 2, 3, 4, 5) }, false},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				g := startTrio(t, Options{})
+				leader, _, lost := g.roles()
+				test.join(g, lost)
+				for began := time.Now(); g.stores[3].AwaitsVote(); pass(10 * time.Millisecond) {
+					if time.Since(began) > 15*time.Second {
+						t.Fatal("it still awaits a vote")
+					}
+				}
+				if g.votes(3) != test.votes || g.stores[leader].AwaitsVote() {
+					t.Errorf("it awaits no vote, and the members are %+v", g.stores[3].Members())
+				}
+			})
+		})
+	}
+}

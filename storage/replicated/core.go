@@ -64,6 +64,7 @@ type core struct {
 	disk     disk
 	rationed rationedLog // raft reads the disk through it
 	room     room
+	vacancy  vacancy
 	// heard has the tick in which each member answered a heartbeat, since this one leads.
 	heard map[uint64]int
 	since int
@@ -150,6 +151,7 @@ func (c *core) tick() {
 		c.room.count(c)
 		c.alone = c.majoritySilence()
 	}
+	c.vacancy.tick(c)
 	c.proposals.forget()
 	if again, first := c.proposals.overdue(); len(again) > 0 && c.leader != c.self && c.leader != raft.None {
 		c.messages = append(c.messages, c.proposals.messages(c.self, c.leader, again, first)...)
@@ -206,6 +208,7 @@ func (c *core) step(m *raftpb.Message) {
 			c.old = true
 			return
 		}
+		c.vacancy.hear(m)
 		c.room.full.Store(m.GetReject())
 		if err = c.raw.Step(m); m.GetTerm() == c.raw.BasicStatus().GetTerm() {
 			c.alone = int(m.GetRejectHint())
@@ -435,6 +438,7 @@ func (c *core) take(ready raft.Ready) {
 				// For how long the leader was not in touch with a majority, or with this member. Raft has no
 				// use for the hint there.
 				m.RejectHint = new(uint64(max(c.alone, c.silence(m.GetTo()))))
+				c.vacancy.tell(m)
 			}
 			c.messages = append(c.messages, m)
 		}

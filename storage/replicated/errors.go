@@ -2,32 +2,36 @@ package replicated
 
 import (
 	"errors"
+	"fmt"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
 var (
 	// ErrFounding is a store that cannot begin like this.
 	ErrFounding = errors.New("replicated: the founders of the store do not fit")
-	// ErrClosed is returned by every method after Close.
-	ErrClosed = errors.New("replicated: store is closed")
+	// ErrClosed is returned by every method after Close, unless the member had stopped before.
+	ErrClosed = failure.NewCause(failure.Stopping, "replicated: store is closed")
 	// ErrShard names a shard that the store does not have.
-	ErrShard = errors.New("replicated: no such shard")
+	ErrShard = failure.NewCause(failure.Internal, "replicated: no such shard")
 	// ErrTooLarge is a batch above the limit.
-	ErrTooLarge = errors.New("replicated: the batch is too large")
+	ErrTooLarge = failure.NewCause(failure.Limit, "replicated: the batch is too large")
 	// ErrFenced is the reason in a Fenced verdict.
 	ErrFenced = errors.New("replicated: the shard has another epoch")
 	// ErrNoMajority says that no majority of the voters answered in time.
-	ErrNoMajority = errors.New("replicated: no majority of members answers")
+	ErrNoMajority = failure.NewCause(failure.StoreUnavailable, "replicated: no majority of members answers")
+	// ErrVotersGone is an ErrNoMajority that waiting does not end: too many voters no longer belong to the cluster.
+	ErrVotersGone = fmt.Errorf("%w, because the disks of too many voters were replaced or removed", ErrNoMajority)
 	// ErrDisk says that this member's disk takes no writes.
-	ErrDisk = errors.New("replicated: the disk of this member takes no writes")
+	ErrDisk = failure.NewCause(failure.StoreUnavailable, "replicated: the disk of this member takes no writes")
 	// ErrOverloaded says that too much waits for the other members already.
-	ErrOverloaded = errors.New("replicated: too many writes wait for other members")
+	ErrOverloaded = failure.NewCause(failure.Overloaded, "replicated: too many writes wait for other members")
 	// ErrDiskFull says that too few voters have room on their disks.
-	ErrDiskFull = errors.New("replicated: the disks of too many members are full")
-	// ErrStopped says that this member has stopped for good, since its log contradicts what
-	// others know. The log of the process has the reason.
-	ErrStopped = errors.New("replicated: this member has stopped")
+	ErrDiskFull = failure.NewCause(failure.Overloaded, "replicated: the disks of too many members are full")
+	// ErrStopped says that this member has stopped, because its data is damaged or its log contradicts
+	// what others know. The error that wraps it has the reason.
+	ErrStopped = failure.NewCause(failure.StoreUnavailable, "replicated: this member has stopped")
 	// ErrOldFolder is the reason for that where the folder is an old copy: the leader knows that it
 	// had acknowledged more. It must not vote any more; a new folder is filled by the others.
 	ErrOldFolder = errors.New("replicated: the folder is an old copy, this member had acknowledged more")

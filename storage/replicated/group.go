@@ -219,7 +219,7 @@ func (g *group) look() {
 			why = fmt.Errorf("%w: %w", ErrDisk, *err)
 		}
 	} else if g.core.alone > g.failingTicks {
-		why = ErrNoMajority
+		why = g.core.whyAlone()
 	}
 	if why == nil {
 		g.failing.Store(nil)

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -126,6 +127,54 @@ func TestClock(t *testing.T) {
 		}
 		if at, err := g.stores[1].Clock(t.Context()); err != nil || !at.Equal(time.Now()) {
 			t.Errorf("the clock of two is at %v, %v", time.Until(at), err)
+		}
+	})
+}
+
+// TestReasons checks what callers are told when the store refuses a commit.
+func TestReasons(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		_, own, _ := g.roles()
+		g.raise(own, 1, 1)
+		want := func(when string, v storage.Verdict, reason failure.Reason) {
+			t.Helper()
+			var known interface{ Reason() failure.Reason }
+			if v.Status != storage.Refused || !errors.As(v.Err, &known) || known.Reason() != reason {
+				t.Errorf("%s: %+v, want the reason %v", when, v, reason)
+			}
+		}
+		want("too large", g.commit(own, 1, 1, "k", string(make([]byte, maxEntryBytes))), failure.Limit)
+		g.network.cut(g.id(own), true)
+		pass(3 * time.Second)
+		want("without a majority", g.commit(own, 1, 1, "k", "v"), failure.StoreUnavailable)
+		g.stores[own].group.fail(ErrOldFolder)
+		want("stopped", g.commit(own, 1, 1, "k", "v"), failure.StoreUnavailable)
+		if err := g.stores[own].Close(t.Context()); err != nil {
+			t.Error(err)
+		}
+		want("closed for a refill", g.commit(own, 1, 1, "k", "v"), failure.StoreUnavailable)
+	})
+}
+
+// TestVotersGone replaces two of three disks at once. The last member says that waiting does not help.
+func TestVotersGone(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		g.leader()
+		g.network.cut(2, true)
+		g.network.cut(3, true)
+		for _, test := range []struct {
+			members []uint64
+			gone    bool
+		}{{nil, false}, {[]uint64{1, 2, 5}, false}, {[]uint64{1, 4, 5}, true}} {
+			g.stores[0].SetMembers(test.members)
+			pass(5 * time.Second)
+			if err := g.stores[0].Failing(); !errors.Is(err, ErrNoMajority) || errors.Is(err, ErrVotersGone) != test.gone {
+				t.Errorf("with the members %v: %v", test.members, err)
+			}
 		}
 	})
 }

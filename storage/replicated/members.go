@@ -2,6 +2,7 @@ package replicated
 
 import (
 	"cmp"
+	"fmt"
 	"log/slog"
 	"slices"
 	"time"
@@ -200,4 +201,24 @@ func plan(leader uint64, all []standing) []*raftpb.ConfChangeSingle {
 		}
 	}
 	return nil
+}
+
+// whyAlone returns the error of a member that hears of no majority.
+func (c *core) whyAlone() error {
+	now := c.configuration()
+	for _, voters := range [][]uint64{now.Voters, now.Outgoing} {
+		gone := 0
+		for _, id := range voters {
+			if c.membership.wanted != nil && !slices.Contains(c.membership.wanted, id) {
+				gone++
+			}
+		}
+		if gone > 0 && len(voters)-gone <= len(voters)/2 {
+			// The save that is under way may cut the log, which leaves the term 0 until the next tick.
+			last, _ := c.disk.LastIndex()
+			term, _ := c.disk.Term(last)
+			return fmt.Errorf("%w (%d of %d); this member's log ends with term %d, entry %d", ErrVotersGone, gone, len(voters), term, last)
+		}
+	}
+	return ErrNoMajority
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/folder"
 )
 
-// Stopped is closed when the member has ended. Failing says why; after ErrOldFolder and ErrCorrupt,
-// Renew helps.
+// Stopped is closed when the member has ended. Failing says why. After ErrOldFolder and ErrCorrupt only Renew
+// helps; after another ErrStopped, opening the same directory again may be enough.
 func (s *Store) Stopped() <-chan struct{} { return s.group.quit }
 
 // stopped returns a member that cannot begin on its folder.

@@ -156,6 +156,9 @@ func (s *Store) begin(ctx context.Context) (bounded context.Context, end func(),
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ended {
+		if why := s.Failing(); errors.Is(why, ErrStopped) {
+			return nil, nil, why
+		}
 		return nil, nil, ErrClosed
 	}
 	bounded, cancel := context.WithTimeoutCause(ctx, s.options.Patience, ErrNoMajority)
