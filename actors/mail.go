@@ -21,12 +21,10 @@ const (
 	// boxLetters and boxBytes bound what others have sent to a grain that is slow to take it.
 	boxLetters = 100_000
 	boxBytes   = 64 << 20
-	// A handler that fails is tried again after firstRetry, and after twice as long each
-	// further time, up to lastRetry. After patience failures the sender's later messages
-	// pass.
-	firstRetry = int64(time.Second / time.Millisecond)
-	lastRetry  = int64(5 * time.Minute / time.Millisecond)
-	patience   = 10
+	// A handler that fails is tried again after a pause that grows from MailLimits.FirstRetry to
+	// lastRetry. After patience failures the sender's later messages pass.
+	lastRetry = int64(5 * time.Minute / time.Millisecond)
+	patience  = 10
 )
 
 // mail is the mailbox of a grain.
@@ -70,11 +68,11 @@ func (m *mail) count(g *grain, l *letter, n int) {
 
 // clogged reports whether a grain's mailbox is full, or has much and its handler fails. While
 // the handler works, or is at work, letters only have to wait.
-func (m *mail) clogged(g *grain) bool {
+func (m *mail) clogged(g *grain, backlog int) bool {
 	if len(m.letters) >= boxLetters || m.bytes >= boxBytes {
 		return true
 	}
-	if len(m.letters) < mailLimit && m.bytes < mailBytes || g.is(busy) {
+	if len(m.letters) < backlog && m.bytes < mailBytes || g.is(busy) {
 		return false
 	}
 	first := slices.IndexFunc(m.letters, func(l *letter) bool { return !l.kept() && !l.sentBy(g) })
@@ -220,7 +218,7 @@ func (s *shard) deliver(l *letter, by *call) {
 	}
 	g := s.find(index, key)
 	m := g.ownMail()
-	if l.GetRefusal() == nil && m.read && m.clogged(g) {
+	if l.GetRefusal() == nil && m.read && m.clogged(g, s.rt.cfg.Mail.Backlog) {
 		s.sendBack(l, failure.New(failure.Overloaded, "%d messages wait at %s/%s, which does not take them", len(m.letters), name, key))
 		return
 	}

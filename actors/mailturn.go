@@ -110,7 +110,7 @@ func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 // beginLetter makes a letter the command of a call. Its handler perhaps does not come back:
 // then the letter has failed once more.
 func (s *shard) beginLetter(l *letter, c *call) {
-	l.NextAtMs = s.now() + min(firstRetry<<min(l.GetFailures(), 20), lastRetry)
+	l.NextAtMs = s.now() + min(s.rt.cfg.Mail.FirstRetry.Milliseconds()<<min(l.GetFailures(), 20), lastRetry)
 	l.Failures++
 	c.letter, c.identity = l, l.identity()
 	if l.GetRefusal() != nil {

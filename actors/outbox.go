@@ -21,9 +21,8 @@ import (
 // their high bits: a shard whose store has lost something gives none of them again.
 
 const (
-	// parcelLetters and parcelBytes bound a parcel.
-	parcelLetters = 1000
-	parcelBytes   = 1 << 20
+	// parcelBytes bounds a parcel, as MailLimits.Parcel does.
+	parcelBytes = 1 << 20
 	// outboxLetters and outboxBytes bound the outbox of a shard, all of which is in memory.
 	outboxLetters = 100_000
 	outboxBytes   = 64 << 20
@@ -236,7 +235,7 @@ func (s *shard) sendParcels() {
 		if l.underWay || l.retry > 0 {
 			continue
 		}
-		if n := l.durable(); n > 0 {
+		if n := l.durable(s.rt.cfg.Mail.Parcel); n > 0 {
 			l.underWay = true
 			o.flying++
 			s.counts.parcels.Add(1)
@@ -252,9 +251,9 @@ func (s *shard) sendParcels() {
 }
 
 // durable returns how many letters make the next parcel.
-func (l *lane) durable() (n int) {
+func (l *lane) durable(limit int) (n int) {
 	bytes := 0
-	for n < min(len(l.letters), parcelLetters) && l.letters[n].durable {
+	for n < min(len(l.letters), limit) && l.letters[n].durable {
 		if bytes += l.letters[n].bytes; bytes > parcelBytes && n > 0 {
 			break
 		}

@@ -68,6 +68,8 @@ type Config struct {
 	// WatchersPerKey and WatchersPerShard bound the watchers; zero means
 	// 16,384 and 65,536. Beyond them a watch gets OVERLOADED.
 	WatchersPerKey, WatchersPerShard int
+	// Mail has limits for messages between grains.
+	Mail MailLimits
 	// Leased makes the shards serve by leases: see Serve. Activate is not for
 	// such a runtime.
 	Leased bool
@@ -135,6 +137,7 @@ func (c Config) withDefaults() (Config, error) {
 			*n.value = n.zero
 		}
 	}
+	c.Mail = c.Mail.withDefaults()
 	if c.Incarnation == [16]byte{} {
 		_, _ = rand.Read(c.Incarnation[:]) // never fails
 	}

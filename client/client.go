@@ -336,7 +336,7 @@ type dialer struct {
 }
 
 func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
-	c, err := tcpDialer.DialContext(ctx, "tcp", addr)
+	c, err := d.options.Dial(ctx, addr)
 	if err == nil {
 		err = d.options.mayShow(c)
 	}

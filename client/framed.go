@@ -101,6 +101,10 @@ func connectFirst(ctx context.Context, addrs []string, dial dialFunc) (net.Conn,
 	return nil, errors.Join(failed...)
 }
 
+func dialTCP(ctx context.Context, addr string) (net.Conn, error) {
+	return tcpDialer.DialContext(ctx, "tcp", addr) //nolint:wrapcheck // it names the address
+}
+
 // tcpDialer sets TCP keep-alives, so that the system notices a node that has vanished.
 var tcpDialer = net.Dialer{KeepAliveConfig: net.KeepAliveConfig{
 	Enable: true, Idle: time.Second, Interval: time.Second, Count: 2,

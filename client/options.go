@@ -1,7 +1,9 @@
 package client
 
 import (
+	"context"
 	"crypto/tls"
+	"net"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
@@ -34,6 +36,9 @@ type Options struct {
 	// default 1. A few more let that node use more of its cores for one busy
 	// client.
 	Connections int
+	// Dial opens a connection to the HOST:PORT of a node, for example through a tunnel. By
+	// default the client dials TCP.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// TLS secures all connections; nil is plain text. Its ServerName is checked on every
 	// node: that of all nodes of a cluster is node.CLUSTER.quern.internal. Where it is
 	// empty, it is the host of the node's address. [TLSFiles] makes one from files.
@@ -81,6 +86,9 @@ func (o Options) withDefaults() Options {
 		o.MaxMessageBytes = defaultMaxMessageBytes
 	} else if o.MaxMessageBytes < 0 {
 		o.MaxMessageBytes = 1<<31 - 1
+	}
+	if o.Dial == nil {
+		o.Dial = dialTCP
 	}
 	if o.Connections <= 0 {
 		o.Connections = 1

@@ -97,6 +97,8 @@ type Config struct {
 	// Listen is the gRPC listener's HOST:PORT, HTTP the other's. Port 0
 	// takes a free one. An empty address opens no such listener.
 	Listen, HTTP string
+	// Bind opens the listener for an address; nil listens on TCP. TLS requires TCP.
+	Bind func(ctx context.Context, addr string) (net.Listener, error)
 	// TLS secures both listeners; nil is plain text. Plain text is then refused, unless
 	// AllowPlaintext has the same ports take both.
 	TLS            *certs.Source

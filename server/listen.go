@@ -20,7 +20,7 @@ const writeChunk = 64 << 10
 
 // listener bounds and counts the connections that it accepted.
 type listener struct {
-	*net.TCPListener
+	net.Listener
 	limit int64
 	// writeTimeout bounds the time for which a client takes none of what it is
 	// sent. Zero is no bound.
@@ -36,18 +36,19 @@ type listener struct {
 // listen binds an address for a server, also one of a process that is just ending. purpose and flag
 // are for the error.
 func listen(ctx context.Context, addr, purpose, flag string, cfg *Config, all *descriptors) (*listener, error) {
-	lis, err := machine.TakeOver(func() (net.Listener, error) { return new(net.ListenConfig).Listen(ctx, "tcp", addr) }, syscall.EADDRINUSE)
+	bind := cfg.Bind
+	if bind == nil {
+		bind = bindTCP
+	}
+	lis, err := machine.TakeOver(func() (net.Listener, error) { return bind(ctx, addr) }, syscall.EADDRINUSE)
 	if err != nil {
 		return nil, fmt.Errorf("server: listen for %s on %s (another address: %s): %w", purpose, addr, flag, err)
 	}
-	tcp, ok := lis.(*net.TCPListener)
-	if !ok {
-		_ = lis.Close()
-		return nil, fmt.Errorf("server: listen for %s on %s: not a TCP listener: %T", purpose, addr, lis)
-	}
-	return &listener{
-		TCPListener: tcp, limit: all.share(cfg.MaxConns), writeTimeout: cfg.WriteTimeout, all: all,
-	}, nil
+	return &listener{Listener: lis, limit: all.share(cfg.MaxConns), writeTimeout: cfg.WriteTimeout, all: all}, nil
+}
+
+func bindTCP(ctx context.Context, addr string) (net.Listener, error) {
+	return new(net.ListenConfig).Listen(ctx, "tcp", addr) //nolint:wrapcheck // listen names the address
 }
 
 // CanListen says whether Start could bind both addresses now; an empty one is left
@@ -71,12 +72,13 @@ func CanListen(ctx context.Context, cfg Config) error {
 // once, before a byte of it is read.
 func (l *listener) Accept() (net.Conn, error) {
 	for {
-		c, err := l.AcceptTCP()
+		c, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err //nolint:wrapcheck // both servers look at its type
 		}
 		if l.enter() {
-			counted := &conn{Conn: c, tcp: c, of: l}
+			counted := &conn{Conn: c, of: l}
+			counted.tcp, _ = c.(*net.TCPConn)
 			l.conns.Store(counted, nil)
 			return counted, nil
 		}
@@ -114,7 +116,7 @@ func (l *listener) closeConns() {
 // through its ReadFrom.
 type conn struct {
 	net.Conn
-	tcp  *net.TCPConn
+	tcp  *net.TCPConn // nil if Config.Bind uses another network
 	of   *listener
 	once sync.Once
 
@@ -177,7 +179,11 @@ func (c *conn) Write(p []byte) (n int, err error) {
 // CloseWrite tells the client that nothing follows. net/http ends connections
 // with it whose request it has not read.
 func (c *conn) CloseWrite() error {
-	return c.tcp.CloseWrite() //nolint:wrapcheck // net/http's own
+	half, ok := c.Conn.(interface{ CloseWrite() error })
+	if !ok {
+		return errors.ErrUnsupported
+	}
+	return half.CloseWrite() //nolint:wrapcheck // net/http's own
 }
 
 // Close implements net.Conn.

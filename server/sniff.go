@@ -45,12 +45,12 @@ func (s *sniffer) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo,
 		return s.TransportCredentials.ServerHandshake(raw) //nolint:wrapcheck // stands in for it
 	}
 	var first [1]byte
-	if _, err := c.tcp.Read(first[:]); err != nil {
+	if _, err := c.Conn.Read(first[:]); err != nil {
 		return nil, nil, io.EOF
 	}
 	switch {
 	case first[0] == wire.FirstByte:
-		return s.take(c, takenConn{c.tcp, c}, plainFrames)
+		return s.take(c, c.forStream(), plainFrames)
 	case first[0] == firstOfTLS && s.tls != nil:
 		c.peeked = first[:]
 		return s.secure(c)
@@ -145,6 +145,25 @@ type takenConn struct {
 
 // Close implements net.Conn.
 func (c takenConn) Close() error { return c.counted.Close() }
+
+// takenOther is a takenConn of another network than TCP.
+type takenOther struct {
+	net.Conn
+
+	counted *conn
+}
+
+// Close implements net.Conn.
+func (c takenOther) Close() error { return c.counted.Close() }
+
+// forStream returns the connection as a stream of frames uses it. A stream on TCP needs the
+// concrete type for vectored writes and for reads that do not block.
+func (c *conn) forStream() net.Conn {
+	if c.tcp == nil {
+		return takenOther{c.Conn, c}
+	}
+	return takenConn{c.tcp, c}
+}
 
 // takeConn serves the stream of a connection, in a goroutine of its own.
 func (s *Server) takeConn(c *conn, over net.Conn, info *connInfo) {

@@ -25,6 +25,7 @@ var errTLS = errors.New("routing: TLS fails")
 
 // nodeDialer connects to other nodes.
 type nodeDialer struct {
+	dial      func(ctx context.Context, addr string) (net.Conn, error)
 	tls       *tls.Config // nil for plain text
 	plaintext bool        // where TLS fails
 	log       *slog.Logger
@@ -33,6 +34,14 @@ type nodeDialer struct {
 
 func newDialer(cfg *Config) *nodeDialer {
 	d := &nodeDialer{plaintext: cfg.AllowPlaintext, log: cfg.Logger}
+	d.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		if cfg.Connect == nil {
+			return tcp.DialContext(ctx, "tcp", addr)
+		}
+		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		defer cancel()
+		return cfg.Connect(ctx, addr)
+	}
 	if cfg.TLS != nil {
 		d.tls = cfg.TLS.Client()
 		d.tls.ServerName = cfg.NodeName
@@ -42,7 +51,7 @@ func newDialer(cfg *Config) *nodeDialer {
 
 // connect connects for one of these protocols.
 func (d *nodeDialer) connect(ctx context.Context, addr string, protocols ...string) (net.Conn, error) {
-	conn, err := tcp.DialContext(ctx, "tcp", addr)
+	conn, err := d.dial(ctx, addr)
 	if err != nil {
 		return nil, fmt.Errorf("routing: %w", err)
 	}
@@ -67,7 +76,7 @@ func (d *nodeDialer) connectPlain(ctx context.Context, addr string, reason error
 		d.log.WarnContext(ctx, "plain text is spoken with a node, since TLS fails and plain text is allowed",
 			slog.String("addr", addr), slog.Any("err", reason))
 	}
-	conn, err := tcp.DialContext(ctx, "tcp", addr)
+	conn, err := d.dial(ctx, addr)
 	if err != nil {
 		return nil, fmt.Errorf("routing: %w", err)
 	}

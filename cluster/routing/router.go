@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -52,7 +53,9 @@ type Config struct {
 	TLS            *certs.Source
 	NodeName       string
 	AllowPlaintext bool
-	// Dial opens a stream to a node's address; nil dials TCP.
+	// Connect opens a connection to a node's address; nil dials TCP.
+	Connect func(ctx context.Context, addr string) (net.Conn, error)
+	// Dial opens a stream to a node's address; nil uses such a connection.
 	Dial func(ctx context.Context, addr string) (wire.Stream, error)
 	// Logger gets changes of state; nil discards them.
 	Logger *slog.Logger

@@ -61,6 +61,7 @@ var confined = []struct {
 }{
 	{"cluster/consul", []string{"internal/node"}, "policy must not depend on one authority"},
 	{"cluster/clustertest", nil, "it serves tests only"},
+	{"internal/test", []string{"internal/test"}, "it serves tests only"},
 	{"storage/storagetest", nil, "it serves tests only"},
 	{"storage/embedded", []string{"internal/node", "storage/replicated"}, "a store is an interface elsewhere"},
 	{"storage/memory", []string{"internal/node"}, "a store is an interface elsewhere"},
@@ -71,7 +72,7 @@ var confined = []struct {
 	{"internal/op", []string{"actors", "client", "cluster", "server", "internal/node"}, "programs need package handles alone"},
 	{"github.com/hashicorp/consul/api", []string{"cluster/consul", "bench/peers"}, "an authority is an interface elsewhere"},
 	{"github.com/asynkron/protoactor-go", []string{"actors", "bench/peers"}, "the engine is hidden behind actors"},
-	{"github.com/cockroachdb/pebble", []string{"storage/embedded", "storage/internal", "storage/replicated", "internal/node"}, "a store is an interface elsewhere; a node only passes on its file system"},
+	{"github.com/cockroachdb/pebble", []string{"storage/embedded", "storage/internal", "storage/replicated", "internal/node", "internal/test"}, "a store is an interface elsewhere; a node only passes on its file system"},
 	{"go.etcd.io/raft", []string{"storage/replicated"}, "a store is an interface elsewhere"},
 	{"github.com/jackc/pgx", []string{"storage/postgres"}, "a store is an interface elsewhere"},
 	{"database/sql", []string{"storage/postgres"}, "a store is an interface elsewhere"},

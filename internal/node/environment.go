@@ -2,10 +2,12 @@ package node
 
 import (
 	"context"
+	"net"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/replicated"
@@ -16,6 +18,9 @@ import (
 type Environment struct {
 	// FS holds the data directory and the backups.
 	FS vfs.FS
+	// Bind opens a listener, and Connect opens a connection to another node.
+	Bind    func(ctx context.Context, addr string) (net.Listener, error)
+	Connect func(ctx context.Context, addr string) (net.Conn, error)
 	// Authority replaces the Consul agent that Config.Consul names.
 	Authority Authority
 	// Store replaces the store that Config.Store names.
@@ -24,6 +29,8 @@ type Environment struct {
 	SinceBoot func() time.Duration
 	// Now is the clock for grains.
 	Now func() time.Time
+	// Mail has the limits for messages between grains.
+	Mail actors.MailLimits
 	// Replica adjusts the options of the replicated store each time they are used.
 	Replica func(*replicated.Options)
 }

@@ -124,7 +124,7 @@ func (m *member) start(ctx context.Context) error {
 	var err error
 	m.router, err = routing.New(routing.Config{
 		Local: localShards{n}, ClusterID: n.info.ClusterID, View: m.view, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
-		TLS: n.certs, NodeName: certs.NodeName(n.cfg.Cluster), AllowPlaintext: n.cfg.AllowPlaintext,
+		TLS: n.certs, NodeName: certs.NodeName(n.cfg.Cluster), AllowPlaintext: n.cfg.AllowPlaintext, Connect: n.env.Connect,
 	})
 	if err != nil {
 		return err //nolint:wrapcheck // a defect

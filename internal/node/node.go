@@ -113,7 +113,9 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 	cfg := n.cfg
 	// A start that is refused leaves no store behind that holds the next one to its
 	// number of shards.
-	canListen := func() error { return server.CanListen(ctx, server.Config{Listen: cfg.Listen, HTTP: cfg.HTTP}) }
+	canListen := func() error {
+		return server.CanListen(ctx, server.Config{Listen: cfg.Listen, HTTP: cfg.HTTP, Bind: n.env.Bind})
+	}
 	if cfg.postgres() {
 		o := cfg.postgresOptions()
 		o.BeforeCreate = canListen
@@ -145,7 +147,7 @@ func (n *Node) start(ctx context.Context) error {
 	cfg := actors.Config{
 		Store: n.store, Node: n.cfg.Node, Invoker: n,
 		Kinds:         append([]actors.Kind{counter.Kind{}, lock.Kind{}, mapentry.Kind{}, transaction.Kind{}, many.Kind{}}, n.kinds...),
-		ResidentLimit: n.cfg.ResidentLimit, Now: n.env.Now, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		ResidentLimit: n.cfg.ResidentLimit, Now: n.env.Now, Mail: n.env.Mail, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	}
 	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
 		cfg.Witness, _ = n.store.(storage.Witness)
@@ -185,7 +187,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend) error {
 	n.server = server.New(server.Config{
 		Store: store, Backend: b, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Access: n.access, Reads: n.reads, TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
-		Names: n.cfg.names(),
+		Names: n.cfg.names(), Bind: n.env.Bind,
 	})
 	return n.server.Start(ctx)
 }

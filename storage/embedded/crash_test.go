@@ -14,9 +14,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
-	"github.com/quern-io/quern/storage/internal/faultfs"
 )
 
 const crashShards = 4

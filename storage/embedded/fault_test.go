@@ -18,9 +18,9 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
-	"github.com/quern-io/quern/storage/internal/faultfs"
 )
 
 var errDisk = errors.New("input/output error")

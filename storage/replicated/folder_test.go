@@ -14,8 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/internal/faultfs"
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 

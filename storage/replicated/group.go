@@ -23,6 +23,8 @@ type group struct {
 	log     *slog.Logger
 	// send brings a message to another member, or loses it. It does not wait.
 	send func(*raftpb.Message)
+	// beforeSave and beforeApply are those of Options.
+	beforeSave, beforeApply func()
 
 	messages  chan *raftpb.Message
 	proposals chan *proposal
@@ -241,6 +243,9 @@ func (g *group) saveAll() {
 		case <-g.quit:
 			return
 		case s := <-g.toSave:
+			if g.beforeSave != nil {
+				g.beforeSave()
+			}
 			if !g.save(s) || !hand(g, g.saved, s) {
 				return
 			}
@@ -262,6 +267,9 @@ func (g *group) applyAll() {
 		case <-g.quit:
 			return
 		case a := <-g.toApply:
+			if g.beforeApply != nil {
+				g.beforeApply()
+			}
 			if !g.apply(a) || !hand(g, g.applied, a) {
 				return
 			}

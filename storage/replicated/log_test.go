@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/quern-io/quern/storage/internal/faultfs"
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/storage/internal/journal"
 )
 

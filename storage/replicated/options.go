@@ -35,6 +35,9 @@ type Options struct {
 	LostAfter time.Duration
 	// Limits are the sizes of buffers, files and windows.
 	Limits Limits
+	// BeforeSave and BeforeApply, if set, are called before the log is written and before committed entries are
+	// applied. No lock is held, so a simulation may wait in them to model a slow disk.
+	BeforeSave, BeforeApply func()
 
 	// now returns the time of day. Tests set it.
 	now func() time.Time

@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quern-io/quern/storage/internal/faultfs"
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 

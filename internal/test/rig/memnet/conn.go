@@ -1,0 +1,189 @@
+package memnet
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"os"
+	"syscall"
+	"time"
+)
+
+// conn is one end of a connection. One goroutine may read at a time.
+type conn struct {
+	host *Host
+	addr *net.TCPAddr
+	peer *conn
+	wake chan struct{} // tells the reader to look again; it has room for one
+
+	// The network's mutex guards these fields.
+	incoming         []segment
+	readBy, writeBy  time.Time
+	closed, wasReset bool
+	closeSeenAt      time.Time // when the news of closed reaches the peer
+}
+
+// segment is one write on its way. Nil data is the end of the stream.
+type segment struct {
+	data    []byte
+	arrives time.Time
+}
+
+func newConn(h *Host, addr *net.TCPAddr) *conn {
+	return &conn{host: h, addr: addr, wake: make(chan struct{}, 1)}
+}
+
+func (c *conn) signal() {
+	select {
+	case c.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (c *conn) failure(op string, err error) error {
+	return &net.OpError{Op: op, Net: "tcp", Source: c.addr, Addr: c.peer.addr, Err: err}
+}
+
+// hears reports whether anything from the peer gets through at present. The caller holds the mutex.
+func (c *conn) hears() bool {
+	return !c.host.paused() && !c.peer.host.paused() && c.host.network.cuts[link{c.peer.host.ip, c.host.ip}] == 0
+}
+
+// check returns why an operation with this deadline fails. The caller holds the mutex.
+func (c *conn) check(op string, deadline, now time.Time) error {
+	switch {
+	case c.closed:
+		return c.failure(op, net.ErrClosed)
+	case c.wasReset:
+		return c.failure(op, syscall.ECONNRESET)
+	case !deadline.IsZero() && !now.Before(deadline):
+		return c.failure(op, os.ErrDeadlineExceeded)
+	default:
+		return nil
+	}
+}
+
+// Read implements net.Conn.
+func (c *conn) Read(p []byte) (int, error) {
+	for {
+		n, again, err := c.tryRead(p)
+		if n > 0 || err != nil || len(p) == 0 {
+			return n, err
+		}
+		if again.IsZero() {
+			<-c.wake
+			continue
+		}
+		timer := time.NewTimer(time.Until(again))
+		select {
+		case <-c.wake:
+			timer.Stop()
+		case <-timer.C:
+		}
+	}
+}
+
+// tryRead reads what has arrived. If nothing has, it returns when to look again; zero is when signalled.
+func (c *conn) tryRead(p []byte) (n int, again time.Time, err error) {
+	c.host.network.mu.Lock()
+	defer c.host.network.mu.Unlock()
+	now := time.Now()
+	if err := c.check("read", c.readBy, now); err != nil {
+		return 0, again, err
+	}
+	for n < len(p) && len(c.incoming) > 0 && c.hears() {
+		s := &c.incoming[0]
+		switch {
+		case s.arrives.After(now) && (c.readBy.IsZero() || s.arrives.Before(c.readBy)):
+			return n, s.arrives, nil
+		case s.arrives.After(now), s.data == nil && n > 0:
+			return n, c.readBy, nil
+		case s.data == nil:
+			return 0, again, io.EOF
+		}
+		copied := copy(p[n:], s.data)
+		n += copied
+		if s.data = s.data[copied:]; len(s.data) == 0 {
+			c.incoming = c.incoming[1:]
+		}
+	}
+	return n, c.readBy, nil
+}
+
+// Write implements net.Conn.
+func (c *conn) Write(p []byte) (int, error) {
+	c.host.network.mu.Lock()
+	defer c.host.network.mu.Unlock()
+	now := time.Now()
+	if err := c.check("write", c.writeBy, now); err != nil {
+		return 0, err
+	}
+	if c.peer.closed && c.hears() && !now.Before(c.peer.closeSeenAt) {
+		return 0, c.failure("write", syscall.EPIPE)
+	}
+	if len(p) > 0 {
+		c.send(bytes.Clone(p))
+	}
+	return len(p), nil
+}
+
+// send queues a segment at the peer and returns when it arrives. The caller holds the mutex.
+func (c *conn) send(data []byte) time.Time {
+	arrives := time.Now().Add(c.host.network.transit(link{c.host.ip, c.peer.host.ip}))
+	if to := c.peer; !to.closed {
+		if to.incoming = append(to.incoming, segment{data, arrives}); len(to.incoming) == 1 {
+			to.signal()
+		}
+	}
+	return arrives
+}
+
+// Close implements net.Conn.
+func (c *conn) Close() error {
+	c.host.network.mu.Lock()
+	defer c.host.network.mu.Unlock()
+	c.close()
+	return nil
+}
+
+// close needs the mutex.
+func (c *conn) close() {
+	if c.closed {
+		return
+	}
+	c.closed, c.incoming, c.closeSeenAt = true, nil, c.send(nil)
+	delete(c.host.network.conns, c)
+	c.signal()
+}
+
+// reset needs the mutex.
+func (c *conn) reset() { c.wasReset, c.incoming = true, nil }
+
+// LocalAddr implements net.Conn.
+func (c *conn) LocalAddr() net.Addr { return c.addr }
+
+// RemoteAddr implements net.Conn.
+func (c *conn) RemoteAddr() net.Addr { return c.peer.addr }
+
+// SetDeadline implements net.Conn.
+func (c *conn) SetDeadline(t time.Time) error {
+	_ = c.SetWriteDeadline(t) // It never fails.
+	return c.SetReadDeadline(t)
+}
+
+// SetReadDeadline implements net.Conn.
+func (c *conn) SetReadDeadline(t time.Time) error {
+	c.host.network.mu.Lock()
+	defer c.host.network.mu.Unlock()
+	c.readBy = t
+	c.signal()
+	return nil
+}
+
+// SetWriteDeadline implements net.Conn.
+func (c *conn) SetWriteDeadline(t time.Time) error {
+	c.host.network.mu.Lock()
+	defer c.host.network.mu.Unlock()
+	c.writeBy = t
+	return nil
+}

@@ -1,0 +1,96 @@
+// Package memnet is a TCP network in memory, for tests that run in a bubble of testing/synctest.
+//
+// A [Network] connects machines, which are named by their IP addresses. A [Host] is one process
+// on a machine. Connections deliver bytes in order, after a latency. Faults hold bytes back or
+// break connections, as they do with TCP; no fault loses bytes from the middle of a stream.
+//
+// A write never blocks, because buffers have no bound. Code that writes while it holds a mutex
+// therefore cannot stop the bubble's clock.
+package memnet
+
+import (
+	"math/rand/v2"
+	"sync"
+	"time"
+)
+
+// KeepAlive is how long a connection survives if the other machine does not acknowledge anything.
+const KeepAlive = 3 * time.Second
+
+// Network connects machines. Its methods may be called concurrently.
+type Network struct {
+	latency time.Duration
+
+	// mu guards the fields below and those of all hosts, listeners and connections. Nobody waits
+	// while holding it.
+	mu        sync.Mutex
+	random    *rand.Rand
+	listeners map[string]*listener // by address
+	conns     map[*conn]bool       // the open ends
+	cuts      map[link]int         // how many cuts are in force
+	delays    map[link]time.Duration
+	lastPort  int
+	changed   chan struct{} // closed and replaced when a fault begins or ends
+}
+
+// link is the direction from one machine to another.
+type link struct{ from, to string }
+
+// New returns a network on which bytes take between half and all of latency. The seed fixes the jitter.
+func New(seed uint64, latency time.Duration) *Network {
+	return &Network{
+		latency: latency, random: rand.New(rand.NewPCG(seed, 0)), changed: make(chan struct{}), //nolint:gosec // it is no secret
+		listeners: make(map[string]*listener), conns: make(map[*conn]bool), cuts: make(map[link]int), delays: make(map[link]time.Duration),
+	}
+}
+
+// change runs f under the mutex and wakes everyone who waits for a link.
+func (n *Network) change(f func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	f()
+	close(n.changed)
+	n.changed = make(chan struct{})
+	for c := range n.conns {
+		c.signal()
+	}
+}
+
+// Cut holds back everything that one machine sends to another until heal is called. New connections
+// hang in both directions. If breaks is set, connections between the two break after [KeepAlive].
+func (n *Network) Cut(from, to string, breaks bool) (heal func()) {
+	l := link{from, to}
+	n.change(func() { n.cuts[l]++ })
+	timeout := time.AfterFunc(KeepAlive, func() {
+		if breaks {
+			n.Reset(from, to)
+		}
+	})
+	return func() {
+		timeout.Stop()
+		n.change(func() { n.cuts[l]-- })
+	}
+}
+
+// Delay adds d to the latency from one machine to another until heal is called.
+func (n *Network) Delay(from, to string, d time.Duration) (heal func()) {
+	l := link{from, to}
+	n.change(func() { n.delays[l] += d })
+	return func() { n.change(func() { n.delays[l] -= d }) }
+}
+
+// Reset breaks all connections between two machines. Bytes that are under way are lost.
+func (n *Network) Reset(a, b string) {
+	n.change(func() {
+		for c := range n.conns {
+			if l := (link{c.host.ip, c.peer.host.ip}); l == (link{a, b}) || l == (link{b, a}) {
+				c.reset()
+			}
+		}
+	})
+}
+
+// transit returns how long the next bytes take on a link. The caller holds mu.
+func (n *Network) transit(l link) time.Duration {
+	return n.latency/2 + time.Duration(n.random.Int64N(int64(n.latency/2)+1)) + n.delays[l]
+}
