@@ -39,7 +39,7 @@ type Backend interface {
 	// CloseSession forgets a session; one that is not known is no error.
 	CloseSession(shard uint32, id string, done func(epoch uint64, err error))
 	// Name is the node's, Shards the cluster's number of shards. Neither
-	// changes.
+	// changes. A backend without shards is never ready, and its streams are refused.
 	Name() string
 	Shards() uint32
 	// Status lists the nodes.

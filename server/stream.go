@@ -210,6 +210,9 @@ func (s *stream) end() {
 }
 
 func (s *stream) hello() error {
+	if s.grains.backend.Shards() == 0 { // the node waits for its store; the client connects again
+		return s.grains.transport.fail(s.frames.Context(), failure.New(failure.StoreUnavailable, "%v", s.grains.backend.Ready()))
+	}
 	var cluster []byte
 	if s.grains.peers != nil {
 		cluster = s.grains.peers.ClusterID()

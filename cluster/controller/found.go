@@ -23,9 +23,9 @@ var ErrTwoStores = errors.New("controller: a cluster has one store")
 // there is none, the node stands as a candidate to begin it. Three candidates do, and the record
 // names their replicas. If one of them has data, it begins alone, and the others are filled.
 // It returns an error that wraps cluster.ErrRecord if the record does not fit want, ErrTwoStores,
-// or the context's.
-func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self cluster.Candidate, log *slog.Logger) (cluster.Record, error) {
-	f := founding{a: a, want: want, self: self, log: log}
+// or the context's. Whenever the reason to wait changes, it calls waits on the caller's goroutine.
+func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self cluster.Candidate, log *slog.Logger, waits func(why string)) (cluster.Record, error) {
+	f := founding{a: a, want: want, self: self, log: log, waits: waits}
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 		defer cancel()
@@ -59,6 +59,7 @@ type founding struct {
 	want    cluster.Record
 	self    cluster.Candidate
 	log     *slog.Logger
+	waits   func(why string)
 	session cluster.Session
 	index   uint64 // of the last table
 	told    string
@@ -66,8 +67,12 @@ type founding struct {
 
 // news reports whether something else is waited for than before.
 func (f *founding) news(why string) bool {
-	defer func() { f.told = why }()
-	return f.told != why
+	if f.told == why {
+		return false
+	}
+	f.told = why
+	f.waits(why)
+	return true
 }
 
 // step waits for news, and reports whether there is a record.

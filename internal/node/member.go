@@ -459,8 +459,8 @@ func (m *member) ready() error {
 	case v.Err != nil:
 		return v.Err
 	case v.Self.State == cluster.Joining:
-		return errors.New("quern: the node has not joined the cluster yet")
+		return errors.Join(errors.New("quern: the node has not joined the cluster yet"), m.replica.unready())
 	default:
-		return nil
+		return m.replica.unready()
 	}
 }

@@ -21,8 +21,12 @@ import (
 	"github.com/quern-io/quern/storage/replicated"
 )
 
-// fillPatience is how long a start waits for the store before it says what it waits for.
-const fillPatience = 5 * time.Second
+const (
+	// fillPatience is how long a node waits for the store before it says what it waits for.
+	fillPatience = 5 * time.Second
+	// reopenProbation is how long a replica must run after it was reopened. If it stops sooner, it is refilled.
+	reopenProbation = 10 * time.Minute
+)
 
 // replica is this node's copy of the replicated store, and the way to the others.
 type replica struct {
@@ -37,12 +41,15 @@ type replica struct {
 	unfollow           context.CancelFunc // nil before follow
 	// changed tells follow that file has news for Consul. It has room for one.
 	changed chan struct{}
+	// reopened is when the replica was last reopened. It belongs to the goroutine that runs fill.
+	reopened time.Time
 
 	mu    sync.Mutex
 	file  replicaFile
 	away  map[uint64]error // why others were not reached last
 	told  string           // what a start was last said to wait for
 	ready bool             // it has had all that was committed, in this life
+	twin  string           // a running node that has the same replica
 }
 
 // openReplica opens this node's replica. A new one is made, together with the others' where the
@@ -53,7 +60,9 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 	if err == nil {
 		r.file, err = readReplicaFile(r.fs, r.dir)
 	}
-	if err == nil && has.Store != StoreReplicated {
+	if err == nil && has.Store == StoreReplicated {
+		err = r.checkOwner(ctx, replicaID(has.Member))
+	} else if err == nil {
 		if err = canListen(); err == nil {
 			err = r.begin(ctx, has)
 		}
@@ -107,7 +116,9 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 		}
 	}
 	self := cluster.Candidate{Node: cfg.Node, ID: uint64(r.file.ID), ClusterID: has.Cluster, Shards: has.Shards}
-	record, err := controller.Found(ctx, m.authority, m.record(), self, cfg.Logger)
+	room := &waitingRoom{node: m.node}
+	record, err := controller.Found(ctx, m.authority, m.record(), self, cfg.Logger, func(why string) { room.wait(ctx, why) })
+	room.close(ctx)
 	if err != nil {
 		return fmt.Errorf("quern: cluster %s, data folder %s: %w", cfg.Cluster, r.dir, err)
 	}
@@ -141,7 +152,7 @@ func (r *replica) start(ctx context.Context) error {
 	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.unfollow = cancel
 	r.following.Go(func() { r.follow(life) })
-	if err := r.fill(ctx); err != nil {
+	if err := r.fill(ctx, true); err != nil {
 		return err
 	}
 	r.member.controller.Load().Filled(ctx)
@@ -149,9 +160,8 @@ func (r *replica) start(ctx context.Context) error {
 	return nil
 }
 
-// fill returns when this replica has all that was committed. One that is damaged, or an old copy, is replaced
-// by an empty one first.
-func (r *replica) fill(ctx context.Context) error {
+// fill returns when this replica has all that was committed. It revives one that has stopped.
+func (r *replica) fill(ctx context.Context, starting bool) error {
 	for {
 		s := r.store.Load()
 		attempt, cancel := context.WithTimeout(ctx, fillPatience)
@@ -163,70 +173,129 @@ func (r *replica) fill(ctx context.Context) error {
 			return nil
 		case ctx.Err() != nil:
 			return fmt.Errorf("quern: waiting for the store: %w (%s)", context.Cause(ctx), r.missing())
-		case errors.Is(why, replicated.ErrOldFolder) || errors.Is(why, replicated.ErrCorrupt):
-			r.renew(ctx, s)
-		case errors.Is(why, replicated.ErrStopped) || errors.Is(why, replicated.ErrClosed):
+		case errors.Is(why, replicated.ErrStopped):
+			r.revive(ctx, s)
+		case errors.Is(why, replicated.ErrClosed):
 			return why //nolint:wrapcheck // says all there is to say
 		default:
+			if err := r.checkTwin(); err != nil && starting {
+				return err
+			}
 			r.tell(ctx, r.missing())
 		}
 	}
 }
 
-// refill fills the replica whenever it has stopped, until ctx ends or that is of no use. The store logs why it
-// stops.
+// refill revives the replica whenever it has stopped, until ctx ends. The store logs why it stops. refill also
+// logs what the operator must do if the majority is gone for good.
 func (r *replica) refill(ctx context.Context) {
+	look := time.NewTicker(fillPatience)
+	defer look.Stop()
 	for {
 		select {
 		case <-r.store.Load().Stopped():
+			if r.fill(ctx, false) != nil {
+				return
+			}
+		case <-look.C:
+			if err := r.failing(); errors.Is(err, replicated.ErrVotersGone) {
+				r.tell(ctx, err.Error())
+			}
 		case <-ctx.Done():
-			return
-		}
-		if r.fill(ctx) != nil {
 			return
 		}
 	}
 }
 
-// renew replaces a replica that has stopped by an empty one, or pauses where it must not yet.
-func (r *replica) renew(ctx context.Context, old *replicated.Store) {
-	s, err := old.Renew(ctx, uint64(newReplicaID()), r.others())
+// revive replaces a replica that has stopped, or pauses if it cannot yet. It reopens the directory, as a restart of
+// the process would. If the directory is damaged or an old copy, or if reopening did not help, it begins with an empty
+// one instead, but only while the other nodes have a majority.
+func (r *replica) revive(ctx context.Context, old *replicated.Store) {
+	why, log := old.Failing(), r.member.node.cfg.Logger
+	var (
+		s   *replicated.Store
+		err error
+	)
+	if errors.Is(why, replicated.ErrOldFolder) || errors.Is(why, replicated.ErrCorrupt) || time.Since(r.reopened) < reopenProbation {
+		if s, err = old.Renew(ctx, uint64(newReplicaID()), r.others()); err == nil {
+			log.WarnContext(ctx, "this node's replica is filled anew", slog.Any("reason", why))
+			r.reopened = time.Time{}
+		}
+	} else if s, err = old.Reopen(ctx); err == nil {
+		log.WarnContext(ctx, "this node's replica was reopened", slog.Any("reason", why))
+		r.reopened = time.Now()
+	}
 	if err == nil {
-		r.member.node.cfg.Logger.WarnContext(ctx, "this node's replica is filled anew", slog.Any("reason", old.Failing()))
 		r.note(s, false)
 		return
 	}
 	r.tell(ctx, err.Error())
+	pauseReplica(ctx)
+}
+
+// pauseReplica waits for replicaRetry. It returns false if ctx ends first.
+func pauseReplica(ctx context.Context) bool {
 	pause := time.NewTimer(replicaRetry)
 	defer pause.Stop()
 	select {
 	case <-pause.C:
+		return true
 	case <-ctx.Done():
+		return false
 	}
 }
 
-// note makes s this node's replica, and has the others told.
-func (r *replica) note(s *replicated.Store, filled bool) {
+// note makes s this node's replica, and has the others told. ready says that s has caught up.
+func (r *replica) note(s *replicated.Store, ready bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.store.Store(s)
-	r.file.ID, r.file.Filled, r.ready, r.told = replicaID(s.Member()), filled, filled, ""
+	id := replicaID(s.Member())
+	r.file.ID, r.file.Filled, r.ready, r.told = id, ready || r.file.Filled && r.file.ID == id, ready, ""
 	select {
 	case r.changed <- struct{}{}:
 	default:
 	}
 }
 
-var errFilling = errors.New("quern: this node's replica of the store is being filled")
+var (
+	errFilling = errors.New("quern: this node's replica of the store is being filled")
+	errNoVote  = errors.New("quern: this node's replica of the store does not vote yet")
+)
+
+// advised adds to an error of the store what the operator must do, if waiting does not help.
+func advised(err error) error {
+	if errors.Is(err, replicated.ErrVotersGone) {
+		return fmt.Errorf("%w. Bring one of those disks back. Otherwise stop all nodes and restore from the directory whose log has "+
+			"the highest term and then the highest entry; see quern help backup", err)
+	}
+	return err
+}
+
+// unready returns why this node must not count as available: it cannot commit, or the cluster cannot yet rely on a
+// vote that it is meant to have. It does not block. r may be nil.
+func (r *replica) unready() error {
+	if r == nil {
+		return nil
+	}
+	if err := r.failing(); err != nil {
+		return err
+	}
+	if r.store.Load().AwaitsVote() {
+		return errNoVote
+	}
+	return nil
+}
 
 // failing is controller.Config.Failing.
 func (r *replica) failing() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.ready {
+	err := r.store.Load().Failing()
+	if !r.ready && !errors.Is(err, replicated.ErrVotersGone) {
 		return errFilling
 	}
-	return r.store.Load().Failing() //nolint:wrapcheck // says all there is to say
+	return advised(err)
 }
 
 // tell logs what the replica waits for, once.
@@ -252,7 +321,9 @@ func (r *replica) missing() string {
 			away = append(away, fmt.Sprintf("%s cannot reach %s at %s: %v", cfg.Node, name, p.Addr, err))
 		}
 	}
-	switch {
+	switch why := r.store.Load().Failing(); {
+	case errors.Is(why, replicated.ErrVotersGone):
+		return advised(why).Error()
 	case !data:
 		return fmt.Sprintf("the store of the cluster %s has begun, and the folders of all nodes are empty. Start a node that has its data, "+
 			"or restore a backup; to begin with nothing, stop all nodes and run: consul kv delete -recurse quern/%[1]s/", cfg.Cluster)

@@ -115,12 +115,8 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 			}
 		}
 	}
-	for other, p := range v.Replicas {
-		if p.ID == self.ID && other != name { // a former name of this node
-			if err := put(other, cluster.Replica{}); err != nil {
-				return err //nolint:wrapcheck // as above
-			}
-		}
+	if err := r.dropFormerNames(v, self, put); err != nil {
+		return err
 	}
 	if v.Replicas[name] != self {
 		return put(name, self) //nolint:wrapcheck // as above
@@ -131,14 +127,15 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	}
 	r.store.Load().SetMembers(ids)
 	r.mu.Lock()
-	defer r.mu.Unlock()
 	news := r.file.setPeers(v.Replicas)
 	r.peers.Store(new(r.file.Peers))
 	if r.file.Protocol != v.Record.Protocol {
 		r.file.Protocol, news = v.Record.Protocol, true
 	}
+	file := r.file // health checks and dials must not wait for the disk
+	r.mu.Unlock()
 	if !news {
 		return nil
 	}
-	return r.file.write(r.fs, r.dir)
+	return file.write(r.fs, r.dir)
 }

@@ -38,7 +38,9 @@
 // Options.LostAfter too, where another one is filled.
 //
 // A change counts for a member once it knows that it is committed, and that is on its disk. Until all do, a second
-// folder that is lost may leave no majority of the former voters, and the group stops.
+// folder that is lost may leave no majority of the former voters, and the group stops. Members therefore
+// reports a new vote only when all voters in contact have the end of the change on disk, and AwaitsVote is true
+// until then. If the group does stop for good, Failing returns ErrVotersGone.
 //
 // A member's id is random and made with its folder. Only members of the last such change are asked
 // for votes, so a folder that was emptied has none: it has another id. Votes and terms are synced
@@ -67,14 +69,17 @@
 //
 // Members open connections by Options.Dial and hand those of others to Serve; wire.go has the
 // bytes. One carries appends and proposals, which keep their order, one all that must not wait
-// behind them. What a connection loses raft sends again.
+// behind them. What a connection loses raft sends again: a member that lacks entries gets an append for each
+// heartbeat that it answers. Reads of old entries are rationed, so that they do not delay heartbeats.
 //
 // A member that lacks more than the log still has is sent an image of all states, over a
 // connection of its own, while commits go on. It keeps it beside its states, and tells raft
-// once it is whole.
+// once it is whole and all membership changes that raft has handed out are applied. The leader keeps the log behind
+// the image for another 30 s. After an image that failed it pauses, for 0.5 s at first and 16 s at most.
 //
 // When a leader's process ends, so do its connections. Its followers then ask for votes at once,
-// one after the other; a leader that is only silent is missed later.
+// one after the other; a leader that is only silent is missed later. The election timeout does not run while a
+// member waits for its own sync.
 //
 // # What fails how
 //
@@ -88,10 +93,10 @@
 //     log is written and the states are not.
 //   - Disks are full: while a majority of the voters has no room beyond the reserve, commits are Refused
 //     with ErrDiskFull. Raises and reads go on.
-//   - A checksum of log or states does not fit: the member stops with ErrCorrupt, and Renew has it filled
-//     anew. Entries that only others would need are replaced by an image instead.
+//   - A checksum of log or states does not fit, or a table is missing or truncated: the member stops with
+//     ErrCorrupt, and Renew has it filled again. Entries that only others would need are replaced by an image instead.
 //   - The log contradicts what others know, or has entries of a later release: the member stops
-//     for good, with ErrStopped.
+//     with ErrStopped. Reopen starts it again on the same folder.
 //
 // # Goroutines
 //
@@ -105,4 +110,6 @@
 //     ErrOverloaded.
 //   - 64 MiB are under way to each other member, 16 MiB are applied at a time. A member that takes
 //     nothing for 10 s loses its connection; it delays nobody.
+//
+// Tests choose smaller bounds with Options.Limits, and compare members with Audit.
 package replicated

@@ -11,7 +11,7 @@ import (
 )
 
 // Stopped is closed when the member has ended. Failing says why. After ErrOldFolder and ErrCorrupt only Renew
-// helps; after another ErrStopped, opening the same directory again may be enough.
+// helps; after another ErrStopped, Reopen may be enough.
 func (s *Store) Stopped() <-chan struct{} { return s.group.quit }
 
 // stopped returns a member that cannot begin on its folder.
@@ -29,6 +29,15 @@ func stopped(o Options, why error) (*Store, error) {
 	s.others.end()
 	close(s.done)
 	return s, nil
+}
+
+// Reopen closes a member and starts it again on the same directory, as a new process would. It returns the errors
+// of Close and Open, and may then be called again.
+func (s *Store) Reopen(ctx context.Context) (*Store, error) {
+	if err := s.Close(ctx); err != nil {
+		return nil, err
+	}
+	return Open(s.options) //nolint:contextcheck // it lasts until Close
 }
 
 // Renew closes a member that must not go on with its folder, and gives that to a new one, which waits to be

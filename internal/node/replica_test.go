@@ -1,0 +1,301 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/cluster/clustertest"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/node"
+)
+
+// replicas is a cluster with a replicated store, on a fake Consul and the loopback interface.
+type replicas struct {
+	*testing.T
+
+	consul *clustertest.FakeConsul
+	dir    string
+
+	mu    sync.Mutex
+	nodes map[string]*replicaNode
+}
+
+type replicaNode struct {
+	*node.Node
+
+	fs *panickingFS
+}
+
+// panickingFS panics when it is asked for free space, which raft's goroutine does at every tick.
+type panickingFS struct {
+	vfs.FS
+
+	armed atomic.Bool
+}
+
+func (f *panickingFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
+	if f.armed.Swap(false) {
+		panic("planted")
+	}
+	return f.FS.GetDiskUsage(path)
+}
+
+type fakeAuthority struct{ *clustertest.Client }
+
+func (fakeAuthority) Watch(context.Context) {}
+func (fakeAuthority) Close()                {}
+
+const replicasPatience = time.Minute
+
+func newReplicas(t *testing.T) *replicas {
+	t.Helper()
+	w := &replicas{T: t, consul: clustertest.New(), dir: t.TempDir(), nodes: map[string]*replicaNode{}}
+	t.Cleanup(func() {
+		var all sync.WaitGroup
+		for _, n := range w.nodes {
+			all.Go(func() { n.stop(t.Context()) })
+		}
+		all.Wait()
+	})
+	return w
+}
+
+// stop closes a node. Without a majority it cannot do so cleanly.
+func (n *replicaNode) stop(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	_ = n.Close(ctx)
+	_ = n.Replica().Close(context.WithoutCancel(ctx)) // waits until the directory is free
+}
+
+func (w *replicas) config(name string) node.Config {
+	cfg := node.Config{Consul: "unused:8500", Cluster: "shop", Node: name, DataDir: filepath.Join(w.dir, name), HTTP: "127.0.0.1:0", Shards: 4, MinFreeBytes: 1}
+	if testing.Verbose() {
+		cfg.Logger = slog.New(slog.NewTextHandler(w.Output(), nil)).With(slog.String("on", name))
+	}
+	return cfg
+}
+
+func (w *replicas) try(cfg node.Config) error {
+	ctx, cancel := context.WithTimeout(w.Context(), replicasPatience)
+	defer cancel()
+	fs := &panickingFS{FS: vfs.Default}
+	n, err := node.OpenIn(ctx, cfg, node.Environment{FS: fs, Authority: fakeAuthority{w.consul.Connect("shop", 0)}})
+	if err == nil {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.nodes[cfg.Node] = &replicaNode{n, fs}
+	}
+	return err
+}
+
+// open starts nodes at the same time.
+func (w *replicas) open(names ...string) {
+	w.Helper()
+	var all sync.WaitGroup
+	errs := make([]error, len(names))
+	for i, name := range names {
+		all.Go(func() { errs[i] = w.try(w.config(name)) })
+	}
+	all.Wait()
+	if err := errors.Join(errs...); err != nil {
+		w.Fatal(err)
+	}
+}
+
+func (w *replicas) close(name string) {
+	w.nodes[name].stop(w.Context())
+	delete(w.nodes, name)
+}
+
+// until polls for a condition that has no signal.
+func (w *replicas) until(what string, holds func() bool) {
+	w.Helper()
+	poll, late := time.NewTicker(10*time.Millisecond), time.After(replicasPatience)
+	defer poll.Stop()
+	for !holds() {
+		select {
+		case <-poll.C:
+		case <-late:
+			w.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
+// get returns the status code and the body of a page, or 0 and the error.
+func (w *replicas) get(addr, path string) (int, string) {
+	r, _ := http.NewRequestWithContext(w.Context(), http.MethodGet, "http://"+addr+path, nil)
+	r.Close = true
+	answer, err := http.DefaultClient.Do(r)
+	if err != nil {
+		return 0, err.Error()
+	}
+	defer answer.Body.Close()
+	body, _ := io.ReadAll(answer.Body)
+	return answer.StatusCode, string(body)
+}
+
+func (w *replicas) readyz(addr string, code int, text string) {
+	w.Helper()
+	w.until("/readyz says "+text, func() bool {
+		got, body := w.get(addr, "/readyz")
+		return got == code && strings.Contains(body, text)
+	})
+}
+
+func (w *replicas) ready(name string) {
+	w.Helper()
+	w.readyz(w.nodes[name].HTTPAddr(), http.StatusOK, "ok")
+}
+
+// TestReplicaReadiness checks that a new disk is ready only once it votes, that a fourth node needs no vote, and
+// that a node without a majority is not ready and says what to do if the majority is gone for good.
+func TestReplicaReadiness(t *testing.T) {
+	t.Parallel()
+	w := newReplicas(t)
+	w.open("n1", "n2", "n3")
+	w.close("n3")
+	if err := os.RemoveAll(filepath.Join(w.dir, "n3")); err != nil {
+		t.Fatal(err)
+	}
+	w.open("n3")
+	w.ready("n3")
+	status, _ := w.nodes["n3"].Status(t.Context())
+	for _, n := range status.GetNodes() {
+		if n.GetNode() == "n3" && n.GetReplica() != "votes" {
+			t.Errorf("n3 is ready while its replica is %q", n.GetReplica())
+		}
+	}
+	w.open("n4")
+	w.ready("n4")
+
+	w.close("n2")
+	w.close("n3")
+	n1 := w.nodes["n1"]
+	w.readyz(n1.HTTPAddr(), http.StatusServiceUnavailable, "no majority")
+	for _, name := range []string{"n2", "n3"} {
+		if err := n1.SetNodeState(t.Context(), name, "removed"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.readyz(n1.HTTPAddr(), http.StatusServiceUnavailable, "restore from the directory")
+}
+
+// TestReplicaRevived stops a replica twice with a panic. The first time it is reopened, the second time refilled.
+func TestReplicaRevived(t *testing.T) {
+	t.Parallel()
+	w := newReplicas(t)
+	w.open("n1", "n2", "n3")
+	n := w.nodes["n3"]
+	for _, sameMember := range []bool{true, false} {
+		w.ready("n3")
+		old := n.Replica()
+		n.fs.armed.Store(true)
+		w.until("the replica is replaced", func() bool { return n.Replica() != old })
+		if got := n.Replica().Member() == old.Member(); got != sameMember {
+			t.Errorf("the replica is the same member: %v, want %v", got, sameMember)
+		}
+	}
+	w.ready("n3")
+}
+
+// TestReplicaCopied starts nodes on copies of another node's directory, and a node under a new name.
+func TestReplicaCopied(t *testing.T) {
+	t.Parallel()
+	w := newReplicas(t)
+	w.open("n1", "n2", "n3")
+	w.until("n2 knows all replicas", func() bool {
+		file, _ := os.ReadFile(filepath.Join(w.dir, "n2", "replica.json"))
+		return strings.Count(string(file), `"addr"`) == 3
+	})
+	w.close("n2")
+	w.close("n3")
+	on := func(name, dir string) node.Config {
+		cfg := w.config(name)
+		cfg.DataDir = filepath.Join(w.dir, dir)
+		return cfg
+	}
+	refused := func(name, dir, owner string) {
+		t.Helper()
+		if err := w.try(on(name, dir)); err == nil || !strings.Contains(err.Error(), "holds the replica of node "+owner) {
+			t.Fatalf("%s on the directory %s: %v", name, dir, err)
+		}
+	}
+	if err := os.CopyFS(filepath.Join(w.dir, "copy"), os.DirFS(filepath.Join(w.dir, "n2"))); err != nil {
+		t.Fatal(err)
+	}
+	refused("n3", "copy", "n2")
+	w.open("n2", "n3")
+	refused("n4", "copy", "n2")
+
+	w.close("n2")
+	if err := w.try(on("renamed", "n2")); err != nil {
+		t.Fatal(err)
+	}
+	w.ready("renamed")
+	refused("n2", "copy", "renamed")
+	w.ready("renamed")
+}
+
+// TestReplicaWaitsForPeers asks a node that is still alone why it does not serve. A client that dials meanwhile
+// waits until the store has begun.
+func TestReplicaWaitsForPeers(t *testing.T) {
+	t.Parallel()
+	w := newReplicas(t)
+	cfg := w.config("n1")
+	cfg.Listen, cfg.HTTP = freeAddr(t), freeAddr(t)
+	opened, dialed := make(chan error, 1), make(chan error, 1)
+	go func() { opened <- w.try(cfg) }()
+	const why = "1 of 3 nodes are here: n1"
+	w.readyz(cfg.HTTP, http.StatusServiceUnavailable, why)
+	if code, body := w.get(cfg.HTTP, "/console/activity"); code != http.StatusOK || !strings.Contains(body, why) {
+		t.Errorf("the console gets %d, %s", code, body)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), replicasPatience)
+	defer cancel()
+	go func() {
+		c, err := client.Dial(ctx, cfg.Listen)
+		if err == nil {
+			_, err = handles.NewCounter(c, "hits").Add(ctx, 1)
+			err = errors.Join(err, c.Close())
+		}
+		dialed <- err
+	}()
+	c, err := client.DialWith(ctx, cfg.Listen, client.Options{Unary: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if _, err := c.Status(ctx); !errors.Is(err, failure.StoreUnavailable) || !strings.Contains(err.Error(), why) {
+		t.Errorf("status: %v", err)
+	}
+	w.open("n2", "n3")
+	if err := errors.Join(<-opened, <-dialed); err != nil {
+		t.Error(err)
+	}
+}
+
+func freeAddr(t *testing.T) string {
+	t.Helper()
+	l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	return l.Addr().String()
+}

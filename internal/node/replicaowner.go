@@ -1,0 +1,106 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
+)
+
+// A data directory is one member of the store, and two processes must never be the same member. A node may take a
+// new name and keep its directory, so a directory that was last used under another name is not always a copy.
+
+// checkOwner refuses a directory that belongs to another node, before its replica takes part in the store.
+func (r *replica) checkOwner(ctx context.Context, id replicaID) error {
+	name := r.member.node.cfg.Node
+	for owner, p := range r.file.Peers {
+		if p.ID != id || owner == name {
+			continue
+		}
+		if own, known := r.file.Peers[name]; known && own.ID != id {
+			return r.errCopy(owner)
+		}
+		if err := r.awaitEnd(ctx, owner); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitEnd returns when Consul says that the directory's last owner does not run. It fails if that node still runs
+// after Consul would have noticed its death.
+func (r *replica) awaitEnd(ctx context.Context, owner string) error {
+	var seen time.Time
+	for {
+		attempt, cancel := context.WithTimeout(ctx, replicaTimeout)
+		members, err := r.member.authority.Members(attempt, cluster.Watch{})
+		cancel()
+		switch {
+		case err != nil:
+			r.tell(ctx, fmt.Sprintf("Consul does not say whether %s runs, which last used this data directory", owner))
+		case !r.runsElsewhere(members.List, owner):
+			return nil
+		case seen.IsZero():
+			seen = time.Now()
+		case time.Since(seen) > cluster.DefaultCheckTTL:
+			return r.errCopy(owner)
+		}
+		if !pauseReplica(ctx) {
+			return fmt.Errorf("quern: waiting for the end of %s, which last used %s: %w", owner, r.dir, errors.Join(context.Cause(ctx), err))
+		}
+	}
+}
+
+// runsElsewhere reports whether a node of this name runs. One that has this node's address has ended, even if Consul
+// has not noticed yet.
+func (r *replica) runsElsewhere(members []cluster.Member, name string) bool {
+	cfg := &r.member.node.cfg
+	addr := cmp.Or(r.member.node.advertised(), cfg.Listen)
+	return slices.ContainsFunc(members, func(m cluster.Member) bool { return m.Name == name && m.Passing && m.Addr != addr })
+}
+
+// dropFormerNames deletes what Consul has of this replica under other names. It fails if such a node runs, since
+// the two would otherwise take the replica from each other in turn.
+func (r *replica) dropFormerNames(v *controller.View, self cluster.Replica, put func(string, cluster.Replica) error) error {
+	twin := ""
+	defer func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.twin = twin
+	}()
+	for name, p := range v.Replicas {
+		switch {
+		case p.ID != self.ID || name == r.member.node.cfg.Node:
+		case len(v.Members) == 0:
+			return errors.New("quern: it is not known yet which nodes run")
+		case r.runsElsewhere(v.Members, name):
+			twin = name
+			return r.errCopy(name)
+		default:
+			if err := put(name, cluster.Replica{}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkTwin returns an error if a node that runs has registered this node's replica.
+func (r *replica) checkTwin() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.twin == "" {
+		return nil
+	}
+	return r.errCopy(r.twin)
+}
+
+func (r *replica) errCopy(owner string) error {
+	return fmt.Errorf("quern: the data directory %s holds the replica of node %s, or a copy of it. Start %s on an empty directory, "+
+		"and the other nodes fill it; or, if this is %[2]s, start it under that name", r.dir, owner, r.member.node.cfg.Node)
+}

@@ -1,0 +1,116 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// waitingRoom serves the node's ports while the node waits for the store to begin, so that operators can ask why.
+// It is a server.Backend without shards, which refuses every call with that reason.
+type waitingRoom struct {
+	node *Node
+	why  atomic.Pointer[string]
+}
+
+// wait notes the reason, and opens the ports the first time. Only the goroutine that opens the node calls it.
+func (w *waitingRoom) wait(ctx context.Context, why string) {
+	if w.why.Swap(&why) != nil {
+		return
+	}
+	if err := w.node.listen(ctx, w); err != nil {
+		w.node.cfg.Logger.WarnContext(ctx, "no port is open while the node waits", slog.Any("err", err))
+	}
+}
+
+// close frees the ports for the node's real server.
+func (w *waitingRoom) close(ctx context.Context) {
+	if s := w.node.server; s != nil {
+		_ = s.Stop(ctx) // it fails only if it cuts calls off, which are refused anyway
+		w.node.server = nil
+	}
+}
+
+func (w *waitingRoom) Ready() error {
+	return failure.New(failure.StoreUnavailable, "%s waits for the store to begin: %s", w.Name(), *w.why.Load()).After(time.Second)
+}
+
+func (w *waitingRoom) Activity(context.Context, *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
+	name := w.Name()
+	return &quernv1.MaintenanceServiceActivityResponse{
+		Status: &quernv1.ClusterServiceStatusResponse{
+			Cluster: w.node.cfg.Cluster, Store: StoreReplicated, Durable: true,
+			Nodes: []*quernv1.ClusterNode{{Node: name, State: string(cluster.Joining)}},
+		},
+		Nodes: []*quernv1.NodeActivity{{Node: name}},
+		Findings: []*quernv1.Finding{{
+			Nodes: []string{name}, Urgent: true, What: "it waits for the store to begin: " + *w.why.Load(),
+			Remedy: "Start three nodes with the same cluster name, and check that each reaches Consul.",
+		}},
+	}, nil
+}
+
+func (w *waitingRoom) Name() string { return w.node.cfg.Node }
+func (*waitingRoom) Shards() uint32 { return 0 }
+func (*waitingRoom) EndWaits()      {}
+
+func (w *waitingRoom) Invoke(context.Context, *handles.Operation) error   { return w.Ready() }
+func (w *waitingRoom) Watch(context.Context, *handles.Watch) error        { return w.Ready() }
+func (w *waitingRoom) SetNodeState(context.Context, string, string) error { return w.Ready() }
+func (w *waitingRoom) PauseGrains(context.Context) error                  { return w.Ready() }
+func (w *waitingRoom) ResumeGrains(context.Context) error                 { return w.Ready() }
+
+func (w *waitingRoom) OpenSession(_ uint32, done func(string, uint64, error))    { done("", 0, w.Ready()) }
+func (w *waitingRoom) CloseSession(_ uint32, _ string, done func(uint64, error)) { done(0, w.Ready()) }
+
+func (w *waitingRoom) Submit(_ *handles.Operation, _ time.Time, done op.Completer) {
+	done.Completed(0, w.Ready())
+}
+
+func (w *waitingRoom) SubmitWait(o *handles.Operation, deadline time.Time, done op.Completer) (cancel func(bool)) {
+	w.Submit(o, deadline, done)
+	return nil
+}
+
+func (w *waitingRoom) Status(context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) Where(context.Context, string) (*quernv1.ClusterServiceWhereResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) Routes(context.Context, uint64) (*quernv1.ClusterServiceRoutesResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) ListKeys(context.Context, *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) GetKeys(context.Context, *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) ExportKeys(context.Context, *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) CompareKeys(context.Context, *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) BackupStep(context.Context, *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) Diagnose(context.Context, *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
+	return nil, w.Ready()
+}
