@@ -157,10 +157,7 @@ func (e *engine) updateRoutes(ctx context.Context, table *quernv1.ClusterService
 		r.shards, r.nodes = make([]route, e.shards), make(map[string]*ownerNode)
 	}
 	r.version = table.GetVersion()
-	addrs := make(map[string]string, len(table.GetMembers()))
-	for _, m := range table.GetMembers() {
-		addrs[m.GetNode()] = m.GetAddr()
-	}
+	addrs := wire.Addresses(table.GetMembers())
 	var fresh []newOwner
 	used := make(map[*ownerNode]bool)
 	for _, of := range table.GetRoutes() {

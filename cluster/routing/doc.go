@@ -9,7 +9,8 @@
 // The table has an entry for each shard: owner, address and epoch. An entry is
 // never replaced by one of a lower epoch. Its sources are the View, the owners
 // that other nodes name when they refuse an operation, and, while the View is not
-// fresh, the tables of the other members, who are asked every 500 ms.
+// fresh, the tables of the other members, who are asked every 500 ms. Only the View
+// can change the address that it gave for an epoch.
 //
 // # States of an operation
 //

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // What tests look at.
@@ -29,7 +30,8 @@ func (r *Router) Learn(shard uint32, o Owner, viewed bool) bool {
 	return r.table.learn(shard, o, viewed, r.peerOf)
 }
 
-// Heard is what an error of another node teaches, with what follows.
+// ApplyRoutes applies the table of another node.
+func (r *Router) ApplyRoutes(of *quernv1.ClusterServiceRoutesResponse) { r.applyRoutes(of) }
 
 // Vacate and At are of the table.
 func (r *Router) Vacate(shard uint32) bool { return r.table.vacate(shard) }

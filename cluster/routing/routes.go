@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -143,10 +144,7 @@ func (r *Router) applyRoutes(of *quernv1.ClusterServiceRoutesResponse) {
 	if of.GetShardsTotal() != r.shards {
 		return
 	}
-	addrs := make(map[string]string)
-	for _, m := range of.GetMembers() {
-		addrs[m.GetNode()] = m.GetAddr()
-	}
+	addrs := wire.Addresses(of.GetMembers())
 	changed := false
 	for _, o := range of.GetRoutes() {
 		owner := Owner{Node: o.GetNode(), Addr: addrs[o.GetNode()], Epoch: o.GetEpoch()}

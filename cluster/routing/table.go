@@ -76,6 +76,10 @@ func (t *table) learn(shard uint32, o Owner, viewed bool, peerOf func(Owner) *pe
 		return false // an epoch has one owner
 	case o.Addr == "" && o.Node == now.owner.Node:
 		o.Addr = now.owner.Addr
+	case o.Epoch == now.owner.Epoch && now.owner.Addr != "" && now.fromView && !viewed:
+		// The View knows which process has the epoch. Other nodes tell owners by name, and may mean
+		// another process of that name.
+		return false
 	}
 	if o == now.owner {
 		if viewed && !now.fromView {
