@@ -52,8 +52,8 @@ type Member struct {
 	Passing bool
 }
 
-// Members is all members at one moment, by name and incarnation. It is not
-// changed after it was returned.
+// Members is all members at one moment, ordered by name. The processes of one name are in
+// the order in which they first joined. It is not changed after it was returned.
 type Members struct {
 	// Index is for the next Watch.
 	Index uint64

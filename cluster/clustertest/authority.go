@@ -1,6 +1,7 @@
 package clustertest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,7 +18,8 @@ func (c *Client) Join(ctx context.Context, m cluster.Member, lockDelay time.Dura
 	m.Passing = true
 	var opened cluster.Session
 	err := c.write(ctx, "join", func(now time.Time) error {
-		fc.setMember(self, member{Member: m, ttl: c.checkTTL, due: now.Add(c.checkTTL)})
+		joined := cmp.Or(fc.state.members[self].joined, fc.state.index+1)
+		fc.setMember(self, member{Member: m, joined: joined, ttl: c.checkTTL, due: now.Add(c.checkTTL)})
 		opened = fc.newSession()
 		fc.state.index++
 		fc.state.sessions[opened] = session{member: self, delay: lockDelay, ends: now.Add(sessionGrace * cluster.SessionTTL)}

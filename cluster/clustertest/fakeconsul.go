@@ -16,6 +16,8 @@ const (
 	sessionGrace = 2
 	// forget is when a member that does not pass is no longer listed.
 	forget = time.Minute
+	// catalogSync is how often an agent compares all its members with the servers' catalog.
+	catalogSync = time.Minute
 	// firstIndex is the index of a new server. Consul uses up some before a
 	// cluster comes.
 	firstIndex = 10
@@ -96,7 +98,9 @@ type memberKey struct {
 type member struct {
 	cluster.Member
 
-	ttl time.Duration
+	// joined is the index at which the member was first registered.
+	joined uint64
+	ttl    time.Duration
 	// due is when the member stops passing or, if it has, is removed.
 	due time.Time
 }
@@ -306,15 +310,17 @@ func valueOf[T any](e entry) T {
 }
 
 func (fc *FakeConsul) roster(name string) []cluster.Member {
-	var list []cluster.Member
+	var all []member
 	for k, m := range fc.state.members {
 		if k.cluster == name {
-			list = append(list, m.Member)
+			all = append(all, m)
 		}
 	}
-	slices.SortFunc(list, func(x, y cluster.Member) int {
-		return cmp.Or(cmp.Compare(x.Name, y.Name), slices.Compare(x.Incarnation[:], y.Incarnation[:]))
-	})
+	slices.SortFunc(all, func(x, y member) int { return cmp.Or(cmp.Compare(x.Name, y.Name), cmp.Compare(x.joined, y.joined)) })
+	var list []cluster.Member
+	for _, m := range all {
+		list = append(list, m.Member)
+	}
 	return list
 }
 

@@ -99,6 +99,21 @@ func (fc *FakeConsul) Restore(s Snapshot) {
 	fc.replaced(now)
 }
 
+// RestoreWithMembers is Restore for a snapshot that also brings ended processes back. A member that
+// passes in the snapshot is listed as passing again for a minute, which is how long an agent takes to
+// correct the servers' catalog.
+func (fc *FakeConsul) RestoreWithMembers(s Snapshot) {
+	fc.Restore(s)
+	fc.mu.Lock()
+	defer fc.mu.Unlock()
+	for k, m := range s.state.members {
+		if m.Passing && !fc.state.members[k].Passing {
+			m.due = time.Now().Add(catalogSync)
+			fc.setMember(k, m)
+		}
+	}
+}
+
 // Empty replaces server and agent by new ones, without entries, sessions or
 // members, and with indexes from the start.
 func (fc *FakeConsul) Empty() {

@@ -63,6 +63,7 @@ var tests = []struct {
 	{"DeletedLock", false, testDeletedLock},
 	{"Watch", false, testWatch},
 	{"WatchMembers", false, testWatchMembers},
+	{"OrderOfProcesses", false, testOrderOfProcesses},
 	{"Contexts", false, testContexts},
 	{"Lead", false, testLead},
 	{"Placement", false, testPlacement},

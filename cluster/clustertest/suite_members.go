@@ -123,6 +123,37 @@ func testMembers(f *fixture) {
 	}
 }
 
+// testOrderOfProcesses checks that the processes of one node are listed in the order in which they
+// first joined.
+func testOrderOfProcesses(f *fixture) {
+	var nodes []*node
+	var want []cluster.Incarnation
+	for range 6 {
+		n := f.join("a")
+		nodes, want = append(nodes, n), append(want, n.self.Incarnation)
+	}
+	first := nodes[0]
+	first.self.State = cluster.Cordoned
+	if _, err := first.Join(f.ctx(), first.self, delay); err != nil {
+		f.Fatalf("join again: %v", err)
+	}
+	var got []cluster.Incarnation
+	f.eventually("the first one is cordoned", func() bool {
+		members, err := first.Members(f.ctx(), cluster.Watch{})
+		if err != nil {
+			f.Fatalf("members: %v", err)
+		}
+		got = nil
+		for _, m := range members.List {
+			got = append(got, m.Incarnation)
+		}
+		return slices.ContainsFunc(members.List, func(m cluster.Member) bool { return m.State == cluster.Cordoned })
+	})
+	if !slices.Equal(got, want) {
+		f.Errorf("the processes are listed as %v, want %v", got, want)
+	}
+}
+
 func (f *fixture) passing(a cluster.Authority) []string {
 	f.Helper()
 	members, err := a.Members(f.ctx(), cluster.Watch{})

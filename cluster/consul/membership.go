@@ -352,17 +352,31 @@ func (a *Authority) Members(ctx context.Context, w cluster.Watch) (cluster.Membe
 		return cluster.Members{}, classify(what, needsService, errHidden)
 	}
 	members.Index, members.IndexReset = index, fell
+	members.List = membersOf(entries)
+	return members, nil
+}
+
+// membersOf returns the members among service instances, in the order of cluster.Members. It
+// reorders entries.
+func membersOf(entries []*api.ServiceEntry) (list []cluster.Member) {
+	slices.SortFunc(entries, func(x, y *api.ServiceEntry) int {
+		return cmp.Or(
+			strings.Compare(x.Service.Meta[metaNode], y.Service.Meta[metaNode]),
+			cmp.Compare(x.Service.CreateIndex, y.Service.CreateIndex),
+			strings.Compare(x.Service.ID, y.Service.ID))
+	})
+	places := make(map[cluster.Incarnation]int, len(entries))
 	for _, entry := range entries {
-		if m, ok := member(entry); ok {
-			members.List = append(members.List, m)
+		m, ok := member(entry)
+		switch at, known := places[m.Incarnation]; {
+		case !ok:
+		case !known:
+			places[m.Incarnation], list = len(list), append(list, m)
+		case m.Passing: // A member that was registered at several agents passes if it does at one of them.
+			list[at] = m
 		}
 	}
-	slices.SortFunc(members.List, func(x, y cluster.Member) int {
-		return cmp.Or(strings.Compare(x.Name, y.Name), slices.Compare(x.Incarnation[:], y.Incarnation[:]), cmp.Compare(passingFirst(x), passingFirst(y)))
-	})
-	// One that was registered at several agents passes if it does at one of them.
-	members.List = slices.CompactFunc(members.List, func(x, y cluster.Member) bool { return x.Incarnation == y.Incarnation })
-	return members, nil
+	return list
 }
 
 // exists reports whether a session does. It ends with its member: where that was not
@@ -372,14 +386,6 @@ func (a *Authority) exists(ctx context.Context, s cluster.Session) bool {
 	defer cancel()
 	entry, meta, err := a.api.Session().Info(string(s), query(ctx))
 	return err == nil && checkLeader(meta) == nil && entry != nil
-}
-
-// passingFirst orders passing members before others.
-func passingFirst(m cluster.Member) int {
-	if m.Passing {
-		return 0
-	}
-	return 1
 }
 
 // Sessions implements cluster.Membership. A session has the name of its member's

@@ -233,10 +233,25 @@ func (p peers) Offer(ctx context.Context, to cluster.Member, from cluster.Incarn
 
 func (p peers) Highest(ctx context.Context, of cluster.Member, asks cluster.Incarnation, shards []uint32) ([]uint64, error) {
 	other, err := p.to(ctx, of)
+	if errors.Is(err, errNoPeer) && p.n.w.replaced(of) {
+		return nil, controller.ErrReplaced
+	}
 	if err != nil {
 		return nil, err
 	}
 	return other.controller.Highest(asks, shards), nil
+}
+
+// replaced reports whether another process of the same node listens on a member's address.
+func (w *testCluster) replaced(m cluster.Member) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, n := range w.nodes {
+		if alive, _ := n.reachable(); alive && n.member.Name == m.Name && n.member.Addr == m.Addr && n.member.Incarnation != m.Incarnation {
+			return true
+		}
+	}
+	return false
 }
 
 func (p peers) Serves(ctx context.Context, of cluster.Member) (bool, error) {

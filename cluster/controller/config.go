@@ -33,6 +33,10 @@ var (
 	ErrNotHandedOver = errors.New("controller: not all shards were handed over")
 )
 
+// ErrReplaced is returned by Peers.Highest if another process of the same node answers at the
+// member's address. The member has ended, since two processes cannot listen on one address.
+var ErrReplaced = errors.New("controller: another process of the node answers at its address")
+
 // Config configures a Controller.
 type Config struct {
 	// Authority has members, locks and placement.
@@ -146,7 +150,8 @@ type Serving struct {
 type Peers interface {
 	// Offer announces to a member that shards will be released to it.
 	Offer(ctx context.Context, to cluster.Member, from cluster.Incarnation, offers []Offer) error
-	// Highest asks a member for its Controller.Highest.
+	// Highest asks a member for its Controller.Highest. Only the process with the member's
+	// incarnation answers; see ErrReplaced.
 	Highest(ctx context.Context, of cluster.Member, asks cluster.Incarnation, shards []uint32) ([]uint64, error)
 	// Serves asks a member whether it serves any shards. Not called without
 	// Config.Witness.

@@ -36,7 +36,8 @@
 //
 // A member that passes again may have lost its session without knowing it, and
 // could lock nothing. So the leader reads the sessions before it writes a placement.
-// A member without one keeps its shards, gets no more, and is checked again soon.
+// A member without one gets no more shards, and is checked again soon. It keeps those
+// that it has for 7 s, within which a running process opens another session.
 // After a rejoin both watches read at once, since a node that has read nothing
 // refuses offers.
 //
@@ -46,6 +47,15 @@
 // An authority that was emptied is filled again: the first node that sees it writes
 // a record whose base is above every epoch that it knows, the leader writes the
 // last known placement, and each node creates and takes its locks.
+//
+// # Processes of one node
+//
+// The authority lists an ended process for a minute. That process passes until its check
+// expires, and again if a snapshot is restored. So of the processes with one name only the
+// latest passing one counts as passing, in placement, in moves and in the View. A starting
+// node probes each passing member that has its name or address. It is refused if that
+// process answers, or keeps renewing its session. It goes on at once if it finds itself at
+// the address, and otherwise when the member's check or session has expired.
 //
 // # Moves
 //

@@ -21,12 +21,11 @@ const (
 	maxLastSeen = 4096
 )
 
-// missingMembers are members that have shards and have not come back since the
-// authority did. Live ones will, and keep their shards for a while. So every node
-// probes them, since any may lead next.
+// missingMembers are members that have shards and do not pass shortly after the
+// authority came back. Those that run will pass again, and keep their shards for a
+// while. Every node probes them, since any may lead next.
 type missingMembers struct {
-	// lastSeen has the member that passed last under a name, as far as this node
-	// knows.
+	// lastSeen has the current process of each name, as far as this node knows.
 	lastSeen map[string]cluster.Member
 	// probes is by name, since the authority came back. inFlight counts those
 	// without an answer yet, and probeAt is when probeMissing is due; 0 is unset.
@@ -60,21 +59,30 @@ func (a *missingMembers) serves(name string) bool {
 	return q != nil && q.serves
 }
 
-// remember notes who passes, and of other names who is listed.
+// remember notes the current process of each node. A process that is no longer listed stays until
+// another one passes, because an authority that was emptied or restored may have lost it.
 func (a *missingMembers) remember(list []cluster.Member, now time.Duration) {
 	if a.lastSeen == nil || len(a.lastSeen)+len(list) > maxLastSeen {
 		a.lastSeen = make(map[string]cluster.Member)
 	}
-	for _, m := range list {
-		if _, found := a.lastSeen[m.Name]; m.Passing || !found {
+	listed := make(map[cluster.Incarnation]bool, len(list))
+	for i := range list {
+		listed[list[i].Incarnation] = true
+	}
+	for _, m := range currentProcesses(list) {
+		if last, found := a.lastSeen[m.Name]; m.Passing || !found || listed[last.Incarnation] {
 			a.lastSeen[m.Name] = m
+		}
+		if m.Passing {
+			delete(a.probes, m.Name)
 		}
 	}
 	a.probeAt = now
 }
 
 // eachMissing calls yield with the name and the first shard of each member that
-// has shards and has not passed since the authority came back.
+// has shards and does not pass. It does not matter whether the member has passed since the
+// authority came back: at first the authority repeats what it knew before it was away.
 func (c *core) eachMissing(yield func(name string, shard uint32)) {
 	p := &c.placement
 	seen := map[string]bool{"": true, c.ctl.cfg.Member.Name: true}
@@ -82,7 +90,7 @@ func (c *core) eachMissing(yield func(name string, shard uint32)) {
 		seen[m.Name] = seen[m.Name] || m.Passing
 	}
 	for shard := range c.ctl.record.Shards {
-		if name := p.known.Node(shard); !seen[name] && !p.seen[name] {
+		if name := p.known.Node(shard); !seen[name] {
 			seen[name] = true
 			yield(name, shard)
 		}

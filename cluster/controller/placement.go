@@ -55,11 +55,11 @@ type placementState struct {
 	campaigning bool
 
 	// authorityBackAt is when this node reached the authority, or reached it
-	// again, and seen are the members that passed since. Others that have shards
-	// keep them until holdUntil.
+	// again. Members that do not pass keep their shards until holdUntil.
 	authorityBackAt, holdUntil time.Duration
-	seen                       map[string]bool
 	missing                    missingMembers
+	// sessionless says since when passing members have been without a session.
+	sessionless map[cluster.Incarnation]time.Duration
 
 	// establish: there is no record, and this node writes one.
 	establish, establishing bool
@@ -73,7 +73,7 @@ type placementState struct {
 // resetMissing notes that members may be missing only because the authority was
 // away, or has lost them.
 func (p *placementState) resetMissing(c *core) {
-	p.authorityBackAt, p.seen, p.recompute = c.now(), make(map[string]bool), true
+	p.authorityBackAt, p.sessionless, p.recompute = c.now(), nil, true
 	p.missing.reset(p.authorityBackAt)
 }
 
@@ -157,7 +157,7 @@ func (c *core) lead(ctx context.Context) {
 	able := c.session != "" && c.haveTable && c.recordErr == nil
 	p.leader = able && !p.establish && c.table.Record != nil && c.table.Leader == c.session && c.members.Index != 0 && !p.newer
 	if !p.leader {
-		p.writeAt, p.holdUntil, p.recompute = 0, 0, true
+		p.writeAt, p.holdUntil, p.sessionless, p.recompute = 0, 0, nil, true
 	}
 	switch {
 	case !able:
@@ -213,7 +213,7 @@ func (c *core) establish(ctx context.Context) {
 func (c *core) raiseProtocol(ctx context.Context) {
 	p, ctl, session, next := &c.placement, c.ctl, c.session, *c.table.Record
 	least := ctl.cfg.Record.Protocol
-	for _, m := range c.members.List {
+	for _, m := range currentProcesses(c.members.List) {
 		least = min(least, m.Protocol)
 	}
 	if least <= next.Protocol || p.raising || c.now() < p.raiseAt {
@@ -271,9 +271,17 @@ func (c *core) computePlacement(ctx context.Context) {
 		return
 	}
 	p.writeAt = 0
-	if p.known.Next(c.candidates(nil)) != p.known || !p.present {
+	if p.known.Next(c.candidates()) != p.known || !p.present || len(p.sessionless) > 0 || c.anyAbandoned() {
 		c.askSessions(ctx)
 	}
+}
+
+// anyAbandoned reports whether a lock is free without having been handed over. Its shard may belong
+// on a member that passes but has no session.
+func (c *core) anyAbandoned() bool {
+	return slices.ContainsFunc(c.table.Locks, func(l cluster.ShardLock) bool {
+		return l.Holder == "" && l.Value.Clean == cluster.CleanRelease{}
+	})
 }
 
 // askSessions reads which members have a session; placeShards follows.
@@ -305,8 +313,9 @@ func (c *core) placeShards(ctx context.Context, alive map[cluster.Incarnation]bo
 		c.ctl.cfg.Logger.WarnContext(ctx, "reading the members' sessions failed, the placement stays", slog.Any("err", err))
 		return
 	}
-	next := p.known.Next(c.candidates(alive))
-	if slices.ContainsFunc(c.members.List, func(m cluster.Member) bool { return c.lacksSession(&m, alive) }) {
+	c.noteSessions(alive)
+	next := p.known.Next(c.candidates())
+	if len(p.sessionless) > 0 {
 		p.writeAt = c.now() + sessionRetry
 	}
 	if next == p.known && p.present {
@@ -320,10 +329,21 @@ func (c *core) placeShards(ctx context.Context, alive map[cluster.Incarnation]bo
 	c.writePlacement(ctx, next, value)
 }
 
-// lacksSession reports whether a member passes but has lost its session: it could
-// lock no shard. alive is nil if sessions are not known.
-func (c *core) lacksSession(m *cluster.Member, alive map[cluster.Incarnation]bool) bool {
-	return alive != nil && m.Passing && m.Incarnation != c.ctl.cfg.Member.Incarnation && !alive[m.Incarnation]
+// noteSessions notes the members that pass but have no session: they could lock no
+// shard. alive is nil if sessions are not known.
+func (c *core) noteSessions(alive map[cluster.Incarnation]bool) {
+	sessionless := make(map[cluster.Incarnation]time.Duration)
+	for _, m := range c.members.List {
+		if alive == nil || !m.Passing || m.Incarnation == c.ctl.cfg.Member.Incarnation || alive[m.Incarnation] {
+			continue
+		}
+		since, known := c.placement.sessionless[m.Incarnation]
+		if !known {
+			since = c.now()
+		}
+		sessionless[m.Incarnation] = since
+	}
+	c.placement.sessionless = sessionless
 }
 
 func (c *core) collectTime() time.Duration {
@@ -340,16 +360,18 @@ func (c *core) collectTime() time.Duration {
 
 // candidates returns the members among whom shards are placed. A missing member
 // keeps its shards for a while, or for as long as it says that it serves them, and
-// gets no more, unless it does not answer probes. Nor does a member get any that has no session; if alive is nil, all
-// count as having one.
-func (c *core) candidates(alive map[cluster.Incarnation]bool) []placement.Member {
+// gets no more, unless it does not answer probes. A member without a session gets no
+// more either, and loses its shards once a running process would have opened another session.
+func (c *core) candidates() []placement.Member {
 	p := &c.placement
 	self := c.ctl.self()
 	members := []placement.Member{candidate(self)}
 	for _, m := range c.members.List {
-		if m.Passing && m.Incarnation != self.Incarnation {
+		since, sessionless := p.sessionless[m.Incarnation]
+		ended := sessionless && c.now()-since > cluster.SessionTTL/2+c.ctl.cfg.CheckTTL
+		if m.Passing && m.Incarnation != self.Incarnation && !ended {
 			of := candidate(m)
-			of.Cordoned = of.Cordoned || c.lacksSession(&m, alive)
+			of.Cordoned = of.Cordoned || sessionless
 			members = append(members, of)
 		}
 	}

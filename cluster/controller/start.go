@@ -12,7 +12,7 @@ import (
 
 // Start waits for the authority, joins the cluster and returns when this node is a
 // member; it gets shards later, see View. It returns ErrNameTaken or ErrAddrTaken
-// if another process still has this node's name or address after two check TTLs,
+// if another running process has this node's name or address,
 // an error that wraps cluster.ErrRecord if the cluster's record does not fit,
 // ErrClosed, or the context's error. After the first two and the context's, try
 // again with a new Controller.
@@ -100,8 +100,9 @@ func (ctl *Controller) establish(ctx context.Context) (cluster.Record, error) {
 // different pauses.
 func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (cluster.Session, error) {
 	ctl.state.Store(first)
+	others := rivals{ctl: ctl, known: make(map[cluster.Incarnation]*rival)}
 	for attempt := 0; ; attempt++ {
-		if err := ctl.waitForNameAndAddr(ctx); err != nil {
+		if err := others.await(ctx); err != nil {
 			return "", err
 		}
 		session, err := ctl.retryJoin(ctx)
@@ -109,7 +110,7 @@ func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (clus
 			return "", err
 		}
 		// Where this cannot be read nobody was seen: the locks keep two apart.
-		other, _ := ctl.otherProcess(ctx, 0)
+		other, _, _ := others.find(ctx, cluster.Watch{})
 		if other == nil {
 			return session, nil
 		}
@@ -117,7 +118,7 @@ func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (clus
 		ctl.noteCall("leave", err)
 		ctl.events.post(func(c *core) { c.sessionLost(session) })
 		if attempt == maxEntries || ctx.Err() != nil {
-			return "", errors.Join(ctl.takenError(other), err, ctx.Err())
+			return "", errors.Join(others.takenError(other), err, ctx.Err())
 		}
 		own := ctl.cfg.Member.Incarnation
 		timer := time.NewTimer(time.Duration(own[15]) * ctl.cfg.CheckTTL / 512)
@@ -142,70 +143,4 @@ func (ctl *Controller) retryJoin(ctx context.Context) (cluster.Session, error) {
 			return "", fmt.Errorf("controller: join: %w", errors.Join(ctx.Err(), err))
 		}
 	}
-}
-
-// waitForNameAndAddr waits until no other live process has this node's name or
-// address, for at most two check TTLs: a killed process passes for one.
-func (ctl *Controller) waitForNameAndAddr(ctx context.Context) error {
-	var since time.Time
-	for again := (backoff{}); ; {
-		other, err := ctl.otherProcess(ctx, ctl.cfg.CheckTTL/4)
-		switch {
-		case err == nil && other == nil:
-			return nil
-		case err == nil && since.IsZero():
-			since = time.Now()
-			ctl.cfg.Logger.InfoContext(ctx, "name or address still registered, waiting for its TTL", slog.String("node", other.Name), slog.String("addr", other.Addr))
-		case err == nil && time.Since(since) > 2*ctl.cfg.CheckTTL:
-			return ctl.takenError(other)
-		}
-		if err != nil && !again.wait(ctx) {
-			return fmt.Errorf("controller: read the members: %w", errors.Join(ctx.Err(), err))
-		}
-		if err := ctx.Err(); err != nil {
-			return fmt.Errorf("controller: wait for name and address: %w", err)
-		}
-	}
-}
-
-// otherProcess returns another live process with this name, or else with this
-// address. If there is one, it returns after wait, or when the members have
-// changed.
-func (ctl *Controller) otherProcess(ctx context.Context, wait time.Duration) (*cluster.Member, error) {
-	m, err := ctl.readMembers(ctx, cluster.Watch{})
-	other := ctl.findOther(m.List)
-	if err != nil || other == nil || wait == 0 {
-		return other, err
-	}
-	m, err = ctl.readMembers(ctx, cluster.Watch{Index: m.Index, Wait: wait})
-	return ctl.findOther(m.List), err
-}
-
-func (ctl *Controller) readMembers(ctx context.Context, w cluster.Watch) (cluster.Members, error) {
-	m, err := ctl.cfg.Authority.Members(ctx, w)
-	ctl.noteCall("members", err)
-	return m, err //nolint:wrapcheck // it names what failed
-}
-
-func (ctl *Controller) findOther(list []cluster.Member) (rival *cluster.Member) {
-	self := ctl.cfg.Member
-	for i := range list {
-		switch m := &list[i]; {
-		case !m.Passing || m.Incarnation == self.Incarnation:
-		case m.Name == self.Name:
-			return m
-		case m.Addr == self.Addr:
-			rival = m
-		}
-	}
-	return rival
-}
-
-// takenError says which member has this node's name or address.
-func (ctl *Controller) takenError(other *cluster.Member) error {
-	err := ErrNameTaken
-	if other.Name != ctl.cfg.Member.Name {
-		err = ErrAddrTaken
-	}
-	return fmt.Errorf("%w: %s, incarnation %s at %s", err, other.Name, other.Incarnation, other.Addr)
 }

@@ -12,8 +12,9 @@ type View struct {
 	// Self is this node with its state.
 	Self   cluster.Member
 	Record cluster.Record
-	// Members are all that the authority lists, by name and incarnation, and who serves
-	// shards although it has lost them.
+	// Members are the processes that the authority lists, and those that serve shards although
+	// the authority has lost them. A node may have several. Its current process is the last
+	// of them and the only one that can be passing; see Nodes.
 	Members []cluster.Member
 	// Shards has a route for each shard.
 	Shards []Route
@@ -42,6 +43,9 @@ type Route struct {
 
 // Changed is closed when the view is replaced.
 func (v *View) Changed() <-chan struct{} { return v.changed }
+
+// Nodes returns the current process of each node.
+func (v *View) Nodes() []cluster.Member { return currentProcesses(v.Members) }
 
 // Owner returns the owner of a shard and its epoch. ok is false if it has none, or
 // one that is not listed; then only the epoch may be known.

@@ -150,6 +150,7 @@ func (c *core) readTable(t cluster.Table) {
 		}
 	}
 	c.placement.read(c, t.Placement)
+	c.placement.recompute = c.placement.recompute || c.anyAbandoned()
 	c.readOrder(&t)
 }
 
@@ -249,14 +250,10 @@ func (c *core) readMembers(m cluster.Members) {
 	if m.IndexReset {
 		c.placement.resetMissing(c)
 	}
+	m.List = supersede(m.List, c.ctl.self())
 	c.members, c.dirty = m, true
 	c.placement.recompute, c.moves.pending = true, true
 	c.placement.missing.remember(m.List, c.now())
-	for i := range m.List {
-		if m.List[i].Passing {
-			c.placement.seen[m.List[i].Name] = true
-		}
-	}
 }
 
 // keepSession keeps the member passing and its session alive, and joins again when

@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -274,9 +275,10 @@ func (v view) Owner(shard uint32) (routing.Owner, bool) {
 
 // Members implements routing.View.
 func (v view) Members() []routing.Member {
-	all := make([]routing.Member, len(v.View.Members))
+	nodes := v.Nodes()
+	all := make([]routing.Member, len(nodes))
 	for i := range all {
-		m := &v.View.Members[i]
+		m := &nodes[i]
 		all[i] = routing.Member{Node: m.Name, Addr: m.Addr, HTTP: m.HTTP, State: stateOf(m)}
 	}
 	return all
@@ -289,7 +291,7 @@ func (v view) Fresh() bool { return v.View.Fresh }
 func stateOf(m *cluster.Member) string {
 	switch {
 	case !m.Passing:
-		return "unreachable"
+		return wire.StateUnreachable
 	case m.State == "":
 		return string(cluster.Ready)
 	default:
@@ -358,7 +360,7 @@ func (m *member) describe(ctx context.Context, nodes []*quernv1.ClusterNode) {
 	defer cancel()
 	var all sync.WaitGroup
 	for _, to := range nodes {
-		if to.GetNode() == m.node.cfg.Node || to.GetState() == "unreachable" {
+		if to.GetNode() == m.node.cfg.Node || to.GetState() == wire.StateUnreachable {
 			continue
 		}
 		all.Go(func() {
@@ -398,8 +400,9 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 	out := &quernv1.ClusterServiceStatusResponse{
 		Cluster: m.node.cfg.Cluster, Store: m.node.info.Name, Durable: m.node.info.Durable, ShardsTotal: m.node.info.Shards,
 	}
-	for _, member := range byNode(v.Members, v.Owned()) {
-		c := &quernv1.ClusterNode{Node: member.Name, Addr: member.Addr, State: stateOf(member.Member), Shards: uint32(member.owned)} //nolint:gosec // at most keyspace.MaxShards
+	owned := shardsByNode(v.Members, v.Owned())
+	for _, member := range v.Nodes() {
+		c := &quernv1.ClusterNode{Node: member.Name, Addr: member.Addr, State: stateOf(&member), Shards: uint32(owned[member.Name])} //nolint:gosec // at most keyspace.MaxShards
 		if member.Kinds != "" {
 			c.Kinds = strings.Split(member.Kinds, ",")
 		}
@@ -416,30 +419,18 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 	return out
 }
 
-// ownerProcess is a process of a node, and the number of its shards.
-type ownerProcess struct {
-	*cluster.Member
-
-	owned int
-}
-
-// byNode returns one process for each node. Consul lists those that have ended for a while: they
-// give way to one that runs, and else count as one. After a restore of Consul they may even pass:
-// then the one that runs is told by its shards.
-func byNode(members []cluster.Member, owned []int) (nodes []ownerProcess) {
-	places := make(map[string]int, len(members))
+// shardsByNode sums the shards of controller.View.Members by name. A node that runs is not credited
+// with the shards of its ended processes, which nobody serves.
+func shardsByNode(members []cluster.Member, owned []int) map[string]int {
+	shards := make(map[string]int, len(members))
 	for i := range members {
-		p := ownerProcess{&members[i], owned[i]}
-		switch at, known := places[p.Name]; {
-		case !known:
-			places[p.Name], nodes = len(nodes), append(nodes, p)
-		case p.Passing && (!nodes[at].Passing || p.owned > nodes[at].owned):
-			nodes[at] = p
-		case !nodes[at].Passing:
-			nodes[at].owned += p.owned
+		if m := &members[i]; m.Passing {
+			shards[m.Name] = owned[i]
+		} else {
+			shards[m.Name] += owned[i]
 		}
 	}
-	return nodes
+	return shards
 }
 
 // where returns the owner of a key.

@@ -1,32 +1,29 @@
 package node
 
 import (
-	"fmt"
+	"maps"
 	"slices"
 	"testing"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
+	"github.com/quern-io/quern/cluster/routing"
 )
 
 // TestNodesAreListedOnce, also while Consul lists their former processes.
 func TestNodesAreListedOnce(t *testing.T) {
 	t.Parallel()
 	members := []cluster.Member{
-		{Name: "n1"},
-		{Name: "n1"},
-		{Name: "n2"},
-		{Name: "n2", Passing: true},
-		{Name: "n3", Passing: true},
-		{Name: "n3"},
-		{Name: "n4", Passing: true},
-		{Name: "n4", Passing: true},
-		{Name: "n4", Passing: true},
+		{Name: "n1", Addr: "a:1"},
+		{Name: "n1", Addr: "a:2"},
+		{Name: "n2", Addr: "b:1"},
+		{Name: "n2", Addr: "b:2", Passing: true},
 	}
-	var got []string
-	for _, p := range byNode(members, []int{1, 2, 4, 8, 16, 32, 0, 64, 0}) {
-		got = append(got, fmt.Sprint(p.Name, " ", p.Passing, p.owned))
+	if got, want := shardsByNode(members, []int{1, 2, 4, 8}), map[string]int{"n1": 3, "n2": 8}; !maps.Equal(got, want) {
+		t.Errorf("the nodes have the shards %v, want %v", got, want)
 	}
-	if want := []string{"n1 false 3", "n2 true 8", "n3 true 16", "n4 true 64"}; !slices.Equal(got, want) {
-		t.Errorf("%q, want %q", got, want)
+	want := []routing.Member{{Node: "n1", Addr: "a:2", State: "unreachable"}, {Node: "n2", Addr: "b:2", State: "ready"}}
+	if got := (view{&controller.View{Members: members}}).Members(); !slices.Equal(got, want) {
+		t.Errorf("the router is told of %v, want %v", got, want)
 	}
 }

@@ -47,16 +47,17 @@ func (m *member) setNodeState(ctx context.Context, name string, state cluster.St
 	if err := m.authority.PutOrder(ctx, name, order); err != nil {
 		return failure.Wrap(err, failure.StoreUnavailable, "Consul did not confirm what %s is told; try again: %v", name, err)
 	}
-	return m.awaitState(ctx, name, state)
+	return m.awaitState(ctx, to, name, state)
 }
 
 // awaitState waits until the members see a node's state, unless the node does not run. One
-// that drains stays so when it is cordoned.
-func (m *member) awaitState(ctx context.Context, name string, state cluster.State) error {
+// that drains stays so when it is cordoned. A drain ends with the process that was told.
+func (m *member) awaitState(ctx context.Context, told cluster.Member, name string, state cluster.State) error {
 	for {
 		v := m.seen()
 		to, _ := m.named(name)
-		if !to.Passing || to.State == state || state == cluster.Cordoned && to.State == cluster.Draining {
+		restarted := state == cluster.Draining && to.Incarnation != told.Incarnation
+		if !to.Passing || restarted || to.State == state || state == cluster.Cordoned && to.State == cluster.Draining {
 			return nil
 		}
 		select {
@@ -67,12 +68,11 @@ func (m *member) awaitState(ctx context.Context, name string, state cluster.Stat
 	}
 }
 
-// named returns the member of a name: the one that runs, if any.
+// named returns the current process of a node.
 func (m *member) named(name string) (cluster.Member, bool) {
-	v := m.seen()
-	for _, p := range byNode(v.Members, v.Owned()) {
+	for _, p := range m.seen().Nodes() {
 		if p.Name == name {
-			return *p.Member, true
+			return p, true
 		}
 	}
 	return cluster.Member{}, false
@@ -80,10 +80,10 @@ func (m *member) named(name string) (cluster.Member, bool) {
 
 func (m *member) names() []string {
 	var names []string
-	for _, other := range m.seen().Members {
+	for _, other := range m.seen().Nodes() {
 		names = append(names, other.Name)
 	}
-	return slices.Compact(names)
+	return names
 }
 
 // othersTake reports whether a node beside this one takes shards.

@@ -2,6 +2,8 @@ package node
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
@@ -193,6 +195,9 @@ func (p peers) Serves(ctx context.Context, of cluster.Member) (bool, error) {
 func (p peers) Highest(ctx context.Context, of cluster.Member, asks cluster.Incarnation, shards []uint32) ([]uint64, error) {
 	in := &quernv1.PeerServiceHighestRequest{To: of.Incarnation[:], From: asks[:], Shards: shards}
 	epochs, err := p.router.Highest(ctx, of.Name, of.Addr, in)
+	if errors.Is(err, failure.NotOwner) { // See verifyTarget; the router has checked the node's name.
+		return nil, fmt.Errorf("%w: %w", controller.ErrReplaced, err)
+	}
 	if err == nil && len(epochs) != len(shards) {
 		err = failure.New(failure.Internal, "%s told %d epochs of %d shards", of.Name, len(epochs), len(shards))
 	}

@@ -1,0 +1,53 @@
+package controller
+
+import (
+	"slices"
+
+	"github.com/quern-io/quern/cluster"
+)
+
+// supersede decides which of the listed processes of each node is the current one: this process for
+// its own name, otherwise the latest one that passes, otherwise the latest one. It returns a copy of
+// the list in which that process is the last of its name and the others do not pass.
+//
+// The authority's word is not enough, because an ended process passes until its check expires, and
+// again after a snapshot was restored.
+func supersede(list []cluster.Member, self cluster.Member) []cluster.Member {
+	out := make([]cluster.Member, 0, len(list)+1)
+	for len(list) > 0 {
+		n, current := 0, list[0]
+		for ; n < len(list) && list[n].Name == current.Name; n++ {
+			if list[n].Passing || !current.Passing {
+				current = list[n]
+			}
+		}
+		if current.Name == self.Name {
+			current = self
+			if at := slices.IndexFunc(list[:n], func(m cluster.Member) bool { return m.Incarnation == self.Incarnation }); at >= 0 {
+				current = list[at]
+			}
+		}
+		for _, m := range list[:n] {
+			if m.Incarnation != current.Incarnation {
+				m.Passing = false
+				out = append(out, m)
+			}
+		}
+		out, list = append(out, current), list[n:]
+	}
+	return out
+}
+
+// currentProcesses returns the current process of each node in a list that supersede has ordered.
+func currentProcesses(list []cluster.Member) []cluster.Member {
+	nodes := make([]cluster.Member, 0, len(list))
+	places := make(map[string]int, len(list))
+	for _, m := range list {
+		if at, known := places[m.Name]; known {
+			nodes[at] = m
+		} else {
+			places[m.Name], nodes = len(nodes), append(nodes, m)
+		}
+	}
+	return nodes
+}

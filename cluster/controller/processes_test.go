@@ -1,0 +1,174 @@
+package controller_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
+)
+
+// sessionEnd is how long after a restore the session of an ended process lasts.
+const sessionEnd = 2 * cluster.SessionTTL
+
+// restoreEnded starts the nodes a, b and c, kills c, and restores a snapshot in which c passes and
+// has the given state. It returns a and b.
+func restoreEnded(w *testCluster, state cluster.State) (a, b *node) {
+	w.Helper()
+	w.confirms, w.lookEvery = true, 50*time.Millisecond
+	a, b = w.start("a"), w.start("b")
+	c := w.start("c")
+	w.settle(10*time.Second, a, b, c)
+	if err := c.controller.Announce(w.Context(), state); err != nil {
+		w.Fatal(err)
+	}
+	w.run(time.Second)
+	snapshot := w.consul.Snapshot()
+	c.kill()
+	w.run(2 * cluster.DefaultCheckTTL)
+	w.settle(10*time.Second, a, b)
+	w.consul.RestoreWithMembers(snapshot)
+	return a, b
+}
+
+// TestRestartAfterRestore checks that a node starts and gets its share, although the authority lists
+// its ended process as passing, whatever state that process had.
+func TestRestartAfterRestore(t *testing.T) {
+	t.Parallel()
+	for _, state := range []cluster.State{cluster.Ready, cluster.Cordoned, cluster.Draining} {
+		for addr, bound := range map[string]time.Duration{"c:1": time.Second, "c:2": sessionEnd + time.Second} {
+			t.Run(fmt.Sprint(state, " at ", addr), func(t *testing.T) {
+				t.Parallel()
+				bubble(t, 1, 32, true, func(w *testCluster) {
+					a, b := restoreEnded(w, state)
+					restored := w.clock()
+					c := w.bootAt("c", addr)
+					if err := c.controller.Start(w.Context()); err != nil || w.clock()-restored > bound {
+						w.Fatalf("the start returned %v after %v, limit %v", err, w.clock()-restored, bound)
+					}
+					w.run(restored + sessionEnd + 3*time.Second - w.clock())
+					w.settle(2*time.Second, a, b, c)
+					for _, n := range []*node{a, b, c} {
+						for _, m := range n.controller.View().Members {
+							if m.Name == "c" && m.Passing != (m.Incarnation == c.member.Incarnation) {
+								w.Errorf("%s sees %+v; the running process is %s", n.member.Name, m, c.member.Incarnation)
+							}
+						}
+					}
+					// Planned moves go to the running process.
+					w.gap()
+					if err := a.leave(w.Context()); err != nil {
+						w.Error(err)
+					}
+					w.settle(time.Second, b, c)
+					if gap := w.gap(); gap > 200*time.Millisecond {
+						w.Errorf("a shard had no owner for %v", gap)
+					}
+				})
+			})
+		}
+	}
+}
+
+// TestEndedProcessLosesItsShards checks that shards do not wait for a process that passes only
+// because a snapshot has brought it back.
+func TestEndedProcessLosesItsShards(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 32, true, func(w *testCluster) {
+		a, b := restoreEnded(w, cluster.Ready)
+		w.run(sessionEnd)
+		w.settle(cluster.SessionTTL, a, b)
+	})
+}
+
+// TestAddressOfEndedProcess checks that a node may take over the address of another node's ended
+// process, as happens if addresses are assigned dynamically.
+func TestAddressOfEndedProcess(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 32, true, func(w *testCluster) {
+		restoreEnded(w, cluster.Ready)
+		if err := w.bootAt("d", "c:1").controller.Start(w.Context()); err != nil {
+			w.Error(err)
+		}
+	})
+}
+
+// TestUnreachableProcessKeepsItsName checks that a process which does not answer, but renews its
+// session, counts as running.
+func TestUnreachableProcessKeepsItsName(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 32, true, func(w *testCluster) {
+		a := w.start("a")
+		w.settle(5*time.Second, a)
+		w.cutPeers("a", true)
+		began := w.clock()
+		err := w.bootAt("a", "a:2").controller.Start(w.Context())
+		if took := w.clock() - began; !errors.Is(err, controller.ErrNameTaken) || took < sessionEnd || took > 2*sessionEnd {
+			w.Errorf("the start returned %v after %v", err, took)
+		}
+		w.settle(0, a)
+	})
+}
+
+// TestRestartWhileAuthorityHangs checks that the time for which the authority hangs does not count
+// as time for which a killed process has passed.
+func TestRestartWhileAuthorityHangs(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 32, true, func(w *testCluster) {
+		a := w.start("a")
+		w.settle(5*time.Second, a)
+		snapshot := w.consul.Snapshot()
+		a.kill()
+		time.AfterFunc(time.Second, w.consul.Stall)
+		time.AfterFunc(time.Minute, func() {
+			w.consul.RestoreWithMembers(snapshot) // An agent that hangs does not fail checks either.
+			w.consul.Resume()
+		})
+		if err := w.bootAt("a", "a:2").controller.Start(w.Context()); err != nil {
+			w.Error(err)
+		}
+	})
+}
+
+// TestStaleCheckAfterOutage checks that a node keeps its shards if the authority, when it is back,
+// first lists the node as passing and only then notices that its check has expired.
+func TestStaleCheckAfterOutage(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 32, true, func(w *testCluster) {
+		w.confirms = true
+		nodes := []*node{w.start("a"), w.start("b"), w.start("c")}
+		w.settle(10*time.Second, nodes...)
+		w.run(10 * time.Second)
+		before, late := w.owners(), nodes[2]
+		w.consul.Stop()
+		w.run(20 * time.Second)
+		w.consul.Start()
+		for !passes(nodes[0], late) {
+			w.run(10 * time.Millisecond)
+		}
+		w.run(time.Second)
+		late.client.Stall()
+		w.run(3 * time.Second)
+		late.client.Resume()
+		w.run(10 * time.Second)
+		w.settle(time.Second, nodes...)
+		for shard, name := range w.owners() {
+			if before[shard] != name {
+				w.Errorf("shard %d was on %s and is on %s", shard, before[shard], name)
+			}
+		}
+	})
+}
+
+// passes reports whether a node has a fresh view in which the other node passes.
+func passes(by, other *node) bool {
+	v := by.controller.View()
+	for _, m := range v.Members {
+		if m.Incarnation == other.member.Incarnation {
+			return v.Fresh && m.Passing
+		}
+	}
+	return false
+}

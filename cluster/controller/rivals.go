@@ -1,0 +1,131 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+)
+
+// rivals is what a starting node knows about the other passing members with its name or address.
+// A rival may have ended although it passes, so each one is examined.
+type rivals struct {
+	ctl   *Controller
+	known map[cluster.Incarnation]*rival
+}
+
+type rival struct {
+	ended bool
+	// passed is for how long the rival was seen to pass, and seenAt when it was last seen. Time for
+	// which the authority did not answer does not count.
+	passed time.Duration
+	seenAt time.Time
+}
+
+// await waits until no rival is left. It returns ErrNameTaken or ErrAddrTaken if one of them runs.
+func (r *rivals) await(ctx context.Context) error {
+	var watch cluster.Watch
+	for again := (backoff{}); ; {
+		other, index, err := r.find(ctx, watch)
+		switch {
+		case err != nil:
+			for _, known := range r.known {
+				known.passed = 0 // A new leader of the authority starts the timers of sessions again.
+			}
+			if !again.wait(ctx) {
+				return fmt.Errorf("controller: read the members: %w", errors.Join(ctx.Err(), err))
+			}
+			watch = cluster.Watch{}
+		case other == nil:
+			return nil
+		case r.runs(ctx, *other):
+			return r.takenError(other)
+		case ctx.Err() != nil:
+			return fmt.Errorf("controller: wait for name and address: %w", ctx.Err())
+		case r.known[other.Incarnation].ended:
+			watch = cluster.Watch{}
+		default:
+			watch = cluster.Watch{Index: index, Wait: r.ctl.cfg.CheckTTL / 4}
+		}
+	}
+}
+
+// find reads the members and returns a rival that is not known to have ended, or nil. It prefers one
+// with this node's name.
+func (r *rivals) find(ctx context.Context, w cluster.Watch) (other *cluster.Member, index uint64, err error) {
+	members, err := r.ctl.cfg.Authority.Members(ctx, w)
+	r.ctl.noteCall("members", err)
+	self := &r.ctl.cfg.Member
+	for i := range members.List {
+		m := &members.List[i]
+		switch known := r.known[m.Incarnation]; {
+		case !m.Passing || m.Incarnation == self.Incarnation || known != nil && known.ended:
+		case m.Name == self.Name, m.Addr == self.Addr && other == nil:
+			other = m
+		}
+	}
+	return other, members.Index, err //nolint:wrapcheck // it names what failed
+}
+
+// runs examines a rival that was just seen to pass, and reports whether it is certain that the rival
+// runs. If it is certain that the rival has ended, runs notes that.
+//
+// A rival runs if it still answers after two check TTLs, which a process that is stopping does not.
+// A silent rival may be cut off from this node, so its session decides: only a running process
+// keeps one for longer than twice the session's TTL.
+func (r *rivals) runs(ctx context.Context, m cluster.Member) bool {
+	cfg := &r.ctl.cfg
+	known := r.known[m.Incarnation]
+	if known == nil {
+		known = &rival{seenAt: time.Now()}
+		r.known[m.Incarnation] = known
+		cfg.Logger.InfoContext(ctx, "name or address still registered, waiting for its TTL", slog.String("node", m.Name), slog.String("addr", m.Addr))
+	}
+	known.passed += min(time.Since(known.seenAt), cfg.CheckTTL/2)
+	known.seenAt = time.Now()
+	switch err := r.probe(ctx, m); {
+	case errors.Is(err, ErrReplaced):
+		known.ended = true
+	case known.passed <= 2*cfg.CheckTTL:
+	case err == nil:
+		return true
+	case r.lacksSession(ctx, m):
+		known.ended = true
+	default:
+		return known.passed > 2*cluster.SessionTTL+2*cfg.CheckTTL
+	}
+	return false
+}
+
+// probe returns nil if the member answers, or if there are no Peers through which to ask.
+func (r *rivals) probe(ctx context.Context, m cluster.Member) error {
+	cfg := &r.ctl.cfg
+	if cfg.Peers == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	_, err := cfg.Peers.Highest(ctx, m, cfg.Member.Incarnation, nil)
+	return err //nolint:wrapcheck // it is only classified
+}
+
+// lacksSession reports whether the authority says that the member has no session.
+func (r *rivals) lacksSession(ctx context.Context, m cluster.Member) bool {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	alive, err := r.ctl.cfg.Authority.Sessions(ctx)
+	r.ctl.noteCall("sessions", err)
+	return err == nil && !alive[m.Incarnation]
+}
+
+// takenError says which member has this node's name or address.
+func (r *rivals) takenError(other *cluster.Member) error {
+	err := ErrNameTaken
+	if other.Name != r.ctl.cfg.Member.Name {
+		err = ErrAddrTaken
+	}
+	return fmt.Errorf("%w: %s, incarnation %s at %s", err, other.Name, other.Incarnation, other.Addr)
+}
