@@ -35,6 +35,9 @@ func (c *Consul) Log() string { return c.p.Log() }
 // Kill ends the agent at once.
 func (c *Consul) Kill() { c.p.Kill() }
 
+// Signal sends a signal to the agent: SIGSTOP freezes it, and SIGCONT lets it continue.
+func (c *Consul) Signal(sig os.Signal) error { return c.p.Signal(sig) } //nolint:wrapcheck // it names the process
+
 // Empty kills the agent, removes all that it kept but its id, and starts it again. It returns when the agent
 // accepts writes. Under a new id it could not register beside its former self in a snapshot that is restored.
 func (c *Consul) Empty(ctx context.Context) error {
