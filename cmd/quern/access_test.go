@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/access"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 func writeFile(t *testing.T, name, text string) string {
@@ -94,6 +95,24 @@ func TestStatusShowsAccessFiles(t *testing.T) {
 		if out.String() != want {
 			t.Errorf("got %q, want %q", out.String(), want)
 		}
+	}
+}
+
+// TestStatusIgnoresDeadNodes checks that a node which does not answer is not said to lack an access
+// file or a kind.
+func TestStatusIgnoresDeadNodes(t *testing.T) {
+	t.Parallel()
+	s := &quernv1.ClusterServiceStatusResponse{Nodes: []*quernv1.ClusterNode{
+		{Node: "a", State: "unreachable"},
+		{Node: "b", State: "ready", Kinds: []string{"Cart"}, AccessUnknown: true},
+		{Node: "c", State: "ready", Kinds: []string{"Cart"}, Access: "12ab", AccessEnforced: true},
+	}}
+	var out strings.Builder
+	a := &app{stdout: &out}
+	a.printAccess(statusOf(s).Nodes)
+	a.printMissingKinds(s.GetNodes())
+	if want := "\naccess file 12ab, enforced\n"; out.String() != want {
+		t.Errorf("got %q, want %q", out.String(), want)
 	}
 }
 

@@ -51,6 +51,8 @@ type statusNode struct {
 	Received *statusReceived `json:"received,omitempty"`
 	// Replica is what its replica of the store is, where each node has one.
 	Replica string `json:"replica,omitempty"`
+	// AccessUnknown says that the node has an access file, but did not answer.
+	AccessUnknown bool `json:"access_unknown,omitempty"`
 }
 
 type statusMove struct {
@@ -95,7 +97,7 @@ func statusOf(s *quernv1.ClusterServiceStatusResponse) statusResult {
 	for _, n := range s.GetNodes() {
 		r.Nodes = append(r.Nodes, statusNode{
 			n.GetNode(), n.GetAddr(), n.GetState(), n.GetShards(), n.GetKinds(), n.GetAccess(), n.GetAccessEnforced(), n.GetShardsPaused(),
-			movesOf(n), receivedOf(n), n.GetReplica(),
+			movesOf(n), receivedOf(n), n.GetReplica(), n.GetAccessUnknown(),
 		})
 	}
 	return r
@@ -177,11 +179,12 @@ func (a *app) printMoves(nodes []statusNode) {
 	}
 }
 
-// printAccess tells which access files the nodes have: all should have the same.
+// printAccess tells which access files the nodes that answer have: all should have the same.
 func (a *app) printAccess(nodes []statusNode) {
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n statusNode) bool { return n.State == "unreachable" || n.AccessUnknown })
 	by, order := make(map[string][]string), []string(nil)
 	for _, n := range nodes {
-		what := "no access file, or does not tell"
+		what := "no access file"
 		if n.Access != "" {
 			what = "access file " + n.Access + ", not enforced"
 			if n.Enforced {
@@ -207,6 +210,7 @@ func (a *app) printAccess(nodes []statusNode) {
 // printMissingKinds names the kinds that some nodes do not serve: their grains can
 // be called only while their shards are elsewhere.
 func (a *app) printMissingKinds(nodes []*quernv1.ClusterNode) {
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n *quernv1.ClusterNode) bool { return n.GetState() == "unreachable" })
 	for _, kind := range kindsOf(nodes) {
 		if len(kind.Nodes) < len(nodes) {
 			fmt.Fprintf(a.stdout, "\n%s is served by %s only\n", kind.Kind, strings.Join(kind.Nodes, ", "))

@@ -171,7 +171,9 @@ func clusterFindings(s *quernv1.ClusterServiceStatusResponse) (found []*quernv1.
 			continue
 		}
 		up++
-		policies[fmt.Sprint(n.GetAccess(), n.GetAccessEnforced())] = true
+		if !n.GetAccessUnknown() {
+			policies[fmt.Sprint(n.GetAccess(), n.GetAccessEnforced())] = true
+		}
 		for _, kind := range n.GetKinds() {
 			kinds[kind]++
 		}

@@ -367,6 +367,7 @@ func (m *member) describe(ctx context.Context, nodes []*quernv1.ClusterNode) {
 			if told, err := m.router.Describe(ctx, to.GetNode(), to.GetAddr()); err == nil {
 				to.CpuSeconds, to.MemoryBytes = told.GetCpuSeconds(), told.GetMemoryBytes()
 				to.Access, to.AccessEnforced, to.ShardsPaused = told.GetAccess(), told.GetAccessEnforced(), told.GetShardsPaused()
+				to.AccessUnknown = false
 				to.Moves, to.MovesReceived, to.Arrivals = told.GetMoves(), told.GetMovesReceived(), told.GetArrivals()
 				to.MovePauseMedian, to.MovePauseLongest = told.GetMovePauseMedian(), told.GetMovePauseLongest()
 				to.Replica, to.ReplicasBehind = told.GetReplica(), told.GetReplicasBehind()
@@ -408,6 +409,8 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 		}
 		if member.Incarnation == m.node.incarnation {
 			m.node.describeSelf(c)
+		} else {
+			c.AccessUnknown = member.Protocol >= accessProtocol // until the node has answered
 		}
 		if member.Passing {
 			out.ShardsOwned += c.GetShards()

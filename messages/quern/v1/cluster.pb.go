@@ -271,7 +271,9 @@ type ClusterNode struct {
 	// Where its replica leads the store: the nodes whose replicas lack many commits.
 	ReplicasBehind []string `protobuf:"bytes,16,rep,name=replicas_behind,json=replicasBehind,proto3" json:"replicas_behind,omitempty"`
 	// How it came by the shards that it owns, the latest first.
-	Arrivals      []*ShardArrival `protobuf:"bytes,17,rep,name=arrivals,proto3" json:"arrivals,omitempty"`
+	Arrivals []*ShardArrival `protobuf:"bytes,17,rep,name=arrivals,proto3" json:"arrivals,omitempty"`
+	// The node has an access file but did not answer, so access and access_enforced are empty.
+	AccessUnknown bool `protobuf:"varint,18,opt,name=access_unknown,json=accessUnknown,proto3" json:"access_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -423,6 +425,13 @@ func (x *ClusterNode) GetArrivals() []*ShardArrival {
 		return x.Arrivals
 	}
 	return nil
+}
+
+func (x *ClusterNode) GetAccessUnknown() bool {
+	if x != nil {
+		return x.AccessUnknown
+	}
+	return false
 }
 
 // ShardArrival is shards that came to a node together.
@@ -964,7 +973,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\adurable\x18\x03 \x01(\bR\adurable\x12+\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x15.quern.v1.ClusterNodeR\x05nodes\x12!\n" +
 	"\fshards_total\x18\x05 \x01(\rR\vshardsTotal\x12!\n" +
-	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xc6\x04\n" +
+	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xed\x04\n" +
 	"\vClusterNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -984,7 +993,8 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\x12move_pause_longest\x18\x0e \x01(\x01R\x10movePauseLongest\x12\x18\n" +
 	"\areplica\x18\x0f \x01(\tR\areplica\x12'\n" +
 	"\x0freplicas_behind\x18\x10 \x03(\tR\x0ereplicasBehind\x122\n" +
-	"\barrivals\x18\x11 \x03(\v2\x16.quern.v1.ShardArrivalR\barrivals\"a\n" +
+	"\barrivals\x18\x11 \x03(\v2\x16.quern.v1.ShardArrivalR\barrivals\x12%\n" +
+	"\x0eaccess_unknown\x18\x12 \x01(\bR\raccessUnknown\"a\n" +
 	"\fShardArrival\x12\x16\n" +
 	"\x06shards\x18\x01 \x03(\rR\x06shards\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x10\n" +
