@@ -100,7 +100,8 @@ type Registry interface {
 	// reports whether it is. Calling it again is no error.
 	Lead(ctx context.Context, s Session) (bool, error)
 	// PutRecord replaces the record that was read under r.Index. It returns ErrIndexMoved if
-	// the record has changed, or if the session is not the leader's.
+	// the record has changed, or if the session is not the leader's. Any member may call it,
+	// with Table.Leader as the session.
 	PutRecord(ctx context.Context, s Session, r Record) error
 	// PutPlacement replaces the placement that was read under this index, zero for
 	// none, and returns its new index. It returns ErrIndexMoved if the placement

@@ -45,6 +45,8 @@ type Member struct {
 	Protocol uint32
 	// Kinds are those of programs that it serves, separated by commas.
 	Kinds string
+	// Features are those of its release.
+	Features Features
 	// State is the state that it announces; empty counts as Ready.
 	State State
 	// Passing says that its check passed within the TTL. Set by Members, ignored
@@ -117,6 +119,8 @@ type Record struct {
 	// highest that it speaks. The leader raises that of the cluster when all members speak a
 	// higher one. From 2 on all nodes check their callers' rights.
 	Protocol uint32
+	// Features are those that the cluster has used. Every node must have them; see Admit.
+	Features Features
 	// Index changes when the record is written again.
 	Index uint64
 }
@@ -128,8 +132,8 @@ func BaseEpoch(now time.Time, highest uint64) uint64 {
 }
 
 // Fit returns an error that wraps ErrRecord and names the first difference between
-// the cluster's record and a node's. Zero fields of own fit everything; LockDelay
-// and Base are always the cluster's.
+// the cluster's record and a node's. Zero fields of own fit everything; LockDelay,
+// Base and Features are always the cluster's.
 func (r Record) Fit(own Record) error {
 	differ := func(what string, cluster, own any) error {
 		return fmt.Errorf("%w: %s is %v, this node has %v", ErrRecord, what, cluster, own)

@@ -338,15 +338,15 @@ func testRecord(f *fixture) {
 		f.Fatalf("establish: %v", err)
 	}
 	next := r
-	next.Protocol = 2
+	next.Protocol, next.Features = 2, cluster.NewFeatures("tasks", "feeds")
 	f.wantErr("without lead", a.PutRecord(f.ctx(), a.session, next), cluster.ErrIndexMoved)
 	if leads, err := a.Lead(f.ctx(), a.session); !leads || err != nil {
 		f.Fatalf("lead: %v, %v", leads, err)
 	}
 	f.wantErr("by another", b.PutRecord(f.ctx(), b.session, next), cluster.ErrIndexMoved)
 	f.wantErr("by nobody", a.PutRecord(f.ctx(), "", next), cluster.ErrSessionLost)
-	if err := a.PutRecord(f.ctx(), a.session, next); err != nil {
-		f.Fatalf("by the leader: %v", err)
+	if err := b.PutRecord(f.ctx(), f.table(b).Leader, next); err != nil {
+		f.Fatalf("under the leader's session: %v", err)
 	}
 	f.wantErr("under an old index", a.PutRecord(f.ctx(), a.session, r), cluster.ErrIndexMoved)
 	now := f.table(b).Record

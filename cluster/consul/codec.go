@@ -198,6 +198,7 @@ type recordJSON struct {
 	Base        uint64 `json:"base_epoch,string"`
 	// Founders are ids of replicas.
 	Founders []string `json:"founders,omitempty"`
+	Features []string `json:"features,omitempty"`
 }
 
 func encodeRecord(r cluster.Record) ([]byte, error) {
@@ -207,17 +208,25 @@ func encodeRecord(r cluster.Record) ([]byte, error) {
 			founders = append(founders, formatReplicaID(id))
 		}
 	}
+	if r.Features != "" && r.Format == recordFormat {
+		r.Format = featuresFormat
+	}
 	return json.Marshal(recordJSON{ //nolint:wrapcheck // strings and numbers do not fail
 		Format: r.Format, Protocol: r.Protocol, ClusterID: formatID(r.ClusterID), Store: r.Store,
-		Shards: r.Shards, LockDelayMS: r.LockDelay.Milliseconds(), Base: r.Base, Founders: founders,
+		Shards: r.Shards, LockDelayMS: r.LockDelay.Milliseconds(), Base: r.Base, Founders: founders, Features: r.Features.Names(),
 	})
 }
 
 // maxDelayMS keeps the product within a time.Duration.
 const maxDelayMS = int64(cluster.MaxLockDelay / time.Millisecond)
 
-// recordFormat is the highest format that this version knows.
-const recordFormat = 1
+const (
+	// recordFormat is the highest cluster.Record.Format that this version knows.
+	recordFormat = 1
+	// featuresFormat is stored in place of recordFormat if the record has features. Releases that
+	// know nothing of features would ignore their field, but they refuse this format.
+	featuresFormat = 2
+)
 
 // decodeRecord returns an error that wraps cluster.ErrRecord. A record of a newer
 // format is returned as far as it is understood: Record.Fit then names the format.
@@ -233,6 +242,9 @@ func decodeRecord(value []byte) (cluster.Record, error) {
 	r := cluster.Record{
 		ClusterID: id, Store: in.Store, Shards: in.Shards, Base: in.Base, Format: in.Format, Protocol: in.Protocol,
 		LockDelay: time.Duration(min(max(in.LockDelayMS, 0), maxDelayMS+1)) * time.Millisecond,
+	}
+	if r.Features = cluster.NewFeatures(in.Features...); r.Features != "" && r.Format == featuresFormat {
+		r.Format = recordFormat
 	}
 	if r.Format > recordFormat {
 		return r, nil

@@ -91,6 +91,22 @@ func TestRecordValue(t *testing.T) {
 	}
 }
 
+// TestRecordWithFeatures checks that such a record is stored with a format that releases without
+// features refuse.
+func TestRecordWithFeatures(t *testing.T) {
+	t.Parallel()
+	record := cluster.Record{ClusterID: [16]byte{1}, Shards: 64, LockDelay: time.Second, Format: 1, Protocol: 1, Features: "feeds,tasks"}
+	const want = `{"format":2,"protocol":1,"cluster_id":"01000000-0000-0000-0000-000000000000","shards":64,` +
+		`"lock_delay_ms":1000,"base_epoch":"0","features":["feeds","tasks"]}`
+	text, err := encodeRecord(record)
+	if err != nil || string(text) != want {
+		t.Fatalf("written as %s, %v", text, err)
+	}
+	if back, err := decodeRecord(text); err != nil || back != record {
+		t.Errorf("reads as %+v, %v", back, err)
+	}
+}
+
 func TestShardKeys(t *testing.T) {
 	t.Parallel()
 	k := keys("quern/c/")

@@ -6,7 +6,7 @@
 // A cluster NAME uses the service quern-NAME, whose instances are the members with
 // one TTL check each, and these keys:
 //
-//	quern/NAME/record        what all nodes must agree on
+//	quern/NAME/record        what all nodes must agree on, and the features in use
 //	quern/NAME/placement     which shard belongs where, written by the leader
 //	quern/NAME/leader        the leader's lock
 //	quern/NAME/shards/00042  one lock for each shard, with its epoch

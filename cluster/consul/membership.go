@@ -40,6 +40,7 @@ const (
 	metaHTTP        = "http"
 	metaProtocol    = "protocol"
 	metaState       = "state"
+	metaFeatures    = "features"
 	metaKinds       = "kinds" // with the number of the part, from 0 on
 )
 
@@ -107,6 +108,9 @@ func (a *Authority) registration(m cluster.Member) (*api.AgentServiceRegistratio
 	}
 	if m.State != "" {
 		registration.Meta[metaState] = string(m.State)
+	}
+	if m.Features != "" {
+		registration.Meta[metaFeatures] = string(m.Features)
 	}
 	for i, kinds := 0, m.Kinds; kinds != "" && i < maxKindParts; i++ {
 		part := kinds[:min(len(kinds), maxMetaBytes)]
@@ -433,7 +437,7 @@ func member(entry *api.ServiceEntry) (m cluster.Member, ok bool) {
 	return cluster.Member{
 		Name: meta[metaNode], Incarnation: incarnation, HTTP: meta[metaHTTP],
 		Addr:     net.JoinHostPort(entry.Service.Address, strconv.Itoa(entry.Service.Port)),
-		Protocol: uint32(protocol), Kinds: kinds.String(),
+		Protocol: uint32(protocol), Kinds: kinds.String(), Features: cluster.Features(meta[metaFeatures]),
 		State:   cluster.State(meta[metaState]),
 		Passing: passing(entry),
 	}, true

@@ -35,9 +35,11 @@ type testCluster struct {
 	earlier bool
 	// protocol is that of nodes that boot from now on.
 	protocol uint32
-	store    *rows
-	witness  *witness
-	log      *slog.Logger
+	// features are those of nodes that boot from now on, and recorded those that they remember.
+	features, recorded cluster.Features
+	store              *rows
+	witness            *witness
+	log                *slog.Logger
 	// lookEvery is how often the witness looks, beside each time that somebody
 	// begins to serve.
 	lookEvery time.Duration
@@ -90,14 +92,14 @@ func (w *testCluster) boot(name string) *node { w.Helper(); return w.bootAt(name
 func (w *testCluster) bootAt(name, addr string) *node {
 	w.Helper()
 	n := &node{w: w, client: w.consul.Connect(clusterName, 0), store: w.store, member: cluster.Member{
-		Name: name, Incarnation: cluster.NewIncarnation(), Addr: addr, Protocol: w.protocol,
+		Name: name, Incarnation: cluster.NewIncarnation(), Addr: addr, Protocol: w.protocol, Features: w.features,
 	}}
 	if !w.shared {
 		n.store = newRows()
 	}
 	n.shards = &fakeShards{n: n, served: make(map[uint32]controller.Serving), last: make(map[uint32]uint64), confirmed: make(map[uint32]bool), frozen: make(map[uint32]bool)}
 	cfg := controller.Config{
-		Authority: n.client, Member: n.member, Record: cluster.Record{Shards: w.shards, Protocol: w.protocol},
+		Authority: n.client, Member: n.member, Record: cluster.Record{Shards: w.shards, Protocol: w.protocol, Features: w.recorded},
 		Store: n.store, Shards: n.shards, Peers: peers{n}, Shared: w.shared, Witness: w.confirms, Clock: n.clock,
 		Copies:  copies{n},
 		Filling: w.filling,

@@ -44,7 +44,8 @@ type Config struct {
 	// Member is this node. Its State is ignored.
 	Member cluster.Member
 	// Record holds this node's settings: zero fields are open, see
-	// cluster.Record.Fit. LockDelay counts where the record is written anew.
+	// cluster.Record.Fit. LockDelay counts where the record is written anew. Its
+	// Features are those that this node knows to be recorded, from an earlier run.
 	Record cluster.Record
 	// Store raises epochs.
 	Store Store

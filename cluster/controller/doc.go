@@ -91,6 +91,12 @@
 // more. If the cluster's record does not fit, which includes another lock delay, the
 // node owns nothing until the record fits again.
 //
+// # Features
+//
+// [Controller.UseFeature] adds a feature to the cluster's record once all nodes announce it.
+// A node that lacks a recorded feature does not start, and leaves if it runs already.
+// Every node writes the features that it knows of again if the authority loses them.
+//
 // # Stores that are not shared
 //
 // The states in a node's own store are current only if no other node has served the

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -44,6 +45,7 @@ type core struct {
 	placement placementState
 	moves     moves
 	status    nodeStatus
+	features  featureState
 	// dirty says that the view has changed.
 	dirty, fresh bool
 }
@@ -107,6 +109,7 @@ func (c *core) round(ctx context.Context) {
 	c.putOrder(ctx)
 	c.probeMissing(ctx)
 	c.lead(ctx)
+	c.recordFeatures(ctx)
 	c.expireOffers()
 	c.applyPlacement()
 	c.answerOffers()
@@ -121,7 +124,7 @@ func (c *core) round(ctx context.Context) {
 
 // nextRound returns when the next round is due if no event comes.
 func (c *core) nextRound() time.Duration {
-	return min(c.m.Wake(), c.status.announceAt, c.placement.due(), c.moves.due(), c.staleAt())
+	return min(c.m.Wake(), c.status.announceAt, c.placement.due(), c.moves.due(), c.staleAt(), cmp.Or(c.features.retryAt, never))
 }
 
 // do carries out the decisions of the lease machine: calls of the runtime at once,

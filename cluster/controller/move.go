@@ -186,7 +186,7 @@ func (c *core) receiver(shard uint32) (cluster.Member, bool) {
 		return cluster.Member{}, false
 	}
 	for _, m := range c.members.List {
-		if m.Name == name && m.Passing {
+		if m.Name == name && m.Passing && c.admits(&m) {
 			return m, true
 		}
 	}
@@ -196,7 +196,7 @@ func (c *core) receiver(shard uint32) (cluster.Member, bool) {
 // othersReady reports whether another member can take shards.
 func (c *core) othersReady() bool {
 	for _, m := range c.members.List {
-		if m.Passing && m.Name != c.ctl.cfg.Member.Name && (m.State == cluster.Ready || m.State == "") {
+		if m.Passing && m.Name != c.ctl.cfg.Member.Name && (m.State == cluster.Ready || m.State == "") && c.admits(&m) {
 			return true
 		}
 	}
@@ -323,7 +323,9 @@ func (c *core) drained(to cluster.Member, m moving, clean bool) {
 		return
 	}
 	var left lease.Clean
-	if clean && c.serving[m.shard] == m.epoch {
+	// A receiver that lacks a feature must not be told of the free lock. It has to read the table, and
+	// with it the record that keeps it from serving.
+	if clean && c.serving[m.shard] == m.epoch && c.admits(&to) {
 		left = lease.Clean{Receiver: idString(to.Incarnation), Handoff: idString(m.handoff)}
 	}
 	c.do(c.m.GiveUp(c.now(), m.shard, left))

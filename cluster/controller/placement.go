@@ -369,7 +369,7 @@ func (c *core) candidates() []placement.Member {
 	for _, m := range c.members.List {
 		since, sessionless := p.sessionless[m.Incarnation]
 		ended := sessionless && c.now()-since > cluster.SessionTTL/2+c.ctl.cfg.CheckTTL
-		if m.Passing && m.Incarnation != self.Incarnation && !ended {
+		if m.Passing && m.Incarnation != self.Incarnation && !ended && c.admits(&m) {
 			of := candidate(m)
 			of.Cordoned = of.Cordoned || sessionless
 			members = append(members, of)

@@ -60,6 +60,10 @@ func (ctl *Controller) start(ctx, life context.Context) error {
 	if err != nil {
 		return err
 	}
+	record.Features = record.Features.With(ctl.cfg.Record.Features)
+	if err := record.Admit(ctl.cfg.Member.Features); err != nil {
+		return fmt.Errorf("controller: %w", err)
+	}
 	ctl.record = record
 	ctl.epochs.resize(record.Shards)
 	ctl.tableWait.Store(int64(record.LockDelay * 2 / 5))

@@ -34,9 +34,7 @@ func (ctl *Controller) answered() bool {
 }
 
 // leaveShards takes this node out of the cluster, so that others serve its shards.
-func (ctl *Controller) leaveShards(ctx context.Context, session cluster.Session, why error) {
-	ctl.cfg.Logger.ErrorContext(ctx, "the store takes no commits here, this node leaves its shards to others",
-		slog.String("node", ctl.cfg.Member.Name), slog.Any("err", why))
+func (ctl *Controller) leaveShards(ctx context.Context, session cluster.Session) {
 	ctl.events.post(func(c *core) {
 		c.releaseAll()
 		if c.session == session {

@@ -189,8 +189,14 @@ func (c *core) readRecord(r *cluster.Record) {
 		if wrong == nil {
 			c.placement.establish = false
 			c.record = *r
+			c.record.Features = own.Features
+			c.learnFeatures(r.Features)
 			c.do(c.m.Cluster(c.now(), recordID(r), r.Base))
 		}
+	}
+	if lacking := c.record.Admit(c.ctl.cfg.Member.Features); lacking != nil {
+		wrong = lacking
+		c.releaseAll() // It must not serve on without leases either.
 	}
 	c.setRecordErr(wrong)
 }
@@ -257,7 +263,8 @@ func (c *core) readMembers(m cluster.Members) {
 }
 
 // keepSession keeps the member passing and its session alive, and joins again when
-// the session is lost, until ctx ends. While the store fails this node is no member.
+// the session is lost, until ctx ends. While the store fails this node is no member. If it lacks a
+// recorded feature it leaves for good, so that it holds neither locks nor the lead.
 func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session) {
 	ticker := time.NewTicker(ctl.cfg.CheckTTL / 3)
 	defer ticker.Stop()
@@ -267,10 +274,16 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 			return
 		}
 		lost := session // session may have changed when the loop runs this
-		if errors.Is(why, cluster.ErrSessionLost) {
+		switch {
+		case errors.Is(why, cluster.ErrSessionLost):
 			ctl.events.post(func(c *core) { c.sessionLost(lost) })
-		} else {
-			ctl.leaveShards(ctx, lost, why)
+		case errors.Is(why, cluster.ErrRecord):
+			ctl.leaveShards(ctx, lost)
+			return
+		default:
+			ctl.cfg.Logger.ErrorContext(ctx, "the store takes no commits here, this node leaves its shards to others",
+				slog.String("node", ctl.cfg.Member.Name), slog.Any("err", why))
+			ctl.leaveShards(ctx, lost)
 		}
 		if !ctl.awaitStore(ctx) {
 			return
@@ -291,7 +304,7 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 }
 
 // keepAlive renews the session. It returns cluster.ErrSessionLost when that is lost, why the
-// store fails when it does, and nil when ctx ends.
+// store fails when it does, cluster.ErrRecord when this node lacks a feature, and nil when ctx ends.
 func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, due <-chan time.Time) error {
 	var look <-chan time.Time
 	if ctl.cfg.Failing != nil {
@@ -312,6 +325,9 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 				return cluster.ErrSessionLost
 			}
 		case <-due:
+			if err := ctl.View().Record.Admit(ctl.cfg.Member.Features); err != nil {
+				return err //nolint:wrapcheck // it is only classified
+			}
 			attempt, cancel := context.WithTimeout(ctx, ctl.cfg.CheckTTL/3)
 			err := ctl.cfg.Authority.KeepAlive(attempt, session)
 			cancel()

@@ -31,6 +31,8 @@ type Environment struct {
 	Now func() time.Time
 	// Mail has the limits for messages between grains.
 	Mail actors.MailLimits
+	// Features replaces the features of this release.
+	Features cluster.Features
 	// Replica adjusts the options of the replicated store each time they are used.
 	Replica func(*replicated.Options)
 }
@@ -48,6 +50,9 @@ type Authority interface {
 func (e Environment) withDefaults() Environment {
 	if e.FS == nil {
 		e.FS = vfs.Default
+	}
+	if e.Features == "" {
+		e.Features = releaseFeatures()
 	}
 	return e
 }

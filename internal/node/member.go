@@ -77,7 +77,7 @@ func (m *member) record() cluster.Record {
 	case m.node.cfg.Store == StoreReplicated:
 		r.Store = StoreReplicated
 		if m.replica != nil {
-			r.ClusterID, r.Shards = m.node.info.ClusterID, m.node.info.Shards
+			r.ClusterID, r.Shards, r.Features = m.node.info.ClusterID, m.node.info.Shards, m.replica.file.Features
 			for i, id := range m.replica.file.Founders {
 				r.Founders[i] = uint64(id)
 			}
@@ -156,7 +156,7 @@ func (m *member) start(ctx context.Context) error {
 		Authority: m.authority,
 		Member: cluster.Member{
 			Name: n.cfg.Node, Incarnation: n.incarnation, Addr: n.advertised(), HTTP: n.HTTPAddr(), Protocol: n.protocol(),
-			Kinds: strings.Join(n.cfg.kindNames(), ","),
+			Kinds: strings.Join(n.cfg.kindNames(), ","), Features: n.env.Features,
 		},
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
 		Copies: m.copies(), Filling: m.replica != nil, Failing: failing,

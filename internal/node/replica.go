@@ -61,7 +61,10 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 		r.file, err = readReplicaFile(r.fs, r.dir)
 	}
 	if err == nil && has.Store == StoreReplicated {
-		err = r.checkOwner(ctx, replicaID(has.Member))
+		err = cluster.Record{Features: r.file.Features}.Admit(m.node.env.Features)
+		if err == nil {
+			err = r.checkOwner(ctx, replicaID(has.Member))
+		}
 	} else if err == nil {
 		if err = canListen(); err == nil {
 			err = r.begin(ctx, has)
@@ -79,7 +82,7 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 	}
 	r.store.Store(s)
 	if id := replicaID(s.Member()); r.file.ID != id {
-		r.file = replicaFile{ID: id, Founders: r.file.Founders}
+		r.file = replicaFile{ID: id, Founders: r.file.Founders, Features: r.file.Features}
 	}
 	r.file.Made = true
 	m.replica = r
@@ -119,6 +122,9 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	room := &waitingRoom{node: m.node}
 	record, err := controller.Found(ctx, m.authority, m.record(), self, cfg.Logger, func(why string) { room.wait(ctx, why) })
 	room.close(ctx)
+	if err == nil {
+		err = record.Admit(m.node.env.Features)
+	}
 	if err != nil {
 		return fmt.Errorf("quern: cluster %s, data folder %s: %w", cfg.Cluster, r.dir, err)
 	}

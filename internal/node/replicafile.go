@@ -32,6 +32,8 @@ type replicaFile struct {
 	Founders [cluster.MaxFounders]replicaID `json:"founders,omitzero"`
 	// Protocol is the cluster's.
 	Protocol uint32 `json:"protocol,omitempty"`
+	// Features are those that the cluster has recorded.
+	Features cluster.Features `json:"features,omitempty"`
 	// Peers are the replicas of all nodes, by name.
 	Peers map[string]replicaPeer `json:"peers,omitempty"`
 }

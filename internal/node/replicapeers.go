@@ -132,6 +132,9 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	if r.file.Protocol != v.Record.Protocol {
 		r.file.Protocol, news = v.Record.Protocol, true
 	}
+	if all := r.file.Features.With(v.Record.Features); all != r.file.Features {
+		r.file.Features, news = all, true
+	}
 	file := r.file // health checks and dials must not wait for the disk
 	r.mu.Unlock()
 	if !news {

@@ -1,0 +1,147 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+)
+
+// Errors of UseFeature. The caller may retry after both.
+var (
+	// ErrFeatureLacking means that a node lacks the feature, or may lack it. The error names the node.
+	ErrFeatureLacking = errors.New("controller: not all nodes have the feature")
+	// ErrFeaturePending means that the feature is not in the cluster's record yet.
+	ErrFeaturePending = errors.New("controller: the feature is being recorded")
+)
+
+// UseFeature returns nil if the cluster has recorded a feature, so that its stored forms may be
+// written. It never blocks, and in that case it does not allocate.
+//
+// Otherwise, if all nodes have the feature, UseFeature starts one attempt to record it and returns
+// ErrFeaturePending. If not, it returns ErrFeatureLacking and nothing is recorded, not even later.
+func (ctl *Controller) UseFeature(name string) error {
+	v := ctl.View()
+	switch {
+	case !ctl.cfg.Member.Features.Has(name):
+		return fmt.Errorf("%w: %s lacks %s", ErrFeatureLacking, ctl.cfg.Member.Name, name)
+	case v.Record.Features.Has(name):
+		return nil
+	}
+	feature := cluster.NewFeatures(name)
+	if err := v.allHave(feature); err != nil {
+		return err
+	}
+	if !v.Fresh {
+		return fmt.Errorf("%w: %s: %w", ErrFeaturePending, name, ErrNoAuthority)
+	}
+	ctl.events.offer(func(c *core) { c.features.wanted = c.features.wanted.With(feature) })
+	return fmt.Errorf("%w: %s", ErrFeaturePending, name)
+}
+
+// allHave returns nil if every node that the view knows of has the features. That includes nodes
+// that do not pass, since they may be about to come back.
+func (v *View) allHave(features cluster.Features) error {
+	nodes := v.Nodes()
+	if err := allHave(nodes, features); err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(v.Replicas)) {
+		if !slices.ContainsFunc(nodes, func(m cluster.Member) bool { return m.Name == name }) {
+			return fmt.Errorf("%w: %s has a replica and does not run, so it may lack %s: start it, or remove it from the cluster", ErrFeatureLacking, name, features)
+		}
+	}
+	for shard := range v.Shards {
+		// An authority that was emptied does not list all nodes at once, and those serve meanwhile.
+		if v.owners[shard] < 0 {
+			return fmt.Errorf("%w: %s, once the owner of shard %d is known", ErrFeaturePending, features, shard)
+		}
+	}
+	return nil
+}
+
+func allHave(nodes []cluster.Member, features cluster.Features) error {
+	for _, m := range nodes {
+		if lacking := features.Without(m.Features); lacking != "" {
+			return fmt.Errorf("%w: %s lacks %s: upgrade it", ErrFeatureLacking, m.Name, lacking)
+		}
+	}
+	return nil
+}
+
+// featureState is the state of this node's writes of features. The features that are known to be
+// recorded are in core.record, from which none is ever removed.
+type featureState struct {
+	// wanted are the features for which UseFeature has asked since the last round.
+	wanted  cluster.Features
+	writing bool
+	// retryAt is the end of the pause after a write; 0 is unset.
+	retryAt time.Duration
+}
+
+// learnFeatures notes features that the authority has recorded.
+func (c *core) learnFeatures(recorded cluster.Features) {
+	if all := c.record.Features.With(recorded); all != c.record.Features {
+		c.record.Features, c.dirty, c.placement.recompute = all, true, true
+	}
+}
+
+// recordFeatures adds features to the authority's record: the wanted ones, and those that the
+// authority has lost because it was restored, or emptied and then established by another node.
+func (c *core) recordFeatures(ctx context.Context) {
+	f, ctl, read := &c.features, c.ctl, c.table.Record
+	wanted := f.wanted
+	f.wanted, f.retryAt = "", later(f.retryAt, c.now())
+	able := read != nil && c.table.Leader != "" && c.recordErr == nil && !f.writing && f.retryAt == 0
+	if !able || wanted == "" && c.record.Features == read.Features {
+		return
+	}
+	next, leader, added := *read, c.table.Leader, wanted.Without(c.record.Features)
+	if next.Features = c.record.Features.With(added); next.Features == read.Features {
+		return
+	}
+	f.writing = true
+	ctl.running.Go(func() {
+		err := ctl.putFeatures(ctx, leader, next, added)
+		ctl.events.post(func(c *core) {
+			f.writing, f.retryAt = false, c.now()+writeRetry
+			if err != nil {
+				ctl.cfg.Logger.WarnContext(ctx, "recording features failed", slog.String("features", string(next.Features)), slog.Any("err", err))
+				return
+			}
+			ctl.cfg.Logger.InfoContext(ctx, "recorded features, which all nodes must have from now on", slog.String("features", string(next.Features)))
+			c.learnFeatures(next.Features)
+		})
+	})
+}
+
+// putFeatures writes the record. If it adds features, it first checks the members again, because the
+// view may be old. The record's index orders the write, so any node may make it for the leader.
+func (ctl *Controller) putFeatures(ctx context.Context, leader cluster.Session, next cluster.Record, added cluster.Features) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	if added != "" {
+		members, err := ctl.cfg.Authority.Members(ctx, cluster.Watch{})
+		ctl.noteCall("members", err)
+		if err == nil {
+			err = allHave(currentProcesses(supersede(members.List, ctl.self())), added)
+		}
+		if err != nil {
+			return err //nolint:wrapcheck // it names what failed
+		}
+	}
+	err := ctl.cfg.Authority.PutRecord(ctx, leader, next)
+	ctl.noteCall("record", err)
+	return err //nolint:wrapcheck // it names what failed
+}
+
+// admits reports whether a member has all recorded features. A member that lacks one has joined just
+// as the feature was recorded, or while the authority had lost it, and must not get shards.
+func (c *core) admits(m *cluster.Member) bool {
+	return c.record.Features == "" || c.record.Features.Without(m.Features) == ""
+}

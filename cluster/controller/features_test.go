@@ -1,0 +1,241 @@
+package controller_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
+)
+
+const feeds = "feeds"
+
+// startWith starts a node of a release that has these features.
+func (w *testCluster) startWith(name string, features cluster.Features) *node {
+	w.Helper()
+	w.features, w.lookEvery = features, 20*time.Millisecond
+	return w.start(name)
+}
+
+// outsider is a client of the authority that is no member.
+func (w *testCluster) outsider() cluster.Authority { return w.consul.Connect(clusterName, 0) }
+
+func (w *testCluster) wantRecorded(want cluster.Features) {
+	w.Helper()
+	t, err := w.outsider().Table(w.Context(), cluster.Watch{})
+	if err != nil || t.Record == nil || t.Record.Features != want {
+		w.Fatalf("the record is %+v, %v; want the features %q", t.Record, err, want)
+	}
+}
+
+// use retries the first use of feeds, as a client does.
+func (w *testCluster) use(n *node) {
+	w.Helper()
+	for end := w.clock() + time.Second; ; w.run(20 * time.Millisecond) {
+		err := n.controller.UseFeature(feeds)
+		if err == nil {
+			return
+		}
+		if !errors.Is(err, controller.ErrFeaturePending) || w.clock() > end {
+			w.Fatalf("%s cannot use the feature: %v", n.member.Name, err)
+		}
+	}
+}
+
+func (w *testCluster) wantLacking(n *node, who string) {
+	w.Helper()
+	if err := n.controller.UseFeature(feeds); !errors.Is(err, controller.ErrFeatureLacking) || !strings.Contains(err.Error(), ": "+who+" ") {
+		w.Fatalf("the use returned %v, want an error that names %s", err, who)
+	}
+}
+
+func (w *testCluster) wantRefused(name string) {
+	w.Helper()
+	w.features, w.recorded = "", ""
+	if err := w.boot(name).controller.Start(w.Context()); !errors.Is(err, cluster.ErrRecord) || !strings.Contains(err.Error(), feeds) {
+		w.Fatalf("the start of an older release returned %v", err)
+	}
+}
+
+// TestFeatureInRollingUpgrade follows a feature from the first upgraded node to its first use.
+func TestFeatureInRollingUpgrade(t *testing.T) {
+	t.Parallel()
+	for name, confirms := range map[string]bool{"leases": false, "confirmed mode": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			bubble(t, 1, 16, true, func(w *testCluster) {
+				w.confirms = confirms
+				a, b, old := w.startWith("a", "feeds,tasks"), w.startWith("b", "feeds,tasks"), w.startWith("c", "")
+				w.settle(10*time.Second, a, b, old)
+				w.wantLacking(b, "c")
+				w.wantLacking(old, "c")
+				old.kill()
+				w.settle(10*time.Second, a, b)
+				w.wantLacking(b, "c") // It may come back as it was.
+
+				// Neither the upgrade nor the refused uses record anything, so going back works.
+				c := w.startWith("c", feeds)
+				w.settle(10*time.Second, a, b, c)
+				w.wantRecorded("")
+				if err := w.startWith("d", "").leave(w.Context()); err != nil {
+					w.Fatal(err)
+				}
+				w.run(3 * time.Second)
+				w.settle(10*time.Second, a, b, c)
+
+				w.gap()
+				w.use(b) // a leads
+				w.wantRecorded(feeds)
+				w.run(5 * time.Second)
+				if gap := w.gap(); gap > 20*time.Millisecond {
+					w.Errorf("recording left a shard unserved for %v", gap)
+				}
+				w.wantRefused("d")
+				w.consul.Stop()
+				w.run(5 * time.Second)
+				if err := c.controller.UseFeature(feeds); err != nil {
+					w.Errorf("a recorded feature needs the authority: %v", err)
+				}
+			})
+		})
+	}
+}
+
+// TestFeatureWaitsForReplicas checks that a node which is not even listed counts while it has a replica.
+func TestFeatureWaitsForReplicas(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		a := w.startWith("a", feeds)
+		put := func(r cluster.Replica) {
+			if err := w.outsider().PutReplica(w.Context(), "b", r); err != nil {
+				w.Fatal(err)
+			}
+			w.run(100 * time.Millisecond)
+		}
+		w.settle(10*time.Second, a)
+		put(cluster.Replica{ID: 2, Addr: "b:1"})
+		w.wantLacking(a, "b")
+		put(cluster.Replica{})
+		w.use(a)
+	})
+}
+
+// TestFeatureWaitsForUnlistedOwner checks that an older node counts while it serves shards without an
+// authority that has forgotten it.
+func TestFeatureWaitsForUnlistedOwner(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		w.confirms = true
+		a, old := w.startWith("a", feeds), w.startWith("b", "")
+		w.settle(10*time.Second, a, old)
+		old.client.Cut()
+		w.consul.Empty()
+		for range 100 {
+			w.run(100 * time.Millisecond)
+			w.wantLacking(a, "b")
+		}
+	})
+}
+
+// TestFeatureIsNotForgotten checks that nodes record a feature again when the authority has lost it.
+func TestFeatureIsNotForgotten(t *testing.T) {
+	t.Parallel()
+	for _, how := range []string{"emptied", "restored", "restored while all were down"} {
+		t.Run(how, func(t *testing.T) {
+			t.Parallel()
+			bubble(t, 1, 16, true, func(w *testCluster) {
+				a, b := w.startWith("a", feeds), w.startWith("b", feeds)
+				w.settle(10*time.Second, a, b)
+				snapshot := w.consul.Snapshot()
+				w.use(b)
+				w.run(100 * time.Millisecond)
+				b.kill() // a has never used the feature.
+				switch how {
+				case "emptied":
+					w.consul.Empty()
+				case "restored":
+					w.consul.Restore(snapshot)
+				default:
+					a.kill()
+					w.consul.Restore(snapshot)
+					w.recorded = feeds
+					a = w.startWith("a", feeds)
+				}
+				for range 30 {
+					w.run(100 * time.Millisecond)
+					if err := a.controller.UseFeature(feeds); err != nil {
+						w.Fatal(err)
+					}
+				}
+				w.wantRecorded(feeds)
+				w.wantRefused("c")
+			})
+		})
+	}
+}
+
+// slowRecord delays writes of the record until its channel is closed.
+type slowRecord struct {
+	cluster.Authority
+
+	proceed <-chan struct{}
+}
+
+func (a slowRecord) PutRecord(ctx context.Context, s cluster.Session, r cluster.Record) error {
+	<-a.proceed
+	return a.Authority.PutRecord(context.WithoutCancel(ctx), s, r)
+}
+
+// TestOlderNodeJoinsWhileFeatureIsRecorded lets a node join after the members were checked and before
+// the record is written. It stops serving, and the others take its shards.
+func TestOlderNodeJoinsWhileFeatureIsRecorded(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		proceed := make(chan struct{})
+		w.confirms = true
+		w.authority = func(a cluster.Authority) cluster.Authority { return slowRecord{a, proceed} }
+		a := w.startWith("a", feeds)
+		w.settle(10*time.Second, a)
+		if err := a.controller.UseFeature(feeds); !errors.Is(err, controller.ErrFeaturePending) {
+			w.Error(err)
+		}
+		w.run(100 * time.Millisecond)
+		old := w.startWith("b", "")
+		w.run(time.Second)
+		had := old.count()
+		close(proceed)
+		w.run(20 * time.Millisecond)
+		w.wantRecorded(feeds)
+		if err := old.controller.View().Err; had == 0 || old.count() != 0 || !errors.Is(err, cluster.ErrRecord) {
+			w.Errorf("the older node served %d shards, serves %d, and has the error %v", had, old.count(), err)
+		}
+		w.settle(5*time.Second, a)
+		w.run(5 * time.Second)
+		if nodes := a.controller.View().Nodes(); len(nodes) != 1 {
+			w.Errorf("the members are %+v", nodes)
+		}
+		if err := old.leave(w.Context()); err != nil {
+			w.Error(err)
+		}
+	})
+}
+
+// TestMemberWithoutFeatureGetsNoShards covers releases that stay members although they cannot read
+// the record.
+func TestMemberWithoutFeatureGetsNoShards(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		a := w.startWith("a", feeds)
+		w.settle(10*time.Second, a)
+		w.use(a)
+		old := cluster.Member{Name: "b", Incarnation: cluster.NewIncarnation(), Addr: "b:1", Protocol: 1}
+		if _, err := w.consul.Connect(clusterName, time.Minute).Join(w.Context(), old, cluster.DefaultLockDelay); err != nil {
+			w.Fatal(err)
+		}
+		w.run(10 * time.Second)
+		w.settle(0, a)
+	})
+}

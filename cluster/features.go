@@ -1,0 +1,55 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Features is a set of features: their names in ascending order, separated by commas. A feature is
+// a stored form that earlier releases cannot handle. The set is a string so that Member and Record
+// are comparable; the zero value is empty.
+type Features string
+
+// NewFeatures returns the set of these names, which must not contain commas.
+func NewFeatures(names ...string) Features {
+	names = slices.DeleteFunc(slices.Sorted(slices.Values(names)), func(name string) bool { return name == "" })
+	return Features(strings.Join(slices.Compact(names), ","))
+}
+
+// Names returns the names of the features.
+func (f Features) Names() []string {
+	if f == "" {
+		return nil
+	}
+	return strings.Split(string(f), ",")
+}
+
+// Has reports whether the set contains a feature. It does not allocate.
+func (f Features) Has(name string) bool {
+	for have := range strings.SplitSeq(string(f), ",") {
+		if have == name {
+			return name != ""
+		}
+	}
+	return false
+}
+
+// With returns the union of both sets.
+func (f Features) With(other Features) Features {
+	return NewFeatures(append(f.Names(), other.Names()...)...)
+}
+
+// Without returns the features of f that other lacks.
+func (f Features) Without(other Features) Features {
+	return NewFeatures(slices.DeleteFunc(f.Names(), other.Has)...)
+}
+
+// Admit returns an error that wraps ErrRecord if the cluster uses a feature that is not among those
+// of a node.
+func (r Record) Admit(node Features) error {
+	if lacking := r.Features.Without(node); lacking != "" {
+		return fmt.Errorf("%w: the cluster uses features that this release lacks (%s): start a newer release", ErrRecord, lacking)
+	}
+	return nil
+}

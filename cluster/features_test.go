@@ -1,0 +1,29 @@
+package cluster_test
+
+import (
+	"testing"
+
+	"github.com/quern-io/quern/cluster"
+)
+
+func TestFeatures(t *testing.T) { //nolint:paralleltest // it counts allocations
+	f := cluster.NewFeatures("tasks", "", "feeds", "tasks")
+	for got, want := range map[*cluster.Features]cluster.Features{
+		&f:                             "feeds,tasks",
+		new(f.With("feeds,tables")):    "feeds,tables,tasks",
+		new(f.Without("feeds,tables")): "tasks",
+		new(f.Without(f)):              "",
+	} {
+		if *got != want {
+			t.Errorf("got %q, want %q", *got, want)
+		}
+	}
+	for name, want := range map[string]bool{"feeds": true, "tasks": true, "feed": false, "feeds,tasks": false, "": false} {
+		if f.Has(name) != want {
+			t.Errorf("Has(%q) is %v", name, !want)
+		}
+	}
+	if n := testing.AllocsPerRun(10, func() { f.Has("tasks") }); n != 0 {
+		t.Errorf("Has allocates %v times", n)
+	}
+}

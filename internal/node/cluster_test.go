@@ -1,0 +1,181 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/clustertest"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/memnet"
+)
+
+// members is a cluster of whole nodes in a bubble.
+type members struct {
+	*testing.T
+
+	store   string
+	began   time.Time
+	consul  *clustertest.FakeConsul
+	network *memnet.Network
+	disks   [4]vfs.FS // by the number of the node
+}
+
+// process is one run of a node.
+type process struct {
+	*node.Node
+
+	host   *memnet.Host
+	client *clustertest.Client
+}
+
+func inMembers(t *testing.T, store string, test func(w *members)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		w := &members{T: t, store: store, began: time.Now(), consul: clustertest.New(), network: memnet.New(1, time.Millisecond)}
+		w.consul.Latency = time.Millisecond
+		for i := range w.disks {
+			w.disks[i] = vfs.NewMem()
+		}
+		t.Cleanup(func() { w.pass(time.Minute) })
+		test(w)
+	})
+}
+
+func (w *members) pass(d time.Duration) { time.Sleep(d) } //nolint:forbidigo // in a bubble
+
+// open starts the node with this number as a release that has the features.
+func (w *members) open(number int, features cluster.Features) (*process, error) {
+	ip := fmt.Sprint("10.0.0.", number)
+	p := &process{host: w.network.Host(ip), client: w.consul.Connect("c", 0)}
+	var err error
+	p.Node, err = node.OpenIn(w.Context(), node.Config{
+		Node: fmt.Sprint("n", number), Cluster: "c", Consul: "127.0.0.1:1", Store: w.store, DataDir: "data", Listen: ip + ":7411", Shards: 4, MinFreeBytes: -1,
+	}, node.Environment{
+		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features,
+		SinceBoot: func() time.Duration { return time.Since(w.began) },
+	})
+	if err == nil {
+		w.Cleanup(p.kill)
+	}
+	return p, err
+}
+
+// openAll starts the nodes 1, 2 and so on together, each with its features.
+func (w *members) openAll(features ...cluster.Features) []*process {
+	w.Helper()
+	all, errs := make([]*process, len(features)), make([]error, len(features))
+	var opening sync.WaitGroup
+	for i := range all {
+		opening.Go(func() { all[i], errs[i] = w.open(i+1, features[i]) })
+	}
+	opening.Wait()
+	if err := errors.Join(errs...); err != nil {
+		w.Fatal(err)
+	}
+	w.pass(5 * time.Second)
+	return all
+}
+
+// kill ends the process without a word to Consul or to other nodes.
+func (p *process) kill() {
+	p.client.Cut()
+	p.host.Kill()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_ = p.Close(ctx)
+}
+
+// TestRestartBesideRestoredProcess checks that a node which finds its ended process listed at its own
+// address starts at once, and that status and drain mean the running process.
+func TestRestartBesideRestoredProcess(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreMemory, func(w *members) {
+		all := w.openAll("", "")
+		snapshot := w.consul.Snapshot()
+		all[1].kill()
+		w.pass(5 * time.Second)
+		w.consul.RestoreWithMembers(snapshot)
+		began := time.Now()
+		if _, err := w.open(2, ""); err != nil || time.Since(began) > time.Second {
+			w.Fatalf("the start returned %v after %v", err, time.Since(began))
+		}
+		w.pass(time.Second)
+		ctx, cancel := context.WithTimeout(w.Context(), time.Second)
+		defer cancel()
+		if err := all[0].SetNodeState(ctx, "n2", "draining"); err != nil {
+			w.Error(err)
+		}
+		status, _ := all[0].Status(w.Context())
+		if nodes := status.GetNodes(); len(nodes) != 2 || nodes[1].GetState() != "draining" || nodes[1].GetShards() != 0 {
+			w.Errorf("the nodes are %v", nodes)
+		}
+	})
+}
+
+// TestReplicasRememberFeatures takes a replicated cluster through an upgrade, and then lets Consul lose
+// everything while no node runs.
+func TestReplicasRememberFeatures(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		const feeds = "feeds"
+		wantRetryable := func(err error, reason failure.Reason, text string) {
+			w.Helper()
+			if !errors.Is(err, reason) || !reason.Retryable() || !strings.Contains(err.Error(), text) {
+				w.Fatalf("the use returned %v, want %v about %q", err, reason, text)
+			}
+		}
+		wantRefused := func() {
+			w.Helper()
+			if _, err := w.open(3, ""); !errors.Is(err, cluster.ErrRecord) || !strings.Contains(err.Error(), feeds) {
+				w.Fatalf("the start of an older release returned %v", err)
+			}
+		}
+		all := w.openAll(feeds, feeds, "")
+		wantRetryable(all[0].UseFeature(feeds), failure.StateTooNew, "n3 lacks feeds")
+		all[2].kill()
+		var err error
+		if all[2], err = w.open(3, feeds); err != nil {
+			w.Fatal(err)
+		}
+		w.pass(10 * time.Second)
+		wantRetryable(all[0].UseFeature(feeds), failure.StoreUnavailable, "being recorded")
+		w.pass(100 * time.Millisecond)
+		for _, p := range all {
+			if err := p.UseFeature(feeds); err != nil {
+				w.Error(err)
+			}
+		}
+		for _, p := range all {
+			p.kill()
+		}
+
+		w.consul.Empty()
+		wantRefused() // by its data directory
+		w.openAll(feeds, feeds)
+		w.disks[3] = vfs.NewMem()
+		wantRefused() // by the record
+	})
+}
+
+// TestSingleNodeUsesItsFeatures checks that a node without Consul has nobody to wait for.
+func TestSingleNodeUsesItsFeatures(t *testing.T) {
+	t.Parallel()
+	n, err := node.OpenIn(t.Context(), node.Config{Store: node.StoreMemory}, node.Environment{Features: "feeds"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = n.Close(t.Context()) }()
+	if has, lacks := n.UseFeature("feeds"), n.UseFeature("tasks"); has != nil || !errors.Is(lacks, failure.StateTooNew) {
+		t.Errorf("a feature that it has: %v; one that it lacks: %v", has, lacks)
+	}
+}

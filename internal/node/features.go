@@ -1,0 +1,41 @@
+package node
+
+import (
+	"errors"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
+	"github.com/quern-io/quern/failure"
+)
+
+// releaseFeatures returns the features of this release; see docs/adr/0037-features.md. A name stays
+// here for good, because clusters that have recorded it refuse nodes without it.
+func releaseFeatures() cluster.Features { return cluster.NewFeatures() }
+
+// UseFeature returns nil if the stored forms of a feature may be written. It never blocks, and is
+// cheap enough to be called before each such write.
+//
+// It fails with STATE_TOO_NEW while a node lacks the feature, and with STORE_UNAVAILABLE until the
+// cluster has recorded it, which the first call starts. Both are retryable. A node without Consul
+// records nothing, and may use every feature that it has.
+func (n *Node) UseFeature(name string) error {
+	if !n.env.Features.Has(name) {
+		return failure.New(failure.StateTooNew, "the node %s lacks the feature %s: upgrade it", n.cfg.Node, name)
+	}
+	if n.member == nil {
+		return nil
+	}
+	err := controller.ErrFeaturePending
+	if ctl := n.member.controller.Load(); ctl != nil {
+		err = ctl.UseFeature(name)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, controller.ErrFeatureLacking):
+		return failure.Wrap(err, failure.StateTooNew, "%v", err).After(time.Second)
+	default:
+		return failure.Wrap(err, failure.StoreUnavailable, "%v", err).After(50 * time.Millisecond)
+	}
+}
