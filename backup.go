@@ -28,8 +28,8 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 
 // RestoreData makes a data folder of a backup, or of the newest one in a folder. It first reads
 // all of it, and names what is damaged. The data folder must be new or empty. Epochs, and with
-// them fencing tokens and versions, go on above all that the lost store can have reached.
-// Grains are paused until [Node.ResumeGrains].
+// them fencing tokens and versions, go on above all that the lost store can have reached; for that
+// it waits 3 s and relies on the clock, as docs/backup.md describes. Grains are paused until [Node.ResumeGrains].
 //
 // Where from and data are the folder of a node whose cluster has lost most copies of its store, a
 // new store begins there with what this node had. It may lack what was acknowledged last.

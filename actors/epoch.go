@@ -161,15 +161,3 @@ func (r *Runtime) RaiseEpochs(why error) {
 		s.box.post(func() { s.reload(err) })
 	}
 }
-
-// epochMargin is how far clocks may be apart, and by how many epochs a store may have run
-// ahead of them: a day, in seconds.
-const epochMargin = 24 * 60 * 60
-
-// EpochBeyond returns an epoch that no other copy of a store has reached by now, which had the
-// given epoch at that time. A node begins with the time of day in seconds (cluster.BaseEpoch),
-// or one above the last epoch. So an epoch rises by less than one a second, over the years.
-func EpochBeyond(epoch uint64, at, now time.Time) uint64 {
-	passed := max(0, int64(now.Sub(at)/time.Second))
-	return max(epoch+uint64(passed), uint64(max(0, now.Unix()))) + epochMargin
-}

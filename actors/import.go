@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
@@ -218,27 +219,6 @@ func (s *shard) importMessages(g *grain, messages []*storev1.MessageRecord) {
 	}
 }
 
-const (
-	// importMargin is how far above what an import asks for the epoch rises, so that it need
-	// not again when the import is repeated.
-	importMargin = epochMargin / 2
-	// highestImport leaves room for those to come: epochs have 32 bits.
-	highestImport = math.MaxUint32 - 1<<24
-)
-
-// epochFor returns an epoch beyond all that those can have reached who have exported something.
-func epochFor(q interface {
-	GetEpoch() uint64
-	GetAtMs() int64
-}, now time.Time,
-) uint64 {
-	at := now
-	if q.GetAtMs() > 0 {
-		at = time.UnixMilli(q.GetAtMs())
-	}
-	return min(EpochBeyond(q.GetEpoch(), at, now), math.MaxUint32)
-}
-
 // awaitsImport reports whether an import has to wait for a higher epoch of its shard, or was
 // refused. What the shard gives later, and what whoever the keys come from still gives, is then
 // below what it gives next.
@@ -254,16 +234,23 @@ func (s *shard) awaitsImport(c *call) bool {
 	if q.GetEpoch() == 0 {
 		return false
 	}
-	needed := epochFor(q, time.UnixMilli(s.now())) - importMargin
-	switch {
-	case s.epoch.Load() > needed:
+	now, current := time.UnixMilli(s.now()), s.epoch.Load()
+	if err := checkExportEpoch(q.GetEpoch(), s.rt.HighestEpoch(), now); err != nil {
+		c.complete(err)
+		return true
+	}
+	switch needed := importEpoch(q, current, s.rt.gated, now); {
+	case needed == current:
+		if len(q.GetKeys()) == 0 {
+			s.gate.forced, s.needsFlush = true, true // records the time of a new epoch, from which a restore computes the lead
+		}
 		return false
-	case q.GetEpoch() > highestImport || needed > highestImport:
-		c.complete(failure.New(failure.InvalidField, "the epoch %d is none of a cluster", q.GetEpoch()))
 	case s.term != nil && !s.rt.gated:
-		c.complete(failure.New(failure.ConditionFailed, "this cluster keeps its states in memory and was started before the export, so that versions and tokens would go back: start it anew"))
+		c.complete(failure.New(failure.ConditionFailed,
+			"this cluster keeps its states in memory and cannot raise its epoch %d above the export's %d, so versions and tokens would go back: start a new cluster after %s",
+			current, q.GetEpoch(), time.Unix(int64(needed), 0).UTC().Format(time.RFC3339))) //nolint:gosec // checked above
 	default:
-		s.nextEpoch = needed + importMargin
+		s.nextEpoch = needed
 		s.needsFlush = true
 		s.wait(&s.held, c)
 	}
@@ -281,14 +268,19 @@ func (s *shard) raiseForImport() {
 	s.reload(failure.New(failure.OutcomeUnknown, "the shard's epoch rises for an import; the operation perhaps happened"))
 }
 
-// CompareKeys tells what an import of the same keys would find. It fails with UNKNOWN_KIND
-// and STORE_UNAVAILABLE.
+// CompareKeys tells what an import of the same keys would find. It fails with UNKNOWN_KIND,
+// STORE_UNAVAILABLE, and INVALID_FIELD if an import would refuse the epoch.
 func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
 	index, records := r.kindOf(q.GetKind()), q.GetKeys()
 	if index < 0 {
 		return nil, r.unknownKind(q.GetKind())
 	}
-	next := max(r.HighestEpoch(), epochFor(q, time.Now())) << epochShift
+	now, highest := clock.TimeOfDay(time.Now()), r.HighestEpoch()
+	if err := checkExportEpoch(q.GetEpoch(), highest, now); err != nil {
+		return nil, err
+	}
+	// The epoch may have risen during the export, which only the file's last line tells.
+	next := min(max(highest, q.GetEpoch(), clockEpoch(now))+importLead, math.MaxUint32) << epochShift
 	if r.stopping.Load() {
 		return nil, errStopping
 	}

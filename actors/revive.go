@@ -5,15 +5,23 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/quern-io/quern/storage"
 )
 
+// ReviveDelay is how long a store stays closed after [Revive]. Each second makes room for one
+// epoch: that of Revive, that of the first start, and one for an early change of owner.
+const ReviveDelay = 3 * time.Second
+
 // Revive prepares a store that has gone back, as to a backup, for its next node. Each shard
 // gets an epoch that the store has not reached before ([EpochBeyond]), so that all versions,
 // fencing tokens and routes that anybody still has are below those to come. Its grains are
-// paused. No node may have the store open. Where Revive fails, it can be run again.
+// paused. No node may have the store open. If Revive fails, it can be run again.
+//
+// The new epoch is just above the highest one that any store may use at this time. The caller
+// must keep the store closed for [ReviveDelay], so that the next restore gets a higher one.
 func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 	shards := store.Info().Shards
 	requests := make([]storage.Raise, shards)
@@ -39,6 +47,9 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 		at = now
 	}
 	epoch := EpochBeyond(highest, at, now)
+	if epoch >= math.MaxUint32 {
+		return fmt.Errorf("actors: the store needs epoch %d, limit %d", epoch, uint32(math.MaxUint32-1))
+	}
 	if rows, err = raise(epoch); err != nil {
 		return err
 	}
@@ -48,7 +59,8 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 		if !r.OK {
 			return fmt.Errorf("actors: shard %d has epoch %d, not %d: a node uses the store", i, r.Epoch, epoch)
 		}
-		batches[i] = storage.Batch{Shard: requests[i].Shard, Epoch: epoch, Time: r.Time, Records: []storage.Record{paused}}
+		// The time tells the next restore how far this epoch was ahead of the clock.
+		batches[i] = storage.Batch{Shard: requests[i].Shard, Epoch: epoch, Time: max(r.Time, now.UnixMilli()), Records: []storage.Record{paused}}
 	}
 	for i, v := range store.Commit(ctx, batches) {
 		if v.Status != storage.Done {

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"compress/gzip"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -114,7 +115,7 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 			if err != nil {
 				return keys, err //nolint:wrapcheck // a *failure.Error says it all
 			}
-			if now := (keyfile.Header{Epoch: page.GetEpoch(), Time: time.Now()}); head.Epoch == 0 {
+			if now := (keyfile.Header{Epoch: page.GetEpoch(), Time: time.Now(), Store: hex.EncodeToString(page.GetStoreId())}); head.Epoch == 0 {
 				head = now
 				line = keyfile.AppendHeader(line[:0], head)
 			} else {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -82,6 +83,7 @@ type importer struct {
 	shown          *progress
 	flight         chan error // the end of the last batch; nil where none is under way
 	head           keyfile.Header
+	keepEpochs     bool // the file is this store's own export, and changes no state
 	kinds          []string
 	first          string // key of the first kind
 	found, written imported
@@ -235,6 +237,20 @@ func (i *importer) compare(ctx context.Context) error {
 		return failure.New(failure.ConditionFailed, "%d of %d keys are there with another content, such as %s; --overwrite replaces them",
 			i.found.Kept, i.found.total(), strings.Join(i.differ, ", "))
 	}
+	return i.compareEpoch(ctx)
+}
+
+// compareEpoch has the node check the file's highest epoch, which may stand in its last line, and
+// decides whether epochs must rise. Only the store's own export needs no new ones: the export of
+// another store may change no key and still stand for the tokens of locks that are free.
+func (i *importer) compareEpoch(ctx context.Context) error {
+	a, err := i.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: handles.KindLock, Epoch: i.head.Epoch})
+	if err != nil {
+		return err //nolint:wrapcheck // a *failure.Error says it all
+	}
+	// A restored copy has the same id, but a higher epoch.
+	own := i.head.Store != "" && i.head.Store == hex.EncodeToString(a.GetStoreId()) && i.head.Epoch <= a.GetEpoch()
+	i.keepEpochs = own && i.found.Added+i.found.Kept == 0
 	return nil
 }
 
@@ -313,7 +329,7 @@ func (i *importer) write(ctx context.Context) error {
 // operation returns an import of keys of one shard.
 func (i *importer) operation(b *importBatch, key string) *handles.Operation {
 	q := &quernv1.TransferServiceImportRequest{Key: key, Kind: b.kind, Keys: b.keys, Overwrite: i.Overwrite}
-	if b.head.Epoch > 0 {
+	if b.head.Epoch > 0 && !i.keepEpochs {
 		q.Epoch, q.AtMs = b.head.Epoch, max(b.head.Time.UnixMilli(), 0)
 	}
 	return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
@@ -406,7 +422,7 @@ func (i *importer) pause(ctx context.Context) error {
 // no key is written: fencing tokens are of locks that are perhaps free. Each shard gets a key
 // that begins as the first one does, which whoever has a right to a prefix may write.
 func (i *importer) raiseEpochs(ctx context.Context) error {
-	if i.head.Epoch == 0 {
+	if i.head.Epoch == 0 || i.keepEpochs {
 		return nil
 	}
 	like := &importBatch{kind: handles.KindLock, head: i.head}

@@ -215,7 +215,16 @@ func (r *Reader) mark() error {
 	case version > Version:
 		return fmt.Errorf("the file has version %d of the format, this program reads up to %d: use a later one", version, Version)
 	}
-	r.inside, r.begun = true, true
+	var state struct{ Store string }
+	if m.state != nil {
+		if err := json.Unmarshal(m.state, &state); err != nil {
+			return fmt.Errorf("state: %w", err)
+		}
+	}
+	if r.begun && r.Header.Store != state.Store {
+		state.Store = ""
+	}
+	r.Header.Store, r.inside, r.begun = state.Store, true, true
 	return nil
 }
 

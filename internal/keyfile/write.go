@@ -25,6 +25,9 @@ type Header struct {
 	// Epoch is the highest one of the shards that the keys come from, Time when they had it.
 	Epoch uint64
 	Time  time.Time
+	// Store is the id of the store that the keys come from, in hexadecimal. It is empty if the
+	// file names no store, or several.
+	Store string
 }
 
 // AppendHeader appends the first line.
@@ -33,6 +36,9 @@ func AppendHeader(b []byte, h Header) []byte {
 	b = strconv.AppendInt(b, Version, 10)
 	b = appendUint(append(b, `,"epoch":`...), h.Epoch)
 	b = appendTime(append(b, `,"time":`...), h.Time.UnixMilli())
+	if h.Store != "" {
+		b = append(appendString(append(b, `,"state":{"store":`...), h.Store), '}')
+	}
 	return append(b, "}\n"...)
 }
 

@@ -100,8 +100,17 @@ func sameDir(a, b string) bool {
 	return a == b || errA == nil && errB == nil && os.SameFile(one, other)
 }
 
+// revive prepares a restored store, and returns when a node may open it.
 func revive(ctx context.Context, s storage.Store) error {
-	return actors.Revive(ctx, s, clock.TimeOfDay(time.Now())) //nolint:wrapcheck // says all there is to say
+	if err := actors.Revive(ctx, s, clock.TimeOfDay(time.Now())); err != nil {
+		return err //nolint:wrapcheck // says all there is to say
+	}
+	select {
+	case <-time.After(actors.ReviveDelay):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // RestoredPostgres prepares a schema that PostgreSQL's own tools have restored; see

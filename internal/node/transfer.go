@@ -24,7 +24,7 @@ func (n *Node) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExport
 	}
 	out, err := n.runtime.ExportKeys(ctx, in)
 	if err == nil {
-		out.Epoch = n.highestEpoch()
+		out.Epoch, out.StoreId = n.highestEpoch(), slices.Clone(n.info.ClusterID[:])
 	}
 	return out, err //nolint:wrapcheck // a *failure.Error, or the context's
 }
@@ -62,8 +62,12 @@ func (n *Node) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompa
 		return nil, failure.New(failure.InvalidField, "%d keys are too many, at most %d are taken", len(in.GetKeys()), MaxPage)
 	}
 	out, err := n.runtime.CompareKeys(ctx, in)
-	if err != nil || n.member == nil || !slices.Contains(n.cfg.kindNames(), in.GetKind()) {
-		return out, err //nolint:wrapcheck // a *failure.Error, or the context's
+	if err != nil {
+		return nil, err //nolint:wrapcheck // a *failure.Error, or the context's
+	}
+	out.Epoch, out.StoreId = n.highestEpoch(), slices.Clone(n.info.ClusterID[:])
+	if n.member == nil || !slices.Contains(n.cfg.kindNames(), in.GetKind()) {
+		return out, nil
 	}
 	for _, m := range n.member.seen().Members {
 		if m.Passing && !slices.Contains(strings.Split(m.Kinds, ","), in.GetKind()) {

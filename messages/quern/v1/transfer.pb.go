@@ -334,7 +334,9 @@ type TransferServiceExportResponse struct {
 	// Grains of this kind could get messages while the page was read.
 	Delivering bool `protobuf:"varint,5,opt,name=delivering,proto3" json:"delivering,omitempty"`
 	// Where it was asked for: about how many keys with a state the kind has.
-	Count         uint64 `protobuf:"varint,6,opt,name=count,proto3" json:"count,omitempty"`
+	Count uint64 `protobuf:"varint,6,opt,name=count,proto3" json:"count,omitempty"`
+	// The id of the store.
+	StoreId       []byte `protobuf:"bytes,7,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -411,6 +413,13 @@ func (x *TransferServiceExportResponse) GetCount() uint64 {
 	return 0
 }
 
+func (x *TransferServiceExportResponse) GetStoreId() []byte {
+	if x != nil {
+		return x.StoreId
+	}
+	return nil
+}
+
 type TransferServiceCompareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -484,8 +493,12 @@ func (x *TransferServiceCompareRequest) GetAtMs() int64 {
 type TransferServiceCompareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Of each key of the request, in its order.
-	Outcomes      []KeyOutcome      `protobuf:"varint,1,rep,packed,name=outcomes,proto3,enum=quern.v1.KeyOutcome" json:"outcomes,omitempty"`
-	Failures      []*AddManyFailure `protobuf:"bytes,2,rep,name=failures,proto3" json:"failures,omitempty"`
+	Outcomes []KeyOutcome      `protobuf:"varint,1,rep,packed,name=outcomes,proto3,enum=quern.v1.KeyOutcome" json:"outcomes,omitempty"`
+	Failures []*AddManyFailure `protobuf:"bytes,2,rep,name=failures,proto3" json:"failures,omitempty"`
+	// The id of the store and the highest epoch of any shard, by which an import recognizes the
+	// store's own export.
+	StoreId       []byte `protobuf:"bytes,3,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
+	Epoch         uint64 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -534,6 +547,20 @@ func (x *TransferServiceCompareResponse) GetFailures() []*AddManyFailure {
 	return nil
 }
 
+func (x *TransferServiceCompareResponse) GetStoreId() []byte {
+	if x != nil {
+		return x.StoreId
+	}
+	return nil
+}
+
+func (x *TransferServiceCompareResponse) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 type TransferServiceImportRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Any key of the shard that all keys are of.
@@ -544,8 +571,9 @@ type TransferServiceImportRequest struct {
 	// Whether what is there with another content is replaced.
 	Overwrite bool `protobuf:"varint,4,opt,name=overwrite,proto3" json:"overwrite,omitempty"`
 	// The highest epoch of the shards that the keys come from, and when they had it, in Unix
-	// milliseconds. The shard's own is above it, and above what they can have reached since,
-	// before anything is written: so versions and fencing tokens do not go back. 0 is none.
+	// milliseconds. The shard's own epoch rises above it before anything is written, so that
+	// versions and fencing tokens do not go back. 0 is none. An epoch that is more than 100 days
+	// ahead of the clock is refused.
 	Epoch         uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	AtMs          int64  `protobuf:"varint,6,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -700,7 +728,7 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\bR\x05count\"\xbc\x01\n" +
+	"\x05count\x18\x05 \x01(\bR\x05count\"\xd7\x01\n" +
 	"\x1dTransferServiceExportResponse\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x12\n" +
@@ -709,15 +737,18 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\n" +
 	"delivering\x18\x05 \x01(\bR\n" +
 	"delivering\x12\x14\n" +
-	"\x05count\x18\x06 \x01(\x04R\x05count\"\x87\x01\n" +
+	"\x05count\x18\x06 \x01(\x04R\x05count\x12\x19\n" +
+	"\bstore_id\x18\a \x01(\fR\astoreId\"\x87\x01\n" +
 	"\x1dTransferServiceCompareRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x13\n" +
-	"\x05at_ms\x18\x04 \x01(\x03R\x04atMs\"\x88\x01\n" +
+	"\x05at_ms\x18\x04 \x01(\x03R\x04atMs\"\xb9\x01\n" +
 	"\x1eTransferServiceCompareResponse\x120\n" +
 	"\boutcomes\x18\x01 \x03(\x0e2\x14.quern.v1.KeyOutcomeR\boutcomes\x124\n" +
-	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures\"\xb6\x01\n" +
+	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures\x12\x19\n" +
+	"\bstore_id\x18\x03 \x01(\fR\astoreId\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\"\xb6\x01\n" +
 	"\x1cTransferServiceImportRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12'\n" +
