@@ -1,7 +1,6 @@
 package client
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -93,11 +92,13 @@ func (e *engine) runStream(ctx context.Context, index int, d dialled) error {
 
 // verifyCluster returns an error if the node belongs to another cluster. Such a node
 // may have taken over the address of a former one, and would apply whatever it is sent.
+// A store that was recovered from one of its replicas is the same cluster: it has the
+// sessions that belong to its states, so a repeated call counts once or finds no session.
 func (e *engine) verifyCluster(hello *quernv1.StreamHello) error {
 	switch {
 	case hello.GetShards() != e.shards:
 		return fmt.Errorf("client: %s has %d shards instead of %d; it belongs to another cluster", hello.GetNode(), hello.GetShards(), e.shards)
-	case len(e.cluster) > 0 && !bytes.Equal(hello.GetClusterId(), e.cluster):
+	case len(e.cluster) > 0 && !wire.SameLineage(hello.GetClusterId(), e.cluster):
 		return fmt.Errorf("client: %s belongs to another cluster: its id is %x instead of %x", hello.GetNode(), hello.GetClusterId(), e.cluster)
 	default:
 		return nil

@@ -23,8 +23,9 @@ type fakeNode struct {
 	batches bool // the node takes them
 	streams chan *fakeStream
 	// refuse, where set, is why there is no stream.
-	mu     sync.Mutex
-	refuse error // guarded by mu
+	mu      sync.Mutex
+	refuse  error  // guarded by mu
+	cluster []byte // guarded by mu
 }
 
 func newFakeNode(t *testing.T) *fakeNode {
@@ -81,7 +82,7 @@ func (g *fakeNode) open(ctx context.Context) (wire.Stream, error) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	s := &fakeStream{t: g.t, ctx: ctx, cancel: cancel, in: make(chan *quernv1.GrainServiceStreamRequest, 1000), out: make(chan []byte, 1000)}
-	s.send(&quernv1.GrainServiceStreamResponse{Hello: &quernv1.StreamHello{Node: "n", Shards: g.shards, Window: g.window, MaxFrameBytes: 4096, Batches: g.batches}})
+	s.send(&quernv1.GrainServiceStreamResponse{Hello: &quernv1.StreamHello{Node: "n", Shards: g.shards, Window: g.window, MaxFrameBytes: 4096, Batches: g.batches, ClusterId: g.cluster}})
 	select {
 	case g.streams <- s:
 		return s, nil

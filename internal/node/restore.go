@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/google/uuid"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded/backup"
 	"github.com/quern-io/quern/storage/postgres"
@@ -45,7 +45,7 @@ func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o Restor
 		}
 	}
 	if f, err := replicated.InspectIn(fsys, from); err == nil && f.Store == StoreReplicated {
-		return recoverReplica(ctx, fsys, from, data, o.DryRun)
+		return recoverReplica(ctx, fsys, from, data, f.Cluster, o.DryRun)
 	}
 	b, err := backup.Find(fsys, from)
 	if b == nil {
@@ -67,9 +67,9 @@ func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o Restor
 	return found, err //nolint:wrapcheck // as above
 }
 
-// recoverReplica begins a store anew with what one node had, since most others have lost their
-// disks.
-func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, dryRun bool) (Backup, error) {
+// recoverReplica founds a new store on one replica of the store with the id former, after most
+// other replicas were lost.
+func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former [16]byte, dryRun bool) (Backup, error) {
 	found := Backup{Path: from, MadeAt: time.Now(), Replica: true}
 	if !sameDir(from, data) {
 		return found, fmt.Errorf("%w: %s is a node's copy of a replicated store, which begins anew in that folder itself: copy it if you want to keep it, and name it with --data, too", ErrConfig, from)
@@ -80,7 +80,7 @@ func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, dryRun 
 	options := replicated.Options{Dir: from, FS: fsys}
 	file := replicaFile{ID: newReplicaID(), Made: true, Filled: true}
 	file.Founders[0] = file.ID
-	if err := replicated.Recover(ctx, options, uint64(file.ID), uuid.New()); err != nil {
+	if err := replicated.Recover(ctx, options, uint64(file.ID), wire.SuccessorID(former)); err != nil {
 		return found, err //nolint:wrapcheck // says all there is to say
 	}
 	if err := file.write(fsys, from); err != nil {
