@@ -1,6 +1,6 @@
 # Rules for Prometheus: what is worth waking somebody for (severity: page), and what can
-# wait for the morning (ticket). They expect that the nodes of a cluster are one job, and
-# that the job's name begins with "quern":
+# wait for the morning (ticket). They expect that the nodes of a cluster share the labels job
+# and, in Kubernetes, namespace. The job may have any name, and other targets too:
 #
 #   rule_files: [alerts.yaml]
 #   scrape_configs:
@@ -10,7 +10,9 @@ groups:
   - name: quern
     rules:
       - alert: QuernNodeDown
-        expr: up{job=~"quern.*"} == 0
+        # A target is a node if its labels say so, or if it has served a node's metrics lately.
+        expr: >-
+          (up{job=~".*quern.*"} or up{app="quern"} or (up and last_over_time(quern_store_open[1d]))) == 0
         for: 1m
         labels: {severity: page}
         annotations:
@@ -18,6 +20,16 @@ groups:
           description: >-
             The others serve its keys after 5 s; alone, it serves none. Look at its process and at the last lines of
             its log, and start it again on the same data.
+
+      - alert: QuernReplicaAway
+        expr: max by (job, namespace) (quern_store_replicas_away) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} replicas of {{ $labels.job }} do not run"
+          description: >-
+            The cluster stops if it loses the majority of its replicas. "quern cluster status" names the node: start it
+            again, on an empty directory if its disk is lost.
 
       - alert: QuernStoreAway
         expr: quern_store_open == 0
@@ -40,7 +52,7 @@ groups:
             as soon as there is room. Do not restart the node, which needs a little room to start.
 
       - alert: QuernShardsWithoutNode
-        expr: sum by (job) (quern_lease_shards) < max by (job) (quern_placement_shards)
+        expr: sum by (job, namespace) (quern_lease_shards) < max by (job, namespace) (quern_placement_shards)
         for: 30s
         labels: {severity: page}
         annotations:
@@ -120,7 +132,10 @@ groups:
           description: The node keeps its shards and takes no more. Set its clock, or that of the database.
 
       - alert: QuernCertificateEnds
-        expr: quern_tls_remaining_seconds < 7 * 86400
+        # A short-lived certificate counts only in the last quarter of its lifetime.
+        expr: >-
+          quern_tls_remaining_seconds < 7 * 86400
+          unless quern_tls_remaining_seconds >= quern_tls_lifetime_seconds / 4
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.file }} of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"

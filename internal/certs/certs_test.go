@@ -230,15 +230,18 @@ func TestWhatEndsIsAnnounced(t *testing.T) {
 			valid, left time.Duration
 			says        string
 		}{
-			{31 * day, 31 * day, ""},
-			{29 * day, 29 * day, "level=WARN msg=\"TLS certificate ends soon: replace its file\" file=certificate"},
+			{300 * day, 31 * day, ""},
+			{3 * day, 3 * day, ""},
+			{3 * day, day / 2, "level=WARN msg=\"TLS certificate ends soon: replace its file\" file=certificate"},
+			{300 * day, 29 * day, "level=WARN msg=\"TLS certificate ends soon: replace its file\" file=certificate"},
 			{time.Minute, -time.Minute, "level=ERROR msg=\"TLS certificate has ended: replace its file\" file=certificate"},
 		} {
-			f := write(t, t.TempDir(), authority(t, year), tt.valid)
+			f := write(t, t.TempDir(), authority(t, 2*year), tt.valid)
 			pass(tt.valid - tt.left)
 			set := metrics.NewSet()
-			_, log := open(t, f, set)
+			s, log := open(t, f, set)
 			pass(time.Millisecond)
+			s.Close() // or it would read its files every second of the next case
 			if text := log.take(); (text == "") != (tt.says == "") || !strings.Contains(text, tt.says) || strings.Contains(text, "file=authority") {
 				t.Errorf("%v before the end: %q", tt.left, text)
 			}
@@ -250,6 +253,33 @@ func TestWhatEndsIsAnnounced(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestShortCertificateIsAnnounced checks that the warning does not wait for the daily repetition.
+func TestShortCertificateIsAnnounced(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		_, log := open(t, write(t, t.TempDir(), authority(t, year), 9*time.Hour), metrics.NewSet())
+		pass(time.Minute)
+		if text := log.take(); text != "" {
+			t.Errorf("a new certificate: %q", text)
+		}
+		pass(time.Hour) // it is backdated by a day, so the last quarter begins after 45 minutes
+		if text := log.take(); strings.Count(text, "ends soon") != 1 {
+			t.Errorf("in its last quarter: %q", text)
+		}
+	})
+}
+
+// TestNodeNameMustBeExact checks names that TLS matches, but that prove no node to its peers.
+func TestNodeNameMustBeExact(t *testing.T) {
+	t.Parallel()
+	f := write(t, t.TempDir(), authority(t, year), year, "*.bar.quern.internal")
+	s, err := certs.Open(f, certs.NodeName("bar"), slog.New(slog.DiscardHandler), metrics.NewSet())
+	s.Close()
+	if err == nil || !strings.Contains(err.Error(), "wildcard") {
+		t.Errorf("got %v", err)
+	}
 }
 
 // Whoever can mend a handshake that fails is told how.

@@ -153,6 +153,11 @@ func (m *material) proves(name string) error {
 			return fmt.Errorf("other nodes would refuse the certificate: %w", Explain(err))
 		}
 	}
+	// A node that is called looks for the exact name, so that a wildcard certificate of some
+	// other service cannot act as a node.
+	if !slices.Contains(m.cert.Leaf.DNSNames, name) {
+		return fmt.Errorf("other nodes would refuse the certificate: it is for %s, and must have the exact DNS name %s, not a wildcard", nameList(m.cert.Leaf), name)
+	}
 	return nil
 }
 

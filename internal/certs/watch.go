@@ -4,19 +4,28 @@ import (
 	"context"
 	"crypto/x509"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 )
 
 const (
-	// warnBefore is how long before its end a certificate gets a warning, once in warnEvery.
+	// warnBefore is the longest time before its end that a certificate gets a warning, which is
+	// repeated every warnEvery.
 	warnBefore = 30 * 24 * time.Hour
 	warnEvery  = 24 * time.Hour
 )
 
+// EndsSoon reports whether a certificate with this much time left deserves a warning: it ends
+// within the given time, and is in the last quarter of its lifetime. Automatic renewal usually
+// happens when a third is left, so short-lived certificates cause no warning while it works.
+func EndsSoon(left, lifetime, within time.Duration) bool { return left < min(within, lifetime/4) }
+
+func lifetime(c *x509.Certificate) time.Duration { return c.NotAfter.Sub(c.NotBefore) }
+
 // Watch looks at the files until ctx ends. It logs when they have changed, when they
-// cannot be used, and from 30 days before a certificate or an authority ends.
+// cannot be used, and when a certificate or an authority ends soon.
 func (s *Source) Watch(ctx context.Context, log *slog.Logger) {
 	ticker := time.NewTicker(lookEvery)
 	defer ticker.Stop()
@@ -45,7 +54,7 @@ func (s *Source) Watch(ctx context.Context, log *slog.Logger) {
 			first := append(now.leaf(), now.authorities...)[0]
 			log.InfoContext(ctx, "certificates were read anew", slog.String("names", nameList(first)), slog.Time("until", first.NotAfter))
 		}
-		if now != seen || at.Sub(warned) >= warnEvery {
+		if now != seen || at.Sub(warned) >= warnEvery || now.changedValidity(warned, at) {
 			seen, warned = now, at
 			now.warn(ctx, log, at)
 		}
@@ -60,7 +69,37 @@ func (m *material) leaf() []*x509.Certificate {
 	return []*x509.Certificate{m.cert.Leaf}
 }
 
-// warn tells of what ends soon, has ended, or is not valid yet.
+// validity is where a certificate stands in its lifetime.
+type validity uint8
+
+const (
+	notYetValid validity = iota
+	valid
+	endingSoon
+	ended
+)
+
+func validityAt(c *x509.Certificate, now time.Time) validity {
+	switch {
+	case now.Before(c.NotBefore):
+		return notYetValid
+	case now.After(c.NotAfter):
+		return ended
+	case EndsSoon(c.NotAfter.Sub(now), lifetime(c), warnBefore):
+		return endingSoon
+	default:
+		return valid
+	}
+}
+
+// changedValidity reports whether any certificate has a different validity at the two times.
+func (m *material) changedValidity(before, now time.Time) bool {
+	return slices.ContainsFunc(append(m.leaf(), m.authorities...), func(c *x509.Certificate) bool {
+		return validityAt(c, before) != validityAt(c, now)
+	})
+}
+
+// warn logs the certificates that end soon, have ended, or are not valid yet.
 func (m *material) warn(ctx context.Context, log *slog.Logger, now time.Time) {
 	for i, c := range append(m.leaf(), m.authorities...) {
 		what := "certificate"
@@ -68,36 +107,33 @@ func (m *material) warn(ctx context.Context, log *slog.Logger, now time.Time) {
 			what = "authority"
 		}
 		about := []any{slog.String("file", what), slog.String("names", nameList(c)), slog.Time("from", c.NotBefore), slog.Time("until", c.NotAfter)}
-		switch {
-		case now.Before(c.NotBefore):
+		switch validityAt(c, now) {
+		case valid:
+		case notYetValid:
 			log.ErrorContext(ctx, "TLS certificate is not valid yet: nobody can connect; is the clock right?", about...)
-		case now.After(c.NotAfter):
+		case ended:
 			log.ErrorContext(ctx, "TLS certificate has ended: replace its file", about...)
-		case now.Add(warnBefore).After(c.NotAfter):
+		case endingSoon:
 			log.WarnContext(ctx, "TLS certificate ends soon: replace its file", about...)
 		}
 	}
 }
 
-// register adds the time until certificate and authorities end to the metrics.
+// register adds the lifetime and the remaining time of the certificate, and of the authority that
+// ends first, to the metrics.
 func (s *Source) register(set *metrics.Set) {
-	gauge := func(name string, of func(*material) []*x509.Certificate) {
+	gauge := func(name string, value func() time.Duration) {
 		set.UnregisterMetric(name) // left over from an earlier node on this set
-		set.NewGauge(name, func() float64 { return remaining(of(s.current()), time.Now()).Seconds() })
+		set.NewGauge(name, func() float64 { return value().Seconds() })
 	}
-	gauge(`quern_tls_remaining_seconds{file="certificate"}`, func(m *material) []*x509.Certificate { return []*x509.Certificate{m.cert.Leaf} })
+	describe := func(labels string, get func() *x509.Certificate) {
+		gauge("quern_tls_remaining_seconds"+labels, func() time.Duration { return time.Until(get().NotAfter) })
+		gauge("quern_tls_lifetime_seconds"+labels, func() time.Duration { return lifetime(get()) })
+	}
+	describe(`{file="certificate"}`, func() *x509.Certificate { return s.current().cert.Leaf })
 	if len(s.ca.paths) > 0 {
-		gauge(`quern_tls_remaining_seconds{file="authority"}`, func(m *material) []*x509.Certificate { return m.authorities })
+		describe(`{file="authority"}`, func() *x509.Certificate {
+			return slices.MinFunc(s.current().authorities, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
+		})
 	}
-}
-
-// remaining is the time until the first of them ends.
-func remaining(all []*x509.Certificate, now time.Time) time.Duration {
-	least := all[0].NotAfter
-	for _, c := range all[1:] {
-		if c.NotAfter.Before(least) {
-			least = c.NotAfter
-		}
-	}
-	return least.Sub(now)
 }

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -89,7 +90,7 @@ func room(t *testing.T) int64 {
 func openLone(t *testing.T) (node *quern.Node, access string) {
 	t.Helper()
 	folder := t.TempDir()
-	cert, key := testcert.New(t, "test").Issue(t, "localhost").Write(t, folder, "node")
+	cert, key := testcert.New(t, "test").Ending(t, "localhost").Write(t, folder, "node")
 	access = testcert.Replace(t, filepath.Join(folder, "access.yaml"), fmt.Appendf(nil,
 		"users: {ann: {certificate: ann, until: %s, rights: [operate]}}", time.Now().Add(48*time.Hour).Format(time.DateOnly)))
 	return open(t, quern.Config{
@@ -111,6 +112,25 @@ func openMember(t *testing.T) member {
 	m := member{consul: testservice.Consul(t, consulproc.Options{}), postgres: testservice.Postgres(t, "commit_delay=100000", "commit_siblings=0")}
 	m.node = open(t, quern.Config{Store: m.postgres.URL(), Consul: m.consul.Addr(), Cluster: "test", Shards: 8})
 	return m
+}
+
+// openReplicas opens a replicated cluster of three nodes, closes one, and returns another.
+func openReplicas(t *testing.T, consul string) *quern.Node {
+	t.Helper()
+	var nodes [3]*quern.Node
+	var opening sync.WaitGroup
+	for i := range nodes {
+		opening.Go(func() {
+			nodes[i] = open(t, quern.Config{Consul: consul, Cluster: "replicas", Node: strconv.Itoa(i), DataDir: t.TempDir(), Shards: 8})
+		})
+	}
+	if opening.Wait(); t.Failed() {
+		t.FailNow()
+	}
+	if err := nodes[2].Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return nodes[0]
 }
 
 // turnClock sets the database's clock an hour ahead.
@@ -138,7 +158,7 @@ func TestAlertsFire(t *testing.T) {
 	gone := open(t, quern.Config{Store: quern.StoreMemory, Shards: 8})
 	forgetful := open(t, quern.Config{Store: quern.StoreMemory, Consul: m.consul.Addr(), Cluster: "forgetful", Shards: 8})
 	var nodes []string
-	for _, n := range []*quern.Node{lone, full, m.node, gone, forgetful} {
+	for _, n := range []*quern.Node{lone, full, m.node, gone, forgetful, openReplicas(t, m.consul.Addr())} {
 		nodes = append(nodes, n.HTTPAddr())
 	}
 	if err := gone.Close(t.Context()); err != nil {

@@ -16,6 +16,7 @@ var Metrics = []struct{ Name, Labels, Tells string }{
 	{"quern_access_remaining_seconds", "user", "time until a user of the access file ends"},
 	{"quern_access_file_refused", "", "1 while the access file has a mistake, and the former one is in force"},
 
+	{"quern_tls_lifetime_seconds", "file", "whole time of validity of the node's certificate, or of the authority that ends first"},
 	{"quern_tls_remaining_seconds", "file", "time until the node's certificate, or the first of its authorities, ends"},
 
 	{"quern_store_open", "", "1 while the store works, 0 while it is away or recovers"},

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/certs"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -31,6 +32,7 @@ func (n *Node) findings(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 	add := func(urgent bool, alert, remedy, what string, about ...any) {
 		found = append(found, &quernv1.Finding{Urgent: urgent, Alert: alert, What: fmt.Sprintf(what, about...), Remedy: remedy})
 	}
+	lifetimes := make(map[string]time.Duration) // of certificates; metrics come sorted by name, so these come first
 	n.eachMetric(func(name, label string, value float64) {
 		left := time.Duration(value * float64(time.Second))
 		switch {
@@ -43,7 +45,12 @@ func (n *Node) findings(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 		case name == "quern_lease_clock_ahead_seconds" && (value > farClock || value < -farClock):
 			add(false, "QuernClockOff", "Set its clock, or that of the database.",
 				"its clock is off by %.0f s: it keeps its shards and takes no more", value)
-		case name == "quern_tls_remaining_seconds" && left < soon:
+		case name == "quern_store_replicas_away" && value > 0:
+			add(false, "QuernReplicaAway", `"quern cluster status" names the node: start it again, on an empty directory if its disk is lost.`,
+				"replicas of its data that do not run: %.0f", value)
+		case name == "quern_tls_lifetime_seconds":
+			lifetimes[label] = left
+		case name == "quern_tls_remaining_seconds" && certs.EndsSoon(left, lifetimes[label], soon):
 			add(left < 0, "QuernCertificateEnds", "Replace the file; the node takes it without a restart.", "its TLS %s %s", label, ends(left))
 		case name == "quern_access_remaining_seconds" && left < soon:
 			add(false, "QuernAccessEnds", "Give that user a later date, or a new token, in the access file.", "the access of %s %s", label, ends(left))

@@ -40,6 +40,12 @@ func (a *Authority) Issue(tb testing.TB, hosts ...string) Pair {
 	return a.issue(tb, valid, hosts)
 }
 
+// Ending returns one that is in the last quarter of its lifetime.
+func (a *Authority) Ending(tb testing.TB, hosts ...string) Pair {
+	tb.Helper()
+	return a.issue(tb, time.Hour, hosts)
+}
+
 // Expired returns one that ended a minute ago.
 func (a *Authority) Expired(tb testing.TB, hosts ...string) Pair {
 	tb.Helper()
