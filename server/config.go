@@ -109,7 +109,8 @@ type Config struct {
 	// Store takes over a connection that another node has opened to this one's replica of the
 	// store, and returns at once. Nil refuses them.
 	Store func(conn net.Conn)
-	// Kinds names the kinds of the program's own, whose services reflection lists.
+	// Kinds names the kinds of the program's own, whose services reflection lists and
+	// the health service knows.
 	Kinds []string
 	// Names are hosts by which callers know the node, beside those of the listeners. Web pages of
 	// other domains are refused where nothing else shows that they are the node's own.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	_ "google.golang.org/grpc/encoding/gzip" // clients may compress their calls
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
@@ -68,7 +69,7 @@ func (s *Server) newGRPC() *grpc.Server {
 	if s.core.peers != nil {
 		register(g, quernv1.PeerService_ServiceDesc, on, peerMethods, nil)
 	}
-	s.health.register(g)
+	s.health.register(g, cfg.Kinds)
 	reflection.Register(reflected{g, cfg.Kinds})
 	return g
 }

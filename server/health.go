@@ -2,14 +2,14 @@ package server
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
-
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // healthPoll is how often a watch of the health looks for a change.
@@ -21,18 +21,22 @@ const healthPoll = 500 * time.Millisecond
 type health struct {
 	healthpb.UnimplementedHealthServer
 	ready func() error
+	// services are the names that may be checked; the empty one is the whole node.
+	services []string
 	// stopping is closed when the server begins to stop.
 	stopping <-chan struct{}
 }
 
-func (h *health) register(g *grpc.Server) { healthpb.RegisterHealthServer(g, h) }
+// register adds the health service to g, which must have all its other services already. kinds
+// are the names of the program's own kinds, which are called like services.
+func (h *health) register(g *grpc.Server, kinds []string) {
+	h.services = slices.Concat([]string{""}, kinds, slices.Collect(maps.Keys(g.GetServiceInfo())))
+	healthpb.RegisterHealthServer(g, h)
+}
 
 // state returns the status of a service; all of them share it.
 func (h *health) state(service string) healthpb.HealthCheckResponse_ServingStatus {
-	switch service {
-	case "", quernv1.CounterService_ServiceDesc.ServiceName, quernv1.MapService_ServiceDesc.ServiceName,
-		quernv1.LockService_ServiceDesc.ServiceName, quernv1.ClusterService_ServiceDesc.ServiceName:
-	default:
+	if !slices.Contains(h.services, service) {
 		return healthpb.HealthCheckResponse_SERVICE_UNKNOWN
 	}
 	if h.ready() != nil {

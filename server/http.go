@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net/http"
 	"strconv"
-	"strings"
 
 	"connectrpc.com/connect"
 	"github.com/VictoriaMetrics/metrics"
@@ -29,9 +28,6 @@ var (
 // compressFrom is the size of the smallest reply that is compressed for those
 // who accept that; for less it costs more than it saves.
 const compressFrom = 1024
-
-// envelopeBytes is what gRPC-Web puts before a message.
-const envelopeBytes = 5
 
 // newHTTP builds the HTTP server of a listener bound to this address.
 func (s *Server) newHTTP(bound string) *http.Server {
@@ -64,7 +60,7 @@ func (s *Server) newHTTP(bound string) *http.Server {
 
 func (s *Server) routes() http.Handler {
 	options := []connect.HandlerOption{
-		connect.WithReadMaxBytes(s.cfg.MaxMessageBytes),
+		boundedGzip(s.cfg.MaxMessageBytes),
 		connect.WithCompressMinBytes(compressFrom),
 	}
 	for _, codec := range jsonCodecs() {
@@ -125,53 +121,6 @@ func (s *Server) counted(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
-}
-
-// bounded ends a body at the largest message with LIMIT. Connect would read
-// what follows to its end, and call it resource_exhausted, which means
-// OVERLOADED here.
-func (s *Server) bounded(next http.Handler) http.Handler {
-	tooLarge := connectFailure(errTooLarge(s.cfg.MaxMessageBytes))
-	errorWriter := connect.NewErrorWriter()
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		limit := int64(s.cfg.MaxMessageBytes)
-		if strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
-			limit += envelopeBytes
-		}
-		if r.ContentLength > limit {
-			w.Header().Set("Connection", "close") // the body stays unread
-			_ = errorWriter.Write(w, r, tooLarge)
-			return
-		}
-		if r.ContentLength < 0 {
-			r.Body = &boundedBody{ReadCloser: r.Body, left: limit, err: tooLarge}
-		}
-		next.ServeHTTP(w, r)
-	})
-}
-
-// boundedBody is a body that fails with err beyond its bound. Connect passes
-// an error of its own type on as it is.
-type boundedBody struct {
-	io.ReadCloser
-	left int64
-	err  error
-}
-
-// Read implements io.Reader.
-func (b *boundedBody) Read(p []byte) (int, error) {
-	if b.left < 0 {
-		return 0, b.err
-	}
-	if int64(len(p)) > b.left+1 {
-		p = p[:b.left+1]
-	}
-	n, err := b.ReadCloser.Read(p)
-	b.left -= int64(n)
-	if b.left < 0 {
-		return n, b.err
-	}
-	return n, err //nolint:wrapcheck // io.EOF must stay io.EOF
 }
 
 // connectTransport speaks Connect, gRPC-Web and JSON.

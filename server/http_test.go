@@ -154,7 +154,7 @@ func TestHTTPOversized(t *testing.T) {
 	z := gzip.NewWriter(&bomb)
 	_, _ = z.Write([]byte(strings.Repeat(" ", 100_000) + "{}"))
 	_ = z.Close()
-	if r := post(t, s, addPath, bomb.String(), "Content-Encoding", "gzip"); r.code != 429 && r.code != 400 {
+	if r := post(t, s, addPath, bomb.String(), "Content-Encoding", "gzip"); r.code != 400 || r.header.Get("quern-reason") != "LIMIT" {
 		t.Errorf("bomb: got %d %s", r.code, r.body)
 	}
 	if n := b.calls.Load(); n != 1 {

@@ -174,17 +174,22 @@ func describeConn(ctx context.Context, c net.Conn) context.Context {
 	return withConnInfo(ctx, newConnInfo("http", &state))
 }
 
-// refusePlaintext answers requests without TLS with what to do.
+// refusePlaintext answers requests without TLS with what to do. Probes pass: they carry no
+// secret, and an orchestrator then needs one configuration for nodes with and without TLS.
 func refusePlaintext(next http.Handler) http.Handler {
 	refusal, errorWriter := connectFailure(errPlaintext), connect.NewErrorWriter()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.TLS != nil {
+		if r.TLS != nil || isProbe(r) {
 			next.ServeHTTP(w, r)
 			return
 		}
 		w.Header().Set("Connection", "close") // the body stays unread
 		_ = errorWriter.Write(w, r, refusal)
 	})
+}
+
+func isProbe(r *http.Request) bool {
+	return (r.Method == http.MethodGet || r.Method == http.MethodHead) && (r.URL.Path == "/healthz" || r.URL.Path == "/readyz")
 }
 
 // plainCalls is refusePlaintext for gRPC.

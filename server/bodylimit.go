@@ -1,0 +1,91 @@
+package server
+
+import (
+	"compress/gzip"
+	"io"
+	"net/http"
+	"strings"
+
+	"connectrpc.com/connect"
+)
+
+// The HTTP listener enforces the limit on messages itself, before and after decompression.
+// Connect's own limit is off: it would read an oversized message to its end and answer
+// resource_exhausted, which clients take for OVERLOADED and retry.
+
+// envelopeBytes is the size of the prefix of a message in gRPC, gRPC-Web and Connect's streams.
+const envelopeBytes = 5
+
+// bounded fails a request with LIMIT if its body is larger than one message may be. No method
+// on this listener takes more than one message.
+func (s *Server) bounded(next http.Handler) http.Handler {
+	tooLarge := connectFailure(errTooLarge(s.cfg.MaxMessageBytes))
+	errorWriter := connect.NewErrorWriter()
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		limit := int64(s.cfg.MaxMessageBytes)
+		if t := r.Header.Get("Content-Type"); strings.HasPrefix(t, "application/grpc") || strings.HasPrefix(t, "application/connect+") {
+			limit += envelopeBytes
+		}
+		if r.ContentLength > limit {
+			w.Header().Set("Connection", "close") // the body stays unread
+			_ = errorWriter.Write(w, r, tooLarge)
+			return
+		}
+		if r.ContentLength < 0 {
+			r.Body = &boundedBody{ReadCloser: r.Body, left: limit, err: tooLarge}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// boundedBody is a body that fails with err beyond its bound. Connect passes
+// an error of its own type on as it is.
+type boundedBody struct {
+	io.ReadCloser
+	left int64
+	err  error
+}
+
+// Read implements io.Reader. It withholds the byte beyond the bound, because a caller that
+// gets all the bytes it asked for may ignore the error.
+func (b *boundedBody) Read(p []byte) (int, error) {
+	if b.left < 0 {
+		return 0, b.err
+	}
+	if int64(len(p))-1 > b.left {
+		p = p[:b.left+1]
+	}
+	n, err := b.ReadCloser.Read(p)
+	b.left -= int64(n)
+	if b.left < 0 {
+		return n - 1, b.err
+	}
+	return n, err //nolint:wrapcheck // io.EOF must stay io.EOF
+}
+
+// boundedGzip replaces Connect's gzip with one that fails with LIMIT if a message decompresses
+// to more than limit bytes.
+func boundedGzip(limit int) connect.HandlerOption {
+	tooLarge := connectFailure(errTooLarge(limit))
+	return connect.WithCompression("gzip",
+		func() connect.Decompressor {
+			d := &boundedGunzip{limit: int64(limit)}
+			d.ReadCloser, d.err = &d.reader, tooLarge
+			return d
+		},
+		func() connect.Compressor { return gzip.NewWriter(io.Discard) })
+}
+
+// boundedGunzip reads from its gzip.Reader through a boundedBody.
+type boundedGunzip struct {
+	boundedBody
+
+	reader gzip.Reader
+	limit  int64
+}
+
+// Reset implements connect.Decompressor.
+func (d *boundedGunzip) Reset(compressed io.Reader) error {
+	d.left = d.limit
+	return d.reader.Reset(compressed) //nolint:wrapcheck // Connect says what failed
+}
