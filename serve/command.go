@@ -73,6 +73,9 @@ type node interface {
 // Run implements a command of kong: it serves until SIGINT, SIGTERM or the end of
 // ctx.
 func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
+	for _, addr := range []*string{&k.Listen, &k.HTTP, &k.Advertise, &k.Consul} {
+		*addr = bracketIPv6(*addr)
+	}
 	if err := k.check(); err != nil {
 		return err
 	}
