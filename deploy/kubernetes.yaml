@@ -1,10 +1,19 @@
-# A cluster of three nodes, each with a copy of all data on a volume of its own. It needs a Consul
-# agent on port 8500 of each machine: a service over several agents will not do.
+# A cluster of three nodes, each with a replica of all data on a volume of its own.
+#
+# It needs a Consul agent on port 8500 of each machine; a service over several agents will not
+# do. Consul's Helm chart runs such agents only with client.enabled=true.
+#
+# Build the image with Containerfile. Load it onto the machines, or push it to your registry and
+# change its name below. Then:
 #
 #   kubectl apply -f kubernetes.yaml
+#   kubectl exec quern-0 -- /quern backup
 #
-# Programs reach it at quern:7411. Whoever reaches that may do everything, until the nodes have
-# certificates and an access file: "quern help access".
+# Programs reach the cluster at quern:7411. Whoever reaches that may do everything, until the
+# nodes have certificates and an access file: "quern help access".
+#
+# Kubernetes cannot add a volume to an existing StatefulSet. If it refuses this file for that
+# reason, first run "kubectl delete statefulset quern --cascade=orphan"; the pods keep running.
 apiVersion: v1
 kind: Service
 metadata:
@@ -33,7 +42,11 @@ metadata:
 spec:
   serviceName: quern
   replicas: 3
-  podManagementPolicy: Parallel # the store begins when all three are there
+  # No node is ready without a majority, so pods must start without waiting for each other.
+  # Updates still replace one pod at a time, and wait until its replica votes.
+  podManagementPolicy: Parallel
+  # Time for a restarted node to take its shards back before the next one stops.
+  minReadySeconds: 15
   selector:
     matchLabels: {app: quern}
   template:
@@ -42,6 +55,7 @@ spec:
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "7412"
+        # With TLS add prometheus.io/scheme: https.
     spec:
       # The drain of a stop, and 10 s.
       terminationGracePeriodSeconds: 35
@@ -57,7 +71,8 @@ spec:
       enableServiceLinks: false # they would be variables that begin with QUERN_
       containers:
         - name: quern
-          image: quern # made by Containerfile
+          image: quern:local
+          imagePullPolicy: IfNotPresent
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
@@ -71,11 +86,15 @@ spec:
               value: quern
             - name: QUERN_CONSUL
               value: $(HOST_IP):8500
+            - name: QUERN_BACKUP_DIR
+              value: /backups
           ports:
             - {name: grpc, containerPort: 7411}
             - {name: http, containerPort: 7412}
-          # No liveness probe: a node that waits for Consul or the others is well, and one that
-          # is not ends by itself.
+          # There is no liveness or startup probe: a restart does not help a node that waits for
+          # Consul, for a majority or for its data. /readyz answers in plain text with TLS too.
+          # Without a majority the service has no endpoints; "kubectl port-forward quern-0 7412"
+          # still reaches the console.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
@@ -88,9 +107,15 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: backups, mountPath: /backups}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
+    - metadata: {name: backups}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 20Gi}

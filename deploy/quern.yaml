@@ -5,7 +5,11 @@ data: /var/lib/quern
 #listen: 0.0.0.0:7411
 #http: 0.0.0.0:7412
 
-# A member of a cluster has no data of its own.
-#store: postgres://quern@db.example/quern
+# Each member of a cluster keeps a replica of all data in its data directory. It must listen
+# on an address that the other members reach, or advertise one.
 #consul: 127.0.0.1:8500
 #cluster: shop
+#advertise: 10.0.0.1:7411
+
+# Members can share a PostgreSQL server instead.
+#store: postgres://quern@db.example/quern
