@@ -113,6 +113,9 @@ func (n *Node) Replica() *replicated.Store {
 func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	m, cfg := r.member, &r.member.node.cfg
 	if r.file.ID == 0 || r.file.Made {
+		if err := replicated.MakeDir(r.fs, r.dir); err != nil {
+			return fmt.Errorf("quern: %w", err)
+		}
 		r.file = replicaFile{ID: newReplicaID()}
 		if err := r.file.write(r.fs, r.dir); err != nil {
 			return err

@@ -89,9 +89,6 @@ func (f *replicaFile) write(fsys vfs.FS, dir string) error {
 	if err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
-	if err := fsys.MkdirAll(dir, 0o750); err != nil {
-		return fmt.Errorf("quern: %w", err)
-	}
 	temp := fsys.PathJoin(dir, replicaFileTemp)
 	if err := writeSynced(fsys, temp, append(text, '\n')); err != nil {
 		return fmt.Errorf("quern: %w", err)

@@ -49,6 +49,10 @@ func InspectIn(fs vfs.FS, dir string) (Folder, error) {
 	return Folder{Store: f.Store, Cluster: f.ClusterID(), Shards: f.Shards, Member: f.Member}, nil
 }
 
+// MakeDir creates a member's directory if it is missing, and makes its path durable. It is for callers
+// that keep files of their own there before the member exists.
+func MakeDir(fs vfs.FS, dir string) error { return files.MakeDir(fs, dir) }
+
 // Adopt makes a folder of the embedded store, also one that an earlier release wrote or a restore has
 // made, the folder of a member. It is the only one of its group: SetMembers brings others, which are
 // filled. The store keeps its id and its shards. What cuts Adopt off leaves the one folder or the

@@ -15,6 +15,7 @@ import (
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
+	"github.com/quern-io/quern/storage/internal/files"
 )
 
 // ErrOther means that the folder has backups of another store.
@@ -88,7 +89,7 @@ func Write(ctx context.Context, s Store, o Options) (_ *Backup, added int64, err
 	if o.Progress == nil {
 		o.Progress = func(Progress) {}
 	}
-	if err := o.FS.MkdirAll(o.Dir, 0o750); err != nil {
+	if err := files.MakeDir(o.FS, o.Dir); err != nil {
 		return nil, 0, fmt.Errorf("backup: %w", err)
 	}
 	lock, err := o.FS.Lock(o.FS.PathJoin(o.Dir, lockFile))

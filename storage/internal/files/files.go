@@ -45,6 +45,22 @@ func SyncDir(fs vfs.FS, dir string) error {
 	return d.Close()
 }
 
+// MakeDir creates dir if it is missing, and makes its whole path durable. Without that a power cut can
+// take away a new directory together with the synced files in it. Parents that this process may not read, or
+// that cannot be synced, are skipped.
+func MakeDir(fsys vfs.FS, dir string) error {
+	if err := fsys.MkdirAll(dir, 0o750); err != nil {
+		return err
+	}
+	for dir = fsys.PathJoin(dir); dir != fsys.PathDir(dir); dir = fsys.PathDir(dir) {
+		err := SyncDir(fsys, fsys.PathDir(dir))
+		if err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.EINVAL) && !errors.Is(err, syscall.EROFS) {
+			return err
+		}
+	}
+	return nil
+}
+
 // SyncAll makes the files in dir durable, and their names.
 func SyncAll(fs vfs.FS, dir string) error {
 	names, err := fs.List(dir)

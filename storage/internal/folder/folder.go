@@ -181,17 +181,14 @@ func Make(fs vfs.FS, dir string) (string, error) {
 }
 
 func ensure(fs vfs.FS, dir string) error {
-	if info, err := fs.Stat(dir); err == nil {
-		if !info.IsDir() {
-			return fmt.Errorf("%w: %s is a file: name a folder", ErrForeign, dir)
-		}
-		return nil
+	if info, err := fs.Stat(dir); err == nil && !info.IsDir() {
+		return fmt.Errorf("%w: %s is a file: name a folder", ErrForeign, dir)
 	}
-	if err := fs.MkdirAll(dir, 0o750); err != nil {
+	if _, err := fs.Stat(fs.PathJoin(dir, FormatFile)); err == nil {
+		return nil // The path was made durable before that file was written.
+	}
+	if err := files.MakeDir(fs, dir); err != nil {
 		return fmt.Errorf("%w: %s: %w", ErrUnwritable, dir, err)
-	}
-	if err := files.SyncDir(fs, fs.PathDir(dir)); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnwritable, err)
 	}
 	return nil
 }

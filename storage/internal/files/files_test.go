@@ -1,0 +1,27 @@
+package files_test
+
+import (
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/storage/internal/files"
+)
+
+// TestMakeDirSurvivesAPowerCut covers a path of which somebody else has created a part without syncing it.
+func TestMakeDirSurvivesAPowerCut(t *testing.T) {
+	t.Parallel()
+	const dir = "/var/lib/quern"
+	for _, existing := range []string{"/", "/var/lib", dir} {
+		disk := vfs.NewCrashableMem()
+		if err := disk.MkdirAll(existing, 0o750); err != nil {
+			t.Fatal(err)
+		}
+		if err := files.MakeDir(disk, dir); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := disk.CrashClone(vfs.CrashCloneCfg{}).Stat(dir); err != nil {
+			t.Errorf("if %s existed before: %v", existing, err)
+		}
+	}
+}
