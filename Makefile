@@ -33,6 +33,7 @@ BENCH ?= .
 BENCHTIME ?= 1s
 COUNT ?= 1
 FUZZTIME ?= 20s
+SIMTIME ?= 10m
 
 ##@ Use
 
@@ -72,6 +73,10 @@ WAITING = ./internal/clusterfault ./internal/crashtest ./storage/postgres ./cmd/
 # BRIEF=1 shortens some tests and leaves these to make test-long: clusters of processes
 # under faults, which take minutes of both processors, and what measures memory.
 LONG = ^(TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgradeOfKinds|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestIdleTLS|TestFloods)$$
+
+.PHONY: sim
+sim: ## Simulate clusters under faults: fresh seeds for SIMTIME, or SEED=… until it fails (RACE=1)
+	$(if $(RACE),CGO_ENABLED=1) go test $(if $(RACE),-race) -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME) $(if $(SEED),-sim.seed=$(SEED))
 
 .PHONY: services
 services: redis consul postgres grpcio grpcurl prometheus chromium

@@ -1,0 +1,280 @@
+package sim_test
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// fault is a kind of event. inject returns when the fault is over, and reports whether it could happen.
+type fault struct {
+	name   string
+	inject func(strike) bool
+}
+
+// strike is an event with the machines that it has chosen.
+type strike struct {
+	*world
+	event
+
+	victim, second *machine
+}
+
+var (
+	changeProgram = fault{"change of program", strike.changeProgram}
+	takeBackup    = fault{"backup", func(s strike) bool { return s.operator.takeBackup(s.victim) }}
+)
+
+// faults are those that a plan chooses from. A kind that is listed twice is chosen twice as often.
+var faults = slices.Concat([]*fault{
+	{"kill", strike.kill},
+	{"power cut", strike.cutPower},
+	{"power cut within a write", strike.cutPowerWithinWrite},
+	{"power cut everywhere", strike.cutPowerEverywhere},
+	{"restart", strike.restart},
+	{"pause", strike.pause},
+
+	{"one-way cut", strike.cutOneWay},
+	{"isolation", strike.isolate},
+	{"partition", strike.partition},
+	{"slow network", strike.slowNetwork},
+	{"broken connections", strike.breakConnections},
+	{"clients cut off", strike.cutClients},
+
+	{"slow disk", strike.slowDisk},
+	{"full disk", strike.fillDisk},
+	{"failing syncs", func(s strike) bool { return s.during(&s.victim.disk.failingSync) }},
+
+	{"Consul frozen", strike.freezeConsul},
+	{"Consul stopped", strike.stopConsul},
+	{"Consul emptied", strike.emptyConsul},
+	{"Consul restored", strike.restoreConsul},
+	{"Consul out of reach", strike.cutConsul},
+}, slices.Repeat([]*fault{
+	&changeProgram,
+	{"stalled states", func(s strike) bool { return s.during(&s.victim.disk.applyStalls) }},
+	{"drain", func(s strike) bool { return s.operator.drain(s.victim, s.second, s.lasts, s.chance(0, 4)) }},
+	{"new disks", func(s strike) bool { return s.operator.replaceDisks(s.victim, s.second, s.lasts/4, s.chance(0, 2)) }},
+	{"resize", func(s strike) bool { return s.operator.resize(s.victim, s.chance(0, 2), s.chance(1, 2)) }},
+}, 2))
+
+// chance makes the event's i-th choice, which is true once in n.
+func (s strike) chance(i uint64, n int) bool { return newDice(uint64(s.variant), i).oneIn(n) }
+
+// until lets the fault last, and then heals it.
+func (s strike) until(heals ...func()) bool {
+	pass(s.lasts)
+	for _, heal := range heals {
+		heal()
+	}
+	return true
+}
+
+// during raises a switch of a disk while the fault lasts.
+func (s strike) during(level *atomic.Int32) bool {
+	level.Add(1)
+	return s.until(func() { level.Add(-1) })
+}
+
+// down ends a machine's process by stop, and starts the next one when the fault is over.
+func (s strike) down(m *machine, stop func(*process)) bool {
+	if !m.busy.try() {
+		return false
+	}
+	defer m.busy.release()
+	if !m.member.Load() {
+		return false
+	}
+	stop(m.last())
+	return s.until(m.start)
+}
+
+func (s strike) kill() bool { return s.down(s.victim, func(p *process) { p.crash(keepAll) }) }
+
+func (s strike) restart() bool { return s.down(s.victim, (*process).terminate) }
+
+func (s strike) changeProgram() bool {
+	s.lasts /= 4
+	return s.down(s.victim, func(p *process) {
+		p.terminate()
+		p.upgraded.Store(!p.upgraded.Load())
+	})
+}
+
+// losePower crashes a process without a word to its peers.
+func (s strike) losePower(p *process) {
+	heals := s.cutBetween([]string{p.ip}, s.addresses(p.ip), true)
+	time.AfterFunc(s.lasts, func() {
+		for _, heal := range heals {
+			heal()
+		}
+	})
+	p.crash(s.variant % 3 * 35)
+}
+
+func (s strike) cutPower() bool { return s.down(s.victim, s.losePower) }
+
+// cutPowerWithinWrite cuts the power between two operations on the disk, such as a write and its sync.
+func (s strike) cutPowerWithinWrite() bool {
+	return s.down(s.victim, func(p *process) {
+		cut := make(chan struct{})
+		cutOnce := sync.OnceFunc(func() {
+			s.losePower(p)
+			close(cut)
+		})
+		p.files.after(1+s.variant%200, cutOnce)
+		idle := time.AfterFunc(5*time.Second, cutOnce)
+		defer idle.Stop()
+		<-cut
+	})
+}
+
+func (s strike) cutPowerEverywhere() bool {
+	var all sync.WaitGroup
+	for i, m := range s.members() {
+		own := s
+		own.lasts = s.lasts * time.Duration(1+(i+s.other)%3) / 3
+		all.Go(func() { own.down(m, own.losePower) })
+	}
+	all.Wait()
+	return true
+}
+
+func (s strike) pause() bool { return s.until(s.victim.last().pause()) }
+
+// addresses returns those of all machines and clients, but for some.
+func (w *world) addresses(except ...string) []string {
+	all := slices.Clone(clientIPs)
+	for _, m := range w.machines {
+		all = append(all, m.ip)
+	}
+	return slices.DeleteFunc(all, func(ip string) bool { return slices.Contains(except, ip) })
+}
+
+// cutBetween cuts the links from one group to another, and those back if both is set.
+func (s strike) cutBetween(from, to []string, both bool) (heals []func()) {
+	breaks := !s.chance(9, 4)
+	for _, a := range from {
+		for _, b := range to {
+			heals = append(heals, s.network.Cut(a, b, breaks))
+			if both {
+				heals = append(heals, s.network.Cut(b, a, breaks))
+			}
+		}
+	}
+	return heals
+}
+
+func (s strike) cutOneWay() bool {
+	from, to := []string{s.victim.ip}, []string{s.second.ip}
+	if s.chance(0, 2) {
+		to = s.addresses(s.victim.ip)
+	}
+	if s.chance(1, 2) {
+		from, to = to, from
+	}
+	return s.until(s.cutBetween(from, to, false)...)
+}
+
+// isolate separates a node from the other nodes, and sometimes from Consul. Clients still reach it.
+func (s strike) isolate() bool {
+	heals := s.cutBetween([]string{s.victim.ip}, s.addresses(append([]string{s.victim.ip}, clientIPs...)...), true)
+	if s.chance(0, 2) {
+		heals = append(heals, s.victim.last().loseConsul())
+	}
+	return s.until(heals...)
+}
+
+func (s strike) partition() bool {
+	side := []string{s.victim.ip, s.second.ip, clientIPs[s.variant%len(clientIPs)]}
+	return s.until(s.cutBetween(side, s.addresses(side...), true)...)
+}
+
+func (s strike) slowNetwork() bool {
+	var heals []func()
+	for _, ip := range s.addresses(s.victim.ip) {
+		by := time.Duration(s.variant%400) * time.Millisecond
+		heals = append(heals, s.network.Delay(s.victim.ip, ip, by), s.network.Delay(ip, s.victim.ip, by/2))
+	}
+	return s.until(heals...)
+}
+
+// breakConnections resets a node's connections again and again, with whatever is under way on them.
+func (s strike) breakConnections() bool {
+	d := newDice(uint64(s.variant), 0)
+	for end := time.Now().Add(s.lasts); time.Now().Before(end); pass(time.Millisecond + d.upTo(300*time.Millisecond)) {
+		s.network.Reset(s.victim.ip, oneOf(d, s.addresses(s.victim.ip)...))
+	}
+	return true
+}
+
+// cutClients lets requests reach a node while its replies are held back, or the other way round.
+func (s strike) cutClients() bool {
+	from, to := []string{s.victim.ip}, clientIPs
+	if s.chance(0, 2) {
+		from, to = to, from
+	}
+	return s.until(s.cutBetween(from, to, false)...)
+}
+
+func (s strike) slowDisk() bool {
+	slowed := []*machine{s.victim}
+	if s.chance(0, 3) {
+		slowed = s.members()
+	}
+	by := int64(s.variant) * int64(time.Millisecond)
+	var heals []func()
+	for _, m := range slowed {
+		m.disk.slowBy.Add(by)
+		heals = append(heals, func() { m.disk.slowBy.Add(-by) })
+	}
+	return s.until(heals...)
+}
+
+func (s strike) fillDisk() bool {
+	if s.chance(0, 2) {
+		return s.during(&s.victim.disk.full)
+	}
+	return s.during(&s.victim.disk.nearlyFull)
+}
+
+func (s strike) freezeConsul() bool {
+	s.consul.Stall()
+	return s.until(s.consul.Resume)
+}
+
+func (s strike) stopConsul() bool {
+	s.consul.Stop()
+	return s.until(s.consul.Start)
+}
+
+func (s strike) emptyConsul() bool {
+	s.consul.Empty()
+	return true
+}
+
+// restoreConsul takes a snapshot, and restores it when the fault is over.
+func (s strike) restoreConsul() bool {
+	snapshot := s.consul.Snapshot()
+	return s.until(func() { s.consul.Restore(snapshot) })
+}
+
+func (s strike) cutConsul() bool {
+	p := s.victim.last()
+	if s.chance(0, 3) {
+		p.consul.LoseReplies(1 + s.variant%8)
+		return true
+	}
+	return s.until(p.loseConsul())
+}
+
+// loseConsul makes the process's requests to Consul fail until heal is called.
+func (p *process) loseConsul() (heal func()) {
+	p.consul.Cut()
+	return func() {
+		if !p.dead.Load() {
+			p.consul.Heal()
+		}
+	}
+}

@@ -1,0 +1,180 @@
+package sim_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
+)
+
+// ledger is the workload of the program's kinds. It checks that money is conserved, that each pair of grains sees
+// each message once and in order, that reminders come once and never early, and that outcomes are true.
+type ledger struct {
+	world                     *world
+	accounts, vaults, tellers []string
+
+	mu sync.Mutex // guards what follows
+	// orders are the calls to accounts, forwards those to tellers, by id.
+	orders, forwards map[int]result
+}
+
+func newLedger(w *world) *ledger {
+	keys := func(prefix string, n int) (all []string) {
+		for i := range n {
+			all = append(all, fmt.Sprint(prefix, i))
+		}
+		return all
+	}
+	return &ledger{
+		world: w, accounts: keys("account", w.accounts), vaults: keys("vault", 2), tellers: keys("teller", 3),
+		orders: make(map[int]result), forwards: make(map[int]result),
+	}
+}
+
+func (*ledger) begin() int { return 5 }
+
+func (l *ledger) step(k *worker) {
+	from := k.IntN(len(l.accounts))
+	key := l.accounts[from]
+	o := order{
+		ID: k.newID(), To: l.accounts[(from+1+k.IntN(len(l.accounts)-1))%len(l.accounts)],
+		Cents: 1 + k.Int64N(500), Times: oneOf(k.dice, 1, 1, 1, 2, 6), Via: oneOf(k.dice, l.tellers...), Takes: k.upTo(300 * time.Millisecond),
+	}
+	call := func(method grains.WriteMethod[order, none]) func(context.Context, string) error {
+		return func(ctx context.Context, id string) error {
+			_, err := once(method, id).Call(ctx, k.client, key, o)
+			return err
+		}
+	}
+	method := pay
+	switch k.IntN(12) {
+	case 0:
+		// A slow handler that fails may have made its inner call, so its caller repeats it until it is done.
+		// It carries no money, since nobody would repeat it after a restore.
+		key, o.Cents = o.Via, 0
+		l.record(l.forwards, o.ID, k.insist(fmt.Sprint("op-", o.ID), call(forward)))
+		return
+	case 1:
+		method = wire
+	case 2:
+		method = payInVain
+	case 3:
+		method, o.To = save, oneOf(k.dice, l.vaults...)
+	case 4, 5:
+		method, o.Takes = remind, time.Millisecond+k.upTo(oneOf(k.dice, time.Second, 15*time.Second))
+	}
+	l.record(l.orders, o.ID, k.write(call(method)))
+}
+
+func (l *ledger) record(in map[int]result, id int, r result) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	in[id] = r
+}
+
+func (l *ledger) rewind(step int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, results := range []map[int]result{l.orders, l.forwards} {
+		for id, r := range results {
+			if r.outcome == done && r.returned > step {
+				r.outcome = unknown
+				results[id] = r
+			}
+		}
+	}
+}
+
+func (l *ledger) check(c *client.Client) bool {
+	var states map[string]account
+	arrived := l.world.eventually("all messages and reminders have arrived", func(ctx context.Context) (err error) {
+		if states, err = l.read(ctx, c); err != nil {
+			return err
+		}
+		return underWay(states)
+	})
+	if !arrived {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	applied, deposited := make(map[int]int), make(map[int]int)
+	for _, a := range states {
+		for _, id := range a.Applied {
+			applied[id]++
+		}
+		for _, id := range a.Deposits {
+			if deposited[id]++; deposited[id] == 2 {
+				l.world.violate("the inner call of operation %d counted twice", id)
+			}
+		}
+	}
+	l.checkOutcomes(l.orders, applied)
+	l.checkOutcomes(l.forwards, deposited)
+	return !l.world.failed()
+}
+
+// read returns the states of all grains, and records what their handlers have found wrong.
+func (l *ledger) read(ctx context.Context, c *client.Client) (map[string]account, error) {
+	states := make(map[string]account)
+	for _, keys := range [][]string{l.accounts, l.vaults, l.tellers} {
+		for _, key := range keys {
+			a, err := showMethod[key[0]].Call(ctx, c, key, none{})
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", key, err)
+			}
+			for _, wrong := range a.Wrong {
+				l.world.violate("%s: %s", key, wrong)
+			}
+			states[key] = a
+		}
+	}
+	return states, nil
+}
+
+// underWay returns an error that names something that has not arrived, or nil if all has and no money is missing.
+func underWay(states map[string]account) error {
+	total, deposited := int64(0), make(map[int]bool)
+	for _, a := range states {
+		total += a.Cents
+		for _, id := range a.Deposits {
+			deposited[id] = true
+		}
+	}
+	for key, a := range states {
+		for to, sent := range a.Sent {
+			if seen := states[to].Seen[key]; seen != sent {
+				return fmt.Errorf("%s has seen %d of %d messages of %s", to, seen, sent, key)
+			}
+		}
+		for _, id := range a.Wired {
+			if !deposited[id] {
+				return fmt.Errorf("wire %d of %s has not arrived", id, key)
+			}
+		}
+		if a.Declining != 0 || len(a.Reminders) > 0 {
+			return fmt.Errorf("%s waits for %d declined payments and %d reminders", key, a.Declining, len(a.Reminders))
+		}
+	}
+	if total != 0 {
+		return fmt.Errorf("the balances add up to %d cents instead of 0", total)
+	}
+	return nil
+}
+
+// checkOutcomes compares what the callers were told with how often each operation took effect.
+func (l *ledger) checkOutcomes(results map[int]result, counts map[int]int) {
+	for id, r := range results {
+		switch n := counts[id]; {
+		case n > 1:
+			l.world.violate("operation %d took effect %d times; its caller got %v", id, n, r.err)
+		case n == 0 && r.outcome == done:
+			l.world.violate("operation %d was acknowledged and is lost", id)
+		case n == 1 && r.outcome == notDone:
+			l.world.violate("operation %d took effect, although its caller got %v", id, r.err)
+		}
+	}
+}

@@ -1,0 +1,217 @@
+package sim_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/keyspace"
+)
+
+// clientIPs are the machines of the clients. Each reaches the cluster in another way.
+var (
+	clientIPs     = []string{"10.0.1.1", "10.0.1.2", "10.0.1.3", "10.0.1.4"}
+	clientOptions = []client.Options{{}, {OneNode: true}, {GRPC: true}, {Unary: true}}
+)
+
+// workload is one use of the cluster, with the promises that it checks.
+type workload interface {
+	// begin prepares a round, and returns how many workers it wants.
+	begin() (workers int)
+	// step makes one operation.
+	step(*worker)
+	// check runs after a round. It reports whether all was well.
+	check(*client.Client) bool
+}
+
+// load runs all workloads at once.
+type load struct {
+	world     *world
+	clients   []*client.Client
+	ledger    *ledger
+	workloads []workload
+	lastID    atomic.Int64
+	workers   uint64 // how many were started
+	stopping  atomic.Bool
+	working   atomic.Int32
+}
+
+func newLoad(w *world) *load {
+	l := &load{world: w, ledger: newLedger(w)}
+	d := newDice(w.seed, 1)
+	for i, ip := range clientIPs {
+		var addrs []string
+		for _, at := range d.Perm(maxNodes) {
+			addrs = append(addrs, w.machines[at].addr())
+		}
+		o := clientOptions[i]
+		o.Dial = w.network.Host(ip).Dial
+		ctx, cancel := context.WithTimeout(context.Background(), progressBound)
+		c, err := client.DialWith(ctx, strings.Join(addrs, ","), o)
+		cancel()
+		if err != nil {
+			w.violate("a client does not connect: %v", err)
+		}
+		l.clients = append(l.clients, c)
+	}
+	l.workloads = []workload{l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
+	return l
+}
+
+func (l *load) start() {
+	l.stopping.Store(false)
+	for _, use := range l.workloads {
+		for range use.begin() {
+			l.workers++
+			k := &worker{load: l, dice: newDice(l.world.seed, 1000+l.workers)}
+			l.working.Add(1)
+			go func() {
+				defer l.working.Add(-1)
+				for !l.stopping.Load() {
+					k.client = oneOf(k.dice, l.clients...)
+					use.step(k)
+					pass(time.Millisecond + k.upTo(l.world.thinkTime))
+				}
+			}()
+		}
+	}
+}
+
+// stop lets the workers finish their operations, and checks that every client reaches every shard.
+func (l *load) stop() bool {
+	l.stopping.Store(true)
+	w := l.world
+	finished := w.eventually("the workers have finished", func(context.Context) error {
+		if n := l.working.Load(); n > 0 {
+			return fmt.Errorf("%d still wait for an answer", n)
+		}
+		return nil
+	})
+	return finished && w.eventually("all clients and shards take writes", func(ctx context.Context) error {
+		keys := keyOfEachShard(w.shards, len(l.clients))
+		errs := make([]error, len(keys))
+		var calls sync.WaitGroup
+		for i, key := range keys {
+			calls.Go(func() {
+				if _, err := l.clients[i%len(l.clients)].Counter(key).Add(ctx, 1); err != nil {
+					errs[i] = fmt.Errorf("client %d, key %s: %w", i%len(l.clients), key, err)
+				}
+			})
+		}
+		calls.Wait()
+		return cmp.Or(errs...)
+	})
+}
+
+func (l *load) check() bool {
+	for _, use := range l.workloads {
+		if !use.check(l.clients[0]) {
+			return false
+		}
+	}
+	return true
+}
+
+// rewind forgets the acknowledgements that came after a step, to which the cluster is about to go back.
+func (l *load) rewind(step int64) { l.ledger.rewind(step) }
+
+// worker makes one operation after the other.
+type worker struct {
+	dice
+
+	load   *load
+	client *client.Client
+}
+
+// result is what a worker knows of a write, and between which steps it happened.
+type result struct {
+	outcome
+	called, returned int64
+	err              error
+}
+
+type outcome uint8
+
+const (
+	unknown outcome = iota
+	done
+	notDone
+)
+
+func (k *worker) newID() int { return int(k.load.lastID.Add(1)) }
+
+// attempt makes one call, with a timeout that is sometimes too short.
+func (k *worker) attempt(call func(context.Context) error) result {
+	w := k.load.world
+	ctx, cancel := context.WithTimeout(context.Background(), oneOf(k.dice, 300*time.Millisecond, 2*time.Second, 8*time.Second, 8*time.Second))
+	defer cancel()
+	w.operations.Add(1)
+	r := result{called: w.steps.Add(1)}
+	r.err = call(ctx)
+	r.returned = w.steps.Add(1)
+	switch {
+	case r.err == nil:
+		r.outcome = done
+	case errors.Is(r.err, failure.Internal), errors.Is(r.err, failure.IDReused):
+		w.violate("a call failed with %v", r.err)
+	case failure.OutcomeOf(r.err) == failure.NotDone:
+		r.outcome = notDone
+	}
+	return r
+}
+
+// write makes a write. Half of the writes have an idempotency key, and are repeated until their outcome is known;
+// call gets an empty key for the others.
+func (k *worker) write(call func(ctx context.Context, key string) error) result {
+	if k.oneIn(2) {
+		return k.attempt(func(ctx context.Context) error { return call(ctx, "") })
+	}
+	key := fmt.Sprint("op-", k.newID())
+	first := k.attempt(func(ctx context.Context) error { return call(ctx, key) })
+	if first.outcome != unknown {
+		return first
+	}
+	last := k.insist(key, call)
+	last.called = first.called
+	return last
+}
+
+// insist repeats a write under one idempotency key until it is done or refused. An error of a repeat says
+// nothing about the attempts before it.
+func (k *worker) insist(key string, call func(ctx context.Context, key string) error) result {
+	for {
+		r := k.attempt(func(ctx context.Context) error { return call(ctx, key) })
+		if r.outcome == done || errors.Is(r.err, failure.Refused) {
+			return r
+		}
+		pass(50*time.Millisecond + k.upTo(500*time.Millisecond))
+		k.client = oneOf(k.dice, k.load.clients...)
+	}
+}
+
+// once returns a handle with an idempotency key, or the handle itself if the key is empty.
+func once[H interface{ IdempotencyKey(id string) H }](h H, key string) H {
+	if key == "" {
+		return h
+	}
+	return h.IdempotencyKey(key)
+}
+
+// keyOfEachShard returns at least so many keys, with one of each shard among them.
+func keyOfEachShard(shards uint32, atLeast int) (keys []string) {
+	found := make(map[uint32]bool)
+	for i := 0; len(found) < int(shards) || len(keys) < atLeast; i++ {
+		key := fmt.Sprint("probe-", i)
+		if shard := keyspace.Shard(key, shards); !found[shard] || len(found) == int(shards) {
+			found[shard], keys = true, append(keys, key)
+		}
+	}
+	return keys
+}

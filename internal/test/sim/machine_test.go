@@ -1,0 +1,259 @@
+package sim_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/cluster/clustertest"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/storage/replicated"
+)
+
+const (
+	dataDir   = "/data"
+	backupDir = "/backups"
+)
+
+// machine is a computer on which one node's processes run, one after the other.
+type machine struct {
+	world    *world
+	name, ip string
+	member   atomic.Bool // its node belongs to the cluster
+	// busy is held by the fault that stops or starts the machine's process.
+	busy claim
+	// upgraded says that the next process runs the newer program.
+	upgraded atomic.Bool
+	disk     *disk
+
+	mu      sync.Mutex // guards what follows
+	process *process   // the last one
+	lives   int
+}
+
+// process is one life of a node.
+type process struct {
+	*machine
+
+	host   *memnet.Host
+	consul *clustertest.Client
+	files  *mount
+	log    *slog.Logger
+	node   atomic.Pointer[node.Node] // nil until it has started
+	cancel context.CancelFunc        // ends the start
+	opened chan struct{}             // closed when the start is over
+	dead   atomic.Bool
+	paused atomic.Int32
+}
+
+func newMachine(w *world, i int) *machine {
+	return &machine{
+		world: w, name: fmt.Sprint("n", i+1), ip: fmt.Sprint("10.0.0.", i+1), busy: newClaim(),
+		disk: newDisk(newDice(w.seed, 100+uint64(i)), w.syncTime),
+	}
+}
+
+func (m *machine) addr() string { return m.ip + ":7411" }
+
+// join starts a node on an empty disk.
+func (m *machine) join(upgraded bool) {
+	m.member.Store(true)
+	m.upgraded.Store(upgraded)
+	m.disk.replace()
+	m.start()
+}
+
+// last returns the machine's last process, which may have ended.
+func (m *machine) last() *process {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.process
+}
+
+// running returns the machine's node, or nil if it is down or has not finished its start.
+func (m *machine) running() *node.Node {
+	if p := m.last(); p != nil && !p.dead.Load() {
+		return p.node.Load()
+	}
+	return nil
+}
+
+// leads reports whether the machine's node believes that it leads the store.
+func (m *machine) leads() bool {
+	n := m.running()
+	if n == nil {
+		return false
+	}
+	store := n.Replica()
+	return slices.ContainsFunc(store.Members(), func(r replicated.Member) bool { return r.Leads && r.ID == store.Member() })
+}
+
+// start begins a process. It does not wait for the node, which may need the others.
+func (m *machine) start() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	w := m.world
+	m.lives++
+	p := &process{machine: m, host: w.network.Host(m.ip), consul: w.consul.Connect(clusterName, 0), files: m.disk.mount(), opened: make(chan struct{})}
+	p.log = slog.New(watchedLog{w.logger(fmt.Sprintf("%s.%d", m.name, m.lives)).Handler(), p})
+	var ctx context.Context
+	ctx, p.cancel = context.WithCancel(context.Background())
+	m.process = p
+	go p.open(ctx, program(m.upgraded.Load()))
+}
+
+func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
+	defer close(p.opened)
+	w := p.world
+	cfg := node.Config{
+		DataDir: dataDir, Listen: p.addr(), Consul: "consul:8500", Cluster: clusterName, Node: p.name,
+		Shards: w.shards, ResidentLimit: w.resident, MinFreeBytes: diskReserve, Kinds: kinds, Logger: p.log,
+	}
+	if w.confirmed {
+		cfg.Reads = node.ReadsConfirmed
+	}
+	n, err := node.OpenIn(ctx, cfg, node.Environment{
+		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul}, Mail: w.mail,
+		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
+		Replica: func(o *replicated.Options) {
+			o.Limits, o.LostAfter = w.replica, w.lostAfter
+			o.BeforeSave, o.BeforeApply = p.beforeSave, p.beforeApply
+		},
+	})
+	switch {
+	case err == nil:
+		p.log.Info("started")
+		p.node.Store(n)
+	case ctx.Err() != nil:
+	case p.files.hasFailed():
+		p.log.Warn("the start failed on a faulty disk", "err", err)
+		go p.restart()
+	default:
+		w.violate("%s does not start: %v", p.name, err)
+	}
+}
+
+// restart is what a service manager does with a process that has ended by itself.
+func (p *process) restart() {
+	p.busy.take()
+	defer p.busy.release()
+	if p.last() == p && p.member.Load() {
+		p.crash(keepAll)
+		pass(time.Second)
+		p.start()
+	}
+}
+
+func (p *process) beforeSave() {
+	pass(p.disk.saveTime())
+	p.whilePaused()
+}
+
+func (p *process) beforeApply() {
+	for !p.dead.Load() && p.disk.applyStalls.Load() > 0 {
+		pass(10 * time.Millisecond)
+	}
+	p.whilePaused()
+}
+
+func (p *process) whilePaused() {
+	for !p.dead.Load() && p.paused.Load() > 0 {
+		pass(10 * time.Millisecond)
+	}
+}
+
+// pause fences the process's I/O until resume is called.
+func (p *process) pause() (resume func()) {
+	p.paused.Add(1)
+	p.consul.Stall()
+	resumeHost := p.host.Pause()
+	return func() {
+		resumeHost()
+		if p.paused.Add(-1) == 0 {
+			p.consul.Resume()
+		}
+	}
+}
+
+// crash ends the process at once. The next one finds so many percent of the writes that were not synced.
+func (p *process) crash(unsyncedPercent int) {
+	if p.dead.Swap(true) {
+		return
+	}
+	// The process must be silent before the disk is copied, or it could acknowledge a later write.
+	p.host.Kill()
+	p.consul.Cut()
+	p.disk.crash(p.files, unsyncedPercent)
+	p.cancel()
+	go func() { // What is left of the process would only use the processor.
+		<-p.opened
+		p.close(time.Second)
+	}()
+}
+
+// terminate stops the process as SIGTERM does, and kills it if that takes too long.
+func (p *process) terminate() {
+	p.cancel()
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		<-p.opened
+		p.close(10 * time.Second)
+	}()
+	patience := time.NewTimer(15 * time.Second)
+	defer patience.Stop()
+	select {
+	case <-stopped:
+	case <-patience.C:
+	}
+	p.crash(keepAll)
+}
+
+func (p *process) close(limit time.Duration) {
+	if n := p.node.Load(); n != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
+		defer cancel()
+		p.log.Info("stopped", "err", n.Close(ctx))
+	}
+}
+
+// authority is a client of the fake Consul, which has no credentials to watch and nothing to close.
+type authority struct{ *clustertest.Client }
+
+func (authority) Watch(context.Context) {}
+func (authority) Close()                {}
+
+// watchedLog silences a process that has crashed, and turns the log lines of defects into violations.
+type watchedLog struct {
+	slog.Handler
+
+	process *process
+}
+
+// defects are the messages that no fault of the simulation may cause.
+var defects = []string{"member stopped", "state does not encode", "timer record ignored"}
+
+func (l watchedLog) Handle(ctx context.Context, r slog.Record) error {
+	if l.process.dead.Load() {
+		return nil
+	}
+	if slices.Contains(defects, r.Message) {
+		text := r.Message
+		r.Attrs(func(a slog.Attr) bool {
+			text += " " + a.String()
+			return true
+		})
+		l.process.world.violate("%s logs a defect: %s", l.process.name, text)
+	}
+	return l.Handler.Handle(ctx, r)
+}
+
+func (l watchedLog) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return watchedLog{l.Handler.WithAttrs(attrs), l.process}
+}

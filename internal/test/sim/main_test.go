@@ -1,0 +1,158 @@
+package sim_test
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+var (
+	seedFlag = flag.Uint64("sim.seed", 0, "repeat this seed until it fails, or until -sim.time is over")
+	timeFlag = flag.Duration("sim.time", 0, "run fresh seeds for so long, instead of the fixed ones")
+	jobsFlag = flag.Int("sim.jobs", min(4, runtime.GOMAXPROCS(0)), "how many seeds run at a time")
+	stopFlag = flag.Int("sim.failures", 1, "stop after so many seeds have failed")
+)
+
+// childSeed is the variable that makes the test binary run one seed itself.
+const childSeed = "QUERN_SIM_SEED"
+
+// hangsAfter is the real time after which a seed counts as hung.
+const hangsAfter = 3 * time.Minute
+
+// fixedSeeds are those that every run of the tests simulates.
+var fixedSeeds = []uint64{1, 2, 3, 4, 5, 6}
+
+// report is what a seed's process tells its parent.
+type report struct {
+	Operations int            // calls that clients made
+	Faults     map[string]int // that took effect, by kind
+	Violations []string
+}
+
+func TestSimulation(t *testing.T) {
+	if seed, err := strconv.ParseUint(os.Getenv(childSeed), 10, 64); err == nil {
+		runHere(t, seed)
+	}
+	c := campaign{T: t, began: time.Now(), faults: make(map[string]int)}
+	var jobs sync.WaitGroup
+	for range *jobsFlag {
+		jobs.Go(func() {
+			for seed, ok := c.next(); ok; seed, ok = c.next() {
+				c.run(seed)
+			}
+		})
+	}
+	jobs.Wait()
+	total := 0
+	for _, n := range c.faults {
+		total += n
+	}
+	t.Logf("%d seeds, %d failed, %d operations and %d faults in %v: %v",
+		c.started, c.failed, c.operations, total, time.Since(c.began).Round(time.Second), c.faults)
+}
+
+// runHere runs one seed and ends the process: the goroutines of crashed nodes would keep the bubble open.
+func runHere(t *testing.T, seed uint64) {
+	t.Helper()
+	present := time.Now().Add(time.Minute)
+	synctest.Test(t, func(*testing.T) {
+		pass(time.Until(present)) // The engine measures time from the start of the process.
+		if err := json.NewEncoder(os.Stdout).Encode(simulate(drawPlan(seed), os.Stderr)); err != nil {
+			os.Exit(2)
+		}
+		os.Exit(0)
+	})
+}
+
+// campaign runs seeds in processes of their own, and adds up their reports.
+type campaign struct {
+	*testing.T
+
+	began time.Time
+
+	mu                          sync.Mutex // guards what follows
+	started, failed, operations int
+	faults                      map[string]int
+}
+
+// next returns the next seed, or false at the end of the campaign.
+func (c *campaign) next() (seed uint64, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fixed := *seedFlag == 0 && *timeFlag == 0
+	switch {
+	case c.failed >= *stopFlag, fixed && c.started == len(fixedSeeds), !fixed && c.started > 0 && time.Since(c.began) >= *timeFlag:
+		return 0, false
+	case fixed:
+		seed = fixedSeeds[c.started]
+	case *seedFlag != 0:
+		seed = *seedFlag
+	default:
+		seed = 1 + rand.Uint64N(1e12)
+	}
+	c.started++
+	return seed, true
+}
+
+func (c *campaign) run(seed uint64) {
+	log, err := os.CreateTemp("", fmt.Sprintf("quern-sim-%d-*.log", seed))
+	if err != nil {
+		c.Error(err)
+		return
+	}
+	defer log.Close()
+	p := drawPlan(seed)
+	r, cpu := runElsewhere(c.Context(), p, log)
+	c.Logf("seed %d: %d operations in %v of CPU time", seed, r.Operations, cpu.Round(time.Millisecond))
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.operations += r.Operations
+	for kind, n := range r.Faults {
+		c.faults[kind] += n
+	}
+	if len(r.Violations) == 0 {
+		_ = os.Remove(log.Name())
+		return
+	}
+	c.failed++
+	c.Errorf("%v\nlogs: %s\nrepeat: make sim SEED=%d\nseed %d, run %d of this campaign, failed:\n  %s",
+		p, log.Name(), seed, seed, c.started, strings.Join(r.Violations[:min(len(r.Violations), 5)], "\n  "))
+}
+
+// runElsewhere runs a plan in a new process that logs to a file.
+func runElsewhere(ctx context.Context, p plan, log *os.File) (r report, cpu time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, hangsAfter)
+	defer cancel()
+	var out bytes.Buffer
+	child := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestSimulation$")
+	child.Env = append(os.Environ(), fmt.Sprintf("%s=%d", childSeed, p.seed), fmt.Sprintf("GOMAXPROCS=%d", p.processors),
+		"GOGC=400", "GORACE=halt_on_error=1")
+	child.Stdout, child.Stderr = &out, log
+	child.Cancel = func() error { return child.Process.Signal(syscall.SIGQUIT) } // The log gets all stacks.
+	err := child.Run()
+	if err == nil {
+		cpu = child.ProcessState.UserTime() + child.ProcessState.SystemTime()
+		err = json.Unmarshal(out.Bytes(), &r)
+	}
+	switch {
+	case err != nil && ctx.Err() != nil:
+		r.Violations = []string{fmt.Sprintf("the process hung for %v; the log ends with its stacks", hangsAfter)}
+	case err != nil:
+		r.Violations = []string{fmt.Sprintf("the process crashed; the end of the log says why: %v %s", err, out.Bytes())}
+	}
+	return r, cpu
+}

@@ -1,0 +1,257 @@
+package sim_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/internal/node"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// operatorPatience is how long the operator waits for the status to allow the next step.
+const operatorPatience = 15 * time.Second
+
+// operator maintains the cluster by the manual, and knows only what the cluster's status says.
+type operator struct {
+	world *world
+	// busy is held while disks are replaced or the number of nodes changes.
+	busy   claim
+	backup *backup // nil until one was taken
+}
+
+// backup is a copy of a backup, away from the nodes.
+type backup struct {
+	files *vfs.MemFS
+	// step is when it began. It has all operations that had returned by then.
+	step int64
+}
+
+var errNoNode = errors.New("no node runs")
+
+// ask returns a node that runs, preferably the one of a machine.
+func (o *operator) ask(preferred *machine) *node.Node {
+	for _, m := range append([]*machine{preferred}, o.world.members()...) {
+		if n := m.running(); n != nil && m.last().paused.Load() == 0 {
+			return n
+		}
+	}
+	return nil
+}
+
+// order tells a node its state by way of another node.
+func (o *operator) order(via *machine, name, state string) error {
+	n := o.ask(via)
+	if n == nil {
+		return errNoNode
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	err := n.SetNodeState(ctx, name, state)
+	o.world.log.Info("the operator orders", "node", name, "state", state, "err", err)
+	return err
+}
+
+// settled succeeds if a node's status shows exactly the members, and as many votes as their number requires.
+// It removes nodes that have left for good, as the status may list them again after a restore of Consul.
+func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterServiceStatusResponse, error) {
+	n := o.ask(via)
+	if n == nil {
+		return nil, errNoNode
+	}
+	status, err := n.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	members, votes, copies := o.world.members(), 0, 0
+	for _, s := range status.GetNodes() {
+		switch {
+		case !slices.ContainsFunc(members, func(m *machine) bool { return m.name == s.GetNode() }):
+			if o.order(via, s.GetNode(), "removed") == nil {
+				return nil, fmt.Errorf("%s was still listed", s.GetNode())
+			}
+		case s.GetReplica() == "votes":
+			votes++
+		case s.GetReplica() == "copy":
+			copies++
+		}
+	}
+	if want := 3 + 2*(len(members)/5); votes != want || votes+copies != len(members) {
+		return nil, fmt.Errorf("%d nodes should have %d votes: %s", len(members), want, summary(status))
+	}
+	return status, nil
+}
+
+func summary(status *quernv1.ClusterServiceStatusResponse) (text string) {
+	for _, s := range status.GetNodes() {
+		text += fmt.Sprintf("%s is %s, has %d shards, replica %q; ", s.GetNode(), s.GetState(), s.GetShards(), s.GetReplica())
+	}
+	return text
+}
+
+// awaitSettled waits until the status allows the loss of a disk, and reports whether it does.
+func (o *operator) awaitSettled(via *machine) bool {
+	return poll(operatorPatience, 20*time.Millisecond, func(ctx context.Context) error {
+		_, err := o.settled(ctx, via)
+		return err
+	}) == nil
+}
+
+// healthy succeeds if all members run and agree that all is well. It uncordons those that were left cordoned.
+func (o *operator) healthy(ctx context.Context) error {
+	for _, m := range o.world.members() {
+		if m.running() == nil {
+			return fmt.Errorf("%s has not started", m.name)
+		}
+		status, err := o.settled(ctx, m)
+		if err != nil {
+			return fmt.Errorf("%s says: %w", m.name, err)
+		}
+		for _, s := range status.GetNodes() {
+			if state := s.GetState(); state == "cordoned" || state == "draining" {
+				return errors.Join(fmt.Errorf("%s is %s", s.GetNode(), state), o.order(m, s.GetNode(), "ready"))
+			}
+		}
+		if status.GetShardsOwned() != o.world.shards {
+			return fmt.Errorf("%s says that %d shards have an owner: %s", m.name, status.GetShardsOwned(), summary(status))
+		}
+	}
+	return nil
+}
+
+// drain drains or cordons a node for a while, so that its shards return to the same process.
+func (o *operator) drain(m, via *machine, lasts time.Duration, cordon bool) bool {
+	state := "draining"
+	if cordon {
+		state = "cordoned"
+	}
+	err := o.order(via, m.name, state)
+	pass(lasts)
+	_ = o.order(via, m.name, "ready") // If this fails, healthy repeats it.
+	return err == nil
+}
+
+// replaceDisks replaces the disk of one machine, or of two in a row, each as soon as the status allows it.
+func (o *operator) replaceDisks(first, second *machine, downtime time.Duration, both bool) bool {
+	if !o.busy.try() {
+		return false
+	}
+	defer o.busy.release()
+	replaced := o.replaceDisk(first, second, downtime)
+	if replaced && both {
+		o.replaceDisk(second, first, downtime)
+	}
+	return replaced
+}
+
+func (o *operator) replaceDisk(m, via *machine, downtime time.Duration) bool {
+	if !o.awaitSettled(via) || !m.member.Load() || !m.busy.try() {
+		return false
+	}
+	defer m.busy.release()
+	o.world.log.Info("the operator replaces a disk", "node", m.name)
+	m.last().crash(0)
+	m.disk.replace()
+	pass(downtime)
+	m.start()
+	return true
+}
+
+// resize adds one or two nodes, or removes a node for good.
+func (o *operator) resize(m *machine, grow, two bool) bool {
+	if !o.busy.try() {
+		return false
+	}
+	defer o.busy.release()
+	if !o.awaitSettled(m) {
+		return false
+	}
+	if n := len(o.world.members()); n == 3 || grow && n < maxNodes {
+		for _, spare := range o.world.machines {
+			if !spare.member.Load() {
+				o.world.log.Info("the operator adds a node", "node", spare.name)
+				spare.join(m.upgraded.Load())
+				if !two {
+					break
+				}
+			}
+		}
+		return true
+	}
+	if !m.member.Load() || !m.busy.try() {
+		return false
+	}
+	defer m.busy.release()
+	o.world.log.Info("the operator retires a node", "node", m.name)
+	m.last().terminate()
+	m.member.Store(false)
+	o.awaitSettled(m) // It removes the node.
+	return true
+}
+
+// finishUpgrade restarts the nodes that run the older program with the newer one, one at a time.
+func (o *operator) finishUpgrade() bool {
+	for _, m := range o.world.members() {
+		if m.upgraded.Swap(true) {
+			continue
+		}
+		m.last().terminate()
+		m.start()
+		if !o.world.eventually("the cluster is healthy after an upgrade", o.healthy) {
+			return false
+		}
+	}
+	return true
+}
+
+// takeBackup has a node write a backup, and copies it away.
+func (o *operator) takeBackup(m *machine) bool {
+	p, b := m.last(), &backup{files: vfs.NewMem(), step: o.world.steps.Load()}
+	n := p.node.Load()
+	if n == nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), operatorPatience)
+	defer cancel()
+	_, err := n.Backup(ctx, backupDir)
+	if err == nil {
+		_, err = vfs.Clone(p.files.files, b.files, backupDir, backupDir)
+	}
+	o.world.log.Info("the operator takes a backup", "node", m.name, "err", err)
+	if err != nil || p.dead.Load() {
+		return false
+	}
+	o.backup = b
+	return true
+}
+
+// restore takes the cluster back to its backup, by the steps of docs/backup.md.
+func (o *operator) restore() bool {
+	w, members := o.world, o.world.members()
+	w.log.Info("the operator restores the backup")
+	for _, m := range members {
+		m.last().crash(0)
+		m.disk.replace()
+	}
+	w.consul.Empty()
+	first := members[0]
+	files := first.disk.mount().fs
+	_, err := vfs.Clone(o.backup.files, files, backupDir, backupDir)
+	if err == nil {
+		_, err = node.RestoreDataIn(context.Background(), files, backupDir, dataDir, node.RestoreOptions{})
+	}
+	if err != nil {
+		w.violate("the backup is not restored: %v", err)
+		return false
+	}
+	for _, m := range members {
+		m.start()
+		pass(time.Second)
+	}
+	return w.eventually("the restored cluster is healthy", o.healthy) &&
+		w.eventually("the restored grains are resumed", func(ctx context.Context) error { return first.running().ResumeGrains(ctx) })
+}

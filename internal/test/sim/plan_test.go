@@ -1,0 +1,152 @@
+package sim_test
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/storage/replicated"
+)
+
+const (
+	maxNodes = 5
+	// stormTime is how long faults keep beginning.
+	stormTime = 40 * time.Second
+)
+
+// plan is everything that a seed decides.
+type plan struct {
+	seed uint64
+	settings
+
+	// schedule is the first storm. afterRestore is the second one, which follows if a backup was taken.
+	schedule, afterRestore []event
+}
+
+type settings struct {
+	nodes      int // at the start
+	shards     uint32
+	resident   int
+	confirmed  bool // reads are confirmed by the store
+	mixed      bool // some nodes start with the older program
+	mail       actors.MailLimits
+	replica    replicated.Limits
+	lostAfter  time.Duration
+	latency    time.Duration
+	syncTime   time.Duration
+	thinkTime  time.Duration // the longest pause of a worker between two operations
+	accounts   int
+	processors int
+}
+
+// event is one fault in a schedule. Not every kind uses every field.
+type event struct {
+	at, lasts time.Duration
+	kind      *fault
+	// node and other choose among the nodes of the moment; other is never the same as node. If leader is
+	// set, the leader of the store takes the place of node.
+	node, other int
+	leader      bool
+	// variant decides the fault's remaining choices.
+	variant int
+}
+
+// dice draws the choices of one goroutine.
+type dice struct{ *rand.Rand }
+
+func newDice(seed, stream uint64) dice { return dice{rand.New(rand.NewPCG(seed, stream))} }
+
+func oneOf[T any](d dice, choices ...T) T { return choices[d.IntN(len(choices))] }
+
+func (d dice) oneIn(n int) bool { return d.IntN(n) == 0 }
+
+// upTo returns a time between zero and most, in whole milliseconds.
+func (d dice) upTo(most time.Duration) time.Duration {
+	return time.Duration(d.Int64N(most.Milliseconds()+1)) * time.Millisecond
+}
+
+func drawPlan(seed uint64) plan {
+	d := newDice(seed, 0)
+	p := plan{seed: seed, settings: drawSettings(d)}
+	p.schedule = drawSchedule(d, stormTime)
+	p.mixed = slices.ContainsFunc(p.schedule, func(e event) bool { return e.kind == &changeProgram })
+	if d.oneIn(6) {
+		p.schedule = append(p.schedule, event{at: d.upTo(stormTime), kind: &takeBackup, node: d.IntN(60)})
+		p.afterRestore = drawSchedule(d, stormTime/4)
+	}
+	slices.SortFunc(p.schedule, byTime)
+	return p
+}
+
+func byTime(a, b event) int { return cmp.Compare(a.at, b.at) }
+
+func drawSettings(d dice) settings {
+	const ms = time.Millisecond
+	return settings{
+		nodes:     oneOf(d, 3, 3, 3, 4, 5),
+		shards:    oneOf[uint32](d, 2, 2, 4, 4, 8, 8, 16, 16, 64, 256),
+		resident:  oneOf(d, 8, 8, 100, 100_000),
+		confirmed: d.oneIn(6),
+		mail: actors.MailLimits{
+			Parcel: oneOf(d, 1, 3, 0), Backlog: oneOf(d, 4, 30, 0), FirstRetry: oneOf(d, 10*ms, 100*ms, 0),
+		},
+		replica: replicated.Limits{
+			TailBytes:        oneOf[uint32](d, 16<<10, 64<<10, 1<<20),
+			LogFileBytes:     oneOf[uint32](d, 4<<10, 32<<10), // A sync in memory copies the whole file.
+			CacheBytes:       1 << 20,
+			LogKeepBytes:     oneOf[uint32](d, 1, 32<<10, 8<<20),
+			InflightMessages: oneOf[uint32](d, 1, 4, 32, 0),
+			AppendBytes:      oneOf[uint32](d, 1, 4<<10, 0),
+			ApplyBytes:       oneOf[uint32](d, 1, 4<<10, 0),
+		},
+		lostAfter:  oneOf(d, 3*time.Second, 0, 0),
+		latency:    oneOf(d, ms/5, ms, 5*ms),
+		syncTime:   oneOf(d, ms/2, 2*ms, 10*ms),
+		thinkTime:  oneOf(d, 200*ms, 500*ms, 1000*ms),
+		accounts:   oneOf(d, 3, 8, 24),
+		processors: oneOf(d, 1, 1, 1, 2),
+	}
+}
+
+// drawSchedule chooses a few kinds of faults, and draws events of those only.
+func drawSchedule(d dice, length time.Duration) (events []event) {
+	var kinds []*fault
+	for range 2 + d.IntN(5) {
+		kinds = append(kinds, oneOf(d, faults...))
+	}
+	for range int(length/time.Second) * (2 + d.IntN(5)) / 8 {
+		events = append(events, event{
+			at: d.upTo(length), kind: oneOf(d, kinds...), node: d.IntN(60), other: d.IntN(60), leader: d.oneIn(4), variant: d.IntN(1 << 10),
+			lasts: d.upTo(oneOf(d, 200*time.Millisecond, 2*time.Second, 6*time.Second, 15*time.Second)),
+		})
+	}
+	slices.SortFunc(events, byTime)
+	return events
+}
+
+func (p plan) String() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "seed %d\nnodes %d, shards %d, resident limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
+		p.seed, p.nodes, p.shards, p.resident, p.confirmed, p.mixed, p.lostAfter)
+	fmt.Fprintf(&b, "latency %v, sync %v, think time %v, accounts %d, processors %d\nmail %+v\nreplica %+v\nschedule:",
+		p.latency, p.syncTime, p.thinkTime, p.accounts, p.processors, p.mail, p.replica)
+	for _, e := range p.schedule {
+		fmt.Fprintf(&b, "\n  %v", e)
+	}
+	for _, e := range p.afterRestore {
+		fmt.Fprintf(&b, "\n  %v, after the restore", e)
+	}
+	return b.String()
+}
+
+func (e event) String() string {
+	target := fmt.Sprint("node ", e.node)
+	if e.leader {
+		target = "the leader"
+	}
+	return fmt.Sprintf("%7.3fs %s for %v (%s, other %d, variant %d)", e.at.Seconds(), e.kind.name, e.lasts, target, e.other, e.variant)
+}

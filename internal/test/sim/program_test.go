@@ -1,0 +1,237 @@
+package sim_test
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+)
+
+// The program that the nodes run. Accounts pay each other, vaults and tellers by messages. Handlers write
+// what they find wrong into the state, so that only turns that became durable count.
+//
+// The newer program has the kind Vault and the method Account/Bonus, which the older one lacks.
+
+const (
+	overdraft = 100_000
+
+	overdrawn = failure.Refusal("OVERDRAWN") //nolint:errname // it is an answer
+	declined  = failure.Refusal("DECLINED")  //nolint:errname // it is an answer
+)
+
+// account is the state of accounts, vaults and tellers. Their keys are distinct.
+type account struct {
+	Cents int64
+	// Applied has the ids of the operations that took effect here.
+	Applied []int
+	// Sent and Seen count the numbered messages to and from each other grain.
+	Sent, Seen map[string]int
+	// Declining counts the payments that their receivers will send back.
+	Declining int
+	// Wired has the ids of the payments that were left to a teller, Deposits those that tellers brought.
+	Wired, Deposits []int
+	// Reminders has the time at which each reminder is due, until it comes.
+	Reminders map[int]time.Time
+	Wrong     []string
+}
+
+// order is a client's request.
+type order struct {
+	ID    int
+	To    string
+	Cents int64
+	Times int           // of a payment
+	Via   string        // the teller of a wire
+	Takes time.Duration // of a teller's work, or until a reminder
+}
+
+// payment is a message. Number counts from one for each pair of grains; it is zero if the receiver is to decline it.
+type payment struct {
+	From   string
+	Number int
+	Cents  int64
+}
+
+type none = struct{}
+
+var (
+	pay        = grains.Write[order, none]("Account", "Pay")
+	payInVain  = grains.Write[order, none]("Account", "PayInVain")
+	save       = grains.Write[order, none]("Account", "Save")
+	wire       = grains.Write[order, none]("Account", "Wire")
+	remind     = grains.Write[order, none]("Account", "Remind")
+	credit     = grains.Write[payment, none]("Account", "Credit")
+	bonus      = grains.Write[payment, none]("Account", "Bonus")
+	receipt    = grains.Write[payment, none]("Account", "Receipt")
+	deposit    = grains.Write[order, none]("Account", "Deposit")
+	ring       = grains.Write[int, none]("Account", "Ring")
+	store      = grains.Write[payment, none]("Vault", "Store")
+	forward    = grains.Write[order, none]("Teller", "Forward")
+	showMethod = map[byte]grains.ReadMethod[none, account]{ // by the first letter of the key
+		'a': grains.Read[none, account]("Account", "Show"),
+		'v': grains.Read[none, account]("Vault", "Show"),
+		't': grains.Read[none, account]("Teller", "Show"),
+	}
+)
+
+// program returns the kinds of the newer or the older program.
+func program(upgraded bool) []*grains.Kind {
+	parts := []grains.Part[account]{
+		grains.OnWrite(payInVain, (*account).payInVain),
+		grains.OnWrite(save, paying(store)),
+		grains.OnWrite(wire, (*account).wire),
+		grains.OnWrite(remind, (*account).remind),
+		grains.OnWrite(credit, (*account).credit),
+		grains.OnWrite(receipt, (*account).receive),
+		grains.OnWrite(deposit, (*account).deposit),
+		grains.OnWrite(ring, (*account).ring),
+		grains.OnRefusal(credit, (*account).creditRefused),
+		grains.OnRefusal(forward, (*account).forwardRefused),
+		grains.OnRead(showMethod['a'], (*account).show),
+	}
+	teller := grains.New("Teller", grains.OnWrite(forward, (*account).forward), grains.OnRead(showMethod['t'], (*account).show))
+	if !upgraded {
+		return []*grains.Kind{teller, grains.New("Account", append(parts, grains.OnWrite(pay, paying(credit)))...)}
+	}
+	return []*grains.Kind{
+		teller,
+		grains.New("Account", append(parts, grains.OnWrite(pay, paying(credit, bonus)), grains.OnWrite(bonus, (*account).credit))...),
+		grains.New("Vault", grains.OnWrite(store, (*account).receive), grains.OnRead(showMethod['v'], (*account).show)),
+	}
+}
+
+func (a *account) show(*grains.View, none) (account, error) { return *a, nil }
+
+func (a *account) wrong(format string, args ...any) {
+	if len(a.Wrong) < 3 {
+		a.Wrong = append(a.Wrong, fmt.Sprintf(format, args...))
+	}
+}
+
+// debit applies an order that costs so much.
+func (a *account) debit(o order, cents int64) error {
+	if a.Cents-cents < -overdraft {
+		return overdrawn
+	}
+	a.Cents -= cents
+	a.Applied = append(a.Applied, o.ID)
+	return nil
+}
+
+// send sends the next numbered message to a grain.
+func (a *account) send(t *grains.Turn, by grains.WriteMethod[payment, none], to string, cents int64) {
+	if a.Sent == nil {
+		a.Sent = make(map[string]int)
+	}
+	a.Sent[to]++
+	by.Send(t, to, payment{t.Key(), a.Sent[to], cents})
+}
+
+// paying returns a handler that pays by the given methods in turn.
+func paying(methods ...grains.WriteMethod[payment, none]) func(*account, *grains.Turn, order) (none, error) {
+	return func(a *account, t *grains.Turn, o order) (none, error) {
+		if err := a.debit(o, o.Cents*int64(o.Times)); err != nil {
+			return none{}, err
+		}
+		for i := range o.Times {
+			a.send(t, methods[(o.ID+i)%len(methods)], o.To, o.Cents)
+		}
+		return none{}, nil
+	}
+}
+
+func (a *account) receive(_ *grains.Turn, p payment) (none, error) {
+	if a.Seen == nil {
+		a.Seen = make(map[string]int)
+	}
+	if last := a.Seen[p.From]; p.Number != last+1 {
+		a.wrong("message %d of %s came after message %d", p.Number, p.From, last)
+	}
+	a.Seen[p.From] = p.Number
+	a.Cents += p.Cents
+	return none{}, nil
+}
+
+func (a *account) credit(t *grains.Turn, p payment) (none, error) {
+	if p.Number == 0 {
+		return none{}, declined
+	}
+	a.send(t, receipt, p.From, 0)
+	return a.receive(t, p)
+}
+
+func (a *account) payInVain(t *grains.Turn, o order) (none, error) {
+	if err := a.debit(o, o.Cents); err != nil {
+		return none{}, err
+	}
+	a.Declining++
+	credit.Send(t, o.To, payment{From: t.Key(), Cents: o.Cents})
+	return none{}, nil
+}
+
+func (a *account) creditRefused(_ *grains.Turn, r grains.Refused[payment]) error {
+	if r.In.Number != 0 {
+		a.wrong("message %d to %s came back: %v", r.In.Number, r.To, r.Why)
+	}
+	a.Declining--
+	a.Cents += r.In.Cents
+	return nil
+}
+
+func (a *account) wire(t *grains.Turn, o order) (none, error) {
+	if err := a.debit(o, o.Cents); err != nil {
+		return none{}, err
+	}
+	a.Wired = append(a.Wired, o.ID)
+	forward.Send(t, o.Via, o)
+	return none{}, nil
+}
+
+// forwardRefused takes back a wire. A teller whose inner calls fail may have too long a backlog.
+func (a *account) forwardRefused(t *grains.Turn, r grains.Refused[order]) error {
+	_, err := a.deposit(t, r.In)
+	return err
+}
+
+// forward is a slow handler with an inner call. Clients call it, too.
+func (a *account) forward(t *grains.SlowTurn, o order) (none, error) {
+	work := time.NewTimer(o.Takes)
+	defer work.Stop()
+	if _, err := deposit.Call(t, t, o.To, o); err != nil {
+		return none{}, err
+	}
+	select {
+	case <-work.C:
+		return none{}, nil
+	case <-t.Done():
+		return none{}, t.Err()
+	}
+}
+
+func (a *account) deposit(_ *grains.Turn, o order) (none, error) {
+	a.Cents += o.Cents
+	a.Deposits = append(a.Deposits, o.ID)
+	return none{}, nil
+}
+
+func (a *account) remind(t *grains.Turn, o order) (none, error) {
+	if a.Reminders == nil {
+		a.Reminders = make(map[int]time.Time)
+	}
+	a.Reminders[o.ID] = t.Now().Add(o.Takes)
+	ring.Send(t, t.Key(), o.ID, grains.After(o.Takes))
+	return none{}, a.debit(o, 0)
+}
+
+func (a *account) ring(t *grains.Turn, id int) (none, error) {
+	// The grain's clock counts whole milliseconds, so it may be that much ahead of the machine's.
+	switch due, set := a.Reminders[id]; {
+	case !set:
+		a.wrong("reminder %d came twice, or was never set", id)
+	case t.Now().Before(due) || time.Until(due) > 2*time.Millisecond:
+		a.wrong("reminder %d came %v early, and %v by the grain's clock", id, time.Until(due), due.Sub(t.Now()))
+	}
+	delete(a.Reminders, id)
+	return none{}, nil
+}

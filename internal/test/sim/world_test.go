@@ -1,0 +1,195 @@
+package sim_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/cluster/clustertest"
+	"github.com/quern-io/quern/internal/test/rig/memnet"
+)
+
+const (
+	clusterName = "sim"
+	// progressBound is how long anything may take to work again after the last fault. Most of it is
+	// for the pauses between the retries of a message.
+	progressBound = 3 * time.Minute
+)
+
+// world is one simulated cluster with everything around it.
+type world struct {
+	plan
+
+	began    time.Time
+	output   io.Writer
+	log      *slog.Logger
+	network  *memnet.Network
+	consul   *clustertest.FakeConsul
+	machines []*machine
+	operator operator
+	// steps counts the calls and returns of operations. It orders them where the bubble's clock stands still.
+	steps      atomic.Int64
+	operations atomic.Int64
+
+	mu         sync.Mutex // guards what follows
+	injected   map[string]int
+	violations []string
+}
+
+// simulate runs a plan in the caller's bubble, and writes the logs of all nodes to output.
+func simulate(p plan, output io.Writer) report {
+	w := &world{
+		plan: p, began: time.Now(), output: output, injected: make(map[string]int),
+		network: memnet.New(p.seed, p.latency), consul: clustertest.New(),
+	}
+	w.log, w.consul.Latency = w.logger("sim"), p.latency
+	w.operator = operator{world: w, busy: newClaim()}
+	for i := range maxNodes {
+		w.machines = append(w.machines, newMachine(w, i))
+	}
+	w.run()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return report{int(w.operations.Load()), maps.Clone(w.injected), slices.Clone(w.violations)}
+}
+
+func (w *world) run() {
+	for i, m := range w.machines[:w.nodes] {
+		m.join(!w.mixed || i%2 == 0)
+	}
+	if !w.eventually("the cluster starts", w.operator.healthy) {
+		return
+	}
+	l := newLoad(w)
+	if w.failed() || !w.round(l, w.schedule) || w.operator.backup == nil {
+		return
+	}
+	l.rewind(w.operator.backup.step)
+	if w.operator.restore() {
+		w.round(l, w.afterRestore)
+	}
+}
+
+// round runs a schedule under load, and then checks everything. It reports whether all was well.
+func (w *world) round(l *load, schedule []event) bool {
+	l.start()
+	w.storm(schedule)
+	w.log.Info("the last fault is over")
+	return w.eventually("the cluster is healthy", w.operator.healthy) &&
+		l.stop() &&
+		w.eventually("the replicas agree", w.replicasAgree) &&
+		w.operator.finishUpgrade() &&
+		l.check()
+}
+
+// storm injects the faults of a schedule, and returns when the last one is over.
+func (w *world) storm(schedule []event) {
+	var faults sync.WaitGroup
+	began := time.Now()
+	for _, e := range schedule {
+		pass(e.at - time.Since(began))
+		faults.Go(func() { w.inject(e) })
+	}
+	faults.Wait()
+}
+
+func (w *world) inject(e event) {
+	members := w.members()
+	i := e.node % len(members)
+	if leader := slices.IndexFunc(members, (*machine).leads); e.leader && leader >= 0 {
+		i = leader
+	}
+	s := strike{world: w, event: e, victim: members[i], second: members[(i+1+e.other%(len(members)-1))%len(members)]}
+	w.log.Info("fault begins", "kind", e.kind.name, "victim", s.victim.name, "second", s.second.name, "lasts", e.lasts, "variant", e.variant)
+	happened := e.kind.inject(s)
+	w.log.Info("fault ends", "kind", e.kind.name, "victim", s.victim.name, "happened", happened)
+	if happened {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.injected[e.kind.name]++
+	}
+}
+
+// members returns the machines whose nodes belong to the cluster, whether they run or not.
+func (w *world) members() []*machine {
+	return slices.DeleteFunc(slices.Clone(w.machines), func(m *machine) bool { return !m.member.Load() })
+}
+
+// violate records a broken promise.
+func (w *world) violate(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	w.log.Error("VIOLATION", "what", text)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.violations = append(w.violations, fmt.Sprintf("at %.3fs: %s", time.Since(w.began).Seconds(), text))
+}
+
+func (w *world) failed() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.violations) > 0
+}
+
+// eventually waits until check succeeds. If that takes longer than progressBound, it records a violation.
+// It returns false after any violation.
+func (w *world) eventually(what string, check func(context.Context) error) bool {
+	err := poll(progressBound, 250*time.Millisecond, func(ctx context.Context) error {
+		if w.failed() {
+			return nil
+		}
+		return check(ctx)
+	})
+	if err != nil {
+		w.violate("waited %v in vain until %s: %v", progressBound, what, err)
+	}
+	w.log.Info("checked", "what", what)
+	return !w.failed()
+}
+
+// poll calls check until it succeeds or the time is over, and returns its last error.
+func poll(limit, every time.Duration, check func(context.Context) error) error {
+	for began := time.Now(); ; pass(max(every, time.Since(began)/20)) {
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		err := check(ctx)
+		cancel()
+		if err == nil || time.Since(began) >= limit {
+			return err
+		}
+	}
+}
+
+// logger returns a logger whose lines have the time since the start of the run.
+func (w *world) logger(who string) *slog.Logger {
+	return slog.New(slog.NewTextHandler(w.output, &slog.HandlerOptions{ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.TimeKey && groups == nil && a.Value.Kind() == slog.KindTime {
+			return slog.String("t", fmt.Sprintf("%.3f", a.Value.Time().Sub(w.began).Seconds()))
+		}
+		return a
+	}})).With("by", who)
+}
+
+// pass lets virtual time pass.
+func pass(d time.Duration) { time.Sleep(d) } //nolint:forbidigo // in a bubble
+
+// claim gives one fault at a time something to itself. Unlike a mutex, waiting for it lets the bubble's clock run.
+type claim chan struct{}
+
+func newClaim() claim { return make(claim, 1) }
+
+func (c claim) try() bool {
+	select {
+	case c <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+func (c claim) take()    { c <- struct{}{} }
+func (c claim) release() { <-c }
