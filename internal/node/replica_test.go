@@ -50,7 +50,7 @@ type panickingFS struct {
 
 func (f *panickingFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
 	if f.armed.Swap(false) {
-		panic("planted")
+		panic("planted") //nolint:forbidigo // it stands for a panic of raft
 	}
 	return f.FS.GetDiskUsage(path)
 }
@@ -126,12 +126,13 @@ func (w *replicas) close(name string) {
 // until polls for a condition that has no signal.
 func (w *replicas) until(what string, holds func() bool) {
 	w.Helper()
-	poll, late := time.NewTicker(10*time.Millisecond), time.After(replicasPatience)
+	poll, late := time.NewTicker(10*time.Millisecond), time.NewTimer(replicasPatience)
 	defer poll.Stop()
+	defer late.Stop()
 	for !holds() {
 		select {
 		case <-poll.C:
-		case <-late:
+		case <-late.C:
 			w.Fatalf("timed out waiting until %s", what)
 		}
 	}

@@ -131,7 +131,11 @@ func (s *sim) start(m *simMember) {
 	if os.Getenv("QUERN_TEST_LOG") != "" {
 		log = logger().With(slog.Uint64("self", m.disk.id.member))
 	}
-	c, err := newCore(m.disk, s.origins<<32, Limits{}, log)
+	var limits Limits
+	if s.plant == sound && s.rng.IntN(2) == 0 {
+		limits = Limits{InflightMessages: 1 + s.rng.Uint32N(4), AppendBytes: 1 + s.rng.Uint32N(500), ApplyBytes: 1 + s.rng.Uint32N(500)}
+	}
+	c, err := newCore(m.disk, s.origins<<32, limits, log)
 	if err != nil {
 		s.fail("start: %v", err)
 		return
@@ -281,10 +285,22 @@ func (s *sim) work(m *simMember) {
 		}
 		c.appliedAll(a)
 		s.flush(m)
+		s.checkConfiguration(m)
 	case m.saving == nil && len(c.saves) > 0 && (c.saves[0].image == nil || len(c.applies) == 0):
 		m.saving = c.nextSave()
 	case len(c.applies) > 0:
 		m.apply, c.applies = c.applies[0], c.applies[1:]
+	}
+}
+
+// checkConfiguration compares raft's configuration with the one on disk, unless an image waits to be installed.
+func (s *sim) checkConfiguration(m *simMember) {
+	hasImage := func(s *save) bool { return s != nil && s.image != nil }
+	if hasImage(m.saving) || slices.ContainsFunc(m.core.saves, hasImage) {
+		return
+	}
+	if running, stored := m.core.configuration(), storedConfiguration(m.disk.states.Members); !running.Equal(stored) {
+		s.fail("member %d runs with %+v and has %+v on disk", m.disk.id.member, running, stored)
 	}
 }
 
