@@ -83,9 +83,10 @@ func (w *world) round(l *load, schedule []event) bool {
 	w.log.Info("the last fault is over")
 	return w.eventually("the cluster is healthy", w.operator.healthy) &&
 		l.stop() &&
-		w.eventually("the replicas agree", w.replicasAgree) &&
+		w.checkReplicasFollow() && // before the upgrade, whose restarts would free a replica that is stuck
 		w.operator.finishUpgrade() &&
-		l.check()
+		l.check() &&
+		w.checkReplicasEqual()
 }
 
 // storm injects the faults of a schedule, and returns when the last one is over.
