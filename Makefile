@@ -62,17 +62,21 @@ cluster: build consul postgres ## Start three nodes, Consul and PostgreSQL on lo
 ##@ Check
 
 .PHONY: test
-test: services ## Run every test (PKG=… RUN=… RACE=1 TESTFLAGS=…)
-	@scripts/test.sh $(if $(RACE),-race) -vet=off -p=3 -parallel=4 -shuffle=on -timeout=$(if $(RACE),45m,15m) $(if $(RUN),-run='$(RUN)') $(if $(BRIEF),-short -skip='$(LONG)') $(TESTFLAGS) \
-	  $(if $(filter ./...,$(PKG)),$(WAITING)) $(PKG)
+test: services ## Run the tests that CI runs (PKG=… RACE=1 TESTFLAGS=…), or any test at its full size (RUN=…)
+	@scripts/test.sh $(if $(RACE),-race) -vet=off -p=3 -parallel=4 -shuffle=on -timeout=$(if $(RACE),45m,15m) \
+	  $(if $(RUN),-run='$(RUN)',-short -skip='^($(SKIP))$$') $(if $(filter ./...,$(PKG)),$(WAITING)) $(PKG) $(TESTFLAGS)
 
 # Tests wait more than they compute, so that more of them run than there are
 # processors. The packages that wait most come first. go vet is a part of make lint.
 WAITING = ./internal/clusterfault ./internal/crashtest ./storage/postgres ./cmd/quern ./internal/deploy ./internal/listings
 
-# BRIEF=1 shortens some tests and leaves these to make test-long: clusters of processes
-# under faults, which take minutes of both processors, and what measures memory.
-LONG = ^(TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgradeOfKinds|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestIdleTLS|TestFloods)$$
+# make test leaves these tests to make test-long, unless RUN selects them.
+SKIP = $(LONG)|$(COSTLY)
+# Clusters of processes under faults, which take minutes, and tests that measure memory.
+LONG = TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgradeOfKinds|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestIdleTLS|TestFloods
+# Tests that take much processor time for what they add: they check other tests or the tools
+# around the node, or a cheaper test covers most of the same code. make test-race runs them too.
+COSTLY = TestOverview|TestKeyPages|TestAlertsFire|TestSecrets|TestKillExamples|TestNodeOnFullDisk|TestConformanceDisk|TestEveryWorkloadIsCleanOnAHonestTarget|TestHistoriesAreNoticed|TestGroupHistoriesAreNoticed|TestStreamFaultsAreNoticed|TestBatchFaultsAreNoticed
 
 .PHONY: sim
 sim: ## Simulate clusters under faults: fresh seeds for SIMTIME, or SEED=… until it fails (RACE=1)
@@ -86,21 +90,23 @@ consul: ## Find or fetch consul, which the tests of many nodes need
 	@scripts/consul.sh
 
 .PHONY: test-long
-test-long: ## Run what takes minutes: the four targets below
+test-long: ## Run what make test leaves out, which takes an hour: the four targets below
 	$(MAKE) -k -j1 test-whole test-race test-faults test-race-faults
 
 # With the tag long these have more tests, longer faults, and bounds in real time.
-TIMED = internal/clusterfault internal/crashtest internal/longtest
+TIMED = ./internal/clusterfault ./internal/crashtest ./internal/longtest
+# The packages in which make test shortens or skips a test. It runs all others in full.
+SHORTENED = $(sort $(patsubst %/,%,$(dir $(shell grep -rlE --include='*.go' --exclude-dir='.?*' 'testing\.Short\(\)|^func ($(SKIP))\b' .))))
 
 .PHONY: test-whole test-race test-faults test-race-faults
-test-whole: ## Run the tests at their full size, but for those of test-faults
-	$(MAKE) test PKG="$$(go list ./... | grep -v $(addprefix -e ,$(TIMED)) | xargs)"
+test-whole: ## Run the packages that make test shortens at their full size, except those of test-faults
+	$(MAKE) test RUN=. PKG='$(filter-out $(TIMED),$(SHORTENED))'
 
-test-race: ## Run the tests of .ci/run under the race detector
-	$(MAKE) test RACE=1 BRIEF=1
+test-race: ## Run the short tests under the race detector, except those of test-race-faults
+	$(MAKE) test RACE=1 SKIP='$(LONG)' PKG="$$(go list ./... | grep -v internal/clusterfault | xargs)"
 
-test-faults: services ## Run processes under faults and at scale; needs a quiet machine
-	nice -n -5 go test -vet=off -tags=long -timeout=45m -p=1 -v $(addprefix ./,$(TIMED))
+test-faults: services ## Run processes under faults and at scale; needs a quiet machine (PKG=… RUN=… TESTFLAGS=…)
+	nice -n -5 go test -vet=off -tags=long -count=1 -timeout=45m -p=1 -v -run='$(RUN)' $(if $(filter ./...,$(PKG)),$(TIMED),$(PKG)) $(TESTFLAGS)
 
 test-race-faults: services ## Run clusters under faults whose nodes have the race detector
 	CGO_ENABLED=1 CGO_CFLAGS="-O0 -g0" GOFLAGS=-race go test -vet=off -count=1 -timeout=45m ./internal/clusterfault
@@ -120,11 +126,11 @@ lint-proto: buf ## Check the protocol's style
 	$(BUF) format --diff --exit-code
 
 .PHONY: breaking
-breaking: ## Check protocol and Go API against the released version (AGAINST=REF)
+breaking: ## Check protocol, Go API, command line and routes against all releases (AGAINST=REF)
 	@scripts/breaking.sh $(AGAINST)
 
 .PHONY: released
-released: consul postgres ## Write what `make breaking` and internal/compat compare with anew (REF=…)
+released: buf consul postgres ## Record one more release for `make breaking` and internal/compat (REF=…)
 	@scripts/released.sh $(REF)
 
 .PHONY: check-generated
@@ -205,7 +211,7 @@ docs: ## Write the generated tables into the manual
 
 .PHONY: pictures
 pictures: consul chromium ## Take the manual's pictures of the console, from a cluster under load
-	go test ./internal/consoletest -count=1 -run='^TestCluster$$' -pictures=$(ROOT)/docs
+	go test ./internal/consoletest -count=1 -run='^TestOverview$$' -pictures=$(ROOT)/docs
 
 .PHONY: fmt
 fmt: buf linter ## Format the Go code and the protocol

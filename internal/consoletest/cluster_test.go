@@ -77,8 +77,8 @@ func traffic(t *testing.T, n *quern.Node) {
 	every(100*time.Millisecond, func() { _ = acquire("billing-2") })
 }
 
-// TestCluster answers an operator's first questions from the page, by the keyboard.
-func TestCluster(t *testing.T) {
+// TestOverview answers an operator's first questions from the page, by the keyboard.
+func TestOverview(t *testing.T) {
 	t.Parallel()
 	b := newBrowser(t)
 	member := quern.Config{Consul: testservice.Consul(t, consulproc.Options{}).Addr(), Cluster: "shop", Shards: 32}

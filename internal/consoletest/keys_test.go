@@ -52,8 +52,8 @@ func (b *browser) openKey(kind, key string) {
 	b.shows("main", `^`+regexp.QuoteMeta(key)+`\s+Kind `+kind+`[,.]`)
 }
 
-// TestKeys finds and changes a key of each kind.
-func TestKeys(t *testing.T) {
+// TestKeyPages finds and changes a key of each kind.
+func TestKeyPages(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBrowser(t), t.Context()
 	n := openNodes(t, quern.Config{Shards: 8, Kinds: []*grains.Kind{accounts()}})[0]

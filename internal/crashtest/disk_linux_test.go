@@ -26,10 +26,10 @@ const (
 	service    = "small disk (tmpfs)"
 )
 
-// TestFullDisk fills the disk under a node at work. The test runs itself again
+// TestNodeOnFullDisk fills the disk under a node at work. The test runs itself again
 // in a mount namespace of its own, so that its disk goes with the process,
 // however that ends, and needs no root where user namespaces are allowed.
-func TestFullDisk(t *testing.T) {
+func TestNodeOnFullDisk(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(mountedEnv) != "" {
 		fullDisk(t)
@@ -38,7 +38,7 @@ func TestFullDisk(t *testing.T) {
 	if out, err := inNamespace(t, "-test.run=^TestMountProbe$").CombinedOutput(); err != nil {
 		testservice.Impossible(t, service, fmt.Sprintf("cannot mount a tmpfs: %v: %s", err, lastLine(out)))
 	}
-	cmd := inNamespace(t, "-test.run=^TestFullDisk$", "-test.v")
+	cmd := inNamespace(t, "-test.run=^TestNodeOnFullDisk$", "-test.v")
 	cmd.Env = append(cmd.Env, binaryEnv+"="+binary(t))
 	out, err := cmd.CombinedOutput()
 	t.Logf("in a mount namespace:\n%s", out)
@@ -48,10 +48,10 @@ func TestFullDisk(t *testing.T) {
 	testservice.Used(t, service, strconv.Itoa(diskMiB)+" MiB")
 }
 
-// TestMountProbe tells TestFullDisk whether it can have its disk.
+// TestMountProbe tells TestNodeOnFullDisk whether it can have its disk.
 func TestMountProbe(t *testing.T) {
 	if os.Getenv(mountedEnv) == "" {
-		t.Skip("a part of TestFullDisk")
+		t.Skip("a part of TestNodeOnFullDisk")
 	}
 	mountDisk(t)
 }

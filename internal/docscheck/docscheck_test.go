@@ -224,10 +224,12 @@ func TestLongTests(t *testing.T) {
 			declared[m[1]] = append(declared[m[1]], file)
 		}
 	}
-	long := regexp.MustCompile(`(?m)^LONG = \^\((.*)\)`).FindStringSubmatch(read(t, "Makefile"))
-	for name := range strings.SplitSeq(long[1], "|") {
-		if len(declared[name]) != 1 {
-			t.Errorf("%s is declared in %q", name, declared[name])
+	for _, list := range []string{"LONG", "COSTLY"} {
+		names := regexp.MustCompile(`(?m)^` + list + ` = (.*)`).FindStringSubmatch(read(t, "Makefile"))
+		for name := range strings.SplitSeq(names[1], "|") {
+			if len(declared[name]) != 1 {
+				t.Errorf("%s is declared in %q", name, declared[name])
+			}
 		}
 	}
 }
