@@ -97,12 +97,12 @@ func newBadDays(t *testing.T) *badDays {
 	t.Cleanup(p.Kill)
 	c, err := client.Dial(soon(t), b.good)
 	if err != nil {
-		t.Fatalf("%v\n%s", err, p.Log())
+		t.Fatalf("%v; see %s", err, p.LogFile())
 	}
 	t.Cleanup(func() { _ = c.Close() })
 	for key := range there {
 		if _, err := c.Counter(counterKey(key)).Add(soon(t), 1); err != nil {
-			t.Fatalf("%v\n%s", err, p.Log())
+			t.Fatalf("%v; see %s", err, p.LogFile())
 		}
 	}
 	return b
@@ -156,7 +156,7 @@ func (b *badDays) expect(t *testing.T, code int, says string, args ...string) {
 		until(t, p, func() bool { return pattern.MatchString(p.Log()) })
 		got, err := p.Stop(soon(t))
 		if err != nil || got != 0 {
-			t.Errorf("after SIGTERM it exited with %d, %v:\n%s", got, err, p.Log())
+			t.Errorf("after SIGTERM it exited with %d, %v; see %s", got, err, p.LogFile())
 		}
 		return
 	}
@@ -168,7 +168,7 @@ func (b *badDays) expect(t *testing.T, code int, says string, args ...string) {
 	}
 	said := regexp.MustCompile(`(?m)^quern: .*`).FindAllString(p.Log(), -1)
 	if len(said) != 1 || !pattern.MatchString(said[0]) {
-		t.Errorf("it says %q, want one line with %q:\n%s", said, says, p.Log())
+		t.Errorf("it says %q, want one line with %q; see %s", said, says, p.LogFile())
 		return
 	}
 	t.Log(said[0])
@@ -180,9 +180,9 @@ func until(t *testing.T, p *clusterproc.Process, done func() bool) {
 	for ctx := soon(t); !done(); hold(t, 10*time.Millisecond) {
 		select {
 		case <-p.Exited():
-			t.Fatalf("it has ended:\n%s", p.Log())
+			t.Fatalf("it has ended; see %s", p.LogFile())
 		case <-ctx.Done():
-			t.Fatalf("it does not say so:\n%s", p.Log())
+			t.Fatalf("it does not say so; see %s", p.LogFile())
 		default:
 		}
 	}

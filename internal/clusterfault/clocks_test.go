@@ -45,7 +45,7 @@ func (b *badDays) clockOff(t *testing.T, off time.Duration) {
 	until(t, p, func() bool { return says.MatchString(p.Log()) })
 	c, err := client.DialWith(soon(t), addr, client.Options{OneNode: true})
 	if err != nil {
-		t.Fatalf("%v\n%s", err, p.Log())
+		t.Fatalf("%v; see %s", err, p.LogFile())
 	}
 	defer c.Close()
 	key := "clock:" + off.String()
@@ -58,7 +58,7 @@ func (b *badDays) clockOff(t *testing.T, off time.Duration) {
 		}
 	}
 	if code, err := p.Stop(soon(t)); code != 0 || err != nil {
-		t.Errorf("after SIGTERM it exited with %d, %v:\n%s", code, err, p.Log())
+		t.Errorf("after SIGTERM it exited with %d, %v; see %s", code, err, p.LogFile())
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -76,6 +77,7 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 		data := filepath.Join(w.folder, "consul")
 		w.consul = clusterproc.NewConsul(testservice.Consul(t, consulproc.Options{Dir: data}), data)
 		t.Cleanup(func() { w.consul.Kill() })
+		keepLog(t, filepath.Join(w.folder, "consul.log"), w.consul.Log)
 		config.Name, config.Consul = "c", clusterproc.DialTo("tcp", w.consul.Addr())
 	}
 	if s.servers {
@@ -127,57 +129,65 @@ func (w *testCluster) startServers() {
 	w.t.Cleanup(w.servers.Kill)
 }
 
-// scratch returns a folder that stays where the test fails.
+// scratch returns a directory for logs and data, which is kept if the test fails. Its path
+// is logged first, so that the output of a failed test ends with the assertion.
 func scratch(t *testing.T) string {
 	t.Helper()
 	folder, err := os.MkdirTemp(os.Getenv(logsEnv), "quern-clusterfault-logs") //nolint:usetesting // it may stay
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Logf("logs, kept if the test fails: %s", folder)
 	t.Cleanup(func() {
-		if t.Failed() {
-			t.Logf("logs are kept in %s", folder)
-			return
+		if !t.Failed() {
+			_ = os.RemoveAll(folder)
 		}
-		_ = os.RemoveAll(folder)
 	})
 	return folder
 }
 
-// end ends the nodes; what they have logged is shown where the test failed.
+// keepLog writes a log that exists only in memory to a file if the test fails.
+func keepLog(t *testing.T, file string, log func() string) {
+	t.Helper()
+	t.Cleanup(func() {
+		if !t.Failed() {
+			return
+		}
+		if err := os.WriteFile(file, []byte(log()), 0o600); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+var crashLine = regexp.MustCompile(`(?m)^(panic: |fatal error: |WARNING: DATA RACE).*`)
+
+// end kills the nodes, and fails the test if one of them has ever crashed or had a data race.
 func (w *testCluster) end() {
 	w.cluster.Kill()
-	if w.t.Failed() {
-		w.keepLogs()
-	}
 	for node := 1; node <= w.nodes; node++ {
-		p := w.cluster.Node(node)
-		if p == nil {
+		if w.cluster.Node(node) == nil {
 			continue
 		}
-		if w.t.Failed() {
-			w.t.Logf("end of the log of n%d:\n%s", node, p.Log())
+		log, err := os.ReadFile(w.cluster.LogFile(node))
+		if err != nil {
+			w.t.Error(err)
 		}
-		if strings.Contains(p.Log(), "DATA RACE") || strings.Contains(p.Log(), "panic: ") {
-			w.t.Errorf("n%d has panicked or has a data race:\n%s", node, p.Log())
+		if line := crashLine.Find(log); line != nil {
+			w.t.Errorf("%s: %s", w.cluster.LogFile(node), line)
 		}
 	}
 }
 
-// keepLogs puts the logs of services beside those of the nodes.
-func (w *testCluster) keepLogs() {
-	logs := make(map[string]string)
-	if w.pg != nil {
-		logs["postgres.log"] = w.pg.Log()
-	}
-	if w.consul != nil {
-		logs["consul.log"] = w.consul.Log()
-	}
-	for name, text := range logs {
-		if err := os.WriteFile(filepath.Join(w.folder, name), []byte(text), 0o600); err != nil {
-			w.t.Error(err)
-		}
-	}
+// errorf fails the running test like t.Errorf, but prints the message when that test ends,
+// after everything else that it logs.
+func (w *testCluster) errorf(format string, args ...any) {
+	t, message := w.t, fmt.Sprintf(format, args...)
+	t.Helper()
+	t.Fail()
+	t.Cleanup(func() {
+		t.Helper()
+		t.Error(message)
+	})
 }
 
 func (w *testCluster) start(node int) {
@@ -192,7 +202,7 @@ func (w *testCluster) ready(node int) {
 	began := time.Now()
 	w.check(w.cluster.Ready(soon(w.t), node))
 	if took := time.Since(began); long && took > 3*takeover {
-		w.t.Errorf("n%d was ready after %v", node, took)
+		w.errorf("n%d was ready after %v", node, took)
 	}
 }
 
@@ -204,6 +214,15 @@ func (w *testCluster) dial(node int) *client.Client {
 	}
 	w.t.Cleanup(func() { _ = c.Close() })
 	return c
+}
+
+// addresses returns the addresses of all nodes, as a client takes them.
+func (w *testCluster) addresses() string {
+	var all []string
+	for node := 1; node <= w.nodes; node++ {
+		all = append(all, w.network.Advertise(node))
+	}
+	return strings.Join(all, ",")
 }
 
 // settle waits until every shard has an owner and all nodes that run have as many,
@@ -315,7 +334,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 		})
 		t.Logf("event=%q pause before the heal=%v bound=%v", e.name, before.Length.Round(time.Millisecond), bound)
 		if long && before.Length > bound {
-			t.Errorf("key %d had no answer for %v before the heal:\n%s", before.Key, before.Length, history(ops, before))
+			w.errorf("key %d had no answer for %v before the heal:\n%s", before.Key, before.Length, history(ops, before))
 		}
 		bound += o.healing
 	}
@@ -329,7 +348,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 		took := time.Duration(clusterproc.FirstAnswer(ops, uint8(o.back), o.since) - o.since)
 		line += fmt.Sprintf(" back=%v within=%v", took.Round(time.Millisecond), o.within)
 		if took < 0 || long && took > o.within {
-			t.Errorf("n%d did not serve again within %v", o.back, o.within)
+			w.errorf("n%d did not serve again within %v", o.back, o.within)
 		}
 	}
 	t.Log(line)
@@ -456,7 +475,7 @@ func (w *testCluster) accepts(node int) {
 			return
 		}
 	}
-	w.t.Fatalf("the server of Consul beside n%d takes no writes:\n%s", node, w.servers.Log(node))
+	w.t.Fatalf("the server of Consul beside n%d takes no writes; see %s", node, w.servers.LogFile(node))
 }
 
 // present is a node by chance that runs.

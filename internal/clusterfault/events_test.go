@@ -2,6 +2,7 @@ package clusterfault
 
 import (
 	"fmt"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -126,11 +127,7 @@ func killLeader(w *testCluster, _ *observed) {
 	w.accepts(leader)
 	hold(w.t, takeover)
 	w.settle()
-	for key, node := range w.owners() {
-		if before[key] != node {
-			w.t.Errorf("%s was on %s and is on %s", key, before[key], node)
-		}
-	}
+	w.sameOwners(before)
 }
 
 // leaderless is for how long at most the servers of Consul take no writes now
@@ -147,16 +144,20 @@ func (w *testCluster) leaderless(node int) (longest time.Duration) {
 	return longest
 }
 
-// all lets events happen one after the other. What comes after one that failed
-// may have failed for its sake.
+// all runs the events in order. It stops after an event that did not run to its end, because
+// the cluster is then in an unknown state.
 func (w *testCluster) all(events []event) {
 	t := w.t
 	for _, e := range events {
 		w.whole = true // where it is not asked for
-		if t.Run(e.name, func(t *testing.T) { w.run(t, e) }); !w.whole {
-			t.Errorf("%s did not come to its end; what follows is left out", e.name)
-			break
+		passed := t.Run(e.name, func(t *testing.T) { w.run(t, e) })
+		if w.whole {
+			continue
 		}
+		if passed {
+			t.Errorf("%s was skipped, and so are the events after it", e.name)
+		}
+		break
 	}
 	w.t, w.load.t = t, t
 }
@@ -194,11 +195,7 @@ func stopConsul(w *testCluster, _ *observed) {
 	w.check(w.consul.Again(soon(w.t)))
 	hold(w.t, takeover)
 	w.settle()
-	for key, node := range w.owners() {
-		if before[key] != node {
-			w.t.Errorf("%s was on %s and is on %s", key, before[key], node)
-		}
-	}
+	w.sameOwners(before)
 }
 
 // owners tells which node has each counter.
@@ -210,6 +207,20 @@ func (w *testCluster) owners() map[string]string {
 		owners[where.GetKey()] = where.GetNode()
 	}
 	return owners
+}
+
+// sameOwners checks that every counter has the owner that it had before.
+func (w *testCluster) sameOwners(before map[string]string) {
+	w.t.Helper()
+	var moved []string
+	for key, node := range w.owners() {
+		if before[key] != node {
+			moved = append(moved, fmt.Sprintf("%s from %s to %s", key, before[key], node))
+		}
+	}
+	if len(moved) > 0 {
+		w.errorf("%d of %d keys have moved, such as %s", len(moved), len(before), slices.Min(moved))
+	}
 }
 
 // killWithoutConsul kills a node that nobody can replace until Consul is back. Pauses count
@@ -246,7 +257,7 @@ func terminate(w *testCluster, o *observed) {
 	w.check(err)
 	w.t.Logf("n%d ended after %v", node, time.Duration(clusterproc.Now()-began))
 	if code != 0 {
-		w.t.Errorf("n%d exited with %d", node, code)
+		w.errorf("n%d exited with %d", node, code)
 	}
 	w.away = node
 	w.settle()
@@ -270,9 +281,19 @@ func restartAll(w *testCluster, _ *observed) {
 	}
 }
 
-// drain has a node give all its shards away, and take its share again.
+// drain drains and uncordons a node, and prints how long the moves took.
 func drain(w *testCluster, _ *observed) {
-	node := w.any()
+	w.drainAndUncordon(w.any())
+	status, err := w.readers[0].Status(soon(w.t))
+	w.check(err)
+	for _, n := range status.GetNodes() {
+		w.t.Logf("%s was handed %d shards: median %.0f ms, longest %.0f ms", n.GetNode(), n.GetMovesReceived(), 1000*n.GetMovePauseMedian(), 1000*n.GetMovePauseLongest())
+	}
+}
+
+// drainAndUncordon has a node give all its shards away, and take its share again.
+func (w *testCluster) drainAndUncordon(node int) {
+	w.t.Helper()
 	by := w.readers[node%w.nodes]
 	w.check(by.SetNodeState(soon(w.t), clusterproc.Name(node), "draining"))
 	began, shards := clusterproc.Now(), uint32(1)
@@ -288,11 +309,6 @@ func drain(w *testCluster, _ *observed) {
 	w.t.Logf("n%d has %d shards after %v", node, shards, time.Duration(clusterproc.Now()-began))
 	w.check(by.SetNodeState(soon(w.t), clusterproc.Name(node), "ready"))
 	w.settle()
-	status, err := by.Status(soon(w.t))
-	w.check(err)
-	for _, n := range status.GetNodes() {
-		w.t.Logf("%s was handed %d shards: median %.0f ms, longest %.0f ms", n.GetNode(), n.GetMovesReceived(), 1000*n.GetMovePauseMedian(), 1000*n.GetMovePauseLongest())
-	}
 }
 
 // kill kills a node, and waits until others have taken over.
@@ -331,7 +347,7 @@ func killAndRestart(w *testCluster, o *observed) {
 	status, err := w.readers[node-1].Status(soon(w.t))
 	w.check(err)
 	if len(status.GetNodes()) != w.nodes {
-		w.t.Errorf("the status has the process that has ended, too: %v", status.GetNodes())
+		w.errorf("the status has the process that has ended, too: %v", status.GetNodes())
 	}
 }
 

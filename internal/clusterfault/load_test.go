@@ -97,7 +97,7 @@ func (l *load) answer(side int) string {
 		}
 	case <-soon(l.t).Done():
 	}
-	l.t.Fatalf("the loader of side %d does not answer:\n%s", side+1, l.loaders[side].process.Log())
+	l.t.Fatalf("the loader of side %d does not answer; see %s", side+1, l.loaders[side].process.LogFile())
 	return ""
 }
 

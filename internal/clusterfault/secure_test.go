@@ -184,12 +184,8 @@ func (s *secured) start(node int, settings []string) {
 		s.t.Fatal(err)
 	}
 	s.nodes[node] = p
-	s.t.Cleanup(func() {
-		p.Kill()
-		if s.t.Failed() {
-			s.t.Logf("n%d has logged:\n%s", node+1, p.Stderr())
-		}
-	})
+	keepLog(s.t, fmt.Sprintf("%s-%d.log", data, p.PID()), p.Stderr)
+	s.t.Cleanup(p.Kill)
 }
 
 func (s *secured) ready(node int) {

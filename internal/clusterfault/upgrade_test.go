@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -40,19 +39,10 @@ func newShop(t *testing.T) *shop {
 		return cmd
 	}})
 	var err error
-	s.client, err = client.Dial(soon(t), s.all())
+	s.client, err = client.Dial(soon(t), s.addresses())
 	s.check(err)
 	t.Cleanup(func() { _ = s.client.Close() })
 	return s
-}
-
-// all returns the addresses of all nodes.
-func (s *shop) all() string {
-	var all []string
-	for node := 1; node <= s.nodes; node++ {
-		all = append(all, s.network.Advertise(node))
-	}
-	return strings.Join(all, ",")
 }
 
 // leave ends a node; others have its shards then. enter starts it in a version.
@@ -61,7 +51,7 @@ func (s *shop) leave(node int) {
 	code, err := s.cluster.Node(node).Stop(soon(s.t))
 	s.check(err)
 	if code != 0 {
-		s.t.Errorf("n%d exited with %d", node, code)
+		s.errorf("n%d exited with %d", node, code)
 	}
 	s.away = node
 }
@@ -269,7 +259,7 @@ func TestUpgradeOfKinds(t *testing.T) {
 func (s *shop) tooNew() {
 	t := s.t
 	t.Helper()
-	impatient, err := client.DialWith(soon(t), s.all(), client.Options{Patience: -1})
+	impatient, err := client.DialWith(soon(t), s.addresses(), client.Options{Patience: -1})
 	s.check(err)
 	defer impatient.Close()
 	before := make(map[string]int64)

@@ -163,7 +163,7 @@ func (c *Cluster) Ready(ctx context.Context, node int) error {
 		return err == nil && json.Unmarshal(text, &file) == nil && file.PID == p.PID()
 	})
 	if err != nil {
-		return fmt.Errorf("clusterproc: node %d is not ready: %w\n%s", node, err, p.Log())
+		return fmt.Errorf("clusterproc: node %d is not ready: %w\n%s", node, err, p.lastWords())
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/internal/nodeproc"
@@ -35,7 +36,7 @@ func Start(n Network, side int, cmd *exec.Cmd, log string) (*Process, error) {
 	cmd.SysProcAttr = nodeproc.EndWithParent()
 	p := &Process{log: log}
 	if l, ok := n.(*loopback); ok {
-		if p.Life, err = nodeproc.StartTied(cmd, p.Log); err != nil {
+		if p.Life, err = nodeproc.StartTied(cmd, p.lastWords); err != nil {
 			return nil, fmt.Errorf("clusterproc: %w", err)
 		}
 		l.started(side, cmd.Process.Pid)
@@ -46,8 +47,17 @@ func Start(n Network, side int, cmd *exec.Cmd, log string) (*Process, error) {
 	if err != nil {
 		return nil, fmt.Errorf("clusterproc: %w", err)
 	}
-	p.Life = nodeproc.Live(cmd, p.Log)
+	p.Life = nodeproc.Live(cmd, p.lastWords)
 	return p, nil
+}
+
+// LogFile returns the path of the file that the process writes to.
+func (p *Process) LogFile() string { return p.log }
+
+// lastWords returns the path and the last line of the log, for errors.
+func (p *Process) lastWords() string {
+	text := strings.TrimSpace(p.Log())
+	return fmt.Sprintf("%s ends with: %s", p.log, text[strings.LastIndexByte(text, '\n')+1:])
 }
 
 // Log returns the end of what the process and earlier ones with its file have

@@ -53,7 +53,7 @@ func StartServers(ctx context.Context, network Network, sides int, folder, confi
 	for side := 1; side <= sides; side++ {
 		if err := poll(ctx, nil, func() bool { return all.Accepts(ctx, side) }); err != nil {
 			all.Kill()
-			return nil, fmt.Errorf("clusterproc: the servers of Consul have no leader: %w\n%s", err, all.processes[side-1].Log())
+			return nil, fmt.Errorf("clusterproc: the servers of Consul have no leader: %w\n%s", err, all.processes[side-1].lastWords())
 		}
 	}
 	return all, nil
@@ -93,8 +93,8 @@ func (s *Servers) Leader(ctx context.Context, side int) int {
 	return 0
 }
 
-// Log returns the end of what the server of a side has written.
-func (s *Servers) Log(side int) string { return s.processes[side-1].Log() }
+// LogFile returns the path of the log of a side's server.
+func (s *Servers) LogFile(side int) string { return s.processes[side-1].LogFile() }
 
 // Restart kills the server of a side and starts it again at once.
 func (s *Servers) Restart(side int) error {

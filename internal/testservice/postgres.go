@@ -1,7 +1,10 @@
 package testservice
 
 import (
+	"crypto/rand"
 	"errors"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/quern-io/quern/internal/pgproc"
@@ -19,18 +22,17 @@ func Postgres(tb testing.TB, settings ...string) *pgproc.Server {
 		tb.Fatal(err)
 	}
 	Used(tb, "postgresql", server.Version())
+	log := filepath.Join(os.TempDir(), "quern-postgres-"+rand.Text()[:8]+".log")
+	tb.Logf("log of PostgreSQL, written if the test fails: %s", log)
 	tb.Cleanup(func() {
 		if tb.Failed() {
-			tb.Logf("end of the server's log:\n%s", end(server.Log()))
+			if err := os.WriteFile(log, []byte(server.Log()), 0o600); err != nil {
+				tb.Error(err)
+			}
 		}
 		if err := server.Close(); err != nil {
 			tb.Error(err)
 		}
 	})
 	return server
-}
-
-func end(log string) string {
-	const most = 4000
-	return log[max(0, len(log)-most):]
 }
