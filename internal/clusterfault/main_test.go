@@ -2,21 +2,15 @@ package clusterfault
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/internal/clusterproc"
-	"github.com/quern-io/quern/internal/nodeproc"
 )
 
 const (
@@ -26,8 +20,8 @@ const (
 	// the one with the tag shiftedclock.
 	binaryEnv  = "QUERN_CLUSTERFAULT_BINARY"
 	shiftedEnv = "QUERN_CLUSTERFAULT_SHIFTED"
-	// releasedEnv names the folder with the programs of the released version.
-	releasedEnv = "QUERN_CLUSTERFAULT_RELEASED"
+	// builtEnv names the directory with the other programs that the tests start.
+	builtEnv = "QUERN_CLUSTERFAULT_BUILT"
 	// seedEnv repeats a schedule: the seed that a test printed.
 	seedEnv = "QUERN_CLUSTERFAULT_SEED"
 	// proxiesEnv keeps the tests out of namespaces.
@@ -42,9 +36,8 @@ const (
 // another than the machine's: it is ahead by the variable SHIFTED_CLOCK.
 var binary, shifted string
 
-// released is a folder that has, where the tests are long, the program quern of the released
-// version, and exact, a client, of that one and this.
-var released string
+// built is the directory with those of [programs] that the selected tests need.
+var built string
 
 func TestMain(m *testing.M) {
 	if config := os.Getenv(roleEnv); config != "" {
@@ -60,7 +53,7 @@ func TestMain(m *testing.M) {
 		}
 		binary = os.Getenv(binaryEnv)
 		shifted = os.Getenv(shiftedEnv)
-		released = os.Getenv(releasedEnv)
+		built = os.Getenv(builtEnv)
 		os.Exit(m.Run())
 	}
 	os.Exit(enter(m))
@@ -85,62 +78,13 @@ func enter(m *testing.M) int {
 		return 1
 	}
 	if os.Getenv(proxiesEnv) == "" {
-		code, err := clusterproc.Enter(binaryEnv+"="+binary, shiftedEnv+"="+shifted, releasedEnv+"="+released)
+		code, err := clusterproc.Enter(binaryEnv+"="+binary, shiftedEnv+"="+shifted, builtEnv+"="+built)
 		if err == nil {
 			return code
 		}
 		fmt.Fprintln(os.Stderr, "no network namespaces, so links lead through proxies:", err)
 	}
 	return m.Run()
-}
-
-// build builds the programs that are not there: before the tests, whose times it
-// would spoil.
-func build(folder string) (err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
-	defer cancel()
-	if binary = os.Getenv(binaryEnv); binary == "" {
-		if binary, err = nodeproc.Build(ctx, folder, false); err != nil {
-			return err
-		}
-	}
-	if shifted = os.Getenv(shiftedEnv); shifted == "" && !skipped("TestBadDays", "TestClocksApart") {
-		shifted, err = nodeproc.Build(ctx, filepath.Join(folder, "shifted"), false, "shiftedclock")
-	}
-	if long && err == nil {
-		released = filepath.Join(folder, "released")
-		err = buildReleased(ctx)
-	}
-	return err
-}
-
-// skipped reports whether the flag -skip leaves out all of these tests.
-func skipped(tests ...string) bool {
-	flag.Parse()
-	pattern := flag.Lookup("test.skip").Value.String()
-	return pattern != "" && !slices.ContainsFunc(tests, func(name string) bool {
-		matches, _ := regexp.MatchString(pattern, name)
-		return !matches
-	})
-}
-
-// buildReleased needs the released commit in this repository.
-func buildReleased(ctx context.Context) error {
-	const script = `set -e
-mkdir -p "$1/tree"
-go build -buildvcs=false -o "$1/exact" ./internal/clusterfault/testdata/exact
-git archive f27e645 | tar -x -C "$1/tree"
-mkdir -p "$1/tree/internal/clusterfault/testdata/exact"
-cp internal/clusterfault/testdata/exact/main.go "$1/tree/internal/clusterfault/testdata/exact"
-cd "$1/tree"
-go build -buildvcs=false -o "$1/exact-released" ./internal/clusterfault/testdata/exact
-go build -buildvcs=false -o "$1/quern" ./cmd/quern`
-	cmd := exec.CommandContext(ctx, "sh", "-c", script, "sh", released)
-	cmd.Dir = filepath.Join("..", "..")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("the released version does not build: %w\n%s", err, out)
-	}
-	return nil
 }
 
 // keepEnv tells the variables that speak to tests and not to the program.

@@ -14,14 +14,14 @@ import (
 	"github.com/quern-io/quern/internal/clusterproc"
 )
 
-// TestReleased lets shards move between nodes of this version and of the released one,
+// TestReleased lets shards move between nodes of this version and of the first release,
 // while clients of both write: to the owners, and by way of other nodes. Each write is
 // answered once, and done once.
 func TestReleased(t *testing.T) {
 	t.Parallel()
 	var present [4]atomic.Bool // by node: it is of this version
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, consul: true, program: func(side int, args []string) *exec.Cmd {
-		program := filepath.Join(released, "quern")
+		program := filepath.Join(built, firstQuern)
 		if present[side].Load() {
 			program = binary
 		}
@@ -29,9 +29,9 @@ func TestReleased(t *testing.T) {
 		cmd.Env = clusterproc.Environ()
 		return cmd
 	}})
-	all := fmt.Sprintf("%s,%s,%s", w.network.Advertise(1), w.network.Advertise(2), w.network.Advertise(3))
+	all := w.addresses()
 	var ends []func()
-	for _, program := range []string{"exact", "exact-released"} {
+	for _, program := range []string{presentClient, firstClient} {
 		for _, way := range [][]string{{all}, {all, "one"}} {
 			ends = append(ends, w.exact(program, way...))
 		}
@@ -59,14 +59,14 @@ func TestReleased(t *testing.T) {
 	}
 }
 
-// TestReleasedMemory: nodes of the released version take no copies of states. Shards move to and
+// TestReleasedMemory: nodes of the first release take no copies of states. Shards move to and
 // from them all the same.
 func TestReleasedMemory(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, program: func(side int, args []string) *exec.Cmd {
 		program := binary
 		if side == 1 {
-			program = filepath.Join(released, "quern")
+			program = filepath.Join(built, firstQuern)
 		}
 		cmd := exec.CommandContext(t.Context(), program, args...)
 		cmd.Env = clusterproc.Environ()
@@ -92,7 +92,7 @@ func (w *testCluster) exact(program string, args ...string) (end func()) {
 	in, out, err := os.Pipe()
 	w.check(err)
 	defer in.Close()
-	cmd := exec.CommandContext(w.t.Context(), filepath.Join(released, program), args...)
+	cmd := exec.CommandContext(w.t.Context(), filepath.Join(built, program), args...)
 	cmd.Stdin = in
 	p, err := clusterproc.Start(w.network, 1, cmd, filepath.Join(w.folder, fmt.Sprint(program, len(args), ".log")))
 	w.check(err)
