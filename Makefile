@@ -75,8 +75,9 @@ SKIP = $(LONG)|$(COSTLY)
 # Clusters of processes under faults, which take minutes, and tests that measure memory.
 LONG = TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgradeOfKinds|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestIdleTLS|TestFloods
 # Tests that take much processor time for what they add: they check other tests or the tools
-# around the node, or a cheaper test covers most of the same code. make test-race runs them too.
-COSTLY = TestOverview|TestKeyPages|TestAlertsFire|TestSecrets|TestKillExamples|TestNodeOnFullDisk|TestConformanceDisk|TestEveryWorkloadIsCleanOnAHonestTarget|TestHistoriesAreNoticed|TestGroupHistoriesAreNoticed|TestStreamFaultsAreNoticed|TestBatchFaultsAreNoticed
+# around the node, a cheaper test covers most of the same code, or make breaking runs them.
+# make test-race does not skip them.
+COSTLY = TestOverview|TestKeyPages|TestAlertsFire|TestSecrets|TestKillExamples|TestNodeOnFullDisk|TestConformanceDisk|TestEveryWorkloadIsCleanOnAHonestTarget|TestHistoriesAreNoticed|TestGroupHistoriesAreNoticed|TestStreamFaultsAreNoticed|TestBatchFaultsAreNoticed|TestReleasedCommands|TestReleasedRoutes
 
 .PHONY: sim
 sim: ## Simulate clusters under faults: fresh seeds for SIMTIME, or SEED=… until it fails (RACE=1)

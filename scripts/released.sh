@@ -1,23 +1,43 @@
 #!/usr/bin/env bash
-# scripts/released.sh [REF]: writes internal/compat/testdata and api_test.go there anew,
-# by the released version, which is built from REF. Needs that commit, consul, a
+# scripts/released.sh REF: records a release in internal/compat, beside the earlier ones. The
+# release is built from REF, a tag or a commit, and writes the data itself. Needs consul, a
 # PostgreSQL server and pg_dump.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-ref=${1:-f27e645} # the released version
+ref=${1:?name the release: make released REF=TAG-OR-COMMIT}
+notes=internal/compat/testdata/notes
+RELEASED_TREE=$(scripts/tree.sh "$ref" $notes)
+RELEASED_NAME=$(git rev-parse --short=7 "$ref^{commit}")
+if git show-ref --verify --quiet "refs/tags/$ref"; then
+	RELEASED_NAME=${ref//[^a-zA-Z0-9.]/-}
+fi
 work=$(mktemp -d "${TMPDIR:-/tmp}/quern-released.XXXXXX")
-trap 'rm -rf "$work"' EXIT
-export RELEASED_TREE=$work/tree RELEASED_QUERN=$work/quern RELEASED_SHIFTED_QUERN=$work/shifted
+export RELEASED_TREE RELEASED_NAME RELEASED_QUERN=$work/quern RELEASED_WRITER=$work/writer
 
-mkdir "$RELEASED_TREE"
-git archive "$ref" | tar -x -C "$RELEASED_TREE"
-(cd "$RELEASED_TREE" &&
-	go build -buildvcs=false -o "$RELEASED_QUERN" ./cmd/quern &&
-	go build -buildvcs=false -tags=shiftedclock -o "$RELEASED_SHIFTED_QUERN" ./cmd/quern)
+# If the recording fails, an earlier one of the same release is put back.
+files=("internal/compat/testdata/releases/$RELEASED_NAME" "internal/compat/api_${RELEASED_NAME}_test.go")
+finish() {
+	local code=$? file
+	for file in "${files[@]}"; do
+		if ((code != 0)); then
+			rm -rf "$file"
+			[[ ! -e $work/${file##*/} ]] || mv "$work/${file##*/}" "$file"
+		fi
+	done
+	rm -rf "$work"
+}
+for file in "${files[@]}"; do
+	[[ ! -e $file ]] || mv "$file" "$work"
+done
+trap finish EXIT
+trap 'exit 1' INT TERM
 
-testdata=$PWD/internal/compat/testdata
-mkdir -p "$testdata"
-tools=$PWD/tools/go.mod
-(cd "$RELEASED_TREE/proto" && go tool -modfile="$tools" buf build -o "$testdata/proto.binpb")
-QUERN_REQUIRE_SERVICES=1 go test -count=1 -tags=released -run=TestRecord ./internal/compat
+writer=$notes
+[[ -d $RELEASED_TREE/serve ]] || writer=cmd/quern # the first release has no user kinds
+go build -C "$RELEASED_TREE" -buildvcs=false -o "$RELEASED_QUERN" ./cmd/quern
+go build -C "$RELEASED_TREE" -buildvcs=false -tags=shiftedclock -o "$RELEASED_WRITER" "./$writer"
+
+mkdir -p "${files[0]}"
+.tools/bin/buf build "$RELEASED_TREE/proto" --exclude-source-info -o "${files[0]}/proto.binpb"
+QUERN_REQUIRE_SERVICES=1 go test -vet=off -count=1 -tags=released -run=TestRecord ./internal/compat

@@ -2,21 +2,16 @@ package compat
 
 import (
 	"encoding/json"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
-	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -30,6 +25,10 @@ type conversation struct {
 	Writes []operation `json:"writes"`
 	// Reads were asked last.
 	Reads []operation `json:"reads"`
+	// Notebooks are the grains of a user's kind, by key. The first release has none.
+	Notebooks map[string]shown `json:"notebooks,omitempty"`
+
+	protocol *protoregistry.Files
 }
 
 type session struct {
@@ -48,41 +47,25 @@ type operation struct {
 	Refusal string          `json:"refusal,omitempty"`
 }
 
-func load(t *testing.T, name string) *conversation {
+// newConversation returns an empty conversation in a release's protocol. The clients of that
+// release see no more than its protocol has, so they ignore what later versions add to a reply.
+func (r release) newConversation(t *testing.T) *conversation {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("testdata", name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := new(conversation)
-	if err := json.Unmarshal(text, c); err != nil {
-		t.Fatalf("%s: %v", name, err)
-	}
+	return &conversation{protocol: r.protocol(t)}
+}
+
+// load reads a conversation that the release has recorded.
+func (r release) load(t *testing.T, name string) *conversation {
+	t.Helper()
+	c := r.newConversation(t)
+	must(t, json.Unmarshal(r.read(t, name), c))
 	return c
 }
 
-// released is the released protocol. Its clients see no more than what it has: what
-// a later version adds to an answer is passed over.
-var released = sync.OnceValues(func() (*protoregistry.Files, error) {
-	image, err := os.ReadFile(filepath.Join("testdata", "proto.binpb"))
-	if err != nil {
-		return nil, err
-	}
-	files := new(descriptorpb.FileDescriptorSet)
-	if err := proto.Unmarshal(image, files); err != nil {
-		return nil, err
-	}
-	return protodesc.NewFiles(files)
-})
-
 // messages returns empty messages for a method's request and reply.
-func messages(t *testing.T, method string) (request, reply proto.Message) {
+func (c *conversation) messages(t *testing.T, method string) (request, reply proto.Message) {
 	t.Helper()
-	files, err := released()
-	if err != nil {
-		t.Fatal(err)
-	}
-	d, err := files.FindDescriptorByName(protoreflect.FullName("quern.v1." + method))
+	d, err := c.protocol.FindDescriptorByName(protoreflect.FullName("quern.v1." + method))
 	if err != nil {
 		t.Fatalf("%s: %v", method, err)
 	}
@@ -94,9 +77,9 @@ func messages(t *testing.T, method string) (request, reply proto.Message) {
 }
 
 // decode returns a message of the reply's type of o.
-func (o operation) decode(t *testing.T) proto.Message {
+func (c *conversation) decode(t *testing.T, o operation) proto.Message {
 	t.Helper()
-	_, reply := messages(t, o.Method)
+	_, reply := c.messages(t, o.Method)
 	if err := protojson.Unmarshal(o.Reply, reply); err != nil {
 		t.Fatalf("%s: %v", o.Method, err)
 	}
@@ -105,7 +88,7 @@ func (o operation) decode(t *testing.T) proto.Message {
 
 // frame makes a client's first frame of these operations, whose ids are their
 // places, from 1 on.
-func frame(t *testing.T, sessions []session, operations []operation) *quernv1.GrainServiceStreamRequest {
+func (c *conversation) frame(t *testing.T, sessions []session, operations []operation) *quernv1.GrainServiceStreamRequest {
 	t.Helper()
 	f := new(quernv1.GrainServiceStreamRequest)
 	for _, s := range sessions {
@@ -120,7 +103,7 @@ func frame(t *testing.T, sessions []session, operations []operation) *quernv1.Gr
 			procedure := "/quern.v1." + strings.Replace(o.Method, ".", "/", 1)
 			f.Methods = append(f.Methods, &quernv1.StreamMethod{Ref: uint32(at) + 1, Procedure: procedure})
 		}
-		request, _ := messages(t, o.Method)
+		request, _ := c.messages(t, o.Method)
 		if err := protojson.Unmarshal(o.Request, request); err != nil {
 			t.Fatalf("%s: %v", o.Method, err)
 		}
@@ -151,21 +134,21 @@ func stream(t *testing.T, addr string) quernv1.GrainService_StreamClient {
 }
 
 // ask sends operations in one frame and returns them with their answers. While a
-// shard has no owner yet it asks again, as clients do.
-func ask(t *testing.T, addr string, sessions []session, operations []operation) []operation {
+// shard has no owner or no store yet it asks again, as clients do.
+func (c *conversation) ask(t *testing.T, addr string, sessions []session, operations []operation) []operation {
 	t.Helper()
 	for {
-		answered := once(t, addr, sessions, operations)
-		if !slices.ContainsFunc(answered, func(o operation) bool { return o.Refusal == "MOVING" }) {
+		answered := c.once(t, addr, sessions, operations)
+		if !slices.ContainsFunc(answered, func(o operation) bool { return o.Refusal == "MOVING" || o.Refusal == "STORE_UNAVAILABLE" }) {
 			return answered
 		}
 	}
 }
 
-func once(t *testing.T, addr string, sessions []session, operations []operation) []operation {
+func (c *conversation) once(t *testing.T, addr string, sessions []session, operations []operation) []operation {
 	t.Helper()
 	to := stream(t, addr)
-	if err := to.Send(frame(t, sessions, operations)); err != nil {
+	if err := to.Send(c.frame(t, sessions, operations)); err != nil {
 		t.Fatal(err)
 	}
 	answered := slices.Clone(operations)
@@ -183,7 +166,7 @@ func once(t *testing.T, addr string, sessions []session, operations []operation)
 			o := &answered[r.GetId()-1]
 			o.Reply, o.Refusal = nil, r.GetError().GetReason()
 			if r.GetError() == nil {
-				_, reply := messages(t, o.Method)
+				_, reply := c.messages(t, o.Method)
 				if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(r.GetReply(), reply); err != nil {
 					t.Fatalf("%s: %v", o.Method, err)
 				}
@@ -205,15 +188,18 @@ func (c *conversation) check(t *testing.T, addr string) {
 		sessions []session
 		asked    []operation
 	}{{nil, c.Reads}, {c.Sessions, c.Writes}} {
-		for i, got := range ask(t, addr, part.sessions, part.asked) {
+		for i, got := range c.ask(t, addr, part.sessions, part.asked) {
 			want := part.asked[i]
 			switch {
 			case got.Refusal != want.Refusal:
 				t.Errorf("%s %s: refusal %q, want %q", want.Method, want.Request, got.Refusal, want.Refusal)
-			case want.Refusal == "" && !same(got.decode(t).ProtoReflect(), want.decode(t).ProtoReflect()):
+			case want.Refusal == "" && !same(c.decode(t, got).ProtoReflect(), c.decode(t, want).ProtoReflect()):
 				t.Errorf("%s %s:\n got %s\nwant %s", want.Method, want.Request, got.Reply, want.Reply)
 			}
 		}
+	}
+	if c.Notebooks != nil {
+		c.checkGrains(t, addr)
 	}
 }
 
@@ -226,7 +212,7 @@ func same(got, want protoreflect.Message) bool {
 	want.Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case field.Name() == "waiters" || field.Name() == "queue":
-		case field.Name() == "ttl":
+		case field.Name() == "ttl" || field.Name() == "held_for":
 			seconds := field.Message().Fields().ByName("seconds")
 			off := got.Get(field).Message().Get(seconds).Int() - v.Message().Get(seconds).Int()
 			ok = ok && -most < off && off < most

@@ -4,6 +4,7 @@ package compat
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"os"
 	"os/exec"
@@ -11,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -18,6 +20,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/compat/testdata/notes/notebook"
 	"github.com/quern-io/quern/internal/consulproc"
 	"github.com/quern-io/quern/internal/nodeproc"
 	"github.com/quern-io/quern/internal/testservice"
@@ -31,45 +35,103 @@ const (
 	ahead = "438000h"
 )
 
-// The released program, and the same with a clock that SHIFTED_CLOCK moves.
-var program, shifted = os.Getenv("RELEASED_QUERN"), os.Getenv("RELEASED_SHIFTED_QUERN")
+// scripts/released.sh sets these.
+var (
+	// recorded is the release that is being recorded, and tree is the directory with its source.
+	recorded, tree = release(os.Getenv("RELEASED_NAME")), os.Getenv("RELEASED_TREE")
+	// program is that release's quern. writer is a node of it whose clock SHIFTED_CLOCK moves,
+	// and which has the kinds of package notebook if the release has user kinds.
+	program, writer = os.Getenv("RELEASED_QUERN"), os.Getenv("RELEASED_WRITER")
+)
 
-// TestRecordEmbedded makes embedded.json and the data folders.
+// TestRecordSurface writes commands.txt and routes.txt.
+func TestRecordSurface(t *testing.T) {
+	recorded.write(t, "commands.txt", []byte(strings.Join(commandLine(t, program, tree), "\n")+"\n"))
+	recorded.write(t, "routes.txt", []byte(strings.Join(recorded.routes(t, program), "\n")+"\n"))
+}
+
+// TestRecordEmbedded writes embedded.json, the data directories and the backup.
 func TestRecordEmbedded(t *testing.T) {
 	t.Setenv("SHIFTED_CLOCK", ahead)
-	data := filepath.Join(t.TempDir(), "data")
-	node, addr := serve(t, shifted, data)
+	data, backups := filepath.Join(t.TempDir(), "data"), t.TempDir()
+	var args []string
+	if recorded != first {
+		args = []string{"--backup-dir", backups}
+	}
+	node := serve(t, data, "released", args...)
+	addr := ready(t, node).GRPC
 	record(t, addr, "embedded.json")
+	if recorded != first {
+		run(t, program, "backup", "--addr", addr)
+		pack(t, backups, "backup.tar.gz")
+	}
 	node.Kill()
 	pack(t, data, "embedded-killed.tar.gz")
-	node, _ = serve(t, shifted, data)
+	node = serve(t, data, "released")
+	ready(t, node)
 	stop(t, node)
 	pack(t, data, "embedded-stopped.tar.gz")
 }
 
-// TestRecordCluster makes postgres.json and postgres.sql, by a single node, and
-// consul.json, by a member that takes the store after it.
+// TestRecordExport writes export.json and export.jsonl. The clock is not shifted, because
+// epochs follow it, and an import may refuse those of a distant future.
+func TestRecordExport(t *testing.T) {
+	if recorded == first {
+		return
+	}
+	addr := ready(t, serve(t, t.TempDir(), "released")).GRPC
+	record(t, addr, "export.json")
+	recorded.write(t, "export.jsonl", []byte(run(t, program, "export", "--addr", addr)))
+}
+
+// TestRecordReplicated writes replicated.json, and what three members leave behind in their
+// data directories and in Consul when all of them are killed.
+func TestRecordReplicated(t *testing.T) {
+	if recorded == first {
+		return
+	}
+	t.Setenv("SHIFTED_CLOCK", ahead)
+	agent, data := testservice.Consul(t, consulproc.Options{}), t.TempDir()
+	var nodes []*nodeproc.Process
+	for _, name := range members {
+		nodes = append(nodes, serve(t, filepath.Join(data, name), name, "--consul", agent.Addr(), "--cluster", cluster))
+	}
+	addr := ready(t, nodes[0]).GRPC
+	c := dial(t, addr)
+	eventually(t, func() error {
+		status, err := c.Status(t.Context())
+		must(t, err)
+		waits := func(n *quernv1.ClusterNode) bool {
+			return n.GetReplica() != "votes" || n.GetShards() < shards/uint32(len(members))
+		}
+		if len(status.GetNodes()) < len(members) || slices.ContainsFunc(status.GetNodes(), waits) {
+			return fmt.Errorf("the cluster has not settled: %v", status)
+		}
+		return nil
+	})
+	record(t, addr, "replicated.json")
+	saveConsul(t, agent.Addr(), "replicated-consul.json")
+	for _, node := range nodes {
+		node.Kill()
+	}
+	pack(t, data, "replicated.tar.gz")
+}
+
+// TestRecordCluster writes postgres.json and postgres.sql with a single node, and consul.json
+// with a member that takes the store over.
 func TestRecordCluster(t *testing.T) {
 	server := testservice.Postgres(t)
 	t.Setenv("SHIFTED_CLOCK", ahead)
-	node, addr := serve(t, shifted, t.TempDir(), "--store", server.URL())
-	record(t, addr, "postgres.json")
+	node := serve(t, t.TempDir(), "released", "--store", server.URL())
+	record(t, ready(t, node).GRPC, "postgres.json")
 	stop(t, node)
 
+	t.Setenv("SHIFTED_CLOCK", "") // a member whose clock differs from PostgreSQL's takes no shards
 	agent := testservice.Consul(t, consulproc.Options{})
-	node, addr = serve(t, program, t.TempDir(), "--store", server.URL(), "--consul", agent.Addr(), "--cluster", cluster)
-	load(t, "postgres.json").check(t, addr)
+	node = serve(t, t.TempDir(), "released", "--store", server.URL(), "--consul", agent.Addr(), "--cluster", cluster)
+	recorded.load(t, "postgres.json").check(t, ready(t, node).GRPC)
 	stop(t, node)
-	resp, err := http.Get("http://" + agent.Addr() + "/v1/kv/quern/?recurse") //nolint:noctx // a tool
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	var pairs []pair
-	if err := json.NewDecoder(resp.Body).Decode(&pairs); err != nil {
-		t.Fatal(err)
-	}
-	save(t, "consul.json", pairs)
+	saveConsul(t, agent.Addr(), "consul.json")
 	dump := exec.CommandContext(t.Context(), "pg_dump", "-n", "quern", "--inserts", "--no-owner", server.URL())
 	dump.Stderr = os.Stderr
 	out, err := dump.Output()
@@ -78,25 +140,29 @@ func TestRecordCluster(t *testing.T) {
 	}
 	// Comments, and commands that only psql knows.
 	out = regexp.MustCompile(`(?m)^(--.*|\\.*)?\n`).ReplaceAll(out, nil)
-	if err := os.WriteFile("testdata/postgres.sql", out, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	recorded.write(t, "postgres.sql", out)
 }
 
-// serve starts a node and returns the address of its gRPC listener.
-func serve(t *testing.T, binary, data string, args ...string) (*nodeproc.Process, string) {
+// serve starts the writer as a node.
+func serve(t *testing.T, data, name string, args ...string) *nodeproc.Process {
 	t.Helper()
-	args = append(args, "--shards", strconv.Itoa(shards), "--node", "released", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-	p, err := nodeproc.Serve(binary, data, args...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(p.Kill)
-	node, err := p.Ready(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	return p, node.GRPC
+	return start(t, writer, data, append(args, "--shards", strconv.Itoa(shards), "--node", name)...)
+}
+
+// saveConsul writes the cluster's keys in Consul to a file.
+func saveConsul(t *testing.T, addr, name string) {
+	t.Helper()
+	resp, err := http.Get("http://" + addr + "/v1/kv/quern/?recurse") //nolint:noctx // a tool
+	must(t, err)
+	defer resp.Body.Close()
+	var pairs []pair
+	must(t, json.NewDecoder(resp.Body).Decode(&pairs))
+	save(t, name, pairs)
+}
+
+func (r release) write(t *testing.T, name string, content []byte) {
+	t.Helper()
+	must(t, os.WriteFile(r.path(name), content, 0o644))
 }
 
 func stop(t *testing.T, p *nodeproc.Process) {
@@ -108,11 +174,11 @@ func stop(t *testing.T, p *nodeproc.Process) {
 
 func pack(t *testing.T, folder, name string) {
 	t.Helper()
-	to, err := filepath.Abs(filepath.Join("testdata", name))
+	to, err := filepath.Abs(recorded.path(name))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.CommandContext(t.Context(), "tar", "--exclude=./node.json", "-S", "-czf", to, "-C", folder, ".").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "tar", "--exclude=node.json", "--hard-dereference", "-S", "-czf", to, "-C", folder, ".").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 }
@@ -123,35 +189,67 @@ func save(t *testing.T, name string, v any) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join("testdata", name), append(text, '\n'), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	recorded.write(t, name, append(text, '\n'))
 }
 
 // record holds the conversation and writes it down.
 func record(t *testing.T, addr, name string) {
 	t.Helper()
-	c := &conversation{Sessions: open(t, stream(t, addr))}
-	c.Writes = ask(t, addr, c.Sessions, writes(t))
+	c := recorded.newConversation(t)
+	c.Sessions = open(t, stream(t, addr))
+	c.Writes = c.ask(t, addr, c.Sessions, writes(t))
 	// Its place in the queue is part of the lock's state.
 	waits := []operation{write(t, "LockService.Acquire", &quernv1.LockServiceAcquireRequest{
 		Key: "lock:held", Owner: "waits", Ttl: durationpb.New(time.Hour), Wait: durationpb.New(time.Hour),
 	})}
-	if err := stream(t, addr).Send(frame(t, nil, waits)); err != nil {
+	if err := stream(t, addr).Send(c.frame(t, nil, waits)); err != nil {
 		t.Fatal(err)
 	}
 	get := write(t, "LockService.Get", &quernv1.LockServiceGetRequest{Key: "lock:held"})
 	for {
 		var lock quernv1.LockServiceGetResponse
-		if err := protojson.Unmarshal(ask(t, addr, nil, []operation{get})[0].Reply, &lock); err != nil {
+		if err := protojson.Unmarshal(c.ask(t, addr, nil, []operation{get})[0].Reply, &lock); err != nil {
 			t.Fatal(err)
 		}
 		if lock.GetWaiters() == 1 {
 			break
 		}
 	}
-	c.Reads = ask(t, addr, nil, reads(t, c.Writes))
+	c.Reads = c.ask(t, addr, nil, reads(t, c.Writes))
+	if recorded != first {
+		c.Notebooks = recordGrains(t, dial(t, addr))
+	}
 	save(t, name, c)
+}
+
+// recordGrains leaves messages in every state: delivered, refused, failed, without a method,
+// held back by a pause, and as reminders. It returns the notebooks as the node shows them.
+func recordGrains(t *testing.T, c *client.Client) map[string]shown {
+	t.Helper()
+	repeatable(t, c)
+	send := func(l notebook.Letter) {
+		t.Helper()
+		_, err := notebook.Send.Call(t.Context(), c, sender, l)
+		must(t, err)
+	}
+	send(notebook.Letter{To: friend, Note: "delivered"})
+	send(notebook.Letter{To: notebook.Closed, Note: "refused"})
+	send(notebook.Letter{To: notebook.Broken, Note: "failed"})
+	send(notebook.Letter{To: notebook.Broken, Note: "behind the failed one"})
+	send(notebook.Letter{To: stranger, Note: "for a new method", New: true})
+	eventually(t, func() error {
+		all := showAll(t, c)
+		if sent := all[sender].Messages; len(sent) != 1 || sent[0].Status != "refused" || len(all[friend].Notes) != 1 {
+			return fmt.Errorf("messages are still on their way: %+v", all)
+		}
+		return nil
+	})
+	must(t, c.PauseGrains(t.Context()))
+	send(notebook.Letter{To: friend, Note: "paused 1"})
+	send(notebook.Letter{To: friend, Note: "paused 2"})
+	send(notebook.Letter{To: sender, Note: "due", Name: "soon", After: time.Millisecond})
+	send(notebook.Letter{To: sender, Note: "not due", Name: distant, After: 365 * 24 * time.Hour})
+	return showAll(t, c)
 }
 
 // open opens a session at every shard.
