@@ -8,7 +8,8 @@
 //
 // A seed draws a plan: settings, often extreme ones, and a schedule of faults. Each plan uses only
 // a few kinds of faults, so that these meet each other often (Groce et al., "Swarm Testing",
-// ISSTA 2012). While the schedule runs, clients use counters, map entries, transactions, locks,
+// ISSTA 2012). Half of the faults wait until a node logs that a transition begins, such as a change
+// of raft's members. While the schedule runs, clients use counters, map entries, transactions, locks,
 // watches, and a program of accounts that pay each other by messages.
 //
 // After the last fault everything must make progress again within a bound, and then the run checks

@@ -23,41 +23,43 @@ type strike struct {
 
 var (
 	changeProgram = fault{"change of program", strike.changeProgram}
+	stallStates   = fault{"stalled states", func(s strike) bool { return s.during(&s.victim.disk.applyStalls) }}
 	takeBackup    = fault{"backup", func(s strike) bool { return s.operator.takeBackup(s.victim) }}
 )
 
-// faults are those that a plan chooses from. A kind that is listed twice is chosen twice as often.
-var faults = slices.Concat([]*fault{
+// families are the faults that a plan chooses from, by the part that they strike. A kind that is listed twice is
+// chosen twice as often.
+var families = [][]*fault{{
 	{"kill", strike.kill},
 	{"power cut", strike.cutPower},
 	{"power cut within a write", strike.cutPowerWithinWrite},
 	{"power cut everywhere", strike.cutPowerEverywhere},
 	{"restart", strike.restart},
 	{"pause", strike.pause},
-
+	&changeProgram, &changeProgram,
+}, {
 	{"one-way cut", strike.cutOneWay},
 	{"isolation", strike.isolate},
 	{"partition", strike.partition},
 	{"slow network", strike.slowNetwork},
 	{"broken connections", strike.breakConnections},
 	{"clients cut off", strike.cutClients},
-
+}, {
 	{"slow disk", strike.slowDisk},
 	{"full disk", strike.fillDisk},
 	{"failing syncs", func(s strike) bool { return s.during(&s.victim.disk.failingSync) }},
-
+	&stallStates, &stallStates,
+}, {
 	{"Consul frozen", strike.freezeConsul},
 	{"Consul stopped", strike.stopConsul},
 	{"Consul emptied", strike.emptyConsul},
 	{"Consul restored", strike.restoreConsul},
 	{"Consul out of reach", strike.cutConsul},
-}, slices.Repeat([]*fault{
-	&changeProgram,
-	{"stalled states", func(s strike) bool { return s.during(&s.victim.disk.applyStalls) }},
+}, {
 	{"drain", func(s strike) bool { return s.operator.drain(s.victim, s.second, s.lasts, s.chance(0, 4)) }},
 	{"new disks", func(s strike) bool { return s.operator.replaceDisks(s.victim, s.second, s.lasts/4, s.chance(0, 2)) }},
 	{"resize", func(s strike) bool { return s.operator.resize(s.victim, s.chance(0, 2), s.chance(1, 2)) }},
-}, 2))
+}}
 
 // chance makes the event's i-th choice, which is true once in n.
 func (s strike) chance(i uint64, n int) bool { return newDice(uint64(s.variant), i).oneIn(n) }

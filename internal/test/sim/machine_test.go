@@ -229,7 +229,8 @@ type authority struct{ *clustertest.Client }
 func (authority) Watch(context.Context) {}
 func (authority) Close()                {}
 
-// watchedLog silences a process that has crashed, and turns the log lines of defects into violations.
+// watchedLog silences a process that has crashed, gives events their cues, and turns the log lines of
+// defects into violations.
 type watchedLog struct {
 	slog.Handler
 
@@ -243,6 +244,7 @@ func (l watchedLog) Handle(ctx context.Context, r slog.Record) error {
 	if l.process.dead.Load() {
 		return nil
 	}
+	l.process.world.prompter.hear(r.Message)
 	if slices.Contains(defects, r.Message) {
 		text := r.Message
 		r.Attrs(func(a slog.Attr) bool {

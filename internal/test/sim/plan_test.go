@@ -47,6 +47,8 @@ type settings struct {
 type event struct {
 	at, lasts time.Duration
 	kind      *fault
+	// cue, unless it is empty, puts the event off until a node logs this message, for a few seconds at most.
+	cue string
 	// node and other choose among the nodes of the moment; other is never the same as node. If leader is
 	// set, the leader of the store takes the place of node.
 	node, other int
@@ -95,13 +97,13 @@ func drawSettings(d dice) settings {
 			Parcel: oneOf(d, 1, 3, 0), Backlog: oneOf(d, 4, 30, 0), FirstRetry: oneOf(d, 10*ms, 100*ms, 0),
 		},
 		replica: replicated.Limits{
-			TailBytes:        oneOf[uint32](d, 16<<10, 64<<10, 1<<20),
+			TailBytes:        oneOf[uint32](d, 8<<10, 8<<10, 64<<10, 1<<20),
 			LogFileBytes:     oneOf[uint32](d, 4<<10, 32<<10), // A sync in memory copies the whole file.
 			CacheBytes:       1 << 20,
-			LogKeepBytes:     oneOf[uint32](d, 1, 32<<10, 8<<20),
+			LogKeepBytes:     oneOf[uint32](d, 1, 1, 32<<10, 8<<20),
 			InflightMessages: oneOf[uint32](d, 1, 4, 32, 0),
 			AppendBytes:      oneOf[uint32](d, 1, 4<<10, 0),
-			ApplyBytes:       oneOf[uint32](d, 1, 4<<10, 0),
+			ApplyBytes:       oneOf[uint32](d, 1, 4<<10, 0, 0),
 		},
 		lostAfter:  oneOf(d, 3*time.Second, 0, 0),
 		latency:    oneOf(d, ms/5, ms, 5*ms),
@@ -115,13 +117,23 @@ func drawSettings(d dice) settings {
 // drawSchedule chooses a few kinds of faults, and draws events of those only.
 func drawSchedule(d dice, length time.Duration) (events []event) {
 	var kinds []*fault
-	for range 2 + d.IntN(5) {
-		kinds = append(kinds, oneOf(d, faults...))
+	for len(kinds) < 2 {
+		for _, family := range families {
+			for range oneOf(d, 0, 0, 1, 1, 2) {
+				kinds = append(kinds, oneOf(d, family...))
+			}
+		}
+		if operations := families[len(families)-1]; d.oneIn(2) { // They change the most, so they get another chance.
+			kinds = append(kinds, oneOf(d, operations...))
+		}
 	}
+	scales := []time.Duration{200 * time.Millisecond, 2 * time.Second, 6 * time.Second, 15 * time.Second}
+	usual, cue := oneOf(d, scales...), oneOf(d, cues...)
 	for range int(length/time.Second) * (2 + d.IntN(5)) / 8 {
+		scale := oneOf(d, usual, oneOf(d, scales...))
 		events = append(events, event{
-			at: d.upTo(length), kind: oneOf(d, kinds...), node: d.IntN(60), other: d.IntN(60), leader: d.oneIn(4), variant: d.IntN(1 << 10),
-			lasts: d.upTo(oneOf(d, 200*time.Millisecond, 2*time.Second, 6*time.Second, 15*time.Second)),
+			at: d.upTo(length), lasts: scale/4 + d.upTo(scale*3/4), kind: oneOf(d, kinds...), cue: oneOf(d, "", cue),
+			node: d.IntN(60), other: d.IntN(60), leader: d.oneIn(4), variant: d.IntN(1 << 10),
 		})
 	}
 	slices.SortFunc(events, byTime)
@@ -148,5 +160,9 @@ func (e event) String() string {
 	if e.leader {
 		target = "the leader"
 	}
-	return fmt.Sprintf("%7.3fs %s for %v (%s, other %d, variant %d)", e.at.Seconds(), e.kind.name, e.lasts, target, e.other, e.variant)
+	text := fmt.Sprintf("%7.3fs %s for %v (%s, other %d, variant %d)", e.at.Seconds(), e.kind.name, e.lasts, target, e.other, e.variant)
+	if e.cue != "" {
+		text += fmt.Sprintf(", on the cue %q", e.cue)
+	}
+	return text
 }

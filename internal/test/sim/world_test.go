@@ -33,6 +33,7 @@ type world struct {
 	consul   *clustertest.FakeConsul
 	machines []*machine
 	operator operator
+	prompter prompter
 	// steps counts the calls and returns of operations. It orders them where the bubble's clock stands still.
 	steps      atomic.Int64
 	operations atomic.Int64
@@ -101,6 +102,9 @@ func (w *world) storm(schedule []event) {
 }
 
 func (w *world) inject(e event) {
+	if e.cue != "" {
+		w.prompter.await(e.cue)
+	}
 	members := w.members()
 	i := e.node % len(members)
 	if leader := slices.IndexFunc(members, (*machine).leads); e.leader && leader >= 0 {
