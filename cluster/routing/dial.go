@@ -25,28 +25,29 @@ var errTLS = errors.New("routing: TLS fails")
 
 // nodeDialer connects to other nodes.
 type nodeDialer struct {
-	dial      func(ctx context.Context, addr string) (net.Conn, error)
-	tls       *tls.Config // nil for plain text
-	plaintext bool        // where TLS fails
+	network   func(ctx context.Context, addr string) (net.Conn, error) // nil for TCP
+	tls       *tls.Config                                              // nil for plain text
+	plaintext bool                                                     // where TLS fails
 	log       *slog.Logger
 	plain     sync.Map // the addresses at which it does
 }
 
 func newDialer(cfg *Config) *nodeDialer {
-	d := &nodeDialer{plaintext: cfg.AllowPlaintext, log: cfg.Logger}
-	d.dial = func(ctx context.Context, addr string) (net.Conn, error) {
-		if cfg.Connect == nil {
-			return tcp.DialContext(ctx, "tcp", addr)
-		}
-		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-		defer cancel()
-		return cfg.Connect(ctx, addr)
-	}
+	d := &nodeDialer{network: cfg.Connect, plaintext: cfg.AllowPlaintext, log: cfg.Logger}
 	if cfg.TLS != nil {
 		d.tls = cfg.TLS.Client()
 		d.tls.ServerName = cfg.NodeName
 	}
 	return d
+}
+
+func (d *nodeDialer) dial(ctx context.Context, addr string) (net.Conn, error) {
+	if d.network == nil {
+		return tcp.DialContext(ctx, "tcp", addr) //nolint:wrapcheck // its callers do
+	}
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	return d.network(ctx, addr)
 }
 
 // connect connects for one of these protocols.
