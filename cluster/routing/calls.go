@@ -223,7 +223,11 @@ func (r *Router) Carry(ctx context.Context, to, from uint32, numbers []uint64, m
 	if owner.peer == nil {
 		return r.notOwner(to)
 	}
-	_, err := call(ctx, r, owner.peer.peerKey, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceDeliverResponse, error) {
+	return r.deliver(ctx, owner.peer, to, from, numbers, messages)
+}
+
+func (r *Router) deliver(ctx context.Context, owner *peer, to, from uint32, numbers []uint64, messages [][]byte) error {
+	_, err := call(ctx, r, owner.peerKey, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceDeliverResponse, error) {
 		in := &quernv1.PeerServiceDeliverRequest{Shard: to, FromShard: from, Numbers: numbers, Messages: messages}
 		return quernv1.NewPeerServiceClient(c).Deliver(ctx, in, o)
 	})

@@ -7,7 +7,8 @@
 // # The routing table
 //
 // The table has an entry for each shard: owner, address and epoch. An entry is
-// never replaced by one of a lower epoch. Its sources are the View, the owners
+// replaced by one of a lower epoch only if a fresh View insists on another owner and
+// the entry's node does not serve the shard. Its sources are the View, the owners
 // that other nodes name when they refuse an operation, and, while the View is not
 // fresh, the tables of the other members, who are asked every 500 ms. Only the View
 // can change the address that it gave for an epoch.

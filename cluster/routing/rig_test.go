@@ -346,7 +346,10 @@ func (n *node) Describe(context.Context, *quernv1.PeerServiceDescribeRequest) (*
 }
 
 // Deliver implements server.Peer.
-func (n *node) Deliver(context.Context, *quernv1.PeerServiceDeliverRequest) (*quernv1.PeerServiceDeliverResponse, error) {
+func (n *node) Deliver(_ context.Context, in *quernv1.PeerServiceDeliverRequest) (*quernv1.PeerServiceDeliverResponse, error) {
+	if _, serves := n.local.Serving(in.GetShard()); !serves {
+		return nil, failure.New(failure.NotOwner, "not here")
+	}
 	return &quernv1.PeerServiceDeliverResponse{}, nil
 }
 

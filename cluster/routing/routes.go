@@ -90,11 +90,12 @@ func WithVersion(table *quernv1.ClusterServiceRoutesResponse, known uint64) *que
 }
 
 // askPeers asks the other nodes for their tables while the authority does not
-// answer.
+// answer, and settles disputes between the table and the view while it does.
 func (r *Router) askPeers() {
 	ticker := time.NewTicker(askEvery)
 	defer ticker.Stop()
 	versions := make(map[string]uint64) // by address
+	var disputed disputes
 	for {
 		select {
 		case <-ticker.C:
@@ -104,6 +105,7 @@ func (r *Router) askPeers() {
 		v := r.cfg.View()
 		if v.Fresh() {
 			clear(versions)
+			disputed = r.settle(v, disputed)
 			continue
 		}
 		r.ask(v, versions)

@@ -92,6 +92,19 @@ func (t *table) learn(shard uint32, o Owner, viewed bool, peerOf func(Owner) *pe
 	return true
 }
 
+// overrule replaces an entry by the View's owner, whatever their epochs, and reports whether it
+// did. It does not if the entry has changed meanwhile.
+func (t *table) overrule(shard uint32, old *route, o Owner, peerOf func(Owner) *peer) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.at(shard) != old {
+		return false
+	}
+	t.routes[shard].Store(&route{owner: o, peer: peerOf(o), fromView: true})
+	t.changes.Add(1)
+	return true
+}
+
 // vacate removes a shard's owner if the View had named it. Owners that other nodes
 // have named stay.
 func (t *table) vacate(shard uint32) bool {

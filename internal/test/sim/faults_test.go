@@ -259,6 +259,9 @@ func (s strike) emptyConsul() bool {
 // restoreConsul takes a snapshot, and restores it when the fault is over.
 func (s strike) restoreConsul() bool {
 	snapshot := s.consul.Snapshot()
+	if s.chance(0, 2) {
+		return s.until(func() { s.consul.RestoreWithMembers(snapshot) })
+	}
 	return s.until(func() { s.consul.Restore(snapshot) })
 }
 

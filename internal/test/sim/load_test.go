@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -94,20 +95,28 @@ func (l *load) stop() bool {
 		}
 		return nil
 	})
-	return finished && w.eventually("all clients and shards take writes", func(ctx context.Context) error {
-		keys := keyOfEachShard(w.shards, len(l.clients))
-		errs := make([]error, len(keys))
-		var calls sync.WaitGroup
-		for i, key := range keys {
-			calls.Go(func() {
-				if _, err := l.clients[i%len(l.clients)].Counter(key).Add(ctx, 1); err != nil {
-					errs[i] = fmt.Errorf("client %d, key %s: %w", i%len(l.clients), key, err)
+	return finished && w.eventually("every client and every node reaches every shard", l.reachAll)
+}
+
+// reachAll writes to each shard by one of the clients, and reads it by way of each node.
+func (l *load) reachAll(ctx context.Context) error {
+	keys, members := keyOfEachShard(l.world.shards, len(l.clients)), l.world.members()
+	errs := make([]error, len(keys))
+	var calls sync.WaitGroup
+	for i, key := range keys {
+		calls.Go(func() {
+			if _, err := l.clients[i%len(l.clients)].Counter(key).Add(ctx, 1); err != nil {
+				errs[i] = fmt.Errorf("client %d, key %s: %w", i%len(l.clients), key, err)
+			}
+			for _, m := range members {
+				if _, err := handles.NewCounter(m.running(), key).Get(ctx); err != nil {
+					errs[i] = fmt.Errorf("%s, key %s: %w", m.name, key, err)
 				}
-			})
-		}
-		calls.Wait()
-		return cmp.Or(errs...)
-	})
+			}
+		})
+	}
+	calls.Wait()
+	return cmp.Or(errs...)
 }
 
 func (l *load) check() bool {

@@ -1,0 +1,55 @@
+package routing
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/quern-io/quern/failure"
+)
+
+// The table prefers the higher epoch, but an epoch in a lock is only a claim until the store has
+// it. If the authority is emptied or restored in between, the next owner may get the same or a
+// lower epoch, and the table would keep the abandoned claim for good. So a fresh view overrules an
+// entry whose node does not serve the shard.
+
+// disputes has the entries that contradicted the last fresh view, by shard.
+type disputes map[uint32]*route
+
+// settle overrules the entries that contradict a fresh view for the second time in a row, unless
+// their nodes serve the shards. It returns the entries that contradict the view now.
+func (r *Router) settle(v View, before disputes) (now disputes) {
+	ctx, cancel := context.WithTimeout(r.ctx, askTimeout)
+	defer cancel()
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	for shard := range r.shards {
+		known := r.table.at(shard)
+		viewed, ok := v.Owner(shard)
+		if !ok || viewed.Node == known.owner.Node && viewed.Addr == known.owner.Addr {
+			continue
+		}
+		if now == nil {
+			now = make(disputes)
+		}
+		if now[shard] = known; before[shard] != known {
+			continue // The view is usually just a moment behind.
+		}
+		probes.Go(func() {
+			if !r.mayServe(ctx, shard, known) && r.table.overrule(shard, known, viewed, r.peerOf) {
+				r.tableChanged() //nolint:contextcheck // streams outlive this round
+			}
+		})
+	}
+	return now
+}
+
+// mayServe reports whether the node of an entry may serve the shard. It asks by an empty delivery of
+// messages, which only the owner accepts and which changes nothing.
+func (r *Router) mayServe(ctx context.Context, shard uint32, at *route) bool {
+	if at.peer == nil {
+		return at.owner.Node == r.self && r.Serving(shard)
+	}
+	err := r.deliver(ctx, at.peer, shard, shard, nil, nil)
+	return !errors.Is(err, failure.NotOwner) && !errors.Is(err, failure.Unreachable)
+}

@@ -1,0 +1,33 @@
+package routing_test
+
+import (
+	"testing"
+
+	"github.com/quern-io/quern/cluster/routing"
+)
+
+// TestViewOverrulesAnAbandonedClaim checks that the table gives up an owner with a higher epoch than
+// the view's, but only if that node does not serve the shard.
+func TestViewOverrulesAnAbandonedClaim(t *testing.T) {
+	t.Parallel()
+	const served, claimed, claimedHere, vacated = 0, 1, 2, 3
+	w, a, _, c := three(t)
+	w.give("b", served, claimed, claimedHere, vacated)
+	claim := routing.Owner{Node: "c", Addr: c.srv.GRPCAddr(), Epoch: 100}
+	c.local.epochs[served].Store(claim.Epoch)
+	a.Learn(served, claim, false)
+	a.Learn(claimed, claim, true)
+	a.Learn(claimedHere, routing.Owner{Node: "a", Epoch: claim.Epoch}, false)
+	a.Learn(vacated, claim, true)
+	a.Vacate(vacated)
+	until(t, func() bool {
+		return a.At(claimed).Node == "b" && a.At(claimedHere).Node == "b" && a.At(vacated).Node == "b"
+	})
+
+	// After one more dispute the one about the served shard has been decided at least once.
+	a.Learn(claimed, claim, false)
+	until(t, func() bool { return a.At(claimed).Node == "b" })
+	if got := a.At(served); got != claim {
+		t.Errorf("the owner of the shard that c serves is %v", got)
+	}
+}
