@@ -10,10 +10,11 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"runtime/pprof"
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,8 +30,11 @@ var (
 // childSeed is the variable that makes the test binary run one seed itself.
 const childSeed = "QUERN_SIM_SEED"
 
-// hangsAfter is the real time after which a seed counts as hung.
-const hangsAfter = 3 * time.Minute
+// A seed hangs if the bubble's clock stands still for stallLimit of real time, or passes runLimit.
+const (
+	stallLimit = 2 * time.Minute
+	runLimit   = time.Hour
+)
 
 // fixedSeeds are those that every run of the tests simulates.
 var fixedSeeds = []uint64{1, 2, 3, 4, 5, 6}
@@ -68,13 +72,37 @@ func TestSimulation(t *testing.T) {
 func runHere(t *testing.T, seed uint64) {
 	t.Helper()
 	present := time.Now().Add(time.Minute)
+	var beats atomic.Int64
+	go watchClock(&beats)
 	synctest.Test(t, func(*testing.T) {
 		pass(time.Until(present)) // The engine measures time from the start of the process.
+		go func() {
+			for ; time.Since(present) < runLimit; pass(10 * time.Millisecond) {
+				beats.Add(1)
+			}
+			endWithStacks("the run does not end")
+		}()
 		if err := json.NewEncoder(os.Stdout).Encode(simulate(drawPlan(seed), os.Stderr)); err != nil {
 			os.Exit(2)
 		}
 		os.Exit(0)
 	})
+}
+
+// watchClock runs outside the bubble, and ends the process if the bubble's clock stops beating.
+func watchClock(beats *atomic.Int64) {
+	looks := time.NewTicker(stallLimit)
+	for last := int64(0); ; last = beats.Load() {
+		if <-looks.C; beats.Load() == last {
+			endWithStacks("the clock stands still: a goroutine spins, or waits for a mutex whose holder waits")
+		}
+	}
+}
+
+func endWithStacks(why string) {
+	_ = pprof.Lookup("goroutine").WriteTo(os.Stderr, 2)
+	fmt.Fprint(os.Stdout, why)
+	os.Exit(1)
 }
 
 // campaign runs seeds in processes of their own, and adds up their reports.
@@ -135,24 +163,18 @@ func (c *campaign) run(seed uint64) {
 
 // runElsewhere runs a plan in a new process that logs to a file.
 func runElsewhere(ctx context.Context, p plan, log *os.File) (r report, cpu time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, hangsAfter)
-	defer cancel()
 	var out bytes.Buffer
 	child := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestSimulation$")
 	child.Env = append(os.Environ(), fmt.Sprintf("%s=%d", childSeed, p.seed), fmt.Sprintf("GOMAXPROCS=%d", p.processors),
 		"GOGC=400", "GORACE=halt_on_error=1")
 	child.Stdout, child.Stderr = &out, log
-	child.Cancel = func() error { return child.Process.Signal(syscall.SIGQUIT) } // The log gets all stacks.
 	err := child.Run()
 	if err == nil {
 		cpu = child.ProcessState.UserTime() + child.ProcessState.SystemTime()
 		err = json.Unmarshal(out.Bytes(), &r)
 	}
-	switch {
-	case err != nil && ctx.Err() != nil:
-		r.Violations = []string{fmt.Sprintf("the process hung for %v; the log ends with its stacks", hangsAfter)}
-	case err != nil:
-		r.Violations = []string{fmt.Sprintf("the process crashed; the end of the log says why: %v %s", err, out.Bytes())}
+	if err != nil {
+		r.Violations = []string{fmt.Sprintf("the process ended with %v; the log ends with its stacks. %s", err, out.Bytes())}
 	}
 	return r, cpu
 }
