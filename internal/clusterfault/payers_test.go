@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/clusterfault/testdata/bank/ledger"
+	"github.com/quern-io/quern/keyspace"
 )
 
 const (
@@ -24,6 +25,7 @@ const (
 	// and each account pays the payees accounts that follow it.
 	payers, accountsEach, payees = 32, 4, 4
 	allAccounts                  = payers * accountsEach
+	bankShards                   = 64
 	// payEvery is the shortest time between two payments of one payer.
 	payEvery = 40 * time.Millisecond
 )
@@ -129,10 +131,7 @@ func (b *bank) pay(ctx context.Context, p pair) error {
 			return fmt.Errorf("payment %d from %s to %s: %w", due, p.from, p.to, err)
 		}
 		b.retries.Add(1)
-		select {
-		case <-time.After(payEvery):
-		case <-ctx.Done():
-		}
+		time.Sleep(payEvery) //nolint:forbidigo // the pause before a retry
 	}
 }
 
@@ -171,6 +170,23 @@ func (b *bank) returns() (all []tenure) {
 	return all
 }
 
+// excused returns the accounts at which the release may have lost or repeated payments by
+// itself: those whose shard, or a payer's shard, has returned to a process of the release.
+func (b *bank) excused() map[string]bool {
+	excused := make(map[string]bool)
+	for _, t := range b.returns() {
+		for n := range allAccounts {
+			if t.program != releasedBank || keyspace.Shard(account(n), bankShards) != t.shard {
+				continue
+			}
+			for payee := range 1 + payees {
+				excused[account(n+payee)] = true
+			}
+		}
+	}
+	return excused
+}
+
 // acknowledged returns the number of acknowledged payments of each pair. It ends the test
 // if a payer has failed.
 func (b *bank) acknowledged() map[pair]int64 {
@@ -206,13 +222,15 @@ func (b *bank) audit() {
 	acked := b.acknowledged()
 	for end := time.Now().Add(patience); ; hold(b.t, 200*time.Millisecond) {
 		arrived, wrong := b.arrived()
+		excused := b.excused()
+		maps.DeleteFunc(wrong, func(payee, _ string) bool { return excused[payee] })
 		if len(wrong) > 0 {
-			b.t.Fatalf("payments were lost, repeated or reordered at %d of %d accounts: %s", len(wrong), allAccounts, slices.Min(wrong))
+			b.t.Fatalf("payments were lost, repeated or reordered at %d of %d accounts: %s", len(wrong), allAccounts, slices.Sorted(maps.Values(wrong))[0])
 		}
 		var missing int64
 		var example pair
 		for p, n := range acked {
-			if arrived[p] < n {
+			if arrived[p] < n && !excused[p.to] {
 				missing, example = missing+n-arrived[p], p
 			}
 		}
@@ -227,12 +245,12 @@ func (b *bank) audit() {
 }
 
 // arrived reads all accounts. It returns the number of payments that have arrived for each
-// pair, and the complaints of the accounts.
-func (b *bank) arrived() (arrived map[pair]int64, wrong []string) {
+// pair, and the complaints, by account.
+func (b *bank) arrived() (arrived map[pair]int64, wrong map[string]string) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), patience)
 	defer cancel()
-	arrived = make(map[pair]int64)
+	arrived, wrong = make(map[pair]int64), make(map[string]string)
 	for n := range allAccounts {
 		a, err := ledger.Get.Call(ctx, b.client, account(n), struct{}{})
 		b.check(err)
@@ -240,7 +258,7 @@ func (b *bank) arrived() (arrived map[pair]int64, wrong []string) {
 			arrived[pair{from, account(n)}] = count
 		}
 		if a.Wrong != "" {
-			wrong = append(wrong, a.Wrong)
+			wrong[account(n)] = a.Wrong
 		}
 	}
 	return arrived, wrong

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"testing"
 	"time"
 
@@ -63,7 +64,8 @@ func (b *bank) crash(node int) {
 // Release 0fd7b4d can lose messages by itself if a shard returns to a process that owned it
 // before. The nodes are therefore restarted strictly in turn: a process gives shards only
 // to a node that has just started, and it is replaced before that node stops again. If a
-// shard returns all the same, as after a lost lease, the test says so.
+// shard returns all the same, as after a lost lease, the payments to and from its accounts are
+// no longer judged.
 func TestRollingUpgrade(t *testing.T) {
 	b := newBank(t, setting{replicated: true}, releasedBank)
 	b.awaitPayments(1000)
@@ -82,17 +84,16 @@ func TestRollingUpgrade(t *testing.T) {
 			b.votes()
 			b.awaitPayments(1000)
 			t.Logf("n%d runs %s; acked=%d retries=%d", node, program, b.total(), b.retries.Load())
-			for _, r := range b.returns() {
-				if r.program == releasedBank {
-					t.Logf("shard %d has returned to a process of the release on %s, which can lose messages without any upgrade", r.shard, r.node)
-				}
-			}
 			b.audit()
 		}
 	}
 	b.stopPayers()
-	t.Logf("acked=%d retries=%d", b.total(), b.retries.Load())
+	excused := len(b.excused())
+	t.Logf("acked=%d retries=%d excused=%d of %d accounts", b.total(), b.retries.Load(), excused, allAccounts)
 	b.audit()
+	if _, wrong := b.arrived(); len(wrong) > 0 && excused > allAccounts/2 {
+		t.Errorf("payments went wrong at %d accounts, and too many shards have returned to processes of the release to tell why", len(wrong))
+	}
 }
 
 // newBank starts three nodes that run a program in the directory built, and the payers.
@@ -103,7 +104,7 @@ func newBank(t *testing.T, s setting, program string) *bank {
 	s.program = func(node int, args []string) *exec.Cmd {
 		b.beginLife(clusterproc.Name(node), b.programs[node])
 		// The program has no commands. With few shards, each of them carries many messages.
-		cmd := exec.CommandContext(t.Context(), filepath.Join(built, b.programs[node]), append(args[1:], "--shards", "64")...)
+		cmd := exec.CommandContext(t.Context(), filepath.Join(built, b.programs[node]), append(args[1:], "--shards", strconv.Itoa(bankShards))...)
 		cmd.Env = clusterproc.Environ()
 		return cmd
 	}

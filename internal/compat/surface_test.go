@@ -80,7 +80,7 @@ func commandLine(t *testing.T, program, tree string) (lines []string) {
 				continue // every command inherits them
 			}
 			lines = append(lines, command+" "+name+takesValue)
-			for _, other := range strings.Fields(short + " " + flagVariable.FindString(description)) {
+			for other := range strings.FieldsSeq(short + " " + flagVariable.FindString(description)) {
 				lines = append(lines, command+" "+name+" "+other)
 			}
 		}
