@@ -89,7 +89,7 @@ func byTime(a, b event) int { return cmp.Compare(a.at, b.at) }
 func drawSettings(d dice) settings {
 	const ms = time.Millisecond
 	return settings{
-		nodes:     oneOf(d, 3, 3, 3, 4, 5),
+		nodes:     oneOf(d, 3, 3, 4, 5, 5),
 		shards:    oneOf[uint32](d, 2, 2, 4, 4, 8, 8, 16, 16, 64, 256),
 		resident:  oneOf(d, 8, 8, 100, 100_000),
 		confirmed: d.oneIn(6),
@@ -114,9 +114,8 @@ func drawSettings(d dice) settings {
 	}
 }
 
-// drawSchedule chooses a few kinds of faults, and draws events of those only.
-func drawSchedule(d dice, length time.Duration) (events []event) {
-	var kinds []*fault
+// drawKinds chooses a few kinds of faults. A kind may be listed more than once.
+func drawKinds(d dice) (kinds []*fault) {
 	for len(kinds) < 2 {
 		for _, family := range families {
 			for range oneOf(d, 0, 0, 1, 1, 2) {
@@ -127,14 +126,34 @@ func drawSchedule(d dice, length time.Duration) (events []event) {
 			kinds = append(kinds, oneOf(d, operations...))
 		}
 	}
-	scales := []time.Duration{200 * time.Millisecond, 2 * time.Second, 6 * time.Second, 15 * time.Second}
-	usual, cue := oneOf(d, scales...), oneOf(d, cues...)
+	return kinds
+}
+
+// drawSchedule draws events of a few kinds. The events of a kind have habits in common: most are about equally
+// long, and they may all strike the same machine, which leaves the others a majority to go on with.
+func drawSchedule(d dice, length time.Duration) (events []event) {
+	type habit struct {
+		scale time.Duration
+		node  int // negative for any
+	}
+	scales := []time.Duration{200 * time.Millisecond, 2 * time.Second, 6 * time.Second, 20 * time.Second, 20 * time.Second}
+	kinds, cue, habits := drawKinds(d), oneOf(d, cues...), make(map[*fault]habit)
+	for _, kind := range kinds {
+		habits[kind] = habit{oneOf(d, scales...), oneOf(d, -1, d.IntN(3))}
+	}
 	for range int(length/time.Second) * (2 + d.IntN(5)) / 8 {
-		scale := oneOf(d, usual, oneOf(d, scales...))
-		events = append(events, event{
-			at: d.upTo(length), lasts: scale/4 + d.upTo(scale*3/4), kind: oneOf(d, kinds...), cue: oneOf(d, "", cue),
+		e := event{
+			at: d.upTo(length), kind: oneOf(d, kinds...), cue: oneOf(d, "", cue),
 			node: d.IntN(60), other: d.IntN(60), leader: d.oneIn(4), variant: d.IntN(1 << 10),
-		})
+		}
+		h := habits[e.kind]
+		if d.oneIn(3) {
+			h.scale = oneOf(d, scales[:3]...)
+		}
+		if e.lasts = h.scale/4 + d.upTo(h.scale*3/4); h.node >= 0 {
+			e.node, e.leader = h.node, false
+		}
+		events = append(events, e)
 	}
 	slices.SortFunc(events, byTime)
 	return events
