@@ -23,8 +23,8 @@ type group struct {
 	log     *slog.Logger
 	// send brings a message to another member, or loses it. It does not wait.
 	send func(*raftpb.Message)
-	// beforeSave and beforeApply are those of Options.
-	beforeSave, beforeApply func()
+	// hook is Options.Before.
+	hook func(Step)
 
 	messages  chan *raftpb.Message
 	proposals chan *proposal
@@ -243,9 +243,6 @@ func (g *group) saveAll() {
 		case <-g.quit:
 			return
 		case s := <-g.toSave:
-			if g.beforeSave != nil {
-				g.beforeSave()
-			}
 			if !g.save(s) || !hand(g, g.saved, s) {
 				return
 			}
@@ -253,7 +250,17 @@ func (g *group) saveAll() {
 	}
 }
 
+func (g *group) before(step Step) {
+	if g.hook != nil {
+		g.hook(step)
+	}
+}
+
 func (g *group) save(s *save) bool {
+	if s.image != nil {
+		g.before(StepInstall)
+	}
+	g.before(StepSave)
 	if s.image != nil && !g.persist("install an image", func() error { return g.disk.Install(s.image) }) {
 		return false
 	}
@@ -267,9 +274,6 @@ func (g *group) applyAll() {
 		case <-g.quit:
 			return
 		case a := <-g.toApply:
-			if g.beforeApply != nil {
-				g.beforeApply()
-			}
 			if !g.apply(a) || !hand(g, g.applied, a) {
 				return
 			}
@@ -278,7 +282,11 @@ func (g *group) applyAll() {
 }
 
 func (g *group) apply(a *applying) bool {
+	g.before(StepApply)
 	for _, e := range a.entries {
+		if e.GetType() != raftpb.EntryNormal {
+			g.before(StepChange)
+		}
 		o, err := g.machine.decide(e)
 		if err != nil {
 			g.fail(err)

@@ -35,13 +35,24 @@ type Options struct {
 	LostAfter time.Duration
 	// Limits are the sizes of buffers, files and windows.
 	Limits Limits
-	// BeforeSave and BeforeApply, if set, are called before the log is written and before committed entries are
-	// applied. No lock is held, so a simulation may wait in them to model a slow disk.
-	BeforeSave, BeforeApply func()
+	// Before, if set, is called before each step of work on the disk. No lock is held, so a simulation may wait
+	// in it to model a slow machine.
+	Before func(Step)
 
 	// now returns the time of day. Tests set it.
 	now func() time.Time
 }
+
+// Step is a piece of a member's work on its disk; see Options.Before.
+type Step string
+
+// The steps.
+const (
+	StepSave    Step = "write the log"
+	StepInstall Step = "install an image"
+	StepApply   Step = "apply entries"
+	StepChange  Step = "change the members"
+)
 
 func (o Options) withDefaults() Options {
 	if o.FS == nil {

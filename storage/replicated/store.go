@@ -112,7 +112,7 @@ func open(d disk, options Options) (*Store, error) {
 	id := d.Identity()
 	others := newTransport(id, d, &o)
 	others.group = newGroup(d, core, o.Logger, others.send)
-	others.group.beforeSave, others.group.beforeApply = o.BeforeSave, o.BeforeApply
+	others.group.hook = o.Before
 	s := &Store{
 		options: o, disk: d,
 		info:   id.info(),

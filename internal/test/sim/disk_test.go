@@ -89,6 +89,13 @@ func (d *disk) saveTime() time.Duration {
 	return d.syncTime/2 + time.Duration(d.dice.Int64N(int64(d.syncTime))+d.slowBy.Load())
 }
 
+// hiccup returns how long the slow step takes this time. Mostly that is no time at all.
+func (d *disk) hiccup() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return oneOf(d.dice, 0, 0, 0, 0, d.dice.upTo(15*time.Second))
+}
+
 // after calls trap just before the n-th operation from now that changes the disk.
 func (m *mount) after(n int, trap func()) {
 	m.trap.Store(&trap)

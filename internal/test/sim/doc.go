@@ -31,7 +31,9 @@
 // # What is modelled, and how
 //
 // The bubble's clock stops while a goroutine waits for a mutex, so delays are injected only where
-// no lock is held: in the network, and in the hooks of the replicated store. A pause fences a
+// no lock is held: in the network, and before the steps of the replicated store. Some seeds let one
+// of its rare steps hang at random, as FoundationDB's simulation does with its "buggify" points.
+// A pause fences a
 // process's I/O while its timers go on. A crash fences it for good, and gives the next process a
 // copy of the disk, without some or all of the writes that were not synced.
 //

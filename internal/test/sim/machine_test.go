@@ -122,8 +122,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul}, Mail: w.mail,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
 		Replica: func(o *replicated.Options) {
-			o.Limits, o.LostAfter = w.replica, w.lostAfter
-			o.BeforeSave, o.BeforeApply = p.beforeSave, p.beforeApply
+			o.Limits, o.LostAfter, o.Before = w.replica, w.lostAfter, p.before
 		},
 	})
 	switch {
@@ -150,20 +149,18 @@ func (p *process) restart() {
 	}
 }
 
-func (p *process) beforeSave() {
-	pass(p.disk.saveTime())
-	p.whilePaused()
-}
-
-func (p *process) beforeApply() {
-	for !p.dead.Load() && p.disk.applyStalls.Load() > 0 {
-		pass(10 * time.Millisecond)
+// before delays a step of the store for as long as the disk and a pause require.
+func (p *process) before(step replicated.Step) {
+	if step == replicated.StepSave {
+		pass(p.disk.saveTime())
 	}
-	p.whilePaused()
-}
-
-func (p *process) whilePaused() {
-	for !p.dead.Load() && p.paused.Load() > 0 {
+	if step == p.world.slowStep && p.world.storming.Load() {
+		if d := p.disk.hiccup(); d > 0 {
+			p.log.Info("a step hangs", "step", step, "for", d)
+			pass(d)
+		}
+	}
+	for !p.dead.Load() && (p.paused.Load() > 0 || step == replicated.StepApply && p.disk.applyStalls.Load() > 0) {
 		pass(10 * time.Millisecond)
 	}
 }

@@ -36,6 +36,7 @@ type settings struct {
 	mail       actors.MailLimits
 	replica    replicated.Limits
 	lostAfter  time.Duration
+	slowStep   replicated.Step // a rare step that sometimes hangs during a storm; empty for none
 	latency    time.Duration
 	syncTime   time.Duration
 	thinkTime  time.Duration // the longest pause of a worker between two operations
@@ -106,6 +107,7 @@ func drawSettings(d dice) settings {
 			ApplyBytes:       oneOf[uint32](d, 1, 4<<10, 0, 0),
 		},
 		lostAfter:  oneOf(d, 3*time.Second, 0, 0),
+		slowStep:   oneOf(d, "", replicated.StepInstall, replicated.StepChange),
 		latency:    oneOf(d, ms/5, ms, 5*ms),
 		syncTime:   oneOf(d, ms/2, 2*ms, 10*ms),
 		thinkTime:  oneOf(d, 200*ms, 500*ms, 1000*ms),
@@ -163,8 +165,8 @@ func (p plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d\nnodes %d, shards %d, resident limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
 		p.seed, p.nodes, p.shards, p.resident, p.confirmed, p.mixed, p.lostAfter)
-	fmt.Fprintf(&b, "latency %v, sync %v, think time %v, accounts %d, processors %d\nmail %+v\nreplica %+v\nschedule:",
-		p.latency, p.syncTime, p.thinkTime, p.accounts, p.processors, p.mail, p.replica)
+	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, accounts %d, processors %d\nmail %+v\nreplica %+v\nschedule:",
+		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.accounts, p.processors, p.mail, p.replica)
 	for _, e := range p.schedule {
 		fmt.Fprintf(&b, "\n  %v", e)
 	}

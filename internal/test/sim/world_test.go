@@ -37,6 +37,7 @@ type world struct {
 	// steps counts the calls and returns of operations. It orders them where the bubble's clock stands still.
 	steps      atomic.Int64
 	operations atomic.Int64
+	storming   atomic.Bool
 
 	mu         sync.Mutex // guards what follows
 	injected   map[string]int
@@ -92,6 +93,8 @@ func (w *world) round(l *load, schedule []event) bool {
 
 // storm injects the faults of a schedule, and returns when the last one is over.
 func (w *world) storm(schedule []event) {
+	w.storming.Store(true)
+	defer w.storming.Store(false)
 	var faults sync.WaitGroup
 	began := time.Now()
 	for _, e := range schedule {
