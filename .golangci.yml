@@ -105,6 +105,9 @@ linters:
       - path: ^internal/clusterproc/
         linters: [gosec]
         text: G115
+      # The simulation logs its own steps only for the reader of a failure.
+      - path: ^internal/test/sim/
+        linters: [sloglint]
       # Reasons are an enumeration that errors.Is takes, not sentinels.
       - path: ^(failure/reason|errors)\.go$
         linters: [errname]

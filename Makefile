@@ -91,8 +91,8 @@ consul: ## Find or fetch consul, which the tests of many nodes need
 	@scripts/consul.sh
 
 .PHONY: test-long
-test-long: ## Run what make test leaves out, which takes an hour: the four targets below
-	$(MAKE) -k -j1 test-whole test-race test-faults test-race-faults
+test-long: ## Run what make test leaves out, which takes an hour: five minutes of sim, and the four targets below
+	$(MAKE) -k -j1 test-whole test-race test-faults test-race-faults sim SIMTIME=5m
 
 # With the tag long these have more tests, longer faults, and bounds in real time.
 TIMED = ./internal/clusterfault ./internal/crashtest ./internal/longtest

@@ -67,19 +67,15 @@ func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) 
 	return func(c *actors.Config) { c.Kinds = kinds }
 }
 
-// inPresentBubble runs a test in a bubble whose clock is ahead of the start of the process, as
-// the pauses between parcels require.
-func inPresentBubble(t *testing.T, test func(*testing.T)) {
-	t.Helper()
-	present := time.Now().Add(time.Second)
-	synctest.Test(t, func(t *testing.T) {
-		pass(time.Until(present))
-		test(t)
-	})
-}
+// processStarted is just after the zero of the runtime's clock.
+var processStarted = time.Now()
+
+// skipToPresent moves a bubble's clock past the start of the process, as the pauses between
+// parcels require.
+func skipToPresent() { pass(time.Until(processStarted) + time.Second) }
 
 // pass lets virtual time pass.
-func pass(d time.Duration) { <-time.After(d) }
+func pass(d time.Duration) { time.Sleep(d) } //nolint:forbidigo // in a bubble
 
 // switchedCarrier refuses parcels until it is opened, and then records their requests.
 type switchedCarrier struct {
@@ -114,7 +110,8 @@ func (c *switchedCarrier) Carry(_ context.Context, _, _ uint32, _ []uint64, mess
 // that has left, although a parcel was waiting for a retry at that time.
 func TestShardReturnsToItsFormerOwner(t *testing.T) {
 	t.Parallel()
-	inPresentBubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		skipToPresent()
 		store, carrier := newFaultStore(), new(switchedCarrier)
 		carries := func(c *actors.Config) { c.Carrier = carrier }
 		a, b := newLeased(t, store, withInboxes(t), carries), newLeased(t, store, withInboxes(t), carries)
@@ -152,7 +149,8 @@ func TestMessagesWaitForAMissingMethod(t *testing.T) {
 	}{"for long": {2, 20 * time.Minute}, "with a backlog": {1200, time.Second}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inPresentBubble(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				skipToPresent()
 				store := newFaultStore()
 				old := newLeased(t, store, withInboxes(t), actors.SweepSeldom)
 				old.serve(t, "{s}ann", 1, time.Hour)
@@ -182,7 +180,8 @@ func TestMessagesWaitForAMissingMethod(t *testing.T) {
 // kind's new name survive a refused commit while they are moved to the kind's mailbox.
 func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
 	t.Parallel()
-	inPresentBubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		skipToPresent()
 		var (
 			tell   = grains.Write[int, struct{}]("Inbox", "Tell")
 			take   = grains.Write[int, struct{}]("Box", "Take")

@@ -105,8 +105,10 @@ func revive(ctx context.Context, s storage.Store) error {
 	if err := actors.Revive(ctx, s, clock.TimeOfDay(time.Now())); err != nil {
 		return err //nolint:wrapcheck // says all there is to say
 	}
+	delay := time.NewTimer(actors.ReviveDelay)
+	defer delay.Stop()
 	select {
-	case <-time.After(actors.ReviveDelay):
+	case <-delay.C:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

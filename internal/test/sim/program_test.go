@@ -16,8 +16,8 @@ import (
 const (
 	overdraft = 100_000
 
-	overdrawn = failure.Refusal("OVERDRAWN") //nolint:errname // it is an answer
-	declined  = failure.Refusal("DECLINED")  //nolint:errname // it is an answer
+	overdrawn = failure.Refusal("OVERDRAWN")
+	declined  = failure.Refusal("DECLINED")
 )
 
 // account is the state of accounts, vaults and tellers. Their keys are distinct.
