@@ -211,8 +211,14 @@ func (s *shard) refusalKept(g *grain, l *letter) {
 func (s *shard) letterFailed(g *grain, l *letter, err error) {
 	s.counts.failed.Add(1)
 	s.rt.activity.trouble(g, l.GetFailure(), false)
-	if n := l.GetFailures(); n == 1 || n == patience {
-		s.rt.log.Warn("a message failed and is tried again", slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key),
-			slog.String("method", l.GetMethod()), slog.String("from", l.GetFromKey()), slog.Any("failures", n), slog.Any("err", err))
+	n := l.GetFailures()
+	if n != 1 && n != patience {
+		return
 	}
+	log := s.rt.log.With(slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", l.GetMethod()), slog.String("from", l.GetFromKey()))
+	if l.awaitsMethod() {
+		log.Warn("a message waits for a method that this node's program lacks")
+		return
+	}
+	log.Warn("a message failed and is tried again", slog.Any("failures", n), slog.Any("err", err))
 }
