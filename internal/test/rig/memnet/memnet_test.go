@@ -24,23 +24,22 @@ type pair struct {
 	near, far      net.Conn
 }
 
-func withPair(t *testing.T, test func(*testing.T, pair)) {
+// connect must be called in a bubble.
+func connect(t *testing.T) pair {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		p := pair{Network: memnet.New(1, time.Millisecond)}
-		p.client, p.server = p.Host(clientIP), p.Host(serverIP)
-		l, err := p.server.Listen(t.Context(), serverAddr)
-		if err == nil {
-			p.near, err = p.client.Dial(t.Context(), serverAddr)
-		}
-		if err == nil {
-			p.far, err = l.Accept()
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		test(t, p)
-	})
+	p := pair{Network: memnet.New(1, time.Millisecond)}
+	p.client, p.server = p.Host(clientIP), p.Host(serverIP)
+	l, err := p.server.Listen(t.Context(), serverAddr)
+	if err == nil {
+		p.near, err = p.client.Dial(t.Context(), serverAddr)
+	}
+	if err == nil {
+		p.far, err = l.Accept()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
 }
 
 // exchange writes text at one end, and returns what the other end reads within a second.
@@ -58,7 +57,8 @@ func exchange(from, to net.Conn, text string) (string, error) {
 
 func TestCutHoldsOneDirectionBack(t *testing.T) {
 	t.Parallel()
-	withPair(t, func(t *testing.T, p pair) {
+	synctest.Test(t, func(t *testing.T) {
+		p := connect(t)
 		heal := p.Cut(clientIP, serverIP, false)
 		if got, err := exchange(p.near, p.far, "a"); got != "" || err != nil {
 			t.Errorf("through the cut: %q, %v", got, err)
@@ -80,7 +80,8 @@ func TestCutHoldsOneDirectionBack(t *testing.T) {
 
 func TestLongCutBreaksConnections(t *testing.T) {
 	t.Parallel()
-	withPair(t, func(t *testing.T, p pair) {
+	synctest.Test(t, func(t *testing.T) {
+		p := connect(t)
 		began := time.Now()
 		p.Cut(clientIP, serverIP, true)
 		if _, err := p.near.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) || time.Since(began) != memnet.KeepAlive {
@@ -91,7 +92,8 @@ func TestLongCutBreaksConnections(t *testing.T) {
 
 func TestPauseAndKill(t *testing.T) {
 	t.Parallel()
-	withPair(t, func(t *testing.T, p pair) {
+	synctest.Test(t, func(t *testing.T) {
+		p := connect(t)
 		resume := p.server.Pause()
 		if got, err := exchange(p.far, p.near, "a"); got != "" || err != nil {
 			t.Errorf("from a paused process: %q, %v", got, err)
