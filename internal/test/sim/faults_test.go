@@ -23,6 +23,7 @@ type strike struct {
 
 var (
 	changeProgram = fault{"change of program", strike.changeProgram}
+	firewall      = fault{"firewall", strike.rejectOneWay}
 	stallStates   = fault{"stalled states", func(s strike) bool { return s.during(&s.victim.disk.applyStalls) }}
 	takeBackup    = fault{"backup", func(s strike) bool { return s.operator.takeBackup(s.victim) }}
 )
@@ -39,6 +40,7 @@ var families = [][]*fault{{
 	&changeProgram, &changeProgram,
 }, {
 	{"one-way cut", strike.cutOneWay},
+	&firewall, &firewall,
 	{"isolation", strike.isolate},
 	{"partition", strike.partition},
 	{"slow network", strike.slowNetwork},
@@ -56,7 +58,9 @@ var families = [][]*fault{{
 	{"Consul restored", strike.restoreConsul},
 	{"Consul out of reach", strike.cutConsul},
 }, {
-	{"drain", func(s strike) bool { return s.operator.drain(s.victim, s.second, s.lasts, s.chance(0, 4)) }},
+	{"drain", func(s strike) bool {
+		return s.operator.drain(s.victim, s.second, s.lasts, s.chance(0, 4), s.chance(1, 4))
+	}},
 	{"new disks", func(s strike) bool { return s.operator.replaceDisks(s.victim, s.second, s.lasts/4, s.chance(0, 2)) }},
 	{"resize", func(s strike) bool { return s.operator.resize(s.victim, s.chance(0, 2), s.chance(1, 2)) }},
 }}
@@ -168,15 +172,33 @@ func (s strike) cutBetween(from, to []string, both bool) (heals []func()) {
 	return heals
 }
 
-func (s strike) cutOneWay() bool {
-	from, to := []string{s.victim.ip}, []string{s.second.ip}
+// oneWay chooses a direction between the victim and one other machine, or all others.
+func (s strike) oneWay() (from, to []string) {
+	from, to = []string{s.victim.ip}, []string{s.second.ip}
 	if s.chance(0, 2) {
 		to = s.addresses(s.victim.ip)
 	}
 	if s.chance(1, 2) {
-		from, to = to, from
+		return to, from
 	}
+	return from, to
+}
+
+func (s strike) cutOneWay() bool {
+	from, to := s.oneWay()
 	return s.until(s.cutBetween(from, to, false)...)
+}
+
+// rejectOneWay loses messages in one direction, whereas a cut delays them or breaks both directions.
+func (s strike) rejectOneWay() bool {
+	var heals []func()
+	from, to := s.oneWay()
+	for _, a := range from {
+		for _, b := range to {
+			heals = append(heals, s.network.Reject(a, b))
+		}
+	}
+	return s.until(heals...)
 }
 
 // isolate separates a node from the other nodes, and sometimes from Consul. Clients still reach it.

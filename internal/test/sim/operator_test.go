@@ -95,10 +95,14 @@ func summary(status *quernv1.ClusterServiceStatusResponse) (text string) {
 
 // awaitSettled waits until the status allows the loss of a disk, and reports whether it does.
 func (o *operator) awaitSettled(via *machine) bool {
-	return poll(operatorPatience, 20*time.Millisecond, func(ctx context.Context) error {
+	return poll(operatorPatience, 20*time.Millisecond, o.settledAt(via)) == nil
+}
+
+func (o *operator) settledAt(via *machine) func(context.Context) error {
+	return func(ctx context.Context) error {
 		_, err := o.settled(ctx, via)
 		return err
-	}) == nil
+	}
 }
 
 // healthy succeeds if all members run and agree that all is well. It uncordons those that were left cordoned.
@@ -123,15 +127,18 @@ func (o *operator) healthy(ctx context.Context) error {
 	return nil
 }
 
-// drain drains or cordons a node for a while, so that its shards return to the same process.
-func (o *operator) drain(m, via *machine, lasts time.Duration, cordon bool) bool {
+// drain drains or cordons a node for a while, so that its shards return to the same process. If the operator
+// forgets it, or cannot uncordon it, that is left to healthy.
+func (o *operator) drain(m, via *machine, lasts time.Duration, cordon, forget bool) bool {
 	state := "draining"
 	if cordon {
 		state = "cordoned"
 	}
 	err := o.order(via, m.name, state)
 	pass(lasts)
-	_ = o.order(via, m.name, "ready") // If this fails, healthy repeats it.
+	if !forget {
+		_ = o.order(via, m.name, "ready")
+	}
 	return err == nil
 }
 

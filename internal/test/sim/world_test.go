@@ -83,9 +83,11 @@ func (w *world) round(l *load, schedule []event) bool {
 	l.start()
 	w.storm(schedule)
 	w.log.Info("the last fault is over")
-	return w.eventually("the cluster is healthy", w.operator.healthy) &&
+	// The replicas are checked first, because new shards or a restart would free one that is stuck.
+	return w.eventually("the votes are settled", w.operator.settledAt(w.members()[0])) &&
+		w.checkReplicasFollow() &&
+		w.eventually("the cluster is healthy", w.operator.healthy) &&
 		l.stop() &&
-		w.checkReplicasFollow() && // before the upgrade, whose restarts would free a replica that is stuck
 		w.operator.finishUpgrade() &&
 		l.check() &&
 		w.checkReplicasEqual()

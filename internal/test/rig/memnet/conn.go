@@ -11,10 +11,11 @@ import (
 
 // conn is one end of a connection. One goroutine may read at a time.
 type conn struct {
-	host *Host
-	addr *net.TCPAddr
-	peer *conn
-	wake chan struct{} // tells the reader to look again; it has room for one
+	host   *Host
+	addr   *net.TCPAddr
+	peer   *conn
+	opened link          // from the machine that dialed
+	wake   chan struct{} // tells the reader to look again; it has room for one
 
 	// The network's mutex guards these fields.
 	incoming         []segment

@@ -82,14 +82,14 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 // connect makes both ends of a connection. The caller holds the network's mutex.
 func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 	n := h.network
-	l := n.listeners[to.String()]
-	if l == nil || h.ended || len(l.backlog) == cap(l.backlog) {
+	l, opened := n.listeners[to.String()], link{h.ip, to.Addr().String()}
+	if l == nil || h.ended || n.rejects[opened] > 0 || len(l.backlog) == cap(l.backlog) {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(to), Err: syscall.ECONNREFUSED}
 	}
 	n.lastPort++
 	near := newConn(h, &net.TCPAddr{IP: net.ParseIP(h.ip), Port: 32768 + n.lastPort%28000})
 	far := newConn(l.host, l.addr)
-	near.peer, far.peer = far, near
+	near.peer, far.peer, near.opened, far.opened = far, near, opened, opened
 	n.conns[near], n.conns[far] = true, true
 	l.backlog <- far
 	return near, nil

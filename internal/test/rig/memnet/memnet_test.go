@@ -90,6 +90,28 @@ func TestLongCutBreaksConnections(t *testing.T) {
 	})
 }
 
+func TestRejectConcernsOnlyTheDialer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		p := connect(t)
+		p.Reject(serverIP, clientIP)
+		if got, err := exchange(p.far, p.near, "a"); got != "a" || err != nil {
+			t.Errorf("on a connection that the other machine opened: %q, %v", got, err)
+		}
+		heal := p.Reject(clientIP, serverIP)
+		if _, err := exchange(p.far, p.near, "b"); !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("on a rejected connection: %v", err)
+		}
+		if _, err := p.client.Dial(t.Context(), serverAddr); !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Errorf("dial while rejected: %v", err)
+		}
+		heal()
+		if _, err := p.client.Dial(t.Context(), serverAddr); err != nil {
+			t.Errorf("dial afterwards: %v", err)
+		}
+	})
+}
+
 func TestPauseAndKill(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

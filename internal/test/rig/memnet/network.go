@@ -28,6 +28,7 @@ type Network struct {
 	listeners map[string]*listener // by address
 	conns     map[*conn]bool       // the open ends
 	cuts      map[link]int         // how many cuts are in force
+	rejects   map[link]int         // likewise
 	delays    map[link]time.Duration
 	lastPort  int
 	changed   chan struct{} // closed and replaced when a fault begins or ends
@@ -41,6 +42,7 @@ func New(seed uint64, latency time.Duration) *Network {
 	return &Network{
 		latency: latency, random: rand.New(rand.NewPCG(seed, 0)), changed: make(chan struct{}), //nolint:gosec // it is no secret
 		listeners: make(map[string]*listener), conns: make(map[*conn]bool), cuts: make(map[link]int), delays: make(map[link]time.Duration),
+		rejects: make(map[link]int),
 	}
 }
 
@@ -70,6 +72,21 @@ func (n *Network) Cut(from, to string, breaks bool) (heal func()) {
 		timeout.Stop()
 		n.change(func() { n.cuts[l]-- })
 	}
+}
+
+// Reject breaks the connections that one machine has opened to another, and refuses new ones until heal is
+// called, as a firewall does. Connections that the other machine opens work in both directions.
+func (n *Network) Reject(from, to string) (heal func()) {
+	l := link{from, to}
+	n.change(func() {
+		n.rejects[l]++
+		for c := range n.conns {
+			if c.opened == l {
+				c.reset()
+			}
+		}
+	})
+	return func() { n.change(func() { n.rejects[l]-- }) }
 }
 
 // Delay adds d to the latency from one machine to another until heal is called.
