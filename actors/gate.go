@@ -318,6 +318,7 @@ func (s *shard) rollback(err error) {
 	// The deletions may belong to messages that the dropped grains were to take over.
 	g.loose, g.deletions, s.moved = nil, nil, nil
 	s.timers.again() // finds the messages that are stored
+	s.timers.refused = true
 	g.allOrNothing, g.encodeErr = false, nil
 	s.sessions.recount()
 	s.undoAll(&g.committingCalls, err)

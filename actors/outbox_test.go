@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -216,6 +217,48 @@ func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
 		pass(time.Second)
 		if got, err := gotNow.Call(t.Context(), renamed, "{s}bob", struct{}{}); err != nil || !slices.Equal(got, []int{1}) {
 			t.Errorf("the messages %v arrived, want [1]: %v", got, err)
+		}
+	})
+}
+
+// TestBacklogWaitsAfterARefusedCommit checks that a shard whose store refuses every commit, as on a
+// full disk, does not begin the slow handlers of the same messages again and again without a pause.
+func TestBacklogWaitsAfterARefusedCommit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		skipToPresent()
+		store := newFaultStore()
+		old := newLeased(t, store, withInboxes(t))
+		old.serve(t, "{s}ann", 1, time.Hour)
+		for n, from := range []string{"{s}ann", "{s}carl"} {
+			if _, err := sendNumbers.Call(t.Context(), old, from, numbers{To: "{s}bob", First: n, Last: n, New: true}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		synctest.Wait()
+		old.Revoke(old.shardOf("{s}ann"), 1)
+
+		var refused atomic.Int32
+		store.set(func(f *faultStore) {
+			f.verdict = func(storage.Batch) storage.Status {
+				if refused.Add(1) > 300 { // This ends a loop in which the bubble's clock would stand still.
+					return storage.Done
+				}
+				return storage.Refused
+			}
+		})
+		upgraded := newLeased(t, store, withInboxes(t, grains.OnWrite(takeNew, func(b *inbox, _ *grains.SlowTurn, n int) (struct{}, error) {
+			return b.take(nil, n)
+		})))
+		upgraded.serve(t, "{s}ann", 2, time.Hour)
+		pass(3 * time.Second)
+		store.set(func(f *faultStore) { f.verdict = nil })
+		if n := refused.Load(); n == 0 || n > 100 {
+			t.Errorf("%d commits were attempted in 30 sweeps", n)
+		}
+		pass(time.Second)
+		if got, err := gotNumbers.Call(t.Context(), upgraded, "{s}bob", struct{}{}); err != nil || len(got) != 2 {
+			t.Errorf("the messages %v arrived, want two: %v", got, err)
 		}
 	})
 }

@@ -85,7 +85,7 @@ func (o *outbox) waits() bool { return !o.read || o.paused() }
 func (s *shard) mailWaits() bool {
 	o := &s.outbox
 	o.passedOver = o.passedOver || !o.read
-	return o.waits()
+	return o.waits() || s.timers.refused
 }
 
 // paused holds from the turn that pauses the grains until it is durable that they go on.

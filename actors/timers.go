@@ -32,6 +32,9 @@ type timers struct {
 	next     atomic.Int64
 	underWay bool
 	restart  bool // the sweep under way comes too early
+	// refused is set from a refused commit until the next sweep. No message is taken meanwhile: the
+	// rollback has put the taken ones back, and a store that refuses at once would make the shard spin.
+	refused bool
 	// committing is the earliest timer in the commit under way, missed the earliest
 	// that the pages of the present sweep may not have seen; 0 is none.
 	committing, missed int64
@@ -43,6 +46,7 @@ type timers struct {
 
 func (t *timers) reset() {
 	t.next.Store(0)
+	t.refused = false
 	t.underWay, t.restart, t.cursor, t.committing, t.missed = false, false, nil, 0, 0
 }
 
@@ -99,6 +103,7 @@ func (s *shard) encodeTimer(f *pendingCommit, g *grain, class byte, timer *int64
 
 // sweep starts to read the timers that are due.
 func (s *shard) sweep() {
+	s.timers.refused = false
 	if s.timers.cursor == nil {
 		s.readPage()
 		return
