@@ -97,8 +97,11 @@ type folderDisk struct {
 	// image does that, also between two tries.
 	applying   sync.Mutex
 	installing bool
-	// asking is held by who waits for an image, arriving by who receives one.
-	asking, arriving sync.Mutex
+	// asking has a value while somebody waits for an image or a snapshot. It is no mutex, because that wait
+	// lasts for a checkpoint, and a goroutine that waits for a mutex stops the clock of a simulation.
+	asking chan struct{}
+	// arriving is held while an image is received.
+	arriving sync.Mutex
 
 	broken, closing, supervised chan struct{}
 	retiring                    sync.WaitGroup
@@ -212,6 +215,7 @@ func openFolder(o folderOptions) (_ *folderDisk, err error) {
 	}
 	d := &folderDisk{
 		o: o, lock: lock, space: files.NewSpace(o.fs, o.dir, o.minFreeBytes, o.log),
+		asking: make(chan struct{}, 1),
 		broken: make(chan struct{}, 1), closing: make(chan struct{}), supervised: make(chan struct{}), damaged: make(chan error, 1),
 	}
 	if err := d.open(); err != nil {

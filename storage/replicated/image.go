@@ -47,8 +47,8 @@ type folderImage struct {
 
 // Image implements disk.
 func (d *folderDisk) Image() (image, error) {
-	d.asking.Lock()
-	defer d.asking.Unlock()
+	d.asking <- struct{}{}
+	defer func() { <-d.asking }()
 	i, taken, err := d.askImage()
 	if err != nil {
 		return nil, err

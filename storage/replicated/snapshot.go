@@ -34,8 +34,8 @@ func (s *Store) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 // link makes a folder with all states as of the last Apply, and returns their position. Their tables are
 // links to those of the member.
 func (d *folderDisk) link(ctx context.Context, dir string) (position uint64, err error) {
-	d.asking.Lock()
-	defer d.asking.Unlock()
+	d.asking <- struct{}{}
+	defer func() { <-d.asking }()
 	d.applying.Lock()
 	if err := d.freezeAll(); err != nil {
 		d.applying.Unlock()

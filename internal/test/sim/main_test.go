@@ -32,7 +32,7 @@ const childSeed = "QUERN_SIM_SEED"
 
 // A seed hangs if the bubble's clock stands still for stallLimit of real time, or passes runLimit.
 const (
-	stallLimit = 2 * time.Minute
+	stallLimit = time.Minute
 	runLimit   = time.Hour
 )
 
