@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/node"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -71,8 +72,9 @@ func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterS
 	for _, s := range status.GetNodes() {
 		switch {
 		case !slices.ContainsFunc(members, func(m *machine) bool { return m.name == s.GetNode() }):
-			if o.order(via, s.GetNode(), "removed") == nil {
-				return nil, fmt.Errorf("%s was still listed", s.GetNode())
+			// A node without a replica is unknown to the command, and the status soon forgets it.
+			if err := o.order(via, s.GetNode(), "removed"); !errors.Is(err, failure.InvalidField) {
+				return nil, errors.Join(fmt.Errorf("%s was still listed", s.GetNode()), err)
 			}
 		case s.GetReplica() == "votes":
 			votes++
