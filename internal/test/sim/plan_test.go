@@ -32,6 +32,7 @@ type settings struct {
 	shards     uint32
 	resident   int
 	confirmed  bool // reads are confirmed by the store
+	standby    bool // the first node is drained before the storm, so that it only keeps a replica
 	mixed      bool // some nodes start with the older program
 	mail       actors.MailLimits
 	replica    replicated.Limits
@@ -94,6 +95,7 @@ func drawSettings(d dice) settings {
 		shards:    oneOf[uint32](d, 2, 2, 4, 4, 8, 8, 16, 16, 64, 256),
 		resident:  oneOf(d, 8, 8, 100, 100_000),
 		confirmed: d.oneIn(6),
+		standby:   d.oneIn(3),
 		mail: actors.MailLimits{
 			Parcel: oneOf(d, 1, 3, 0), Backlog: oneOf(d, 4, 30, 0), FirstRetry: oneOf(d, 10*ms, 100*ms, 0),
 		},
@@ -141,7 +143,7 @@ func drawSchedule(d dice, length time.Duration) (events []event) {
 	scales := []time.Duration{200 * time.Millisecond, 2 * time.Second, 6 * time.Second, 20 * time.Second, 20 * time.Second}
 	kinds, cue, habits := drawKinds(d), oneOf(d, cues...), make(map[*fault]habit)
 	for _, kind := range kinds {
-		habits[kind] = habit{oneOf(d, scales...), oneOf(d, -1, d.IntN(3))}
+		habits[kind] = habit{oneOf(d, scales...), oneOf(d, -1, -1, 0, d.IntN(3))}
 	}
 	for range int(length/time.Second) * (2 + d.IntN(5)) / 8 {
 		e := event{
@@ -163,8 +165,8 @@ func drawSchedule(d dice, length time.Duration) (events []event) {
 
 func (p plan) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "seed %d\nnodes %d, shards %d, resident limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
-		p.seed, p.nodes, p.shards, p.resident, p.confirmed, p.mixed, p.lostAfter)
+	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
+		p.seed, p.nodes, p.standby, p.shards, p.resident, p.confirmed, p.mixed, p.lostAfter)
 	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, accounts %d, processors %d\nmail %+v\nreplica %+v\nschedule:",
 		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.accounts, p.processors, p.mail, p.replica)
 	for _, e := range p.schedule {

@@ -68,6 +68,9 @@ func (w *world) run() {
 	if !w.eventually("the cluster starts", w.operator.healthy) {
 		return
 	}
+	if first := w.machines[0]; w.standby {
+		w.operator.drain(first, first, 0, false, true)
+	}
 	l := newLoad(w)
 	if w.failed() || !w.round(l, w.schedule) || w.operator.backup == nil {
 		return
