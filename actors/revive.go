@@ -12,7 +12,7 @@ import (
 )
 
 // ReviveDelay is how long a store stays closed after [Revive]. Each second makes room for one
-// epoch: that of Revive, that of the first start, and one for an early change of owner.
+// epoch: one for Revive, one for the first start, and one for an early change of owner.
 const ReviveDelay = 3 * time.Second
 
 // Revive prepares a store that has gone back, as to a backup, for its next node. Each shard

@@ -14,7 +14,7 @@ import (
 const (
 	diskSize    = 1 << 30
 	diskReserve = 16 << 20
-	// keepAll is the share of unsynced writes that survives the crash of a process, as against that of its machine.
+	// keepAll is the percentage of unsynced writes that survives if only the process crashes, not its machine.
 	keepAll = 100
 )
 
