@@ -3,7 +3,6 @@ package replicated
 import (
 	"log/slog"
 	"math"
-	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -78,16 +77,6 @@ type core struct {
 	old bool
 }
 
-// save is what the disk has to keep before responses are delivered. An image comes first: it is
-// installed when all was applied that was to be applied before it.
-type save struct {
-	image     received
-	hard      *raftpb.HardState
-	entries   []*raftpb.Entry
-	sync      bool
-	responses []*raftpb.Message
-}
-
 // arrival is an image with the message that announces it.
 type arrival struct {
 	message *raftpb.Message
@@ -155,21 +144,6 @@ func (c *core) tick() {
 	c.proposals.forget()
 	if again, first := c.proposals.overdue(); len(again) > 0 && c.leader != c.self && c.leader != raft.None {
 		c.messages = append(c.messages, c.proposals.messages(c.self, c.leader, again, first)...)
-	}
-}
-
-// tickElection advances raft's clock and this member's turn. Without a leader both stand still during a save: a
-// vote counts only once it is synced, and a new campaign would void the one that waits for the disk.
-func (c *core) tickElection() {
-	if c.leader == raft.None && c.saving {
-		return
-	}
-	c.raw.Tick()
-	if c.turn--; c.turn == 0 && c.leader == raft.None {
-		c.turn = turnsTicks // the others may not have known yet that the leader is gone
-		if err := c.raw.Campaign(); err != nil {
-			c.log.Debug("no election", slog.Any("err", err))
-		}
 	}
 }
 
@@ -257,24 +231,6 @@ func (c *core) lost(member uint64) {
 	}
 }
 
-// gone is called when the process of a member has ended, as far as this one can see. If it led, its
-// followers ask for votes one after the other, without waiting for its silence to last.
-func (c *core) gone(member uint64) {
-	if member != c.leader {
-		return
-	}
-	c.log.Info("leader gone", slog.Uint64("member", member))
-	if err := c.raw.ForgetLeader(); err != nil {
-		return
-	}
-	c.turn = 1
-	c.raw.WithProgress(func(id uint64, _ raft.ProgressType, _ tracker.Progress) {
-		if id < c.self && id != member {
-			c.turn += turnTicks
-		}
-	})
-}
-
 // knowsCommitted reports whether this member may answer how far the group is, or ask its leader.
 // A new leader knows it once it has applied an entry of its own term (Raft thesis 6.4). Package
 // raft sees to that only where there are several voters.
@@ -310,27 +266,6 @@ func (c *core) propose(p *proposal) bool { return c.proposals.add(p) }
 // await takes a caller's barrier.
 func (c *core) await(b *barrier) { c.barriers.add(b) }
 
-// nextSave returns the next save, which the disk begins.
-func (c *core) nextSave() *save {
-	s := c.saves[0]
-	c.saves, c.saving = c.saves[1:], true
-	return s
-}
-
-// saved is called when all of a save is on disk.
-func (c *core) saved(s *save) {
-	c.saving = false
-	if s == c.votes.keeping {
-		c.votes.keeping = nil
-	}
-	if s.image != nil {
-		c.applied, c.appliedTerm = s.image.Meta().GetIndex(), s.image.Meta().GetTerm()
-		c.proposals.skipped()
-		c.barriers.reached(c.applied)
-	}
-	c.deliver(s.responses)
-}
-
 // appliedAll is called when entries took effect.
 func (c *core) appliedAll(a *applying) {
 	for _, o := range a.outcomes {
@@ -346,44 +281,6 @@ func (c *core) appliedAll(a *applying) {
 		c.early = nil
 		c.install(early.message, early.image)
 	}
-}
-
-// silence is for how many ticks nothing was heard of a member, as far as this leader knows.
-func (c *core) silence(member uint64) int {
-	if member == c.self {
-		return 0
-	}
-	return c.age - max(c.since, c.heard[member])
-}
-
-// majoritySilence is for how long this leader has not heard a majority of the voters.
-func (c *core) majoritySilence() int {
-	var all []int
-	c.raw.WithProgress(func(id uint64, kind raft.ProgressType, _ tracker.Progress) {
-		if kind == raft.ProgressTypePeer {
-			all = append(all, c.silence(id))
-		}
-	})
-	slices.Sort(all)
-	return all[len(all)/2]
-}
-
-// resign hands the leadership over to the voter that has most of the log. It returns false where this
-// member does not lead, or nobody is there to take it.
-func (c *core) resign() bool {
-	if c.leader != c.self {
-		return false
-	}
-	var heir, has uint64
-	c.raw.WithProgress(func(id uint64, kind raft.ProgressType, p tracker.Progress) {
-		if id != c.self && kind == raft.ProgressTypePeer && c.silence(id) <= electionTicks && p.Match > has {
-			heir, has = id, p.Match
-		}
-	})
-	if heir != raft.None {
-		c.raw.TransferLeader(heir)
-	}
-	return heir != raft.None
 }
 
 func (c *core) deliver(responses []*raftpb.Message) {
@@ -448,30 +345,6 @@ func (c *core) take(ready raft.Ready) {
 	}
 }
 
-// lead notes who leads in which term.
-func (c *core) lead(term, leader uint64) {
-	if term == c.term && leader == c.leader {
-		return
-	}
-	if term != c.term {
-		c.doors = doors{}
-		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts the next
-	}
-	c.heard, c.since = map[uint64]int{}, c.age
-	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
-	c.room.full.Store(false)
-	if leader != raft.None {
-		c.log.Info("leader", slog.Uint64("member", leader), slog.Uint64("term", term))
-		if term != c.proposals.term {
-			c.proposals.begin(term)
-		}
-		if len(c.barriers.asked) > 0 {
-			c.barriers.askAgain(c.raw)
-		}
-	}
-	c.term, c.leader = term, leader
-}
-
 // send brings what waits to the leader.
 func (c *core) send() {
 	if len(c.proposals.waiting) == 0 {
@@ -493,59 +366,4 @@ func (c *core) send() {
 	if err := c.raw.Step(m); err != nil {
 		c.proposals.untake(taken) // until the next event, a tick at the latest
 	}
-}
-
-// addSave joins a write to the one that has not begun yet, so that both take one sync. Where there is nothing
-// new but what is committed, responses wait for former writes alone.
-func (c *core) addSave(m *raftpb.Message) {
-	hard := c.hard
-	if m.Term != nil || m.Vote != nil || m.Commit != nil {
-		hard = &raftpb.HardState{Term: new(m.GetTerm()), Vote: new(m.GetVote()), Commit: new(m.GetCommit())}
-	}
-	voted := hard.GetTerm() != c.hard.GetTerm() || hard.GetVote() != c.hard.GetVote()
-	c.hard = hard
-	if !voted && len(m.GetEntries()) == 0 && m.GetSnapshot() == nil && !c.saving && len(c.saves) == 0 {
-		c.deliver(m.GetResponses())
-		return
-	}
-	var s *save
-	if n := len(c.saves); n > 0 && m.GetSnapshot() == nil {
-		s = c.saves[n-1]
-	} else {
-		s = &save{}
-		c.saves = append(c.saves, s)
-	}
-	if m.GetSnapshot() != nil {
-		s.image, c.image = c.image, nil
-	}
-	s.hard, s.sync = hard, s.sync || voted || len(m.GetEntries()) > 0
-	if n := len(m.GetEntries()); n > 0 {
-		s.entries = appendEntries(s.entries, m.GetEntries())
-		c.last = m.GetEntries()[n-1].GetIndex()
-		for id, until := range c.owed {
-			c.owed[id] = min(until, c.last)
-		}
-	}
-	s.responses = append(s.responses, m.GetResponses()...)
-}
-
-// keepCommitted makes durable what is known to be committed. It is called for a change of the members: one
-// that has forgotten it after a start would ask former voters, which are perhaps gone for good.
-func (c *core) keepCommitted() {
-	if len(c.saves) == 0 {
-		c.saves = append(c.saves, &save{})
-	}
-	last := c.saves[len(c.saves)-1]
-	last.hard, last.sync = c.hard, true
-	c.votes.keeping = last
-}
-
-// appendEntries returns all with more behind them, which replace those of the same and of
-// higher indexes.
-func appendEntries(all, more []*raftpb.Entry) []*raftpb.Entry {
-	kept := len(all)
-	for kept > 0 && all[kept-1].GetIndex() >= more[0].GetIndex() {
-		kept--
-	}
-	return append(all[:kept], more...)
 }

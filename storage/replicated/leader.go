@@ -1,0 +1,106 @@
+package replicated
+
+import (
+	"log/slog"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/tracker"
+)
+
+// This file decides when a member campaigns or resigns, and tracks who leads.
+
+// tickElection advances raft's clock and this member's turn. Without a leader both stand still during a save: a
+// vote counts only once it is synced, and a new campaign would void the one that waits for the disk.
+func (c *core) tickElection() {
+	if c.leader == raft.None && c.saving {
+		return
+	}
+	c.raw.Tick()
+	if c.turn--; c.turn == 0 && c.leader == raft.None {
+		c.turn = turnsTicks // the others may not have known yet that the leader is gone
+		if err := c.raw.Campaign(); err != nil {
+			c.log.Debug("no election", slog.Any("err", err))
+		}
+	}
+}
+
+// lead notes who leads in which term.
+func (c *core) lead(term, leader uint64) {
+	if term == c.term && leader == c.leader {
+		return
+	}
+	if term != c.term {
+		c.doors = doors{}
+		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts the next
+	}
+	c.heard, c.since = map[uint64]int{}, c.age
+	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
+	c.room.full.Store(false)
+	if leader != raft.None {
+		c.log.Info("leader", slog.Uint64("member", leader), slog.Uint64("term", term))
+		if term != c.proposals.term {
+			c.proposals.begin(term)
+		}
+		if len(c.barriers.asked) > 0 {
+			c.barriers.askAgain(c.raw)
+		}
+	}
+	c.term, c.leader = term, leader
+}
+
+// gone is called when the process of a member has ended, as far as this one can see. If it led, its
+// followers ask for votes one after the other, without waiting for its silence to last.
+func (c *core) gone(member uint64) {
+	if member != c.leader {
+		return
+	}
+	c.log.Info("leader gone", slog.Uint64("member", member))
+	if err := c.raw.ForgetLeader(); err != nil {
+		return
+	}
+	c.turn = 1
+	c.raw.WithProgress(func(id uint64, _ raft.ProgressType, _ tracker.Progress) {
+		if id < c.self && id != member {
+			c.turn += turnTicks
+		}
+	})
+}
+
+// resign hands the leadership over to the voter that has most of the log. It returns false where this
+// member does not lead, or nobody is there to take it.
+func (c *core) resign() bool {
+	if c.leader != c.self {
+		return false
+	}
+	var heir, has uint64
+	c.raw.WithProgress(func(id uint64, kind raft.ProgressType, p tracker.Progress) {
+		if id != c.self && kind == raft.ProgressTypePeer && c.silence(id) <= electionTicks && p.Match > has {
+			heir, has = id, p.Match
+		}
+	})
+	if heir != raft.None {
+		c.raw.TransferLeader(heir)
+	}
+	return heir != raft.None
+}
+
+// silence is for how many ticks nothing was heard of a member, as far as this leader knows.
+func (c *core) silence(member uint64) int {
+	if member == c.self {
+		return 0
+	}
+	return c.age - max(c.since, c.heard[member])
+}
+
+// majoritySilence is for how long this leader has not heard a majority of the voters.
+func (c *core) majoritySilence() int {
+	var all []int
+	c.raw.WithProgress(func(id uint64, kind raft.ProgressType, _ tracker.Progress) {
+		if kind == raft.ProgressTypePeer {
+			all = append(all, c.silence(id))
+		}
+	})
+	slices.Sort(all)
+	return all[len(all)/2]
+}
