@@ -1,8 +1,15 @@
 package sim_test
 
 import (
+	"bytes"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
+	"testing"
 	"time"
 )
 
@@ -47,5 +54,28 @@ func (p *prompter) hear(message string) {
 	if waiting := p.waiting[message]; len(waiting) > 0 {
 		close(waiting[0])
 		p.waiting[message] = waiting[1:]
+	}
+}
+
+// If a log message were reworded, the simulation would get weaker without failing.
+func TestCuesAndDefectsAreLogged(t *testing.T) {
+	missing := slices.Concat(cues, defects)
+	for _, dir := range []string{"actors", "cluster", "storage", "internal/node"} {
+		err := filepath.WalkDir(filepath.Join("../../..", dir), func(path string, _ fs.DirEntry, err error) error {
+			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+				return err
+			}
+			source, err := os.ReadFile(path)
+			missing = slices.DeleteFunc(missing, func(message string) bool {
+				return bytes.Contains(source, []byte(strconv.Quote(message)))
+			})
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(missing) > 0 {
+		t.Errorf("no node logs %q", missing)
 	}
 }

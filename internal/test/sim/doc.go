@@ -10,7 +10,8 @@
 // a few kinds of faults, so that these meet each other often (Groce et al., "Swarm Testing",
 // ISSTA 2012). Half of the faults wait until a node logs that a transition begins, such as a change
 // of raft's members. While the schedule runs, clients use counters, map entries, transactions, locks,
-// watches, and a program of accounts that pay each other by messages.
+// watches, and a program of accounts that pay each other by messages. In a third of the plans
+// the clients stop before the faults do, because traffic can hide a fault by repairing it.
 //
 // After the last fault everything must make progress again within a bound, and then the run checks
 // the promises: the histories, the accounts, and the replicas. If the plan has taken a backup, the
@@ -33,9 +34,8 @@
 // The bubble's clock stops while a goroutine waits for a mutex, so delays are injected only where
 // no lock is held: in the network, and before the steps of the replicated store. Some seeds let one
 // of its rare steps hang at random, as FoundationDB's simulation does with its "buggify" points.
-// A pause fences a
-// process's I/O while its timers go on. A crash fences it for good, and gives the next process a
-// copy of the disk, without some or all of the writes that were not synced.
+// A pause fences a process's I/O while its timers go on. A crash fences it for good, and gives the
+// next process a copy of the disk, without some or all of the writes that were not synced.
 //
 // Not modelled: PostgreSQL, TLS, HTTP, clocks that differ, and TCP's flow control. Package
 // internal/clusterfault tests those with real processes.

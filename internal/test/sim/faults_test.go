@@ -224,11 +224,17 @@ func (s strike) slowNetwork() bool {
 	return s.until(heals...)
 }
 
-// breakConnections resets a node's connections again and again, with whatever is under way on them.
+// breakConnections resets a node's connections again and again, with whatever is under way on them. Sometimes it
+// resets only those that the node has opened, so that the other ends do not learn of the loss on their own.
 func (s strike) breakConnections() bool {
 	d := newDice(uint64(s.variant), 0)
 	for end := time.Now().Add(s.lasts); time.Now().Before(end); pass(time.Millisecond + d.upTo(300*time.Millisecond)) {
-		s.network.Reset(s.victim.ip, oneOf(d, s.addresses(s.victim.ip)...))
+		if other := oneOf(d, s.addresses(s.victim.ip)...); s.chance(1, 2) {
+			s.network.Reset(s.victim.ip, other)
+		} else {
+			heal := s.network.Reject(s.victim.ip, other)
+			heal()
+		}
 	}
 	return true
 }

@@ -235,7 +235,10 @@ type watchedLog struct {
 }
 
 // defects are the messages that no fault of the simulation may cause.
-var defects = []string{"member stopped", "state does not encode", "timer record ignored"}
+var defects = []string{
+	"member stopped", "state does not encode", "timer record ignored", "shard given back after a defect",
+	"a request panicked", "cancel panicked",
+}
 
 func (l watchedLog) Handle(ctx context.Context, r slog.Record) error {
 	if l.process.dead.Load() {

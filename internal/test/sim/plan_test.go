@@ -25,6 +25,9 @@ type plan struct {
 
 	// schedule is the first storm. afterRestore is the second one, which follows if a backup was taken.
 	schedule, afterRestore []event
+	// idleFrom, unless it is zero, is the time in the first storm at which the clients stop. The cluster must then
+	// recover without their calls, each of which makes the nodes exchange messages that could repair it.
+	idleFrom time.Duration
 }
 
 type settings struct {
@@ -83,6 +86,9 @@ func drawPlan(seed uint64) plan {
 		p.afterRestore = drawSchedule(d, stormTime/4)
 	}
 	slices.SortFunc(p.schedule, byTime)
+	if d.oneIn(3) {
+		p.idleFrom = stormTime - d.upTo(stormTime/2)
+	}
 	return p
 }
 
@@ -90,7 +96,7 @@ func byTime(a, b event) int { return cmp.Compare(a.at, b.at) }
 
 func drawSettings(d dice) settings {
 	const ms = time.Millisecond
-	return settings{
+	s := settings{
 		nodes:     oneOf(d, 3, 3, 4, 5, 5),
 		shards:    oneOf[uint32](d, 2, 2, 4, 4, 8, 8, 16, 16, 64, 256),
 		resident:  oneOf(d, 8, 8, 100, 100_000),
@@ -116,6 +122,12 @@ func drawSettings(d dice) settings {
 		accounts:   oneOf(d, 3, 8, 24),
 		processors: oneOf(d, 1, 1, 1, 2),
 	}
+	// A replica that is behind catches up only if its window carries more than the load. One small append for each
+	// round trip does that only if round trips are short.
+	if s.replica.InflightMessages == 1 && s.replica.AppendBytes != 0 {
+		s.latency, s.syncTime = min(s.latency, ms), min(s.syncTime, 2*ms)
+	}
+	return s
 }
 
 // drawKinds chooses a few kinds of faults. A kind may be listed more than once.
@@ -167,8 +179,8 @@ func (p plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
 		p.seed, p.nodes, p.standby, p.shards, p.resident, p.confirmed, p.mixed, p.lostAfter)
-	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, accounts %d, processors %d\nmail %+v\nreplica %+v\nschedule:",
-		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.accounts, p.processors, p.mail, p.replica)
+	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nreplica %+v\nschedule:",
+		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.replica)
 	for _, e := range p.schedule {
 		fmt.Fprintf(&b, "\n  %v", e)
 	}

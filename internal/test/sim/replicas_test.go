@@ -65,3 +65,12 @@ func (w *world) checkReplicasEqual() bool {
 		return err
 	})
 }
+
+// logReplicas logs how far each replica is behind, as far as the leader knows.
+func (w *world) logReplicas() {
+	for _, m := range w.members() {
+		if n := m.running(); n != nil && m.leads() {
+			w.log.Info("the leader's view", "leader", m.name, "members", fmt.Sprintf("%+v", n.Replica().Members()))
+		}
+	}
+}

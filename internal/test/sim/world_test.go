@@ -72,6 +72,9 @@ func (w *world) run() {
 		w.operator.drain(first, first, 0, false, true)
 	}
 	l := newLoad(w)
+	if w.idleFrom > 0 {
+		time.AfterFunc(w.idleFrom, func() { l.stopping.Store(true) })
+	}
 	if w.failed() || !w.round(l, w.schedule) || w.operator.backup == nil {
 		return
 	}
@@ -152,11 +155,18 @@ func (w *world) failed() bool {
 // eventually waits until check succeeds. If that takes longer than progressBound, it records a violation.
 // It returns false after any violation.
 func (w *world) eventually(what string, check func(context.Context) error) bool {
+	logged := time.Now()
 	err := poll(progressBound, 250*time.Millisecond, func(ctx context.Context) error {
 		if w.failed() {
 			return nil
 		}
-		return check(ctx)
+		err := check(ctx)
+		if err != nil && time.Since(logged) > 10*time.Second {
+			logged = time.Now()
+			w.log.Info("still waiting", "until", what, "err", err)
+			w.logReplicas()
+		}
+		return err
 	})
 	if err != nil {
 		w.violate("waited %v in vain until %s: %v", progressBound, what, err)
