@@ -336,7 +336,10 @@ type TransferServiceExportResponse struct {
 	// Where it was asked for: about how many keys with a state the kind has.
 	Count uint64 `protobuf:"varint,6,opt,name=count,proto3" json:"count,omitempty"`
 	// The id of the store.
-	StoreId       []byte `protobuf:"bytes,7,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
+	StoreId []byte `protobuf:"bytes,7,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
+	// The node's time before and after it read the page, in Unix milliseconds.
+	BeganAtMs     int64 `protobuf:"varint,8,opt,name=began_at_ms,json=beganAtMs,proto3" json:"began_at_ms,omitempty"`
+	EndedAtMs     int64 `protobuf:"varint,9,opt,name=ended_at_ms,json=endedAtMs,proto3" json:"ended_at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -420,14 +423,33 @@ func (x *TransferServiceExportResponse) GetStoreId() []byte {
 	return nil
 }
 
+func (x *TransferServiceExportResponse) GetBeganAtMs() int64 {
+	if x != nil {
+		return x.BeganAtMs
+	}
+	return 0
+}
+
+func (x *TransferServiceExportResponse) GetEndedAtMs() int64 {
+	if x != nil {
+		return x.EndedAtMs
+	}
+	return 0
+}
+
 type TransferServiceCompareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// At most 10000.
 	Keys []*KeyRecord `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	// As in TransferServiceImportRequest.
-	Epoch         uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	AtMs          int64  `protobuf:"varint,4,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	AtMs  int64  `protobuf:"varint,4,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	// A state that is too large for one request is sent in several, under an id that the caller
+	// chooses. Each request has one key, whose state is the part that begins at upload_offset. The
+	// key has `more` set in all requests but the last, and only the last one is compared.
+	UploadId      string `protobuf:"bytes,5,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
+	UploadOffset  uint32 `protobuf:"varint,6,opt,name=upload_offset,json=uploadOffset,proto3" json:"upload_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -490,6 +512,20 @@ func (x *TransferServiceCompareRequest) GetAtMs() int64 {
 	return 0
 }
 
+func (x *TransferServiceCompareRequest) GetUploadId() string {
+	if x != nil {
+		return x.UploadId
+	}
+	return ""
+}
+
+func (x *TransferServiceCompareRequest) GetUploadOffset() uint32 {
+	if x != nil {
+		return x.UploadOffset
+	}
+	return 0
+}
+
 type TransferServiceCompareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Of each key of the request, in its order.
@@ -497,8 +533,13 @@ type TransferServiceCompareResponse struct {
 	Failures []*AddManyFailure `protobuf:"bytes,2,rep,name=failures,proto3" json:"failures,omitempty"`
 	// The id of the store and the highest epoch of any shard, by which an import recognizes the
 	// store's own export.
-	StoreId       []byte `protobuf:"bytes,3,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
-	Epoch         uint64 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	StoreId []byte `protobuf:"bytes,3,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
+	Epoch   uint64 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// How many bytes of the upload the node has. If that is not all that was sent, the node has lost
+	// a part or does not support uploads, and the outcomes and failures mean nothing.
+	Uploaded uint32 `protobuf:"varint,5,opt,name=uploaded,proto3" json:"uploaded,omitempty"`
+	// At most one for each key whose state would be written.
+	UnknownFields []*UnknownField `protobuf:"bytes,6,rep,name=unknown_fields,json=unknownFields,proto3" json:"unknown_fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -561,6 +602,84 @@ func (x *TransferServiceCompareResponse) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *TransferServiceCompareResponse) GetUploaded() uint32 {
+	if x != nil {
+		return x.Uploaded
+	}
+	return 0
+}
+
+func (x *TransferServiceCompareResponse) GetUnknownFields() []*UnknownField {
+	if x != nil {
+		return x.UnknownFields
+	}
+	return nil
+}
+
+// UnknownField is a member of a JSON state that has a value, but no field in the kind's Go type.
+type UnknownField struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The position of the key in the request.
+	Index uint32 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	// Names the member, and the field that was probably meant.
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// The member looks like a mistake, rather than like a field that the program has removed.
+	Suspect       bool `protobuf:"varint,3,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnknownField) Reset() {
+	*x = UnknownField{}
+	mi := &file_quern_v1_transfer_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnknownField) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnknownField) ProtoMessage() {}
+
+func (x *UnknownField) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_transfer_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnknownField.ProtoReflect.Descriptor instead.
+func (*UnknownField) Descriptor() ([]byte, []int) {
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *UnknownField) GetIndex() uint32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *UnknownField) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *UnknownField) GetSuspect() bool {
+	if x != nil {
+		return x.Suspect
+	}
+	return false
+}
+
 type TransferServiceImportRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Any key of the shard that all keys are of.
@@ -582,7 +701,7 @@ type TransferServiceImportRequest struct {
 
 func (x *TransferServiceImportRequest) Reset() {
 	*x = TransferServiceImportRequest{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[6]
+	mi := &file_quern_v1_transfer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +713,7 @@ func (x *TransferServiceImportRequest) String() string {
 func (*TransferServiceImportRequest) ProtoMessage() {}
 
 func (x *TransferServiceImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[6]
+	mi := &file_quern_v1_transfer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +726,7 @@ func (x *TransferServiceImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferServiceImportRequest.ProtoReflect.Descriptor instead.
 func (*TransferServiceImportRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TransferServiceImportRequest) GetKey() string {
@@ -663,7 +782,7 @@ type TransferServiceImportResponse struct {
 
 func (x *TransferServiceImportResponse) Reset() {
 	*x = TransferServiceImportResponse{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[7]
+	mi := &file_quern_v1_transfer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -675,7 +794,7 @@ func (x *TransferServiceImportResponse) String() string {
 func (*TransferServiceImportResponse) ProtoMessage() {}
 
 func (x *TransferServiceImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[7]
+	mi := &file_quern_v1_transfer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -688,7 +807,7 @@ func (x *TransferServiceImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferServiceImportResponse.ProtoReflect.Descriptor instead.
 func (*TransferServiceImportResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TransferServiceImportResponse) GetOutcomes() []KeyOutcome {
@@ -728,7 +847,7 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\bR\x05count\"\xd7\x01\n" +
+	"\x05count\x18\x05 \x01(\bR\x05count\"\x97\x02\n" +
 	"\x1dTransferServiceExportResponse\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x12\n" +
@@ -738,17 +857,27 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"delivering\x18\x05 \x01(\bR\n" +
 	"delivering\x12\x14\n" +
 	"\x05count\x18\x06 \x01(\x04R\x05count\x12\x19\n" +
-	"\bstore_id\x18\a \x01(\fR\astoreId\"\x87\x01\n" +
+	"\bstore_id\x18\a \x01(\fR\astoreId\x12\x1e\n" +
+	"\vbegan_at_ms\x18\b \x01(\x03R\tbeganAtMs\x12\x1e\n" +
+	"\vended_at_ms\x18\t \x01(\x03R\tendedAtMs\"\xc9\x01\n" +
 	"\x1dTransferServiceCompareRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x13\n" +
-	"\x05at_ms\x18\x04 \x01(\x03R\x04atMs\"\xb9\x01\n" +
+	"\x05at_ms\x18\x04 \x01(\x03R\x04atMs\x12\x1b\n" +
+	"\tupload_id\x18\x05 \x01(\tR\buploadId\x12#\n" +
+	"\rupload_offset\x18\x06 \x01(\rR\fuploadOffset\"\x94\x02\n" +
 	"\x1eTransferServiceCompareResponse\x120\n" +
 	"\boutcomes\x18\x01 \x03(\x0e2\x14.quern.v1.KeyOutcomeR\boutcomes\x124\n" +
 	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures\x12\x19\n" +
 	"\bstore_id\x18\x03 \x01(\fR\astoreId\x12\x14\n" +
-	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\"\xb6\x01\n" +
+	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x1a\n" +
+	"\buploaded\x18\x05 \x01(\rR\buploaded\x12=\n" +
+	"\x0eunknown_fields\x18\x06 \x03(\v2\x16.quern.v1.UnknownFieldR\runknownFields\"X\n" +
+	"\fUnknownField\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\rR\x05index\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
+	"\asuspect\x18\x03 \x01(\bR\asuspect\"\xb6\x01\n" +
 	"\x1cTransferServiceImportRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12'\n" +
@@ -785,7 +914,7 @@ func file_quern_v1_transfer_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_transfer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_quern_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_quern_v1_transfer_proto_goTypes = []any{
 	(KeyOutcome)(0),                        // 0: quern.v1.KeyOutcome
 	(*KeyRecord)(nil),                      // 1: quern.v1.KeyRecord
@@ -794,36 +923,38 @@ var file_quern_v1_transfer_proto_goTypes = []any{
 	(*TransferServiceExportResponse)(nil),  // 4: quern.v1.TransferServiceExportResponse
 	(*TransferServiceCompareRequest)(nil),  // 5: quern.v1.TransferServiceCompareRequest
 	(*TransferServiceCompareResponse)(nil), // 6: quern.v1.TransferServiceCompareResponse
-	(*TransferServiceImportRequest)(nil),   // 7: quern.v1.TransferServiceImportRequest
-	(*TransferServiceImportResponse)(nil),  // 8: quern.v1.TransferServiceImportResponse
-	(*v1.GuardMark)(nil),                   // 9: quern.store.v1.GuardMark
-	(*v1.MessageRecord)(nil),               // 10: quern.store.v1.MessageRecord
-	(*v1.OnceRecord)(nil),                  // 11: quern.store.v1.OnceRecord
-	(*AddManyFailure)(nil),                 // 12: quern.v1.AddManyFailure
+	(*UnknownField)(nil),                   // 7: quern.v1.UnknownField
+	(*TransferServiceImportRequest)(nil),   // 8: quern.v1.TransferServiceImportRequest
+	(*TransferServiceImportResponse)(nil),  // 9: quern.v1.TransferServiceImportResponse
+	(*v1.GuardMark)(nil),                   // 10: quern.store.v1.GuardMark
+	(*v1.MessageRecord)(nil),               // 11: quern.store.v1.MessageRecord
+	(*v1.OnceRecord)(nil),                  // 12: quern.store.v1.OnceRecord
+	(*AddManyFailure)(nil),                 // 13: quern.v1.AddManyFailure
 }
 var file_quern_v1_transfer_proto_depIdxs = []int32{
 	2,  // 0: quern.v1.KeyRecord.answers:type_name -> quern.v1.KeptAnswer
-	9,  // 1: quern.v1.KeyRecord.guards:type_name -> quern.store.v1.GuardMark
-	10, // 2: quern.v1.KeyRecord.messages:type_name -> quern.store.v1.MessageRecord
-	11, // 3: quern.v1.KeptAnswer.record:type_name -> quern.store.v1.OnceRecord
+	10, // 1: quern.v1.KeyRecord.guards:type_name -> quern.store.v1.GuardMark
+	11, // 2: quern.v1.KeyRecord.messages:type_name -> quern.store.v1.MessageRecord
+	12, // 3: quern.v1.KeptAnswer.record:type_name -> quern.store.v1.OnceRecord
 	1,  // 4: quern.v1.TransferServiceExportResponse.keys:type_name -> quern.v1.KeyRecord
 	1,  // 5: quern.v1.TransferServiceCompareRequest.keys:type_name -> quern.v1.KeyRecord
 	0,  // 6: quern.v1.TransferServiceCompareResponse.outcomes:type_name -> quern.v1.KeyOutcome
-	12, // 7: quern.v1.TransferServiceCompareResponse.failures:type_name -> quern.v1.AddManyFailure
-	1,  // 8: quern.v1.TransferServiceImportRequest.keys:type_name -> quern.v1.KeyRecord
-	0,  // 9: quern.v1.TransferServiceImportResponse.outcomes:type_name -> quern.v1.KeyOutcome
-	12, // 10: quern.v1.TransferServiceImportResponse.failures:type_name -> quern.v1.AddManyFailure
-	3,  // 11: quern.v1.TransferService.Export:input_type -> quern.v1.TransferServiceExportRequest
-	5,  // 12: quern.v1.TransferService.Compare:input_type -> quern.v1.TransferServiceCompareRequest
-	7,  // 13: quern.v1.TransferService.Import:input_type -> quern.v1.TransferServiceImportRequest
-	4,  // 14: quern.v1.TransferService.Export:output_type -> quern.v1.TransferServiceExportResponse
-	6,  // 15: quern.v1.TransferService.Compare:output_type -> quern.v1.TransferServiceCompareResponse
-	8,  // 16: quern.v1.TransferService.Import:output_type -> quern.v1.TransferServiceImportResponse
-	14, // [14:17] is the sub-list for method output_type
-	11, // [11:14] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	13, // 7: quern.v1.TransferServiceCompareResponse.failures:type_name -> quern.v1.AddManyFailure
+	7,  // 8: quern.v1.TransferServiceCompareResponse.unknown_fields:type_name -> quern.v1.UnknownField
+	1,  // 9: quern.v1.TransferServiceImportRequest.keys:type_name -> quern.v1.KeyRecord
+	0,  // 10: quern.v1.TransferServiceImportResponse.outcomes:type_name -> quern.v1.KeyOutcome
+	13, // 11: quern.v1.TransferServiceImportResponse.failures:type_name -> quern.v1.AddManyFailure
+	3,  // 12: quern.v1.TransferService.Export:input_type -> quern.v1.TransferServiceExportRequest
+	5,  // 13: quern.v1.TransferService.Compare:input_type -> quern.v1.TransferServiceCompareRequest
+	8,  // 14: quern.v1.TransferService.Import:input_type -> quern.v1.TransferServiceImportRequest
+	4,  // 15: quern.v1.TransferService.Export:output_type -> quern.v1.TransferServiceExportResponse
+	6,  // 16: quern.v1.TransferService.Compare:output_type -> quern.v1.TransferServiceCompareResponse
+	9,  // 17: quern.v1.TransferService.Import:output_type -> quern.v1.TransferServiceImportResponse
+	15, // [15:18] is the sub-list for method output_type
+	12, // [12:15] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_transfer_proto_init() }
@@ -838,7 +969,7 @@ func file_quern_v1_transfer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_transfer_proto_rawDesc), len(file_quern_v1_transfer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
