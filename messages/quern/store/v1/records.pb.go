@@ -90,7 +90,11 @@ type OnceRecord struct {
 	//
 	//	*OnceRecord_Reply
 	//	*OnceRecord_Refusal
-	Answer        isOnceRecord_Answer `protobuf_oneof:"answer"`
+	Answer isOnceRecord_Answer `protobuf_oneof:"answer"`
+	// A second hash, for requests that are Go values. It tells apart requests
+	// that request_hash does not, such as maps whose values are all zero. If a
+	// record and a repeat both have one, it decides. 0 means that there is none.
+	ExactHash     uint64 `protobuf:"fixed64,5,opt,name=exact_hash,json=exactHash,proto3" json:"exact_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -162,6 +166,13 @@ func (x *OnceRecord) GetRefusal() *Refusal {
 		}
 	}
 	return nil
+}
+
+func (x *OnceRecord) GetExactHash() uint64 {
+	if x != nil {
+		return x.ExactHash
+	}
+	return 0
 }
 
 type isOnceRecord_Answer interface {
@@ -1070,13 +1081,15 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x1cquern/store/v1/records.proto\x12\x0equern.store.v1\"H\n" +
 	"\fCounterState\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\x12R\x05value\x12\"\n" +
-	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\x9b\x01\n" +
+	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\xba\x01\n" +
 	"\n" +
 	"OnceRecord\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12!\n" +
 	"\frequest_hash\x18\x02 \x01(\x06R\vrequestHash\x12\x16\n" +
 	"\x05reply\x18\x03 \x01(\fH\x00R\x05reply\x123\n" +
-	"\arefusal\x18\x04 \x01(\v2\x17.quern.store.v1.RefusalH\x00R\arefusalB\b\n" +
+	"\arefusal\x18\x04 \x01(\v2\x17.quern.store.v1.RefusalH\x00R\arefusal\x12\x1d\n" +
+	"\n" +
+	"exact_hash\x18\x05 \x01(\x06R\texactHashB\b\n" +
 	"\x06answer\"\xcb\x01\n" +
 	"\aRefusal\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
