@@ -95,6 +95,7 @@ type rare struct {
 	opening        *opening         // where it opens a session
 	due            int64            // of the timer whose turn this is
 	slow           *slowCall        // its handler, where that may wait
+	wroteOthers    bool             // an earlier run of that handler may have written to other grains
 	short          bool             // Operation.Short
 	identity       kind.Identity    // of a call without session and key whose handler may wait
 	parcels        []*parcel        // that it delivers
@@ -171,8 +172,8 @@ func (c *call) complete(err error) {
 			}
 			c.slow.shard.leaveSlow(c.slow)
 		}
-		if c.identity.Of != "" {
-			err = begunBefore(err)
+		if err != nil && (c.slow != nil || c.wroteOthers || c.identity.Of != "") {
+			err = c.outcome(err)
 		}
 	}
 	if c.began != 0 {

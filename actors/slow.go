@@ -45,7 +45,7 @@ type slowCall struct { //nolint:errname // it takes an error's place and is none
 	call       *call
 	grain      *grain
 	handler    kind.Slow
-	identity   kind.Identity
+	inner      kind.SlowRun
 	activation uint64
 	index      int           // in slowCalls.running; -1 where it is not there
 	over       time.Duration // when the handler should have ended, since clockOrigin
@@ -163,7 +163,7 @@ func (r *slowCall) start() {
 	r.index = len(s.slow.running)
 	s.slow.running = append(s.slow.running, r)
 	s.slow.n.Store(int32(len(s.slow.running))) //nolint:gosec // fewer than calls
-	r.identity = c.identify()
+	r.inner.Identity = c.identify()
 	s.rt.workers.run(r)
 }
 
@@ -183,7 +183,7 @@ func (r *slowCall) run() {
 		}
 		r.sendBack()
 	}()
-	r.handler.Run(&r.slowContext, r.identity)
+	r.handler.Run(&r.slowContext, &r.inner)
 	returned = true
 }
 
@@ -215,6 +215,7 @@ func (s *shard) finishSlow(c *call) (handled bool) {
 // beginAnew forgets what a call's handler has done.
 func (s *shard) beginAnew(c *call) {
 	s.leaveSlow(c.slow)
+	c.wroteOthers = c.slow.inner.Close().Wrote || c.wroteOthers
 	c.finished, c.slow, c.client, c.wrote, c.userCode = false, nil, nil, false, s.rt.userCode[c.kindIndex]
 }
 
@@ -441,13 +442,4 @@ func (s *shard) dropSlow(g *grain) {
 	}
 	s.beginAnew(c)
 	s.box.ready.push(c)
-}
-
-// begunBefore is the end of a call that nothing names, so that no repeat would be known,
-// and whose handler had begun: it must not be repeated by itself.
-func begunBefore(err error) error {
-	if e, ok := err.(*failure.Error); ok && e.Retryable() { //nolint:errorlint // complete gets it bare
-		return failure.Wrap(e, failure.OutcomeUnknown, "the handler had begun and was cut off (%s); give the call an idempotency key to repeat it", e.Message)
-	}
-	return err
 }

@@ -190,6 +190,9 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 	if err == nil && len(s.turnArg.Sent) > 0 {
 		err = s.refuseSend(g, c.letter)
 	}
+	if err != nil && c.finished {
+		err = c.outcome(err) // before the error is kept for repeats
+	}
 	if err != nil && !s.mayPark(g, c, command, err) {
 		s.undo(g)
 		changed = false
@@ -323,7 +326,7 @@ func isNoAnswer(err error) bool {
 		return err != nil && !begins
 	}
 	switch e.Reason {
-	case failure.HandlerFailed, failure.Overloaded, failure.NotOwner, failure.Moving,
+	case failure.HandlerFailed, failure.OutcomeUnknown, failure.Overloaded, failure.NotOwner, failure.Moving,
 		failure.Stopping, failure.UnknownMethod, failure.StoreUnavailable, failure.StateTooNew, failure.Deadlock, failure.Slow:
 		return true
 	default:

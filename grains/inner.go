@@ -1,7 +1,9 @@
 package grains
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 
@@ -10,6 +12,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -28,30 +32,69 @@ func (t *SlowTurn) ID() string {
 // Invoke implements [handles.Invoker], so that a handler calls other grains with t, as in
 // Deposit.Call(t, t, "bob", 5). It may be called concurrently.
 //
-// A write without an idempotency key gets one from [SlowTurn.ID]. So a handler that begins
-// anew after a crash, and calls again what it has called, gets the first answers. If it
-// asks a grain for something else then, that fails with ID_REUSED. A write that would have
-// to wait for a handler that waits for this one fails with DEADLOCK.
+// A write without an idempotency key gets one from [SlowTurn.ID]. So a handler that runs
+// again, and repeats its writes to each grain in the same order, gets the first answers. A
+// write whose request differs from that of the earlier run fails with ID_REUSED. If a write
+// ends without an answer, the next equal one counts as its repeat.
+//
+// A write that would have to wait for a handler that waits for this one fails with DEADLOCK.
 func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
 	to := t.turn.Invoker()
-	if to == nil {
+	switch {
+	case to == nil:
 		return failure.New(failure.Internal, "%s/%s has no node to call others by", t.of, t.key)
+	case !op.Method.Write:
+		err := to.Invoke(ctx, op)
+		t.run.NoteError(err)
+		return err //nolint:wrapcheck // as the caller would get it from a node
+	case op.Method.Kind == handles.KindLock: // its owner or token names it, and a lease ends by itself
+		err := t.invokeSigned(ctx, to, op, op.IdempotencyKey)
+		t.run.NoteError(err)
+		return err
+	case op.IdempotencyKey != "":
+		return t.write(ctx, to, op, op.IdempotencyKey)
 	}
-	if !op.Method.Write {
-		return to.Invoke(ctx, op) //nolint:wrapcheck // as the caller would get it from a node
+	w := t.nameWrite(op)
+	err := t.write(ctx, to, op, w.idempotencyKey)
+	e, _ := errors.AsType[*failure.Error](err)
+	switch {
+	case err == nil:
+	case e != nil && e.Reason == failure.IDReused:
+		return failure.New(failure.IDReused, "an earlier run of this handler sent another request to %s; "+
+			"each run must make the same writes to a grain in the same order, so keep t.Now(), random numbers and changing state out of them", w.grain)
+	case e == nil || !wire.Recorded(e.Reason):
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.failed = append(t.failed, w)
 	}
-	signed := *op
-	undo := t.sign(&signed)
-	err := to.Invoke(ctx, &signed)
-	op.Method, op.Origin = signed.Method, signed.Origin
-	if err == nil { // else the messages are perhaps still in use
-		undo()
-	}
-	return err //nolint:wrapcheck // as above
+	return err
 }
 
-// sign tells a write who makes it. undo makes its request again what it was.
-func (t *SlowTurn) sign(op *handles.Operation) (undo func()) {
+// write makes a write, and records it for the runtime.
+func (t *SlowTurn) write(ctx context.Context, to handles.Invoker, op *handles.Operation, idempotencyKey string) error {
+	w := kind.Write{Kind: op.Kind(), Key: op.Key, IdempotencyKey: idempotencyKey}
+	if !t.run.BeginWrite(w) {
+		return failure.New(failure.Canceled, "the call of %s/%s has failed, so its handler can no longer write", t.of, t.key)
+	}
+	err := t.invokeSigned(ctx, to, op, idempotencyKey)
+	t.run.EndWrite(w, err)
+	return err
+}
+
+// invokeSigned makes a write in the name of this handler, and leaves op as it was.
+func (t *SlowTurn) invokeSigned(ctx context.Context, to handles.Invoker, op *handles.Operation, idempotencyKey string) error {
+	signed := *op
+	undo := t.sign(&signed, idempotencyKey)
+	err := to.Invoke(ctx, &signed)
+	op.Method, op.Origin = signed.Method, signed.Origin
+	if err == nil { // else the messages may still be in use
+		undo()
+	}
+	return err //nolint:wrapcheck // as the caller would get it from a node
+}
+
+// sign adds the callers and the idempotency key to a write. undo restores its request.
+func (t *SlowTurn) sign(op *handles.Operation, idempotencyKey string) (undo func()) {
 	path := append(slices.Clip(t.callers), &quernv1.GrainCaller{Kind: t.of, Key: t.key, Id: t.ID()})
 	if q, ok := op.Request.(*quernv1.LockServiceAcquireRequest); ok {
 		for _, by := range path {
@@ -59,10 +102,8 @@ func (t *SlowTurn) sign(op *handles.Operation) (undo func()) {
 		}
 		return func() { q.Callers = nil }
 	}
-	named := op.IdempotencyKey != "" || op.Method.Kind == handles.KindLock // an owner or a token is name enough
-	if !named {
-		op.IdempotencyKey = t.nameWrite(op)
-	}
+	named := op.IdempotencyKey == idempotencyKey
+	op.IdempotencyKey = idempotencyKey
 	if q := plainCommand(op.Request); q != nil {
 		was := q.GetIdempotencyKey()
 		q.Callers, q.IdempotencyKey = path, op.IdempotencyKey
@@ -92,23 +133,38 @@ func plainCommand(m proto.Message) *command {
 // plain returns the part of a request that says whom it is for.
 func (r *request[Q, A]) plain() *command { return &r.GrainCommand }
 
-// nameWrite returns the idempotency key of a write: the first one to a grain has the
+// namedWrite is a write with the idempotency key that its handler's turn has chosen.
+type namedWrite struct {
+	grain          string
+	message        protoreflect.FullName
+	request        []byte
+	idempotencyKey string
+}
+
+// nameWrite chooses the idempotency key of a write: the first one to a grain has the
 // handler's ID, the next ones have numbers. So the order in which several grains are
-// called does not matter.
-func (t *SlowTurn) nameWrite(op *handles.Operation) string {
-	grain := op.Kind() + "/" + op.Key
+// called does not matter. A retry keeps its key, or else the numbers would depend on
+// which attempts happen to fail.
+func (t *SlowTurn) nameWrite(op *handles.Operation) namedWrite {
+	w := namedWrite{grain: op.Kind() + "/" + op.Key, message: proto.MessageName(op.Request), idempotencyKey: t.ID()}
+	w.request, _ = proto.MarshalOptions{Deterministic: true}.Marshal(op.Request) // the write itself reports an error
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	for i, failed := range t.failed {
+		if failed.grain == w.grain && failed.message == w.message && bytes.Equal(failed.request, w.request) {
+			t.failed = slices.Delete(t.failed, i, i+1)
+			return failed
+		}
+	}
 	if t.writes == nil {
 		t.writes = make(map[string]int)
 	}
-	t.writes[grain]++
-	key := t.Turn.ID()
+	t.writes[w.grain]++
 	if op.Method.Many {
-		key += "*" // beside the writes to each of its keys
+		w.idempotencyKey += "*" // beside the writes to each of its keys
 	}
-	if n := t.writes[grain]; n > 1 {
-		key += "-" + strconv.Itoa(n)
+	if n := t.writes[w.grain]; n > 1 {
+		w.idempotencyKey += "-" + strconv.Itoa(n)
 	}
-	return key
+	return w
 }

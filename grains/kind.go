@@ -52,7 +52,8 @@ func (k *Kind) Name() Name { return k.name }
 // OnWrite binds a method to its handler, which may change the state. One that waits, for
 // I/O or for other grains, takes a [*SlowTurn]. An error undoes what the handler has
 // changed. A failure.Refusal is an answer, which repeats get, too; any other error fails
-// the call with HANDLER_FAILED, and a repeat runs the handler again.
+// the call with HANDLER_FAILED, and a repeat runs the handler again. If a handler that waits
+// may have written to other grains, the call fails with OUTCOME_UNKNOWN instead.
 func OnWrite[S, Q, A any, T *Turn | *SlowTurn](m WriteMethod[Q, A], handle func(state *S, t T, in Q) (A, error)) Part[S] {
 	p := Part[S]{site: caller()}
 	switch handle := any(handle).(type) {

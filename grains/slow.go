@@ -27,9 +27,11 @@ type SlowTurn struct {
 
 	ctx     context.Context        //nolint:containedctx // the handler's own
 	callers []*quernv1.GrainCaller // the handlers that wait for this one
+	run     *kind.SlowRun
 
-	mu     sync.Mutex // guards id, of Turn, and what follows
-	writes map[string]int
+	mu     sync.Mutex     // guards id, of Turn, and what follows
+	writes map[string]int // counts them by grain
+	failed []namedWrite   // have no answer yet
 }
 
 // Deadline implements context.Context.
@@ -109,8 +111,8 @@ func (c *slowCall[S, Q, A]) takeRequest(from proto.Message) (err error) {
 func (c *slowCall[S, Q, A]) Error() string { return "grains: " + c.of.String() + " may wait" }
 
 // Run implements kind.Slow.
-func (c *slowCall[S, Q, A]) Run(ctx context.Context, identity kind.Identity) {
-	c.turn.ctx, c.turn.identity = ctx, identity //nolint:fatcontext // it is called once
+func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
+	c.turn.ctx, c.turn.run, c.turn.identity = ctx, run, run.Identity //nolint:fatcontext // it is called once
 	c.out, c.err = c.handle(&c.state.value, &c.turn, c.in)
 }
 

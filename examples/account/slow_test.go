@@ -25,6 +25,50 @@ func (c Cards) TopUp(a *Account, t *grains.SlowTurn, cents int64) (int64, error)
 	return a.Cents, nil
 }
 
+// Transfer pays by a message, which is stored together with the debit.
+func (a *Account) Transfer(t *grains.Turn, p Payment) (int64, error) {
+	if a.Cents < p.Cents {
+		return 0, NoFunds
+	}
+	a.Cents -= p.Cents
+	Deposit.Send(t, p.To, p.Cents)
+	return a.Cents, nil
+}
+
+// depositRefused takes the money back.
+func (a *Account) depositRefused(_ *grains.Turn, r grains.Refused[int64]) error {
+	a.Cents += r.In
+	return nil
+}
+
+// Payment is the request of Transfer.
+type Payment struct {
+	To    string
+	Cents int64
+}
+
+func TestTransfer(t *testing.T) {
+	t.Parallel()
+	transfer := grains.Write[Payment, int64]("Account", "Transfer")
+	for commit := range 4 {
+		w := grainstest.New(t, grains.New("Account", grains.OnWrite(transfer, (*Account).Transfer), grains.OnRefusal(Deposit, (*Account).depositRefused),
+			grains.OnWrite(Deposit, (*Account).Deposit), grains.OnRead(Balance, (*Account).Balance)))
+		if _, err := Deposit.Call(t.Context(), w, "alice", 100); err != nil {
+			t.Fatal(err)
+		}
+		w.CrashAt(commit)
+		for range 2 {
+			_, _ = transfer.Once("order-17").Call(t.Context(), w, "alice", Payment{"bob", 30})
+		}
+		w.Settle()
+		for key, want := range map[string]int64{"alice": 70, "bob": 30} {
+			if cents, err := Balance.Call(t.Context(), w, key, struct{}{}); cents != want || err != nil {
+				t.Errorf("crash at commit %d: %s has %d, %v", commit, key, cents, err)
+			}
+		}
+	}
+}
+
 func TestTopUp(t *testing.T) {
 	t.Parallel()
 	charged := make(map[string]int64)

@@ -142,12 +142,12 @@ type failing interface {
 
 // Run implements kind.Slow. What has failed is not run again, so that a test which has
 // something fail once sees it.
-func (h *twice) Run(ctx context.Context, identity kind.Identity) {
-	if h.first.Run(ctx, identity); h.first.Failed() || ctx.Err() != nil {
+func (h *twice) Run(ctx context.Context, run *kind.SlowRun) {
+	if h.first.Run(ctx, run); h.first.Failed() || ctx.Err() != nil {
 		h.Slow = h.first
 		return
 	}
-	h.Slow.Run(ctx, identity)
+	h.Slow.Run(ctx, run)
 }
 
 // reload replaces the state by what its record says.

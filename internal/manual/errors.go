@@ -19,7 +19,7 @@ type reasonText struct {
 // reasons has each reason of package failure: first those of unknown outcome, then
 // those that a repeat may settle, then those that stand.
 var reasons = []reasonText{
-	{failure.OutcomeUnknown, "The answer was lost, or the node failed half way.", "Repeat it with the same idempotency key."},
+	{failure.OutcomeUnknown, "The answer was lost, or the node or a handler that may wait failed half way.", "Repeat it with the same idempotency key."},
 	{failure.DeadlineExceeded, "Your time limit passed before the answer.", "The same, with more time."},
 	{failure.Canceled, "You gave up before the answer.", "The same, if you still want it."},
 	{failure.Internal, "A defect in Quern, or a damaged record.", "Read the node's log; report it. Repeat it with the same key."},

@@ -1,0 +1,55 @@
+package actors
+
+import "github.com/quern-io/quern/failure"
+
+// The failure of a slow handler undoes the change of its own grain, but not its writes to other
+// grains. A caller who is told "not done" may take a new idempotency key, and those writes would
+// then count twice. So such a call ends with OUTCOME_UNKNOWN, which is not kept: a repeat runs the
+// handler again, under the same identity.
+//
+// A refusal stands, because the handler has chosen it and knows what it has written. Otherwise a
+// handler that undoes its writes and refuses could never end its call.
+
+// outcome returns the error for a call whose slow handler may have run, and which fails with err.
+func (c *call) outcome(err error) error {
+	e, ok := err.(*failure.Error) //nolint:errorlint // the runtime passes it on bare
+	if !ok || e == errMailUnread || e.Outcome() == failure.Unknown {
+		return err
+	}
+	wrote, unsettled, hindered := c.wroteOthers, false, false
+	if c.slow != nil {
+		traces := c.slow.inner.Close()
+		wrote, unsettled, hindered = wrote || traces.Wrote, traces.Unsettled, traces.Hindered
+	}
+	switch {
+	case e.Reason == failure.Refused && unsettled:
+		return c.unknown(e, "the handler refused with "+string(e.Refusal())+" without knowing whether its write to another grain happened")
+	case e.Reason == failure.Refused, c.task == taskMail: // a message is tried again in any case
+		return err
+	case wrote:
+		return c.unknown(e, "the handler may have written to other grains")
+	case hindered:
+		return c.unknown(e, "a call of the handler failed for a temporary reason")
+	case e.Retryable() && c.identity.Of != "": // a retry would have another identity
+		return failure.Wrap(e, failure.OutcomeUnknown, "the handler had begun and was cut off (%s); give the call an idempotency key to repeat it", e.Message)
+	default:
+		return err
+	}
+}
+
+// unknown turns a failure into OUTCOME_UNKNOWN. Of the original reasons only HANDLER_FAILED stays
+// visible to errors.Is, since callers take the others as proof that nothing happened.
+func (c *call) unknown(e *failure.Error, why string) error {
+	switch {
+	case c.task == taskMail:
+	case c.identity.Of != "":
+		why += "; give such a call an idempotency key, so that it can be repeated"
+	default:
+		why += "; repeat the call under the same idempotency key"
+	}
+	unknown := failure.New(failure.OutcomeUnknown, "%s: %s (%s)", e.Reason.String(), e.Message, why)
+	if e.Reason == failure.HandlerFailed {
+		unknown.Cause = e
+	}
+	return unknown
+}
