@@ -618,7 +618,10 @@ type StreamOperation struct {
 	// stream's own at the key's shard.
 	Session uint32 `protobuf:"varint,8,opt,name=session,proto3" json:"session,omitempty"`
 	// How many nodes have passed the operation on. At most 3 do.
-	Hops          uint32 `protobuf:"varint,9,opt,name=hops,proto3" json:"hops,omitempty"`
+	Hops uint32 `protobuf:"varint,9,opt,name=hops,proto3" json:"hops,omitempty"`
+	// Names the message whose handler makes the write. The answer is kept for as
+	// long as that message waits. It is ignored if `hops` is 0.
+	KeptFor       string `protobuf:"bytes,10,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -714,6 +717,13 @@ func (x *StreamOperation) GetHops() uint32 {
 		return x.Hops
 	}
 	return 0
+}
+
+func (x *StreamOperation) GetKeptFor() string {
+	if x != nil {
+		return x.KeptFor
+	}
+	return ""
 }
 
 // StreamBatch is operations on keys of one shard, each by itself. None of them may
@@ -1803,7 +1813,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x14\n" +
 	"\x05close\x18\x03 \x01(\bR\x05close\x12+\n" +
 	"\x05error\x18\x04 \x01(\v2\x15.quern.v1.StreamErrorR\x05error\x12\x10\n" +
-	"\x03ref\x18\x05 \x01(\rR\x03ref\"\xf7\x01\n" +
+	"\x03ref\x18\x05 \x01(\rR\x03ref\"\x92\x02\n" +
 	"\x0fStreamOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\rR\x06method\x12\x18\n" +
@@ -1814,7 +1824,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"timeout_ms\x18\x06 \x01(\rR\ttimeoutMs\x12#\n" +
 	"\rsettled_other\x18\a \x01(\x04R\fsettledOther\x12\x18\n" +
 	"\asession\x18\b \x01(\rR\asession\x12\x12\n" +
-	"\x04hops\x18\t \x01(\rR\x04hops\"\x8d\x02\n" +
+	"\x04hops\x18\t \x01(\rR\x04hops\x12\x19\n" +
+	"\bkept_for\x18\n" +
+	" \x01(\tR\akeptFor\"\x8d\x02\n" +
 	"\vStreamBatch\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x16\n" +

@@ -94,7 +94,10 @@ type OnceRecord struct {
 	// A second hash, for requests that are Go values. It tells apart requests
 	// that request_hash does not, such as maps whose values are all zero. If a
 	// record and a repeat both have one, it decides. 0 means that there is none.
-	ExactHash     uint64 `protobuf:"fixed64,5,opt,name=exact_hash,json=exactHash,proto3" json:"exact_hash,omitempty"`
+	ExactHash uint64 `protobuf:"fixed64,5,opt,name=exact_hash,json=exactHash,proto3" json:"exact_hash,omitempty"`
+	// The message whose handler has made the write, as kind/id/key; empty for
+	// none. The answer is kept for as long as that message waits.
+	KeptFor       string `protobuf:"bytes,6,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -173,6 +176,13 @@ func (x *OnceRecord) GetExactHash() uint64 {
 		return x.ExactHash
 	}
 	return 0
+}
+
+func (x *OnceRecord) GetKeptFor() string {
+	if x != nil {
+		return x.KeptFor
+	}
+	return ""
 }
 
 type isOnceRecord_Answer interface {
@@ -1081,7 +1091,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x1cquern/store/v1/records.proto\x12\x0equern.store.v1\"H\n" +
 	"\fCounterState\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\x12R\x05value\x12\"\n" +
-	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\xba\x01\n" +
+	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\xd5\x01\n" +
 	"\n" +
 	"OnceRecord\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12!\n" +
@@ -1089,7 +1099,8 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x05reply\x18\x03 \x01(\fH\x00R\x05reply\x123\n" +
 	"\arefusal\x18\x04 \x01(\v2\x17.quern.store.v1.RefusalH\x00R\arefusal\x12\x1d\n" +
 	"\n" +
-	"exact_hash\x18\x05 \x01(\x06R\texactHashB\b\n" +
+	"exact_hash\x18\x05 \x01(\x06R\texactHash\x12\x19\n" +
+	"\bkept_for\x18\x06 \x01(\tR\akeptForB\b\n" +
 	"\x06answer\"\xcb\x01\n" +
 	"\aRefusal\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
