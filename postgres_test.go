@@ -121,7 +121,12 @@ func TestNodeThatLostItsStore(t *testing.T) {
 	if err := second.Close(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if got, err := first.Counter("k").Get(t.Context()); !errors.Is(err, failure.NotOwner) {
+	// The first node has waited for the store since it lost the lock, and refuses held calls after every 5 s of that.
+	got, err := first.Counter("k").Get(t.Context())
+	if errors.Is(err, failure.StoreUnavailable) {
+		got, err = first.Counter("k").Get(t.Context())
+	}
+	if !errors.Is(err, failure.NotOwner) {
 		t.Errorf("the first node, when it can ask: %d, %v", got, err)
 	}
 }
