@@ -103,6 +103,20 @@ func (l *letter) waitsToLeave(g *grain) bool {
 	return l.GetNextAtMs() != 0 && l.GetNextAtMs() == l.GetDueAtMs() && l.GetRefusal() == nil && l.sentBy(g)
 }
 
+// cancelledBy reports whether a message that g sends removes this letter from g's mailbox.
+// Cancel removes any letter of its name. A deletion, or another message of the same name,
+// removes only letters that were sent with a time, whether or not that time has come.
+func (l *letter) cancelledBy(g *grain, sent *kind.Message) bool {
+	switch {
+	case !l.sentBy(g) || l.GetRefusal() != nil:
+		return false
+	case sent.Name == "":
+		return sent.Cancel && l.GetDueAtMs() != 0
+	default:
+		return sent.Name == l.GetName() && (sent.Cancel || l.GetDueAtMs() != 0)
+	}
+}
+
 func (l *letter) sentBy(g *grain) bool {
 	return l.GetFromKey() == g.key && l.GetFromKind() == g.kind.kind.Name()
 }

@@ -1,10 +1,12 @@
 package actors
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -125,7 +127,7 @@ func (s *shard) refuseSend(g *grain, of *letter) error {
 // staying counts what a grain's turn has sent that waits in the grain's own mailbox.
 func (s *shard) staying(g *grain) (n int) {
 	for i := range s.turnArg.Sent {
-		if sent := &s.turnArg.Sent[i]; !sent.Cancel && (sent.Due > s.now() || sent.Key == g.key) {
+		if sent := &s.turnArg.Sent[i]; !sent.Cancel && (sent.Due != 0 || sent.Key == g.key) {
 			n++
 		}
 	}
@@ -154,7 +156,7 @@ func (s *shard) send(g *grain) (behind *passage) {
 	for i := range s.turnArg.Sent {
 		sent := &s.turnArg.Sent[i]
 		if sent.Cancel || sent.Name != "" {
-			s.cancelSent(g, m, sent.Name)
+			s.cancelSent(g, m, sent)
 		}
 		if sent.Cancel {
 			continue
@@ -165,11 +167,15 @@ func (s *shard) send(g *grain) (behind *passage) {
 		l.FromKind, l.FromKey, l.OriginShard, l.OriginNumber = g.kind.kind.Name(), g.key, s.id, s.next()
 		l.SentAtMs, l.DueAtMs = s.now(), sent.Due
 		l.bytes = l.measure() + sent.Size
-		if sent.Due > s.now() {
-			l.NextAtMs = sent.Due
-			s.keep(g, m, l)
-		} else if p := s.post(l, m); p != nil {
-			behind = p
+		if sent.Due == 0 {
+			behind = cmp.Or(s.post(l, m), behind)
+			continue
+		}
+		// Even if it is due already, it waits here first, where its sender can cancel it.
+		l.NextAtMs = sent.Due
+		s.keep(g, m, l)
+		if sent.Due <= s.now() {
+			s.callMail(s.rt.kindOf(l.GetFromKind()), g)
 		}
 	}
 	s.dropSent()
@@ -177,11 +183,10 @@ func (s *shard) send(g *grain) (behind *passage) {
 	return behind
 }
 
-// cancelSent removes what the grain has sent under a name to leave later, and is still in its
-// mailbox, as a reminder is whose handler has failed. An empty name is all of it.
-func (s *shard) cancelSent(g *grain, m *mail, name string) {
+// cancelSent removes the letters that a message of the grain cancels or replaces.
+func (s *shard) cancelSent(g *grain, m *mail, by *kind.Message) {
 	for _, l := range slices.Backward(m.letters) {
-		if l.sentBy(g) && l.GetRefusal() == nil && l.GetDueAtMs() > l.GetSentAtMs() && (name == "" || l.GetName() == name) {
+		if l.cancelledBy(g, by) {
 			s.remove(g, m, l)
 		}
 	}

@@ -36,12 +36,13 @@ type SendOption struct {
 //	Expire.Send(t, t.Key(), order, grains.After(15*time.Minute), grains.Named("expire"))
 func After(d time.Duration) SendOption { return SendOption{after: d, timed: true} }
 
-// At has a message leave at a time, or at once where that has passed. For a period the
-// handler sends the next one: grains.At(t.Due().Add(24 * time.Hour)).
+// At has a message leave at a time, or right after the turn if that time has passed. For a
+// period the handler sends the next one: grains.At(t.Due().Add(24 * time.Hour)).
 func At(t time.Time) SendOption { return SendOption{at: t, timed: true} }
 
-// Named replaces the message that the grain has sent under the same name, unless that
-// has left. [Turn.Cancel] cancels it. A name has 1 to [MaxMessageName] bytes.
+// Named gives a message a name of 1 to [MaxMessageName] bytes, by which [Turn.Cancel] cancels
+// it. The message replaces one of the same name that the grain has sent with [After] or [At],
+// unless that one has left for another grain or was applied.
 func Named(name string) SendOption { return SendOption{name: name} }
 
 // Send has the method run on the grain with this key, later and once: the message leaves

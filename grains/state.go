@@ -236,7 +236,7 @@ func (s *state[S]) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 		s.clear()
 		s.more = nil
 		t.Sent = append(t.Sent, kind.Message{Cancel: true})
-		e.sent = slices.DeleteFunc(e.sent, func(m kind.Message) bool { return m.Due > t.Now() })
+		e.sent = slices.DeleteFunc(e.sent, func(m kind.Message) bool { return m.Due != 0 })
 	}
 	if changed, err = s.home.check(s, t); err != nil {
 		return false, err

@@ -76,8 +76,8 @@ func (e *effects) begin(t *kind.Turn, stored string) {
 }
 
 // Delete removes the grain when the handler returns without an error, whatever is
-// in its state then, and cancels what it has sent to leave later. What has left, or
-// leaves with this turn, still arrives.
+// in its state then. It cancels the grain's reminders, even those that are due or that
+// this turn has set. Messages sent without [After] or [At] still arrive.
 func (e *effects) Delete() { e.deleted = true }
 
 // Cancel cancels the message that the grain has sent under a name, by [Named], unless

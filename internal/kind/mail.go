@@ -20,13 +20,13 @@ type Message struct {
 	Request []byte
 	Value   Value
 	Size    int
-	// Due is when it leaves, in Unix milliseconds by the shard's clock; 0 is at once.
+	// Due is when it leaves, in Unix milliseconds by the shard's clock; 0 is with the turn.
+	// A message with a time waits in its sender's mailbox, even if that time has passed.
 	Due int64
-	// Name, where it is not empty, replaces the message that the grain has sent under
-	// that name, unless that has left.
+	// Name, unless empty, replaces the waiting message with a time that has the same name.
 	Name string
-	// Cancel says that nothing is sent: the message of that name is removed, or, where
-	// Name is empty, every message that has not left.
+	// Cancel says that nothing is sent. The waiting messages of that name are removed or, if
+	// Name is empty, all that have a time.
 	Cancel bool
 }
 

@@ -1,0 +1,199 @@
+package grains_test
+
+import (
+	"encoding/json"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// act is the method of the kind Script. Its request names the function that the turn runs.
+var act = grains.Write[string, int]("Script", "Step")
+
+// script is a kind whose turns a test writes as functions. A name without a function succeeds.
+type script struct {
+	steps map[string]func(t *grains.Turn) error
+
+	mu   sync.Mutex
+	done []string // the steps that have succeeded
+}
+
+func (s *script) kind(more ...grains.Part[int]) *grains.Kind {
+	return grains.New("Script", append(more, grains.OnWrite(act, func(turns *int, t *grains.Turn, name string) (int, error) {
+		if run := s.steps[name]; run != nil {
+			if err := run(t); err != nil {
+				return 0, err
+			}
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.done = append(s.done, name)
+		*turns++
+		return *turns, nil
+	}))...)
+}
+
+// count returns how often a step has succeeded.
+func (s *script) count(name string) (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, done := range s.done {
+		if done == name {
+			n++
+		}
+	}
+	return n
+}
+
+// steps are the functions of a script.
+type steps = map[string]func(t *grains.Turn) error
+
+// sends returns a step that sends another step to its own grain.
+func sends(name string, options ...grains.SendOption) func(*grains.Turn) error {
+	return func(t *grains.Turn) error {
+		act.Send(t, t.Key(), name, options...)
+		return nil
+	}
+}
+
+var errBroken = errors.New("broken")
+
+func fails(*grains.Turn) error { return errBroken }
+
+// run calls steps of a grain, one after the other.
+func (r *rig) run(key string, names ...string) {
+	r.t.Helper()
+	for _, name := range names {
+		if _, err := act.Call(r.t.Context(), r, key, name); err != nil {
+			r.t.Fatalf("%s of %s: %v", name, key, err)
+		}
+	}
+}
+
+func (r *rig) pause() {
+	r.t.Helper()
+	if _, err := r.rt.PauseGrains(r.t.Context()); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r *rig) resume() {
+	r.t.Helper()
+	if _, err := r.rt.ResumeGrains(r.t.Context()); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// waitingMessage is a message as "quern grain show" lists it.
+type waitingMessage struct {
+	ID, Status, Why string
+	DueAt           time.Time `json:"due_at"`
+}
+
+func (r *rig) messages(kind, key string) (waiting []waitingMessage) {
+	r.t.Helper()
+	shown, err := r.raw(kind, handles.GrainMessages, key, "", quernv1.Encoding_ENCODING_JSON, "")
+	if err == nil {
+		err = json.Unmarshal([]byte(shown), &waiting)
+	}
+	if err != nil {
+		r.t.Fatalf("messages of %s/%s: %v", kind, key, err)
+	}
+	return waiting
+}
+
+// pass lets time pass in a bubble.
+func pass(d time.Duration) {
+	time.Sleep(d) //nolint:forbidigo // in a bubble
+	synctest.Wait()
+}
+
+// inBubble runs a parallel subtest in a bubble.
+func inBubble(t *testing.T, name string, test func(t *testing.T)) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		synctest.Test(t, test)
+	})
+}
+
+// TestDueReminderIsCancelled checks that the way a message was sent makes it a reminder,
+// whatever the clock shows.
+func TestDueReminderIsCancelled(t *testing.T) {
+	t.Parallel()
+	for when, option := range map[string]grains.SendOption{
+		"in the past": grains.At(time.Unix(1000, 0)), "after 0": grains.After(0), "after -1s": grains.After(-time.Second), "after 1s": grains.After(time.Second),
+	} {
+		for how, end := range map[string]func(*grains.Turn){
+			"kept":     nil,
+			"Cancel":   func(t *grains.Turn) { t.Cancel("tick") },
+			"Delete":   func(t *grains.Turn) { t.Delete() },
+			"replaced": func(t *grains.Turn) { act.Send(t, t.Key(), "other", grains.After(time.Hour), grains.Named("tick")) },
+		} {
+			inBubble(t, when+", "+how, func(t *testing.T) {
+				set := func(to string) func(*grains.Turn) error {
+					return func(t *grains.Turn) error {
+						act.Send(t, to, "tick", option, grains.Named("tick"))
+						return nil
+					}
+				}
+				s := &script{steps: steps{"set own": set("k"), "set other": set("other")}}
+				s.steps["end"] = func(t *grains.Turn) error {
+					if end != nil {
+						end(t)
+					}
+					return nil
+				}
+				want := 0
+				for _, first := range []string{"set own", "set other"} {
+					s.steps["both"] = func(t *grains.Turn) error { return errors.Join(s.steps[first](t), s.steps["end"](t)) }
+					store := newStore()
+					r := newRig(t, store, s.kind())
+					r.run("k", "both")
+					pass(2 * time.Second)
+					r.pause()
+					r.run("k", first)
+					r.stop()
+					r = newRig(t, store, s.kind())
+					r.run("k", "end")
+					r.resume()
+					pass(2 * time.Second)
+					if end == nil {
+						want += 2
+					}
+					if got := s.count("tick"); got != want {
+						t.Fatalf("after %q the reminder has run %d times, want %d", first, got, want)
+					}
+				}
+			})
+		}
+	}
+}
+
+// TestMessageWithoutTime checks that Cancel removes a named message that waits at its sender,
+// while neither Delete nor a second message of the same name does.
+func TestMessageWithoutTime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &script{steps: steps{
+			"send a": sends("a", grains.Named("a")), "send b": sends("b", grains.Named("b")),
+			"cancel a": func(t *grains.Turn) error { t.Cancel("a"); return nil },
+			"delete":   func(t *grains.Turn) error { t.Delete(); return nil },
+		}}
+		r := newRig(t, newStore(), s.kind())
+		r.pause()
+		r.run("k", "send a", "send b", "send b", "cancel a", "delete")
+		r.resume()
+		pass(time.Second)
+		if got := s.done[5:]; !slices.Equal(got, []string{"b", "b"}) {
+			t.Errorf("delivered %q, want b twice", got)
+		}
+	})
+}
