@@ -47,6 +47,17 @@ func (r *Runtime) kindOf(name string) int {
 	return -1
 }
 
+// namesOf returns all names of the kind that has the given name, or nil if it is not served.
+func (r *Runtime) namesOf(name string) (names []string) {
+	index := r.kindOf(name)
+	for _, k := range r.kindNames {
+		if k.index == index {
+			names = append(names, k.name)
+		}
+	}
+	return names
+}
+
 // gathers reports whether the steps of a kind's commands stand each by itself.
 func (r *Runtime) gathers(index int) bool {
 	_, ok := r.composers[index].(Gatherer)

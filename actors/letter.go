@@ -121,9 +121,12 @@ func (l *letter) sentBy(g *grain) bool {
 	return l.GetFromKey() == g.key && l.GetFromKind() == g.kind.kind.Name()
 }
 
-// samePair reports whether two letters have the same sender and the same receiver.
+// samePair reports whether two letters of one mailbox have the same sender and receiver. The
+// receiver's kind can have two names, so it is compared only if the letters have come back.
 func (l *letter) samePair(o *letter) bool {
-	return l.GetFromKey() == o.GetFromKey() && l.GetKey() == o.GetKey() && l.GetFromKind() == o.GetFromKind() && l.GetKind() == o.GetKind()
+	back := l.GetRefusal() != nil
+	return l.GetFromKey() == o.GetFromKey() && l.GetKey() == o.GetKey() && l.GetFromKind() == o.GetFromKind() &&
+		back == (o.GetRefusal() != nil) && (!back || l.GetKind() == o.GetKind())
 }
 
 func readLetter(number uint64, record []byte) (*letter, error) {

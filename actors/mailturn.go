@@ -71,7 +71,9 @@ func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 	}
 	t := &s.turnArg
 	if t.Due = l.GetDueAtMs(); l.GetRefusal() != nil {
-		t.Returned = &kind.Returned{To: l.GetKey(), Name: l.GetName(), Identity: l.identity(), Why: refusalOf(l.GetRefusal())}
+		t.Returned = &kind.Returned{
+			To: l.GetKey(), Name: l.GetName(), Kinds: s.rt.namesOf(l.GetKind()), Identity: l.identity(), Why: refusalOf(l.GetRefusal()),
+		}
 	}
 	before := g.size()
 	changed, err := s.apply(g, c, c.command)
@@ -144,7 +146,9 @@ func (s *shard) letterTaken(g *grain, m *mail, l *letter, err error) {
 		if refused != nil {
 			s.sendBack(l.again(), refused)
 		}
-	case l.GetRefusal() != nil && isUnhandled(err):
+	case l.GetRefusal() != nil && isUnhandled(err) && s.rt.kindOf(l.GetKind()) >= 0:
+		// If the receiver's kind is unknown here, this node runs an older program. Then the
+		// letter is retried like one whose method is missing.
 		l.Failures, l.NextAtMs = 0, 0
 		s.noteLetter(g, l)
 		s.refusalKept(g, l)

@@ -209,14 +209,19 @@ func (m *machine[S]) addRefusal(r *refusal[S], site string, say func(site, forma
 	m.refusals = append(m.refusals, r)
 }
 
-// refusalOf returns what is bound for the method of a message, nil for nothing.
-func (m *machine[S]) refusalOf(q *command) *refusal[S] {
+// refusalOf returns the OnRefusal for the method of a message, or nil. It prefers one for the
+// name that the message was sent to over one for another name of the receiver's kind.
+func (m *machine[S]) refusalOf(q *command, kinds []string) (found *refusal[S]) {
 	for _, r := range m.refusals {
-		if r.name == q.GetMethod() && string(r.kind) == q.GetKind() {
+		switch {
+		case r.name != q.GetMethod():
+		case string(r.kind) == q.GetKind():
 			return r
+		case slices.Contains(kinds, string(r.kind)):
+			found = r
 		}
 	}
-	return nil
+	return found
 }
 
 var errTwoTimes = errors.New("it has two times to leave at")

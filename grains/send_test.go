@@ -3,12 +3,12 @@ package grains_test
 import (
 	"encoding/json"
 	"errors"
-	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -192,8 +192,83 @@ func TestMessageWithoutTime(t *testing.T) {
 		r.run("k", "send a", "send b", "send b", "cancel a", "delete")
 		r.resume()
 		pass(time.Second)
-		if got := s.done[5:]; !slices.Equal(got, []string{"b", "b"}) {
-			t.Errorf("delivered %q, want b twice", got)
+		if a, b := s.count("a"), s.count("b"); a != 0 || b != 2 {
+			t.Errorf("a has run %d times and b %d times, want 0 and 2", a, b)
+		}
+	})
+}
+
+// TestRefusalAfterRename checks that OnRefusal runs if the receiver's kind has another name by
+// the time it refuses, in either direction of a rolling upgrade.
+func TestRefusalAfterRename(t *testing.T) {
+	t.Parallel()
+	program := func(name grains.Name, refusals *int) []*grains.Kind {
+		take := grains.Write[int, int](name, "Take")
+		s := &script{steps: steps{"send": func(t *grains.Turn) error {
+			take.Send(t, "shop", 5)
+			return nil
+		}}}
+		return []*grains.Kind{
+			s.kind(grains.OnRefusal(take, func(*int, *grains.Turn, grains.Refused[int]) error {
+				*refusals++
+				return nil
+			})),
+			grains.New(name, grains.OnWrite(take, func(*int, *grains.Turn, int) (int, error) {
+				return 0, failure.Refusal("CLOSED").Refuse("closed")
+			})).StoredAs("Account"),
+		}
+	}
+	inBubble(t, "sent under the old name", func(t *testing.T) {
+		store, refusals := newStore(), 0
+		r := newRig(t, store, program("Account", &refusals)...)
+		r.pause()
+		r.run("k", "send")
+		r.stop()
+		r = newRig(t, store, program("Wallet", &refusals)...)
+		r.resume()
+		pass(time.Second)
+		if waiting := r.messages("Script", "k"); refusals != 1 || len(waiting) > 0 {
+			t.Errorf("OnRefusal ran %d times, and %+v wait", refusals, waiting)
+		}
+	})
+	inBubble(t, "returned to a node that lacks the new name", func(t *testing.T) {
+		store, refusals := newStore(), 0
+		// The first OnRefusal fails, so the refused message is still there for the older program.
+		take := grains.Write[int, int]("Wallet", "Take")
+		s := &script{steps: steps{"send": func(t *grains.Turn) error {
+			take.Send(t, "shop", 5)
+			return nil
+		}}}
+		r := newRig(t, store, program("Wallet", nil)[1],
+			s.kind(grains.OnRefusal(take, func(*int, *grains.Turn, grains.Refused[int]) error { return errBroken })))
+		r.run("k", "send")
+		for _, name := range []grains.Name{"Account", "Wallet"} {
+			pass(10 * time.Second)
+			r.stop()
+			r = newRig(t, store, program(name, &refusals)...)
+			pass(time.Minute)
+		}
+		if waiting := r.messages("Script", "k"); refusals != 1 || len(waiting) > 0 {
+			t.Errorf("OnRefusal ran %d times, and %+v wait", refusals, waiting)
+		}
+	})
+}
+
+// TestOrderAfterRename checks that a message under a kind's new name waits behind a failing one
+// under its old name.
+func TestOrderAfterRename(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &script{steps: steps{"first": fails, "send": func(t *grains.Turn) error {
+			grains.Write[string, int]("Play", "Step").Send(t, "to", "first")
+			act.Send(t, "to", "second")
+			return nil
+		}}}
+		r := newRig(t, newStore(), s.kind().StoredAs("Play"))
+		r.run("k", "send")
+		pass(time.Minute)
+		if s.count("second") != 0 {
+			t.Error("the second message has passed the first")
 		}
 	})
 }

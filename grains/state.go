@@ -248,7 +248,7 @@ func (s *state[S]) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 // returned runs the turn of a message of this grain's that was refused.
 func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, err error) {
 	h, q := s.home, encodedCommand(request)
-	r := h.refusalOf(q)
+	r := h.refusalOf(q, t.Returned.Kinds)
 	if r == nil {
 		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal for %s/%s", h.name, q.GetKind(), q.GetMethod())
 	}

@@ -60,6 +60,9 @@ type Returned struct {
 	// those of the turn's command, and so is the request.
 	To   string
 	Name string
+	// Kinds are all names of the receiver's kind, which may have been renamed since the message
+	// was sent. It is empty if this node does not serve the kind.
+	Kinds []string
 	// Identity is that of the turns that the message had there.
 	Identity Identity
 	Why      *failure.Error
