@@ -1,8 +1,10 @@
 package actors
 
 import (
+	"math/rand/v2"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
@@ -20,6 +22,8 @@ type letter struct {
 	stored bool   // under its number, at the latest by the next commit
 	noted  bool   // has changed since the last commit started
 	gone   bool
+	// reminder is set in its sender's mailbox if it was sent with a time and has not come back.
+	reminder bool
 	// durable: it may leave the outbox. sender is what it counts for until it has.
 	durable bool
 	lane    *lane
@@ -41,8 +45,7 @@ func (p *letterPool) put(l *letter) {
 	if l.stored || l.lane != nil {
 		return
 	}
-	l.Reset()
-	l.value, l.bytes, l.number, l.noted, l.gone, l.durable, l.sender = nil, 0, 0, false, false, false, nil
+	*l = letter{}
 	p.free.Put(l)
 }
 
@@ -66,6 +69,17 @@ func (l *letter) kept() bool { return l.GetNextAtMs() == 0 }
 // runs the older program during a rolling upgrade. Such a letter has not failed: it waits.
 func (l *letter) awaitsMethod() bool {
 	return strings.HasPrefix(l.GetFailure(), failure.UnknownMethod.String()+":")
+}
+
+// retryDelay returns the milliseconds between the letter's last failure and its next attempt.
+// The nominal delay doubles with each failure. Up to half of it is taken off, so that letters that
+// have failed together, as in a deadlock, do not meet again. The jitter is a hash of the letter's
+// identity, which keeps tests repeatable.
+func (l *letter) retryDelay(first time.Duration) int64 {
+	nominal := min(first.Milliseconds()<<min(l.GetFailures()-1, 20), lastRetry)
+	var jitter rand.PCG
+	jitter.Seed(l.GetOriginNumber()*golden, uint64(l.GetOriginShard())<<32|uint64(l.GetFailures()))
+	return nominal - int64(jitter.Uint64()>>1)%(nominal/2+1)
 }
 
 func (l *letter) measure() int {
@@ -111,9 +125,9 @@ func (l *letter) cancelledBy(g *grain, sent *kind.Message) bool {
 	case !l.sentBy(g) || l.GetRefusal() != nil:
 		return false
 	case sent.Name == "":
-		return sent.Cancel && l.GetDueAtMs() != 0
+		return sent.Cancel && l.reminder
 	default:
-		return sent.Name == l.GetName() && (sent.Cancel || l.GetDueAtMs() != 0)
+		return sent.Name == l.GetName() && (sent.Cancel || l.reminder)
 	}
 }
 

@@ -63,6 +63,7 @@ func (g *grain) ownMail() *mail {
 func (m *mail) count(g *grain, l *letter, n int) {
 	m.bytes += n * l.bytes
 	if l.sentBy(g) {
+		l.reminder = l.GetDueAtMs() != 0 && l.GetRefusal() == nil
 		m.own += n
 		m.ownBytes += n * l.bytes
 	}
@@ -298,13 +299,17 @@ func (s *shard) mailCall(index int, key string) *call {
 	return c
 }
 
-// next returns the letter that is to be taken, nil for none yet.
+// next returns the letter to take now, or nil. It is the first one that is due, except that
+// retries go by their time, so that handlers that fail slowly cannot starve other letters.
 func (m *mail) next(now int64) (found *letter) {
 	m.each(func(l *letter) bool {
-		if l.GetNextAtMs() <= now {
+		if l.GetNextAtMs() > now {
+			return true
+		}
+		if found == nil || max(l.GetNextAtMs(), l.GetSentAtMs()) < found.GetNextAtMs() {
 			found = l
 		}
-		return found == nil
+		return l.GetFailures() > 0
 	})
 	return found
 }
@@ -318,15 +323,15 @@ func (m *mail) due() (first int64) {
 	return first
 }
 
-// each calls visit with the letters that may be taken once their time has come: not with
-// those behind one of the same two grains that has failed.
+// each calls visit with the letters that may be taken once their time has come. A letter waits
+// behind a failed one of the same two grains. Reminders are outside of that order.
 func (m *mail) each(visit func(*letter) bool) {
 	var failed []*letter
 	for _, l := range m.letters {
-		if l.kept() || slices.ContainsFunc(failed, l.samePair) {
+		if l.kept() || !l.reminder && slices.ContainsFunc(failed, l.samePair) {
 			continue
 		}
-		if l.GetFailures() > 0 && l.GetFailures() < patience {
+		if l.GetFailures() > 0 && l.GetFailures() < patience && !l.reminder {
 			failed = append(failed, l)
 		}
 		if !visit(l) {

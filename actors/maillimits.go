@@ -14,7 +14,8 @@ type MailLimits struct {
 	// are sent back. The default is 1,000.
 	Backlog int
 	// FirstRetry is the pause after the first failure of a message's handler. It doubles with
-	// each further failure, up to five minutes. The default is 1 s.
+	// each further failure, up to five minutes, and jitter shortens it by up to half. The default
+	// is 1 s.
 	FirstRetry time.Duration
 }
 

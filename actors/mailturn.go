@@ -112,8 +112,8 @@ func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 // beginLetter makes a letter the command of a call. Its handler perhaps does not come back:
 // then the letter has failed once more.
 func (s *shard) beginLetter(l *letter, c *call) {
-	l.NextAtMs = s.now() + min(s.rt.cfg.Mail.FirstRetry.Milliseconds()<<min(l.GetFailures(), 20), lastRetry)
 	l.Failures++
+	l.NextAtMs = s.now() + l.retryDelay(s.rt.cfg.Mail.FirstRetry)
 	c.letter, c.identity = l, l.identity()
 	if l.GetRefusal() != nil {
 		c.identity.Of += " refused"
@@ -154,13 +154,14 @@ func (s *shard) letterTaken(g *grain, m *mail, l *letter, err error) {
 		s.refusalKept(g, l)
 	default:
 		l.Failure = failureText(err)
+		l.NextAtMs = s.now() + l.retryDelay(s.rt.cfg.Mail.FirstRetry) // from the end of a slow handler
 		s.noteLetter(g, l)
 		s.letterFailed(g, l, err)
 		switch { // Neither is the letter's fault, so no later letter passes it.
 		case isOverloaded(err):
-			l.Failures = min(l.GetFailures(), patience/2) // It is tried every 32 s.
+			l.Failures = min(l.GetFailures(), patience/2) // It is tried at least every 32 s.
 		case l.awaitsMethod():
-			l.Failures = min(l.GetFailures(), 3) // It is tried every 8 s.
+			l.Failures = min(l.GetFailures(), 3) // It is tried at least every 8 s.
 		}
 	}
 }

@@ -3,6 +3,7 @@ package grains_test
 import (
 	"encoding/json"
 	"errors"
+	"strconv"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -269,6 +270,74 @@ func TestOrderAfterRename(t *testing.T) {
 		pass(time.Minute)
 		if s.count("second") != 0 {
 			t.Error("the second message has passed the first")
+		}
+	})
+}
+
+// TestReminderBesideFailingMessages checks that reminders neither wait for failing messages
+// nor hold back others.
+func TestReminderBesideFailingMessages(t *testing.T) {
+	t.Parallel()
+	hang := grains.Write[int, int]("Script", "Hang")
+	for name, row := range map[string]struct {
+		first  func(*grains.Turn) error
+		within time.Duration
+	}{
+		"a failing message":  {sends("broken"), 3 * time.Second},
+		"a failing reminder": {sends("broken", grains.After(time.Second)), 3 * time.Second},
+		"a missing method":   {func(t *grains.Turn) error { grains.Write[int, int]("Script", "New").Send(t, t.Key(), 0); return nil }, 3 * time.Second},
+		// The reminder has to wait for the attempt that is running, but not for the next one.
+		"a handler that fails slowly": {func(t *grains.Turn) error { hang.Send(t, t.Key(), 0); return nil }, 21 * time.Second},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			s := &script{steps: steps{"first": row.first, "broken": fails, "set": sends("timeout", grains.After(2*time.Second))}}
+			r := newRig(t, newStore(), s.kind(grains.OnWrite(hang, func(*int, *grains.SlowTurn, int) (int, error) {
+				time.Sleep(20 * time.Second) //nolint:forbidigo // in a bubble
+				return 0, errBroken
+			})))
+			r.pause()
+			r.run("k", "first", "set")
+			r.resume()
+			pass(row.within)
+			if n := s.count("timeout"); n != 1 {
+				t.Errorf("after %v the timeout has run %d times", row.within, n)
+			}
+			r.pause()
+			pass(time.Minute)
+		})
+	}
+	inBubble(t, "a message behind a failing reminder", func(t *testing.T) {
+		s := &script{steps: steps{"set": sends("broken", grains.After(time.Second)), "broken": fails, "send": sends("message")}}
+		r := newRig(t, newStore(), s.kind())
+		r.run("k", "set")
+		pass(1200 * time.Millisecond)
+		r.run("k", "send")
+		synctest.Wait()
+		if s.count("message") != 1 {
+			t.Error("the message waits")
+		}
+	})
+}
+
+// TestRetriesAreSpread checks that messages that fail together are not retried together, and
+// that none is retried later than the nominal delay.
+func TestRetriesAreSpread(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &script{steps: steps{"send": sends("broken"), "broken": fails}}
+		r := newRig(t, newStore(), s.kind())
+		delays := make(map[time.Duration]bool)
+		for i := range 20 {
+			r.run(strconv.Itoa(i), "send")
+			synctest.Wait()
+			delay := time.Until(r.messages("Script", strconv.Itoa(i))[0].DueAt)
+			if delay < 499*time.Millisecond || delay > time.Second+time.Millisecond {
+				t.Errorf("the first retry comes after %v", delay)
+			}
+			delays[delay] = true
+		}
+		if len(delays) < 10 {
+			t.Errorf("20 messages have only these delays: %v", delays)
 		}
 	})
 }
