@@ -186,7 +186,7 @@ func (p *exporter) addAround(record *quernv1.KeyRecord, around []storage.Record)
 			record.Answers = append(record.Answers, &quernv1.KeptAnswer{IdempotencyKey: string(id), Record: answer})
 		case tableMail:
 			message := new(storev1.MessageRecord)
-			if err := codec.Unmarshal(one.Value, message); err != nil {
+			if err := readMessage(one.Value, message); err != nil {
 				return brokenRecord(p.name, record, err)
 			}
 			record.Messages = append(record.Messages, message)

@@ -145,7 +145,15 @@ func (l *letter) samePair(o *letter) bool {
 
 func readLetter(number uint64, record []byte) (*letter, error) {
 	l := &letter{number: number, stored: true}
-	err := codec.Unmarshal(record, &l.MessageRecord)
+	err := readMessage(record, &l.MessageRecord)
 	l.bytes = l.measure()
 	return l, err
+}
+
+// readMessage decodes a stored message. Earlier releases accepted times after [kind.MaxDue],
+// which could be neither shown nor imported; they are read as that time.
+func readMessage(record []byte, m *storev1.MessageRecord) error {
+	err := codec.Unmarshal(record, m)
+	m.DueAtMs, m.NextAtMs = min(m.GetDueAtMs(), kind.MaxDue), min(m.GetNextAtMs(), kind.MaxDue)
+	return err
 }

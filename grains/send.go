@@ -37,13 +37,33 @@ type SendOption struct {
 func After(d time.Duration) SendOption { return SendOption{after: d, timed: true} }
 
 // At has a message leave at a time, or right after the turn if that time has passed. For a
-// period the handler sends the next one: grains.At(t.Due().Add(24 * time.Hour)).
+// period the handler sends the next one: grains.At(t.Due().Add(24 * time.Hour)). The time is
+// rounded up to the millisecond. A time after the year 9999 fails the turn.
 func At(t time.Time) SendOption { return SendOption{at: t, timed: true} }
 
 // Named gives a message a name of 1 to [MaxMessageName] bytes, by which [Turn.Cancel] cancels
 // it. The message replaces one of the same name that the grain has sent with [After] or [At],
 // unless that one has left for another grain or was applied.
 func Named(name string) SendOption { return SendOption{name: name} }
+
+// due returns the option's time in Unix milliseconds. It rounds up, so that no message is early.
+func (o SendOption) due(t AnyTurn) (int64, error) {
+	at := o.at
+	if at.IsZero() {
+		at = t.Now().Add(max(0, o.after))
+	}
+	// The seconds are checked first, because the milliseconds can overflow.
+	seconds := at.Unix()
+	if seconds < 0 {
+		return 1, nil
+	}
+	if seconds <= kind.MaxDue/1000 {
+		if due := at.Add(time.Millisecond - 1).UnixMilli(); due <= kind.MaxDue {
+			return max(1, due), nil
+		}
+	}
+	return 0, fmt.Errorf("its time, Unix second %d, is after the year 9999", seconds)
+}
 
 // Send has the method run on the grain with this key, later and once: the message leaves
 // when the turn t is durable, survives crashes, moves and outages of any length, and
@@ -81,10 +101,10 @@ func (m *method[Q, A]) pack(to *kind.Message, in Q, options []SendOption, t AnyT
 		switch {
 		case o.timed && to.Due != 0:
 			return errTwoTimes
-		case o.timed && o.at.IsZero():
-			to.Due = t.Now().Add(max(0, o.after)).UnixMilli()
 		case o.timed:
-			to.Due = max(1, o.at.UnixMilli())
+			if to.Due, err = o.due(t); err != nil {
+				return err
+			}
 		case o.name == "" || len(o.name) > MaxMessageName || !utf8.ValidString(o.name):
 			return fmt.Errorf("its name %q is not 1 to %d bytes of UTF-8", o.name, MaxMessageName)
 		default:

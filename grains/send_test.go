@@ -3,16 +3,23 @@ package grains_test
 import (
 	"encoding/json"
 	"errors"
+	"math"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // act is the method of the kind Script. Its request names the function that the turn runs.
@@ -338,6 +345,81 @@ func TestRetriesAreSpread(t *testing.T) {
 		}
 		if len(delays) < 10 {
 			t.Errorf("20 messages have only these delays: %v", delays)
+		}
+	})
+}
+
+// TestTimesOfMessages checks that a time is rounded up to the millisecond, and that a time that
+// cannot be stored fails the turn.
+func TestTimesOfMessages(t *testing.T) {
+	t.Parallel()
+	start := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC) // of a bubble
+	last := time.Date(9999, 12, 31, 23, 59, 59, 999e6, time.UTC)
+	for name, row := range map[string]struct {
+		option grains.SendOption
+		due    time.Time // zero if the turn fails
+	}{
+		"a whole millisecond":   {grains.At(start.Add(time.Hour)), start.Add(time.Hour)},
+		"a fraction":            {grains.At(start.Add(time.Hour + 900*time.Microsecond)), start.Add(time.Hour + time.Millisecond)},
+		"the last time":         {grains.At(last), last},
+		"just after it":         {grains.At(last.Add(1)), time.Time{}},
+		"the year 10000":        {grains.At(last.AddDate(1, 0, 0)), time.Time{}},
+		"2^62 seconds":          {grains.At(time.Unix(1<<62, 0)), time.Time{}},
+		"2^63 seconds":          {grains.At(time.Unix(math.MaxInt64, 999_999_999)), time.Time{}},
+		"far in the past":       {grains.At(time.Unix(-1<<62+1<<53, 0)), time.UnixMilli(1)},
+		"a fractional duration": {grains.After(time.Nanosecond), start},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			s := &script{steps: steps{"set": func(t *grains.Turn) error {
+				if row.due.Equal(start) {
+					row.due = t.Now().Add(time.Millisecond)
+				}
+				return sends("tick", row.option)(t)
+			}}}
+			r := newRig(t, newStore(), s.kind())
+			r.pause()
+			_, err := act.Call(t.Context(), r, "k", "set")
+			if row.due.IsZero() {
+				if !errors.Is(err, failure.HandlerFailed) || !strings.Contains(err.Error(), "after the year 9999") {
+					t.Errorf("got %v, want an error that names the limit", err)
+				}
+			} else if waiting := r.messages("Script", "k"); err != nil || len(waiting) != 1 || !waiting[0].DueAt.Equal(row.due) {
+				t.Errorf("got %+v, %v; want a message for %v", waiting, err, row.due)
+			}
+		})
+	}
+}
+
+// TestStoredTimeOutOfRange checks that a message that an earlier release has stored for a time
+// after the year 9999 can be shown and exported.
+func TestStoredTimeOutOfRange(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store, s := newStore(), &script{steps: steps{"set": sends("tick", grains.After(time.Hour))}}
+		r := newRig(t, store, s.kind())
+		r.run("k", "set")
+		r.stop()
+		var batch storage.Batch
+		batch.Epoch, _ = r.rt.Epoch(0)
+		err := store.Scan(t.Context(), 0, []byte("m"), []byte("n"), func(key, value []byte) bool {
+			far := time.Date(12000, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
+			later, _ := proto.Marshal(&storev1.MessageRecord{DueAtMs: far, NextAtMs: far}) // the last value of a field counts
+			batch.Records = append(batch.Records, storage.Record{Key: slices.Clone(key), Value: slices.Concat(value, later)})
+			return true
+		})
+		if verdict := store.Commit(t.Context(), []storage.Batch{batch})[0]; err != nil || verdict.Status != storage.Done {
+			t.Fatal(err, verdict)
+		}
+		r = newRig(t, store, s.kind())
+		if waiting := r.messages("Script", "k"); len(waiting) != 1 || waiting[0].DueAt.Year() != 9999 {
+			t.Errorf("shown as %+v", waiting)
+		}
+		page, err := r.rt.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Script", Limit: 10})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if m := page.GetKeys()[0].GetMessages()[0]; time.UnixMilli(max(m.GetDueAtMs(), m.GetNextAtMs())).UTC().Year() != 9999 {
+			t.Errorf("exported as %v", m)
 		}
 	})
 }

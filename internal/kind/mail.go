@@ -12,6 +12,10 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
+// MaxDue is the latest time of a message, in Unix milliseconds: the end of the year 9999, after
+// which RFC 3339 cannot express a time.
+const MaxDue = 253_402_300_799_999
+
 // Message is a call that a grain's turn sends to a grain: a command that nobody waits for.
 type Message struct {
 	// Kind, Key and Method say whose turn it is to cause.
