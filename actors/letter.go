@@ -83,7 +83,12 @@ func (l *letter) retryDelay(first time.Duration) int64 {
 }
 
 func (l *letter) measure() int {
-	return len(l.GetRequest()) + len(l.GetKey()) + len(l.GetFromKey()) + recordOverhead
+	return letterBytes(len(l.GetRequest()), l.GetKey(), l.GetFromKey())
+}
+
+// letterBytes estimates the size of a letter whose request has the given size.
+func letterBytes(request int, to, from string) int {
+	return request + len(to) + len(from) + recordOverhead
 }
 
 // copyTo makes a letter that goes on from here, with the same message.

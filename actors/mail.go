@@ -94,18 +94,11 @@ func (s *shard) refuseSend(g *grain, of *letter) error {
 		g.kind.sends = true
 		return errMailUnread
 	}
-	waiting, bytes := m.own, m.ownBytes
-	switch {
-	case of == nil: // what is away is back soon: a call may wait for that, a letter would come late
+	waiting := m.own
+	if of == nil { // what is away is back soon: a call may wait for that, a letter would come late
 		waiting += m.away
-	case of.sentBy(g): // this one waits no longer
-		waiting--
-		bytes -= of.bytes
 	}
-	full := waiting >= mailLimit || bytes >= mailBytes
-	if full && of != nil && of.sentBy(g) { // the mailbox would never shrink, which one turn has filled beyond its limit
-		full = s.staying(g) > 1
-	}
+	full := (waiting >= mailLimit || m.ownBytes >= mailBytes) && s.overfills(g, m, waiting, of)
 	if !full && !s.outbox.full() && !s.rt.courier.passages.full() {
 		return nil
 	}
@@ -125,14 +118,31 @@ func (s *shard) refuseSend(g *grain, of *letter) error {
 	return nil
 }
 
-// staying counts what a grain's turn has sent that waits in the grain's own mailbox.
-func (s *shard) staying(g *grain) (n int) {
-	for i := range s.turnArg.Sent {
-		if sent := &s.turnArg.Sent[i]; !sent.Cancel && (sent.Due != 0 || sent.Key == g.key) {
-			n++
+// overfills reports whether the turn of a grain that is at a limit of waiting messages adds to
+// the excess. The letter of the turn, and those that it cancels or replaces, wait no longer.
+func (s *shard) overfills(g *grain, m *mail, waiting int, of *letter) bool {
+	sent, own := s.turnArg.Sent, of != nil && of.sentBy(g)
+	removers := slices.DeleteFunc(slices.Clone(sent), func(by kind.Message) bool { return !by.Cancel && by.Name == "" })
+	var freed, freedBytes, added, addedBytes int
+	for _, l := range m.letters {
+		gone := own && l == of
+		for i := 0; i < len(removers) && !gone; i++ {
+			gone = l.cancelledBy(g, &removers[i])
+		}
+		if gone {
+			freed++
+			freedBytes += l.bytes
 		}
 	}
-	return n
+	for i := range sent {
+		// The grain's own letters may send to others, or the mailbox could never shrink.
+		if one := &sent[i]; !one.Cancel && (!own || one.Due != 0 || one.Key == g.key) {
+			added++
+			addedBytes += letterBytes(len(one.Request)+one.Size, one.Key, g.key)
+		}
+	}
+	tooMany, tooLarge := waiting-freed >= mailLimit, m.ownBytes-freedBytes >= mailBytes
+	return (tooMany || tooLarge) && added > freed || tooLarge && !own && addedBytes > freedBytes
 }
 
 // readMail has a turn run again once its grain's mailbox was read.

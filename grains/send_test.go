@@ -423,3 +423,38 @@ func TestStoredTimeOutOfRange(t *testing.T) {
 		}
 	})
 }
+
+// TestReplaceAtTheLimit checks that a grain with as many waiting messages as it may have can
+// replace and cancel them, and still cannot add one.
+func TestReplaceAtTheLimit(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct{ reminders, bytes int }{
+		"at the limit": {1000, 1}, "over the limit": {1500, 1}, "over the limit of bytes": {999, 1040},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			later, request := grains.After(time.Hour), strings.Repeat("x", row.bytes)
+			s := &script{steps: steps{
+				"fill": func(t *grains.Turn) error {
+					for i := range row.reminders {
+						act.Send(t, t.Key(), request, later, grains.Named(strconv.Itoa(i)))
+					}
+					return nil
+				},
+				"replace": sends(request, later, grains.Named("7")),
+				"add":     sends(request, later, grains.Named("more")),
+				"grow":    sends(strings.Repeat("x", 1<<19), later, grains.Named("7")),
+				"swap":    func(t *grains.Turn) error { t.Cancel("8"); return sends(request, later)(t) },
+				"delete":  func(t *grains.Turn) error { t.Delete(); act.Send(t, "heir", "farewell"); return nil },
+			}}
+			r := newRig(t, newStore(), s.kind())
+			r.run("k", "fill", "replace", "swap")
+			if _, err := act.Call(t.Context(), r, "k", "add"); !errors.Is(err, failure.Overloaded) {
+				t.Errorf("one more: %v, want OVERLOADED", err)
+			}
+			if _, err := act.Call(t.Context(), r, "k", "grow"); (row.bytes > 1) != errors.Is(err, failure.Overloaded) {
+				t.Errorf("a larger one: %v", err)
+			}
+			r.run("k", "delete")
+		})
+	}
+}
