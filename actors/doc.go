@@ -114,6 +114,7 @@
 // A reminder is a message that waits in its sender's mailbox until it is due. Mailboxes
 // share the timer table with expiries, and take no memory while they only wait. See mail.go,
 // mailturn.go and outbox.go. When many timers are due at once, shards take turns; see backlog.go.
+// Messages take turns with calls and commits; see mailpace.go.
 //
 // # Leases
 //

@@ -24,6 +24,10 @@ type letter struct {
 	gone   bool
 	// reminder is set in its sender's mailbox if it was sent with a time and has not come back.
 	reminder bool
+	// chain counts the messages before it in its chain, as far as this process knows them. rested
+	// is set once a runaway has rested at this letter. See mailpace.go.
+	chain  uint32
+	rested bool
 	// durable: it may leave the outbox. sender is what it counts for until it has.
 	durable bool
 	lane    *lane
@@ -96,7 +100,7 @@ func (l *letter) copyTo(to *letter) {
 	to.Kind, to.Key, to.Method, to.Request, to.Encoding = l.GetKind(), l.GetKey(), l.GetMethod(), l.GetRequest(), l.GetEncoding()
 	to.FromKind, to.FromKey, to.OriginShard, to.OriginNumber = l.GetFromKind(), l.GetFromKey(), l.GetOriginShard(), l.GetOriginNumber()
 	to.SentAtMs, to.DueAtMs, to.Name, to.Refusal = l.GetSentAtMs(), l.GetDueAtMs(), l.GetName(), l.GetRefusal()
-	to.value, to.bytes = l.value, l.bytes
+	to.value, to.bytes, to.chain = l.value, l.bytes, l.chain
 }
 
 // again returns a letter that goes on from a mailbox.

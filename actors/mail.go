@@ -33,6 +33,7 @@ const (
 type mail struct {
 	read    bool      // what the store has is in letters
 	called  bool      // a call that takes letters is queued
+	caller  *call     // the last such call, which supersedes earlier ones
 	letters []*letter // by number
 	gone    []*letter // that the next commit deletes
 	bytes   int
@@ -178,6 +179,9 @@ func (s *shard) send(g *grain) (behind *passage) {
 		l.FromKind, l.FromKey, l.OriginShard, l.OriginNumber = g.kind.kind.Name(), g.key, s.id, s.next()
 		l.SentAtMs, l.DueAtMs = s.now(), sent.Due
 		l.bytes = l.measure() + sent.Size
+		if sent.Due <= s.now() {
+			l.chain = s.pace.chain
+		}
 		if sent.Due == 0 {
 			behind = cmp.Or(s.post(l, m), behind)
 			continue
@@ -289,15 +293,15 @@ func (s *shard) noteLetter(g *grain, l *letter) {
 // callMail queues a call that takes the letters of a grain.
 func (s *shard) callMail(index int, g *grain) {
 	if m := g.extra.mail; !m.called && !s.mailWaits() {
-		m.called = true
-		s.queueMail(index, g.key, 0)
+		m.called, m.caller = true, s.queueMail(index, g.key, 0)
 	}
 }
 
-func (s *shard) queueMail(index int, key string, due int64) {
+func (s *shard) queueMail(index int, key string, due int64) *call {
 	c := s.mailCall(index, key)
 	c.due = due
 	s.box.ready.push(c) // rather than run here, so that it can stall
+	return c
 }
 
 // mailCall returns a call that takes a letter of a grain.

@@ -36,6 +36,8 @@ type mailbox struct {
 	// The fields below belong to the runner, in a cache line that callers do not touch.
 	ready     callList // had to wait for something and may run now
 	todo      *call    // gathered, oldest first
+	yielded   callList // wait for the next round
+	round     uint64   // counts how often the stack was gathered
 	quota     int      // how many calls the run may still take
 	own       *call    // see drive
 	invoker   pactor.MessageInvoker
@@ -164,7 +166,7 @@ func (m *mailbox) drive(quota int, own *call) {
 			}
 			continue
 		}
-		if m.todo == nil && m.ready.first == nil && !m.unwound && !m.gather() {
+		if m.todo == nil && m.ready.first == nil && !m.unwound && !m.nextRound() {
 			if m.release() {
 				break
 			}
@@ -187,6 +189,22 @@ func (m *mailbox) drive(quota int, own *call) {
 	finished = true
 }
 
+// yield queues a call again for the next round. Unlike a call in ready, it lets all gathered
+// calls run first.
+func (m *mailbox) yield(c *call) { m.yielded.push(c) }
+
+// nextRound takes the calls that have yielded and those that have arrived. It returns false if
+// there are none.
+func (m *mailbox) nextRound() bool {
+	m.round++
+	if m.yielded.first == nil {
+		return m.gather()
+	}
+	m.ready.append(&m.yielded)
+	m.gather()
+	return true
+}
+
 // gather takes the stack, oldest first. It returns false where it is empty.
 func (m *mailbox) gather() bool {
 	if m.head.Load() == &m.busy {
@@ -204,7 +222,7 @@ func (m *mailbox) gather() bool {
 
 // empty reports whether no call is queued.
 func (m *mailbox) empty() bool {
-	return m.todo == nil && m.ready.first == nil && m.head.Load() == &m.busy
+	return m.todo == nil && m.ready.first == nil && m.yielded.first == nil && m.head.Load() == &m.busy
 }
 
 // release makes the shard idle. It returns false if a system message arrived meanwhile.

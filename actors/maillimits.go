@@ -17,8 +17,11 @@ type MailLimits struct {
 	// each further failure, up to five minutes, and jitter shortens it by up to half. The default
 	// is 1 s.
 	FirstRetry time.Duration
+	// Chain is the number of messages that may cause each other without a delay before they are
+	// reported as a runaway. The default is 10,000.
+	Chain int
 }
 
 func (l MailLimits) withDefaults() MailLimits {
-	return MailLimits{cmp.Or(l.Parcel, 1000), cmp.Or(l.Backlog, 1000), cmp.Or(l.FirstRetry, time.Second)}
+	return MailLimits{cmp.Or(l.Parcel, 1000), cmp.Or(l.Backlog, 1000), cmp.Or(l.FirstRetry, time.Second), cmp.Or(l.Chain, 10_000)}
 }

@@ -16,6 +16,10 @@ import (
 // mailTurn takes one letter of a grain.
 func (s *shard) mailTurn(g *grain, c *call) {
 	m := g.extra.mail
+	if m.called && m.caller != c && c.due == 0 && !c.finished { // or each timer would add a series of calls
+		c.complete(nil)
+		return
+	}
 	m.called = false
 	if c.due != 0 && c.due != m.timer { // of a timer that the mailbox has lost sight of
 		if m.timer != 0 {
@@ -41,6 +45,8 @@ func (s *shard) mailTurn(g *grain, c *call) {
 		if m.timerPassed(s.now()) {
 			s.markDirty(g) // moves the timer
 		}
+	case s.postpone(m, l, c):
+		return
 	case l.GetRefusal() == nil && (l.GetKey() != g.key || s.rt.kindOf(l.GetKind()) != c.kindIndex):
 		s.remove(g, m, l)
 		s.post(l.again(), m) // it was to leave later
@@ -68,6 +74,9 @@ func (s *shard) callForMore(g *grain, m *mail, c *call) {
 func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 	if !c.finished {
 		s.beginLetter(l, c)
+		if s.isRunaway(l) {
+			s.reportRunaway(g, l)
+		}
 	}
 	t := &s.turnArg
 	if t.Due = l.GetDueAtMs(); l.GetRefusal() != nil {
@@ -94,7 +103,9 @@ func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 		s.markChanged(g, before)
 	}
 	if len(t.Sent) > 0 {
+		s.pace.chain = l.chain + 1
 		s.send(g)
+		s.pace.chain = 0
 	}
 	if len(s.woken) > 0 {
 		s.wakeUp(g)

@@ -350,6 +350,10 @@ func (s *shard) takeParcels(c *call) {
 		s.wait(&o.deliveries, c)
 		return
 	}
+	if s.box.round < s.pace.parcelsFrom {
+		s.box.yield(c)
+		return
+	}
 	if s.residents.weight >= 4*s.rt.residentPerShard+s.rt.cfg.WaitLimit {
 		s.refuseMemoryFull(c)
 		return

@@ -207,7 +207,7 @@ func (s *shard) failAll(l *callList, err error) {
 
 // quiet reports whether no call and no commit is under way.
 func (s *shard) quiet() bool {
-	return s.waiting == 0 && len(s.slow.running) == 0 && s.box.ready.n == 0 && s.outgoing.n == 0 &&
+	return s.waiting == 0 && len(s.slow.running) == 0 && s.box.ready.n+s.box.yielded.n == 0 && s.outgoing.n == 0 &&
 		!s.gate.inFlight && s.gate.request == notRequested && len(s.gate.dirtyGrains) == 0 && !s.gate.forced
 }
 

@@ -187,7 +187,8 @@ type Runtime struct {
 	confirmer       confirmer
 	loader          loader
 	sweeper         sync.WaitGroup
-	behind          chan *shard // those with a backlog of timers; it has room for all
+	ticks           atomic.Uint64 // of the sweeper
+	behind          chan *shard   // those with a backlog of timers; it has room for all
 	workers         workers
 	watchNotifier   watchNotifier
 	ownershipEvents ownershipEvents
@@ -354,6 +355,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 			return
 		}
 		now := time.Now()
+		r.ticks.Add(1)
 		if r.confirmer.witness != nil && now.Sub(looked) >= lookEvery {
 			looked = now
 			r.confirmIdle()

@@ -3,7 +3,6 @@ package actors
 import (
 	"strings"
 	"sync/atomic"
-	"time"
 
 	pactor "github.com/asynkron/protoactor-go/actor"
 
@@ -67,6 +66,7 @@ type shard struct {
 	frozen      *freeze       // nil but while phase is frozen
 	sessions    sessionTable
 	outbox      outbox
+	pace        mailPace
 	resting     []restingMail     // by time
 	moved       map[timerKey]bool // see moveMail
 	// restingNext is when the first of them is looked at, by the shard's clock; 0 is never.
@@ -79,8 +79,8 @@ type shard struct {
 	stateParts map[*grain][]byte
 	// nextEpoch is the one that an import waits for; 0 for none.
 	nextEpoch uint64
-	claimDone chan struct{}        // closed when a claim was served or lost
-	settlers  []chan time.Duration // see Settle
+	claimDone chan struct{}  // closed when a claim was served or lost
+	settlers  []chan settled // see Settle
 	// commits counts those that have ended; commitWaiters want to hear of that.
 	commits       uint64
 	commitWaiters []commitWaiter

@@ -13,17 +13,23 @@ import (
 // call, but for those that wait for a wake-up, no commit, and no turn of a timer. next
 // is the time from then to the next timer; 0 is none. A test that simulates time
 // (Config.Now) moves its clock by next and settles again, and so runs all timers in
-// their order, each at its own time.
+// their order, each at its own time. Settle fails if a chain of messages does not end.
 func (r *Runtime) Settle(ctx context.Context, shard uint32) (next time.Duration, err error) {
 	s := r.shards[shard]
-	settled := make(chan time.Duration, 1)
-	s.box.post(func() { s.settlers = append(s.settlers, settled) })
+	answer := make(chan settled, 1)
+	s.box.post(func() { s.settlers = append(s.settlers, answer) })
 	select {
-	case next = <-settled:
-		return next, nil
+	case a := <-answer:
+		return a.next, a.err
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
+}
+
+// settled is the result of Settle.
+type settled struct {
+	next time.Duration
+	err  error
 }
 
 // Parcels returns how many parcels shards have sent to others. Where a Settle of each shard
@@ -49,8 +55,12 @@ func (s *shard) settle() {
 	if next != 0 {
 		wait = time.Duration(next-s.now()) * time.Millisecond
 	}
-	for _, settled := range s.settlers {
-		settled <- wait
+	s.endSettle(settled{next: wait})
+}
+
+func (s *shard) endSettle(result settled) {
+	for _, answer := range s.settlers {
+		answer <- result
 	}
 	s.settlers = nil
 }
@@ -59,7 +69,7 @@ func (s *shard) settle() {
 // commits and loads that were wanted have begun.
 func (s *shard) underWay() bool {
 	return !s.quiet() || !s.box.empty() || s.load.underWay || s.timers.underWay || s.timers.behind ||
-		s.outbox.reading || s.outbox.flying > 0 || len(s.outbox.ready) > 0
+		s.outbox.reading || s.outbox.flying > 0 || len(s.outbox.ready) > 0 || s.pace.resting > 0
 }
 
 var errPowerLost = failure.New(failure.OutcomeUnknown, "the power failed before the answer; the operation perhaps happened")

@@ -87,14 +87,15 @@ func (w *World) Invoke(ctx context.Context, op *handles.Operation) error {
 }
 
 // Advance lets time pass for all grains, and runs what falls due meanwhile, in the order
-// of its time. It returns when that is done and nothing is under way any more.
+// of its time. It returns when that is done and nothing is under way any more. It fails the
+// test if a million messages cause each other without a delay.
 func (w *World) Advance(d time.Duration) {
 	w.tb.Helper()
 	if d < 0 {
 		w.tb.Fatalf("grainstest: Advance by %v: time does not go back", d)
 	}
 	if err := w.node.Advance(w.tb.Context(), d); err != nil {
-		w.tb.Errorf("grainstest: the test ended while grains were still at work: %v", err)
+		w.tb.Errorf("grainstest: grains are still at work: %v", err)
 	}
 }
 

@@ -70,6 +70,10 @@ func (n *Node) findings(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 	if paused := n.runtime.PausedShards(); paused > 0 {
 		add(false, "QuernGrainsPaused", `If that was forgotten: "quern grain resume".`, "messages and reminders of %d shards are paused", paused)
 	}
+	for _, r := range n.runtime.Runaways() {
+		add(false, "", `Check the period of its reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,
+			"%s of %s/%s keeps causing further messages without a delay", r.Method, r.Kind, r.Key)
+	}
 	return append(found, findingsOf(now)...)
 }
 

@@ -1,0 +1,118 @@
+package actors
+
+import (
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+)
+
+// Messages take turns with calls and commits. A shard works in rounds: each round takes the
+// calls and events that have arrived by its start. Within a round, messages go first, which slows
+// down senders to the pace of their receivers. Two limits keep them from going on forever:
+//
+//   - After roundLetters turns, a message that is sent later in the round waits for the next one.
+//   - Once the sweeper has ticked, all messages wait for the next round.
+//
+// A chain is a series of messages of which each was sent, without a delay, by the turn of the one
+// before. A chain longer than MailLimits.Chain is a runaway: it is reported, and it rests now and
+// then, so that it does not take a whole processor.
+
+const (
+	roundLetters = 64
+	// A runaway rests for runawayRest after every runawayBurst messages.
+	runawayBurst = 256
+	runawayRest  = time.Millisecond
+	// runawayShown is how long a runaway is reported after it was last seen, and the least time
+	// between two log lines of a shard.
+	runawayShown = time.Minute
+	// Settle gives up on a chain that is endlessChain times as long as MailLimits.Chain.
+	endlessChain = 100
+)
+
+// mailPace is a shard's account of the messages that it has taken in a row.
+type mailPace struct {
+	round  uint64 // the mailbox's round that the next three fields describe
+	tick   uint64 // Runtime.ticks at the round's first message
+	turns  int
+	newest uint64 // the last number given when turns reached roundLetters
+	// parcelsFrom is the first round in which parcels are taken again.
+	parcelsFrom uint64
+	// chain is the length of the chain that the running turn continues; 0 outside of a message's turn.
+	chain   uint32
+	resting int // calls of runaways that wait for a timer
+	logged  time.Time
+	runaway atomic.Pointer[Runaway] // the last one seen; any goroutine may read it
+}
+
+// Runaway is a grain whose messages keep causing further messages without a delay.
+type Runaway struct {
+	Kind, Key, Method string
+	seen              time.Time
+}
+
+// Runaways returns the runaways of the last minute, at most one for each shard.
+func (r *Runtime) Runaways() (found []Runaway) {
+	for _, s := range r.shards {
+		if one := s.pace.runaway.Load(); one != nil && time.Since(one.seen) < runawayShown {
+			found = append(found, *one)
+		}
+	}
+	return found
+}
+
+// postpone reports whether the letter has to let others go first. If so, it has queued the call again.
+func (s *shard) postpone(m *mail, l *letter, c *call) bool {
+	p := &s.pace
+	switch {
+	case s.roundIsOver(l):
+		if l.GetOriginShard() != s.id && l.GetFailures() == 0 {
+			p.parcelsFrom = s.box.round + 2 // other shards must not add to a backlog
+		}
+		s.box.yield(c)
+	case s.isRunaway(l) && !l.rested:
+		l.rested = true
+		p.resting++
+		time.AfterFunc(runawayRest, func() {
+			s.box.post(func() {
+				p.resting--
+				s.box.ready.push(c)
+			})
+		})
+	default:
+		return false
+	}
+	c.due, m.called, m.caller = 0, true, c
+	return true
+}
+
+// roundIsOver counts a turn, and reports whether the letter belongs to the next round.
+func (s *shard) roundIsOver(l *letter) bool {
+	p, tick := &s.pace, s.rt.ticks.Load()
+	if p.round != s.box.round {
+		p.round, p.tick, p.turns = s.box.round, tick, 0
+	}
+	if p.turns++; p.turns == roundLetters {
+		p.newest = s.sequence
+	}
+	return tick != p.tick || p.turns > roundLetters && l.number > p.newest
+}
+
+// isRunaway reports whether the letter ends a burst of a runaway.
+func (s *shard) isRunaway(l *letter) bool {
+	return int(l.chain) >= s.rt.cfg.Mail.Chain && l.chain%runawayBurst == 0
+}
+
+// reportRunaway names the grain that takes a letter of a runaway.
+func (s *shard) reportRunaway(g *grain, l *letter) {
+	p, name, now := &s.pace, g.kind.kind.Name(), time.Now()
+	p.runaway.Store(&Runaway{name, g.key, l.GetMethod(), now})
+	if now.Sub(p.logged) >= runawayShown {
+		p.logged = now
+		s.rt.log.Warn("a grain's messages cause further messages without a delay; check the period of its reminder",
+			slog.String("kind", name), slog.String("key", g.key), slog.String("method", l.GetMethod()), slog.Any("messages", l.chain))
+	}
+	if int(l.chain)/endlessChain >= s.rt.cfg.Mail.Chain && len(s.settlers) > 0 {
+		s.endSettle(settled{err: fmt.Errorf("%s of %s/%s continues a chain of %d messages without a delay", l.GetMethod(), name, g.key, l.chain)})
+	}
+}

@@ -1,0 +1,158 @@
+package grains_test
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/storage"
+)
+
+// mailLog collects a node's log.
+type mailLog struct {
+	mu   sync.Mutex
+	text bytes.Buffer
+}
+
+func (l *mailLog) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(b)
+}
+
+func (l *mailLog) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
+func (l *mailLog) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
+
+// gatedStore is a store in memory for whose commits replies wait.
+type gatedStore struct{ storage.Store }
+
+func (s gatedStore) Info() storage.Info {
+	info := s.Store.Info()
+	info.Durable = true
+	return info
+}
+
+// TestRunawayTakesTurns checks that calls, commits and a pause get through while messages cause
+// further messages without end, also after a restart, and that the grain is named.
+func TestRunawayTakesTurns(t *testing.T) {
+	t.Parallel()
+	const enough = 50_000 // turns, after which the shard counts as starved
+	for name, again := range map[string]func(t *grains.Turn){
+		"a period of 0": func(t *grains.Turn) { act.Send(t, t.Key(), "tick", grains.At(t.Due()), grains.Named("tick")) },
+		"a week behind": func(t *grains.Turn) {
+			act.Send(t, t.Key(), "tick", grains.At(t.Due().Add(time.Second)), grains.Named("tick"))
+		},
+		"plain messages": func(t *grains.Turn) { act.Send(t, t.Key(), "tick") },
+		"two grains": func(t *grains.Turn) {
+			act.Send(t, map[string]string{"wild": "wilder", "wilder": "wild"}[t.Key()], "tick")
+		},
+		"refusals": func(t *grains.Turn) { act.Send(t, t.Key(), "refuse") },
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			var turns atomic.Int64
+			tick := func(t *grains.Turn) error {
+				if turns.Add(1) < enough {
+					again(t)
+				}
+				return nil
+			}
+			s := &script{steps: steps{
+				"start": sends("tick", grains.At(time.Now().Add(-7*24*time.Hour))), "tick": tick,
+				"refuse": func(*grains.Turn) error { return failure.Refusal("NO") },
+			}}
+			kind := s.kind(grains.OnRefusal(act, func(_ *int, t *grains.Turn, _ grains.Refused[string]) error { return tick(t) }))
+			store := gatedStore{newStore()}
+			for life := range 2 {
+				var log mailLog
+				r := newRigWith(t, actors.Config{Store: store, Logger: log.logger(), Mail: actors.MailLimits{Chain: 500}}, kind)
+				if life == 0 {
+					r.run("wild", "start")
+				}
+				for waited := 0; len(r.rt.Runaways()) == 0 && waited < 1000; waited++ {
+					pass(time.Millisecond)
+				}
+				r.run("neighbour", "call")
+				r.run("wild", "call")
+				r.pause()
+				r.resume()
+				named := r.rt.Runaways()
+				r.stop()
+				if turns.Load() >= enough {
+					t.Fatal("the shard has served nothing else until the messages ended")
+				}
+				if len(named) != 1 || !strings.HasPrefix(named[0].Key, "wild") || !strings.Contains(log.String(), "kind=Script key=wild") {
+					t.Fatalf("the runaways are %v, and the log is:\n%s", named, &log)
+				}
+			}
+		})
+	}
+}
+
+// TestLongChain checks that Settle waits for a runaway that ends, and names one that does not.
+func TestLongChain(t *testing.T) {
+	t.Parallel()
+	for name, length := range map[string]int{"it ends": 900, "it does not end": 1 << 30} {
+		inBubble(t, name, func(t *testing.T) {
+			var turns atomic.Int64
+			s := &script{steps: steps{"start": sends("tick"), "tick": func(t *grains.Turn) error {
+				if turns.Add(1) < int64(length) {
+					act.Send(t, t.Key(), "tick", grains.After(0))
+				}
+				return nil
+			}}}
+			r := newRigWith(t, actors.Config{Store: gatedStore{newStore()}, Mail: actors.MailLimits{Chain: 10}}, s.kind())
+			r.run("wild", "start")
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := r.rt.Settle(ctx, 0)
+			if length == 900 && (err != nil || turns.Load() != 900) || length > 900 && (err == nil || !strings.Contains(err.Error(), "Script/wild")) {
+				t.Errorf("after %d turns: %v", turns.Load(), err)
+			}
+		})
+	}
+}
+
+// TestBacklogTakesTurns checks that a call does not wait for a whole backlog of messages.
+func TestBacklogTakesTurns(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &script{steps: steps{
+			"send": func(t *grains.Turn) error {
+				for range 200 {
+					act.Send(t, "busy", "work")
+				}
+				return nil
+			},
+			"work": func(*grains.Turn) error {
+				time.Sleep(10 * time.Millisecond) //nolint:forbidigo // in a bubble
+				return nil
+			},
+		}}
+		r := newRig(t, gatedStore{newStore()}, s.kind())
+		r.run("k", "send")
+		pass(50 * time.Millisecond)
+		before := s.count("work")
+		r.run("neighbour", "call")
+		if n := s.count("work") - before; n > 100 || before == 200 {
+			t.Errorf("the calls have waited for %d and %d of 200 messages", before, n)
+		}
+		pass(3 * time.Second)
+		if n := s.count("work"); n != 200 {
+			t.Errorf("%d of 200 messages were applied", n)
+		}
+	})
+}
