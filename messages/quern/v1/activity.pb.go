@@ -69,14 +69,16 @@ type MaintenanceServiceActivityResponse struct {
 	Hot []*KeyActivity `protobuf:"bytes,4,rep,name=hot,proto3" json:"hot,omitempty"`
 	// The keys that calls wait for, the longest wait first.
 	Waits []*KeyWaits `protobuf:"bytes,5,rep,name=waits,proto3" json:"waits,omitempty"`
-	// The grains whose messages failed or were refused, the last one first.
+	// The grains whose messages failed or were refused, the last one first; at most 1,000.
 	Troubles []*MessageTrouble `protobuf:"bytes,6,rep,name=troubles,proto3" json:"troubles,omitempty"`
 	// The last hour of all nodes together, the oldest first.
 	Points []*ActivityPoint `protobuf:"bytes,7,rep,name=points,proto3" json:"points,omitempty"`
 	// As `hot`, of writes alone.
-	Written       []*KeyActivity `protobuf:"bytes,8,rep,name=written,proto3" json:"written,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Written []*KeyActivity `protobuf:"bytes,8,rep,name=written,proto3" json:"written,omitempty"`
+	// The number of grains whose messages failed or were refused, including those not in `troubles`.
+	TroubledGrains uint64 `protobuf:"varint,9,opt,name=troubled_grains,json=troubledGrains,proto3" json:"troubled_grains,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *MaintenanceServiceActivityResponse) Reset() {
@@ -163,6 +165,13 @@ func (x *MaintenanceServiceActivityResponse) GetWritten() []*KeyActivity {
 		return x.Written
 	}
 	return nil
+}
+
+func (x *MaintenanceServiceActivityResponse) GetTroubledGrains() uint64 {
+	if x != nil {
+		return x.TroubledGrains
+	}
+	return 0
 }
 
 // Finding is something that somebody should look at.
@@ -270,10 +279,17 @@ type NodeActivity struct {
 	// The host and port of its console; empty where it has none.
 	Http string `protobuf:"bytes,13,opt,name=http,proto3" json:"http,omitempty"`
 	// The shards that it owns, as in "0-21 64": the first 100 ranges.
-	Shards        string         `protobuf:"bytes,14,opt,name=shards,proto3" json:"shards,omitempty"`
-	Written       []*KeyActivity `protobuf:"bytes,15,rep,name=written,proto3" json:"written,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Shards  string         `protobuf:"bytes,14,opt,name=shards,proto3" json:"shards,omitempty"`
+	Written []*KeyActivity `protobuf:"bytes,15,rep,name=written,proto3" json:"written,omitempty"`
+	// The number of its grains with a stored message that failed or was refused.
+	TroubledGrains uint64 `protobuf:"varint,16,opt,name=troubled_grains,json=troubledGrains,proto3" json:"troubled_grains,omitempty"`
+	// Those of them with a refused message, and those with one that has failed three times or more.
+	RefusedGrains uint64 `protobuf:"varint,17,opt,name=refused_grains,json=refusedGrains,proto3" json:"refused_grains,omitempty"`
+	FailingGrains uint64 `protobuf:"varint,18,opt,name=failing_grains,json=failingGrains,proto3" json:"failing_grains,omitempty"`
+	// The number of shards whose stored messages are not in these counts yet.
+	UncountedShards uint32 `protobuf:"varint,19,opt,name=uncounted_shards,json=uncountedShards,proto3" json:"uncounted_shards,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *NodeActivity) Reset() {
@@ -409,6 +425,34 @@ func (x *NodeActivity) GetWritten() []*KeyActivity {
 		return x.Written
 	}
 	return nil
+}
+
+func (x *NodeActivity) GetTroubledGrains() uint64 {
+	if x != nil {
+		return x.TroubledGrains
+	}
+	return 0
+}
+
+func (x *NodeActivity) GetRefusedGrains() uint64 {
+	if x != nil {
+		return x.RefusedGrains
+	}
+	return 0
+}
+
+func (x *NodeActivity) GetFailingGrains() uint64 {
+	if x != nil {
+		return x.FailingGrains
+	}
+	return 0
+}
+
+func (x *NodeActivity) GetUncountedShards() uint32 {
+	if x != nil {
+		return x.UncountedShards
+	}
+	return 0
 }
 
 // KeyActivity is a key that was often called lately.
@@ -586,7 +630,7 @@ type MessageTrouble struct {
 	// It was refused, and waits for somebody to retry or drop it. Others are tried again.
 	Refused bool   `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
 	Why     string `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`
-	// Unix milliseconds.
+	// Unix milliseconds. After a restart or a move it is the time at which the message was due.
 	AtMs          int64 `protobuf:"varint,6,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -794,7 +838,7 @@ var File_quern_v1_activity_proto protoreflect.FileDescriptor
 const file_quern_v1_activity_proto_rawDesc = "" +
 	"\n" +
 	"\x17quern/v1/activity.proto\x12\bquern.v1\x1a\x16quern/v1/cluster.proto\x1a\x13quern/v1/lock.proto\"#\n" +
-	"!MaintenanceServiceActivityRequest\"\xac\x03\n" +
+	"!MaintenanceServiceActivityRequest\"\xd5\x03\n" +
 	"\"MaintenanceServiceActivityResponse\x12-\n" +
 	"\bfindings\x18\x01 \x03(\v2\x11.quern.v1.FindingR\bfindings\x12>\n" +
 	"\x06status\x18\x02 \x01(\v2&.quern.v1.ClusterServiceStatusResponseR\x06status\x12,\n" +
@@ -803,13 +847,14 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x05waits\x18\x05 \x03(\v2\x12.quern.v1.KeyWaitsR\x05waits\x124\n" +
 	"\btroubles\x18\x06 \x03(\v2\x18.quern.v1.MessageTroubleR\btroubles\x12/\n" +
 	"\x06points\x18\a \x03(\v2\x17.quern.v1.ActivityPointR\x06points\x12/\n" +
-	"\awritten\x18\b \x03(\v2\x15.quern.v1.KeyActivityR\awritten\"y\n" +
+	"\awritten\x18\b \x03(\v2\x15.quern.v1.KeyActivityR\awritten\x12'\n" +
+	"\x0ftroubled_grains\x18\t \x01(\x04R\x0etroubledGrains\"y\n" +
 	"\aFinding\x12\x14\n" +
 	"\x05alert\x18\x01 \x01(\tR\x05alert\x12\x16\n" +
 	"\x06urgent\x18\x02 \x01(\bR\x06urgent\x12\x14\n" +
 	"\x05nodes\x18\x03 \x03(\tR\x05nodes\x12\x12\n" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\x88\x04\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xaa\x05\n" +
 	"\fNodeActivity\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\n" +
@@ -828,7 +873,11 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x06points\x18\f \x03(\v2\x17.quern.v1.ActivityPointR\x06points\x12\x12\n" +
 	"\x04http\x18\r \x01(\tR\x04http\x12\x16\n" +
 	"\x06shards\x18\x0e \x01(\tR\x06shards\x12/\n" +
-	"\awritten\x18\x0f \x03(\v2\x15.quern.v1.KeyActivityR\awritten\"g\n" +
+	"\awritten\x18\x0f \x03(\v2\x15.quern.v1.KeyActivityR\awritten\x12'\n" +
+	"\x0ftroubled_grains\x18\x10 \x01(\x04R\x0etroubledGrains\x12%\n" +
+	"\x0erefused_grains\x18\x11 \x01(\x04R\rrefusedGrains\x12%\n" +
+	"\x0efailing_grains\x18\x12 \x01(\x04R\rfailingGrains\x12)\n" +
+	"\x10uncounted_shards\x18\x13 \x01(\rR\x0funcountedShards\"g\n" +
 	"\vKeyActivity\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1e\n" +
