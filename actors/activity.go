@@ -46,12 +46,11 @@ type activity struct {
 	stood  float64
 	ticked time.Duration
 
-	hot      topKeys // by operations
-	written  topKeys // by writes
-	waits    topKeys // by the time for which calls waited for a wake-up
-	now      period
-	history  history
-	troubles map[keyID]*quernv1.MessageTrouble // grains whose messages failed
+	hot     topKeys // by operations
+	written topKeys // by writes
+	waits   topKeys // by the time for which calls waited for a wake-up
+	now     period
+	history history
 }
 
 // period is what the samples of some seconds tell.
@@ -182,6 +181,7 @@ func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 		out.Grains += uint64(max(0, s.counts.resident.Load()))
 		out.Messages += uint64(max(0, s.counts.letters.Load()))
 	}
+	r.showTroubles(ctx, out)
 	waits := r.waitsNow(ctx)
 	a := &r.activity
 	a.mu.Lock()
@@ -203,7 +203,6 @@ func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 		one.Average = k.rate
 	}
 	out.Waits = longestWaits(slices.Collect(maps.Values(waits)))
-	out.Troubles = a.lastTroubles()
 	out.Points = slices.Clone(a.history.points)
 	lately := a.now.took
 	if n := len(a.history.points); n > 0 {

@@ -58,6 +58,7 @@ type pendingCommit struct {
 	activation uint64
 	batch      storage.Batch
 	arena      []byte // what the records' keys and values point into
+	troubles   []troubleChange
 	verdict    storage.Verdict
 	complete   func() // posted to the shard with the verdict
 }
@@ -172,7 +173,7 @@ func (s *shard) newCommit() *pendingCommit {
 	}
 	f.activation = s.activation
 	f.batch = storage.Batch{Shard: s.id, Epoch: s.epoch.Load(), Time: s.now(), Records: f.batch.Records[:0]}
-	f.arena = f.arena[:0]
+	f.arena, f.troubles = f.arena[:0], nil
 	return f
 }
 
@@ -273,6 +274,7 @@ func (s *shard) onVerdict(f *pendingCommit) {
 			g.committingGrains[i] = nil
 		}
 		g.committingGrains = g.committingGrains[:0]
+		s.troubles.committed(f.troubles)
 		s.outbox.committed()
 		if s.outbox.pause.committed() {
 			s.timers.again()

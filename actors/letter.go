@@ -69,6 +69,9 @@ func (l *letter) identity() kind.Identity {
 // kept reports whether the letter waits for somebody to look at it.
 func (l *letter) kept() bool { return l.GetNextAtMs() == 0 }
 
+// firstDue returns the time at which the letter could first be taken.
+func (l *letter) firstDue() int64 { return max(l.GetSentAtMs(), l.GetDueAtMs()) }
+
 // awaitsMethod reports whether the last attempt found no handler, as happens on a node that
 // runs the older program during a rolling upgrade. Such a letter has not failed: it waits.
 func (l *letter) awaitsMethod() bool {

@@ -267,9 +267,6 @@ func (s *shard) remove(g *grain, m *mail, l *letter) {
 	m.count(g, l, -1)
 	s.residents.weight--
 	l.gone = true
-	if l.troubled() {
-		s.rt.activity.calm(g, m)
-	}
 	if !l.stored { // no commit need know of it
 		s.gate.weight -= l.bytes
 		return

@@ -101,17 +101,20 @@ func (s *shard) encodeLoose(f *pendingCommit) error {
 
 // encodeMail adds the changed letters of a grain to the commit.
 func (s *shard) encodeMail(f *pendingCommit, g *grain, m *mail) error {
-	name := g.kind.kind.Name()
+	name, troubled := g.kind.kind.Name(), false
 	for _, letters := range [][]*letter{m.gone, m.letters} {
 		for _, l := range letters {
 			if !l.noted {
 				continue
 			}
-			l.noted = false
+			l.noted, troubled = false, troubled || l.troubled()
 			if err := f.addLetter(name, g.key, l); err != nil {
 				return err
 			}
 		}
+	}
+	if troubled {
+		s.noteTrouble(f, g, m)
 	}
 	clear(m.gone)
 	m.gone = m.gone[:0]
@@ -234,4 +237,17 @@ func mailPrefix(b []byte, kind, key string) []byte {
 
 func appendMailKey(b []byte, kind, key string, number uint64) []byte {
 	return binary.BigEndian.AppendUint64(mailPrefix(b, kind, key), number)
+}
+
+// parseMailKey returns the grain in whose mailbox a record is.
+func parseMailKey(b []byte) (id keyID, ok bool) {
+	b = b[1:]
+	for _, name := range []*string{&id.kind, &id.key} {
+		n, width := binary.Uvarint(b)
+		if width <= 0 || n > uint64(len(b)-width) { //nolint:gosec // not negative
+			return id, false
+		}
+		*name, b = string(b[width:][:n]), b[width:][n:]
+	}
+	return id, len(b) == 8
 }

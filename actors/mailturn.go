@@ -73,6 +73,10 @@ func (s *shard) callForMore(g *grain, m *mail, c *call) {
 // may wait. It returns false where the call goes on with such a handler.
 func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 	if !c.finished {
+		if l.GetFailures() > 0 {
+			l.Failure = cmp.Or(l.GetFailure(), "its handler did not return")
+			s.noteLetter(g, l) // this attempt may not return either
+		}
 		s.beginLetter(l, c)
 		if s.isRunaway(l) {
 			s.reportRunaway(g, l)
@@ -187,7 +191,7 @@ func isOverloaded(err error) bool {
 func (s *shard) letterDone(l *letter) {
 	s.counts.delivered.Add(1)
 	if h := s.rt.mailDelay; h != nil {
-		late := s.now() - max(l.GetSentAtMs(), l.GetDueAtMs())
+		late := s.now() - l.firstDue()
 		h.Update(float64(max(0, late)) / 1000) // the sender's clock may be ahead, and the histogram drops what is negative
 	}
 }
@@ -216,7 +220,6 @@ func (s *shard) sendBack(l *letter, why *failure.Error) {
 func (s *shard) refusalKept(g *grain, l *letter) {
 	s.counts.kept.Add(1)
 	why := refusalOf(l.GetRefusal())
-	s.rt.activity.trouble(g, why.Error(), true)
 	s.rt.log.Warn(fmt.Sprintf("%s's %s to %s was refused (%s) and waits for you; see quern grain show", //nolint:sloglint // says what to look for
 		g.key, l.GetMethod(), l.GetKey(), cmp.Or(string(why.Refusal()), why.Reason.String())),
 		slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", l.GetKind()+"/"+l.GetMethod()), slog.String("to", l.GetKey()), slog.Any("err", why))
@@ -226,7 +229,6 @@ func (s *shard) refusalKept(g *grain, l *letter) {
 // others pass.
 func (s *shard) letterFailed(g *grain, l *letter, err error) {
 	s.counts.failed.Add(1)
-	s.rt.activity.trouble(g, l.GetFailure(), false)
 	n := l.GetFailures()
 	if n != 1 && n != patience {
 		return

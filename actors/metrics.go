@@ -62,6 +62,8 @@ func (r *Runtime) register(set *metrics.Set) error {
 	sum("messages_refused_total", func(c *shardCounts) uint64 { return c.refused.Load() })
 	sum("messages_kept_total", func(c *shardCounts) uint64 { return c.kept.Load() })
 	sum("messages_outgoing", func(c *shardCounts) uint64 { return uint64(max(0, c.letters.Load())) })
+	set.NewGauge(metricPrefix+"refused_grains", func() float64 { refused, _ := r.troubledGrains(); return float64(refused) })
+	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.troubledGrains(); return float64(failing) })
 	set.NewGauge(metricPrefix+"paused", func() float64 { return float64(r.PausedShards()) })
 	r.mailDelay = histogram.Seconds(set, metricPrefix+"message_delay_seconds")
 	sum("drains_total", func(c *shardCounts) uint64 { return c.drains.Load() })

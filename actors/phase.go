@@ -84,6 +84,7 @@ func (s *shard) activate(epoch uint64, lastTime int64) {
 	s.sequence = max(s.sequence, s.firstNumber(epoch))
 	s.timers.next.Store(1) // look once at what is due
 	s.readOutbox()
+	s.beginSurvey()
 	s.rt.log.Debug("shard serves", slog.Any("shard", s.id), slog.Uint64("epoch", epoch))
 	s.finishClaim()
 	s.resume(&s.held)
@@ -166,6 +167,7 @@ func (s *shard) endActivation(err error) {
 	s.sessions = sessionTable{}
 	s.hold(&s.outbox.deliveries)
 	s.outbox, s.resting, s.moved = outbox{}, nil, nil
+	s.troubles.reset(nil)
 	s.parcelRetry.Store(0)
 	s.stateParts, s.nextEpoch = nil, 0
 	s.showResting()

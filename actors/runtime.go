@@ -189,6 +189,7 @@ type Runtime struct {
 	sweeper         sync.WaitGroup
 	ticks           atomic.Uint64 // of the sweeper
 	behind          chan *shard   // those with a backlog of timers; it has room for all
+	surveys         chan struct{} // signals that a survey is pending
 	workers         workers
 	watchNotifier   watchNotifier
 	ownershipEvents ownershipEvents
@@ -242,7 +243,7 @@ func New(cfg Config) (*Runtime, error) {
 		r.records = atOwners{r}
 	}
 	r.epochRaiser.rt = r
-	r.behind = make(chan *shard, shards)
+	r.behind, r.surveys = make(chan *shard, shards), make(chan struct{}, 1)
 	r.confirmer.witness = cfg.Witness
 	for id := range info.Shards {
 		r.shards = append(r.shards, newShard(r, id))
@@ -277,6 +278,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 		r.ownershipEvents.start(r.ownershipEvents.deliver)
 	}
 	r.sweeper.Go(func() { r.sweepAll(ctx) })
+	r.sweeper.Go(func() { r.surveyAll(ctx) })
 	for range max(1, runtime.GOMAXPROCS(0)/2) {
 		r.sweeper.Go(func() { r.catchUp(ctx) })
 	}

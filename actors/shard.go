@@ -67,6 +67,7 @@ type shard struct {
 	sessions    sessionTable
 	outbox      outbox
 	pace        mailPace
+	troubles    troubleTable
 	resting     []restingMail     // by time
 	moved       map[timerKey]bool // see moveMail
 	// restingNext is when the first of them is looked at, by the shard's clock; 0 is never.

@@ -2,57 +2,206 @@ package actors
 
 import (
 	"cmp"
+	"context"
 	"slices"
+	"strings"
+	"sync"
 	"time"
-
-	"google.golang.org/protobuf/proto"
 
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// mostTroubles is how many grains are remembered whose messages failed.
-const mostTroubles = 200
+// A shard knows which of its grains have a stored message that has failed or was refused. Each
+// activation learns that from the store (see survey.go), and each commit keeps it current.
 
-// trouble notes that a message of a grain has failed, or was refused and is kept.
-func (a *activity) trouble(g *grain, why string, refused bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.troubles == nil {
-		a.troubles = make(map[keyID]*quernv1.MessageTrouble)
-	}
-	id := keyID{g.kind.kind.Name(), g.key}
-	if a.troubles[id] == nil && len(a.troubles) >= mostTroubles {
-		first := id
-		for other, t := range a.troubles {
-			if first == id || t.GetAtMs() < a.troubles[first].GetAtMs() {
-				first = other
-			}
-		}
-		delete(a.troubles, first)
-	}
-	a.troubles[id] = &quernv1.MessageTrouble{Kind: id.kind, Key: id.key, Refused: refused, Why: why, AtMs: time.Now().UnixMilli()}
-}
+const (
+	// ListedTroubles is the largest number of such grains that an activity lists.
+	ListedTroubles = 1000
+	// keepsFailing is the number of failures from which a message needs attention.
+	keepsFailing = 3
+	// reasonBytes bounds the text that is kept for a grain.
+	reasonBytes = 300
+	// surveyPatience is how long Activity waits for shards whose survey is not finished.
+	surveyPatience = 500 * time.Millisecond
+)
 
-// calm forgets the trouble of a grain that has no such message any more.
-func (a *activity) calm(g *grain, m *mail) {
-	if slices.ContainsFunc(m.letters, (*letter).troubled) {
-		return
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	delete(a.troubles, keyID{g.kind.kind.Name(), g.key})
+// trouble sums up the failed and refused letters of one mailbox. The zero value means none.
+type trouble struct {
+	why              string
+	at               int64
+	refused, failing bool
 }
 
 // troubled reports whether a letter has failed, or waits for somebody to look at it.
 func (l *letter) troubled() bool { return l.GetFailure() != "" || l.kept() }
 
-// lastTroubles returns copies, the last first.
-func (a *activity) lastTroubles() (last []*quernv1.MessageTrouble) {
-	for _, t := range a.troubles {
-		last = append(last, proto.CloneOf(t))
+// add takes a letter into account. A refusal is shown rather than a failure.
+func (t *trouble) add(l *letter, at int64) {
+	switch {
+	case !l.troubled():
+		return
+	case l.kept() && !t.refused:
+		t.refused, t.why = true, shortReason(refusalOf(l.GetRefusal()).Error())
+	case t.why == "":
+		t.why = shortReason(l.GetFailure())
 	}
-	slices.SortFunc(last, func(x, y *quernv1.MessageTrouble) int {
-		return cmp.Or(cmp.Compare(y.GetAtMs(), x.GetAtMs()), cmp.Compare(x.GetKey(), y.GetKey()))
+	t.failing = t.failing || l.GetFailures() >= keepsFailing
+	t.at = max(t.at, at)
+}
+
+func shortReason(text string) string {
+	if len(text) > reasonBytes {
+		text = text[:reasonBytes] + "…"
+	}
+	return strings.ToValidUTF8(text, "")
+}
+
+// troubleChange is the trouble that a grain has once a commit is durable.
+type troubleChange struct {
+	id keyID
+	trouble
+}
+
+// noteTrouble records the trouble of a mailbox in the commit that stores it.
+func (s *shard) noteTrouble(f *pendingCommit, g *grain, m *mail) {
+	change := troubleChange{id: keyID{g.kind.kind.Name(), g.key}}
+	for _, l := range m.letters {
+		change.add(l, s.now())
+	}
+	f.troubles = append(f.troubles, change)
+}
+
+// troubleTable has the troubles of a shard's present activation. It has one entry for each
+// such grain. Its methods may be called concurrently.
+type troubleTable struct {
+	mu               sync.Mutex
+	grains           map[keyID]trouble
+	refused, failing int
+	survey           *survey // nil if none is pending
+}
+
+// reset empties the table, and makes next its pending survey, which may be nil.
+func (t *troubleTable) reset(next *survey) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.survey != nil {
+		close(t.survey.done)
+	}
+	t.grains, t.refused, t.failing, t.survey = nil, 0, 0, next
+}
+
+// committed applies the changes of a durable commit.
+func (t *troubleTable) committed(changes []troubleChange) {
+	if len(changes) == 0 {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, c := range changes {
+		t.set(c.id, c.trouble)
+		if t.survey != nil {
+			t.survey.outdated[c.id] = true
+		}
+	}
+}
+
+// surveyed adds what a survey has found, except for grains that a commit has changed meanwhile.
+func (t *troubleTable) surveyed(v *survey, found map[keyID]trouble) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.survey != v {
+		return
+	}
+	for id, one := range found {
+		if !v.outdated[id] {
+			t.set(id, one)
+		}
+	}
+	close(v.done)
+	t.survey = nil
+}
+
+// set replaces the trouble of a grain. t.mu is held.
+func (t *troubleTable) set(id keyID, to trouble) {
+	t.count(t.grains[id], -1)
+	t.count(to, 1)
+	switch {
+	case to == trouble{}:
+		delete(t.grains, id)
+	case t.grains == nil:
+		t.grains = map[keyID]trouble{id: to}
+	default:
+		t.grains[id] = to
+	}
+}
+
+func (t *troubleTable) count(one trouble, n int) {
+	if one.refused {
+		t.refused += n
+	}
+	if one.failing {
+		t.failing += n
+	}
+}
+
+func (t *troubleTable) pending() *survey {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.survey
+}
+
+// troubledGrains returns the numbers of grains with a refused message, and with one that keeps failing.
+func (r *Runtime) troubledGrains() (refused, failing int) {
+	for _, s := range r.shards {
+		t := &s.troubles
+		t.mu.Lock()
+		refused, failing = refused+t.refused, failing+t.failing
+		t.mu.Unlock()
+	}
+	return refused, failing
+}
+
+// showTroubles counts the troubled grains of all shards, and lists the latest of them.
+func (r *Runtime) showTroubles(ctx context.Context, out *quernv1.NodeActivity) {
+	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
+	defer cancel()
+	var latest latestTroubles
+	for _, s := range r.shards {
+		t := &s.troubles
+		if v := t.pending(); v != nil {
+			select {
+			case <-v.done:
+			case <-ctx.Done():
+				out.UncountedShards++
+			}
+		}
+		t.mu.Lock()
+		out.TroubledGrains += uint64(len(t.grains))
+		for id, one := range t.grains {
+			latest.add(troubleChange{id, one})
+		}
+		t.mu.Unlock()
+	}
+	refused, failing := r.troubledGrains()
+	out.RefusedGrains, out.FailingGrains = uint64(refused), uint64(failing) //nolint:gosec // not negative
+	latest.cut()
+	for _, one := range latest {
+		out.Troubles = append(out.Troubles, &quernv1.MessageTrouble{Kind: one.id.kind, Key: one.id.key, Refused: one.refused, Why: one.why, AtMs: one.at})
+	}
+}
+
+// latestTroubles selects the latest ListedTroubles of any number, in bounded memory.
+type latestTroubles []troubleChange
+
+func (l *latestTroubles) add(one troubleChange) {
+	if *l = append(*l, one); len(*l) >= 4*ListedTroubles {
+		l.cut()
+	}
+}
+
+func (l *latestTroubles) cut() {
+	slices.SortFunc(*l, func(x, y troubleChange) int {
+		return cmp.Or(cmp.Compare(y.at, x.at), cmp.Compare(x.id.key, y.id.key), cmp.Compare(x.id.kind, y.id.kind))
 	})
-	return last
+	*l = (*l)[:min(len(*l), ListedTroubles)]
 }

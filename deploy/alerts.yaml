@@ -107,12 +107,12 @@ groups:
           description: They are read again when they are called. Raise --resident-limit, or give the node more memory.
 
       - alert: QuernMessagesKept
-        expr: increase(quern_shard_messages_kept_total[1h]) > 0
+        expr: quern_shard_refused_grains + quern_shard_failing_grains > 0
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} keeps messages that were refused"
+          summary: "{{ $labels.instance }} has messages that were refused or keep failing"
           description: >-
-            The log names the grain, and "quern grain show KIND KEY" the reason. Then "quern grain retry" or "quern grain
+            "quern top" names the grains, and "quern grain show KIND KEY" the reason. Then "quern grain retry" or "quern grain
             drop".
 
       - alert: QuernGrainsPaused

@@ -53,6 +53,8 @@ var Metrics = []struct{ Name, Labels, Tells string }{
 	{"quern_shard_message_failures_total", "", "times that its handler failed; it is tried again"},
 	{"quern_shard_messages_refused_total", "", "messages that came back to their senders"},
 	{"quern_shard_messages_kept_total", "", "those for which the kind has no `OnRefusal`: they wait for `quern grain retry` or `drop`"},
+	{"quern_shard_refused_grains", "", "grains that have such a message now"},
+	{"quern_shard_failing_grains", "", "grains with a message that has failed three times or more"},
 	{"quern_shard_messages_outgoing", "", "messages on their way to other shards"},
 	{"quern_shard_paused", "", "the node's shards whose messages wait for `quern grain resume`"},
 	{"quern_shard_restarts_total", "", "shards restarted after a defect"},

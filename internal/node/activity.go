@@ -63,6 +63,7 @@ func (n *Node) Activity(ctx context.Context, _ *quernv1.MaintenanceServiceActivi
 		a.take(node)
 	}
 	a.answer.Points = a.hour(time.Now())
+	sumTroubles(a.answer)
 	sortLists(a.answer)
 	n.showLocks(ctx, a.answer.GetWaits())
 	a.until = time.Now().Add(activityKept + time.Duration(len(nodes))*activityKeptNode)
@@ -102,11 +103,9 @@ func sortLists(out *quernv1.MaintenanceServiceActivityResponse) {
 	slices.SortStableFunc(out.GetWaits(), func(x, y *quernv1.KeyWaits) int {
 		return cmp.Or(cmp.Compare(y.GetLongest(), x.GetLongest()), cmp.Compare(y.GetAverage(), x.GetAverage()))
 	})
-	slices.SortStableFunc(out.GetTroubles(), func(x, y *quernv1.MessageTrouble) int { return cmp.Compare(y.GetAtMs(), x.GetAtMs()) })
 	out.Findings = out.GetFindings()[:min(len(out.GetFindings()), listedKeys)]
 	out.Hot, out.Written = busiest(out.GetHot()), busiest(out.GetWritten())
 	out.Waits = out.GetWaits()[:min(len(out.GetWaits()), listedKeys)]
-	out.Troubles = out.GetTroubles()[:min(len(out.GetTroubles()), listedKeys)]
 }
 
 // busiest sorts keys, and keeps the first ones of each kind.
@@ -237,14 +236,11 @@ func (a *activity) take(node *quernv1.NodeActivity) {
 	for _, k := range node.GetWaits() {
 		k.Node = name
 	}
-	for _, t := range node.GetTroubles() {
-		t.Node = name
-	}
 	for _, f := range node.GetFindings() {
 		f.Nodes = []string{name}
 	}
 	out.Hot, out.Waits = append(out.GetHot(), node.GetHot()...), append(out.GetWaits(), node.GetWaits()...)
-	out.Troubles, out.Findings = append(out.GetTroubles(), node.GetTroubles()...), append(out.GetFindings(), node.GetFindings()...)
+	out.Findings = append(out.GetFindings(), node.GetFindings()...)
 	out.Written = append(out.GetWritten(), node.GetWritten()...)
 	if a.points == nil {
 		a.points, a.told = make(map[int64]*quernv1.ActivityPoint), make(map[string]int64)
@@ -253,7 +249,7 @@ func (a *activity) take(node *quernv1.NodeActivity) {
 		a.told[name] = p.GetAtMs()
 		addPoint(a.points, p)
 	}
-	node.Hot, node.Written, node.Waits, node.Troubles, node.Findings, node.Points = nil, nil, nil, nil, nil, nil
+	node.Hot, node.Written, node.Waits, node.Findings, node.Points = nil, nil, nil, nil, nil
 }
 
 // addPoint adds what happened on a node to the sum of all.

@@ -147,12 +147,7 @@ func findingsOf(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 		add(true, "QuernDefect", "The log has the stack. Mend that kind of grain, or report it where the kind is Quern's.",
 			"a handler panicked, the last time at %s; its call failed and changed nothing", time.UnixMilli(last).UTC().Format("15:04 UTC"))
 	}
-	refused := slices.DeleteFunc(slices.Clone(now.GetTroubles()), func(t *quernv1.MessageTrouble) bool { return !t.GetRefused() })
-	if len(refused) > 0 {
-		add(false, "QuernMessagesKept", `Look at the grain's messages, then "quern grain retry" or "quern grain drop".`,
-			"messages of %d grains were refused and wait for you", len(refused))
-	}
-	return found
+	return append(found, troubleFindings(now)...)
 }
 
 func addCounts(sum, more []uint64) []uint64 {

@@ -4,7 +4,7 @@ import { clock, count, keyLink, lasted, name, plural, seconds, took } from "./fo
 
 const total = (nodes, field) => nodes.reduce((sum, node) => sum + Number(node[field]), 0);
 
-export function overview({ findings, status, nodes, hot, written, waits, troubles, points }, show) {
+export function overview({ findings, status, nodes, hot, written, waits, troubles, troubledGrains, points }, show) {
   return [
     h("section", { class: findings.length ? (findings[0].urgent ? "bad" : "warn") : "good" },
       h("div", { role: "status" }, h("h1", {}, headline(findings))),
@@ -15,7 +15,7 @@ export function overview({ findings, status, nodes, hot, written, waits, trouble
       chart("time", "Time to an answer, last hour")),
     hotKeys(chosen.writes ? written : hot, [...new Set([...hot, ...written].map(({ kind }) => kind))], nodes, show),
     waitedFor(waits),
-    messages(troubles, nodes),
+    messages(troubles, Number(troubledGrains), nodes),
   ];
 }
 
@@ -81,11 +81,13 @@ function waitedFor(waits) {
       })));
 }
 
-function messages(troubles, nodes) {
+function messages(troubles, troubled, nodes) {
+  const listed = troubles.slice(0, 10);
   const sent = total(nodes, "messages");
   const way = sent ? `${plural(sent, "message")} between grains ${sent === 1 ? "is" : "are"} on the way.` : "No messages between grains wait to leave.";
   return h("section", {}, h("h2", {}, "Messages"), h("p", {}, way),
     troubles.length > 0 && table("troubles", "Grains whose messages failed or were refused.", ["Grain", "Kind", "What happens", "Why", "Last"],
-      steady("troubles", troubles.slice(0, 10), ({ kind, key }) => `${kind}/${key}`).map(({ kind, key, refused, why, atMs }) =>
-        [keyLink(kind, key), name(kind), refused ? "waits for you" : "is tried again", name(why), clock(atMs)])));
+      steady("troubles", listed, ({ kind, key }) => `${kind}/${key}`).map(({ kind, key, refused, why, atMs }) =>
+        [keyLink(kind, key), name(kind), refused ? "waits for you" : "is tried again", name(why), clock(atMs)])),
+    troubled > listed.length && h("p", {}, `These are the latest ${listed.length} of ${plural(troubled, "grain")}. "quern top --lines 1000" lists more.`));
 }

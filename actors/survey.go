@@ -1,0 +1,112 @@
+package actors
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+)
+
+// When a shard is activated, a survey reads all its mailboxes once, to find the messages that
+// have failed or were refused. An index of those would spare the reading, but earlier releases
+// would not keep it current. One goroutine surveys all shards, a page at a time, so calls do not
+// wait for it.
+
+const (
+	surveyPage  = 1000 // records
+	surveyRetry = time.Second
+)
+
+// survey is the reading of the mailboxes for one activation of a shard.
+type survey struct {
+	done chan struct{} // closed when it is finished or obsolete
+	// outdated has the grains whose troubles a commit has changed since the activation. The
+	// mutex of the shard's troubleTable guards it.
+	outdated map[keyID]bool
+}
+
+// beginSurvey asks for a survey of the shard. A node without kinds of a program needs none.
+func (s *shard) beginSurvey() {
+	if !slices.Contains(s.rt.userCode, true) {
+		return
+	}
+	s.troubles.reset(&survey{done: make(chan struct{}), outdated: make(map[keyID]bool)})
+	select {
+	case s.rt.surveys <- struct{}{}:
+	default:
+	}
+}
+
+// surveyAll runs the pending surveys until ctx ends.
+func (r *Runtime) surveyAll(ctx context.Context) {
+	for {
+		select {
+		case <-r.surveys:
+		case <-ctx.Done():
+			return
+		}
+		for !r.surveyPending(ctx) {
+			if !pause(ctx, surveyRetry) {
+				return
+			}
+		}
+	}
+}
+
+// surveyPending reports whether all pending surveys have succeeded.
+func (r *Runtime) surveyPending(ctx context.Context) (finished bool) {
+	finished = true
+	for _, s := range r.shards {
+		v := s.troubles.pending()
+		if v == nil {
+			continue
+		}
+		if err := s.survey(ctx, v); err != nil {
+			r.log.DebugContext(ctx, "messages not counted; trying again", slog.Any("shard", s.id), slog.Any("err", err))
+			finished = false
+		}
+	}
+	return finished
+}
+
+// survey reads the shard's mailboxes. It does not run in a turn.
+func (s *shard) survey(ctx context.Context, v *survey) (err error) {
+	found := make(map[keyID]trouble)
+	visit := func(id keyID, l *letter) {
+		if l.troubled() {
+			one := found[id]
+			one.add(l, l.firstDue())
+			found[id] = one
+		}
+	}
+	for from := []byte{tableMail}; from != nil && s.troubles.pending() == v; {
+		if from, err = s.rt.surveyPage(ctx, s.id, from, visit); err != nil {
+			return err
+		}
+	}
+	s.troubles.surveyed(v, found)
+	return nil
+}
+
+// surveyPage visits the letters from a key on, and returns the first key of the next page, or
+// nil. It skips broken records, which are reported when their grain is loaded.
+func (r *Runtime) surveyPage(ctx context.Context, shard uint32, from []byte, visit func(keyID, *letter)) (next []byte, err error) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	records, size := 0, 0
+	err = r.store.Scan(ctx, shard, from, []byte{tableMail + 1}, func(key, value []byte) bool {
+		if records++; records > surveyPage || size > commitBytes {
+			next = bytes.Clone(key)
+			return false
+		}
+		size += len(value)
+		if l, err := readLetter(0, value); err == nil {
+			if id, ok := parseMailKey(key); ok {
+				visit(id, l)
+			}
+		}
+		return true
+	})
+	return next, err //nolint:wrapcheck // only logged
+}

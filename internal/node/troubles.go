@@ -1,0 +1,65 @@
+package node
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/quern-io/quern/actors"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// alertMessages is the alert for messages that were refused or keep failing.
+const alertMessages = "QuernMessagesKept"
+
+// troubleFindings reports the grains of some nodes whose messages were refused or keep failing.
+func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) {
+	add := func(count func(*quernv1.NodeActivity) uint64, what, remedy string) {
+		f, sum := &quernv1.Finding{Alert: alertMessages, Remedy: remedy}, uint64(0)
+		for _, node := range nodes {
+			if n := count(node); n > 0 {
+				sum += n
+				f.Nodes = append(f.Nodes, node.GetNode())
+			}
+		}
+		if sum > 0 {
+			f.What = fmt.Sprintf(what, sum)
+			found = append(found, f)
+		}
+	}
+	add(refusedGrains, "messages of %d grains were refused and wait for you",
+		`Look at the grain's messages, then "quern grain retry" or "quern grain drop".`)
+	add((*quernv1.NodeActivity).GetFailingGrains, "messages of %d grains keep failing",
+		`"quern grain show" has the error. Fix the handler, or use "quern grain drop".`)
+	add(func(node *quernv1.NodeActivity) uint64 { return uint64(node.GetUncountedShards()) },
+		"the messages of %d shards are not counted yet", "They are being read from the store. Look again in a moment.")
+	return found
+}
+
+// refusedGrains counts the grains of a node that have a refused message. A node of an earlier
+// release only lists them.
+func refusedGrains(node *quernv1.NodeActivity) uint64 {
+	listed := uint64(0)
+	for _, t := range node.GetTroubles() {
+		if t.GetRefused() {
+			listed++
+		}
+	}
+	return max(listed, node.GetRefusedGrains())
+}
+
+// sumTroubles moves the troubles of all nodes to the answer. It replaces the findings that each
+// node has about them, which a node of an earlier release needs, by those of the whole cluster.
+func sumTroubles(out *quernv1.MaintenanceServiceActivityResponse) {
+	out.Findings = slices.DeleteFunc(out.GetFindings(), func(f *quernv1.Finding) bool { return f.GetAlert() == alertMessages })
+	out.Findings = append(out.GetFindings(), troubleFindings(out.GetNodes()...)...)
+	for _, node := range out.GetNodes() {
+		for _, t := range node.GetTroubles() {
+			t.Node = node.GetNode()
+		}
+		out.TroubledGrains += max(node.GetTroubledGrains(), uint64(len(node.GetTroubles())))
+		out.Troubles, node.Troubles = append(out.GetTroubles(), node.GetTroubles()...), nil
+	}
+	slices.SortStableFunc(out.GetTroubles(), func(x, y *quernv1.MessageTrouble) int { return cmp.Compare(y.GetAtMs(), x.GetAtMs()) })
+	out.Troubles = out.GetTroubles()[:min(len(out.GetTroubles()), actors.ListedTroubles)]
+}

@@ -1,0 +1,29 @@
+package node
+
+import (
+	"slices"
+	"testing"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// TestTroublesAreSummed checks that the cluster has one count, also if nodes have equal counts
+// or run an earlier release.
+func TestTroublesAreSummed(t *testing.T) {
+	t.Parallel()
+	out := &quernv1.MaintenanceServiceActivityResponse{Nodes: []*quernv1.NodeActivity{
+		{Node: "n1", TroubledGrains: 150, RefusedGrains: 150},
+		{Node: "n2", TroubledGrains: 150, RefusedGrains: 150},
+		{Node: "old", Troubles: []*quernv1.MessageTrouble{{Key: "a", Refused: true}, {Key: "b"}}},
+		{Node: "well"},
+	}}
+	for _, node := range out.GetNodes() {
+		out.Findings = append(out.Findings, findingsOf(node)...)
+	}
+	sumTroubles(out)
+	f := out.GetFindings()
+	if len(f) != 1 || f[0].GetWhat() != "messages of 301 grains were refused and wait for you" ||
+		!slices.Equal(f[0].GetNodes(), []string{"n1", "n2", "old"}) || out.GetTroubledGrains() != 302 {
+		t.Errorf("%d grains are in trouble, and the findings are %v", out.GetTroubledGrains(), f)
+	}
+}
