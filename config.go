@@ -102,6 +102,10 @@ type Config struct {
 	BackupDir string
 	// Kinds are the program's own kinds of grains; see package grains.
 	Kinds []*grains.Kind
+	// Paused starts the node without delivering messages or reminders, for example because a
+	// handler ends the process. Each shard that the node takes is paused as by
+	// [Node.PauseGrains], also for later owners, until [Node.ResumeGrains].
+	Paused bool
 	// Logger gets changes of state and defects; by default nothing is logged.
 	Logger *slog.Logger
 	// Metrics is the set in which the node registers its metrics; by default one

@@ -28,6 +28,7 @@ type letter struct {
 	// is set once a runaway has rested at this letter. See mailpace.go.
 	chain  uint32
 	rested bool
+	logged bool // as overdue; see suspects.go
 	// durable: it may leave the outbox. sender is what it counts for until it has.
 	durable bool
 	lane    *lane

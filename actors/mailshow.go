@@ -2,6 +2,7 @@ package actors
 
 import (
 	"encoding/json"
+	"slices"
 	"strconv"
 	"time"
 
@@ -44,7 +45,40 @@ func (s *shard) aboutMail(g *grain, c *call) (changed bool, err error) {
 		s.markDirty(g) // so that the answer waits
 		return true, nil
 	}
+	if l := s.outbox.find(g, id); l != nil && command.GetMethod() == handles.GrainDrop {
+		reply.Reply = []byte("{}")
+		err := s.dropPosted(g, l)
+		return err == nil, err
+	}
 	return false, failure.New(failure.InvalidField, "no message %q waits at %s/%s; quern grain show lists them", id, g.kind.kind.Name(), g.key)
+}
+
+// find returns the letter with this id that a grain has sent to another shard, or nil.
+func (o *outbox) find(g *grain, id string) *letter {
+	for _, lane := range o.lanes {
+		for _, l := range lane.letters {
+			if l.GetRefusal() == nil && l.sentBy(g) && l.id() == id {
+				return l
+			}
+		}
+	}
+	return nil
+}
+
+// dropPosted has the next commit delete a letter from the outbox. The pause keeps the letter out
+// of parcels until then, since a resume takes effect with that commit at the earliest.
+func (s *shard) dropPosted(g *grain, l *letter) error {
+	o := &s.outbox
+	switch {
+	case o.pause.since == 0:
+		return failure.New(failure.ConditionFailed, "message %s is on its way to another shard; it can be dropped after quern grain pause", l.id())
+	case l.lane.underWay || !l.stored || o.pause.stored == 0:
+		return failure.New(failure.Overloaded, "message %s is being sent; try again", l.id()).After(time.Second)
+	case !slices.Contains(o.dropped, l) && !slices.Contains(o.droppedThen, l):
+		o.dropped = append(o.dropped, l)
+	}
+	s.markDirty(g) // so that the answer waits
+	return nil
 }
 
 // retryLetter has a letter taken now, or sent again where it was refused.

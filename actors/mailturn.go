@@ -77,6 +77,7 @@ func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 			l.Failure = cmp.Or(l.GetFailure(), "its handler did not return")
 			s.noteLetter(g, l) // this attempt may not return either
 		}
+		s.logSuspect(g, l)
 		s.beginLetter(l, c)
 		if s.isRunaway(l) {
 			s.reportRunaway(g, l)

@@ -48,7 +48,10 @@ type outbox struct {
 	posted        []*letter // since the last commit started
 	committing    []*letter // in the one under way
 	settled       [][]byte  // keys of letters that have arrived, for the next commit
-	orphans       int       // letters that were read before their senders' mailboxes
+	// dropped are letters that the next commit deletes for an operator, droppedThen those of the
+	// commit under way. They stay in their lanes until that is durable.
+	dropped, droppedThen []*letter
+	orphans              int // letters that were read before their senders' mailboxes
 
 	taken      map[uint32]*taken
 	takenNow   []*taken // since the last commit started
@@ -171,6 +174,10 @@ func (o *outbox) encode(f *pendingCommit) error {
 		o.committing = append(o.committing, l)
 	}
 	o.posted = o.posted[:0]
+	for _, l := range o.dropped {
+		f.batch.Records = append(f.batch.Records, storage.Record{Key: appendOutboxKey(nil, l.lane.to, l.number), Delete: true})
+	}
+	o.droppedThen, o.dropped = o.dropped, nil
 	for _, t := range o.takenNow {
 		start := len(f.arena)
 		f.arena = binary.BigEndian.AppendUint32(append(f.arena, tableTaken), t.from)
@@ -194,6 +201,11 @@ func (o *outbox) committed() {
 		}
 	}
 	o.committing = o.committing[:0]
+	for _, l := range o.droppedThen {
+		o.left(l)
+		l.lane.letters = slices.DeleteFunc(l.lane.letters, func(other *letter) bool { return other == l })
+	}
+	o.droppedThen = nil
 	for i, t := range o.takenThen {
 		o.takenThen[i] = nil
 		t.stored = t.committed
@@ -220,6 +232,7 @@ func (o *outbox) rollback() {
 	clear(o.posted)
 	clear(o.committing)
 	o.posted, o.committing, o.takenNow, o.takenThen = o.posted[:0], o.committing[:0], o.takenNow[:0], o.takenThen[:0]
+	o.dropped, o.droppedThen = nil, nil
 	o.pause.rollback()
 }
 

@@ -74,6 +74,7 @@ func (s *shard) outboxRead(activation uint64, found storedOutbox, err error) {
 		return
 	}
 	o.read, o.taken, o.pause = true, found.taken, grainPause{since: found.paused, stored: found.paused}
+	s.imposePause()
 	if o.passedOver {
 		s.timers.again()
 	}

@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -18,6 +19,9 @@ type grainPause struct {
 	// store has of it.
 	since, committing, stored int64
 	flags                     grainFlags // dirty and committing, as of a grain
+	// imposed is since if Config.Paused has caused the pause, until that is stored. Such a pause
+	// holds even if its commit is refused, and goes with the next commit then.
+	imposed int64
 }
 
 // PauseGrains holds back the messages and reminders of the grains of this node's shards,
@@ -29,6 +33,7 @@ func (r *Runtime) PauseGrains(ctx context.Context) (shards []uint32, err error) 
 
 // ResumeGrains ends what PauseGrains has begun.
 func (r *Runtime) ResumeGrains(ctx context.Context) (shards []uint32, err error) {
+	r.startsPaused.Store(false)
 	return r.setPause(ctx, false)
 }
 
@@ -68,14 +73,23 @@ func (s *shard) pauseTurn(c *call) {
 	}
 	p := &o.pause
 	c.epoch, c.wrote = s.epoch.Load(), true
-	if c.pauses != (p.since != 0) {
-		p.since = 0
+	if c.pauses != (p.since != 0) || p.imposed != 0 {
 		if c.pauses {
 			p.since = s.now()
+		} else {
+			p.since, p.imposed = 0, 0
+			s.timers.again() // a pause that was never stored ends here
 		}
 		p.flags |= dirty
 	}
 	s.answer(nil, p.flags, c, nil)
+}
+
+// imposePause pauses the grains of a shard that was just activated, if Config.Paused asks for it.
+func (s *shard) imposePause() {
+	if p := &s.outbox.pause; p.since == 0 && s.rt.startsPaused.Load() {
+		p.since, p.imposed, p.flags = s.now(), s.now(), dirty
+	}
 }
 
 // waits reports whether no message may leave.
@@ -101,7 +115,7 @@ func (s *shard) showPause() {
 }
 
 func (p *grainPause) encode(f *pendingCommit) {
-	if p.flags&dirty == 0 {
+	if p.flags&dirty == 0 && p.imposed == 0 {
 		return
 	}
 	start := len(f.arena)
@@ -120,9 +134,9 @@ func (p *grainPause) committed() (resumed bool) {
 		return false
 	}
 	resumed = p.stored != 0 && p.committing == 0
-	p.stored = p.committing
+	p.stored, p.imposed = p.committing, 0
 	p.flags &^= committing
 	return resumed
 }
 
-func (p *grainPause) rollback() { p.since, p.flags = p.stored, 0 }
+func (p *grainPause) rollback() { p.since, p.flags = cmp.Or(p.stored, p.imposed), 0 }

@@ -81,6 +81,7 @@ func (s *shard) activate(epoch uint64, lastTime int64) {
 	s.owned.Store(true)
 	s.ready.Store(true)
 	s.clock.start(lastTime)
+	s.activated = s.clock.seen()
 	s.sequence = max(s.sequence, s.firstNumber(epoch))
 	s.timers.next.Store(1) // look once at what is due
 	s.readOutbox()

@@ -70,6 +70,9 @@ type Config struct {
 	WatchersPerKey, WatchersPerShard int
 	// Mail has limits for messages between grains.
 	Mail MailLimits
+	// Paused pauses the grains of each shard that this runtime activates, before any message is
+	// delivered, until [Runtime.ResumeGrains] is called.
+	Paused bool
 	// Leased makes the shards serve by leases: see Serve. Activate is not for
 	// such a runtime.
 	Leased bool
@@ -195,6 +198,8 @@ type Runtime struct {
 	ownershipEvents ownershipEvents
 	courier         courier
 	letters         letterPool
+	suspects        suspects
+	startsPaused    atomic.Bool                  // Config.Paused, until the grains are resumed
 	mailDelay       *metrics.PrometheusHistogram // nil without metrics
 
 	life     sync.Mutex // guards Start and Stop
@@ -243,6 +248,7 @@ func New(cfg Config) (*Runtime, error) {
 		r.records = atOwners{r}
 	}
 	r.epochRaiser.rt = r
+	r.startsPaused.Store(cfg.Paused)
 	r.behind, r.surveys = make(chan *shard, shards), make(chan struct{}, 1)
 	r.confirmer.witness = cfg.Witness
 	for id := range info.Shards {

@@ -46,6 +46,7 @@ type shard struct {
 	// activation numbers the shard's lives in memory. Results of asynchronous work
 	// carry it, and are dropped if it is not the present one.
 	activation uint64
+	activated  int64 // when the present one began, by the shard's clock
 	// granted is the last lease term that the lease owner gave, term that of the
 	// present activation; nil where the runtime is not leased.
 	granted  atomic.Pointer[leaseTerm]

@@ -72,8 +72,11 @@ func (r *Runtime) surveyPending(ctx context.Context) (finished bool) {
 
 // survey reads the shard's mailboxes. It does not run in a turn.
 func (s *shard) survey(ctx context.Context, v *survey) (err error) {
-	found := make(map[keyID]trouble)
+	found, paused, now := make(map[keyID]trouble), s.rt.startsPaused.Load(), s.clock.seen()
 	visit := func(id keyID, l *letter) {
+		if paused && !l.kept() && l.firstDue() <= now {
+			s.rt.logOverdue(ctx, "an overdue message waits for quern grain resume", id, l)
+		}
 		if l.troubled() {
 			one := found[id]
 			one.add(l, l.firstDue())

@@ -54,6 +54,7 @@ type Command struct {
 	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards of a new store, a power of two (default what the store has; for a new one 256, or 64 on the embedded store)."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains kept in memory (default: one per 2 KiB of memory)."`
 	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" help:"Folder for the backups that quern backup asks for (default: none, and no backups while the node runs)."`
+	Paused        bool          `env:"QUERN_PAUSED" help:"Deliver no messages or reminders of the shards that this node takes, until quern grain resume."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long a stop may take to answer calls that have begun."`
 	LogFormat     string        `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Format of the log: text or json."`
 	LogLevel      slog.Level    `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" help:"Least level that is logged: debug, info, warn or error."`
@@ -216,6 +217,7 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		DataDir: k.folder(), Store: k.store(), Reads: k.Reads, Listen: k.Listen, HTTP: k.HTTP, Advertise: k.Advertise,
 		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Access: k.Access, Secure: k.Secure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
+		Paused: k.Paused,
 	}
 	if k.Shards != nil {
 		cfg.Shards = *k.Shards

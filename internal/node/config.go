@@ -50,6 +50,7 @@ type Config struct {
 	MinFreeBytes            int64
 	BackupDir               string
 	Kinds                   []*grains.Kind
+	Paused                  bool
 	Logger                  *slog.Logger
 	Metrics                 *metrics.Set
 }

@@ -147,7 +147,7 @@ func (n *Node) start(ctx context.Context) error {
 	cfg := actors.Config{
 		Store: n.store, Node: n.cfg.Node, Invoker: n,
 		Kinds:         append([]actors.Kind{counter.Kind{}, lock.Kind{}, mapentry.Kind{}, transaction.Kind{}, many.Kind{}}, n.kinds...),
-		ResidentLimit: n.cfg.ResidentLimit, Now: n.env.Now, Mail: n.env.Mail, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		ResidentLimit: n.cfg.ResidentLimit, Now: n.env.Now, Mail: n.env.Mail, Paused: n.cfg.Paused, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	}
 	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
 		cfg.Witness, _ = n.store.(storage.Witness)

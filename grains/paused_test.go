@@ -1,0 +1,123 @@
+package grains_test
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/keyspace"
+	"github.com/quern-io/quern/storage/memory"
+)
+
+// TestStartPaused checks that a paused start delivers nothing, even if the store refuses to record
+// the pause, that it names the overdue messages, and that the pause lasts until a resume.
+func TestStartPaused(t *testing.T) {
+	t.Parallel()
+	for name, refuses := range map[string]bool{"the store works": false, "the store refuses at first": true} {
+		inBubble(t, name, func(t *testing.T) {
+			s := &script{steps: steps{"set": sends("ring", grains.After(time.Second))}}
+			store := &flakyStore{gatedStore: gatedStore{newStore()}}
+			r := newRig(t, store, s.kind())
+			r.run("k", "set")
+			r.stop()
+			pass(time.Minute)
+
+			var log mailLog
+			store.refuses.Store(refuses)
+			r = newRigWith(t, actors.Config{Store: store, Paused: true, Logger: log.logger()}, s.kind())
+			pass(time.Second)
+			store.refuses.Store(false)
+			r.run("k", "call")
+			pass(time.Second)
+			r.stop()
+			if !strings.Contains(log.String(), "key=k method=Step") {
+				t.Errorf("the log does not name the overdue message:\n%s", &log)
+			}
+			r = newRig(t, store, s.kind())
+			pass(time.Second)
+			if s.count("ring") != 0 {
+				t.Fatal("the reminder has run")
+			}
+			r.stop()
+
+			r = newRigWith(t, actors.Config{Store: store, Paused: true}, s.kind())
+			r.resume()
+			r.rt.LosePower() // the next activation is not paused
+			pass(time.Second)
+			if s.count("ring") != 1 {
+				t.Error("the reminder has not run after the resume")
+			}
+		})
+	}
+}
+
+// TestOverdueMessagesAreLogged checks that a start logs a bounded number of overdue messages for
+// each method, and none that fall due later.
+func TestOverdueMessagesAreLogged(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &script{steps: steps{"set": sends("ring", grains.After(time.Second)), "set later": sends("ring", grains.After(3*time.Minute))}}
+		store := newStore()
+		r := newRig(t, store, s.kind())
+		r.run("later", "set later")
+		for i := range 50 {
+			r.run(strconv.Itoa(i), "set")
+		}
+		r.stop()
+		pass(time.Minute)
+		var log mailLog
+		newRigWith(t, actors.Config{Store: store, Logger: log.logger()}, s.kind())
+		pass(3 * time.Minute)
+		if n := strings.Count(log.String(), "running an overdue message"); n != 20 || s.count("ring") != 51 {
+			t.Errorf("%d reminders have run, and %d are in the log:\n%s", s.count("ring"), n, &log)
+		}
+	})
+}
+
+// TestDropOnTheWay checks that a message to another shard can be dropped during a pause. If its
+// handler ends the process, it never gets into the receiver's mailbox.
+func TestDropOnTheWay(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var keys [2]string // one of each shard
+		for i := 0; keys[0] == "" || keys[1] == ""; i++ {
+			keys[keyspace.Shard(strconv.Itoa(i), 2)] = strconv.Itoa(i)
+		}
+		s := &script{steps: steps{"send": func(t *grains.Turn) error {
+			act.Send(t, keys[1], "poison")
+			act.Send(t, keys[1], "good")
+			return nil
+		}}}
+		store := gatedStore{memory.New(2)}
+		start := func() *rig {
+			r := newRigWith(t, actors.Config{Store: store, Paused: true}, s.kind())
+			if err := r.rt.Activate(t.Context(), []actors.Claim{{Shard: 1, Epoch: 1}}); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			return r
+		}
+		r := start()
+		r.run(keys[0], "send", "send")
+		r.stop()
+		r = start()
+		if err := r.command(handles.GrainDrop, keys[0]); err != nil {
+			t.Fatal(err)
+		}
+		r.stop()
+		r = start()
+		if err := r.command(handles.GrainDrop, keys[0]); err != nil { // the first good one
+			t.Fatal(err)
+		}
+		r.resume()
+		pass(time.Second)
+		if poison, good := s.count("poison"), s.count("good"); poison != 1 || good != 1 {
+			t.Errorf("%d and %d messages were delivered, want the last two", poison, good)
+		}
+	})
+}
