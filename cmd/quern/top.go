@@ -39,6 +39,8 @@ type topResult struct {
 	Hot     []topKey     `json:"hot"`
 	Waits   []topWait    `json:"waits"`
 	Mail    []topTrouble `json:"messages"`
+	// Troubled is the number of grains whose messages failed or were refused, including those not in Mail.
+	Troubled uint64 `json:"troubled_grains"`
 }
 
 type topFinding struct {
@@ -91,6 +93,7 @@ func (k *topCommand) resultOf(a *quernv1.MaintenanceServiceActivityResponse) top
 	r := topResult{
 		Well: len(a.GetFindings()) == 0, Findings: []topFinding{}, Status: statusOf(a.GetStatus()),
 		Nodes: []topNode{}, Hot: []topKey{}, Waits: []topWait{}, Mail: []topTrouble{},
+		Troubled: max(a.GetTroubledGrains(), uint64(len(a.GetTroubles()))),
 	}
 	for _, f := range a.GetFindings() {
 		r.Findings = append(r.Findings, topFinding{f.GetUrgent(), f.GetAlert(), f.GetNodes(), f.GetWhat(), f.GetRemedy()})
@@ -249,7 +252,10 @@ func (r topResult) write(w io.Writer, rows int) {
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", printable(shorten(m.Key)), printable(m.Kind), happens, printable(shorten(m.Why)))
 	}
-	_ = t.Flush() // a.out has the error
+	_ = t.Flush()                                                      // a.out has the error
+	if listed := uint64(min(len(r.Mail), rows)); r.Troubled > listed { //nolint:gosec // not negative
+		fmt.Fprintf(w, "These are the latest %d of %d grains; --lines lists up to 1000.\n", listed, r.Troubled)
+	}
 }
 
 func (r topResult) headline() string {
