@@ -103,7 +103,7 @@ func drawSettings(d dice) settings {
 		confirmed: d.oneIn(6),
 		standby:   d.oneIn(3),
 		mail: actors.MailLimits{
-			Parcel: oneOf(d, 1, 3, 0), Backlog: oneOf(d, 4, 30, 0), FirstRetry: oneOf(d, 10*ms, 100*ms, 0),
+			Parcel: oneOf(d, 1, 3, 0), Backlog: oneOf(d, 4, 30, 0), FirstRetry: oneOf(d, 10*ms, 100*ms, 0), Chain: runawayChain,
 		},
 		replica: replicated.Limits{
 			TailBytes:        oneOf[uint32](d, 8<<10, 8<<10, 64<<10, 1<<20),
