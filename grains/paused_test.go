@@ -20,7 +20,7 @@ func TestStartPaused(t *testing.T) {
 	t.Parallel()
 	for name, refuses := range map[string]bool{"the store works": false, "the store refuses at first": true} {
 		inBubble(t, name, func(t *testing.T) {
-			s := &script{steps: steps{"set": sends("ring", grains.After(time.Second))}}
+			s := &stepper{steps: steps{"set": sends("ring", grains.After(time.Second))}}
 			store := &flakyStore{gatedStore: gatedStore{newStore()}}
 			r := newRig(t, store, s.kind())
 			r.run("k", "set")
@@ -61,7 +61,7 @@ func TestStartPaused(t *testing.T) {
 func TestOverdueMessagesAreLogged(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &script{steps: steps{"set": sends("ring", grains.After(time.Second)), "set later": sends("ring", grains.After(3*time.Minute))}}
+		s := &stepper{steps: steps{"set": sends("ring", grains.After(time.Second)), "set later": sends("ring", grains.After(3*time.Minute))}}
 		store := newStore()
 		r := newRig(t, store, s.kind())
 		r.run("later", "set later")
@@ -88,7 +88,7 @@ func TestDropOnTheWay(t *testing.T) {
 		for i := 0; keys[0] == "" || keys[1] == ""; i++ {
 			keys[keyspace.Shard(strconv.Itoa(i), 2)] = strconv.Itoa(i)
 		}
-		s := &script{steps: steps{"send": func(t *grains.Turn) error {
+		s := &stepper{steps: steps{"send": func(t *grains.Turn) error {
 			act.Send(t, keys[1], "poison")
 			act.Send(t, keys[1], "good")
 			return nil

@@ -70,7 +70,7 @@ func TestRunawayTakesTurns(t *testing.T) {
 				}
 				return nil
 			}
-			s := &script{steps: steps{
+			s := &stepper{steps: steps{
 				"start": sends("tick", grains.At(time.Now().Add(-7*24*time.Hour))), "tick": tick,
 				"refuse": func(*grains.Turn) error { return failure.Refusal("NO") },
 			}}
@@ -108,7 +108,7 @@ func TestLongChain(t *testing.T) {
 	for name, length := range map[string]int{"it ends": 900, "it does not end": 1 << 30} {
 		inBubble(t, name, func(t *testing.T) {
 			var turns atomic.Int64
-			s := &script{steps: steps{"start": sends("tick"), "tick": func(t *grains.Turn) error {
+			s := &stepper{steps: steps{"start": sends("tick"), "tick": func(t *grains.Turn) error {
 				if turns.Add(1) < int64(length) {
 					act.Send(t, t.Key(), "tick", grains.After(0))
 				}
@@ -130,7 +130,7 @@ func TestLongChain(t *testing.T) {
 func TestBacklogTakesTurns(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &script{steps: steps{
+		s := &stepper{steps: steps{
 			"send": func(t *grains.Turn) error {
 				for range 200 {
 					act.Send(t, "busy", "work")

@@ -25,15 +25,15 @@ import (
 // act is the method of the kind Script. Its request names the function that the turn runs.
 var act = grains.Write[string, int]("Script", "Step")
 
-// script is a kind whose turns a test writes as functions. A name without a function succeeds.
-type script struct {
+// stepper is a kind whose turns a test writes as functions. A name without a function succeeds.
+type stepper struct {
 	steps map[string]func(t *grains.Turn) error
 
 	mu   sync.Mutex
 	done []string // the steps that have succeeded
 }
 
-func (s *script) kind(more ...grains.Part[int]) *grains.Kind {
+func (s *stepper) kind(more ...grains.Part[int]) *grains.Kind {
 	return grains.New("Script", append(more, grains.OnWrite(act, func(turns *int, t *grains.Turn, name string) (int, error) {
 		if run := s.steps[name]; run != nil {
 			if err := run(t); err != nil {
@@ -49,7 +49,7 @@ func (s *script) kind(more ...grains.Part[int]) *grains.Kind {
 }
 
 // count returns how often a step has succeeded.
-func (s *script) count(name string) (n int) {
+func (s *stepper) count(name string) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, done := range s.done {
@@ -60,7 +60,7 @@ func (s *script) count(name string) (n int) {
 	return n
 }
 
-// steps are the functions of a script.
+// steps are the functions of a stepper.
 type steps = map[string]func(t *grains.Turn) error
 
 // sends returns a step that sends another step to its own grain.
@@ -152,7 +152,7 @@ func TestDueReminderIsCancelled(t *testing.T) {
 						return nil
 					}
 				}
-				s := &script{steps: steps{"set own": set("k"), "set other": set("other")}}
+				s := &stepper{steps: steps{"set own": set("k"), "set other": set("other")}}
 				s.steps["end"] = func(t *grains.Turn) error {
 					if end != nil {
 						end(t)
@@ -190,7 +190,7 @@ func TestDueReminderIsCancelled(t *testing.T) {
 func TestMessageWithoutTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &script{steps: steps{
+		s := &stepper{steps: steps{
 			"send a": sends("a", grains.Named("a")), "send b": sends("b", grains.Named("b")),
 			"cancel a": func(t *grains.Turn) error { t.Cancel("a"); return nil },
 			"delete":   func(t *grains.Turn) error { t.Delete(); return nil },
@@ -212,7 +212,7 @@ func TestRefusalAfterRename(t *testing.T) {
 	t.Parallel()
 	program := func(name grains.Name, refusals *int) []*grains.Kind {
 		take := grains.Write[int, int](name, "Take")
-		s := &script{steps: steps{"send": func(t *grains.Turn) error {
+		s := &stepper{steps: steps{"send": func(t *grains.Turn) error {
 			take.Send(t, "shop", 5)
 			return nil
 		}}}
@@ -243,7 +243,7 @@ func TestRefusalAfterRename(t *testing.T) {
 		store, refusals := newStore(), 0
 		// The first OnRefusal fails, so the refused message is still there for the older program.
 		take := grains.Write[int, int]("Wallet", "Take")
-		s := &script{steps: steps{"send": func(t *grains.Turn) error {
+		s := &stepper{steps: steps{"send": func(t *grains.Turn) error {
 			take.Send(t, "shop", 5)
 			return nil
 		}}}
@@ -267,7 +267,7 @@ func TestRefusalAfterRename(t *testing.T) {
 func TestOrderAfterRename(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &script{steps: steps{"first": fails, "send": func(t *grains.Turn) error {
+		s := &stepper{steps: steps{"first": fails, "send": func(t *grains.Turn) error {
 			grains.Write[string, int]("Play", "Step").Send(t, "to", "first")
 			act.Send(t, "to", "second")
 			return nil
@@ -297,7 +297,7 @@ func TestReminderBesideFailingMessages(t *testing.T) {
 		"a handler that fails slowly": {func(t *grains.Turn) error { hang.Send(t, t.Key(), 0); return nil }, 21 * time.Second},
 	} {
 		inBubble(t, name, func(t *testing.T) {
-			s := &script{steps: steps{"first": row.first, "broken": fails, "set": sends("timeout", grains.After(2*time.Second))}}
+			s := &stepper{steps: steps{"first": row.first, "broken": fails, "set": sends("timeout", grains.After(2*time.Second))}}
 			r := newRig(t, newStore(), s.kind(grains.OnWrite(hang, func(*int, *grains.SlowTurn, int) (int, error) {
 				time.Sleep(20 * time.Second) //nolint:forbidigo // in a bubble
 				return 0, errBroken
@@ -314,7 +314,7 @@ func TestReminderBesideFailingMessages(t *testing.T) {
 		})
 	}
 	inBubble(t, "a message behind a failing reminder", func(t *testing.T) {
-		s := &script{steps: steps{"set": sends("broken", grains.After(time.Second)), "broken": fails, "send": sends("message")}}
+		s := &stepper{steps: steps{"set": sends("broken", grains.After(time.Second)), "broken": fails, "send": sends("message")}}
 		r := newRig(t, newStore(), s.kind())
 		r.run("k", "set")
 		pass(1200 * time.Millisecond)
@@ -331,7 +331,7 @@ func TestReminderBesideFailingMessages(t *testing.T) {
 func TestRetriesAreSpread(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &script{steps: steps{"send": sends("broken"), "broken": fails}}
+		s := &stepper{steps: steps{"send": sends("broken"), "broken": fails}}
 		r := newRig(t, newStore(), s.kind())
 		delays := make(map[time.Duration]bool)
 		for i := range 20 {
@@ -370,7 +370,7 @@ func TestTimesOfMessages(t *testing.T) {
 		"a fractional duration": {grains.After(time.Nanosecond), start},
 	} {
 		inBubble(t, name, func(t *testing.T) {
-			s := &script{steps: steps{"set": func(t *grains.Turn) error {
+			s := &stepper{steps: steps{"set": func(t *grains.Turn) error {
 				if row.due.Equal(start) {
 					row.due = t.Now().Add(time.Millisecond)
 				}
@@ -395,7 +395,7 @@ func TestTimesOfMessages(t *testing.T) {
 func TestStoredTimeOutOfRange(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store, s := newStore(), &script{steps: steps{"set": sends("tick", grains.After(time.Hour))}}
+		store, s := newStore(), &stepper{steps: steps{"set": sends("tick", grains.After(time.Hour))}}
 		r := newRig(t, store, s.kind())
 		r.run("k", "set")
 		r.stop()
@@ -433,7 +433,7 @@ func TestReplaceAtTheLimit(t *testing.T) {
 	} {
 		inBubble(t, name, func(t *testing.T) {
 			later, request := grains.After(time.Hour), strings.Repeat("x", row.bytes)
-			s := &script{steps: steps{
+			s := &stepper{steps: steps{
 				"fill": func(t *grains.Turn) error {
 					for i := range row.reminders {
 						act.Send(t, t.Key(), request, later, grains.Named(strconv.Itoa(i)))

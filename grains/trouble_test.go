@@ -73,7 +73,7 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 				return err
 			}
 		}
-		s := &script{steps: steps{
+		s := &stepper{steps: steps{
 			"refuse": unless(failure.Refusal("NO")), "fail": unless(errBroken), "send refused": sends("refuse"), "send failing": sends("fail"),
 			"set": func(t *grains.Turn) error { // more than a page of the survey
 				for range 1200 {
@@ -135,7 +135,7 @@ func TestHangingMessageIsTrouble(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
-		s := &script{steps: steps{"send": sends("hang"), "hang": func(*grains.Turn) error { <-release; return nil }}}
+		s := &stepper{steps: steps{"send": sends("hang"), "hang": func(*grains.Turn) error { <-release; return nil }}}
 		r := newRig(t, newStore(), s.kind())
 		r.run("k", "send")
 		pass(time.Minute)
