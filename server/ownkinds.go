@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/url"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -143,8 +145,26 @@ func grainOf(r *http.Request) *calledGrain {
 		}
 		encoded[i] = string(b)
 	}
-	to.key, to.err = only(r.URL.Query()["key"], r.Header.Values(wire.HeaderKey), encoded)
+	inHeaders := slices.Concat(r.Header.Values(wire.HeaderKey), encoded)
+	inQuery, wrong := keysInQuery(r.URL.RawQuery)
+	if wrong != nil && (len(inHeaders) == 0 || strings.Contains("&"+r.URL.RawQuery, "&key=")) {
+		to.err = failure.New(failure.InvalidKey, "the query is malformed: %v; escape the key, as in %%26 for &, %%25 for %% and %%3B for ;", wrong)
+		return to
+	}
+	to.key, to.err = only(inQuery, inHeaders)
 	return to
+}
+
+// keysInQuery returns the values of the parameter "key". It refuses a parameter without "=", which
+// is usually the rest of a key whose "&" was not escaped.
+func keysInQuery(query string) ([]string, error) {
+	for parameter := range strings.SplitSeq(query, "&") {
+		if parameter != "" && !strings.Contains(parameter, "=") {
+			return nil, fmt.Errorf("the parameter %.40q has no value", parameter)
+		}
+	}
+	values, err := url.ParseQuery(query)
+	return values["key"], err //nolint:wrapcheck // the caller explains it
 }
 
 // rawCodec passes messages through Connect as they are. Its value is the name of
