@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -39,21 +40,21 @@ type Command struct {
 	Listen        string        `default:"127.0.0.1:7411" env:"QUERN_LISTEN" placeholder:"HOST:PORT" help:"gRPC listener; port 0 takes a free one."`
 	HTTP          string        `name:"http" default:"127.0.0.1:7412" env:"QUERN_HTTP" placeholder:"HOST:PORT" help:"Listener for JSON, metrics and health."`
 	Advertise     string        `env:"QUERN_ADVERTISE" placeholder:"HOST:PORT" help:"Address of --listen for clients and other nodes (default: the listener's own)."`
-	Data          string        `env:"QUERN_DATA" placeholder:"DIR" help:"Data folder, on a local disk: empty, or one that Quern made (default ./quern-data; none with --store memory)."`
+	Data          string        `env:"QUERN_DATA" placeholder:"DIR" local:"" help:"Data folder, on a local disk: empty, or one that Quern made (default ./quern-data; none with --store memory)."`
 	Store         string        `env:"QUERN_STORE" placeholder:"STORE" help:"Where states are kept: embedded in the data folder, replicated in those of all nodes, memory, or postgres://… (default embedded; with --consul replicated)."`
 	Reads         string        `default:"leased" enum:"leased,confirmed" env:"QUERN_READS" placeholder:"HOW" help:"Who vouches for answers: a lease (leased), or the store each time (confirmed), for machines that may be paused or restored."`
 	Consul        string        `env:"QUERN_CONSUL" placeholder:"HOST:PORT" help:"A Consul agent, best this machine's; not a load balancer over several."`
 	Cluster       string        `env:"QUERN_CLUSTER" placeholder:"NAME" help:"Name of the cluster to join."`
 	Node          string        `env:"QUERN_NODE" placeholder:"NAME" help:"Name of this node (default: the host's)."`
-	Access        string        `env:"QUERN_ACCESS" placeholder:"FILE" help:"Access file: who may do what. It is read anew when it changes."`
+	Access        string        `env:"QUERN_ACCESS" placeholder:"FILE" local:"" help:"Access file: who may do what. It is read anew when it changes."`
 	Secure        bool          `env:"QUERN_SECURE" help:"Refuse to start with anything open: needs --access with enforce: true, and --tls-cert without --allow-plaintext."`
-	TLSCert       string        `name:"tls-cert" env:"QUERN_TLS_CERT" placeholder:"FILE" help:"Certificate of this node: both listeners speak TLS. Its files are read anew when they change."`
-	TLSKey        string        `name:"tls-key" env:"QUERN_TLS_KEY" placeholder:"FILE" help:"Key of --tls-cert."`
-	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" help:"Authorities of the certificates of clients and other nodes."`
+	TLSCert       string        `name:"tls-cert" env:"QUERN_TLS_CERT" placeholder:"FILE" local:"" help:"Certificate of this node: both listeners speak TLS. Its files are read anew when they change."`
+	TLSKey        string        `name:"tls-key" env:"QUERN_TLS_KEY" placeholder:"FILE" local:"" help:"Key of --tls-cert."`
+	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Authorities of the certificates of clients and other nodes."`
 	AllowPlain    bool          `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Take plain text beside TLS on the same ports."`
 	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards of a new store, a power of two (default what the store has; for a new one 256, or 64 on the embedded store)."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains kept in memory (default: one per 2 KiB of memory)."`
-	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" help:"Folder for the backups that quern backup asks for (default: none, and no backups while the node runs)."`
+	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"" help:"Folder for the backups that quern backup asks for (default: none, and no backups while the node runs)."`
 	Paused        bool          `env:"QUERN_PAUSED" help:"Deliver no messages or reminders of the shards that this node takes, until quern grain resume."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long a stop may take to answer calls that have begun."`
 	LogFormat     string        `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Format of the log: text or json."`
@@ -77,14 +78,15 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	for _, addr := range []*string{&k.Listen, &k.HTTP, &k.Advertise, &k.Consul} {
 		*addr = bracketIPv6(*addr)
 	}
+	command := cli.Selected(parsed)
+	if err := cli.ResolvePaths(command); err != nil {
+		return err
+	}
 	if err := k.check(); err != nil {
 		return err
 	}
 	log := k.logger(parsed.Stderr)
-	command := parsed.Selected()
-	if command == nil {
-		command = parsed.Model.Node
-	}
+	k.ignoreClientAuthorities(ctx, log, parsed)
 	for _, name := range strangers(command, os.Environ()) {
 		log.WarnContext(ctx, "unknown environment variable ignored", slog.String("name", name))
 	}
@@ -131,6 +133,18 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 		return file.remove(dir)
 	}
 	return nil
+}
+
+// ignoreClientAuthorities lets a node without a certificate start although QUERN_TLS_CA is set.
+// The commands that call a node read the same variable, so it may be meant for them.
+func (k *Command) ignoreClientAuthorities(ctx context.Context, log *slog.Logger, parsed *kong.Context) {
+	// The path has the flags of the command line and of the settings file, but no variables.
+	named := slices.ContainsFunc(parsed.Path, func(at *kong.Path) bool { return at.Flag != nil && at.Flag.Name == "tls-ca" })
+	if k.TLSCA == "" || k.TLSCert != "" || named {
+		return
+	}
+	k.TLSCA = ""
+	log.WarnContext(ctx, "environment variable ignored: this node has no certificate and speaks plain text", slog.String("name", "QUERN_TLS_CA"))
 }
 
 // notify tells systemd how far the node is, where that has started it.

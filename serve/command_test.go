@@ -116,7 +116,7 @@ func TestServeRefusesABadFile(t *testing.T) {
 		"config: x":                            `line 1: unknown key "config"`,
 		"help: true":                           `line 1: unknown key "help"`,
 		"node: a\nnode: b":                     "node",
-		"node:":                                `line 1: "node" needs one value`,
+		"data: ~":                              `line 1: YAML reads ~ as no value`,
 		"node: M\xfcller":                      "line 1: byte 0xfc is not UTF-8",
 		"node: [a, b]":                         `line 1: "node" needs one value`,
 		"node: {a: b}":                         `line 1: "node" needs one value`,

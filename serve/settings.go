@@ -16,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/localpath"
 	"github.com/quern-io/quern/internal/textfile"
 )
 
@@ -36,10 +37,7 @@ type settingsFile string
 // BeforeResolve adds the file's settings to those of the environment. The parser
 // calls it for each command line, also for that of another command.
 func (settingsFile) BeforeResolve(parsed *kong.Context, at *kong.Path) error {
-	command := parsed.Selected()
-	if command == nil {
-		command = parsed.Model.Node
-	}
+	command := cli.Selected(parsed)
 	if !slices.Contains(command.Flags, at.Flag) {
 		return nil
 	}
@@ -47,7 +45,11 @@ func (settingsFile) BeforeResolve(parsed *kong.Context, at *kong.Path) error {
 	if path == "" {
 		return nil
 	}
-	s := &settings{path: string(path)}
+	resolved, err := localpath.Resolve(string(path))
+	if err != nil {
+		return cli.Usagef("--config: %w", err)
+	}
+	s := &settings{path: resolved}
 	text, err := os.ReadFile(s.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return cli.Usagef("--config %s: there is no such file", s.path)
@@ -106,10 +108,16 @@ func (s *settings) entry(key, value *yaml.Node, serve *kong.Node) error {
 	if value.Kind == yaml.AliasNode {
 		value = value.Alias
 	}
-	if value.Kind != yaml.ScalarNode || value.ShortTag() == nullTag {
+	switch flag := serve.Flags[at]; {
+	case value.Kind != yaml.ScalarNode:
 		return cli.Usagef("--config %s: line %d: %q needs one value", s.path, key.Line, name)
+	case value.ShortTag() != nullTag:
+		s.values[name] = cli.Tidy(flag.Envs[0], written(flag, value))
+	case value.Value == "~" && cli.IsPath(flag.Value):
+		return cli.Usagef("--config %s: line %d: YAML reads ~ as no value; write ~/ for the home directory, or leave %q empty", s.path, key.Line, name)
+	default:
+		s.values[name] = "" // not set
 	}
-	s.values[name] = cli.Tidy(serve.Flags[at].Envs[0], written(serve.Flags[at], value))
 	return nil
 }
 

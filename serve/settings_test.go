@@ -113,3 +113,55 @@ func TestVariablesOfLibrariesAreTidied(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestEmptySettingsAreNotSet(t *testing.T) {
+	clearEnv(t)
+	for _, line := range []string{"access:", "access: # none yet", "access: null", "shards:", "secure:", "node: ~"} {
+		f := newFake()
+		if got := f.try(t, "--config", serveFile(t, "store: memory\n"+line)); got.code != 0 || f.cfg.Access+f.cfg.Node != "" {
+			t.Errorf("%s: %+v %v", line, f.cfg, got)
+		}
+	}
+}
+
+func TestPathsInSettings(t *testing.T) {
+	clearEnv(t)
+	t.Chdir(t.TempDir())
+	home := t.TempDir()
+	t.Setenv("HOME", home)
+	t.Setenv("QUERN_CONFIG", "~/quern.yaml")
+	t.Setenv("QUERN_ACCESS", "~/access.yaml")
+	if err := os.WriteFile(home+"/quern.yaml", []byte("store: memory\ndata: ~/qd"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f := newFake()
+	if got := f.try(t); got.code != 0 || f.cfg.DataDir != home+"/qd" || f.cfg.Access != home+"/access.yaml" {
+		t.Errorf("%+v %v", f.cfg, got)
+	}
+	// A node whose data is in a directory named ~ must not start on an empty store.
+	if err := os.MkdirAll("~/qd", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if got := f.try(t); got.code != 0 || f.cfg.DataDir != "~/qd" {
+		t.Errorf("%+v %v", f.cfg, got)
+	}
+	for _, flag := range []string{"--data=nas:/vol/q", "--backup-dir=s3://bucket/x", "--data=~ann/qd"} {
+		name, _, _ := strings.Cut(flag, "=")
+		if got := newFake().try(t, "--store=embedded", flag); got.code != exitUsage || !strings.Contains(got.stderr, name) {
+			t.Errorf("%s: %v", flag, got)
+		}
+	}
+}
+
+// Commands read QUERN_TLS_CA too, so a shell may have it for another cluster.
+func TestAuthoritiesOfCommandsDoNotConcernAPlainNode(t *testing.T) {
+	clearEnv(t)
+	t.Setenv("QUERN_TLS_CA", "ca.crt")
+	f := newFake()
+	if got := f.try(t, "--store", "memory"); got.code != 0 || f.cfg.TLSCA != "" || !strings.Contains(got.stderr, "QUERN_TLS_CA") {
+		t.Errorf("%+v %v", f.cfg, got)
+	}
+	if f.try(t, "--store", "memory", "--tls-ca", "ca.crt"); f.cfg.TLSCA != "ca.crt" {
+		t.Error("the flag is ignored too, so the node does not report the missing certificate")
+	}
+}

@@ -17,7 +17,7 @@ type accessCommands struct {
 type accessCheckCommand struct {
 	User  string `placeholder:"NAME" help:"Only this user."`
 	JSON  bool   `name:"json" help:"Print one line of JSON."`
-	File  string `arg:"" help:"The access file."`
+	File  string `arg:"" local:"" help:"The access file."`
 	Right string `arg:"" optional:"" help:"A right, such as \"write counter page:7\": whether --user has it, and by which line."`
 }
 

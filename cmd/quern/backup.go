@@ -13,8 +13,8 @@ import (
 
 type backupCommand struct {
 	remote
-	Data string `placeholder:"DIR" help:"Back up this data folder, of a node that does not run."`
-	Dir  string `arg:"" optional:"" help:"Where the backup goes: on a running node a folder below its --backup-dir, by default that one; with --data any folder."`
+	Data string `placeholder:"DIR" local:"" help:"Back up this data folder, of a node that does not run."`
+	Dir  string `arg:"" optional:"" local:"" help:"Where the backup goes: on a running node a folder below its --backup-dir, by default that one; with --data any folder."`
 }
 
 // madeBackup is a backup as --json prints it.

@@ -41,7 +41,7 @@ type benchRunCommand struct {
 	Dist        string        `default:"uniform" enum:"uniform,zipf" placeholder:"NAME" help:"How keys are chosen: uniform or zipf (exponent 0.99)."`
 	Rate        *float64      `placeholder:"OPS" help:"Operations due per second, with latency counted from when one was due (default: as fast as replies come)."`
 	Prefix      string        `type:"name" placeholder:"P" help:"What keys begin with, before a number (default bench:RUN:)."`
-	Out         string        `placeholder:"DIR" help:"Write result.json, the histogram, the series and report.html there."`
+	Out         string        `placeholder:"DIR" local:"" help:"Write result.json, the histogram, the series and report.html there."`
 	Timeout     time.Duration `default:"10s" placeholder:"D" help:"Time limit for connecting."`
 	JSON        bool          `name:"json" help:"Print one line of JSON."`
 	identity

@@ -20,7 +20,7 @@ type certCommands struct {
 
 // newCert is the flags of all commands that make a certificate.
 type newCert struct {
-	Dir     string `arg:"" help:"The folder."`
+	Dir     string `arg:"" local:"" help:"The folder."`
 	Replace bool   `help:"Replace the files that are there."`
 }
 

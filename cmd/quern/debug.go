@@ -19,7 +19,7 @@ import (
 type debugCommand struct {
 	remote
 	Profile time.Duration `default:"5s" placeholder:"D" help:"For how long the use of the processors is recorded; 0 leaves that out."`
-	File    string        `arg:"" help:"The ZIP file to write. It must not exist."`
+	File    string        `arg:"" local:"" help:"The ZIP file to write. It must not exist."`
 }
 
 // Run asks all nodes what they know of themselves.

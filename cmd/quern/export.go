@@ -37,7 +37,7 @@ func (t *transfer) connect(ctx context.Context, a *app, o client.Options) (conne
 
 type exportCommand struct {
 	transfer
-	File string `arg:"" optional:"" default:"-" help:"The file to write; one that ends in .gz is compressed. - is stdout."`
+	File string `arg:"" optional:"" default:"-" local:"" help:"The file to write; one that ends in .gz is compressed. - is stdout."`
 }
 
 // Help implements kong.HelpProvider.

@@ -16,10 +16,10 @@ const tokenVariable = "QUERN_TOKEN" //nolint:gosec // a name
 
 // identity is the flags by which a command and its node prove to each other who they are.
 type identity struct {
-	TLSCA          string `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" help:"Call the node by TLS, with these authorities of its certificate; system is those of this machine."`
-	ClientCert     string `env:"QUERN_CLIENT_CERT" placeholder:"FILE" help:"Certificate that shows who calls, by TLS."`
-	ClientKey      string `env:"QUERN_CLIENT_KEY" placeholder:"FILE" help:"Key of --client-cert."`
-	TokenFile      string `env:"QUERN_TOKEN_FILE" placeholder:"FILE" help:"File with the token that shows who calls (default: the variable QUERN_TOKEN has it)."`
+	TLSCA          string `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Call the node by TLS, with these authorities of its certificate; system is those of this machine."`
+	ClientCert     string `env:"QUERN_CLIENT_CERT" placeholder:"FILE" local:"" help:"Certificate that shows who calls, by TLS."`
+	ClientKey      string `env:"QUERN_CLIENT_KEY" placeholder:"FILE" local:"" help:"Key of --client-cert."`
+	TokenFile      string `env:"QUERN_TOKEN_FILE" placeholder:"FILE" local:"" help:"File with the token that shows who calls (default: the variable QUERN_TOKEN has it)."`
 	PlaintextToken bool   `help:"Send the token also without TLS to other machines."`
 }
 

@@ -20,7 +20,7 @@ type importCommand struct {
 	DryRun    bool   `help:"Count what would be written, and write nothing."`
 	Overwrite bool   `help:"Replace keys that are there with another content."`
 	Cut       bool   `help:"Take a file whose end is missing, as far as it goes."`
-	File      string `arg:"" optional:"" default:"-" help:"The file to read, perhaps compressed by gzip; - is stdin."`
+	File      string `arg:"" optional:"" default:"-" local:"" help:"The file to read, perhaps compressed by gzip; - is stdin."`
 }
 
 // Help implements kong.HelpProvider.

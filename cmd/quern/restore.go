@@ -11,12 +11,12 @@ import (
 )
 
 type restoreCommand struct {
-	Data   string `default:"./quern-data" env:"QUERN_DATA" placeholder:"DIR" help:"The data folder to make: new, or empty."`
+	Data   string `default:"./quern-data" env:"QUERN_DATA" placeholder:"DIR" local:"" help:"The data folder to make: new, or empty."`
 	Store  string `env:"QUERN_STORE" placeholder:"STORE" help:"A store on PostgreSQL, postgres://…, which psql has restored: check it, and prepare it for its nodes."`
 	DryRun bool   `help:"Read all of the backup, and restore nothing."`
 	Skip   bool   `name:"skip-damaged" help:"Restore what can be read of a damaged backup."`
 	JSON   bool   `name:"json" help:"Print one line of JSON."`
-	Backup string `arg:"" optional:"" help:"The backup, or a folder with some, of which the newest is taken. Or the data folder of the last node of a cluster, named with --data, too."`
+	Backup string `arg:"" optional:"" local:"" help:"The backup, or a folder with some, of which the newest is taken. Or the data folder of the last node of a cluster, named with --data, too."`
 }
 
 // restored is a store that is back, as --json prints it.

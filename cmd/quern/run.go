@@ -151,5 +151,8 @@ func (a *app) execute(ctx context.Context, args []string) error {
 	case err != nil:
 		return cli.UsageOf(err, "quern")
 	}
+	if err := cli.ResolvePaths(cli.Selected(parsed)); err != nil {
+		return err
+	}
 	return parsed.Run()
 }

@@ -27,7 +27,7 @@ import (
 type txnCommand struct {
 	remote
 	ID   string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a repeat with the same id within 24 hours counts once."`
-	File string `arg:"" optional:"" default:"-" help:"The file with the commands; - reads them from stdin."`
+	File string `arg:"" optional:"" default:"-" local:"" help:"The file with the commands; - reads them from stdin."`
 }
 
 // Help implements kong.HelpProvider.

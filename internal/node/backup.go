@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/localpath"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
@@ -48,6 +50,9 @@ func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 }
 
 func writeBackup(ctx context.Context, store backup.Store, o backup.Options, progress func(done, total int64)) (Backup, error) {
+	if err := localpath.Check(o.Dir); err != nil {
+		return Backup{}, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
 	if progress != nil {
 		o.Progress = func(p backup.Progress) { progress(p.Bytes, p.Total) }
 	}
@@ -224,6 +229,9 @@ func (j *backupJob) told() (*quernv1.MaintenanceServiceBackupResponse, error) {
 // folderBelow returns the folder that a caller names, which must be below another one, and not
 // by a link.
 func folderBelow(base, name string) (string, error) {
+	if err := cmp.Or(localpath.Check(base), localpath.Check(name)); err != nil {
+		return "", failure.Wrap(err, failure.InvalidField, "%v", err)
+	}
 	base, err := filepath.Abs(base)
 	if err != nil {
 		return "", fmt.Errorf("node: --backup-dir: %w", err)

@@ -1,0 +1,41 @@
+package cli
+
+import (
+	"slices"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/quern-io/quern/internal/localpath"
+)
+
+// IsPath reports whether a flag or an argument names a file or a directory. Its field then has
+// the tag local:"".
+func IsPath(v *kong.Value) bool { return v.Tag.Has("local") }
+
+// ResolvePaths applies [localpath.Resolve] to the paths among the flags and arguments of a command.
+// It is not a mapper, because the parser also maps the variables of all other commands.
+func ResolvePaths(command *kong.Node) error {
+	values := slices.Clone(command.Positional)
+	for _, f := range command.Flags {
+		values = append(values, f.Value)
+	}
+	for _, v := range values {
+		if !IsPath(v) {
+			continue
+		}
+		path, err := localpath.Resolve(v.Target.String())
+		if err != nil {
+			return Usagef("%s: %w", v.ShortSummary(), err)
+		}
+		v.Target.SetString(path)
+	}
+	return nil
+}
+
+// Selected returns the command of a parsed command line, or the program if it has no commands.
+func Selected(parsed *kong.Context) *kong.Node {
+	if command := parsed.Selected(); command != nil {
+		return command
+	}
+	return parsed.Model.Node
+}

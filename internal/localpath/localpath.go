@@ -1,0 +1,48 @@
+// Package localpath recognizes paths that the operating system would take for something else
+// than the user means: URLs, paths on other machines, and paths that begin with a tilde.
+package localpath
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+)
+
+// remote matches s3://bucket, nas:/vol, nas:~/dir, ann@nas:dir and \\nas\share. Any other colon
+// is part of a local name, as in 2026-12-24T18:00 or user:ann.jsonl.
+var remote = regexp.MustCompile(`^(?:[^/]+:~?/|[\w.-]+@[\w.-]+:(?:\D|$)|\\\\)`)
+
+// Check returns an error if path is a URL or names another machine.
+func Check(path string) error {
+	if remote.MatchString(path) {
+		return fmt.Errorf("%s is not a local path: URLs and other machines are not supported; mount the target or copy the files, or put ./ before a local name", path)
+	}
+	return nil
+}
+
+// Resolve replaces a leading ~ with the home directory, as a shell does, and refuses the paths
+// that [Check] refuses. A path that exists is returned unchanged, so that data that was once
+// written under such a name is still found.
+func Resolve(path string) (string, error) {
+	first, _, more := strings.Cut(path, "/")
+	tilde := first == "~" || more && strings.HasPrefix(first, "~")
+	wrong := Check(path)
+	if !tilde && wrong == nil {
+		return path, nil
+	}
+	if _, err := os.Lstat(path); err == nil {
+		return path, nil
+	}
+	switch {
+	case wrong != nil:
+		return "", wrong
+	case first != "~":
+		return "", fmt.Errorf("%s: the home directory of another user is not looked up; write the whole path", path)
+	}
+	home, err := os.UserHomeDir()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", path, err)
+	}
+	return home + path[1:], nil
+}
