@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"strings"
 	"sync"
 	"time"
@@ -19,7 +18,7 @@ import (
 // text.
 func TokenFile(path string) func() (string, error) {
 	return func() (string, error) {
-		text, err := os.ReadFile(path) //nolint:gosec // the caller's file
+		text, err := textfile.ReadFile(path)
 		if err == nil {
 			text, err = textfile.UTF8(text)
 		}

@@ -50,7 +50,7 @@ func (settingsFile) BeforeResolve(parsed *kong.Context, at *kong.Path) error {
 		return cli.Usagef("--config: %w", err)
 	}
 	s := &settings{path: resolved}
-	text, err := os.ReadFile(s.path)
+	text, err := textfile.ReadFile(s.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return cli.Usagef("--config %s: there is no such file", s.path)
 	} else if err != nil {

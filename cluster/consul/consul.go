@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/textfile"
 )
 
 const (
@@ -132,7 +133,7 @@ func New(cfg Config) (*Authority, error) {
 		given := *conf.HttpClient
 		conf.HttpClient = &given
 	}
-	client, err := api.NewClient(conf) // fills in conf
+	client, err := newClient(conf)
 	if err != nil {
 		return nil, fmt.Errorf("cluster/consul: %w", err)
 	}
@@ -159,12 +160,23 @@ func New(cfg Config) (*Authority, error) {
 	}, nil
 }
 
+// newClient is api.NewClient, which fills in conf. The library reads files without a limit, so
+// their sizes are checked first.
+func newClient(conf *api.Config) (*api.Client, error) {
+	for _, path := range []string{conf.TokenFile, conf.TLSConfig.CAFile, conf.TLSConfig.CertFile, conf.TLSConfig.KeyFile} {
+		if err := textfile.CheckSize(path); err != nil {
+			return nil, err //nolint:wrapcheck // it names the file
+		}
+	}
+	return api.NewClient(conf) //nolint:wrapcheck // the caller does
+}
+
 // Secured reports whether an agent at this address, or at that of the environment, is on
 // this machine or reached by TLS.
 func Secured(address string) bool {
 	conf := api.DefaultConfig()
 	conf.Address = cmp.Or(address, conf.Address)
-	if _, err := api.NewClient(conf); err != nil { // fills in conf
+	if _, err := newClient(conf); err != nil {
 		return false
 	}
 	host, _, err := net.SplitHostPort(conf.Address)

@@ -6,11 +6,12 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"os"
 	"strings"
 	"sync"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/quern-io/quern/internal/textfile"
 )
 
 // What lies in files is read again for each request, some six a second: a request
@@ -124,7 +125,7 @@ func (t *tokens) CloseIdleConnections() {
 
 // read returns the token that the file has, or had when it was last of use.
 func (t *tokens) read() string {
-	text, err := os.ReadFile(t.path)
+	text, err := textfile.ReadFile(t.path)
 	token := strings.TrimSpace(string(text))
 	if err == nil && token == "" {
 		err = errors.New("it is empty")

@@ -2,12 +2,12 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/textfile"
 )
 
 type accessCommands struct {
@@ -23,7 +23,7 @@ type accessCheckCommand struct {
 
 // Run explains the file, or answers whether a user has a right: exit code 1 where not.
 func (k *accessCheckCommand) Run(a *app) error {
-	text, err := os.ReadFile(k.File)
+	text, err := textfile.ReadFile(k.File)
 	if err != nil {
 		return fmt.Errorf("access file: %w", err)
 	}

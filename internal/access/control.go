@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/textfile"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -80,7 +80,7 @@ func Open(path string, must bool, log *slog.Logger, set *metrics.Set) (*Control,
 
 // load is Open without following the file.
 func load(path string, must bool, log *slog.Logger, set *metrics.Set, now time.Time) (*Control, error) {
-	text, err := os.ReadFile(path) //nolint:gosec // the operator's file
+	text, err := textfile.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("access file: %w", err)
 	}
@@ -139,7 +139,7 @@ type file struct {
 
 // look returns a new policy, or an error, once for each change of the file; else nil.
 func (f *file) look() (*Policy, error) {
-	text, err := os.ReadFile(f.path)
+	text, err := textfile.ReadFile(f.path)
 	if err != nil {
 		told := f.away
 		f.away = true

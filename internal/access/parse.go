@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -20,6 +19,18 @@ import (
 // nullTag marks a value that is not there.
 const nullTag = "!!null"
 
+// maxRights bounds the rights of all users together. With YAML's aliases a small file can give a
+// long list to many users.
+const maxRights = 500_000
+
+// parser is a policy while its file is read.
+type parser struct {
+	*Policy
+
+	owners map[any]*user // by digest, or by the name of a certificate
+	rights int
+}
+
 // Parse returns the policy of an access file. An error names the line and what is wrong
 // with it, and no secret.
 func Parse(text []byte) (*Policy, error) {
@@ -31,7 +42,7 @@ func Parse(text []byte) (*Policy, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := new(Policy)
+	p := &parser{Policy: new(Policy), owners: make(map[any]*user)}
 	err = fields(file, "the file", map[string]func(*yaml.Node) error{
 		"enforce": func(v *yaml.Node) error {
 			if v.ShortTag() != "!!bool" || v.Decode(&p.Enforce) != nil {
@@ -49,7 +60,7 @@ func Parse(text []byte) (*Policy, error) {
 	}
 	p.index()
 	p.Version = p.version()
-	return p, nil
+	return p.Policy, nil
 }
 
 // version is the same for files that say the same, however they were saved.
@@ -145,7 +156,7 @@ func texts(n *yaml.Node, what string) ([]*yaml.Node, error) {
 	return out, nil
 }
 
-func (p *Policy) parseUser(name, value *yaml.Node) error {
+func (p *parser) parseUser(name, value *yaml.Node) error {
 	u := &user{name: name.Value}
 	if !validName(u.name) {
 		return wrong(name, "a user's name has 1 to 64 letters, digits and any of . _ - @ +")
@@ -166,6 +177,9 @@ func (p *Policy) parseUser(name, value *yaml.Node) error {
 		"until":       func(v *yaml.Node) error { return u.parseUntil(v) },
 		"rights": func(v *yaml.Node) error {
 			rights = true
+			if p.rights += len(v.Content); p.rights > maxRights {
+				return wrong(name, "too many rights of all users together: limit %d", maxRights)
+			}
 			return each("rights", u.parseRight)(v)
 		},
 	})
@@ -194,28 +208,26 @@ func validName(name string) bool {
 }
 
 // parseSecret never repeats what it refuses: that is perhaps a secret.
-func (p *Policy) parseSecret(u *user, v *yaml.Node) error {
+func (p *parser) parseSecret(u *user, v *yaml.Node) error {
 	code, ok := strings.CutPrefix(v.Value, digestPrefix)
 	b, err := hex.DecodeString(code)
 	if !ok || err != nil || len(b) != sha256.Size {
 		return wrong(v, "a secret stands here as sha256: and 64 hexadecimal digits; quern token new prints both")
 	}
 	d := digest(b)
-	for _, other := range append(p.users, u) {
-		if slices.Contains(other.secrets, d) {
-			return wrong(v, "user %s has this secret already", other.name)
-		}
+	if other := p.owners[d]; other != nil {
+		return wrong(v, "user %s has this secret already", other.name)
 	}
+	p.owners[d] = u
 	u.secrets = append(u.secrets, d)
 	return nil
 }
 
-func (p *Policy) parseCertificate(u *user, v *yaml.Node) error {
-	for _, other := range append(p.users, u) {
-		if slices.Contains(other.certificates, v.Value) {
-			return wrong(v, "user %s has this certificate already", other.name)
-		}
+func (p *parser) parseCertificate(u *user, v *yaml.Node) error {
+	if other := p.owners[v.Value]; other != nil {
+		return wrong(v, "user %s has this certificate already", other.name)
 	}
+	p.owners[v.Value] = u
 	if v.Value == "" || strings.ContainsAny(v.Value, "* \t") {
 		return wrong(v, "a certificate is named as it names its owner, such as ops.example, without a star")
 	}

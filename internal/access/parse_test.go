@@ -1,6 +1,7 @@
 package access
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -102,5 +103,18 @@ func TestMistakesAreNamed(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), says) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%q: got %v, want %q", text, err, says)
 		}
+	}
+}
+
+// TestAliasesCannotExhaustMemory parses a small file in which many users share a long list.
+func TestAliasesCannotExhaustMemory(t *testing.T) {
+	t.Parallel()
+	var file strings.Builder
+	file.WriteString("users:\n  anonymous:\n    rights: &all [" + strings.Repeat("metrics,", 1000) + "]\n")
+	for i := range 500 {
+		fmt.Fprintf(&file, "  u%d: {certificate: c%[1]d, rights: *all}\n", i)
+	}
+	if _, err := Parse([]byte(file.String())); err == nil || !strings.Contains(err.Error(), "too many rights") {
+		t.Errorf("got %v", err)
 	}
 }

@@ -1,10 +1,10 @@
 package certs
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
@@ -15,6 +15,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/quern-io/quern/internal/textfile"
 )
 
 const (
@@ -100,9 +102,14 @@ func (p *Pair) Until() time.Time { return p.cert.NotAfter }
 
 // Read reads a pair that Write has written.
 func Read(dir, name string) (*Pair, error) {
-	both, err := tls.LoadX509KeyPair(certPath(dir, name), keyPath(dir, name))
+	certText, certErr := textfile.ReadFile(certPath(dir, name))
+	keyText, keyErr := textfile.ReadFile(keyPath(dir, name))
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return nil, err
+	}
+	both, err := parsePair([]string{certPath(dir, name), keyPath(dir, name)}, [][]byte{certText, keyText})
 	if err != nil {
-		return nil, err //nolint:wrapcheck // it names the file
+		return nil, err
 	}
 	key, ok := both.PrivateKey.(*ecdsa.PrivateKey)
 	if !ok {

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +16,8 @@ import (
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
+
+	"github.com/quern-io/quern/internal/textfile"
 )
 
 // lookEvery is the least time between two looks at the files.
@@ -177,7 +178,7 @@ func (p *part[T]) look() bool {
 	}
 	texts := make([][]byte, len(p.paths))
 	for i, path := range p.paths {
-		text, err := os.ReadFile(path) //nolint:gosec // the operator's own
+		text, err := textfile.ReadFile(path)
 		if err != nil {
 			p.texts, p.err = nil, err
 			return false

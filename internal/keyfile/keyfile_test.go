@@ -265,6 +265,17 @@ func TestWhatIsWrongIsNamed(t *testing.T) {
 		"kind,key,value\ncounter,a,1\n":                   "line 1: it begins with kind,key",
 		head + `{"kind":"Account","key":"a","messages":[{"id":"x","from":"a","to":"b"}]}`: "the message",
 		string(inUTF16(binary.LittleEndian, "\ufeff")([]byte(head))) + "\x00\xd8\x00\x00": "UTF-16",
+		head + `{"kind":"counter","key":"a","value":"1.000"}`:                             "ambiguous",
+		head + `{"kind":"counter","key":"a","value":9007199254740993.0}`:                  "no whole number",
+		head + `{"kind":"counter","key":"a\ud83d","value":1}`:                             "surrogate",
+		head + `{"kind":"counter","key":"\ud83d\ude00\ufffd\\ud83d","value":1}` + end:     "",
+		head + `{"kind":"counter","key":"a","value":1,"expires_at":1798258775}`:           "Unix milliseconds",
+		head + `{"kind":"counter","key":"a","value":1,"expires_at":1798258775000000}`:     "Unix milliseconds",
+		head + `{"kind":"counter","key":"a","value":1,"expires_at":-1}`:                   "Unix milliseconds",
+		head + `{"kind":"Account","key":"a","state":{},"state_version":4294967297}`:       "state_version",
+		head + `{"kind":"lock","key":"a","permits":4294967297,"holders":[{"owner":"o"}]}`: "permits",
+		head + `{"kind":"lock","key":"a","holders":[{"owner":"o","shraed":true}]}`:        `holders: unknown field "shraed"`,
+		head + `{"kind":"Account","key":"a","messages":[{"nextat":5}]}`:                   `messages: unknown field "nextat"`,
 		head + `{"kind":"map","key":"a","text":"x"}` + "\x00":                             "line 2",
 	} {
 		in, err := keyfile.NewReader(strings.NewReader(file))

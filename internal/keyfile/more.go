@@ -143,7 +143,7 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 	shard, wrong := strconv.ParseUint(shardText, 10, 32)
 	origin, err := strconv.ParseUint(numberText, 36, 64)
 	if !from || !to || wrong != nil || err != nil {
-		return nil, fmt.Errorf("the message %q has an id, a from or a to that is none", m.ID)
+		return nil, fmt.Errorf("the message %.40q has an id, a from or a to that is none", m.ID)
 	}
 	request := m.RequestBase64
 	if len(m.Request) > 0 {
@@ -213,10 +213,13 @@ func parseInt(value []byte) (int64, error) {
 	if err == nil {
 		return n, nil
 	}
+	if grouped.Match(value) {
+		return 0, fmt.Errorf("%s is ambiguous: write the number without a point", shown(value))
+	}
 	// A program for which all numbers are floating may have written 5.0 or 1e3.
 	f, wrong := strconv.ParseFloat(bare(value), 64)
-	if n = int64(f); wrong != nil || float64(n) != f || n > 1<<53 || n < -1<<53 {
-		return 0, fmt.Errorf("%s: %w", value, errNumber)
+	if n = int64(f); wrong != nil || float64(n) != f || n >= 1<<53 || n <= -1<<53 {
+		return 0, fmt.Errorf("%.40s: %w", value, errNumber)
 	}
 	return n, nil
 }
@@ -232,7 +235,7 @@ func parseUint(value []byte) (uint64, error) {
 	if small, err := parseInt(value); err == nil && small >= 0 {
 		return uint64(small), nil
 	}
-	return 0, fmt.Errorf("%s: %w; has a program rounded it?", value, errNumber)
+	return 0, fmt.Errorf("%.40s: %w; has a program rounded it?", value, errNumber)
 }
 
 // parseTime takes a time as RFC 3339 has it, or Unix milliseconds.
@@ -252,5 +255,5 @@ func parseTime(value []byte) (int64, error) {
 			return t.UnixMilli(), nil
 		}
 	}
-	return 0, fmt.Errorf("%s is no time such as 2026-12-24T18:00:00Z", value)
+	return 0, fmt.Errorf("%.40s is no time such as 2026-12-24T18:00:00Z", value)
 }

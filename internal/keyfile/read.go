@@ -39,8 +39,9 @@ func (e *LineError) Unwrap() error { return e.Err }
 
 const (
 	usualBuffer = 256 << 10
-	// maxObject is beyond what a key can have.
-	maxObject = 512 << 20
+	// maxObject is the limit for the line of a key. It has room for a state with all its kept
+	// answers and messages, and for a lock with all its holders and waiters.
+	maxObject = 64 << 20
 )
 
 // Reader reads the keys of a file, and keeps no more of it than one of them.
@@ -136,9 +137,14 @@ func (r *Reader) object() (line int, err error) {
 			return r.line, fmt.Errorf("%w in the middle of %s", ErrCut, shown(rest[n:]))
 		case r.end:
 			return r.line, io.EOF
-		case len(rest) > maxObject:
-			return r.line, errors.New("it has no end")
+		case len(rest)-n >= maxObject:
+			r.pass(n)
+			return r.line, fmt.Errorf("it is too long: limit %d MiB", maxObject>>20)
 		}
+		if n == len(rest) && bytes.HasSuffix(rest, []byte("\r")) {
+			n-- // it may be the first half of a line end
+		}
+		r.pass(n)
 		if err := r.fill(); err != nil {
 			return r.line, err
 		}
@@ -156,12 +162,12 @@ func (r *Reader) pass(n int) {
 	r.at += n
 }
 
-// fill reads on. What was not read yet moves to the beginning of the buffer, which doubles where
-// that is more than half of it.
+// fill reads on. What was not read yet moves to the beginning of the buffer, which grows up to
+// maxObject if that is more than half of it.
 func (r *Reader) fill() error {
 	rest := r.buffer[r.at:]
-	if 2*len(rest) > cap(r.buffer) {
-		r.buffer = append(make([]byte, 0, 2*cap(r.buffer)), rest...)
+	if 2*len(rest) > cap(r.buffer) && cap(r.buffer) < maxObject {
+		r.buffer = append(make([]byte, 0, min(4*cap(r.buffer), maxObject)), rest...)
 	} else {
 		r.buffer = r.buffer[:copy(r.buffer[:cap(r.buffer)], rest)]
 	}
@@ -211,7 +217,7 @@ func (r *Reader) mark() error {
 	version, err := parseInt(m.export)
 	switch {
 	case err != nil || version < 1:
-		return fmt.Errorf("%s is no version of the format", m.export)
+		return fmt.Errorf("%s is no version of the format", shown(m.export))
 	case version > Version:
 		return fmt.Errorf("the file has version %d of the format, this program reads up to %d: use a later one", version, Version)
 	}
@@ -267,15 +273,14 @@ func (r *Reader) record(to *quernv1.KeyRecord) (err error) {
 		return nil
 	}
 	var more moreLine
-	for _, part := range []struct {
-		text []byte
-		into any
-	}{{m.answers, &more.Answers}, {m.guards, &more.Guards}, {m.messages, &more.Messages}} {
-		if part.text != nil {
-			if err := json.Unmarshal(part.text, part.into); err != nil {
-				return err //nolint:wrapcheck // explained by its caller
-			}
-		}
+	if more.Answers, err = parseList[answerLine]("answers", m.answers); err != nil {
+		return err
+	}
+	if more.Guards, err = parseList[guardLine]("guards", m.guards); err != nil {
+		return err
+	}
+	if more.Messages, err = parseList[messageLine]("messages", m.messages); err != nil {
+		return err
 	}
 	return more.fill(to)
 }
@@ -324,7 +329,7 @@ func (r *Reader) counter() error {
 }
 
 func (r *Reader) expires(field protowire.Number) error {
-	at, err := parseTime(r.members.expires)
+	at, err := parseExpiry(r.members.expires)
 	r.states = kind.AppendUint(r.states, field, uint64(at)) //nolint:gosec // not negative
 	return err
 }
@@ -372,22 +377,22 @@ func (r *Reader) lock() error {
 	if err := r.only(m.value, m.text, m.base64, m.version, m.expires, m.state, m.stateBase64); err != nil {
 		return err
 	}
-	permits, err := parseInt(m.permits)
+	permits, err := parseUint32("permits", m.permits)
 	if err != nil {
 		return err
 	}
-	var holders, queue []lockHold
-	for text, into := range map[*[]byte]*[]lockHold{&m.holders: &holders, &m.queue: &queue} {
-		if *text != nil {
-			if err := json.Unmarshal(*text, into); err != nil {
-				return err //nolint:wrapcheck // explained by its caller
-			}
-		}
+	holders, err := parseList[lockHold]("holders", m.holders)
+	if err != nil {
+		return err
+	}
+	queue, err := parseList[lockHold]("queue", m.queue)
+	if err != nil {
+		return err
 	}
 	if len(holders)+len(queue) == 0 {
 		return nil
 	}
-	l := &storev1.LockState{Permits: uint32(max(permits, 1)), DueAtMs: 1} //nolint:gosec // the node checks it
+	l := &storev1.LockState{Permits: max(permits, 1), DueAtMs: 1}
 	for _, h := range holders {
 		l.Holders = append(l.Holders, &storev1.LockHolderState{Owner: h.Owner, TtlMs: int64(h.TTL), Token: uint64(h.Token), Shared: h.Shared, Unconfirmed: h.Unconfirmed})
 	}
@@ -403,15 +408,15 @@ func (r *Reader) grain() error {
 	if err := r.only(m.value, m.text, m.base64, m.version, m.expires, m.permits, m.holders, m.queue); err != nil {
 		return err
 	}
-	version, err := parseUint(m.stateVersion)
+	version, err := parseUint32("state_version", m.stateVersion)
 	if err != nil {
 		return err
 	}
-	typ, err := parseUint(m.stateType)
+	typ, err := parseUint32("state_type", m.stateType)
 	if err != nil {
 		return err
 	}
-	g := &storev1.GrainState{Version: uint32(version), Type: uint32(typ)} //nolint:gosec // the node checks it
+	g := &storev1.GrainState{Version: version, Type: typ}
 	switch {
 	case !isNull(m.state):
 		if !json.Valid(m.state) {

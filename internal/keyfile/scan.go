@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"unicode"
 	"unicode/utf8"
 )
@@ -94,7 +95,7 @@ func (m *members) scan(b []byte) (n int, err error) {
 			return 0, err
 		}
 		if s.next() != ':' {
-			return 0, s.wants(": behind " + string(name))
+			return 0, s.wants(": behind " + shown(name))
 		}
 		s.at++
 		s.next()
@@ -105,7 +106,7 @@ func (m *members) scan(b []byte) (n int, err error) {
 		to := m.named(name[1 : len(name)-1])
 		switch {
 		case to == nil:
-			return 0, fmt.Errorf("there is no member %s", name)
+			return 0, fmt.Errorf("there is no member %.40s", name)
 		case *to != nil:
 			return 0, fmt.Errorf("it has two members %s", name)
 		}
@@ -241,6 +242,9 @@ func unquote(value []byte) (string, error) {
 	var text string
 	if err := json.Unmarshal(value, &text); err != nil {
 		return "", fmt.Errorf("%s: %w", shown(value), err)
+	}
+	if strings.ContainsRune(text, utf8.RuneError) {
+		return text, checkSurrogates(value)
 	}
 	return text, nil
 }

@@ -1,0 +1,84 @@
+package keyfile
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"math"
+	"regexp"
+	"strings"
+)
+
+// maxElements bounds each list of a line, because a short element takes much more memory than
+// text. The longest lists that a node writes are the holders and the queue of a lock.
+const maxElements = 200_000
+
+// parseList decodes the member name, which is a list of objects. It refuses unknown members in them.
+func parseList[T any](name string, value []byte) ([]T, error) {
+	if isNull(value) {
+		return nil, nil
+	}
+	d := json.NewDecoder(bytes.NewReader(value))
+	d.DisallowUnknownFields()
+	if first, _ := d.Token(); first != json.Delim('[') {
+		return nil, fmt.Errorf("%s: %s is not a list", name, shown(value))
+	}
+	var list []T
+	var err error
+	for err == nil && d.More() {
+		if len(list) == maxElements {
+			return nil, fmt.Errorf("%s: too many elements: limit %d", name, maxElements)
+		}
+		list = append(list, *new(T))
+		err = d.Decode(&list[len(list)-1])
+	}
+	if err == nil {
+		_, err = d.Token() // the closing bracket
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %.200s", name, strings.TrimPrefix(err.Error(), "json: "))
+	}
+	return list, nil
+}
+
+// parseUint32 parses the member name, which is stored in 32 bits.
+func parseUint32(name string, value []byte) (uint32, error) {
+	n, err := parseInt(value)
+	if err != nil || n < 0 || n > math.MaxUint32 {
+		return 0, fmt.Errorf("%s: %s is not a whole number from 0 to %d", name, shown(value), uint32(math.MaxUint32))
+	}
+	return uint32(n), nil
+}
+
+// parseExpiry is parseTime for the end of a key. It refuses numbers that must be in another unit:
+// a key whose end is given in seconds would be dropped as expired.
+func parseExpiry(value []byte) (int64, error) {
+	const year10000 = 253_402_300_800_000
+	ms, err := parseTime(value)
+	inSeconds := ms >= 1e9 && ms < 1e10 && !bytes.ContainsRune(value, ':') // the years 2001 to 2286
+	if ms < 0 || ms >= year10000 || inSeconds {
+		return 0, fmt.Errorf("expires_at: %s is neither a time such as 2026-12-24T18:00:00Z nor Unix milliseconds", shown(value))
+	}
+	return ms, err
+}
+
+// grouped matches a number in quotes whose point may separate thousands.
+var grouped = regexp.MustCompile(`^"\s*[-+]?[1-9]\d{0,2}\.\d{3}\s*"$`)
+
+// escapes matches a surrogate pair, a surrogate by itself, which it captures, or any other escape.
+var escapes = regexp.MustCompile(`\\u[dD][89abAB]..\\u[dD][c-fC-F]..|(\\u[dD][89a-fA-F]..)|\\.`)
+
+// checkSurrogates refuses JSON text with half of a surrogate pair, which a decoder would
+// silently replace with U+FFFD.
+func checkSurrogates(value []byte) error {
+	for rest := value; ; {
+		at := escapes.FindSubmatchIndex(rest)
+		if at == nil {
+			return nil
+		}
+		if at[2] >= 0 {
+			return fmt.Errorf("%s has half of a surrogate pair, %s", shown(value), rest[at[2]:at[3]])
+		}
+		rest = rest[at[1]:]
+	}
+}

@@ -1,0 +1,38 @@
+package textfile
+
+import (
+	"fmt"
+	"io"
+	"os"
+)
+
+// MaxFileBytes is the limit for a file that is read whole: settings, rights, a token or certificates.
+const MaxFileBytes = 4 << 20
+
+func tooLarge(path string) error {
+	return fmt.Errorf("%s is too large: limit %d MiB", path, MaxFileBytes>>20)
+}
+
+// ReadFile is [os.ReadFile] for a path that a user has named, which may lead to a huge file
+// or an endless device. It fails after [MaxFileBytes], and does not convert the encoding.
+func ReadFile(path string) ([]byte, error) {
+	f, err := os.Open(path) //nolint:gosec // the user's own file
+	if err != nil {
+		return nil, err //nolint:wrapcheck // it names the file
+	}
+	defer f.Close() //nolint:errcheck // it was only read
+	text, err := io.ReadAll(io.LimitReader(f, MaxFileBytes+1))
+	if len(text) > MaxFileBytes {
+		return nil, tooLarge(path)
+	}
+	return text, err //nolint:wrapcheck // it names the file
+}
+
+// CheckSize refuses a file of more than [MaxFileBytes] before a library reads it. It leaves all
+// other errors to that library.
+func CheckSize(path string) error {
+	if info, err := os.Stat(path); err == nil && info.Size() > MaxFileBytes {
+		return tooLarge(path)
+	}
+	return nil
+}
