@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/duration"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -90,7 +91,7 @@ func (k *addCommand) Run(ctx context.Context, a *app) error {
 		return cli.Usagef("<key>: is missing before %s; put -- before a key that is a negative number", k.Key)
 	}
 	if k.TTL < 0 {
-		return cli.Usagef("--ttl %v: must not be negative", k.TTL)
+		return cli.Usagef("--ttl %v: must not be negative", duration.Format(k.TTL))
 	}
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		o := handles.AddOptions{Min: k.Min.pointer(), Max: k.Max.pointer(), Saturate: k.Saturate}
@@ -222,7 +223,7 @@ type expireCommand struct {
 // does not return the value.
 func (k *expireCommand) Run(ctx context.Context, a *app) error {
 	if k.After < 0 {
-		return cli.Usagef("<d> %v: must not be negative", k.After)
+		return cli.Usagef("<d> %v: must not be negative", duration.Format(k.After))
 	}
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		var reply quernv1.CounterServiceExpireResponse

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/duration"
 	"github.com/quern-io/quern/internal/job"
 )
 
@@ -103,7 +104,7 @@ func (k *lockRunCommand) Run(ctx context.Context, a *app) error {
 		grace := min(k.TTL/6, maxGrace)
 		k.Grace = &grace
 	case *k.Grace < 0 || *k.Grace > k.TTL/2:
-		return cli.Usagef("--grace %v: must be 0 to half of --ttl %v", *k.Grace, k.TTL)
+		return cli.Usagef("--grace %v: must be 0 to half of --ttl %v", duration.Format(*k.Grace), duration.Format(k.TTL))
 	}
 	if k.HoldAtLeast < 0 || k.HoldAtLeast > maxHold {
 		return cli.Usagef("--hold-at-least %v: must be 0 to %v", k.HoldAtLeast, maxHold)

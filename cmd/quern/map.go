@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/duration"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -108,7 +109,7 @@ func (k *mapPutCommand) Run(ctx context.Context, a *app) error {
 		return cli.Usagef("--if-absent: excludes --if-version %d", *k.IfVersion)
 	}
 	if k.TTL < 0 {
-		return cli.Usagef("--ttl %v: must not be negative", k.TTL)
+		return cli.Usagef("--ttl %v: must not be negative", duration.Format(k.TTL))
 	}
 	value, err := k.value(a)
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/duration"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -50,7 +51,7 @@ func (p *patience) Decode(ctx *kong.DecodeContext) error {
 	if err := ctx.Scan.PopValueInto("duration", &text); err != nil {
 		return err //nolint:wrapcheck // kong names the flag
 	}
-	d, err := time.ParseDuration(text)
+	d, err := duration.Parse(text)
 	if err != nil || d <= 0 {
 		return fmt.Errorf("%q is no duration, such as 5m", text)
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/duration"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -23,6 +24,7 @@ type topCommand struct {
 	Every  time.Duration `default:"2s" placeholder:"D" help:"Time between two looks, where the output is a terminal."`
 	Lines  int           `default:"10" placeholder:"N" help:"Rows of each table."`
 	Writes bool          `help:"Show the keys that are written most, not those that are called most."`
+	Check  bool          `help:"Print once, and exit with 1 unless all is well."`
 }
 
 // topResult is what --json prints.
@@ -131,17 +133,21 @@ func (k *topCommand) Run(ctx context.Context, a *app) error {
 		return cli.Usagef("--every %v, --lines %d: must be more than 0", k.Every, k.Lines)
 	}
 	screen, live := a.out.Writer.(*os.File)
-	if !live || k.JSON || !term.IsTerminal(int(screen.Fd())) {
+	if !live || k.JSON || k.Check || !term.IsTerminal(int(screen.Fd())) {
 		return k.call(ctx, a, func(ctx context.Context, c connection) error {
 			answer, err := c.Activity(ctx)
 			if err != nil {
 				return err //nolint:wrapcheck // a *failure.Error says it all
 			}
+			result := k.resultOf(answer)
 			if k.JSON {
-				a.printJSON(k.resultOf(answer))
-				return nil
+				a.printJSON(result)
+			} else {
+				result.write(a.stdout, k.Lines)
 			}
-			k.resultOf(answer).write(a.stdout, k.Lines)
+			if k.Check && !result.Well {
+				return errSaid
+			}
 			return nil
 		})
 	}
@@ -291,7 +297,7 @@ func seconds(n float64) string {
 	d := time.Duration(n * float64(time.Second))
 	for _, unit := range []time.Duration{time.Second, time.Millisecond, time.Microsecond} {
 		if d >= unit {
-			return d.Round(unit / 10).String()
+			return duration.Format(d.Round(unit / 10))
 		}
 	}
 	return d.String()

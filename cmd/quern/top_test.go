@@ -8,7 +8,10 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/encoding/protojson"
+
 	"github.com/quern-io/quern"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // TestTop tells what is wrong and which keys are hot. Their names do not reach the terminal as commands.
@@ -39,6 +42,23 @@ func TestTop(t *testing.T) {
 		code := run(t.Context(), []string{"top", "--addr", n.GRPCAddr(), test.flag}, &stdout, &stderr)
 		if out := stdout.String(); code != 0 || !regexp.MustCompile(test.has).MatchString(out) || strings.Contains(out, test.lacks) {
 			t.Errorf("%s: %d\n%s%s", test.flag, code, out, stderr.String())
+		}
+	}
+}
+
+func TestTopCheck(t *testing.T) {
+	clearEnv(t)
+	f := newFake()
+	f.activity = new(quernv1.MaintenanceServiceActivityResponse)
+	if got := f.try(t, "top", "--check"); got.code != exitDone {
+		t.Errorf("all is well: %v", got)
+	}
+	if err := protojson.Unmarshal([]byte(`{"findings":[{"urgent":true,"what":"n2 is down"}]}`), f.activity); err != nil {
+		t.Fatal(err)
+	}
+	for args, code := range map[string]int{"top": exitDone, "top --check": exitFailed, "top --check --json": exitFailed} {
+		if got := f.try(t, strings.Fields(args)...); got.code != code || !strings.Contains(got.stdout, "n2 is down") {
+			t.Errorf("%s: %v", args, got)
 		}
 	}
 }

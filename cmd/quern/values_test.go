@@ -104,3 +104,23 @@ func TestEmptyArguments(t *testing.T) {
 		}
 	}
 }
+
+func TestDurationsInDays(t *testing.T) {
+	clearEnv(t)
+	try := onNode(t)
+	for _, step := range []struct{ args, says string }{
+		{"counter add c --ttl 7d", "1"},
+		{"counter get c --json", `"ttl_ms":604`},
+		{"counter expire c 1d12h", "1"},
+		{"counter get c --json", `"ttl_ms":129`},
+		{"counter expire c 4000d", "ttl is 4000d; it is 0 to 3650d"},
+		{"map put m x --ttl 96000h", "ttl is 4000d; it is at least 0 and at most 3650d"},
+		{"map put m x --ttl 7", `--ttl: expected duration but got "7"; examples are 90s, 1h30m and 7d`},
+		{"lock run l --grace 2d -- true", "--grace 2d: must be"},
+		{"cluster drain nobody --wait 1d", "quern: "},
+	} {
+		if r := try("", strings.Fields(step.args)...); !strings.Contains(r.stdout+r.stderr, step.says) || strings.Contains(r.stderr, `"1d"`) {
+			t.Errorf("%s: %v", step.args, r)
+		}
+	}
+}

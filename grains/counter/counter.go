@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/duration"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -182,7 +183,7 @@ func (c *counter) expire(t *actors.Turn, q *quernv1.CounterServiceExpireRequest,
 	}
 	ttl := q.GetTtl().AsDuration()
 	if ttl < 0 || ttl > grains.MaxTTL {
-		return false, failure.New(failure.InvalidField, "ttl is %v; it is 0 to %v", ttl, grains.MaxTTL)
+		return false, failure.New(failure.InvalidField, "ttl is %v; it is 0 to %v", duration.Format(ttl), duration.Format(grains.MaxTTL))
 	}
 	a.Value, a.Found = c.value, c.value != 0 || c.expires != 0
 	if !a.GetFound() {

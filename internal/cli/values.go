@@ -5,10 +5,12 @@ import (
 	"io"
 	"reflect"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/alecthomas/kong"
 
+	"github.com/quern-io/quern/internal/duration"
 	"github.com/quern-io/quern/internal/secret"
 )
 
@@ -41,6 +43,17 @@ func SetName(ctx *kong.DecodeContext, target reflect.Value) error {
 	return CheckName(reflect.Indirect(target).String())
 }
 
+// setDuration sets a duration to the next value, which may have days.
+func setDuration(ctx *kong.DecodeContext, target reflect.Value) error {
+	text, err := Argument(ctx)
+	if err != nil {
+		return err
+	}
+	d, err := duration.Parse(text)
+	reflect.Indirect(target).SetInt(int64(d))
+	return err //nolint:wrapcheck // the parser adds the flag's name
+}
+
 // CheckName refuses what the protocol cannot carry as a name.
 func CheckName(text string) error {
 	if !utf8.ValidString(text) {
@@ -66,6 +79,7 @@ func Options(stdout, stderr io.Writer) []kong.Option {
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true}),
 		kong.ValueFormatter(HelpOf),
 		kong.KindMapper(reflect.String, kong.MapperFunc(SetText)),
+		kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(setDuration)),
 		kong.NamedMapper("name", kong.MapperFunc(SetName)),
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/duration"
 )
 
 // Run runs a method with its reply in its own type.
@@ -32,7 +33,7 @@ func Millis(field string, d *durationpb.Duration, least, most time.Duration) (in
 		if least > 0 {
 			bound = "above 0"
 		}
-		return 0, failure.New(failure.InvalidField, "%s is %v; it is %s and at most %v", field, v, bound, most)
+		return 0, failure.New(failure.InvalidField, "%s is %v; it is %s and at most %v", field, duration.Format(v), bound, duration.Format(most))
 	}
 	return int64((v + time.Millisecond - 1) / time.Millisecond), nil
 }
