@@ -96,7 +96,7 @@ func text(err error, r report) string {
 // oneLine is a message for a line that says who speaks. Joined errors have a line
 // each, and some libraries begin a list in that way.
 func oneLine(message string) string {
-	return secret.Hide(lineEnds.Replace(strings.TrimPrefix(message, "quern: ")))
+	return escapeControls(secret.Hide(lineEnds.Replace(strings.TrimPrefix(message, "quern: "))))
 }
 
 var lineEnds = strings.NewReplacer(":\n\t", ": ", "\n\t", "; ", "\n", "; ")

@@ -8,11 +8,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
-	"unicode/utf8"
 
 	"github.com/alecthomas/kong"
 
@@ -135,8 +133,8 @@ func printMessages(a *app, messages []waitingMessage) {
 		}
 		_, method, _ := strings.Cut(m.Method, "/")
 		paused = paused || m.Status == "paused"
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", m.ID, m.Status, printable(m.From), printable(m.To), method,
-			printable(shorten(string(m.Request))), when, printable(cmp.Or(m.Why, m.Name, "-")))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", m.ID, m.Status, a.out.cell(m.From), a.out.cell(m.To), method,
+			a.out.cell(shorten(string(m.Request))), when, a.out.cell(cmp.Or(m.Why, m.Name, "-")))
 	}
 	_ = t.Flush() // a.out has the error
 	if paused {
@@ -152,16 +150,6 @@ func shorten(s string) string {
 		return string(r[:mostShown]) + "…"
 	}
 	return cmp.Or(s, "-")
-}
-
-// printable keeps a cell on its line.
-func printable(s string) string {
-	return strings.Map(func(r rune) rune {
-		if !strconv.IsPrint(r) {
-			return utf8.RuneError
-		}
-		return r
-	}, s)
 }
 
 // messageArguments name a message as "quern grain show" lists it.

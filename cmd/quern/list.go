@@ -104,12 +104,14 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 			a.printJSON(struct {
 				Key string `json:"key"`
 			}{one.GetKey()})
+		case k.KeysOnly && a.out.terminal:
+			fmt.Fprintln(a.stdout, printable(one.GetKey()))
 		case k.KeysOnly:
 			fmt.Fprintln(a.stdout, one.GetKey())
 		case k.JSON:
 			a.printJSON(result)
 		default:
-			_, _ = lines.WriteString(printable(one.GetKey()) + "\t" + printable(value) + "\n")
+			_, _ = lines.WriteString(a.out.cell(one.GetKey()) + "\t" + a.out.cell(value) + "\n")
 		}
 		if a.out.err != nil {
 			return a.out.err // nobody reads on

@@ -83,10 +83,10 @@ func (i lockInfo) String() string {
 		if h.Shared {
 			mode = "shared"
 		}
-		fmt.Fprintf(w, "%s\t%d\t%s\t%v\n", h.Owner, h.Token, mode, time.Duration(h.TTLMillis)*time.Millisecond)
+		fmt.Fprintf(w, "%s\t%d\t%s\t%v\n", printable(h.Owner), h.Token, mode, time.Duration(h.TTLMillis)*time.Millisecond)
 	}
 	for _, owner := range i.Queue {
-		fmt.Fprintf(w, "%s\t\twaits\t\n", owner)
+		fmt.Fprintf(w, "%s\t\twaits\t\n", printable(owner))
 	}
 	_ = w.Flush() // into memory
 	return strings.TrimSuffix(b.String(), "\n")

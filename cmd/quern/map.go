@@ -176,10 +176,12 @@ func (k *mapGetCommand) Run(ctx context.Context, a *app) error {
 			}{newEntry(k.Key, v.Value, v.Version, v.Found()), millis(v.TTL)})
 		case !v.Found():
 			fmt.Fprintln(a.stderr, "quern: absent: there is no entry")
+		case !k.Raw && a.out.terminal:
+			fmt.Fprintln(a.stdout, printableLines(string(v.Value)))
 		case !k.Raw && utf8.Valid(v.Value):
 			fmt.Fprintf(a.stdout, "%s\n", v.Value)
 		default:
-			_, _ = a.stdout.Write(v.Value) // as it is: a line's end would be a part of it
+			_, _ = a.out.writeRaw(v.Value) // as it is: a line's end would be a part of it
 		}
 		if !v.Found() {
 			return errSaid

@@ -4,18 +4,50 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"syscall"
+	"unicode/utf8"
+
+	"golang.org/x/term"
 )
 
-// output is stdout. It keeps the first error, so that a command whose result
-// did not reach its reader fails.
+// output is stdout. It keeps the first error, so that a command whose result did not reach its
+// reader fails. On a terminal it escapes control characters.
 type output struct {
 	io.Writer
 
-	err error
+	terminal bool
+	partial  string // the start of a character that the next write completes
+	err      error
 }
 
+func newOutput(w io.Writer) *output {
+	f, ok := w.(*os.File)
+	return &output{Writer: w, terminal: ok && term.IsTerminal(int(f.Fd()))}
+}
+
+// Write implements io.Writer.
 func (o *output) Write(p []byte) (int, error) {
+	if !o.terminal {
+		return o.writeRaw(p)
+	}
+	text := o.partial + string(p)
+	whole := len(text)
+	for at := max(0, len(text)-utf8.UTFMax+1); at < len(text); at++ {
+		if !utf8.FullRuneInString(text[at:]) {
+			whole = at
+			break
+		}
+	}
+	o.partial = text[whole:]
+	if _, err := o.writeRaw([]byte(escapeControls(text[:whole]))); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// writeRaw writes bytes unchanged, also to a terminal.
+func (o *output) writeRaw(p []byte) (int, error) {
 	n, err := o.Writer.Write(p)
 	if err != nil && o.err == nil {
 		o.err = err

@@ -71,3 +71,18 @@ func TestMapGetRaw(t *testing.T) {
 		t.Errorf("%v", got)
 	}
 }
+
+// TestTerminalGetsWholeCharacters writes byte by byte, as a buffer may split a character.
+func TestTerminalGetsWholeCharacters(t *testing.T) {
+	t.Parallel()
+	var shown strings.Builder
+	o := &output{Writer: &shown, terminal: true}
+	for _, c := range []byte("ä😀\u009b\xc2\n") {
+		if _, err := o.Write([]byte{c}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if want := `ä😀\u009b\xc2` + "\n"; shown.String() != want {
+		t.Errorf("got %q, want %q", &shown, want)
+	}
+}

@@ -72,6 +72,9 @@ func (n noting) Invoke(ctx context.Context, op *handles.Operation) error {
 
 // connect dials; flag is where the address came from.
 func (a *app) connect(ctx context.Context, flag, addr string, as *identity, o client.Options) (connection, error) {
+	if a.txn != nil {
+		return a.txn, nil
+	}
 	for one := range strings.SplitSeq(addr, ",") {
 		if _, port, err := net.SplitHostPort(strings.TrimSpace(one)); err != nil || port == "" {
 			return nil, cli.Usagef("%s %q: %q is not HOST:PORT", flag, addr, one)

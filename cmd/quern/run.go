@@ -48,9 +48,10 @@ type app struct {
 	stdout, stderr io.Writer
 	dial           func(ctx context.Context, addr string, o client.Options) (connection, error)
 	open           func(ctx context.Context, cfg quern.Config) (node, error)
-	named          int  // arguments before the command line's "--", or noDashes
-	writes         bool // the command has asked a node for a change
-	anonymous      bool // it has called one without a token
+	txn            connection // if set, the command is a line of a transaction and calls this instead of a node
+	named          int        // arguments before the command line's "--", or noDashes
+	writes         bool       // the command has asked a node for a change
+	anonymous      bool       // it has called one without a token
 	out            *output
 	retried        atomic.Pointer[error] // why the last attempt failed that another one followed
 }
@@ -109,7 +110,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 }
 
 func (a *app) run(ctx context.Context, args []string) int {
-	a.out = &output{Writer: a.stdout}
+	a.out = newOutput(a.stdout)
 	a.stdout = a.out
 	code := exitDone
 	if err := a.execute(ctx, args); err != nil && (a.out.err == nil || !errors.Is(err, a.out.err)) {
@@ -122,31 +123,50 @@ func (a *app) run(ctx context.Context, args []string) int {
 }
 
 func (a *app) execute(ctx context.Context, args []string) error {
-	var grammar commands
-	helped := false
-	parser, err := kong.New(&grammar, append(cli.Options(a.stdout, a.stderr),
+	p, err := a.newParser(ctx, new(commands))
+	if err != nil {
+		return err
+	}
+	return p.execute(args)
+}
+
+// parser runs command lines, one at a time. Making one costs much more than running a line.
+type parser struct {
+	kong   *kong.Kong
+	app    *app
+	helped bool // the last line asked for help, which was printed
+}
+
+func (a *app) newParser(ctx context.Context, grammar any) (_ *parser, err error) {
+	p := &parser{app: a}
+	p.kong, err = kong.New(grammar, append(cli.Options(a.stdout, a.stderr),
 		kong.Name("quern"),
 		kong.Description("Quern keeps a value under each key, changes it by one call at a time, and answers when the change is durable."),
 		kong.Help(printHelp),
-		kong.Exit(func(int) { helped = true }), // kong calls it after it has printed help
+		kong.Exit(func(int) { p.helped = true }), // kong calls it after it has printed help
 		kong.BindTo(ctx, (*context.Context)(nil)),
 		kong.Bind(a),
 	)...)
 	if err != nil {
-		return fmt.Errorf("quern: the grammar is wrong: %w", err)
+		return nil, fmt.Errorf("quern: the grammar is wrong: %w", err)
 	}
+	return p, nil
+}
+
+func (p *parser) execute(args []string) error {
 	if len(args) == 0 {
 		args = []string{"--help"}
 	}
-	args, a.named = arrange(parser.Model.Node, args)
+	args, p.app.named = arrange(p.kong.Model.Node, args)
 	if err := checkFlags(args); err != nil {
 		return err
 	}
+	p.reset()
 	restore := cli.TidyVariables("QUERN_")
-	parsed, err := parser.Parse(args)
+	parsed, err := p.kong.Parse(args)
 	restore()
 	switch {
-	case helped:
+	case p.helped:
 		return nil
 	case err != nil:
 		return cli.UsageOf(err, "quern")
@@ -155,4 +175,15 @@ func (a *app) execute(ctx context.Context, args []string) error {
 		return err
 	}
 	return parsed.Run()
+}
+
+// reset forgets the last line. Kong resets the values, but not its notes of which ones were given.
+func (p *parser) reset() {
+	p.helped = false
+	_ = kong.Visit(p.kong.Model.Node, func(visited kong.Visitable, next kong.Next) error { // it cannot fail
+		if v, ok := visited.(*kong.Value); ok {
+			v.Set = false
+		}
+		return next(nil)
+	})
 }

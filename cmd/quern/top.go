@@ -132,8 +132,8 @@ func (k *topCommand) Run(ctx context.Context, a *app) error {
 	if k.Every <= 0 || k.Lines <= 0 {
 		return cli.Usagef("--every %v, --lines %d: must be more than 0", k.Every, k.Lines)
 	}
-	screen, live := a.out.Writer.(*os.File)
-	if !live || k.JSON || k.Check || !term.IsTerminal(int(screen.Fd())) {
+	screen, _ := a.out.Writer.(*os.File)
+	if !a.out.terminal || k.JSON || k.Check {
 		return k.call(ctx, a, func(ctx context.Context, c connection) error {
 			answer, err := c.Activity(ctx)
 			if err != nil {
@@ -175,7 +175,7 @@ func (k *topCommand) follow(ctx context.Context, a *app, screen *os.File) error 
 			default: // it perhaps comes back
 				fmt.Fprintf(&text, "%s: %s\n", time.Now().Format(time.TimeOnly), oneLine(err.Error()))
 			}
-			repaint(a.stdout, screen, text.String())
+			repaint(a.out, screen, escapeControls(text.String()))
 			select {
 			case <-every.C:
 			case <-ctx.Done():
@@ -193,7 +193,7 @@ func (k *topCommand) follow(ctx context.Context, a *app, screen *os.File) error 
 }
 
 // repaint replaces what a terminal shows by the lines that have room there.
-func repaint(w io.Writer, screen *os.File, text string) {
+func repaint(w *output, screen *os.File, text string) {
 	const home, clearLine, clearBelow = "\x1b[H", "\x1b[K", "\x1b[J"
 	width, height, err := term.GetSize(int(screen.Fd()))
 	if err != nil || width == 0 || height == 0 { // as on a serial line
@@ -209,7 +209,7 @@ func repaint(w io.Writer, screen *os.File, text string) {
 		out.WriteString(line + clearLine + "\r\n")
 	}
 	out.WriteString(clearBelow)
-	_, _ = io.WriteString(w, out.String()) // a.out has the error
+	_, _ = w.writeRaw([]byte(out.String())) // w has the error
 }
 
 func (r topResult) write(w io.Writer, rows int) {

@@ -34,7 +34,7 @@ func TestTop(t *testing.T) {
 	}
 	for _, test := range []struct{ flag, has, lacks string }{
 		{"--lines=5", `(?s)1 to look at by day.*n1: messages.*quern grain resume.*8 of 8 shards.*looked-at +counter`, "\x1b"},
-		{"--writes", `written\S* +counter`, "looked-at"},
+		{"--writes", `\$'written\\x1b\[2J' +counter`, "looked-at"},
 		{"--lines=1", `operations a second`, "within -"},
 		{"--json", `^{"well":false,"findings":\[{"urgent":false,"alert":"QuernGrainsPaused"`, "null"},
 	} {

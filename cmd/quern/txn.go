@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,11 +12,12 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/alecthomas/kong"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cli"
 	"github.com/quern-io/quern/internal/textfile"
@@ -51,6 +51,12 @@ the exit code is 1.`
 // maxTxnFile bounds what is read: more than any node takes.
 const maxTxnFile = 4 << 20
 
+// txnCommands is the grammar of the lines.
+type txnCommands struct {
+	Counter counterCommands `cmd:""`
+	Map     mapCommands     `cmd:""`
+}
+
 // Run commits all lines together. Each command runs twice: first on a connection that notes
 // what it asks for, then on one that has the answers.
 func (k *txnCommand) Run(ctx context.Context, a *app) error {
@@ -58,28 +64,16 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	q := &quernv1.TransactionServiceCommitRequest{IdempotencyKey: k.ID}
-	var commands []txnLine
-	for _, l := range lines {
-		if l.words[0] == "if" {
-			c, err := condition(l.words[1:])
-			if err != nil {
-				return l.wrong(err)
-			}
-			q.Conditions = append(q.Conditions, c)
-			continue
-		}
-		noted, err := l.note(ctx)
-		if err != nil {
-			return l.wrong(err)
-		}
-		l.operations = len(noted)
-		q.Operations = append(q.Operations, noted...)
-		commands = append(commands, l)
+	inner := &app{stdin: noInput{}, stdout: io.Discard, stderr: io.Discard, out: newOutput(io.Discard)}
+	p, err := inner.newParser(ctx, new(txnCommands))
+	if err != nil {
+		return err
 	}
-	if len(q.GetOperations())+len(q.GetConditions()) == 0 {
-		return cli.Usagef("there is no command to carry out")
+	q, commands, err := compose(p, lines)
+	if err != nil {
+		return err
 	}
+	q.IdempotencyKey = k.ID
 	q.Key = keyOf(q)
 	var reply quernv1.TransactionServiceCommitResponse
 	err = k.call(ctx, a, func(ctx context.Context, c connection) error {
@@ -90,6 +84,7 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
+	inner.stdout, inner.stderr, inner.out = a.stdout, a.stderr, a.out
 	answers := reply.GetResults()
 	for _, l := range commands {
 		if len(answers) < l.operations {
@@ -98,14 +93,46 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 		if k.JSON {
 			l.words = append(l.words[:2:2], append([]string{"--json"}, l.words[2:]...)...)
 		}
-		l.print(ctx, a, answers[:l.operations])
+		_ = l.run(p, &answerer{answers: answers[:l.operations]}) // an absent entry is no failure of the whole
 		answers = answers[l.operations:]
 	}
 	return nil
 }
 
+// compose returns the transaction that the lines describe, and those lines that are commands. It
+// stops at the first line beyond the limits.
+func compose(p *parser, lines []txnLine) (q *quernv1.TransactionServiceCommitRequest, commands []txnLine, err error) {
+	q = new(quernv1.TransactionServiceCommitRequest)
+	for _, l := range lines {
+		what, count := "operations", 0
+		if l.words[0] == "if" {
+			c, err := condition(l.words[1:])
+			if err != nil {
+				return nil, nil, l.wrong(err)
+			}
+			q.Conditions = append(q.Conditions, c)
+			what, count = "conditions", len(q.GetConditions())
+		} else {
+			noted, err := l.note(p)
+			if err != nil {
+				return nil, nil, l.wrong(err)
+			}
+			l.operations = len(noted)
+			q.Operations, commands = append(q.Operations, noted...), append(commands, l)
+			count = len(q.GetOperations())
+		}
+		if count > grains.MaxTransactionSteps {
+			return nil, nil, failure.New(failure.InvalidField, "line %d: too many %s: limit %d", l.number, what, grains.MaxTransactionSteps)
+		}
+	}
+	if len(lines) == 0 {
+		return nil, nil, cli.Usagef("there is no command to carry out")
+	}
+	return q, commands, nil
+}
+
 // read returns the lines that have words.
-func (k *txnCommand) read(a *app) (lines []txnLine, err error) {
+func (k *txnCommand) read(a *app) ([]txnLine, error) {
 	in, name := a.stdin, "stdin"
 	if k.File != "-" {
 		f, err := os.Open(k.File)
@@ -125,8 +152,16 @@ func (k *txnCommand) read(a *app) (lines []txnLine, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("reading the commands from %s: %w", name, err)
 	}
+	return splitLines(text)
+}
+
+// splitLines returns the lines of a text that have words.
+func splitLines(text []byte) (lines []txnLine, err error) {
+	if !bytes.Contains(text, []byte("\n")) {
+		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n"))
+	}
 	scanner := bufio.NewScanner(bytes.NewReader(text)) // takes a carriage return for a part of the line's end
-	scanner.Buffer(nil, maxTxnFile+1)
+	scanner.Buffer(nil, len(text)+2)
 	for n := 1; scanner.Scan(); n++ {
 		l := txnLine{number: n}
 		if l.words, err = split(scanner.Text()); err != nil {
@@ -152,7 +187,7 @@ func (l txnLine) wrong(err error) error { return cli.Usagef("line %d: %w", l.num
 var ofTransaction = []string{"--addr", "--timeout", "--json", "--id"}
 
 // note returns the operations that a command asks for.
-func (l txnLine) note(ctx context.Context) ([]*quernv1.TransactionOperation, error) {
+func (l txnLine) note(p *parser) ([]*quernv1.TransactionOperation, error) {
 	if len(l.words) < 2 || l.words[0] != "counter" && l.words[0] != "map" || slices.Contains([]string{"watch", "list", "clear"}, l.words[1]) {
 		return nil, fmt.Errorf("%q cannot be a part of a transaction; see quern txn --help", strings.Join(l.words[:min(2, len(l.words))], " "))
 	}
@@ -165,7 +200,7 @@ func (l txnLine) note(ctx context.Context) ([]*quernv1.TransactionOperation, err
 		}
 	}
 	var noted noter
-	if err := l.run(ctx, &noted, io.Discard, io.Discard); len(noted.operations) == 0 {
+	if err := l.run(p, &noted); len(noted.operations) == 0 {
 		if err == nil {
 			err = errors.New("the command does nothing")
 		}
@@ -174,16 +209,26 @@ func (l txnLine) note(ctx context.Context) ([]*quernv1.TransactionOperation, err
 	return noted.operations, noted.err
 }
 
-// print has the command print its answers.
-func (l txnLine) print(ctx context.Context, a *app, answers []*quernv1.TransactionResult) {
-	_ = l.run(ctx, &answerer{answers: answers}, a.stdout, a.stderr) // an entry that is absent is no failure of the whole
+// run runs the line's command on a connection.
+func (l txnLine) run(p *parser, to connection) error {
+	p.app.txn = to
+	defer narrow(p.kong.Model.Node, l.words)()
+	return p.execute(l.words)
 }
 
-func (l txnLine) run(ctx context.Context, to connection, stdout, stderr io.Writer) error {
-	a := &app{stdin: noInput{}, stdout: stdout, stderr: stderr}
-	a.out = &output{Writer: stdout}
-	a.dial = func(context.Context, string, client.Options) (connection, error) { return to, nil }
-	return a.execute(ctx, l.words)
+// narrow hides all commands of a grammar but the one that words begin with, until restore is called.
+// The cost of parsing a line grows with the size of the grammar.
+func narrow(node *kong.Node, words []string) (restore func()) {
+	if len(words) == 0 || child(node, words[0]) == nil {
+		return func() {}
+	}
+	all, selected := node.Children, child(node, words[0])
+	node.Children = []*kong.Node{selected}
+	below := narrow(selected, words[1:])
+	return func() {
+		below()
+		node.Children = all
+	}
 }
 
 // noInput is the standard input of a command in a transaction.
@@ -205,6 +250,9 @@ type noter struct {
 // Invoke implements handles.Invoker.
 func (n *noter) Invoke(_ context.Context, op *handles.Operation) error {
 	if q, ok := op.Request.(*quernv1.TransactionServiceCommitRequest); ok {
+		if add := q.GetOperations()[0].GetCounterAdd(); add != nil {
+			add.Guard = q.GetGuard() // the command's guard must not be lost with its own transaction
+		}
 		n.operations = append(n.operations, q.GetOperations()...)
 		return nil
 	}
@@ -281,6 +329,11 @@ var comparisons = map[string]handles.Comparison{
 
 // condition reads what stands behind "if".
 func condition(words []string) (*quernv1.TransactionCondition, error) {
+	for _, word := range words {
+		if err := cli.CheckName(word); err != nil {
+			return nil, err
+		}
+	}
 	switch {
 	case len(words) == 4 && words[0] == "counter":
 		is, ok := comparisons[words[2]]
@@ -318,47 +371,4 @@ func condition(words []string) (*quernv1.TransactionCondition, error) {
 	default:
 		return nil, errors.New("a condition is: if counter KEY >= N, if map KEY present|absent|VERSION, or if lock KEY TOKEN")
 	}
-}
-
-// split returns the words of a line: those of a JSON array, or as a shell has them, without
-// its variables and patterns. A # at a word's beginning ends the line.
-func split(line string) (words []string, err error) {
-	if strings.HasPrefix(strings.TrimSpace(line), "[") {
-		if err := json.Unmarshal([]byte(line), &words); err != nil {
-			return nil, fmt.Errorf("this is no JSON array of words: %w", err)
-		}
-		return words, nil
-	}
-	var word []byte
-	open, quote := false, byte(0) // whether a word has begun, and what ends the quoted part
-	for i := 0; i < len(line); i++ {
-		switch c := line[i]; {
-		case c == '\\' && quote != '\'' && i+1 < len(line):
-			if i++; quote == '"' && line[i] != '"' && line[i] != '\\' {
-				word = append(word, '\\')
-			}
-			word, open = append(word, line[i]), true
-		case quote != 0 && c == quote:
-			quote = 0
-		case quote != 0:
-			word = append(word, c)
-		case c == '\'' || c == '"':
-			quote, open = c, true
-		case c == ' ' || c == '\t':
-			if open {
-				words, word, open = append(words, string(word)), nil, false
-			}
-		case c == '#' && !open:
-			return words, nil
-		default:
-			word, open = append(word, c), true
-		}
-	}
-	if quote != 0 {
-		return nil, fmt.Errorf("the quote %c is not closed", quote)
-	}
-	if open {
-		words = append(words, string(word))
-	}
-	return words, nil
 }

@@ -61,7 +61,8 @@ func TestTransactionFiles(t *testing.T) {
 	}
 	file := filepath.Join(t.TempDir(), "commands")
 	for name, text := range map[string]string{
-		"clean": clean, "windows": "\ufeff" + strings.ReplaceAll(clean, "\n", " \r\n") + "\r\n\r\n", "utf-16": string(wide), "tabs": strings.ReplaceAll(clean, " ", "\t"),
+		"clean": clean, "windows": "\ufeff" + strings.ReplaceAll(clean, "\n", " \r\n") + "\r\n\r\n", "utf-16": string(wide),
+		"carriage returns": strings.ReplaceAll(clean, "\n", "\r"), "tabs": strings.ReplaceAll(clean, " ", "\t"),
 	} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -77,25 +78,33 @@ func TestTransactionMistakes(t *testing.T) {
 	clearEnv(t)
 	try := onNode(t)
 	for text, says := range map[string]string{
-		"":                                  "there is no command",
-		"counter add a\nserve":              `line 2: "serve" cannot be a part`,
-		"counter list":                      `line 1: "counter list" cannot be a part`,
-		"map clear a":                       `line 1: "map clear" cannot be a part`,
-		"counter watch a":                   `line 1: "counter watch" cannot be a part`,
-		"counter add a one":                 "line 1: ",
-		"counter add a --addr 127.0.0.1:1":  "line 1: --addr is the whole transaction's",
-		"counter add a --id=x":              "line 1: --id is the whole transaction's",
-		"map put a -":                       "line 1: reading the value from stdin: a command in a transaction has none",
-		"map put a 'b":                      "line 1: the quote ' is not closed",
-		`["map", "get"`:                     "line 1: this is no JSON array",
-		"if counter a ~ 3":                  `line 1: "~" is none of`,
-		"if map a gone":                     "line 1: \"gone\" is neither",
-		"if lock a b":                       "line 1: \"b\" is not a fencing token",
-		"if it rains":                       "line 1: a condition is",
-		"counter add x 1\ncounter add yy 1": "CROSS_SHARD",
+		"":                                      "there is no command",
+		"counter add a\nserve":                  `line 2: "serve" cannot be a part`,
+		"counter list":                          `line 1: "counter list" cannot be a part`,
+		"map clear a":                           `line 1: "map clear" cannot be a part`,
+		"counter watch a":                       `line 1: "counter watch" cannot be a part`,
+		"counter add a one":                     "line 1: ",
+		"counter add a --addr 127.0.0.1:1":      "line 1: --addr is the whole transaction's",
+		"counter add a --id=x":                  "line 1: --id is the whole transaction's",
+		"map put a -":                           "line 1: reading the value from stdin: a command in a transaction has none",
+		"map put a 'b":                          "line 1: the quote ' is not closed",
+		`["map", "get"`:                         "line 1: this is no JSON array",
+		"if counter a ~ 3":                      `line 1: "~" is none of`,
+		"if map a gone":                         "line 1: \"gone\" is neither",
+		"if lock a b":                           "line 1: \"b\" is not a fencing token",
+		"if it rains":                           "line 1: a condition is",
+		"counter add {n}z\u00a05":               "line 1: U+00A0",
+		"counter add a\u200b 5":                 "line 1: U+200B",
+		"map put “a” b":                         "line 1: the typographic quote",
+		`["map", "put", "a", null]`:             "line 1: this is no JSON array",
+		"counter set a 1\ncounter set a":        "line 2: ",
+		strings.Repeat("counter add a\n", 1000): "line 129: too many operations: limit 128",
+		strings.Repeat("counter add a --ttl 1h\n", 65): "line 65: too many operations: limit 128",
+		strings.Repeat("if map a absent\n", 129):       "line 129: too many conditions: limit 128",
+		"counter add x 1\ncounter add yy 1":            "CROSS_SHARD",
 	} {
 		if r := try(text, "txn"); r.code == 0 || !strings.Contains(r.stderr, says) {
-			t.Errorf("%q: %+v, want %q", text, r, says)
+			t.Errorf("%.60q: %+v, want %q", text, r, says)
 		}
 	}
 	if r := try("", "txn", "no-such-file"); r.code != 1 || !strings.Contains(r.stderr, "no-such-file") {
@@ -140,5 +149,35 @@ func TestSplitTakesWhatWasQuoted(t *testing.T) {
 		if got, err := split(line); err != nil || !slices.Equal(got, words) {
 			t.Fatalf("%q: %q, %v, want %q", line, got, err, words)
 		}
+	}
+}
+
+// TestTransactionLinesAreIndependent checks that each line has its own flags, and all of them.
+func TestTransactionLinesAreIndependent(t *testing.T) {
+	clearEnv(t)
+	try := onNode(t)
+	if r := try("counter add a 9 --max 5 --saturate\ncounter add a", "txn"); r.stdout != "5\n6\n" {
+		t.Errorf("the second line has the flags of the first: %v", r)
+	}
+	try("", "counter", "add", "a", "--guard", "l:9")
+	if r := try("counter add a --ttl 1h --guard l:8", "txn"); !strings.Contains(r.stderr, "FENCED_TOKEN") {
+		t.Errorf("a write under an old token: %v", r)
+	}
+}
+
+// TestTransactionCostsLittlePerLine counts allocations, which unlike time do not depend on the load
+// of the machine. Building the grammar takes tens of thousands.
+func TestTransactionCostsLittlePerLine(t *testing.T) {
+	clearEnv(t)
+	try := onNode(t)
+	cost := func(lines int) float64 {
+		return testing.AllocsPerRun(1, func() {
+			if r := try(strings.Repeat("counter add a\n", lines), "txn"); r.code != 0 {
+				t.Fatal(r)
+			}
+		})
+	}
+	if perLine := (cost(33) - cost(1)) / 32; perLine > 2000 {
+		t.Errorf("a line takes %.0f allocations", perLine)
 	}
 }

@@ -122,7 +122,7 @@ func (k *mapWatchCommand) Run(ctx context.Context, a *app) error {
 		},
 		func(e handles.MapEvent) any { return e.Version },
 		func(e handles.MapEvent) {
-			k.print(a, watchedText(e.MapValue), struct {
+			k.print(a, watchedText(e.MapValue, a.out.terminal), struct {
 				entry
 				TTLMillis int64 `json:"ttl_ms"`
 				watchPlace
@@ -131,12 +131,14 @@ func (k *mapWatchCommand) Run(ctx context.Context, a *app) error {
 }
 
 // watchedText is a value on one line: quoted where it is not plain text of one,
-// since the next line is another event.
-func watchedText(v handles.MapValue) string {
+// since the next line is another event. Programs get Go's quotes, and people those of a shell.
+func watchedText(v handles.MapValue, terminal bool) string {
 	switch text := string(v.Value); {
 	case !v.Found():
 		return "(absent)"
-	case !utf8.ValidString(text), strings.ContainsFunc(text, func(c rune) bool { return !strconv.IsPrint(c) }), text == "(absent)":
+	case terminal && text != "(absent)":
+		return printable(text)
+	case !utf8.ValidString(text), strings.ContainsFunc(text, isInvisible), text == "(absent)":
 		return strconv.Quote(text)
 	default:
 		return text
@@ -185,7 +187,7 @@ func (k *lockWatchCommand) print(a *app, e handles.LockEvent) {
 			watchPlace
 		}{k.Key, e.Held, first.Owner, first.Token, millis(first.TTL), e.Holds, e.Waiters, watchPlace(e.Place)})
 	case e.Held:
-		fmt.Fprintf(a.stdout, "held by %s, %d in all, token %d, %d waiting\n", first.Owner, e.Holds, first.Token, e.Waiters)
+		fmt.Fprintf(a.stdout, "held by %s, %d in all, token %d, %d waiting\n", printable(first.Owner), e.Holds, first.Token, e.Waiters)
 	default:
 		fmt.Fprintf(a.stdout, "free, %d waiting\n", e.Waiters)
 	}

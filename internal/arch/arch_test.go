@@ -37,7 +37,7 @@ var layers = map[string][]string{
 	".":        {"messages", "handles", "grains"},
 	"bench":    {"messages", "handles", "client", "grains", "."},
 	"serve":    {"grains", "."},
-	"cmd":      {"messages", "handles", "client", "server", "bench", "serve", "docs", "."},
+	"cmd":      {"messages", "handles", "client", "server", "grains", "bench", "serve", "docs", "."},
 	"examples": {"messages", "handles", "client", "grains", "serve", "."},
 
 	// Folders that are above the one they lie in.
