@@ -293,7 +293,7 @@ func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCom
 		byShard[shard] = append(byShard[shard], i)
 	}
 	out := &quernv1.TransferServiceCompareResponse{Outcomes: make([]quernv1.KeyOutcome, len(records))}
-	failures := make([]error, len(records))
+	failures, trials := make([]error, len(records)), make([]kind.Import, len(records))
 	err := r.eachShard(func(shard uint32) error {
 		places := byShard[shard]
 		if len(places) == 0 {
@@ -309,7 +309,9 @@ func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCom
 		look := r.newLook(index)
 		look.next = next
 		for n, i := range places {
-			out.Outcomes[i], failures[i] = look.compare(records[i], states[n])
+			// A trial overwrites, so that the new state is checked also if the key has another one.
+			trials[i] = kind.Import{KeyRecord: records[i], Overwrite: true, Trial: true}
+			failures[i] = look.try(&trials[i], states[n])
 		}
 		return nil
 	})
@@ -322,30 +324,35 @@ func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCom
 	for i, err := range failures {
 		if err != nil {
 			out.Failures = append(out.Failures, handles.AddFailure(i, err))
+			continue
+		}
+		if out.Outcomes[i] = trials[i].Outcome; out.Outcomes[i] == quernv1.KeyOutcome_KEY_OUTCOME_REPLACED {
+			out.Outcomes[i] = quernv1.KeyOutcome_KEY_OUTCOME_KEPT
+		}
+		if unknown := trials[i].Unknown; unknown != nil {
+			unknown.Index = uint32(i)
+			out.UnknownFields = append(out.UnknownFields, unknown)
 		}
 	}
 	return out, nil
 }
 
-// compare returns what an import of a key would find beside a stored state.
-func (l *stateLook) compare(record *quernv1.KeyRecord, stored []byte) (quernv1.KeyOutcome, error) {
-	if err := keyspace.Check(record.GetKey()); err != nil {
-		return 0, err //nolint:wrapcheck // a *failure.Error
+// try applies the import of a key to a copy of its stored state.
+func (l *stateLook) try(in *kind.Import, stored []byte) error {
+	if err := keyspace.Check(in.GetKey()); err != nil {
+		return err //nolint:wrapcheck // a *failure.Error
 	}
 	l.state = l.kind.New()
 	if len(stored) > 0 {
 		if err := decode(l.state, stored); err != nil {
-			return 0, failure.Wrap(err, failure.Internal, "what is there does not decode: %v", err)
+			return failure.Wrap(err, failure.Internal, "what is there does not decode: %v", err)
 		}
 		if due := l.state.Due(); due != 0 && due <= l.now {
-			if _, err := l.apply(record.GetKey(), nil, nil); err != nil {
-				return 0, err
+			if _, err := l.apply(in.GetKey(), nil, nil); err != nil {
+				return err
 			}
 		}
 	}
-	in := &kind.Import{KeyRecord: record}
-	if _, err := l.apply(record.GetKey(), in, nil); err != nil {
-		return 0, err
-	}
-	return in.Outcome, nil
+	_, err := l.apply(in.GetKey(), in, nil)
+	return err
 }

@@ -2,12 +2,14 @@ package grains
 
 import (
 	"bytes"
+	"reflect"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // States that come from another store, or go there, are JSON, so that people can read them.
@@ -40,6 +42,9 @@ func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err e
 	if !q.Replaces(len(have) == 0, bytes.Equal(have, want)) {
 		return false, nil
 	}
+	if q.Trial {
+		q.Unknown = h.unknownFieldOf(record)
+	}
 	if h.form.layout == nil {
 		if err := h.remember(s); err != nil {
 			return false, err
@@ -47,7 +52,18 @@ func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err e
 	}
 	s.take(next)
 	s.more = next.more
-	return h.check(s, t)
+	_, err = h.check(s, t)
+	return err == nil, err // the records differ, if only in members that S does not have
+}
+
+// unknownFieldOf returns a member of a record's JSON state for which S has no field, or nil. Which
+// members of an earlier version count is up to its Upgrade.
+func (m *machine[S]) unknownFieldOf(record []byte) *quernv1.UnknownField {
+	var e storev1.GrainState
+	if m.form.message || proto.Unmarshal(record, &e) != nil || e.GetVersion() != m.version {
+		return nil
+	}
+	return unknownField(reflect.TypeFor[S](), e.GetState())
 }
 
 // isTooNew reports whether a record is of a later version of the kind.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"strings"
 	"time"
@@ -20,6 +21,7 @@ type importCommand struct {
 	DryRun    bool   `help:"Count what would be written, and write nothing."`
 	Overwrite bool   `help:"Replace keys that are there with another content."`
 	Cut       bool   `help:"Take a file whose end is missing, as far as it goes."`
+	Unknown   bool   `name:"allow-unknown-fields" help:"Take states with fields that the kind does not have, even if they look misspelt."`
 	File      string `arg:"" optional:"" default:"-" local:"" help:"The file to read, perhaps compressed by gzip; - is stdin."`
 }
 
@@ -55,9 +57,6 @@ func (k *importCommand) Run(ctx context.Context, a *app) error {
 	if k.DryRun {
 		return i.print(&i.found)
 	}
-	if _, err := in.Seek(0, io.SeekStart); err != nil {
-		return fmt.Errorf("reading the file again: %w", err)
-	}
 	if err := i.write(ctx); err != nil {
 		return prefixed(fmt.Sprintf("%d of %d keys are written, and the same command goes on", i.written.total(), i.found.total()), err)
 	}
@@ -77,34 +76,44 @@ func prefixed(text string, err error) error {
 	return fmt.Errorf("%s: %w", text, err)
 }
 
-// open returns the file from its beginning. What comes from a pipe is put into a file without a
-// name first, since it is read twice.
+// open returns the file, which is read several times.
 func (k *importCommand) open(a *app) (*os.File, error) {
-	if k.File != "-" {
-		f, err := os.Open(k.File)
-		if err != nil {
-			return nil, fmt.Errorf("reading the keys: %w", err)
-		}
-		return f, nil
-	}
-	if f, ok := a.stdin.(*os.File); ok {
-		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
+	if k.File == "-" {
+		if f, ok := a.stdin.(*os.File); ok && fileType(f).IsRegular() {
 			return f, nil
 		}
+		return spool(a.stdin, "stdin")
 	}
+	f, err := os.Open(k.File)
+	if err != nil {
+		return nil, fmt.Errorf("reading the keys: %w", err)
+	}
+	if fileType(f) != fs.ModeNamedPipe {
+		return f, nil
+	}
+	defer f.Close() //nolint:errcheck // it was only read
+	return spool(f, k.File)
+}
+
+func fileType(f *os.File) fs.FileMode {
+	info, err := f.Stat()
+	if err != nil {
+		return fs.ModeIrregular
+	}
+	return info.Mode().Type()
+}
+
+// spool copies the contents of a pipe into a temporary file without a name.
+func spool(pipe io.Reader, name string) (*os.File, error) {
 	f, err := os.CreateTemp("", "quern-import-")
 	if err != nil {
-		return nil, fmt.Errorf("keeping what comes from stdin: %w", err)
+		return nil, fmt.Errorf("keeping what comes from %s: %w", name, err)
 	}
-	err = os.Remove(f.Name())
-	if err == nil {
-		_, err = io.Copy(f, a.stdin)
-	}
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
+	if err = os.Remove(f.Name()); err == nil {
+		_, err = io.Copy(f, pipe)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("keeping what comes from stdin in %s: %w; give the file by its name", os.TempDir(), err), f.Close())
+		return nil, errors.Join(fmt.Errorf("keeping what comes from %s in %s: %w; give the file by its name", name, os.TempDir(), err), f.Close())
 	}
 	return f, nil
 }

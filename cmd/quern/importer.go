@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -84,18 +83,20 @@ type importer struct {
 	flight         chan error // the end of the last batch; nil where none is under way
 	head           keyfile.Header
 	keepEpochs     bool // the file is this store's own export, and changes no state
-	kinds          []string
-	first          string // key of the first kind
+	order          keyOrder
 	found, written imported
 	differ         []string // some of those that are there with another content
+	// unknown are the states with a field that their kind lacks, and unchecked those that the node
+	// could not compare.
+	unknown, unchecked warning
 }
 
 const (
 	// batchKeys and batchBytes bound a request.
 	batchKeys  = 10_000
 	batchBytes = 512 << 10
-	// comparedBytes is the largest key that a request takes whole. A state can be larger as JSON.
-	comparedBytes = 1<<20 - 48
+	// partBytes is the largest part of a key that leaves room for the rest of a request.
+	partBytes = 1<<20 - 1<<10
 	// keysTogether and bytesTogether bound the requests that are under way together.
 	keysTogether  = 32 << 10
 	bytesTogether = 8 << 20
@@ -112,7 +113,15 @@ type importBatch struct {
 
 func (b *importBatch) add(line int, record *quernv1.KeyRecord) {
 	b.keys, b.lines = append(b.keys, record), append(b.lines, line)
-	b.bytes += len(record.GetKey()) + len(record.GetState()) + 16
+	b.bytes += len(record.GetKey()) + sizeOf(record) + 16
+}
+
+// sizeOf returns about how many bytes a key's contents take in a request.
+func sizeOf(record *quernv1.KeyRecord) int {
+	if record.Answers == nil && record.Guards == nil && record.Messages == nil {
+		return len(record.GetState())
+	}
+	return proto.Size(record)
 }
 
 func (b *importBatch) full() bool { return len(b.keys) == batchKeys || b.bytes >= batchBytes }
@@ -122,14 +131,21 @@ func (b *importBatch) failures(all []*quernv1.AddManyFailure) error {
 	if len(all) == 0 {
 		return nil
 	}
-	f := all[0]
-	reason, _ := failure.ParseReason(f.GetReason())
-	return &keyfile.LineError{Line: b.lines[f.GetIndex()], Err: failure.New(reason, "%s %q: %s", b.kind, b.keys[f.GetIndex()].GetKey(), f.GetMessage())}
+	reason, _ := failure.ParseReason(all[0].GetReason())
+	return b.wrong(all[0].GetIndex(), reason, all[0].GetMessage())
+}
+
+// wrong returns an error about the key at an index, with its line.
+func (b *importBatch) wrong(index uint32, reason failure.Reason, message string) error {
+	return &keyfile.LineError{Line: b.lines[index], Err: failure.New(reason, "%s %.512q: %s", b.kind, b.keys[index].GetKey(), message)}
 }
 
 // each calls take with the keys of the file that are asked for.
 func (i *importer) each(ctx context.Context, what string, take func(kind string, line int, record *quernv1.KeyRecord) error) error {
 	i.head = keyfile.Header{}
+	if _, err := i.in.Seek(0, io.SeekStart); err != nil {
+		return err //nolint:wrapcheck // names the file
+	}
 	info, err := i.in.Stat()
 	if err != nil {
 		return err //nolint:wrapcheck // names the file
@@ -191,81 +207,6 @@ func (i *importer) land() (err error) {
 	return err
 }
 
-// compare finds out what there is of the keys.
-func (i *importer) compare(ctx context.Context) error {
-	batch := new(importBatch)
-	flush := func(next string) error {
-		full := batch
-		if batch = (&importBatch{kind: next}); len(full.keys) == 0 {
-			return nil
-		}
-		return i.fly(func() error { return i.compareBatch(ctx, full) })
-	}
-	err := i.each(ctx, "compared", func(kind string, line int, record *quernv1.KeyRecord) error {
-		if kind != batch.kind || batch.full() || batch.bytes+len(record.GetState()) > batchBytes {
-			if err := flush(kind); err != nil {
-				return err
-			}
-		}
-		if i.kinds == nil {
-			i.first = record.GetKey()
-		}
-		if !slices.Contains(i.kinds, kind) {
-			i.kinds = append(i.kinds, kind)
-		}
-		if len(record.GetState())+len(record.GetKey())+len(kind) > comparedBytes { // its write tells what was there
-			return i.fly(func() error { i.found.Added++; return nil })
-		}
-		if record.Answers != nil || record.Guards != nil || record.Messages != nil {
-			record = &quernv1.KeyRecord{Key: record.GetKey(), State: record.GetState()}
-		}
-		batch.add(line, record)
-		batch.head = i.head
-		return nil
-	})
-	if err == nil {
-		err = flush("")
-	}
-	if err = errors.Join(err, i.land()); err != nil {
-		return err
-	}
-	if i.told != i.read && !i.Cut {
-		i.shown.clear()
-		fmt.Fprintf(i.app.stderr, "quern: the file was written with %d keys, and has %d\n", i.told, i.read)
-	}
-	if i.found.Kept > 0 && !i.Overwrite && !i.DryRun {
-		return failure.New(failure.ConditionFailed, "%d of %d keys are there with another content, such as %s; --overwrite replaces them",
-			i.found.Kept, i.found.total(), strings.Join(i.differ, ", "))
-	}
-	return i.compareEpoch(ctx)
-}
-
-// compareEpoch has the node check the file's highest epoch, which may stand in its last line, and
-// decides whether epochs must rise. Only the store's own export needs no new ones: the export of
-// another store may change no key and still stand for the tokens of locks that are free.
-func (i *importer) compareEpoch(ctx context.Context) error {
-	a, err := i.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: handles.KindLock, Epoch: i.head.Epoch})
-	if err != nil {
-		return err //nolint:wrapcheck // a *failure.Error says it all
-	}
-	// A restored copy has the same id, but a higher epoch.
-	own := i.head.Store != "" && i.head.Store == hex.EncodeToString(a.GetStoreId()) && i.head.Epoch <= a.GetEpoch()
-	i.keepEpochs = own && i.found.Added+i.found.Kept == 0
-	return nil
-}
-
-func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
-	a, err := i.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: b.kind, Keys: b.keys, Epoch: b.head.Epoch, AtMs: max(b.head.Time.UnixMilli(), 0)})
-	if err == nil {
-		err = b.failures(a.GetFailures())
-	}
-	if err != nil {
-		return err
-	}
-	i.note(&i.found, b, a.GetOutcomes())
-	return nil
-}
-
 // note counts the outcomes of a batch.
 func (i *importer) note(n *imported, b *importBatch, outcomes []quernv1.KeyOutcome) {
 	for at, o := range outcomes {
@@ -301,21 +242,22 @@ func (i *importer) write(ctx context.Context) error {
 			}
 			kind = of
 		}
-		size := len(record.GetState())
-		if record.Answers != nil || record.Messages != nil {
-			size = proto.Size(record)
+		size, shard := sizeOf(record), keyspace.Shard(record.GetKey(), shards)
+		// Batches are written side by side, so a key that may be a repeat stays behind the earlier ones.
+		if i.order.broken && (size >= batchBytes || batches[shard] != nil && batches[shard].full()) {
+			if err := flush(); err != nil {
+				return err
+			}
 		}
 		if size >= batchBytes {
 			return i.writeLarge(ctx, of, line, record)
 		}
-		shard := keyspace.Shard(record.GetKey(), shards)
 		b := batches[shard]
 		if b == nil || b.full() {
 			b = &importBatch{kind: of, head: i.head}
 			batches[shard], all = b, append(all, b)
 		}
 		b.add(line, record)
-		b.bytes += size - len(record.GetState())
 		keys++
 		bytes += size
 		return nil
@@ -404,7 +346,7 @@ func partsOf(record *quernv1.KeyRecord) (parts []*quernv1.KeyRecord) {
 // that may still write if they are paused already.
 func (i *importer) pause(ctx context.Context) error {
 	own := []string{handles.KindCounter, handles.KindMap, handles.KindLock, handles.KindTransaction, handles.KindMany}
-	if !slices.ContainsFunc(i.kinds, func(kind string) bool { return !slices.Contains(own, kind) }) {
+	if !slices.ContainsFunc(i.order.kinds, func(kind string) bool { return !slices.Contains(own, kind) }) {
 		return nil
 	}
 	switch err := i.PauseGrains(ctx); {
@@ -426,10 +368,10 @@ func (i *importer) raiseEpochs(ctx context.Context) error {
 		return nil
 	}
 	like := &importBatch{kind: handles.KindLock, head: i.head}
-	if i.kinds != nil {
-		like.kind = i.kinds[0]
+	if i.order.kinds != nil {
+		like.kind = i.order.kinds[0]
 	}
-	prefix, _, _ := strings.Cut(i.first, "{") // what is in braces would decide on the shard
+	prefix, _, _ := strings.Cut(i.order.first, "{") // what is in braces would decide on the shard
 	prefix = strings.ToValidUTF8(prefix[:min(len(prefix), keyspace.MaxKeyBytes-10)], "")
 	shards := i.Shards()
 	ops, found := make([]*handles.Operation, shards), uint32(0)

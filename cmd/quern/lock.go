@@ -40,7 +40,12 @@ type lockState struct {
 }
 
 // millis rounds up, so that what is left is not 0.
-func millis(d time.Duration) int64 { return (d + time.Millisecond - 1).Milliseconds() }
+func millis(d time.Duration) int64 {
+	if d%time.Millisecond > 0 {
+		return d.Milliseconds() + 1
+	}
+	return d.Milliseconds()
+}
 
 // token is a fencing token, as a flag has it.
 type token uint64

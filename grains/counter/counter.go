@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
@@ -142,7 +141,7 @@ func saturate(value, delta, low, high int64) int64 {
 func (c *counter) get(t *actors.Turn, a *quernv1.CounterServiceGetResponse) (bool, error) {
 	a.Value = c.value
 	if c.expires != 0 {
-		a.Ttl = durationpb.New(time.Duration(c.expires-t.Now()) * time.Millisecond)
+		a.Ttl = kind.Duration(c.expires - t.Now())
 	}
 	return false, nil
 }

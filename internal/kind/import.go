@@ -12,7 +12,12 @@ type Import struct {
 
 	// Overwrite replaces a state that is there.
 	Overwrite bool
-	Outcome   quernv1.KeyOutcome
+	// Trial says that the result is thrown away, and asks for Unknown.
+	Trial bool
+
+	Outcome quernv1.KeyOutcome
+	// Unknown is a member of a JSON state for which the kind has no field, or nil.
+	Unknown *quernv1.UnknownField
 }
 
 // Replaces notes the outcome, and reports whether the grain's state is to be replaced. absent

@@ -38,7 +38,8 @@ func Millis(field string, d *durationpb.Duration, least, most time.Duration) (in
 	return int64((v + time.Millisecond - 1) / time.Millisecond), nil
 }
 
-// Duration returns so many milliseconds as a message.
+// Duration returns so many milliseconds as a message. They may be more than the 292 years of a
+// time.Duration, because an import can bring any expiry.
 func Duration(ms int64) *durationpb.Duration {
-	return durationpb.New(time.Duration(ms) * time.Millisecond)
+	return &durationpb.Duration{Seconds: ms / 1000, Nanos: int32(ms%1000) * 1e6}
 }

@@ -48,6 +48,7 @@ type Node struct {
 
 	incarnation cluster.Incarnation
 	backups     backups
+	uploads     uploads
 	activity    activity
 
 	draining atomic.Bool

@@ -61,9 +61,9 @@ func (n *Node) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompa
 	if len(in.GetKeys()) > MaxPage {
 		return nil, failure.New(failure.InvalidField, "%d keys are too many, at most %d are taken", len(in.GetKeys()), MaxPage)
 	}
-	out, err := n.runtime.CompareKeys(ctx, in)
+	out, err := n.compareWhole(ctx, in)
 	if err != nil {
-		return nil, err //nolint:wrapcheck // a *failure.Error, or the context's
+		return nil, err
 	}
 	out.Epoch, out.StoreId = n.highestEpoch(), slices.Clone(n.info.ClusterID[:])
 	if n.member == nil || !slices.Contains(n.cfg.kindNames(), in.GetKind()) {
@@ -74,5 +74,28 @@ func (n *Node) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompa
 			return nil, failure.New(failure.UnknownKind, "%s serves no kind %s, which other nodes do", m.Name, in.GetKind())
 		}
 	}
+	return out, nil
+}
+
+// compareWhole compares keys. If the request is part of an upload, it keeps the part, and compares
+// the whole state when the last part arrives.
+func (n *Node) compareWhole(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
+	if in.GetUploadId() == "" {
+		return n.runtime.CompareKeys(ctx, in) //nolint:wrapcheck // a *failure.Error, or the context's
+	}
+	if len(in.GetKeys()) != 1 || len(in.GetUploadId()) > maxUploadID {
+		return nil, failure.New(failure.InvalidField, "an upload has one key, and an id of at most %d bytes", maxUploadID)
+	}
+	part := in.GetKeys()[0]
+	state := n.uploads.add(in.GetUploadId(), int(in.GetUploadOffset()), part.GetState(), part.GetMore())
+	whole := &quernv1.TransferServiceCompareRequest{Kind: in.GetKind(), Epoch: in.GetEpoch(), AtMs: in.GetAtMs()}
+	if state != nil && !part.GetMore() {
+		whole.Keys = []*quernv1.KeyRecord{{Key: part.GetKey(), State: state}}
+	}
+	out, err := n.runtime.CompareKeys(ctx, whole)
+	if err != nil {
+		return nil, err //nolint:wrapcheck // as above
+	}
+	out.Uploaded = uint32(len(state)) //nolint:gosec // at most maxUploadBytes and one part
 	return out, nil
 }

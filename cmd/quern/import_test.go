@@ -1,0 +1,134 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern"
+)
+
+// exportOf returns the text of an export with these lines.
+func exportOf(lines ...string) string {
+	return `{"quern_export":1}` + "\n" + strings.Join(lines, "\n") + "\n" + `{"quern_export":"end"}` + "\n"
+}
+
+func counterLine(key string, value int) string {
+	return fmt.Sprintf(`{"kind":"counter","key":%q,"value":%d}`, key, value)
+}
+
+func noteLine(key, field string, size int) string {
+	return fmt.Sprintf(`{"kind":"Note","key":%q,"state":{%q:%q}}`, key, field, strings.Repeat("x", size))
+}
+
+// TestImportWritesAllOrNothing puts each mistake behind a sound line, which must not be written.
+func TestImportWritesAllOrNothing(t *testing.T) {
+	clearEnv(t)
+	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 2})
+	if _, err := noteWrite.Call(t.Context(), n, "there", 1); err != nil {
+		t.Fatal(err)
+	}
+	before := keysOf(t, n, "")
+	const almostFull = 1<<20 - 20
+	for _, test := range []struct{ name, line, flag, says string }{
+		{"a key twice", counterLine("b", 2), "", `lines 2 and 3 have different contents for counter "b"`},
+		{"a key twice, apart", noteLine("n", "Text", 1) + "\n" + counterLine("b", 2), "", "lines 2 and 4"},
+		{"a state too large", noteLine("n", "Text", 1100<<10), "", `line 3: Note "n"`},
+		{"the same over a key", noteLine("there", "Text", 1100<<10), "--overwrite", "at most 1 MiB"},
+		{"a large state that differs", noteLine("there", "Text", almostFull), "", "another content"},
+		{"a large state of another type", `{"kind":"Note","key":"n","state":["` + strings.Repeat("x", almostFull) + `"]}`, "", "line 3"},
+		{"a value too large", `{"kind":"map","key":"m","text":"` + strings.Repeat("x", 1100<<10) + `"}`, "", "line 3"},
+		{"an answer without an id", `{"kind":"map","key":"m","answers":[{"at":"2200-01-01T00:00:00Z"}]}`, "", "line 3"},
+		{"an answer too large", `{"kind":"map","key":"m","answers":[{"id":"a","reply":"` + strings.Repeat("AAAA", 400<<10) + `"}]}`, "", "line 3"},
+		{"a misspelt field", `{"kind":"Purse","key":"p","state":{"Cnets":8,"Payments":1}}`, "", `line 3: Purse "p": the state has no field "Cnets"; is "Cents" meant?`},
+		{"no known field", `{"kind":"Purse","key":"p","state":{"Balance":8}}`, "", "--allow-unknown-fields"},
+	} {
+		args := append([]string{"import", writeFile(t, "file", exportOf(counterLine("b", 1), test.line))}, strings.Fields(test.flag)...)
+		var said strings.Builder
+		code := run(t.Context(), append(args, "--addr", n.GRPCAddr()), &said, &said)
+		if code != exitFailed || !strings.Contains(said.String(), "nothing was written") || !strings.Contains(said.String(), test.says) {
+			t.Errorf("%s: exit code %d, %.300s", test.name, code, &said)
+		}
+		if after := keysOf(t, n, ""); len(after) != len(before) {
+			t.Errorf("%s: %d keys were written", test.name, len(after)-len(before))
+		}
+		command(t, 0, n, "counter", "reset", "b")
+		before = keysOf(t, n, "")
+	}
+}
+
+// TestImportOfRepeatedKeys checks what happens to exports that were joined with cat.
+func TestImportOfRepeatedKeys(t *testing.T) {
+	clearEnv(t)
+	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
+	old := exportOf(counterLine("a", 1), noteLine("n", "Text", 1))
+	command(t, 0, n, "import", writeFile(t, "file", old+old))
+	// With --overwrite the last line wins, also if it is so large that it is written by itself.
+	command(t, 0, n, "import", "--overwrite", writeFile(t, "file", old+exportOf(noteLine("n", "Text", 600<<10), counterLine("a", 2))))
+	if keys := keysOf(t, n, ""); len(keys) != 2 || len(keys[0]) < 600<<10 || keys[1] != counterLine("a", 2) {
+		t.Errorf("got %.100q", keys)
+	}
+}
+
+// TestImportOfUnknownFields checks that the export of a program that has removed or renamed a
+// field can still be imported.
+func TestImportOfUnknownFields(t *testing.T) {
+	clearEnv(t)
+	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
+	removed := writeFile(t, "file", exportOf(`{"kind":"Purse","key":"a","state":{"Cents":8,"Colour":"red"}}`))
+	if said := command(t, 0, n, "import", removed); !strings.Contains(said, `line 2: Purse "a": the state has no field "Colour"`) {
+		t.Errorf("no warning: %s", said)
+	}
+	renamed := writeFile(t, "file", exportOf(`{"kind":"Purse","key":"b","state":{"Cent":8}}`))
+	command(t, exitFailed, n, "import", renamed)
+	command(t, 0, n, "import", "--allow-unknown-fields", renamed)
+	command(t, 0, n, "import", renamed) // it is there already
+}
+
+func TestImportOfADistantExpiry(t *testing.T) {
+	clearEnv(t)
+	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
+	const far = `,"key":"k","expires_at":"9999-01-01T00:00:00Z"}`
+	command(t, 0, n, "import", writeFile(t, "file", exportOf(`{"kind":"counter","value":1`+far, `{"kind":"map","text":"x"`+far)))
+	for _, args := range []string{"counter get k", "counter list", "map get k", "map list"} {
+		var got struct {
+			TTL int64 `json:"ttl_ms"`
+		}
+		said := command(t, 0, n, strings.Fields(args+" --json")...)
+		if err := json.Unmarshal([]byte(said), &got); err != nil || got.TTL < (290*365*24*time.Hour).Milliseconds() {
+			t.Errorf("%s: %s, %v", args, said, err)
+		}
+	}
+}
+
+// TestImportFromANamedPipe imports what a shell makes of <(command).
+func TestImportFromANamedPipe(t *testing.T) {
+	clearEnv(t)
+	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
+	pipe := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	written := make(chan error, 1)
+	go func() { written <- os.WriteFile(pipe, []byte(exportOf(counterLine("a", 1))), 0o600) }()
+	if said := command(t, 0, n, "import", pipe); said != "1 added\n" {
+		t.Error(said)
+	}
+	if err := <-written; err != nil {
+		t.Error(err)
+	}
+}
+
+// TestImportOfALargeStateByAnOlderNode uses a node that ignores the fields of an upload.
+func TestImportOfALargeStateByAnOlderNode(t *testing.T) {
+	clearEnv(t)
+	got := newFake().try(t, "import", "--dry-run", writeFile(t, "file", exportOf(noteLine("n", "Text", 1<<20))))
+	if got.code != 0 || got.stdout != "1 added\n" || !strings.Contains(got.stderr, `line 2: Note "n": this node cannot check`) {
+		t.Error(got)
+	}
+}

@@ -1,0 +1,202 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// The first pass of an import writes nothing. It must find every mistake at which the second pass
+// would stop halfway.
+
+// compare checks the file, and counts which of its keys are there already.
+func (i *importer) compare(ctx context.Context) error {
+	if err := i.compareKeys(ctx); err != nil {
+		return err
+	}
+	if i.order.broken && !i.Overwrite {
+		if err := i.checkRepeats(ctx); err != nil {
+			return err
+		}
+	}
+	i.shown.clear()
+	if i.told != i.read && !i.Cut {
+		fmt.Fprintf(i.app.stderr, "quern: the file was written with %d keys, and has %d\n", i.told, i.read)
+	}
+	i.unknown.print(i.app)
+	i.unchecked.print(i.app)
+	if i.found.Kept > 0 && !i.Overwrite && !i.DryRun {
+		return failure.New(failure.ConditionFailed, "%d of %d keys are there with another content, such as %s; --overwrite replaces them",
+			i.found.Kept, i.found.total(), strings.Join(i.differ, ", "))
+	}
+	return i.compareEpoch(ctx)
+}
+
+// compareKeys has the node try each key.
+func (i *importer) compareKeys(ctx context.Context) error {
+	batch := new(importBatch)
+	flush := func(next string) error {
+		full := batch
+		if batch = (&importBatch{kind: next}); len(full.keys) == 0 {
+			return nil
+		}
+		return i.fly(func() error { return i.compareBatch(ctx, full) })
+	}
+	err := i.each(ctx, "compared", func(kind string, line int, record *quernv1.KeyRecord) error {
+		i.order.add(kind, record.GetKey())
+		compared := comparedOf(kind, record)
+		if kind != batch.kind || batch.full() || batch.bytes+sizeOf(compared) > batchBytes {
+			if err := flush(kind); err != nil {
+				return err
+			}
+		}
+		batch.add(line, compared)
+		batch.head = i.head
+		if err := checkRest(record); err != nil {
+			return batch.wrong(uint32(len(batch.keys)-1), failure.InvalidField, err.Error()) //nolint:gosec // at most batchKeys
+		}
+		return nil
+	})
+	if err == nil {
+		err = flush("")
+	}
+	return errors.Join(err, i.land())
+}
+
+// comparedOf returns the part of a key that the node needs to check it: the state, and the other
+// keys that the import needs a right to.
+func comparedOf(kind string, record *quernv1.KeyRecord) *quernv1.KeyRecord {
+	if record.Answers == nil && record.Messages == nil {
+		return record
+	}
+	compared := &quernv1.KeyRecord{Key: record.GetKey(), State: record.GetState(), Guards: record.GetGuards()}
+	seen := map[kindAndKey]bool{{kind, record.GetKey()}: true}
+	for _, m := range record.GetMessages() {
+		if to := (kindAndKey{m.GetKind(), m.GetKey()}); !seen[to] {
+			seen[to] = true
+			compared.Messages = append(compared.Messages, &storev1.MessageRecord{Kind: to.kind, Key: to.key})
+		}
+	}
+	return compared
+}
+
+// maxAnswerID is the length of an idempotency key in bytes.
+const maxAnswerID = 128
+
+// checkRest checks the parts of a key that the node does not see before it writes them.
+func checkRest(record *quernv1.KeyRecord) error {
+	for _, a := range record.GetAnswers() {
+		if id := a.GetIdempotencyKey(); id == "" || len(id) > maxAnswerID {
+			return fmt.Errorf("the id of an answer has %d bytes, want 1 to %d", len(id), maxAnswerID)
+		}
+	}
+	if sizeOf(record)-len(record.GetState()) < batchBytes {
+		return nil
+	}
+	for _, part := range partsOf(record) {
+		if size := proto.Size(part); size > partBytes {
+			return fmt.Errorf("an answer, a message or the list of guards is too large: %d bytes, limit %d", size, partBytes)
+		}
+	}
+	return nil
+}
+
+// compareEpoch has the node check the file's highest epoch, which may stand in its last line, and
+// decides whether epochs must rise. Only the store's own export needs no new ones: the export of
+// another store may change no key and still stand for the tokens of locks that are free.
+func (i *importer) compareEpoch(ctx context.Context) error {
+	a, err := i.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: handles.KindLock, Epoch: i.head.Epoch})
+	if err != nil {
+		return err //nolint:wrapcheck // a *failure.Error says it all
+	}
+	// A restored copy has the same id, but a higher epoch.
+	own := i.head.Store != "" && i.head.Store == hex.EncodeToString(a.GetStoreId()) && i.head.Epoch <= a.GetEpoch()
+	i.keepEpochs = own && i.found.Added+i.found.Kept == 0
+	return nil
+}
+
+func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
+	q := &quernv1.TransferServiceCompareRequest{Kind: b.kind, Keys: b.keys, Epoch: b.head.Epoch, AtMs: max(b.head.Time.UnixMilli(), 0)}
+	compare := i.CompareKeys
+	if b.bytes > partBytes { // such a key is alone in its batch
+		compare = i.compareInParts
+	}
+	a, err := compare(ctx, q)
+	if errors.Is(err, errNoUpload) {
+		i.found.Added++ // its write tells what was there
+		i.unchecked.add(b, 0, err.Error())
+		return nil
+	}
+	if err == nil {
+		err = b.failures(a.GetFailures())
+	}
+	if err != nil {
+		return err
+	}
+	for _, f := range a.GetUnknownFields() {
+		if f.GetSuspect() && !i.Unknown {
+			return b.wrong(f.GetIndex(), failure.InvalidField, f.GetMessage()+" (--allow-unknown-fields takes it)")
+		}
+		i.unknown.add(b, f.GetIndex(), f.GetMessage())
+	}
+	i.note(&i.found, b, a.GetOutcomes())
+	return nil
+}
+
+var errNoUpload = errors.New("this node cannot check so large a state before it is written")
+
+// compareInParts is CompareKeys for one key whose state is too large for a request. It fails with
+// errNoUpload if the node does not have all parts, as with a node of an earlier release.
+func (i *importer) compareInParts(ctx context.Context, q *quernv1.TransferServiceCompareRequest) (a *quernv1.TransferServiceCompareResponse, err error) {
+	whole := q.GetKeys()[0]
+	if len(whole.GetState()) == 0 {
+		return i.CompareKeys(ctx, q) //nolint:wrapcheck // a *failure.Error says it all
+	}
+	q.UploadId = rand.Text()
+	for state := range slices.Chunk(whole.GetState(), batchBytes) {
+		end := q.GetUploadOffset() + uint32(len(state)) //nolint:gosec // a line has at most some MiB
+		q.Keys = []*quernv1.KeyRecord{{
+			Key: whole.GetKey(), State: state, Guards: whole.GetGuards(), Messages: whole.GetMessages(), More: int(end) < len(whole.GetState()),
+		}}
+		if a, err = i.CompareKeys(ctx, q); err != nil {
+			return nil, err //nolint:wrapcheck // as above
+		}
+		if a.GetUploaded() != end {
+			return nil, errNoUpload
+		}
+		q.UploadOffset = end
+	}
+	return a, nil
+}
+
+// warning is a remark that may apply to many keys, and is printed for the first.
+type warning struct {
+	first string
+	keys  int
+}
+
+func (w *warning) add(b *importBatch, index uint32, message string) {
+	if w.keys++; w.keys == 1 {
+		w.first = fmt.Sprintf("line %d: %s %q: %s", b.lines[index], b.kind, b.keys[index].GetKey(), message)
+	}
+}
+
+func (w *warning) print(a *app) {
+	switch {
+	case w.keys == 1:
+		fmt.Fprintln(a.stderr, "quern:", oneLine(w.first))
+	case w.keys > 1:
+		fmt.Fprintf(a.stderr, "quern: %s (%d such keys in all)\n", oneLine(w.first), w.keys)
+	}
+}

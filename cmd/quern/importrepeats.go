@@ -1,0 +1,83 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"hash/maphash"
+	"slices"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// keyOrder finds out whether a file can have a key twice. An export cannot: it has one kind after
+// the other, each in the order of its keys. Only other files need memory for all their keys.
+type keyOrder struct {
+	kinds   []string // in the order of their first lines
+	first   string   // the first key
+	last    string
+	current string // the kind of the last key
+	broken  bool
+}
+
+func (o *keyOrder) add(kind, key string) {
+	switch {
+	case kind == o.current:
+		o.broken = o.broken || key <= o.last
+	case slices.Contains(o.kinds, kind):
+		o.broken = true
+	default:
+		o.kinds = append(o.kinds, kind)
+	}
+	o.first, o.current, o.last = cmp.Or(o.first, key), kind, key
+}
+
+// kindAndKey names a grain.
+type kindAndKey struct{ kind, key string }
+
+// checkRepeats fails if two lines have different states for one key. It compares hashes, 16 bytes
+// for each line, and reads the file once more only to name the lines.
+func (i *importer) checkRepeats(ctx context.Context) error {
+	type hashes struct{ key, state uint64 }
+	seed := maphash.MakeSeed()
+	all := make([]hashes, 0, i.found.total())
+	err := i.each(ctx, "checked", func(kind string, _ int, record *quernv1.KeyRecord) error {
+		all = append(all, hashes{maphash.Comparable(seed, kindAndKey{kind, record.GetKey()}), maphash.Bytes(seed, record.GetState())})
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(all, func(a, b hashes) int { return cmp.Compare(a.key, b.key) })
+	const enough = 8 // one would do, unless it is a collision of two keys' hashes
+	var suspects []uint64
+	for n := 1; n < len(all) && len(suspects) < enough; n++ {
+		if all[n].key == all[n-1].key && all[n].state != all[n-1].state {
+			suspects = append(suspects, all[n].key)
+		}
+	}
+	if suspects == nil {
+		return nil
+	}
+	return i.findRepeat(ctx, func(name kindAndKey) bool { return slices.Contains(suspects, maphash.Comparable(seed, name)) })
+}
+
+// findRepeat fails at the first line of a suspect key that contradicts an earlier line.
+func (i *importer) findRepeat(ctx context.Context, suspect func(kindAndKey) bool) error {
+	type occurrence struct {
+		line  int
+		state []byte
+	}
+	seen := make(map[kindAndKey]occurrence)
+	return i.each(ctx, "checked", func(kind string, line int, record *quernv1.KeyRecord) error {
+		name := kindAndKey{kind, record.GetKey()}
+		switch earlier, ok := seen[name]; {
+		case !ok && suspect(name):
+			seen[name] = occurrence{line, record.GetState()}
+		case ok && !bytes.Equal(earlier.state, record.GetState()):
+			return fmt.Errorf("lines %d and %d have different contents for %s %q; with --overwrite the last one counts", earlier.line, line, kind, name.key)
+		}
+		return nil
+	})
+}

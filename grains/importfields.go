@@ -1,0 +1,169 @@
+package grains
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// A state in an import may have members for which its Go type has no field. That is normal if the
+// program has removed a field, but a misspelt member leaves its field zero.
+
+// unknownField describes a member of a JSON state that has a value but no field in t, preferably
+// one that looks like a mistake. It returns nil if there is none.
+func unknownField(t reflect.Type, state []byte) *quernv1.UnknownField {
+	var value any
+	d := json.NewDecoder(bytes.NewReader(state))
+	d.UseNumber()
+	if d.Decode(&value) != nil {
+		return nil // decoding the state reports it
+	}
+	s := fieldSearch{fields: make(map[reflect.Type][]namedField)}
+	s.value(t, value)
+	return s.found
+}
+
+// fieldSearch walks a JSON value and its Go type together.
+type fieldSearch struct {
+	fields map[reflect.Type][]namedField
+	path   []string
+	found  *quernv1.UnknownField
+}
+
+// namedField is a field of a struct with its name in JSON.
+type namedField struct {
+	name string
+	typ  reflect.Type
+}
+
+func (s *fieldSearch) value(t reflect.Type, value any) {
+	t = pointee(t)
+	if reflect.PointerTo(t).Implements(reflect.TypeFor[json.Unmarshaler]()) {
+		return // the type decides which members it takes
+	}
+	object, _ := value.(map[string]any)
+	list, _ := value.([]any)
+	switch kind := t.Kind(); {
+	case kind == reflect.Struct && object != nil:
+		s.object(t, object)
+	case kind == reflect.Map:
+		for _, key := range slices.Sorted(maps.Keys(object)) {
+			s.member(key, t.Elem(), object[key])
+		}
+	case kind == reflect.Slice, kind == reflect.Array:
+		for _, element := range list {
+			s.value(t.Elem(), element)
+		}
+	}
+}
+
+func (s *fieldSearch) member(name string, t reflect.Type, value any) {
+	s.path = append(s.path, name)
+	s.value(t, value)
+	s.path = s.path[:len(s.path)-1]
+}
+
+func (s *fieldSearch) object(t reflect.Type, object map[string]any) {
+	if s.fields[t] == nil {
+		s.fields[t] = namedFields(t)
+	}
+	fields := s.fields[t]
+	var unknown []string
+	missing := slices.Clone(fields)
+	for _, name := range slices.Sorted(maps.Keys(object)) {
+		exact := func(f namedField) bool { return f.name == name }
+		folded := func(f namedField) bool { return strings.EqualFold(f.name, name) }
+		at := slices.IndexFunc(fields, exact)
+		if at < 0 {
+			at = slices.IndexFunc(fields, folded)
+		}
+		if at >= 0 {
+			missing = slices.DeleteFunc(missing, folded)
+			s.member(name, fields[at].typ, object[name])
+		} else if !isBlankJSON(object[name]) {
+			unknown = append(unknown, name)
+		}
+	}
+	for _, name := range unknown {
+		s.report(name, missing, len(missing) == len(fields))
+	}
+}
+
+// report notes an unknown member. It is suspect if a missing field has a similar name, or if the
+// object has none of its fields.
+func (s *fieldSearch) report(name string, missing []namedField, allMissing bool) {
+	if s.found.GetSuspect() {
+		return
+	}
+	hint := ""
+	if at := slices.IndexFunc(missing, func(f namedField) bool { return similarNames(f.name, name) }); at >= 0 {
+		hint = fmt.Sprintf("; is %q meant?", missing[at].name)
+	} else if allMissing && len(missing) > 0 {
+		hint = fmt.Sprintf(", and no known field such as %q is given", missing[0].name)
+	}
+	if s.found == nil || hint != "" {
+		path := strings.Join(append(slices.Clip(s.path), name), ".")
+		s.found = &quernv1.UnknownField{Message: fmt.Sprintf("the state has no field %.100q%s", path, hint), Suspect: hint != ""}
+	}
+}
+
+// namedFields returns the fields of a struct and of the structs that it embeds, the shallowest
+// first. It includes fields that encoding/json drops because their names conflict.
+func namedFields(t reflect.Type) (fields []namedField) {
+	for structs, i := []reflect.Type{t}, 0; i < len(structs); i++ {
+		for f := range structs[i].Fields() {
+			tag := f.Tag.Get("json")
+			name, _, _ := strings.Cut(tag, ",")
+			embeds := f.Anonymous && pointee(f.Type).Kind() == reflect.Struct
+			switch {
+			case tag == "-", !f.IsExported() && !embeds:
+			case !embeds || name != "":
+				fields = append(fields, namedField{cmp.Or(name, f.Name), f.Type})
+			case !slices.Contains(structs, pointee(f.Type)):
+				structs = append(structs, pointee(f.Type))
+			}
+		}
+	}
+	return fields
+}
+
+func pointee(t reflect.Type) reflect.Type {
+	for t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return t
+}
+
+// isBlankJSON reports whether a decoded JSON value is null, false, 0 or empty.
+func isBlankJSON(value any) bool {
+	switch v := value.(type) {
+	case map[string]any:
+		return len(v) == 0
+	case []any:
+		return len(v) == 0
+	default:
+		return v == nil || v == false || v == "" || v == json.Number("0")
+	}
+}
+
+var withoutSeparators = strings.NewReplacer("_", "", "-", "", " ", "")
+
+// similarNames reports whether two names differ by no more than one typing mistake, apart from case
+// and separators: one character is added, missing or wrong, or two are swapped.
+func similarNames(first, second string) bool {
+	a, b := []rune(withoutSeparators.Replace(strings.ToLower(first))), []rune(withoutSeparators.Replace(strings.ToLower(second)))
+	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
+		a, b = a[:len(a)-1], b[:len(b)-1]
+	}
+	return len(a) <= 1 && len(b) <= 1 || len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0]
+}
