@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"compress/gzip"
 	"context"
 	"encoding/hex"
@@ -98,7 +99,7 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 	out := bufio.NewWriterSize(to, 1<<20)
 	var line []byte
 	var head keyfile.Header
-	pending := false // messages went on while grains were read
+	var traffic mailTraffic
 	kinds := k.Kind
 	if len(kinds) == 0 {
 		kinds = []string{""} // all
@@ -126,8 +127,8 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 				if line, err = keyfile.AppendKey(line, page.GetKind(), one); err != nil {
 					return keys, err //nolint:wrapcheck // names the key
 				}
-				pending = pending || page.GetDelivering() && len(one.GetMessages()) > 0
 			}
+			traffic.add(page)
 			keys += len(page.GetKeys())
 			if _, err := out.Write(line); err != nil {
 				return keys, err //nolint:wrapcheck // names the file
@@ -139,11 +140,41 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 		}
 	}
 	_, _ = out.Write(keyfile.AppendEnd(line[:0], head, keys)) // Flush has the error
-	if pending {
+	if traffic.moved() {
 		shown.clear()
 		fmt.Fprintln(a.stderr, "quern: grains got messages while they were exported: some are perhaps missing, or there without their cause. For a copy that fits together: quern grain pause, or quern backup")
 	}
 	return keys, out.Flush() //nolint:wrapcheck // names the file
+}
+
+// mailTraffic finds out from the pages of an export whether messages moved during it. Its times are
+// Unix milliseconds by the node's clock.
+type mailTraffic struct {
+	began, ended int64
+	// lastSent is when the newest message was sent, and firstDue when the next one is delivered; 0 is
+	// none. Messages of paused grains do not count.
+	lastSent, firstDue int64
+}
+
+func (m *mailTraffic) add(page *quernv1.TransferServiceExportResponse) {
+	now := time.Now().UnixMilli() // nodes of earlier releases do not tell their time
+	m.began, m.ended = cmp.Or(m.began, page.GetBeganAtMs(), now), cmp.Or(page.GetEndedAtMs(), now)
+	if !page.GetDelivering() {
+		return
+	}
+	for _, key := range page.GetKeys() {
+		for _, message := range key.GetMessages() {
+			m.lastSent = max(m.lastSent, message.GetSentAtMs())
+			if due := message.GetNextAtMs(); due != 0 {
+				m.firstDue = min(cmp.Or(m.firstDue, due), due)
+			}
+		}
+	}
+}
+
+// moved reports whether an exported message was sent during the export, or was due before its end.
+func (m *mailTraffic) moved() bool {
+	return m.lastSent > m.began || m.firstDue != 0 && m.firstDue <= m.ended
 }
 
 // takes reports whether a key is one of those that are asked for.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/failure"
@@ -22,11 +23,21 @@ func (n *Node) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExport
 	if in.GetLimit() == 0 {
 		in.Limit = usualPage
 	}
+	began := n.grainTime().UnixMilli()
 	out, err := n.runtime.ExportKeys(ctx, in)
 	if err == nil {
+		out.BeganAtMs, out.EndedAtMs = began, n.grainTime().UnixMilli()
 		out.Epoch, out.StoreId = n.highestEpoch(), slices.Clone(n.info.ClusterID[:])
 	}
 	return out, err //nolint:wrapcheck // a *failure.Error, or the context's
+}
+
+// grainTime returns the time by the clock that grains and their messages use.
+func (n *Node) grainTime() time.Time {
+	if n.env.Now != nil {
+		return n.env.Now()
+	}
+	return time.Now()
 }
 
 // checkPage refuses a page of keys that nobody can return.
