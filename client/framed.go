@@ -62,7 +62,7 @@ type attempt struct {
 	err  error
 }
 
-type dialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
+type dialFunc func(ctx context.Context, addr string) (net.Conn, error)
 
 // connectFirst connects to the first address that answers.
 func connectFirst(ctx context.Context, addrs []string, dial dialFunc) (net.Conn, error) {
@@ -77,7 +77,7 @@ func connectFirst(ctx context.Context, addrs []string, dial dialFunc) (net.Conn,
 		case <-next.C:
 			if started < len(addrs) {
 				go func(addr string) {
-					conn, err := dial(ctx, "tcp", addr)
+					conn, err := dial(ctx, addr)
 					results <- attempt{conn: conn, err: err}
 				}(addrs[started])
 				started++

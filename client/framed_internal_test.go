@@ -18,7 +18,7 @@ type addresses struct {
 	open  []net.Conn // guarded by mu
 }
 
-func (a *addresses) dial(ctx context.Context, _, addr string) (net.Conn, error) {
+func (a *addresses) dial(ctx context.Context, addr string) (net.Conn, error) {
 	a.mu.Lock()
 	a.tried = append(a.tried, addr)
 	a.mu.Unlock()

@@ -29,7 +29,7 @@ func TLSFiles(ca, cert, key string) (*tls.Config, error) {
 
 // dialFramed connects to an address for a stream without gRPC, over TLS if the options say
 // so.
-func (c *Client) dialFramed(ctx context.Context, _, addr string) (net.Conn, error) {
+func (c *Client) dialFramed(ctx context.Context, addr string) (net.Conn, error) {
 	conn, err := c.options.Dial(ctx, addr)
 	if err != nil || c.options.TLS == nil {
 		return conn, err //nolint:wrapcheck // it names the address
