@@ -1,6 +1,7 @@
 package keyfile
 
 import (
+	"bytes"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -182,11 +183,13 @@ func appendGrain(b, state []byte) ([]byte, error) {
 
 // appendMembers appends what v has as members of the line's object.
 func appendMembers(b []byte, v any) ([]byte, error) {
-	members, err := json.Marshal(v)
-	if err != nil {
+	var object bytes.Buffer
+	e := json.NewEncoder(&object)
+	e.SetEscapeHTML(false) // the request of a message keeps its bytes
+	if err := e.Encode(v); err != nil {
 		return b, err //nolint:wrapcheck // explained by its caller
 	}
-	if len(members) > 2 {
+	if members := bytes.TrimSpace(object.Bytes()); len(members) > 2 {
 		b = append(append(b, ','), members[1:len(members)-1]...)
 	}
 	return b, nil

@@ -1,0 +1,71 @@
+package main
+
+import (
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/proto"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// FuzzTransaction checks that a text is either refused or makes a request that can be sent, and that
+// a line means the same after any other text.
+func FuzzTransaction(f *testing.F) {
+	for _, text := range []string{
+		order, "if map a absent\r\nif lock l 5\r\n", `map put $'a\x1b\'' "b\"" --ttl 1d`, "counter cas -- -1 2 3", "counter add a --ttl 1h --guard l:1 --min -5",
+	} {
+		f.Add(text)
+	}
+	a := &app{stdin: noInput{}, stdout: io.Discard, stderr: io.Discard, out: newOutput(io.Discard)}
+	p, err := a.newParser(f.Context(), new(txnCommands))
+	if err != nil {
+		f.Fatal(err)
+	}
+	read := func(text string) (*quernv1.TransactionServiceCommitRequest, error) {
+		lines, err := splitLines([]byte(text))
+		if err != nil {
+			return nil, err
+		}
+		q, _, err := compose(p, lines)
+		return q, err
+	}
+	const plain = "counter add a\nmap put b c"
+	want, err := read(plain)
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		if !utf8.ValidString(text) {
+			return // the file is refused
+		}
+		if q, err := read(text); err == nil {
+			q.Key = keyOf(q)
+			if _, err := proto.Marshal(q); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got, err := read(plain); err != nil || !proto.Equal(got, want) {
+			t.Fatalf("afterwards %q is %v, %v", plain, got, err)
+		}
+	})
+}
+
+// FuzzQuoted checks that quoted text is harmless, and that a transaction reads it back.
+func FuzzQuoted(f *testing.F) {
+	for _, text := range []string{"\x1b[2J", "it's\n\\", "\xff\x00\u202e", "$'a'", "\ufffd\u00a0"} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		shown := printable(text)
+		if escapeControls(shown) != shown || strings.ContainsAny(shown, "\n\t") {
+			t.Fatalf("%q is shown as %q", text, shown)
+		}
+		if words, err := split("get " + shown); shown != text && (err != nil || !slices.Equal(words, []string{"get", text})) {
+			t.Fatalf("%s is read as %q, %v", shown, words, err)
+		}
+	})
+}
