@@ -122,6 +122,7 @@ func TestServeRefusesABadFile(t *testing.T) {
 		"node: {a: b}":                         `line 1: "node" needs one value`,
 		"- node":                               "want lines of the form",
 		"just words":                           "want lines of the form",
+		"store:\u00a0memory":                   "line 1 has U+00A0",
 		"a: b: c":                              "not YAML",
 		"store: memory\nshards: 3":             "--shards 3",
 		"store: memory\nshards: many":          `--shards`,

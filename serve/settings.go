@@ -74,14 +74,14 @@ func (s *settings) parse(text []byte, serve *kong.Node) error {
 		if err := docs.Decode(&doc); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
-			return cli.Usagef("--config %s: not YAML: %s", s.path, strings.TrimPrefix(err.Error(), "yaml: "))
+			return cli.Usagef("--config %s: not YAML: %s%s", s.path, strings.TrimPrefix(err.Error(), "yaml: "), textfile.SpaceHint(text))
 		}
 		body := doc.Content[0]
 		switch {
 		case body.ShortTag() == nullTag:
 			continue
 		case body.Kind != yaml.MappingNode:
-			return cli.Usagef("--config %s: line %d: want lines of the form \"flag: value\"", s.path, body.Line)
+			return cli.Usagef("--config %s: line %d: want lines of the form \"flag: value\"%s", s.path, body.Line, textfile.SpaceHint(text))
 		}
 		for i := 0; i < len(body.Content); i += 2 {
 			if err := s.entry(body.Content[i], body.Content[i+1], serve); err != nil {

@@ -85,7 +85,7 @@ func document(text []byte) (*yaml.Node, error) {
 		case errors.Is(err, io.EOF):
 			return found, nil
 		case err != nil:
-			return nil, fmt.Errorf("not YAML: %s", strings.TrimPrefix(err.Error(), "yaml: "))
+			return nil, fmt.Errorf("not YAML: %s%s", strings.TrimPrefix(err.Error(), "yaml: "), textfile.SpaceHint(text))
 		case doc.Content[0].ShortTag() == nullTag:
 			continue
 		case found != nil:

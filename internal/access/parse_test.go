@@ -77,6 +77,8 @@ func TestMistakesAreNamed(t *testing.T) {
 		"enforce: maybe\n":                     "line 1: enforce is true or false",
 		"users: [a]\n":                         `line 1: users: want lines of the form "name: value"`,
 		"users:\n\ta: 1\n":                     "not YAML: line 2:",
+		"users:\n  a:\n\trights: []\n":         "line 3 is indented with a tab",
+		"enforce:\u00a0true\nusers: {}\n":      "line 1 has U+00A0",
 		good + "---\n" + good:                  "line 15: a second document begins",
 		good + "enforce: true\n":               `line 14: "enforce" stands there twice`,
 		"a: \xff":                              "line 1: byte 0xff",
