@@ -44,7 +44,8 @@ func FuzzReader(f *testing.F) {
 		`[{"kind":"map","key":"b","base64":"/w==","guards":[{"lock":"l","token":"9","used_at":5}]},]`,
 		`{"kind":"lock","key":"l","permits":2,"holders":[{"owner":"o","token":"5","ttl_ms":9}],"queue":[{"owner":"w","ttl_ms":9}]}`,
 		`{"kind":"A","key":"k","state":{"N":[1,"}"]},"state_version":1,"answers":[{"id":"i","at":5,"request_hash":"1","reply":"eA=="}]}`,
-		`{"kind":"A","key":"k","state_base64":"CAE=","state_type":"7","messages":[{"id":"1-a","from":"A/k","to":"A/j","method":"M","request":{"a":"<"},"sent_at":5}]}`,
+		`{"kind":"A","key":"k","messages":[{"id":"1-a","from":"A/k","to":"A/j","method":"M","request":{"a":"<"},"sent_at":5}]}`,
+		`{"kind":"A","key":"k","state_base64":"CAE=","state_type":"7","messages":[{"id":"1-a","from":"A/k","to":"A/j","next_at":4611686018427387904}]}`,
 	} {
 		f.Add([]byte(`{"quern_export":1,"epoch":"7"}`+"\n"+line+"\n"+`{"quern_export":"end","keys":1}`), uint8(27))
 	}
@@ -65,7 +66,8 @@ func FuzzReader(f *testing.F) {
 			}
 		}
 		again = AppendEnd(again, Header{}, len(keys))
-		if back, whole := readAll(again, usualBuffer); !whole || !slices.EqualFunc(keys, back, sameKey) {
+		exact := !bytes.Contains(file, []byte("base64")) // an export writes text and JSON in their plain forms
+		if back, whole := readAll(again, usualBuffer); !whole || exact && !slices.EqualFunc(keys, back, sameKey) {
 			t.Fatalf("%s is read as %v, want %v", again, back, keys)
 		}
 	})

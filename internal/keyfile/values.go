@@ -53,7 +53,6 @@ func parseUint32(name string, value []byte) (uint32, error) {
 // parseExpiry is parseTime for the end of a key. It refuses numbers that must be in another unit:
 // a key whose end is given in seconds would be dropped as expired.
 func parseExpiry(value []byte) (int64, error) {
-	const year10000 = 253_402_300_800_000
 	ms, err := parseTime(value)
 	inSeconds := ms >= 1e9 && ms < 1e10 && !bytes.ContainsRune(value, ':') // the years 2001 to 2286
 	if ms < 0 || ms >= year10000 || inSeconds {

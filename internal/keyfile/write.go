@@ -200,7 +200,14 @@ func appendUint(b []byte, n uint64) []byte {
 	return append(strconv.AppendUint(append(b, '"'), n, 10), '"')
 }
 
+// year10000 is the first time that RFC 3339 cannot express, in Unix milliseconds.
+const year10000 = 253_402_300_800_000
+
+// appendTime appends a time as in RFC 3339, or in Unix milliseconds if a reader would refuse that.
 func appendTime(b []byte, ms int64) []byte {
+	if ms <= 0 || ms >= year10000 {
+		return append(strconv.AppendInt(append(b, '"'), ms, 10), '"')
+	}
 	return append(time.UnixMilli(ms).UTC().AppendFormat(append(b, '"'), "2006-01-02T15:04:05.999Z07:00"), '"')
 }
 
