@@ -129,3 +129,32 @@ func mailCommand(t *testing.T, n *node.Node, way *handles.Method, method, id str
 		}
 	}
 }
+
+// TestRunawayIsAFinding checks that the console names a runaway, and forgets it once it has ended.
+func TestRunawayIsAFinding(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		spin := grains.Write[int, int]("Top", "Spin")
+		tops := grains.New("Top", grains.OnWrite(spin, func(_ *int, t *grains.Turn, left int) (int, error) {
+			if left > 0 {
+				spin.Send(t, t.Key(), left-1, grains.After(0))
+			}
+			return 0, nil
+		}))
+		n, err := node.Open(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1, Kinds: []*grains.Kind{tops}, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer n.Close(t.Context())
+		if _, err := spin.Call(t.Context(), n, "wild", 11_000); err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []int{1, 0} {
+			time.Sleep(40 * time.Second) //nolint:forbidigo // in a bubble
+			a, err := n.Activity(t.Context(), nil)
+			if f := a.GetFindings(); err != nil || len(f) != want || want == 1 && !strings.Contains(f[0].GetWhat(), "Spin of Top/wild") {
+				t.Errorf("got %v, %v; want %d findings", f, err, want)
+			}
+		}
+	})
+}
