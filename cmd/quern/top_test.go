@@ -62,3 +62,14 @@ func TestTopCheck(t *testing.T) {
 		}
 	}
 }
+
+// TestTopCountsUnlistedGrains checks that top says how many grains with troubled messages it leaves out.
+func TestTopCountsUnlistedGrains(t *testing.T) {
+	t.Parallel()
+	var out bytes.Buffer
+	answer := &quernv1.MaintenanceServiceActivityResponse{TroubledGrains: 300, Troubles: []*quernv1.MessageTrouble{{Key: "a"}, {Key: "b"}, {Key: "c"}}}
+	new(topCommand).resultOf(answer).write(&out, 2)
+	if !strings.Contains(out.String(), "the latest 2 of 300 grains") {
+		t.Error(out.String())
+	}
+}
