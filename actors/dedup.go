@@ -15,7 +15,8 @@ import (
 
 // Idempotency keys. The answer to an operation that carries one is kept beside
 // the grain's state, in the same commit, for dedupRetention. At most dedupLimit are
-// kept per grain; beyond that, those older than dedupMinAge are evicted.
+// kept per grain; beyond that, those older than dedupMinAge are evicted. Answers to the
+// handlers of messages can stay longer; see keptfor.go.
 const (
 	dedupRetention = int64(24 * time.Hour / time.Millisecond)
 	dedupMinAge    = int64(10 * time.Minute / time.Millisecond)
@@ -35,7 +36,11 @@ type dedupTable struct {
 	order []string
 	// changed are the ids that were added or removed since the last commit started.
 	changed []string
-	bytes   int // of the answers
+	bytes   int // of the answers in order
+	// inquiries counts the entries that are not in order because their messages are being
+	// looked for. inquired is when the last of them left order.
+	inquiries int
+	inquired  int64
 	// timer is a due time of the table in the timer table; 0 is none known.
 	timer int64
 }
@@ -43,6 +48,7 @@ type dedupTable struct {
 type dedupEntry struct {
 	at      int64
 	hash    uint64
+	keptFor string
 	reply   []byte
 	refusal *failure.Error // nil where there is a reply
 	record  []byte         // encoded, until a commit has taken it
@@ -55,14 +61,15 @@ func (s *shard) answerRepeat(g *grain, c *call) bool {
 	t := g.dedup()
 	if e := t.entries[c.idempotencyKey]; e != nil {
 		err := e.replay(c)
+		s.adoptAnswer(g, e, c, err)
 		if replayer := s.rt.replayers[c.kindIndex]; replayer != nil && err == nil {
 			err = replayer.Replay(c.command, c.reply)
 		}
 		s.answer(g, 0, c, err)
 		return true
 	}
-	for len(t.entries) >= dedupLimit || t.bytes >= dedupBytes {
-		if oldest := t.entries[t.order[0]]; s.now()-oldest.at < dedupMinAge {
+	for len(t.order) >= dedupLimit || t.bytes >= dedupBytes {
+		if oldest := t.entries[t.order[0]]; s.now()-oldest.at < dedupMinAge || t.inquiries >= dedupLimit {
 			s.counts.overloaded.Add(1)
 			c.complete(errDedupFull)
 			return true
@@ -92,7 +99,7 @@ func (s *shard) keepAnswer(g *grain, c *call, err error) error {
 	if isNoAnswer(err) {
 		return err
 	}
-	e := &dedupEntry{at: s.now(), hash: c.hash}
+	e := &dedupEntry{at: s.now(), keptFor: c.keptFor, hash: c.hash}
 	if err != nil {
 		e.refusal, _ = err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
 	} else if e.reply, err = proto.Marshal(c.reply); err != nil {
@@ -128,6 +135,15 @@ func (s *shard) removeOldest(g *grain, t *dedupTable) {
 	id := t.order[0]
 	t.order = t.order[1:]
 	t.bytes -= t.entries[id].size()
+	if t.entries[id].keptFor != "" {
+		s.queueInquiry(g, t, id)
+		return
+	}
+	s.removeAnswer(g, t, id)
+}
+
+// removeAnswer removes an answer that is no longer in the table's order.
+func (s *shard) removeAnswer(g *grain, t *dedupTable, id string) {
 	delete(t.entries, id)
 	t.changed = append(t.changed, id)
 	s.residents.weight--
@@ -145,10 +161,14 @@ func (e *dedupEntry) size() int {
 
 // due is when the oldest answer has been kept long enough; 0 is never.
 func (t *dedupTable) due() int64 {
-	if len(t.order) == 0 {
+	switch {
+	case len(t.order) > 0:
+		return t.entries[t.order[0]].at + dedupRetention
+	case t.inquiries > 0: // in case their results are lost
+		return t.inquired + dedupRetention
+	default:
 		return 0
 	}
-	return t.entries[t.order[0]].at + dedupRetention
 }
 
 // encodeDedup appends the changed answers of a grain to the commit.
@@ -179,7 +199,7 @@ func (s *shard) encodeDedup(f *pendingCommit, g *grain, t *dedupTable) {
 }
 
 func (e *dedupEntry) message() *storev1.OnceRecord {
-	r := &storev1.OnceRecord{AtMs: e.at, RequestHash: e.hash}
+	r := &storev1.OnceRecord{AtMs: e.at, KeptFor: e.keptFor, RequestHash: e.hash}
 	if e.refusal != nil {
 		r.Answer = &storev1.OnceRecord_Refusal{Refusal: &storev1.Refusal{
 			Reason: e.refusal.Reason.String(), Message: e.refusal.Message,
@@ -197,7 +217,7 @@ func decodeDedup(record []byte) (*dedupEntry, error) {
 	if err := proto.Unmarshal(record, &r); err != nil {
 		return nil, err
 	}
-	e := &dedupEntry{at: r.GetAtMs(), hash: r.GetRequestHash(), reply: r.GetReply()}
+	e := &dedupEntry{at: r.GetAtMs(), keptFor: r.GetKeptFor(), hash: r.GetRequestHash(), reply: r.GetReply()}
 	if refused := r.GetRefusal(); refused != nil {
 		e.refusal = refusalOf(refused)
 	}

@@ -37,7 +37,8 @@
 //
 // The answer to an operation with an idempotency key is kept beside the grain
 // for 24 hours, in the same commit as the state. The grain's table of kept
-// answers is loaded by the first operation that carries a key.
+// answers is loaded by the first operation that carries a key. An answer to
+// the handler of a message stays for as long as that message waits; see keptfor.go.
 //
 // # Guards
 //

@@ -25,7 +25,7 @@ func (s *shard) aboutMail(g *grain, c *call) (changed bool, err error) {
 	}
 	reply.Encoding = quernv1.Encoding_ENCODING_JSON
 	if command.GetMethod() == handles.GrainMessages {
-		reply.Reply, err = json.Marshal(s.describeMail(g, m))
+		reply.Reply, err = json.Marshal(s.selectMail(g, m, command.GetRequest()))
 		return false, err
 	}
 	var id string

@@ -27,6 +27,8 @@ type Operation struct {
 	Method string
 	// IdempotencyKey is empty where a repeat counts again.
 	IdempotencyKey string
+	// KeptFor names the message for whose life the answer is kept; see keptfor.go.
+	KeptFor string
 	// Session numbers the operation in a session of the shard; a repeat of a
 	// number gets the first answer. It excludes an idempotency key.
 	Session handles.Session
@@ -172,7 +174,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 		c.session, c.memo = op.Session, op.Memo
 	}
 	c.key, c.method, c.command, c.reply = op.Key, op.Method, op.Command, op.Reply
-	c.idempotencyKey, c.guard, c.short = op.IdempotencyKey, op.Guard, op.Short
+	c.idempotencyKey, c.keptFor, c.guard, c.short = op.IdempotencyKey, op.KeptFor, op.Guard, op.Short
 	c.draw(&r.activity)
 	return c, nil
 }

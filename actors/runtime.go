@@ -190,9 +190,10 @@ type Runtime struct {
 	confirmer       confirmer
 	loader          loader
 	sweeper         sync.WaitGroup
-	ticks           atomic.Uint64 // of the sweeper
-	behind          chan *shard   // those with a backlog of timers; it has room for all
-	surveys         chan struct{} // signals that a survey is pending
+	askers          sync.WaitGroup // see inBackground
+	ticks           atomic.Uint64  // of the sweeper
+	behind          chan *shard    // those with a backlog of timers; it has room for all
+	surveys         chan struct{}  // signals that a survey is pending
 	workers         workers
 	watchNotifier   watchNotifier
 	ownershipEvents ownershipEvents
@@ -449,6 +450,7 @@ func (r *Runtime) end() error {
 	}
 	r.loader.group.Wait()
 	r.sweeper.Wait()
+	r.askers.Wait()
 	r.watchNotifier.end()
 	r.courier.remote.Wait()
 	r.workers.close()

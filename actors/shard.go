@@ -62,6 +62,7 @@ type shard struct {
 	undone      undoLog
 	parked      parkedCalls
 	slow        slowCalls
+	inquiries   inquiries
 	unnamed     atomic.Uint64 // counts the identities made for calls
 	held        callList      // arrived while raising or frozen
 	frozen      *freeze       // nil but while phase is frozen
@@ -202,6 +203,7 @@ func (s *shard) endBatch() {
 		return
 	}
 	s.startLoad()
+	s.startInquiries()
 	s.publishNoted()
 	s.startCommit()
 	s.continueRise()

@@ -68,7 +68,7 @@ func (s *shard) endSettle(result settled) {
 // underWay reports whether the shard will do more without being called. It is asked when
 // commits and loads that were wanted have begun.
 func (s *shard) underWay() bool {
-	return !s.quiet() || !s.box.empty() || s.load.underWay || s.timers.underWay || s.timers.behind ||
+	return !s.quiet() || !s.box.empty() || s.load.underWay || s.inquiries.underWay || s.timers.underWay || s.timers.behind ||
 		s.outbox.reading || s.outbox.flying > 0 || len(s.outbox.ready) > 0 || s.pace.resting > 0
 }
 

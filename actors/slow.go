@@ -163,7 +163,10 @@ func (r *slowCall) start() {
 	r.index = len(s.slow.running)
 	s.slow.running = append(s.slow.running, r)
 	s.slow.n.Store(int32(len(s.slow.running))) //nolint:gosec // fewer than calls
-	r.inner.Identity = c.identify()
+	r.inner.Identity, r.inner.Message = c.identify(), c.keptFor
+	if c.task == taskMail {
+		r.inner.Message = messageName(r.grain, c.letter)
+	}
 	s.rt.workers.run(r)
 }
 

@@ -84,6 +84,7 @@ func (t *SlowTurn) write(ctx context.Context, to handles.Invoker, op *handles.Op
 // invokeSigned makes a write in the name of this handler, and leaves op as it was.
 func (t *SlowTurn) invokeSigned(ctx context.Context, to handles.Invoker, op *handles.Operation, idempotencyKey string) error {
 	signed := *op
+	signed.KeptFor = t.run.Message
 	undo := t.sign(&signed, idempotencyKey)
 	err := to.Invoke(ctx, &signed)
 	op.Method, op.Origin = signed.Method, signed.Origin

@@ -61,7 +61,7 @@ func (r *rig) stop() {
 func (r *rig) Invoke(ctx context.Context, op *handles.Operation) error {
 	_, err := r.rt.Invoke(ctx, 0, &actors.Operation{
 		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure, ReadOnly: !op.Method.Write,
-		IdempotencyKey: op.IdempotencyKey, Command: op.Request, Reply: op.Reply,
+		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Command: op.Request, Reply: op.Reply,
 	})
 	return err
 }

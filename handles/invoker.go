@@ -87,6 +87,9 @@ type Operation struct {
 	// Passage is set by those who took the operation from a network and can
 	// pass on an answer as it comes; nil otherwise.
 	Passage *Passage
+	// KeptFor is for the engine; programs do not need it. It names the message whose
+	// handler makes the write. The answer is kept for as long as that message waits.
+	KeptFor string
 }
 
 // Passage is for the engine; programs do not need it. It is an operation in the

@@ -218,6 +218,9 @@ func (o *streamOp) prepare(in *wire.Operation, of *streamBatch) (shard uint32, r
 	if o.passage.Hops = in.Hops; in.Hops > 0 && !o.stream.fromNode {
 		return 0, o.stream.grains.errNotNode()
 	}
+	if in.Hops > 0 {
+		o.sub.Op.KeptFor = in.KeptFor
+	}
 	if shard, refused = o.decode(in); refused != nil {
 		return 0, refused
 	}
@@ -342,7 +345,7 @@ func (s *stream) sealedBytes() (n int) {
 func (o *streamOp) recycle() {
 	o.reset.Reset()
 	op := &o.sub.Op
-	op.Key, op.IdempotencyKey, op.Origin, op.Session, op.Memo = "", "", handles.Origin{}, handles.Session{}, nil
+	op.Key, op.IdempotencyKey, op.KeptFor, op.Origin, op.Session, op.Memo = "", "", "", handles.Origin{}, handles.Session{}, nil
 	o.stream, o.place, o.batched, o.waits, o.passage, o.revocable = nil, 0, false, false, handles.Passage{}, nil
 	o.home.calls.Put(o)
 }

@@ -209,7 +209,7 @@ func listOf[K comparable](lists map[K]*taskList, key K) *taskList {
 // encodeOperation encodes an operation. It needs mu.
 func (l *link) encodeOperation(t *task) *failure.Error {
 	op := t.op
-	o := wire.Operation{Method: l.methodNumber(op.Method), Hops: t.hops + 1}
+	o := wire.Operation{Method: l.methodNumber(op.Method), Hops: t.hops + 1, KeptFor: op.KeptFor}
 	if s := &op.Session; s.ID != "" {
 		o.Session = l.sessionNumber(t.shard, s.ID)
 		o.Number, o.Settled, o.SettledOther = s.Number, s.Settled, s.SettledOther

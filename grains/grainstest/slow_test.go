@@ -2,7 +2,10 @@ package grainstest_test
 
 import (
 	"errors"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
@@ -45,4 +48,74 @@ func TestSlowHandlersRunTwice(t *testing.T) {
 	if plain != 10 || len(named) != 1 || fails != 1 {
 		t.Errorf("charged %d without a name, and by name %v; failed %d times", plain, named, fails)
 	}
+}
+
+// TestInnerWritesOfAMessageCountOnce checks a message whose handler fails for days, and the writes of a handler that
+// it calls.
+func TestInnerWritesOfAMessageCountOnce(t *testing.T) {
+	t.Parallel()
+	var (
+		order   = grains.Write[int64, int64]("Purse", "Order")
+		settle  = grains.Write[int64, int64]("Purse", "Settle")
+		forward = grains.Write[int64, int64]("Purse", "Forward")
+		mended  atomic.Bool
+	)
+	ctx, w := t.Context(), grainstest.New(t, purses(
+		grains.OnWrite(order, func(_ *purse, t *grains.Turn, cents int64) (int64, error) {
+			settle.Send(t, "bank", cents)
+			return 0, nil
+		}),
+		grains.OnWrite(settle, func(p *purse, t *grains.SlowTurn, cents int64) (int64, error) {
+			p.Cents += cents
+			if _, err := put.Call(t, t, "shop", cents); err != nil {
+				return 0, err
+			}
+			return forward.Call(t, t, "agent", cents)
+		}),
+		grains.OnWrite(forward, func(_ *purse, t *grains.SlowTurn, cents int64) (int64, error) {
+			if _, err := put.Call(t, t, "carrier", cents); err != nil || mended.Load() {
+				return 0, err
+			}
+			return 0, errors.New("no truck")
+		})))
+	if _, err := order.Call(ctx, w, "alice", 100); err != nil {
+		t.Fatal(err)
+	}
+	w.Advance(time.Hour)
+	w.Crash()
+	w.Advance(49 * time.Hour)
+	mended.Store(true)
+	w.Advance(time.Hour)
+	for _, key := range []string{"bank", "shop", "carrier"} {
+		if p := lookAt(t, w, key); p.Cents != 100 {
+			t.Errorf("%s has %+v", key, p)
+		}
+	}
+}
+
+// TestMessagesWhoseHandlersCallEachOther checks that both are applied, although their first runs meet.
+func TestMessagesWhoseHandlersCallEachOther(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		start, swap := grains.Write[int64, int64]("Purse", "Start"), grains.Write[string, int64]("Purse", "Swap")
+		ctx, w := t.Context(), grainstest.New(t, purses(
+			grains.OnWrite(start, func(_ *purse, t *grains.Turn, _ int64) (int64, error) {
+				swap.Send(t, "alice", "bob")
+				swap.Send(t, "bob", "alice")
+				return 0, nil
+			}),
+			grains.OnWrite(swap, func(p *purse, t *grains.SlowTurn, with string) (int64, error) {
+				<-time.NewTimer(time.Millisecond).C
+				p.Cents++
+				return put.Call(t, t, with, 10)
+			})))
+		began := time.Now()
+		if _, err := start.Call(ctx, w, "carol", 0); err != nil {
+			t.Fatal(err)
+		}
+		w.Advance(5 * time.Second)
+		if a, b := lookAt(t, w, "alice"), lookAt(t, w, "bob"); a.Cents != 11 || b.Cents != 11 || time.Since(began) > time.Second {
+			t.Errorf("after %v they have %+v and %+v", time.Since(began), a, b)
+		}
+	})
 }

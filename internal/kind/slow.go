@@ -29,6 +29,9 @@ type Slow interface {
 type SlowRun struct {
 	// Identity is that of the call.
 	Identity Identity
+	// Message names the message that has caused the run, directly or through other handlers. It
+	// is empty for none.
+	Message string
 
 	mu        sync.Mutex // guards what follows
 	open      []Write    // under way

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 )
@@ -28,6 +29,8 @@ type members struct {
 	consul  *clustertest.FakeConsul
 	network *memnet.Network
 	disks   [4]vfs.FS // by the number of the node
+	kinds   []*grains.Kind
+	now     func() time.Time // the clock for grains; nil is the bubble's
 }
 
 // process is one run of a node.
@@ -60,8 +63,9 @@ func (w *members) open(number int, features cluster.Features) (*process, error) 
 	var err error
 	p.Node, err = node.OpenIn(w.Context(), node.Config{
 		Node: fmt.Sprint("n", number), Cluster: "c", Consul: "127.0.0.1:1", Store: w.store, DataDir: "data", Listen: ip + ":7411", Shards: 4, MinFreeBytes: -1,
+		Kinds: w.kinds,
 	}, node.Environment{
-		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features,
+		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features, Now: w.now,
 		SinceBoot: func() time.Duration { return time.Since(w.began) },
 	})
 	if err == nil {

@@ -69,7 +69,7 @@ func operation(op *handles.Operation) actors.Operation {
 	}
 	return actors.Operation{
 		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure, ReadOnly: !op.Method.Write,
-		IdempotencyKey: op.IdempotencyKey, Session: op.Session, Memo: op.Memo, Guard: op.Guard(),
+		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Session: op.Session, Memo: op.Memo, Guard: op.Guard(),
 		Command: op.Request, Reply: op.Reply, Short: op.Passage != nil && op.Method == handles.GrainWrite,
 	}
 }

@@ -1,6 +1,9 @@
 package wire
 
 import (
+	"errors"
+	"unicode/utf8"
+
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
@@ -32,6 +35,7 @@ type Operation struct {
 	SettledOther    uint64
 	Session         uint32 // its number, 0 for the stream's own
 	Hops            uint32
+	KeptFor         string
 }
 
 // The fields of StreamOperation.
@@ -45,6 +49,7 @@ const (
 	operationOther   = 7
 	operationSession = 8
 	operationHops    = 9
+	operationKeptFor = 10
 )
 
 // AppendOperation appends an operation with the request message; o.Request is
@@ -68,6 +73,9 @@ func (o *Operation) appendPlace(b []byte) []byte {
 	b = appendUint(b, operationTimeout, uint64(o.TimeoutMS))
 	b = appendUint(b, operationOther, o.SettledOther)
 	b = appendUint(b, operationSession, uint64(o.Session))
+	if o.KeptFor != "" {
+		b = appendBytes(b, operationKeptFor, o.KeptFor)
+	}
 	return appendUint(b, operationHops, uint64(o.Hops))
 }
 
@@ -331,6 +339,8 @@ func usualUint(b []byte, field byte) (v uint64, n int) {
 	return 0, 0
 }
 
+var errKeptFor = errors.New("wire: kept_for is not UTF-8")
+
 func readOperation(b []byte, o *Operation) error {
 	*o = Operation{}
 	c := cursor{rest: o.readUsual(b)}
@@ -354,6 +364,11 @@ func readOperation(b []byte, o *Operation) error {
 			o.Session = uint32(c.number) //nolint:gosec // as package proto decodes it
 		case operationHops<<3 | varint:
 			o.Hops = uint32(c.number) //nolint:gosec // as package proto decodes it
+		case operationKeptFor<<3 | message:
+			if !utf8.Valid(c.value) {
+				return errKeptFor
+			}
+			o.KeptFor = string(c.value)
 		}
 	}
 	return c.err

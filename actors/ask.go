@@ -1,0 +1,48 @@
+package actors
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// grainQuery is a read that the runtime itself makes of a grain, on this node or another. Its request
+// and its reply are JSON.
+type grainQuery struct {
+	kind, key, method string
+	request           []byte
+}
+
+// inBackground runs ask on a goroutine of its own, and posts the event that it returns. Its
+// context ends after the timeout, or when the runtime stops.
+func (s *shard) inBackground(timeout time.Duration, ask func(context.Context) (event func())) {
+	s.rt.askers.Go(func() {
+		ctx, cancel := context.WithTimeout(s.rt.courier.ctx, timeout)
+		defer cancel()
+		s.box.post(ask(ctx))
+	})
+}
+
+// askGrains asks all questions at once. The result has nil for each that got no valid reply.
+func askGrains[A any](ctx context.Context, to handles.Invoker, questions []grainQuery) []*A {
+	answers := make([]*A, len(questions))
+	if to == nil {
+		return answers
+	}
+	ops, replies := make([]*handles.Operation, len(questions)), make([]quernv1.GrainReply, len(questions))
+	for i, q := range questions {
+		ops[i] = &handles.Operation{Method: handles.GrainRead, Key: q.key, Reply: &replies[i], Request: &quernv1.GrainCommand{
+			Kind: q.kind, Key: q.key, Method: q.method, Request: q.request, Encoding: quernv1.Encoding_ENCODING_JSON,
+		}}
+	}
+	handles.InvokeAll(ctx, to, ops)
+	for i, op := range ops {
+		if a := new(A); op.Err == nil && json.Unmarshal(replies[i].GetReply(), a) == nil {
+			answers[i] = a
+		}
+	}
+	return answers
+}

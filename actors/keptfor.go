@@ -1,0 +1,144 @@
+package actors
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+)
+
+// A message is tried until it is applied, which can take longer than an answer is kept. So the
+// writes of its slow handler carry the message's name, and their answers are stored with it. When
+// such an answer would be removed, the shard first asks the message's grain whether the message still
+// waits. Unless the reply says that it does not, the answer is kept as if it were new.
+//
+// The keeper of the answer asks, because only it knows of every write: a run of the handler can end
+// in a crash, and later runs need not get as far.
+
+// inquiriesAtOnce bounds the questions that a shard has under way.
+const inquiriesAtOnce = 256
+
+// inquiries are the answers of a shard whose messages are to be looked for.
+type inquiries struct {
+	queued   []inquiry
+	underWay bool
+}
+
+type inquiry struct {
+	grain      *grain
+	id         string // the answer's idempotency key
+	message    string
+	activation uint64
+}
+
+// messageName returns the name of a letter in the mailbox of g. Only its last part can contain a slash.
+func messageName(g *grain, l *letter) string { return g.kind.kind.Name() + "/" + l.id() + "/" + g.key }
+
+// adoptAnswer has a kept answer stay for the message whose handler has repeated its write. An older
+// release, or another caller of the same idempotency key, may have stored it.
+func (s *shard) adoptAnswer(g *grain, e *dedupEntry, c *call, replayed error) {
+	if c.keptFor != "" && c.keptFor != e.keptFor && !errors.Is(replayed, failure.IDReused) {
+		e.keptFor = c.keptFor
+		s.storeAgain(g, c.idempotencyKey, e)
+	}
+}
+
+// storeAgain adds an answer that has changed to the next commit.
+func (s *shard) storeAgain(g *grain, id string, e *dedupEntry) {
+	e.record, _ = proto.Marshal(e.message()) // it has encoded before
+	t := g.dedup()
+	t.changed = append(t.changed, id)
+	s.markDirty(g)
+	s.gate.weight += recordOverhead + len(g.key) + len(id) + len(e.record)
+}
+
+// queueInquiry takes an answer that has left its table's order. Repeats still find it.
+func (s *shard) queueInquiry(g *grain, t *dedupTable, id string) {
+	t.inquiries++
+	t.inquired = s.now()
+	s.inquiries.queued = append(s.inquiries.queued, inquiry{g, id, t.entries[id].keptFor, s.activation})
+	s.needsFlush = true
+}
+
+// startInquiries looks for the messages of the first queued answers.
+func (s *shard) startInquiries() {
+	all := &s.inquiries
+	if len(all.queued) == 0 || all.underWay {
+		return
+	}
+	n := min(len(all.queued), inquiriesAtOnce)
+	batch := all.queued[:n:n]
+	if all.queued, all.underWay = all.queued[n:], true; len(all.queued) == 0 {
+		all.queued = nil
+	}
+	s.inBackground(readTimeout, func(ctx context.Context) func() {
+		gone := s.rt.messagesGone(ctx, batch)
+		return func() {
+			all.underWay = false
+			for i, q := range batch {
+				s.endInquiry(q, gone[i])
+			}
+		}
+	})
+}
+
+// messagesGone reports for each inquiry whether its message is known to wait no longer.
+func (r *Runtime) messagesGone(ctx context.Context, batch []inquiry) []bool {
+	questions, ids := make([]grainQuery, len(batch)), make([]string, len(batch))
+	for i, one := range batch {
+		q, rest := &questions[i], ""
+		q.kind, rest, _ = strings.Cut(one.message, "/")
+		ids[i], q.key, _ = strings.Cut(rest, "/")
+		q.method, q.request = handles.GrainMessages, []byte(`"`+ids[i]+`"`)
+	}
+	type listed struct {
+		ID string `json:"id"`
+	}
+	gone := make([]bool, len(batch))
+	for i, list := range askGrains[[]listed](ctx, r.cfg.Invoker, questions) {
+		gone[i] = list != nil && !slices.Contains(*list, listed{ids[i]}) // older releases list all messages
+	}
+	return gone
+}
+
+// endInquiry removes or renews an answer.
+func (s *shard) endInquiry(q inquiry, gone bool) {
+	g := q.grain
+	switch {
+	case q.activation != s.activation || g.is(dropped): // the table is read again, and its timer is stored
+		return
+	case s.phase != serving:
+		s.inquiries.queued = append(s.inquiries.queued, q)
+		return
+	}
+	t := g.dedup()
+	e := t.entries[q.id]
+	t.inquiries--
+	if gone && e.keptFor == q.message {
+		s.removeAnswer(g, t, q.id)
+		return
+	}
+	e.at = s.now()
+	t.order = append(t.order, q.id)
+	t.bytes += e.size()
+	s.storeAgain(g, q.id, e)
+}
+
+// selectMail describes the letter in a grain's mailbox whose id the request has. Without an id it
+// describes all messages of the grain.
+func (s *shard) selectMail(g *grain, m *mail, request []byte) []messageShown {
+	var id string
+	if json.Unmarshal(request, &id) != nil || id == "" {
+		return s.describeMail(g, m)
+	}
+	if at := slices.IndexFunc(m.letters, func(l *letter) bool { return l.id() == id }); at >= 0 {
+		return []messageShown{s.describe(g, m.letters[at])}
+	}
+	return []messageShown{}
+}
