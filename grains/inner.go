@@ -22,12 +22,8 @@ var (
 	_ handles.Invoker = (*SlowTurn)(nil)
 )
 
-// ID is [Turn.ID], for any goroutine.
-func (t *SlowTurn) ID() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.Turn.ID()
-}
+// ID is [Turn.ID].
+func (t *SlowTurn) ID() string { return t.Turn.ID() }
 
 // Invoke implements [handles.Invoker], so that a handler calls other grains with t, as in
 // Deposit.Call(t, t, "bob", 5). It may be called concurrently.

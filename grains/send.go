@@ -75,6 +75,8 @@ func (o SendOption) due(t AnyTurn) (int64, error) {
 // where 1,000 messages of the grain, or 1 MiB of them, wait.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {
 	e := t.more()
+	e.lock()
+	defer e.unlock()
 	if e.wrong != nil {
 		return
 	}

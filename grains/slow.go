@@ -22,6 +22,9 @@ const SlowLimit = kind.SlowLimit
 // The handler works on a copy of the state, which becomes the grain's when it returns
 // without an error. Until then other writes of the grain wait, and reads see the state
 // from before.
+//
+// All its methods, and [WriteMethod.Send] with it, may be called concurrently. The handler
+// must wait for its goroutines: messages that they send after it has returned are dropped.
 type SlowTurn struct {
 	Turn
 
@@ -29,7 +32,7 @@ type SlowTurn struct {
 	callers []*quernv1.GrainCaller // the handlers that wait for this one
 	run     *kind.SlowRun
 
-	mu     sync.Mutex     // guards id, of Turn, and what follows
+	mu     sync.Mutex     // guards the effects of Turn, and what follows
 	writes map[string]int // counts them by grain
 	failed []namedWrite   // have no answer yet
 }
@@ -55,6 +58,7 @@ type slowCall[S, Q, A any] struct { //nolint:errname // it takes an error's plac
 	in     Q
 	as     encoding
 	out    A
+	left   effects // those of turn when the handler returned
 	err    error
 }
 
@@ -79,6 +83,7 @@ func bindSlow[S, Q, A any](m *method[Q, A], handle func(*S, *SlowTurn, Q) (A, er
 		}
 		c.turn.of, c.turn.key, c.turn.turn = string(home.name), t.Key(), t
 		c.turn.effects.begin(t, string(home.stored))
+		c.turn.shared = &c.turn.mu
 		return c
 	}
 	return h
@@ -114,6 +119,9 @@ func (c *slowCall[S, Q, A]) Error() string { return "grains: " + c.of.String() +
 func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
 	c.turn.ctx, c.turn.run, c.turn.identity = ctx, run, run.Identity //nolint:fatcontext // it is called once
 	c.out, c.err = c.handle(&c.state.value, &c.turn, c.in)
+	c.turn.lock()
+	defer c.turn.unlock()
+	c.left, c.turn.sent = c.turn.effects, nil // goroutines that outlive the handler must not share them
 }
 
 // Failed reports whether the handler, which has run, has returned an error.
@@ -133,13 +141,13 @@ func (c *slowCall[S, Q, A]) finish(t *kind.Turn, to proto.Message) (*state[S], *
 		if c.of.reply.message != nil {
 			c.out = c.of.ownReply(c.out)
 		}
-		return &c.state, &c.turn.effects, c.of.handReply(a, c.out)
+		return &c.state, &c.left, c.of.handReply(a, c.out)
 	}
 	a := encodedAnswer(to)
 	if a == nil {
 		return nil, nil, failure.New(failure.UnknownMethod, "%s has no form for %T", c.of, to)
 	}
-	return &c.state, &c.turn.effects, c.of.writeReply(a, c.out, c.as)
+	return &c.state, &c.left, c.of.writeReply(a, c.out, c.as)
 }
 
 // end takes over what a handler has done that could wait.

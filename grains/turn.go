@@ -2,6 +2,7 @@ package grains
 
 import (
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/internal/kind"
@@ -62,6 +63,20 @@ type effects struct {
 	sent     []kind.Message
 	bytes    int   // of sent
 	wrong    error // why a message cannot be sent
+	// shared guards id and the fields after due if the turn is a SlowTurn. It is nil otherwise.
+	shared *sync.Mutex
+}
+
+func (e *effects) lock() {
+	if e.shared != nil {
+		e.shared.Lock()
+	}
+}
+
+func (e *effects) unlock() {
+	if e.shared != nil {
+		e.shared.Unlock()
+	}
 }
 
 func (e *effects) more() *effects { return e }
@@ -78,11 +93,17 @@ func (e *effects) begin(t *kind.Turn, stored string) {
 // Delete removes the grain when the handler returns without an error, whatever is
 // in its state then. It cancels the grain's reminders, even those that are due or that
 // this turn has set. Messages sent without [After] or [At] still arrive.
-func (e *effects) Delete() { e.deleted = true }
+func (e *effects) Delete() {
+	e.lock()
+	defer e.unlock()
+	e.deleted = true
+}
 
 // Cancel cancels the message that the grain has sent under a name, by [Named], unless
 // that has left for another grain or was applied. No message has the empty name.
 func (e *effects) Cancel(name string) {
+	e.lock()
+	defer e.unlock()
 	if name != "" {
 		e.sent = append(e.sent, kind.Message{Name: name, Cancel: true})
 	}
@@ -93,6 +114,8 @@ func (e *effects) Cancel(name string) {
 // Other systems take it as an idempotency key. It is the default owner of locks that
 // the turn acquires.
 func (t *Turn) ID() string {
+	t.lock()
+	defer t.unlock()
 	if t.id == "" {
 		if t.identity.Of == "" {
 			t.identity = t.turn.Unnamed()
