@@ -5,14 +5,12 @@ import (
 	"log/slog"
 	"runtime/debug"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // Handlers that may wait ([kind.Slow]) run on goroutines of their own. Their grain is busy
@@ -52,6 +50,7 @@ type slowCall struct { //nolint:errname // it takes an error's place and is none
 	broken     *brokenHandler
 	// state decides who has the call: its handler's goroutine, or the shard.
 	state    atomic.Uint32
+	search   deadlockSearch
 	stopping bool // its context was ended because the node stops
 }
 
@@ -325,26 +324,6 @@ func (s *shard) awaitSlow(g *grain, c *call) {
 	}
 }
 
-// deadlock returns an error if the grain's handler waits for this very call.
-func (s *shard) deadlock(g *grain, c *call) error {
-	q, ok := c.command.(interface{ GetCallers() []*quernv1.GrainCaller })
-	if !ok {
-		return nil
-	}
-	callers := q.GetCallers()
-	for i, by := range callers {
-		if by.GetKey() != g.key || s.rt.kindOf(by.GetKind()) != c.kindIndex {
-			continue
-		}
-		var path strings.Builder
-		for _, other := range callers[i:] {
-			path.WriteString(other.GetKey() + " → ")
-		}
-		return failure.New(failure.Deadlock, "%s/%s waits for this call (%s%s); use Send", by.GetKind(), g.key, path.String(), g.key)
-	}
-	return nil
-}
-
 // sweepSlow gives up the handlers that ignore the end of their context, and the calls
 // whose deadline has passed while they waited for a busy grain.
 func (s *shard) sweepSlow() {
@@ -352,6 +331,7 @@ func (s *shard) sweepSlow() {
 	s.cutSlow(now)
 	for _, r := range slices.Clone(s.slow.running) {
 		s.endOverdueBusy(r.grain, now)
+		s.searchDeadlock(r)
 		if now.Sub(clockOrigin)-r.over >= slowGrace && r.takeBack() {
 			s.giveUpSlow(r)
 		}
@@ -367,18 +347,28 @@ func (s *shard) giveUpSlow(r *slowCall) {
 }
 
 func (s *shard) endOverdueBusy(g *grain, now time.Time) {
+	passed := int64(now.Sub(clockOrigin))
+	s.failBusy(g, func(c *call) error {
+		if c.deadline != 0 && c.deadline <= passed {
+			return errWaitTimeout
+		}
+		return nil
+	})
+}
+
+// failBusy answers those of the calls that wait for a busy grain for which why returns an error.
+func (s *shard) failBusy(g *grain, why func(*call) error) {
 	if g.extra == nil {
 		return
 	}
-	passed := int64(now.Sub(clockOrigin))
 	calls := g.extra.busyCalls.take()
 	for c := calls.pop(); c != nil; c = calls.pop() {
-		if c.deadline == 0 || c.deadline > passed {
+		if err := why(c); err != nil {
+			s.rt.parked.Add(-1)
+			c.complete(err)
+		} else {
 			g.extra.busyCalls.push(c)
-			continue
 		}
-		s.rt.parked.Add(-1)
-		c.complete(errWaitTimeout)
 	}
 }
 
@@ -391,13 +381,7 @@ func (s *shard) endSlow() {
 			r.over, r.stopping = now, true
 			r.end()
 		}
-		if x := r.grain.extra; x != nil {
-			s.rt.parked.Add(-int64(x.busyCalls.n))
-			calls := x.busyCalls.take()
-			for c := calls.pop(); c != nil; c = calls.pop() {
-				c.complete(errStopping)
-			}
-		}
+		s.failBusy(r.grain, func(*call) error { return errStopping })
 	}
 }
 

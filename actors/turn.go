@@ -185,7 +185,7 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 	changed, err = g.state.Apply(&s.turnArg, command, c.reply)
 	returned = true
 	if err == kind.ErrMail { //nolint:errorlint // kinds return it bare
-		return s.aboutMail(g, c)
+		return s.aboutGrain(g, c)
 	}
 	if err == nil && len(s.turnArg.Sent) > 0 {
 		err = s.refuseSend(g, c.letter)

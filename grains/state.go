@@ -265,7 +265,7 @@ func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, 
 }
 
 func isAboutMail(method string) bool {
-	return method == handles.GrainMessages || method == handles.GrainRetry || method == handles.GrainDrop
+	return method == handles.GrainMessages || method == handles.GrainRetry || method == handles.GrainDrop || method == kind.MethodWaits
 }
 
 // show answers with the state as JSON.

@@ -13,6 +13,10 @@ import (
 // SlowLimit is how long a Slow has to end.
 const SlowLimit = 30 * time.Second
 
+// MethodWaits is the method of every kind by which nodes ask what a grain's [Slow] waits for.
+// The runtime answers it; see [ErrMail].
+const MethodWaits = "$waits"
+
 // Slow is a handler that may wait. Apply returns it in place of an error, and has changed
 // nothing then. The runtime runs it on a goroutine of its own, while the grain takes no
 // other write, and then calls Apply again with the handler in [Turn.Ended], to take over
@@ -90,6 +94,13 @@ func (r *SlowRun) NoteError(err error) {
 		defer r.mu.Unlock()
 		r.hindered = true
 	}
+}
+
+// OpenWrites returns the writes that are under way.
+func (r *SlowRun) OpenWrites() []Write {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.open)
 }
 
 // Close returns the traces of a run whose result does not count. If the run has written

@@ -1,0 +1,195 @@
+package actors
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Slow handlers that call each other's grains can wait in a cycle. If the cycle lies within one
+// chain of calls, the last call shows it at once, because calls carry their callers.
+//
+// Otherwise the cycle has two or more calls that are queued at busy grains. A shard that has such a
+// call, at a grain whose handler waits for a write itself, reads the wait-for graph from there on.
+// Each edge is confirmed by both of its ends. Every shard on the cycle finds it, but only the queued
+// call whose caller has the greatest ID fails, so the other handlers go on.
+
+const (
+	// searchSweeps is the number of sweeps before a search, and between two.
+	searchSweeps = 2
+	// searchTimeout and searchGrains bound a search. A cycle that it misses ends with a deadline.
+	searchTimeout = 500 * time.Millisecond
+	searchGrains  = 1024
+)
+
+// deadlockSearch is the state of the searches that begin at one handler.
+type deadlockSearch struct {
+	sweeps   int
+	underWay bool
+}
+
+// grainWaits is the reply to [kind.MethodWaits]. Handlers are named by their IDs.
+type grainWaits struct {
+	// Handler runs at the grain, and is empty for none. Caller waits for that run.
+	Handler string `json:"handler,omitempty"`
+	Caller  string `json:"caller,omitempty"`
+	// Queued are the handlers whose calls wait for its end.
+	Queued []string `json:"queued,omitempty"`
+	// Calls are the grains that it writes to at present.
+	Calls []grainName `json:"calls,omitempty"`
+}
+
+type grainName struct {
+	Kind string `json:"kind"`
+	Key  string `json:"key"`
+}
+
+// callers returns the handlers that wait for a call, the outermost first.
+func (c *call) callers() []*quernv1.GrainCaller {
+	if q, ok := c.command.(interface{ GetCallers() []*quernv1.GrainCaller }); ok {
+		return q.GetCallers()
+	}
+	return nil
+}
+
+// caller returns the ID of the handler that has made a call, or the empty string.
+func (c *call) caller() string {
+	if callers := c.callers(); len(callers) > 0 {
+		return callers[len(callers)-1].GetId()
+	}
+	return ""
+}
+
+// deadlock returns an error if the grain's handler is among the callers of a call.
+func (s *shard) deadlock(g *grain, c *call) error {
+	callers := c.callers()
+	for i, by := range callers {
+		if by.GetKey() != g.key || s.rt.kindOf(by.GetKind()) != c.kindIndex {
+			continue
+		}
+		var keys []string
+		for _, other := range callers[i:] {
+			keys = append(keys, other.GetKey())
+		}
+		return deadlockError(by.GetKind(), keys)
+	}
+	return nil
+}
+
+// deadlockError describes a cycle by the keys of its grains. The first one is of the given kind.
+func deadlockError(kind string, keys []string) error {
+	return failure.New(failure.Deadlock, "%s/%s waits for this call (%s → %s); use Send", kind, keys[0], strings.Join(keys, " → "), keys[0])
+}
+
+// aboutGrain answers a command that a kind has left to the runtime.
+func (s *shard) aboutGrain(g *grain, c *call) (changed bool, err error) {
+	command, _ := c.command.ProtoReflect().Interface().(*quernv1.GrainCommand)
+	reply, _ := c.reply.ProtoReflect().Interface().(*quernv1.GrainReply)
+	if reply == nil || command.GetMethod() != kind.MethodWaits {
+		return s.aboutMail(g, c)
+	}
+	reply.Encoding = quernv1.Encoding_ENCODING_JSON
+	reply.Reply, err = json.Marshal(s.waitsOf(g))
+	return false, err
+}
+
+// waitsOf returns a grain's part of the wait-for graph.
+func (s *shard) waitsOf(g *grain) *grainWaits {
+	if !g.is(busy) || g.extra.slow.state.Load() != slowRuns {
+		return new(grainWaits)
+	}
+	r := g.extra.slow
+	w := &grainWaits{Handler: r.inner.Identity.ID(s.turnArg.Cluster(), g.kind.kind.Name(), g.key), Caller: r.call.caller()}
+	for c := g.extra.busyCalls.first; c != nil; c = c.next {
+		if id := c.caller(); id != "" {
+			w.Queued = append(w.Queued, id)
+		}
+	}
+	for _, to := range r.inner.OpenWrites() {
+		if index := s.rt.kindOf(to.Kind); index < 0 || s.rt.userCode[index] { // built-in kinds are never busy
+			w.Calls = append(w.Calls, grainName{to.Kind, to.Key})
+		}
+	}
+	return w
+}
+
+// searchDeadlock looks for cycles through the grain of a handler, if there can be any.
+func (s *shard) searchDeadlock(r *slowCall) {
+	g := r.grain
+	if r.search.underWay || !g.is(busy) || g.extra.busyCalls.n == 0 {
+		return
+	}
+	if r.search.sweeps++; r.search.sweeps%searchSweeps != 0 {
+		return
+	}
+	start, name := s.waitsOf(g), grainName{g.kind.kind.Name(), g.key}
+	if len(start.Queued) == 0 || len(start.Calls) == 0 {
+		return
+	}
+	r.search.underWay = true
+	s.inBackground(searchTimeout, func(ctx context.Context) func() {
+		graph, victims := s.rt.readWaitGraph(ctx, name, start), make(map[string]error)
+		for _, id := range start.Queued {
+			if keys := graph.cycle(name, start.Handler, id, make(map[grainName]bool)); keys != nil {
+				victims[id] = deadlockError(name.Kind, keys)
+			}
+		}
+		return func() {
+			if r.search.underWay = false; r.index >= 0 && r.state.Load() == slowRuns {
+				s.failBusy(g, func(c *call) error { return victims[c.caller()] })
+			}
+		}
+	})
+}
+
+// waitGraph has the grains that a handler waits for, directly or not. Those that have not answered are nil.
+type waitGraph map[grainName]*grainWaits
+
+// readWaitGraph reads the graph breadth first.
+func (r *Runtime) readWaitGraph(ctx context.Context, name grainName, start *grainWaits) waitGraph {
+	graph := waitGraph{name: start}
+	for next := start.Calls; len(next) > 0; {
+		var questions []grainQuery
+		for _, to := range next {
+			if _, seen := graph[to]; !seen && len(graph) < searchGrains {
+				graph[to] = nil
+				questions = append(questions, grainQuery{kind: to.Kind, key: to.Key, method: kind.MethodWaits})
+			}
+		}
+		next = nil
+		for i, w := range askGrains[grainWaits](ctx, r.cfg.Invoker, questions) {
+			if w != nil {
+				graph[grainName{questions[i].kind, questions[i].key}] = w
+				next = append(next, w.Calls...)
+			}
+		}
+	}
+	return graph
+}
+
+// cycle returns the keys on a path from a grain to the handler victim, which waits for the handler
+// first. It returns nil if there is no such path on which victim has the greatest ID of those that are queued.
+func (graph waitGraph) cycle(at grainName, first, victim string, seen map[grainName]bool) []string {
+	seen[at] = true
+	from := graph[at]
+	for _, name := range from.Calls {
+		to := graph[name]
+		switch {
+		case to == nil:
+		case from.Handler == victim && to.Handler == first:
+			return []string{at.Key}
+		case seen[name]:
+		case to.Caller == from.Handler, from.Handler < victim && slices.Contains(to.Queued, from.Handler):
+			if keys := graph.cycle(name, first, victim, seen); keys != nil {
+				return append([]string{at.Key}, keys...)
+			}
+		}
+	}
+	return nil
+}
