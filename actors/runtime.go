@@ -169,6 +169,7 @@ type Runtime struct {
 	plain            []bool          // by index in kinds: it neither parks nor composes
 	parked           atomic.Int64
 	noWaits          atomic.Bool // set by EndWaits: no call may wait for a wake-up
+	finishing        atomic.Bool // set by FinishHandlers: slow handlers begin only for other handlers
 	process          string      // names the calls that have no name; see call.identity
 	gated            bool        // replies wait for the commit
 	passes           bool        // messages go from shard to shard in memory

@@ -32,6 +32,9 @@ type slowCalls struct {
 	running []*slowCall
 	// n is their number, for the sweeper.
 	n atomic.Int32
+	// awaited counts those that FinishHandlers waits for. finished is closed when none is left.
+	awaited  int
+	finished chan struct{}
 }
 
 // slowCall is a handler that may wait, from the turn that has found it to the turn that
@@ -51,6 +54,7 @@ type slowCall struct { //nolint:errname // it takes an error's place and is none
 	// state decides who has the call: its handler's goroutine, or the shard.
 	state    atomic.Uint32
 	search   deadlockSearch
+	awaited  bool // by FinishHandlers
 	stopping bool // its context was ended because the node stops
 }
 
@@ -145,7 +149,7 @@ func (r *slowCall) start() {
 		s.wait(&s.held, c)
 		return
 	}
-	if s.phase != serving || s.shutDownDone != nil {
+	if s.phase != serving || s.shutDownDone != nil || s.rt.finishing.Load() && len(c.callers()) == 0 {
 		c.complete(s.refusedSlow())
 		return
 	}
@@ -274,6 +278,9 @@ func (s *shard) leaveSlow(r *slowCall) {
 		s.slow.running[last], r.index = nil, -1
 		s.slow.running = s.slow.running[:last]
 		s.slow.n.Store(int32(last)) //nolint:gosec // as above
+		if r.awaited {
+			s.slow.await(-1)
+		}
 	}
 	g := r.grain
 	if g.extra == nil || g.extra.slow != r {
@@ -340,6 +347,11 @@ func (s *shard) sweepSlow() {
 
 func (s *shard) giveUpSlow(r *slowCall) {
 	c, method := r.call, methodName(r.call.method, r.call.command)
+	if r.stopping {
+		s.rt.log.Warn("a handler ignores the stop of its node; its result is dropped", slog.String("method", method), slog.String("key", c.key))
+		c.complete(errStopping)
+		return
+	}
 	s.counts.panics.Add(1)
 	s.rt.log.Error(method+" still runs 5s after its end; "+c.key+" goes on, its result is dropped", //nolint:sloglint // says what to look for
 		slog.String("method", method), slog.String("key", c.key), slog.Any("shard", s.id))
@@ -369,19 +381,6 @@ func (s *shard) failBusy(g *grain, why func(*call) error) {
 		} else {
 			g.extra.busyCalls.push(c)
 		}
-	}
-}
-
-// endSlow ends the contexts of all handlers that may wait, and answers the calls that wait
-// for their grains, since the node stops.
-func (s *shard) endSlow() {
-	now := time.Since(clockOrigin)
-	for _, r := range s.slow.running {
-		if !r.stopping {
-			r.over, r.stopping = now, true
-			r.end()
-		}
-		s.failBusy(r.grain, func(*call) error { return errStopping })
 	}
 }
 

@@ -18,6 +18,9 @@ func (c *call) outcome(err error) error {
 	}
 	wrote, unsettled, hindered := c.wroteOthers, false, false
 	if c.slow != nil {
+		if c.slow.stopping && (e.Reason == failure.HandlerFailed || e.Reason == failure.Refused) {
+			e, err = errStopping, errStopping // the node has ended the handler's context
+		}
 		traces := c.slow.inner.Close()
 		wrote, unsettled, hindered = wrote || traces.Wrote, traces.Unsettled, traces.Hindered
 	}

@@ -17,7 +17,7 @@ const SlowLimit = kind.SlowLimit
 
 // SlowTurn is passed to a handler that may wait: for I/O, and for other grains. It is the
 // context of what the handler waits for. It ends at the caller's deadline, after
-// [SlowLimit], and when the node closes or loses the grain.
+// [SlowLimit], when the node loses the grain, and when a node that closes can wait no longer.
 //
 // The handler works on a copy of the state, which becomes the grain's when it returns
 // without an error. Until then other writes of the grain wait, and reads see the state

@@ -171,7 +171,7 @@ func TestSlowHandlerIsGivenUp(t *testing.T) {
 	})
 }
 
-// TestSlowHandlerOfANodeThatCloses is told, and holds the end up for 5 s at most.
+// TestSlowHandlerOfANodeThatCloses is told, and holds up the end of the runtime for a second at most.
 func TestSlowHandlerOfANodeThatCloses(t *testing.T) {
 	t.Parallel()
 	for _, obeys := range []bool{true, false} {
@@ -191,7 +191,7 @@ func TestSlowHandlerOfANodeThatCloses(t *testing.T) {
 				}
 			}()
 			r.stop()
-			if took := time.Since(began); took > 6*time.Second || obeys && took > time.Second {
+			if took := time.Since(began); took > 2*time.Second || obeys && took > time.Second {
 				t.Errorf("the end took %v", took)
 			}
 			if err := <-waited; !errors.Is(err, failure.Stopping) {

@@ -204,12 +204,13 @@ func (n *Node) reads(kindName, method string) bool {
 	return false
 }
 
-// Close refuses new operations, answers those under way, and ends the node. Where
+// Close lets slow handlers finish, refuses new operations, answers those under way, and ends the node. If
 // ctx ends first, what is left fails with an unknown outcome and Close returns an
 // error. Every further call waits for the first one and returns its error.
 func (n *Node) Close(ctx context.Context) error {
 	n.draining.Store(true)
 	n.closing.Do(func() {
+		n.finishHandlers(ctx)
 		n.err = n.stop(ctx)
 		n.access.Close()
 		n.certs.Close()
@@ -218,6 +219,18 @@ func (n *Node) Close(ctx context.Context) error {
 	<-n.closed
 	return n.err
 }
+
+// finishHandlers waits for the slow handlers that run. It leaves a fifth of the time for the rest of the stop.
+func (n *Node) finishHandlers(ctx context.Context) {
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-time.Until(deadline)/5))
+		defer cancel()
+	}
+	n.runtime.FinishHandlers(ctx, n.member == nil)
+}
+
+var errClosing = errors.New("quern: the node is stopping")
 
 // stop ends the parts in the order in which work flows through them.
 func (n *Node) stop(ctx context.Context) error {
@@ -254,6 +267,9 @@ func (b backend) Watch(ctx context.Context, w *handles.Watch) error { return b.w
 
 // Ready implements server.Backend: every shard must have an epoch.
 func (b backend) Ready() error {
+	if b.draining.Load() {
+		return errClosing
+	}
 	for shard := range b.info.Shards {
 		if !b.runtime.Serving(shard) {
 			return fmt.Errorf("quern: shard %d is not served at present", shard)

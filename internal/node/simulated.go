@@ -32,6 +32,12 @@ func OpenSimulated(ctx context.Context, cfg Config) (*Simulated, error) {
 	return s, err
 }
 
+// Close ends the node. It does not wait for slow handlers, since the test that they wait for is over.
+func (s *Simulated) Close(ctx context.Context) error {
+	s.EndWaits()
+	return s.Node.Close(ctx)
+}
+
 // Advance lets time pass. What falls due on the way runs in its order, each at its own
 // time. Advance returns when nothing is under way any more, or when ctx ends.
 func (s *Simulated) Advance(ctx context.Context, d time.Duration) error {
