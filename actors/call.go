@@ -97,6 +97,7 @@ type rare struct {
 	due            int64            // of the timer whose turn this is
 	slow           *slowCall        // its handler, where that may wait
 	wroteOthers    bool             // an earlier run of that handler may have written to other grains
+	arrival        arrival          // at a busy grain; a call that takes a letter has that of the call behind it
 	short          bool             // Operation.Short
 	identity       kind.Identity    // of a call without session and key whose handler may wait
 	parcels        []*parcel        // that it delivers
@@ -279,6 +280,18 @@ func (l *callList) append(other *callList) {
 	for c := other.pop(); c != nil; c = other.pop() {
 		l.push(c)
 	}
+}
+
+// prepend moves all calls of another list to the front of this one.
+func (l *callList) prepend(other *callList) {
+	if other.n == 0 {
+		return
+	}
+	if other.last.next = l.first; l.last == nil {
+		l.last = other.last
+	}
+	l.first, l.n = other.first, l.n+other.n
+	*other = callList{}
 }
 
 // take empties the list into a new one.

@@ -33,6 +33,9 @@ func (s *shard) mailTurn(g *grain, c *call) {
 		return
 	}
 	l := m.next(s.now())
+	if c.arrival.number != 0 {
+		l = m.before(c.arrival)
+	}
 	switch {
 	case c.finished:
 		if s.take(g, m, c.letter, c) {
@@ -45,7 +48,7 @@ func (s *shard) mailTurn(g *grain, c *call) {
 		if m.timerPassed(s.now()) {
 			s.markDirty(g) // moves the timer
 		}
-	case s.postpone(m, l, c):
+	case c.arrival.number == 0 && s.postpone(m, l, c):
 		return
 	case l.GetRefusal() == nil && (l.GetKey() != g.key || s.rt.kindOf(l.GetKind()) != c.kindIndex):
 		s.remove(g, m, l)

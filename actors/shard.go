@@ -439,6 +439,9 @@ func (s *shard) dispatch(g *grain, c *call) {
 		s.awaitSlow(g, c)
 		return
 	}
+	if c.arrival.number != 0 && c.task == taskOperation && !c.finished && s.letLetterPass(g, c) {
+		return
+	}
 	s.turn(g, c)
 }
 

@@ -303,7 +303,7 @@ func (s *shard) resumeBusy(g *grain) {
 		for c := l.first; c != nil; c = c.next {
 			c.grain = g
 		}
-		s.box.ready.append(l)
+		s.box.ready.prepend(l) // see arrival.go
 	}
 	if g.tidy(); g.extra == nil {
 		*x = extra{}
@@ -325,7 +325,10 @@ func (s *shard) awaitSlow(g *grain, c *call) {
 		s.counts.overloaded.Add(1)
 		c.complete(failure.New(failure.Overloaded, "%s is busy with %s, and %d calls wait for it", g.key, methodName(g.extra.slow.call.method, g.extra.slow.call.command), l.n))
 	default:
-		c.client = nil
+		if c.arrival.number == 0 {
+			c.arrival = arrival{number: s.next(), at: s.now()}
+		}
+		c.plain, c.client = false, nil
 		s.rt.parked.Add(1)
 		l.push(c)
 	}

@@ -1,0 +1,46 @@
+package actors
+
+// The calls and the messages that wait for a busy grain run in the order of their arrival. When the
+// grain is free again its calls are resumed before anything else, and each of them first lets the
+// messages run that were due when it arrived.
+
+// arrival is the moment at which a call first found its grain busy. The zero value is never.
+type arrival struct {
+	number uint64 // later letters have higher numbers
+	at     int64  // by the shard's clock
+	// passed is the number of the last letter that the call has let go first.
+	passed uint64
+}
+
+// before returns the first letter that could be taken at a call's arrival, or nil.
+func (m *mail) before(a arrival) (found *letter) {
+	m.each(func(l *letter) bool {
+		if l.number < a.number && l.GetNextAtMs() <= a.at {
+			found = l
+		}
+		return found == nil && l.number < a.number
+	})
+	return found
+}
+
+// letLetterPass reports whether a letter arrived before a call that has waited for its grain. If so,
+// it has queued the letter's turn, and the call right behind it.
+func (s *shard) letLetterPass(g *grain, c *call) bool {
+	m := g.mail()
+	if m == nil || !m.read {
+		return false
+	}
+	l := m.before(c.arrival)
+	if l == nil || l.number == c.arrival.passed { // it cannot be taken at present, as during a pause
+		return false
+	}
+	first := s.mailCall(c.kindIndex, g.key)
+	first.arrival, m.called, m.caller = c.arrival, true, first
+	c.arrival.passed, c.client, c.grain = l.number, nil, g
+	g.extra.holds++
+	var both callList
+	both.push(first)
+	both.push(c)
+	s.box.ready.prepend(&both)
+	return true
+}
