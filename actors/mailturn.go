@@ -28,7 +28,7 @@ func (s *shard) mailTurn(g *grain, c *call) {
 			m.timer = c.due
 		}
 	}
-	if s.shutDownDone != nil { // letters stay for the next start
+	if s.shutDownDone != nil && !c.finished { // letters stay for the next start
 		c.complete(nil)
 		return
 	}
@@ -75,6 +75,7 @@ func (s *shard) callForMore(g *grain, m *mail, c *call) {
 // take runs the handler of a letter, or takes over what it has done where it was one that
 // may wait. It returns false where the call goes on with such a handler.
 func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
+	failures, next := l.GetFailures(), l.GetNextAtMs()
 	if !c.finished {
 		if l.GetFailures() > 0 {
 			l.Failure = cmp.Or(l.GetFailure(), "its handler did not return")
@@ -96,6 +97,7 @@ func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 	changed, err := s.apply(g, c, c.command)
 	t.Due, t.Returned = 0, nil
 	if waits, ok := err.(kind.Slow); ok { //nolint:errorlint // handlers return it bare
+		l.Failures, l.NextAtMs = failures, next // a move or a stop may interrupt it, which is no failure
 		s.noteLetter(g, l)
 		if c.task == taskDeliver { // which has more to do
 			own := s.mailCall(c.kindIndex, c.key)
@@ -106,7 +108,11 @@ func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 		s.beginSlow(g, c, waits)
 		return false
 	}
-	s.letterTaken(g, m, l, err)
+	if c.finished {
+		s.slowLetterTaken(g, c, err)
+	} else {
+		s.letterTaken(g, m, l, err)
+	}
 	if changed {
 		s.markChanged(g, before)
 	}
@@ -177,7 +183,7 @@ func (s *shard) letterTaken(g *grain, m *mail, l *letter, err error) {
 		s.noteLetter(g, l)
 		s.letterFailed(g, l, err)
 		switch { // Neither is the letter's fault, so no later letter passes it.
-		case isOverloaded(err):
+		case isTemporary(err):
 			l.Failures = min(l.GetFailures(), patience/2) // It is tried at least every 32 s.
 		case l.awaitsMethod():
 			l.Failures = min(l.GetFailures(), 3) // It is tried at least every 8 s.
@@ -185,11 +191,11 @@ func (s *shard) letterTaken(g *grain, m *mail, l *letter, err error) {
 	}
 }
 
-// isOverloaded reports whether a handler was not allowed to send. Its own errors have another
-// reason.
-func isOverloaded(err error) bool {
+// isTemporary reports whether a handler was not allowed to send, or has failed after a retryable
+// error of its own call. Other errors of handlers are not retryable.
+func isTemporary(err error) bool {
 	e, ok := err.(*failure.Error) //nolint:errorlint // as above
-	return ok && e.Reason == failure.Overloaded
+	return ok && e.Retryable()
 }
 
 func (s *shard) letterDone(l *letter) {

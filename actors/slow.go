@@ -126,7 +126,7 @@ func (s *shard) beginSlow(g *grain, c *call, handler kind.Slow) {
 	case c.short:
 		c.complete(errSlow)
 		return
-	case s.shutDownDone != nil || s.rt.noWaits.Load():
+	case s.stopsSlow(c):
 		c.complete(errStopping)
 		return
 	}
@@ -149,7 +149,7 @@ func (r *slowCall) start() {
 		s.wait(&s.held, c)
 		return
 	}
-	if s.phase != serving || s.shutDownDone != nil || s.rt.finishing.Load() && len(c.callers()) == 0 {
+	if s.phase != serving || s.stopsSlow(c) {
 		c.complete(s.refusedSlow())
 		return
 	}
@@ -358,7 +358,11 @@ func (s *shard) giveUpSlow(r *slowCall) {
 	s.counts.panics.Add(1)
 	s.rt.log.Error(method+" still runs 5s after its end; "+c.key+" goes on, its result is dropped", //nolint:sloglint // says what to look for
 		slog.String("method", method), slog.String("key", c.key), slog.Any("shard", s.id))
-	c.complete(failure.New(failure.HandlerFailed, "%s did not end in time; its result was dropped", method))
+	err := failure.New(failure.HandlerFailed, "%s did not end in time; its result was dropped", method)
+	if c.task == taskMail && s.phase == serving {
+		s.slowLetterTaken(r.grain, c, err)
+	}
+	c.complete(err)
 }
 
 func (s *shard) endOverdueBusy(g *grain, now time.Time) {

@@ -1,6 +1,9 @@
 package actors
 
-import "github.com/quern-io/quern/failure"
+import (
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
 
 // The failure of a slow handler undoes the change of its own grain, but not its writes to other
 // grains. A caller who is told "not done" may take a new idempotency key, and those writes would
@@ -16,27 +19,28 @@ func (c *call) outcome(err error) error {
 	if !ok || e == errMailUnread || e.Outcome() == failure.Unknown {
 		return err
 	}
-	wrote, unsettled, hindered := c.wroteOthers, false, false
+	var traces kind.Traces
 	if c.slow != nil {
 		if c.slow.stopping && (e.Reason == failure.HandlerFailed || e.Reason == failure.Refused) {
-			e, err = errStopping, errStopping // the node has ended the handler's context
+			e = errStopping // the node has ended the handler's context
 		}
-		traces := c.slow.inner.Close()
-		wrote, unsettled, hindered = wrote || traces.Wrote, traces.Unsettled, traces.Hindered
+		traces = c.slow.inner.Close()
 	}
 	switch {
-	case e.Reason == failure.Refused && unsettled:
+	case e.Reason == failure.Refused && traces.Unsettled:
 		return c.unknown(e, "the handler refused with "+string(e.Refusal())+" without knowing whether its write to another grain happened")
+	case c.task == taskMail && e.Reason == failure.HandlerFailed && traces.Hindrance != nil:
+		return failure.New(traces.Hindrance.Reason, "%s", e.Message) // if it is retryable, no later message passes
 	case e.Reason == failure.Refused, c.task == taskMail: // a message is tried again in any case
-		return err
-	case wrote:
+		return e
+	case traces.Wrote || c.wroteOthers:
 		return c.unknown(e, "the handler may have written to other grains")
-	case hindered:
-		return c.unknown(e, "a call of the handler failed for a temporary reason")
+	case traces.Hindrance != nil:
+		return c.unknown(e, "a call of the handler failed with "+traces.Hindrance.Reason.String())
 	case e.Retryable() && c.identity.Of != "": // a retry would have another identity
 		return failure.Wrap(e, failure.OutcomeUnknown, "the handler had begun and was cut off (%s); give the call an idempotency key to repeat it", e.Message)
 	default:
-		return err
+		return e
 	}
 }
 
@@ -55,4 +59,13 @@ func (c *call) unknown(e *failure.Error, why string) error {
 		unknown.Cause = e
 	}
 	return unknown
+}
+
+// slowLetterTaken ends the attempt at a letter whose handler is slow. Only now does it count.
+func (s *shard) slowLetterTaken(g *grain, c *call, err error) {
+	if err != nil && c.slow.stopping {
+		return
+	}
+	c.letter.Failures++
+	s.letterTaken(g, g.extra.mail, c.letter, err)
 }

@@ -43,6 +43,11 @@ func (all *slowCalls) await(n int) {
 	}
 }
 
+// stopsSlow reports whether the node is too far into its stop to begin the slow handler of a call.
+func (s *shard) stopsSlow(c *call) bool {
+	return s.shutDownDone != nil || s.rt.noWaits.Load() || s.rt.finishing.Load() && len(c.callers()) == 0
+}
+
 // endSlow ends the contexts of all slow handlers, and answers the calls that wait for their
 // grains, since the node stops.
 func (s *shard) endSlow() {

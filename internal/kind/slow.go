@@ -41,7 +41,7 @@ type SlowRun struct {
 	open      []Write    // under way
 	unsettled []Write    // ended with an unknown outcome
 	wrote     bool
-	hindered  bool
+	hindrance *failure.Error
 	closed    bool
 }
 
@@ -54,8 +54,8 @@ type Traces struct {
 	Wrote bool
 	// Unsettled reports that the handler does not know the outcome of a write.
 	Unsettled bool
-	// Hindered reports that a call has failed with a retryable error, or has lost its answer.
-	Hindered bool
+	// Hindrance is the last error of a call that was retryable or OUTCOME_UNKNOWN; nil for none.
+	Hindrance *failure.Error
 }
 
 // BeginWrite records a write that is about to be made. It returns false if the write must not
@@ -92,7 +92,7 @@ func (r *SlowRun) NoteError(err error) {
 	if e, ok := errors.AsType[*failure.Error](err); ok && (e.Retryable() || e.Reason == failure.OutcomeUnknown) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.hindered = true
+		r.hindrance = e
 	}
 }
 
@@ -110,5 +110,5 @@ func (r *SlowRun) Close() Traces {
 	defer r.mu.Unlock()
 	unsettled := len(r.open) > 0 || len(r.unsettled) > 0
 	r.closed = !r.wrote && !unsettled
-	return Traces{Wrote: !r.closed, Unsettled: unsettled, Hindered: r.hindered}
+	return Traces{Wrote: !r.closed, Unsettled: unsettled, Hindrance: r.hindrance}
 }

@@ -186,6 +186,9 @@ func TestCloseLetsHandlersFinish(t *testing.T) {
 			})
 			all.Go(func() {
 				_ = takeTime(t.Context(), time.Second)
+				if _, err := ask.Call(t.Context(), n, "carol", takes); err != nil {
+					t.Errorf("a message during the stop: %v", err)
+				}
 				if _, err := work.Call(t.Context(), n, "bob", takes); !errors.Is(err, failure.Stopping) || failure.OutcomeOf(err) != failure.NotDone {
 					t.Errorf("a call during the stop: %v", err)
 				}
@@ -197,7 +200,9 @@ func TestCloseLetsHandlersFinish(t *testing.T) {
 			if err := n.Close(ctx); err != nil || want == nil && time.Since(began) > 2*time.Second {
 				t.Errorf("Close took %v: %v", time.Since(began), err)
 			}
-			all.Wait()
+			if all.Wait(); runs.Load() != 1 {
+				t.Errorf("%d handlers have begun", runs.Load())
+			}
 		})
 	}
 }
