@@ -122,7 +122,8 @@ func (n *Node) HTTPAddr() string { return n.engine.HTTPAddr() }
 // Metrics returns the set with the node's metrics.
 func (n *Node) Metrics() *metrics.Set { return n.engine.Metrics() }
 
-// Close refuses new operations, answers those under way, and ends the node. Where
+// Close first waits for the handlers that may wait, for up to four fifths of ctx's time.
+// Then it refuses new operations, answers those under way, and ends the node. If
 // ctx ends first, what is left fails with an unknown outcome and Close returns an
 // error. Every further call waits for the first one and returns its error.
 func (n *Node) Close(ctx context.Context) error { return n.engine.Close(ctx) }
