@@ -1,0 +1,157 @@
+package sim_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
+)
+
+// clerks is the workload of slow handlers that fail, and that call each other. It checks that an inner write counts
+// once, that it has not happened if the caller was told so, and that messages whose handlers deadlock are applied.
+type clerks struct {
+	world *world
+	keys  []string // are new in each round, so a restore does not concern them
+	round int
+
+	mu    sync.Mutex     // guards calls
+	calls map[int]result // to runErrand, by id
+}
+
+// clerk is the state of the kind Clerk. It has the ids of errands.
+type clerk struct {
+	// Stamps were written here by the handlers of other clerks.
+	Stamps []int
+	// Sent were sent from here as messages. Returned came back, because their receivers had a backlog.
+	Sent, Returned []int
+	// Done were finished here.
+	Done []int
+}
+
+// errand has the clerk At write a stamp to the clerk To. Until FailsUntil the handler fails afterwards.
+type errand struct {
+	ID         int
+	At, To     string
+	FailsUntil time.Time
+}
+
+var (
+	runErrand   = grains.Write[errand, none]("Clerk", "Run")
+	sendErrands = grains.Write[[]errand, none]("Clerk", "Send")
+	stamp       = grains.Write[int, none]("Clerk", "Stamp")
+	showClerk   = grains.Read[none, clerk]("Clerk", "Show")
+)
+
+func clerkKind() *grains.Kind {
+	return grains.New("Clerk",
+		grains.OnWrite(runErrand, (*clerk).run),
+		grains.OnWrite(sendErrands, func(c *clerk, t *grains.Turn, errands []errand) (none, error) {
+			for _, e := range errands {
+				c.Sent = append(c.Sent, e.ID)
+				runErrand.Send(t, e.At, e)
+			}
+			return none{}, nil
+		}),
+		grains.OnRefusal(runErrand, func(c *clerk, _ *grains.Turn, r grains.Refused[errand]) error {
+			c.Returned = append(c.Returned, r.In.ID)
+			return nil
+		}),
+		grains.OnWrite(stamp, func(c *clerk, _ *grains.Turn, id int) (none, error) {
+			c.Stamps = append(c.Stamps, id)
+			return none{}, nil
+		}),
+		grains.OnRead(showClerk, func(c *clerk, _ *grains.View, _ none) (clerk, error) { return *c, nil }))
+}
+
+func (c *clerk) run(t *grains.SlowTurn, e errand) (none, error) {
+	pass(20 * time.Millisecond) // so that handlers meet
+	if _, err := stamp.Call(t, t, e.To, e.ID); err != nil {
+		return none{}, err
+	}
+	if time.Now().Before(e.FailsUntil) {
+		return none{}, errors.New("not yet")
+	}
+	c.Done = append(c.Done, e.ID)
+	return none{}, nil
+}
+
+func (c *clerks) begin() int {
+	c.round++
+	c.keys, c.calls = nil, make(map[int]result)
+	for i := range 8 {
+		c.keys = append(c.keys, fmt.Sprintf("clerk%d-%d", c.round, i))
+	}
+	return 1
+}
+
+func (c *clerks) step(k *worker) {
+	defer pass(k.upTo(time.Second)) // each deadlock takes time, so a faster pace would only build a backlog
+	pair := k.Perm(len(c.keys))
+	e := errand{ID: k.newID(), At: c.keys[pair[0]], To: c.keys[pair[1]], FailsUntil: time.Now().Add(oneOf(k.dice, 0, time.Second, 3*time.Second))}
+	if k.oneIn(2) {
+		back := errand{ID: k.newID(), At: e.To, To: e.At}
+		k.attempt(func(ctx context.Context) error {
+			_, err := sendErrands.Call(ctx, k.client, c.keys[pair[2]], []errand{e, back})
+			return err
+		})
+		return
+	}
+	key := oneOf(k.dice, "", fmt.Sprint("op-", e.ID))
+	r := k.attempt(func(ctx context.Context) error {
+		_, err := once(runErrand, key).Call(ctx, k.client, e.At, e)
+		return err
+	})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.calls[e.ID] = r
+}
+
+func (c *clerks) check(by *client.Client) bool {
+	var stamps, finished map[int]int
+	ended := c.world.eventually("all errands of clerks are done", func(ctx context.Context) error {
+		sent, returned := make(map[int]int), make(map[int]int)
+		stamps, finished = make(map[int]int), make(map[int]int)
+		for _, key := range c.keys {
+			state, err := showClerk.Call(ctx, by, key, none{})
+			if err != nil {
+				return fmt.Errorf("%s: %w", key, err)
+			}
+			countIDs(sent, state.Sent)
+			countIDs(returned, state.Returned)
+			countIDs(stamps, state.Stamps)
+			countIDs(finished, state.Done)
+		}
+		for id := range sent {
+			if returned[id] == 0 && (finished[id] == 0 || stamps[id] == 0) {
+				return fmt.Errorf("errand %d was finished %d times and has %d stamps", id, finished[id], stamps[id])
+			}
+		}
+		return nil
+	})
+	if !ended {
+		return false
+	}
+	for id, n := range stamps {
+		if n > 1 || finished[id] > 1 {
+			c.world.violate("errand %d was finished %d times and has %d stamps", id, finished[id], n)
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for id, r := range c.calls {
+		if r.outcome == notDone && stamps[id] > 0 || r.outcome == done && stamps[id] == 0 {
+			c.world.violate("errand %d has %d stamps, although its caller got %v", id, stamps[id], r.err)
+		}
+	}
+	return !c.world.failed()
+}
+
+func countIDs(counts map[int]int, ids []int) {
+	for _, id := range ids {
+		counts[id]++
+	}
+}
