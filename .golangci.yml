@@ -97,10 +97,14 @@ linters:
         text: G115
       - path: ^storage/storagetest/
         linters: [gosec]
-      # Flat values are copied and compared where they lie.
-      - path: ^(internal/flat|grains)/
+      # Values are copied, compared and encoded through the addresses that a plan has computed.
+      - path: ^(internal/plan|grains)/
         linters: [gosec]
         text: G103
+      # Integers are converted to the width that their type has.
+      - path: ^internal/plan/
+        linters: [gosec]
+        text: G115
       # Small numbers of interfaces and nodes, in the kernel's formats.
       - path: ^internal/clusterproc/
         linters: [gosec]

@@ -86,8 +86,8 @@ type rare struct {
 	memo           *handles.Memo // of the session; may be nil
 	client         *grain        // the session's, from the call's turn on
 	idempotencyKey string
-	keptFor        string // Operation.KeptFor
-	hash           uint64 // of the request, for an operation with an idempotency key
+	keptFor        string    // Operation.KeptFor
+	hash           kind.Hash // of the request, for an operation with an idempotency key
 	guard          *handles.Guard
 	ticket         *Ticket          // cancels the wait; nil where the kind never waits
 	parking        *parking         // set from the turn that parked the call to its next turn

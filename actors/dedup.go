@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -47,7 +48,7 @@ type dedupTable struct {
 
 type dedupEntry struct {
 	at      int64
-	hash    uint64
+	hash    kind.Hash
 	keptFor string
 	reply   []byte
 	refusal *failure.Error // nil where there is a reply
@@ -81,7 +82,7 @@ func (s *shard) answerRepeat(g *grain, c *call) bool {
 
 // replay fills in the first answer, or refuses another request under the same key.
 func (e *dedupEntry) replay(c *call) error {
-	if e.hash != c.hash {
+	if !e.hash.Matches(c.hash) {
 		return failure.New(failure.IDReused, "the idempotency key %q came with another request before; use a fresh one", c.idempotencyKey)
 	}
 	if e.refusal != nil {
@@ -199,7 +200,7 @@ func (s *shard) encodeDedup(f *pendingCommit, g *grain, t *dedupTable) {
 }
 
 func (e *dedupEntry) message() *storev1.OnceRecord {
-	r := &storev1.OnceRecord{AtMs: e.at, KeptFor: e.keptFor, RequestHash: e.hash}
+	r := &storev1.OnceRecord{AtMs: e.at, KeptFor: e.keptFor, RequestHash: e.hash.Released, ExactHash: e.hash.Exact}
 	if e.refusal != nil {
 		r.Answer = &storev1.OnceRecord_Refusal{Refusal: &storev1.Refusal{
 			Reason: e.refusal.Reason.String(), Message: e.refusal.Message,
@@ -217,7 +218,8 @@ func decodeDedup(record []byte) (*dedupEntry, error) {
 	if err := proto.Unmarshal(record, &r); err != nil {
 		return nil, err
 	}
-	e := &dedupEntry{at: r.GetAtMs(), keptFor: r.GetKeptFor(), hash: r.GetRequestHash(), reply: r.GetReply()}
+	e := &dedupEntry{at: r.GetAtMs(), keptFor: r.GetKeptFor(), reply: r.GetReply()}
+	e.hash = kind.Hash{Released: r.GetRequestHash(), Exact: r.GetExactHash()}
 	if refused := r.GetRefusal(); refused != nil {
 		e.refusal = refusalOf(refused)
 	}

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"fmt"
+	"log/slog"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -19,12 +20,17 @@ type kindName struct {
 	index int // in Runtime.kinds
 }
 
-// nameKinds gathers the names of the configured kinds.
+// nameKinds gathers the names of the configured kinds, and logs their warnings.
 func (r *Runtime) nameKinds() error {
 	for i, k := range r.cfg.Kinds {
 		names := []string{k.Name()}
 		if a, ok := k.(kind.Aliased); ok {
 			names = append(names, a.Aliases()...)
+		}
+		if w, ok := k.(kind.Warner); ok {
+			for _, warning := range w.Warnings() {
+				r.log.Warn("a type of this kind has a field that JSON loses; a call that sets it fails", slog.String("kind", k.Name()), slog.String("reason", warning))
+			}
 		}
 		for _, name := range names {
 			if r.kindOf(name) >= 0 || name == "" || len(name) > maxKindName || name[0] == '$' {

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"log/slog"
 	"math"
 	"runtime"
 	"slices"
@@ -71,20 +72,20 @@ func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery, found func(key stri
 	look, keys, size := r.newLook(index), 0, 0
 	for i := range p.places {
 		if keys == q.Most || size > pageBytes {
-			return next, nil
+			return next, ctx.Err()
 		}
 		record := p.at(i)
 		next = record.key
 		size += len(record.state)
-		if value, there := look.at(&record, q); there {
+		if value, there := r.lookAt(ctx, look, &record, q); there {
 			found(record.key, value)
 			keys++
 		}
 	}
 	if complete {
-		return "", nil
+		return "", ctx.Err()
 	}
-	return next, nil
+	return next, ctx.Err()
 }
 
 // page has the records behind the last page's end. Lists use its memory again: beside a large heap, new
@@ -273,6 +274,8 @@ type stateLook struct {
 	next  uint64 // is above all numbers that the states may have
 	now   int64
 	ends  bool // states of the kind end by themselves
+	// abandoned says that state and turn belong to a goroutine that has not come back.
+	abandoned bool
 }
 
 func (r *Runtime) newLook(index int) *stateLook {
@@ -286,6 +289,35 @@ func (r *Runtime) newLook(index int) *stateLook {
 		l.undo = l.kind.New()
 	}
 	return l
+}
+
+// lookAt is look.at with a limit on time for the kinds of programs, whose Upgrade may hang. After a
+// timeout the rest of the page has no values, so that a page leaves at most one goroutine behind.
+func (r *Runtime) lookAt(ctx context.Context, look *stateLook, record *listedRecord, q *KeyQuery) (value proto.Message, there bool) {
+	if look.ends || q.Get == nil {
+		return look.at(record, q)
+	}
+	if look.abandoned {
+		return nil, true
+	}
+	own, done := listedRecord{key: record.key, state: bytes.Clone(record.state)}, make(chan proto.Message, 1)
+	go func() {
+		var value proto.Message
+		defer func() { done <- value }() // also after runtime.Goexit
+		value, _ = look.at(&own, q)
+	}()
+	timeout := time.NewTimer(lostAfter)
+	defer timeout.Stop()
+	select {
+	case value = <-done:
+		return value, true
+	case <-timeout.C:
+		r.log.Error("decoding a state for a list did not end; its Upgrade or an unmarshaler hangs",
+			slog.String("kind", look.kind.Name()), slog.String("key", record.key), slog.Duration("after", lostAfter))
+	case <-ctx.Done():
+	}
+	look.abandoned = true
+	return nil, true
 }
 
 // at returns what a record holds, and whether that is still there.

@@ -94,8 +94,9 @@ func (s *shard) take(g *grain, m *mail, l *letter, c *call) bool {
 		}
 	}
 	before := g.size()
+	t.Message = true
 	changed, err := s.apply(g, c, c.command)
-	t.Due, t.Returned = 0, nil
+	t.Due, t.Returned, t.Message = 0, nil, false
 	if waits, ok := err.(kind.Slow); ok { //nolint:errorlint // handlers return it bare
 		l.Failures, l.NextAtMs = failures, next // a move or a stop may interrupt it, which is no failure
 		s.noteLetter(g, l)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -159,7 +160,7 @@ func (r *Runtime) fillCall(op *Operation) (*call, error) {
 // fillRare is fillCall for a call that is not plain.
 func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	var (
-		hash  uint64
+		hash  kind.Hash
 		steps []Step
 	)
 	if op.IdempotencyKey != "" || r.composers[index] != nil {
@@ -182,7 +183,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 // takeApart hashes the request of an operation with an idempotency key, and splits a
 // Composer's command into steps. Both run code of the kind on the caller's goroutine,
 // so a panic fails only this operation.
-func (r *Runtime) takeApart(op *Operation, index int) (hash uint64, steps []Step, err error) {
+func (r *Runtime) takeApart(op *Operation, index int) (hash kind.Hash, steps []Step, err error) {
 	defer func() {
 		if reason := recover(); reason != nil {
 			r.shards[keyspace.Shard(op.Key, uint32(len(r.shards)))].counts.panics.Add(1) //nolint:gosec // at most keyspace.MaxShards
@@ -193,7 +194,7 @@ func (r *Runtime) takeApart(op *Operation, index int) (hash uint64, steps []Step
 	}()
 	if op.IdempotencyKey != "" {
 		if hash, err = r.hash(op, index); err != nil {
-			return 0, nil, err
+			return hash, nil, err
 		}
 	}
 	if composer := r.composers[index]; composer != nil {
@@ -203,15 +204,15 @@ func (r *Runtime) takeApart(op *Operation, index int) (hash uint64, steps []Step
 }
 
 // hash identifies an operation's request.
-func (r *Runtime) hash(op *Operation, index int) (uint64, error) {
+func (r *Runtime) hash(op *Operation, index int) (kind.Hash, error) {
 	if hasher := r.hashers[index]; hasher != nil {
 		return hasher.Hash(op.Command) //nolint:wrapcheck // a *failure.Error
 	}
 	hash, err := hashRequest(op.Method, op.Command)
 	if err != nil {
-		return 0, failure.Wrap(err, failure.InvalidField, "the request does not encode")
+		return kind.Hash{}, failure.Wrap(err, failure.InvalidField, "the request does not encode")
 	}
-	return hash, nil
+	return kind.Hash{Released: hash}, nil
 }
 
 // check refuses invalid operations before they reach a shard.

@@ -330,6 +330,6 @@ func isNoAnswer(err error) bool {
 		failure.Stopping, failure.UnknownMethod, failure.StoreUnavailable, failure.StateTooNew, failure.Deadlock, failure.Slow:
 		return true
 	default:
-		return false
+		return e.Cause == kind.ErrUnreadable //nolint:errorlint // kinds set it bare
 	}
 }

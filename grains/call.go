@@ -2,8 +2,7 @@ package grains
 
 import (
 	"bytes"
-	"errors"
-	"reflect"
+	"fmt"
 	"sync"
 	"unsafe"
 
@@ -12,7 +11,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/flat"
+	"github.com/quern-io/quern/internal/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -123,9 +122,8 @@ func (r *reply[Q, A]) take() (out A, err error) {
 // pool hands out the calls of one method.
 type pool[Q, A any] struct {
 	of *method[Q, A]
-	// in and out are the layouts of the values behind Q and A, nil where calls are
-	// encoded.
-	in, out *flat.Layout
+	// in and out describe the values behind Q and A. They are nil if calls are encoded.
+	in, out *plan.Flat
 	free    sync.Pool
 	op      *handles.Method
 }
@@ -135,19 +133,10 @@ func (p *pool[Q, A]) init(of *method[Q, A]) {
 	if of.write {
 		p.op = handles.GrainWrite
 	}
-	in, out := layoutOf[Q](), layoutOf[A]()
+	in, out := of.request.plan.Flat(), of.reply.plan.Flat()
 	if in != nil && out != nil {
 		p.in, p.out = in, out
 	}
-}
-
-// layoutOf returns the layout of a value or, for a pointer to a message, of that.
-func layoutOf[T any]() *flat.Layout {
-	t := reflect.TypeFor[T]()
-	if newCoder[T]().message != nil {
-		t = t.Elem()
-	}
-	return flat.Of(t)
 }
 
 // get returns a call with a copy of the request.
@@ -180,7 +169,7 @@ func (p *pool[Q, A]) hand(r *request[Q, A], in Q) error {
 	r.handed = true
 	if p.of.request.message == nil {
 		r.in = in
-		return mistake(p.in.Check(unsafe.Pointer(&r.in), true))
+		return mistake(p.in.Check(unsafe.Pointer(&r.in)))
 	}
 	to, from := pointer(&r.in), pointer(&in)
 	if from == nil {
@@ -188,17 +177,18 @@ func (p *pool[Q, A]) hand(r *request[Q, A], in Q) error {
 		return nil
 	}
 	p.in.Copy(to, from)
-	return mistake(p.in.Check(to, false))
+	return mistake(p.in.Check(to))
 }
 
 // pointer returns the message that a pointer points to.
 func pointer[T any](m *T) unsafe.Pointer { return *(*unsafe.Pointer)(unsafe.Pointer(m)) }
 
-func mistake(m flat.Mistake) error {
-	if m == "" {
+// mistake turns an error of package plan into a sentence.
+func mistake(err error) error {
+	if err == nil {
 		return nil
 	}
-	return errors.New("it has " + string(m))
+	return fmt.Errorf("it has %w", err)
 }
 
 // put takes an answered call back. One that failed is not put back: the shard may
@@ -251,10 +241,10 @@ func (m *method[Q, A]) handReply(a *reply[Q, A], out A) (err error) {
 	if m.reply.message != nil {
 		at = pointer(&out)
 	}
-	if wrong := m.calls.out.Check(at, m.reply.message == nil); wrong != "" {
-		return failure.New(failure.HandlerFailed, "the reply of %s has %s; its change was undone", m, wrong)
+	if wrong := m.calls.out.Check(at); wrong != nil {
+		return failure.New(failure.HandlerFailed, "the reply of %s has %v; its change was undone", m, wrong)
 	}
-	if m.calls.out.Size(at) > m.mostReply()/maxEscape {
+	if m.calls.out.Bound(at) > m.mostReply() {
 		if a.Reply, err = m.reply.append(nil, out, own(m.reply.message != nil)); err != nil {
 			return failure.Wrap(err, failure.HandlerFailed, "the reply of %s cannot be written: %v; its change was undone", m, err)
 		}

@@ -64,12 +64,16 @@
 // it is empty. protoc-gen-quern generates the methods, the interface of the handlers
 // and a typed handle from a service in a proto file.
 //
+// A write works on the state in memory. The engine takes a snapshot first, restores it
+// after an error, and otherwise checks that the changed parts can be read back. It
+// encodes the state once per commit. Fields tagged json:"-" are not stored. An undo
+// restores them if they hold only numbers, strings and times, and zeroes them otherwise.
+//
 // # Adding a field
 //
 // Add a field to the state at any time: it is empty in states that were stored before.
-// Nodes that run the older program keep the fields that they do not know: those of a
-// message, and the top-level ones of JSON. Where the type or the meaning of a field
-// changes, [Upgrade] converts the stored states.
+// Nodes that run the older program keep the fields that they do not know. If the type
+// or the meaning of a field changes, [Upgrade] converts the stored states.
 //
 // The packages below this one hold the built-in kinds.
 package grains

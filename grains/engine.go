@@ -1,8 +1,6 @@
 package grains
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -18,6 +16,8 @@ var (
 	_ kind.Aliased   = (*machine[struct{}])(nil)
 	_ kind.Replayer  = (*machine[struct{}])(nil)
 	_ kind.Describer = (*machine[struct{}])(nil)
+	_ kind.Warner    = (*machine[struct{}])(nil)
+	_ kind.Opener    = (*state[struct{}])(nil)
 	_ kind.Detacher  = (*state[struct{}])(nil)
 	_ kind.Sizer     = (*state[struct{}])(nil)
 )
@@ -79,25 +79,14 @@ func (m *machine[S]) Aliases() []string {
 // New implements kind.Kind.
 func (m *machine[S]) New() kind.State { return &state[S]{home: &m.shared} }
 
-// Hash implements kind.Hasher: a request has one hash, whether it came as JSON, as
-// protobuf or as a value, and under either name of the kind.
-func (m *machine[S]) Hash(request proto.Message) (uint64, error) {
-	q := encodedCommand(request)
-	if q == nil {
-		return 0, m.unknownMethod(request)
+// Warnings implements kind.Warner. It lists the fields of the kind's types that JSON does not store.
+func (m *machine[S]) Warnings() []string {
+	all := slices.Clone(m.form.plan.Losses())
+	for _, h := range m.handlers {
+		all = append(all, h.losses...)
 	}
-	h := m.find(q.GetMethod())
-	if h == nil {
-		return 0, m.unknownMethod(request)
-	}
-	b, err := h.canonical(q)
-	if err != nil {
-		return 0, err
-	}
-	sum := sha256.New()
-	sum.Write([]byte(string(m.stored) + "/" + h.name + "\x00"))
-	sum.Write(b)
-	return binary.BigEndian.Uint64(sum.Sum(nil)), nil
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 // Replay implements kind.Replayer.

@@ -2,10 +2,18 @@ package grains_test
 
 import (
 	"bytes"
+	"cmp"
 	"testing"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/kind"
 )
+
+// open decodes a record completely.
+func open(s kind.State, record []byte) error {
+	opener, _ := s.(kind.Opener)
+	return cmp.Or(s.Decode(record), opener.Open(kind.TurnAt("k", 0)))
+}
 
 // FuzzGrainRecord reads any record as a state of each sort. What it takes is written
 // and read again as the same.
@@ -23,7 +31,7 @@ func FuzzGrainRecord(f *testing.F) {
 	f.Fuzz(func(t *testing.T, record []byte) {
 		for _, k := range engines {
 			s := k.New()
-			if s.Decode(record) != nil {
+			if open(s, record) != nil {
 				continue
 			}
 			first, err := s.Append(nil)
@@ -32,7 +40,7 @@ func FuzzGrainRecord(f *testing.F) {
 			}
 			again := k.New()
 			if len(first) > 0 {
-				if err := again.Decode(first); err != nil {
+				if err := open(again, first); err != nil {
 					t.Fatalf("%s: %q is written as %q, which cannot be read: %v", k.Name(), record, first, err)
 				}
 			}

@@ -57,6 +57,7 @@ func encodedAnswer(m proto.Message) *answer {
 // newHandler returns a handler that runs nothing yet. handle is the program's function.
 func newHandler[S, Q, A any](m *method[Q, A], handle any, none bool) *handler[S] {
 	h := &handler[S]{declaration: &m.declaration, messages: m.request.message != nil, mistakes: slices.Clone(m.mistakes)}
+	h.losses = slices.Concat(m.request.plan.Losses(), m.reply.plan.Losses())
 	if none {
 		h.mistakes = append(h.mistakes, "its handler is nil")
 		return h
@@ -71,13 +72,7 @@ func newHandler[S, Q, A any](m *method[Q, A], handle any, none bool) *handler[S]
 		}
 		return m.request.append(nil, in, asJSON)
 	}
-	h.canonical = func(q *command) ([]byte, error) {
-		in, _, err := m.decode(q, nil)
-		if err != nil {
-			return nil, err
-		}
-		return m.request.canonical(in)
-	}
+	h.canonical = m.canonical
 	h.recode = func(b []byte, from, to encoding) ([]byte, error) {
 		out, err := m.reply.decode(b, from, false)
 		if err != nil {
@@ -157,6 +152,19 @@ func (m *method[Q, A]) decode(q *command, t *Turn) (in Q, as encoding, err error
 		return in, as, failure.Wrap(err, failure.InvalidField, "the request of %s is no %s: %v", m, typeName(reflect.TypeFor[Q]()), err)
 	}
 	return in, as, nil
+}
+
+// checkMembers returns an error if a message seems to have been sent before a field of its request
+// was renamed. Decoding would leave that field zero, and no caller is there to notice.
+func (d *declaration) checkMembers(q *command) error {
+	if d.members == nil || q == nil {
+		return nil
+	}
+	if unknown, missing := d.members.Renamed(q.GetRequest()); unknown != "" {
+		return failure.New(failure.HandlerFailed, "the request of %s has the unknown member %.100s and lacks %s; if the field was renamed, give it its old name with a json tag",
+			d, unknown, missing)
+	}
+	return nil
 }
 
 // typeName names a type as a caller knows it.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plan"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -25,35 +26,28 @@ func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err e
 	}
 	next := &state[S]{home: &h.shared}
 	if len(record) > 0 {
-		if err := next.decode(record); isTooNew(err) {
+		if next, err = h.decodeSupervised(t, record); isTooNew(err) {
 			return false, err
 		} else if err != nil {
 			return false, failure.Wrap(err, failure.InvalidField, "the state cannot be read: %s", excerpt(err))
 		}
 	}
-	have, err := s.Append(nil)
-	if err != nil {
-		return false, failure.Wrap(err, failure.HandlerFailed, "the state of %s cannot be written: %v", h.name, err)
-	}
 	want, err := next.Append(nil)
 	if err != nil {
 		return false, failure.Wrap(err, failure.InvalidField, "the state cannot be written: %v", err)
 	}
-	if !q.Replaces(len(have) == 0, bytes.Equal(have, want)) {
+	absent, same := false, false // a state that cannot be read or written is there, and is another one
+	if s.readable(t) {
+		have, err := s.Append(nil)
+		absent, same = err == nil && len(have) == 0, err == nil && bytes.Equal(have, want)
+	}
+	if !q.Replaces(absent, same) {
 		return false, nil
 	}
 	if q.Trial {
 		q.Unknown = h.unknownFieldOf(record)
 	}
-	if h.form.layout == nil {
-		if err := h.remember(s); err != nil {
-			return false, err
-		}
-	}
-	s.take(next)
-	s.more = next.more
-	_, err = h.check(s, t)
-	return err == nil, err // the records differ, if only in members that S does not have
+	return true, s.replace(t, next)
 }
 
 // unknownFieldOf returns a member of a record's JSON state for which S has no field, or nil. Which
@@ -107,7 +101,7 @@ func (m *machine[S]) ToJSON(record []byte) ([]byte, bool) {
 		return nil, false
 	}
 	if e.GetType() == 0 {
-		return record, true
+		return record, len(e.GetState()) == 0 || plan.ValidJSON(e.GetState())
 	}
 	of, known := m.versionOf(e.GetVersion())
 	if !known || of.empty == nil || of.typ != e.GetType() {

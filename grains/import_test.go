@@ -88,6 +88,28 @@ func TestMessagesComeAsJSON(t *testing.T) {
 	}
 }
 
+// TestImportOverUnreadableState: such a state is exported as it is, and is overwritten only on request.
+func TestImportOverUnreadableState(t *testing.T) {
+	t.Parallel()
+	k := engineOf(t, accounts())
+	good := encoded(t, &storev1.GrainState{Version: 1, State: []byte(`{"Balance":7}`)})
+	for state, isJSON := range map[string]bool{`{"Balance":"x"}`: true, strings.Repeat("[", 10_001) + strings.Repeat("]", 10_001): false} {
+		s, bad := newGrain(t, k), encoded(t, &storev1.GrainState{Version: 1, State: []byte(state)})
+		if _, ok := k.(kind.Transcriber).ToJSON(bad); ok != isJSON { //nolint:errcheck,forcetypeassert // fails the test
+			t.Errorf("%.20s is exported as JSON: %t", state, ok)
+		}
+		if err := s.Decode(bad); err != nil {
+			t.Fatal(err)
+		}
+		if after, outcome, err := imported(t, s, good, false); !bytes.Equal(after, bad) || outcome != quernv1.KeyOutcome_KEY_OUTCOME_KEPT || err != nil {
+			t.Errorf("%.40q, %v, %v", after, outcome, err)
+		}
+		if after, outcome, err := imported(t, s, good, true); !bytes.Equal(after, good) || outcome != quernv1.KeyOutcome_KEY_OUTCOME_REPLACED || err != nil {
+			t.Errorf("%.40q, %v, %v", after, outcome, err)
+		}
+	}
+}
+
 // TestImportedStates: states of earlier versions are upgraded, and what does not fit is refused.
 func TestImportedStates(t *testing.T) {
 	t.Parallel()

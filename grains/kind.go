@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
@@ -75,7 +76,8 @@ func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q
 // Upgrade converts states that were stored while the kind had the state type Old.
 // from is the version of those states: 1 for the first type, one more for each
 // that followed. A kind keeps an Upgrade to its present type for every earlier
-// version. A converted state is stored with the grain's next change.
+// version. A converted state is stored with the grain's next change. convert is
+// supervised like a handler. It does not run for an empty state, which has no record.
 func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[S] {
 	return Part[S]{upgrade: func() *upgrade[S] { return newUpgrade(from, convert) }, site: caller()}
 }
@@ -86,6 +88,7 @@ type handler[S any] struct {
 
 	messages bool     // requests and replies are protobuf messages
 	mistakes []string // of its types and its function
+	losses   []string // the fields of its types that JSON leaves out
 	// direct runs it on a request that came as a value; see handOver.
 	direct func(s *S, t *Turn, command, answer proto.Message, keeps bool) (done bool, err error)
 	// encoded runs it on one that came in bytes.
@@ -94,8 +97,8 @@ type handler[S any] struct {
 	slow func(s *state[S], t *kind.Turn, request proto.Message) error
 	// describe gives a request as JSON.
 	describe func(q *command) ([]byte, error)
-	// canonical gives a request its canonical form.
-	canonical func(q *command) ([]byte, error)
+	// canonical returns the forms of a request that are hashed.
+	canonical func(q *command) (released, exact []byte, err error)
 	// recode gives an encoded reply another form.
 	recode func(b []byte, from, to encoding) ([]byte, error)
 }
@@ -109,6 +112,8 @@ type machine[S any] struct {
 	version      uint32
 	form         stateForm[S]
 	shared       home[S] // of states that had no turn yet
+	// reportedUnknown says that the log was told of a state with unknown members.
+	reportedUnknown atomic.Bool
 }
 
 func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/plan"
 )
 
 // Name is the name of a kind: 1 to 200 letters, digits, dots and underscores,
@@ -81,6 +82,8 @@ type declaration struct {
 	name  string
 	write bool
 	site  string // where it was declared
+	// members describes the request. It is nil if that is a protobuf message.
+	members *plan.Plan
 }
 
 func (d *declaration) String() string { return string(d.kind) + "/" + d.name }
@@ -104,6 +107,9 @@ func newMethod[Q, A any](kind Name, name string, write bool, site string) *metho
 	if (m.request.message == nil) != (m.reply.message == nil) {
 		m.mistakes = append(m.mistakes, fmt.Sprintf("it takes %v and returns %v, of which one is a protobuf message; make both messages, or none",
 			reflect.TypeFor[Q](), reflect.TypeFor[A]()))
+	}
+	if m.request.message == nil {
+		m.members = m.request.plan
 	}
 	m.calls.init(m)
 	return m

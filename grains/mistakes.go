@@ -33,8 +33,12 @@ var (
 	decoders = []reflect.Type{reflect.TypeFor[json.Unmarshaler](), reflect.TypeFor[text.TextUnmarshaler]()}
 )
 
-// look walks through a type. seen are the structs that it is in.
+// look walks through a type. seen are the types that it is in.
 func look(t reflect.Type, name string, seen []reflect.Type, say func(string)) {
+	if slices.Contains(seen, t) {
+		return
+	}
+	seen = append(slices.Clip(seen), t)
 	if k := t.Kind(); k != reflect.Pointer && k != reflect.Interface && slices.ContainsFunc(encoders, reflect.PointerTo(t).Implements) {
 		if !slices.ContainsFunc(decoders, reflect.PointerTo(t).Implements) {
 			say(fmt.Sprintf("%s writes its own JSON and does not read it; give %s an UnmarshalJSON", name, typeName(t)))
@@ -58,10 +62,7 @@ func look(t reflect.Type, name string, seen []reflect.Type, say func(string)) {
 		}
 		look(t.Elem(), name, seen, say)
 	case reflect.Struct:
-		if slices.Contains(seen, t) {
-			return
-		}
-		lookInto(t, name, append(slices.Clone(seen), t), say)
+		lookInto(t, name, seen, say)
 	default:
 	}
 }

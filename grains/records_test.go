@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
@@ -118,8 +120,12 @@ func TestRecordsStayAsTheyAre(t *testing.T) {
 		r := newRig(t, store, accounts(), carts(), places(), guards())
 		answers := everything(t.Context(), r)
 		r.stop()
-		if got := dump(t, store); got != string(golden) {
-			t.Errorf("these records are stored:\n%s", got)
+		released, exact := withoutExactHashes(t, dump(t, store))
+		if released != string(golden) {
+			t.Errorf("these records are stored:\n%s", released)
+		}
+		if want := "32f7bbb48786e433 4e68fb81833761c8 69df27649abb3d93 37003c8633e80a56"; exact != want {
+			t.Errorf("the exact hashes are %s, want %s", exact, want)
 		}
 
 		store = newStore()
@@ -133,6 +139,26 @@ func TestRecordsStayAsTheyAre(t *testing.T) {
 		}
 		r.stop()
 	})
+}
+
+// withoutExactHashes takes out of a dump the field of kept answers that older releases ignore.
+func withoutExactHashes(t *testing.T, lines string) (rest, hashes string) {
+	t.Helper()
+	for line := range strings.Lines(lines) {
+		key, _ := strconv.QuotedPrefix(line)
+		var kept storev1.OnceRecord
+		if proto.Unmarshal(unquote(t, strings.TrimSpace(line[len(key):])), &kept) == nil && kept.GetExactHash() != 0 {
+			hashes += fmt.Sprintf("%016x ", kept.GetExactHash())
+			kept.ExactHash = 0
+			value, err := proto.Marshal(&kept)
+			if err != nil {
+				t.Fatal(err)
+			}
+			line = fmt.Sprintf("%s %+q\n", key, value)
+		}
+		rest += line
+	}
+	return rest, strings.TrimSpace(hashes)
 }
 
 // dump returns the records of a store, but for timers.

@@ -156,10 +156,8 @@ func (s *state[S]) end(t *kind.Turn, reply proto.Message) (changed bool, err err
 	if !ok {
 		return false, failure.New(failure.Internal, "%T is no handler of %s", t.Ended, s.home.name)
 	}
-	if s.home.form.layout == nil {
-		if err := s.home.remember(s); err != nil {
-			return false, err
-		}
+	if err := s.home.remember(s); err != nil {
+		return false, err
 	}
 	left, effects, err := c.finish(t, reply)
 	if err != nil {

@@ -13,6 +13,10 @@ const KindMany = "many"
 // GrainState is the method of every kind by which the state of a grain is read.
 const GrainState = "$state"
 
+// GrainDelete is the method of every kind by which a grain is deleted whose state cannot be read.
+// It fails with CONDITION_FAILED for any other grain.
+const GrainDelete = "$delete"
+
 // The methods of every kind about the messages of a grain: a list of them, and two that take
 // a message's id. Their requests and replies are JSON.
 const (

@@ -26,6 +26,7 @@ type grainCommands struct {
 	List   grainListCommand   `cmd:"" help:"List the grains of a kind in the order of their keys, with their states."`
 	Retry  grainRetryCommand  `cmd:"" help:"Send a refused message again, or try a failed one now."`
 	Drop   grainDropCommand   `cmd:"" help:"Delete a message that waits."`
+	Delete grainDeleteCommand `cmd:"" help:"Delete a grain whose state cannot be read."`
 	Pause  grainPauseCommand  `cmd:"" help:"Hold back all messages and reminders between grains; calls go on."`
 	Resume grainResumeCommand `cmd:"" help:"Deliver what was held back: by grain pause, or after a restore or an import."`
 	Kinds  grainKindsCommand  `cmd:"" help:"List your own kinds, and the nodes that serve them."`
@@ -191,6 +192,23 @@ type grainDropCommand struct {
 // Run deletes the message.
 func (k *grainDropCommand) Run(ctx context.Context, a *app) error {
 	return k.run(ctx, a, &k.remote, handles.GrainDrop)
+}
+
+type grainDeleteCommand struct {
+	remote
+	Kind string `arg:"" type:"name" help:"The kind, such as Account."`
+	Key  string `arg:"" type:"name" help:"The grain's key."`
+}
+
+// Run deletes the grain.
+func (k *grainDeleteCommand) Run(ctx context.Context, a *app) error {
+	return k.call(ctx, a, func(ctx context.Context, c connection) error {
+		reply, err := invokeGrain(ctx, c, handles.GrainWrite, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: handles.GrainDelete})
+		if err == nil && k.JSON {
+			a.printJSON(grainReply{k.Kind, k.Key, reply})
+		}
+		return err
+	})
 }
 
 // grainReply is what a grain has answered.

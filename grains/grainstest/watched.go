@@ -2,6 +2,7 @@ package grainstest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"reflect"
 	"strconv"
@@ -18,9 +19,11 @@ import (
 // engine is a kind in the form that the runtime runs.
 type engine interface {
 	kind.Hasher
+	kind.Reader
 	kind.Aliased
 	kind.Replayer
 	kind.Describer
+	kind.Warner
 }
 
 // watched is a kind whose turns are looked at.
@@ -51,6 +54,7 @@ func (k *watched) fresh() grain {
 type grain interface {
 	kind.Detacher
 	kind.Sizer
+	kind.Opener
 }
 
 // state is the state of a watched kind.
@@ -61,6 +65,9 @@ type state struct {
 	// changed is the state as the last turn has left it, before it was read back; nil
 	// where it was not.
 	changed grain
+	// before is the JSON of the state before a write, and call names that write.
+	before []byte
+	call   string
 }
 
 // Undo implements kind.Undoer.
@@ -69,12 +76,18 @@ func (s *state) Undo() {
 		s.grain, s.changed = s.changed, nil
 	}
 	s.grain.Undo()
+	if s.before == nil {
+		return
+	}
+	if change := difference(s.before, show(s.grain)); change != "" {
+		s.of.tb.Errorf("%s failed or was refused, and still changed the state: %s", s.call, change)
+	}
 }
 
 // Begin implements kind.Undoer.
 func (s *state) Begin(log kind.State) {
 	l, _ := log.(*state)
-	s.changed = nil
+	s.changed, s.before = nil, nil
 	s.grain.Begin(l.grain)
 }
 
@@ -100,9 +113,12 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 			overwrite(reflect.ValueOf(in))
 		}
 	}()
-	name, before := command.GetKind()+"/"+t.Key(), []byte(nil)
-	if t.ReadOnly {
-		before = show(s.grain, t)
+	if err := s.Open(t); err != nil {
+		return false, err //nolint:wrapcheck // the kind's answer
+	}
+	name, before := command.GetKind()+"/"+t.Key(), show(s.grain)
+	if !t.ReadOnly && !s.of.Reads(command.GetMethod()) {
+		s.before, s.call = before, command.GetMethod()+" of "+name
 	}
 	if ended, ok := t.Ended.(*twice); ok {
 		t.Ended = ended.Slow
@@ -116,7 +132,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		return false, err //nolint:wrapcheck // as below
 	}
 	if t.ReadOnly {
-		if change := difference(before, show(s.grain, t)); change != "" {
+		if change := difference(before, show(s.grain)); change != "" {
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
@@ -158,22 +174,22 @@ func (s *state) reload(name string, t *kind.Turn) error {
 	}
 	read := s.of.fresh()
 	if len(record) > 0 {
-		if err := read.Decode(record); err != nil {
+		if err := cmp.Or(read.Decode(record), read.Open(t)); err != nil {
 			s.of.tb.Errorf("the state of %s is written and cannot be read: %v", name, err)
 			return failure.Wrap(err, failure.HandlerFailed, "the state of %s cannot be read back: %v", name, err)
 		}
 	}
 	if again, err := read.Append(nil); err != nil || !bytes.Equal(record, again) {
-		s.of.tb.Errorf("the state of %s is another one when it is read back: %s", name, difference(show(s.grain, t), show(read, t)))
+		s.of.tb.Errorf("the state of %s is another one when it is read back: %s", name, difference(show(s.grain), show(read)))
 	}
 	s.grain, s.changed = read, s.grain
 	return nil
 }
 
-// show returns a state as JSON.
-func show(g grain, t *kind.Turn) []byte {
+// show returns a state as JSON. It has a turn of its own, because the present one may be that of an OnRefusal.
+func show(g grain) []byte {
 	var a quernv1.GrainReply
-	if _, err := g.Apply(t, &quernv1.GrainCommand{Method: handles.GrainState}, &a); err != nil {
+	if _, err := g.Apply(kind.TurnAt("", 0), &quernv1.GrainCommand{Method: handles.GrainState}, &a); err != nil {
 		return strconv.AppendQuote(nil, err.Error())
 	}
 	return a.GetReply()

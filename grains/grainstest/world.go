@@ -13,7 +13,8 @@
 //     not hold is lost at once.
 //   - A request is overwritten when its handler has returned, so a state that kept a
 //     slice or map of it changes.
-//   - A read that changes the state fails the test.
+//   - A read that changes the state fails the test. So does a write that is refused or fails
+//     and leaves a change behind, which a marshaler with hidden state can cause.
 //   - Requests and replies are encoded, as between two machines.
 //   - A handler that may wait runs twice, with the same [grains.Turn.ID], and the first
 //     result is dropped: so it is where the power fails at its end. Whoever it asks for

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -195,19 +196,49 @@ func (p *percent) UnmarshalText(b []byte) error {
 	return err
 }
 
-// TestStatesThatChangeOnTheWay fails a test whose states are read back as others.
+// TestStatesThatChangeOnTheWay: a call fails if its state would be read back as another one.
 func TestStatesThatChangeOnTheWay(t *testing.T) {
 	t.Parallel()
 	set := grains.Write[float64, float64]("Rate", "Set")
-	noted := &recorder{TB: t}
-	w := grainstest.New(noted, grains.New("Rate", grains.OnWrite(set, func(s *struct{ Rate percent }, _ *grains.Turn, in float64) (float64, error) {
+	w := grainstest.New(t, grains.New("Rate", grains.OnWrite(set, func(s *struct{ Rate percent }, _ *grains.Turn, in float64) (float64, error) {
 		s.Rate = percent(in)
 		return in, nil
 	})))
-	if _, err := set.Call(t.Context(), w, "here", 200); err != nil {
-		t.Error(err)
+	_, err := set.Call(t.Context(), w, "here", 200)
+	if want := `percent that is written as "200" and read back as "2" in Rate`; !errors.Is(err, failure.HandlerFailed) || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want %s", err, want)
 	}
-	if failed := noted.took(); failed != "the state of Rate/here is another one when it is read back: Rate 200 → 2" {
+}
+
+// label is an index into labels, where no undo reaches its text.
+type label int
+
+var labels = []string{"", "first"}
+
+func (l label) MarshalText() ([]byte, error) { return []byte(labels[l]), nil }
+
+func (l *label) UnmarshalText(b []byte) error {
+	*l = label(slices.Index(labels, string(b)))
+	return nil
+}
+
+// TestRefusalsThatChangeTheState fails a test in which a refusal is not undone.
+func TestRefusalsThatChangeTheState(t *testing.T) {
+	t.Parallel()
+	relabel := grains.Write[string, bool]("Box", "Relabel")
+	noted := &recorder{TB: t}
+	w := grainstest.New(noted, grains.New("Box", grains.OnWrite(relabel, func(s *struct{ Label label }, _ *grains.Turn, text string) (bool, error) {
+		if s.Label = 1; text == "" {
+			return true, nil
+		}
+		labels[1] = text
+		return false, failure.Refusal("NO")
+	})))
+	for _, text := range []string{"", "second"} {
+		_, _ = relabel.Call(t.Context(), w, "here", text)
+	}
+	labels[1] = "first"
+	if failed := noted.took(); failed != `Relabel of Box/here failed or was refused, and still changed the state: Label "first" → "second"` {
 		t.Errorf("the test failed with %q", failed)
 	}
 }

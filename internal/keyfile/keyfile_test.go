@@ -94,7 +94,7 @@ func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 		k.State = state(t, r, kind)
 	}
 	for range pick(r, 0, 0, 1, 3) {
-		a := &storev1.OnceRecord{AtMs: 1 + moment(r), RequestHash: long(r), Answer: &storev1.OnceRecord_Reply{Reply: []byte(pick(r, "", "\xff"))}}
+		a := &storev1.OnceRecord{AtMs: 1 + moment(r), RequestHash: long(r), ExactHash: long(r), Answer: &storev1.OnceRecord_Reply{Reply: []byte(pick(r, "", "\xff"))}}
 		if r.IntN(2) == 0 {
 			a.Answer = &storev1.OnceRecord_Refusal{Refusal: refusal(r)}
 		}

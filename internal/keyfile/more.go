@@ -26,6 +26,7 @@ type answerLine struct {
 	ID          string       `json:"id"`
 	At          moment       `json:"at"`
 	RequestHash long         `json:"request_hash"`
+	ExactHash   long         `json:"exact_hash,omitempty"`
 	Reply       []byte       `json:"reply,omitempty"`
 	Refusal     *refusalLine `json:"refusal,omitempty"`
 }
@@ -68,7 +69,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 	var line moreLine
 	for _, a := range r.GetAnswers() {
 		of := a.GetRecord()
-		line.Answers = append(line.Answers, answerLine{a.GetIdempotencyKey(), moment(of.GetAtMs()), long(of.GetRequestHash()), of.GetReply(), lineOf(of.GetRefusal())})
+		line.Answers = append(line.Answers, answerLine{a.GetIdempotencyKey(), moment(of.GetAtMs()), long(of.GetRequestHash()), long(of.GetExactHash()), of.GetReply(), lineOf(of.GetRefusal())})
 	}
 	for _, g := range r.GetGuards() {
 		line.Guards = append(line.Guards, guardLine{g.GetLock(), long(g.GetToken()), moment(g.GetUsedAtMs())})
@@ -115,7 +116,7 @@ func appendCompact(b, text []byte) []byte {
 // fill adds to a key what the line has.
 func (l *moreLine) fill(r *quernv1.KeyRecord) error {
 	for _, a := range l.Answers {
-		record := &storev1.OnceRecord{AtMs: int64(a.At), RequestHash: uint64(a.RequestHash)}
+		record := &storev1.OnceRecord{AtMs: int64(a.At), RequestHash: uint64(a.RequestHash), ExactHash: uint64(a.ExactHash)}
 		if a.Refusal != nil {
 			record.Answer = &storev1.OnceRecord_Refusal{Refusal: a.Refusal.record()}
 		} else {

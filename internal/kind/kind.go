@@ -3,7 +3,15 @@
 // are written against it.
 package kind
 
-import "google.golang.org/protobuf/proto"
+import (
+	"errors"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// ErrUnreadable is the cause of the error with which a state answers while its record cannot be
+// decoded. That error is not kept for repeats.
+var ErrUnreadable = errors.New("kind: the record cannot be decoded")
 
 // Kind is a type of grain. Its grains run inside their shard's turn, so they
 // must be pure: no I/O, no locks, no goroutines, no clock but the turn's.
@@ -70,6 +78,13 @@ type Detacher interface {
 	Detach() State
 }
 
+// Opener is a State whose Decode only keeps the record, because decoding it runs code of a program.
+// Apply decodes it, by [Turn.Outside], when a command needs it.
+type Opener interface {
+	// Open decodes the record now. Its error has the cause [ErrUnreadable].
+	Open(t *Turn) error
+}
+
 // Pinner is a State that can hold what its record does not, such as the times
 // at which leases end. The shard evicts no grain that is pinned.
 type Pinner interface {
@@ -82,7 +97,29 @@ type Hasher interface {
 	Kind
 	// Hash may be called concurrently. It fails with a *failure.Error where the
 	// command does not decode.
-	Hash(command proto.Message) (uint64, error)
+	Hash(command proto.Message) (Hash, error)
+}
+
+// Hash identifies a request.
+type Hash struct {
+	// Released is the hash that every release stores and compares.
+	Released uint64
+	// Exact tells apart requests that Released does not. It is 0 if Released is exact, and in the
+	// answers that older releases have kept.
+	Exact uint64
+}
+
+// Matches reports whether two hashes are of the same request.
+func (h Hash) Matches(other Hash) bool {
+	if h.Exact != 0 && other.Exact != 0 {
+		return h.Exact == other.Exact
+	}
+	return h.Released == other.Released
+}
+
+// Warner is a Kind whose declaration has defects that do not prevent its start.
+type Warner interface {
+	Warnings() []string
 }
 
 // Aliased is a Kind that answers under other names, too. Name is the one in the

@@ -53,10 +53,15 @@ func (o *Outside) endLong(call uint64) bool {
 }
 
 // Ended reports, after a panic in a turn that began behind the call last, whether the
-// shard is still this goroutine's, and ends the call that the panic has left.
+// shard is still this goroutine's, and ends the call that the panic has left. A turn may make
+// several calls.
 func (o *Outside) Ended(last uint64) bool {
-	ours := o.begun == last || // the panic was the shard's own
-		o.ended.Load() == (last+1)<<1 || o.ended.CompareAndSwap(last<<1, (last+1)<<1) || o.endLong(last+1)
+	call := atomic.LoadUint64(&o.begun)
+	if o.lost.Load() > last { // otherwise the shard had not been taken over when begun was read
+		return false
+	}
+	ours := call == last || // the panic was the shard's own
+		o.ended.Load() == call<<1 || o.ended.CompareAndSwap((call-1)<<1, call<<1) || o.endLong(call)
 	return ours && o.lost.Load() <= last // lost is written before ended shows the same as after a normal end
 }
 

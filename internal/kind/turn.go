@@ -27,6 +27,9 @@ type Turn struct {
 	// there is none.
 	Identity Identity
 	Due      int64
+	// Message says that the command is a message, which may have waited since an earlier version
+	// of the program sent it.
+	Message bool
 	// Returned is not nil in the turn of a message that has come back.
 	Returned *Returned
 	// Ended is not nil in the turn that takes over what a handler has done that could wait.

@@ -1,0 +1,105 @@
+package grains
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"unsafe"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// Kept answers store the hashes of their requests, so the forms in this file must not change.
+
+// Hash implements kind.Hasher: a request has one hash, whether it came as JSON, as
+// protobuf or as a value, and under either name of the kind.
+func (m *machine[S]) Hash(request proto.Message) (hash kind.Hash, err error) {
+	q := encodedCommand(request)
+	h := m.find(q.GetMethod())
+	if h == nil {
+		return hash, m.unknownMethod(request)
+	}
+	released, exact, err := h.canonical(q)
+	if err != nil {
+		return hash, err
+	}
+	sum := func(form []byte) uint64 {
+		digest := sha256.Sum256(append([]byte(string(m.stored)+"/"+h.name+"\x00"), form...))
+		return binary.BigEndian.Uint64(digest[:])
+	}
+	if hash.Released = sum(released); exact != nil {
+		hash.Exact = sum(exact)
+	}
+	return hash, nil
+}
+
+// canonical returns the forms of a request from which the two parts of a kind.Hash are computed.
+// A message needs only the first.
+func (m *method[Q, A]) canonical(q *command) (released, exact []byte, err error) {
+	in, _, err := m.decode(q, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	if m.request.message != nil {
+		released, err = m.request.append(nil, in, asProto)
+	} else if exact, err = m.request.plan.AppendCanonical(nil, unsafe.Pointer(&in)); err == nil {
+		if released, err = pruned(in); err != nil { // only a pointer to it can be encoded, which older releases did not do
+			released, err = exact, nil
+		}
+	}
+	if err != nil {
+		return nil, nil, failure.Wrap(err, failure.InvalidField, "the request of %s cannot be encoded: %v", m, err)
+	}
+	return released, exact, nil
+}
+
+// pruned returns the JSON of a value without the members that are null, empty or zero. It does not
+// tell the entries of a map from the fields of a struct.
+func pruned(v any) ([]byte, error) {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return nil, fmt.Errorf("grains: write JSON: %w", err)
+	}
+	decoder := json.NewDecoder(bytes.NewReader(b))
+	decoder.UseNumber()
+	var tree any
+	if err := decoder.Decode(&tree); err != nil {
+		return nil, fmt.Errorf("grains: read JSON again: %w", err)
+	}
+	tree, _ = prune(tree)
+	var out bytes.Buffer
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	err = encoder.Encode(tree)
+	return bytes.TrimSpace(out.Bytes()), err //nolint:wrapcheck // a decoded tree always encodes
+}
+
+// prune removes the members of objects that say nothing, and reports whether
+// anything is left.
+func prune(v any) (any, bool) {
+	switch v := v.(type) {
+	case map[string]any:
+		for name, member := range v {
+			if rest, left := prune(member); left {
+				v[name] = rest
+			} else {
+				delete(v, name)
+			}
+		}
+		return v, len(v) > 0
+	case []any:
+		for i := range v {
+			v[i], _ = prune(v[i])
+		}
+		return v, len(v) > 0
+	case json.Number:
+		return v, v != "0"
+	default:
+		return v, v != nil && v != "" && v != false
+	}
+}

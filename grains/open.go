@@ -1,0 +1,177 @@
+package grains
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"reflect"
+	"runtime/debug"
+	"unsafe"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plan"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+// Decode implements kind.State. It only seals the record in the state. The first turn that needs the
+// value decodes it, because that can run the program's code, which may panic or hang: see Open.
+func (s *state[S]) Decode(record []byte) error {
+	if _, err := s.home.envelope(record); isTooNew(err) {
+		return err
+	}
+	s.seal(bytes.Clone(record), nil)
+	return nil
+}
+
+// seal replaces the state by a record that is not decoded.
+func (s *state[S]) seal(record []byte, unreadable error) {
+	s.clear()
+	s.more = &more{rare: &rare{record: record, unreadable: unreadable}}
+	s.more.measured(len(record))
+}
+
+// envelope decodes a record, but not the state in it.
+func (m *machine[S]) envelope(record []byte) (*storev1.GrainState, error) {
+	var e storev1.GrainState
+	if err := proto.Unmarshal(record, &e); err != nil {
+		return nil, err //nolint:wrapcheck // the callers say what was read
+	}
+	if len(e.ProtoReflect().GetUnknown()) > 0 || e.GetVersion() > m.version {
+		return nil, failure.New(failure.StateTooNew, "was stored by version %d of the kind, and this node has version %d; ask again when it was upgraded",
+			e.GetVersion(), m.version)
+	}
+	return &e, nil
+}
+
+var errDecodeHangs = errors.New("its Upgrade or an unmarshaler did not return")
+
+// Open implements kind.Opener. If it fails, the state stays sealed, and the next turn tries again.
+func (s *state[S]) Open(t *kind.Turn) error {
+	if r := s.rare(); r.record == nil && r.unreadable == nil {
+		return nil
+	}
+	return s.unseal(t)
+}
+
+func (s *state[S]) unseal(t *kind.Turn) error {
+	m, record, err := s.home.machine, s.rare().record, s.rare().unreadable
+	if record != nil {
+		var read *state[S]
+		if read, err = m.decodeSupervised(t, record); err == nil {
+			s.take(read)
+			s.more = read.more
+			m.reportUnknown(t, s.rare().unknown)
+			return nil
+		}
+		s.seal(record, err)
+	}
+	attrs := []any{slog.String("kind", string(m.name)), slog.String("key", t.Key()), slog.Any("err", err)}
+	if p, ok := errors.AsType[*panicError](err); ok {
+		attrs = append(attrs, slog.String("stack", p.stack))
+	}
+	t.Log().Error("a grain's state cannot be read", attrs...)
+	if e, told := err.(*failure.Error); told { //nolint:errorlint // a wrapped one is from an Upgrade
+		return failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s/%s %s", m.stored, t.Key(), e.Message)
+	}
+	return failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s/%s cannot be read: %s", m.stored, t.Key(), excerpt(err))
+}
+
+// readable reports whether the state could be opened. It does not repeat an attempt that has failed,
+// so that an operator can deal with a grain whose Upgrade hangs.
+func (s *state[S]) readable(t *kind.Turn) bool { return s.rare().unreadable == nil && s.Open(t) == nil }
+
+// reportUnknown logs the first state of the kind that has unknown members.
+func (m *machine[S]) reportUnknown(t *kind.Turn, unknown *plan.Unknown) {
+	const mostNames = 10
+	if unknown == nil || t.Outside == nil || m.reportedUnknown.Swap(true) { // a list has no log
+		return
+	}
+	names := unknown.Names()
+	t.Log().Warn("stored states have members that their Go type lacks; they are kept, but if a field was renamed it now reads as empty",
+		slog.String("kind", string(m.name)), slog.String("key", t.Key()), slog.Any("members", names[:min(len(names), mostNames)]))
+}
+
+// panicError is a panic while a record was decoded.
+type panicError struct {
+	reason any
+	stack  string
+}
+
+func (e *panicError) Error() string { return fmt.Sprintf("decoding panicked: %v", e.reason) }
+
+// decodeSupervised returns the state of a record. The shard watches the call as it watches a
+// handler.
+func (m *machine[S]) decodeSupervised(t *kind.Turn, record []byte) (*state[S], error) {
+	if t.Outside == nil {
+		return m.decode(record)
+	}
+	call := t.Outside.Begin()
+	s, err := m.decode(record)
+	t.Outside.End(call)
+	return s, err
+}
+
+// decode returns the state of a record.
+func (m *machine[S]) decode(record []byte) (s *state[S], err error) {
+	defer func() {
+		if reason := recover(); reason != nil {
+			err = &panicError{reason, string(debug.Stack())}
+		}
+	}()
+	e, err := m.envelope(record)
+	if err != nil {
+		return nil, err
+	}
+	s = &state[S]{home: &m.shared}
+	var unknown *plan.Unknown
+	if e.GetVersion() < m.version {
+		err = m.upgrade(s, e)
+	} else if complete, wrong := m.form.read(&s.value, e); wrong != nil {
+		err = wrong
+	} else if !complete {
+		unknown = m.form.plan.Unknown(e.GetState())
+	}
+	if unknown != nil || e.GetVersion() < m.version || !m.form.fixed() {
+		s.more = new(more)
+		s.more.keep(unknown)
+		s.more.measured(len(e.GetState()))
+	}
+	return s, err
+}
+
+// read decodes the state in a record into a zero value. complete reports that nothing was ignored.
+func (f *stateForm[S]) read(value *S, e *storev1.GrainState) (complete bool, err error) {
+	if err := checkType(e.GetType(), f.typ, reflect.TypeFor[S]()); err != nil {
+		return false, err
+	}
+	if f.message {
+		return true, proto.Unmarshal(e.GetState(), message(value)) //nolint:wrapcheck // the callers say what was read
+	}
+	return f.plan.DecodeJSON(e.GetState(), unsafe.Pointer(value), false) //nolint:wrapcheck // likewise
+}
+
+// showRecord returns the JSON in a record that cannot be read or, if there is none, the record as a
+// string in base64.
+func showRecord(record []byte) ([]byte, error) {
+	var e storev1.GrainState
+	if proto.Unmarshal(record, &e) == nil && e.GetType() == 0 && plan.ValidJSON(e.GetState()) {
+		return e.GetState(), nil
+	}
+	return json.Marshal(record) //nolint:wrapcheck // bytes always encode
+}
+
+func checkType(stored, wanted uint32, as reflect.Type) error {
+	if stored == wanted {
+		return nil
+	}
+	holds := "JSON"
+	if stored != 0 {
+		holds = typeNamed(stored)
+	}
+	return failure.New(failure.Internal, "holds %s; the kind has %s", holds, as.Name())
+}

@@ -1,0 +1,204 @@
+package grains
+
+import (
+	"fmt"
+	"log/slog"
+	"math"
+	"unsafe"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plan"
+)
+
+// A turn that may change a state takes a snapshot of it first. The snapshot serves to undo the
+// turn, and to find the parts that the turn has changed, which are then checked. The state is not
+// encoded until the commit.
+
+// home is shared by the states of a kind in one shard. The states that have had no turn yet
+// share one among all shards, which does not change.
+type home[S any] struct {
+	*machine[S]
+
+	// snapshot is nil in the home that all shards share.
+	snapshot *plan.Snapshot
+	// armed says that snapshot, more and was hold the state from before the present turn.
+	armed bool
+	more  *more
+	was   more // the contents of more
+}
+
+// Begin implements kind.Undoer.
+func (s *state[S]) Begin(log kind.State) {
+	l, _ := log.(*state[S])
+	h := l.home
+	if h.snapshot == nil {
+		h = &home[S]{machine: h.machine, snapshot: h.form.plan.Snapshot()}
+		l.home = h
+	}
+	if s.home != h {
+		s.home = h
+	}
+	h.armed = false
+}
+
+// remember takes the snapshot of a state that is about to be changed.
+func (h *home[S]) remember(s *state[S]) error {
+	if err := h.snapshot.Save(unsafe.Pointer(&s.value)); err != nil {
+		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", h.name, err)
+	}
+	if h.armed, h.more = true, s.more; s.more != nil {
+		h.was = *s.more
+	}
+	return nil
+}
+
+// Undo implements kind.Undoer.
+func (s *state[S]) Undo() {
+	h := s.home
+	if !h.armed {
+		return
+	}
+	if h.armed, s.more = false, h.more; s.more != nil {
+		*s.more = h.was
+	}
+	s.loseIf(h.snapshot.Restore(unsafe.Pointer(&s.value)))
+}
+
+// Detach implements kind.Detacher.
+func (s *state[S]) Detach() kind.State {
+	h := s.home
+	own := &state[S]{home: &h.shared}
+	var err error
+	if !h.armed { // the handler only reads, or the record is being decoded
+		err = h.remember(s)
+	}
+	if err == nil {
+		err = h.snapshot.Clone(unsafe.Pointer(&own.value))
+	}
+	if h.more != nil {
+		own.more = new(h.was)
+	}
+	if record := own.rare().record; record != nil {
+		own.seal(record, errDecodeHangs)
+	}
+	own.loseIf(err)
+	return own
+}
+
+// loseIf makes the state unreadable if its value could not be restored. Such a state is never
+// stored, so the grain's record stays as it is.
+func (s *state[S]) loseIf(err error) {
+	if err != nil {
+		s.clear()
+		s.more = &more{rare: &rare{unreadable: fmt.Errorf("a turn could not be undone, because the state has %w", err)}}
+	}
+}
+
+// copy gives a slow handler a copy of a state.
+func (h *home[S]) copy(to, s *state[S]) error {
+	to.home = &h.shared
+	if err := h.remember(s); err != nil {
+		return err
+	}
+	h.armed = false
+	if err := h.snapshot.Clone(unsafe.Pointer(&to.value)); err != nil {
+		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", h.name, err)
+	}
+	return nil
+}
+
+// take replaces the value by that of another state, which must not be used afterwards.
+func (s *state[S]) take(other *state[S]) {
+	s.home.form.plan.Move(unsafe.Pointer(&s.value), unsafe.Pointer(&other.value))
+}
+
+// replace replaces the whole state by one that encodes, and checks its size.
+func (s *state[S]) replace(t *kind.Turn, other *state[S]) error {
+	if err := s.home.remember(s); err != nil {
+		return err
+	}
+	s.take(other)
+	if s.more = other.more; s.empty() {
+		s.more = nil
+		return nil
+	}
+	return s.grow(t, MaxStateBytes) // so much that it is measured
+}
+
+// checked reports whether the value was known to encode and decode before the present turn. The
+// zero value of a flat type always does. For other types it may not, and a record may have left
+// a field zero.
+func (s *state[S]) checked() bool {
+	if s.more == nil {
+		return s.home.form.flat != nil
+	}
+	return s.more.checked
+}
+
+// check makes sure that the state that a turn leaves can be stored and read back, and reports
+// whether the turn has changed it.
+func (h *home[S]) check(s *state[S], t *kind.Turn) (changed bool, err error) {
+	growth, err := h.snapshot.Check(unsafe.Pointer(&s.value))
+	if err == nil && growth == 0 {
+		return false, nil
+	}
+	if err == nil && !s.checked() {
+		growth, err = h.form.plan.Check(unsafe.Pointer(&s.value))
+	}
+	switch {
+	case err != nil && s.empty(): // it has no record, so nothing has to be read back
+		s.more = nil
+		return true, nil
+	case err != nil:
+		return false, failure.Wrap(err, failure.HandlerFailed, "the new state of %s/%s has %v; the change was undone", h.name, t.Key(), err)
+	case s.more == nil && h.form.fixed():
+		return true, nil
+	}
+	return true, s.grow(t, growth)
+}
+
+// fixed reports whether all states of the type are small.
+func (f *stateForm[S]) fixed() bool { return f.flat != nil && !f.flat.HasText() }
+
+// grow adds to the size of a state that was checked. It encodes the state only if the size may have
+// passed a limit, or to forget the unknown members of the parts that are gone.
+func (s *state[S]) grow(t *kind.Turn, growth int) error {
+	if s.more == nil {
+		s.more = new(more)
+	}
+	m, size := s.more, int(s.more.size)+growth
+	m.checked = true
+	if size <= largeState || m.large && size <= MaxStateBytes {
+		if m.size = int32(size); !s.rare().unknown.Nested() { //nolint:gosec // at most MaxStateBytes
+			return nil
+		}
+	}
+	name := s.home.name
+	b, unknown, err := s.write(nil)
+	switch {
+	case err != nil:
+		return failure.Wrap(err, failure.HandlerFailed, "the new state of %s/%s has %v; the change was undone", name, t.Key(), err)
+	case len(b) > MaxStateBytes:
+		return failure.New(failure.Limit, "%s/%s would have %.1f MiB, at most 1 MiB; give its items keys of their own",
+			name, t.Key(), math.Ceil(10*float64(len(b))/MaxStateBytes)/10)
+	case len(b) > largeState && !m.large:
+		t.Log().Warn("a grain's state is large", slog.String("kind", string(name)), slog.String("key", t.Key()),
+			slog.Int("bytes", len(b)), slog.Int("limit", MaxStateBytes))
+	}
+	m.keep(unknown)
+	m.measured(len(b))
+	return nil
+}
+
+// measured records the exact size of the encoded state.
+func (m *more) measured(size int) {
+	m.size, m.large = int32(min(size, math.MaxInt32)), size > largeState //nolint:gosec // bounded
+}
+
+// keep records the unknown members of a state that is not sealed.
+func (m *more) keep(unknown *plan.Unknown) {
+	if m.rare = nil; unknown != nil {
+		m.rare = &rare{unknown: unknown}
+	}
+}

@@ -1,0 +1,54 @@
+package plan
+
+import (
+	"bytes"
+	"encoding/json"
+	"reflect"
+	"slices"
+	"strings"
+	"unsafe"
+)
+
+// AppendCanonical appends a form of a Go value that is meant for hashing. It is JSON in which the
+// members of all objects are sorted and struct fields with the zero value are left out. So it
+// tells any two values apart, yet does not change when a struct gains a field or its fields are
+// reordered. Stored hashes depend on this form. It fails as [Plan.AppendJSON] does.
+func (p *Plan) AppendCanonical(b []byte, value unsafe.Pointer) ([]byte, error) {
+	e := encoder{plan: p, canonical: true}
+	b, err := e.value(b, p.root, value)
+	e.release()
+	return b, err
+}
+
+// sortMembers sorts the members of the object at the end of b.
+func sortMembers(b []byte, start int) []byte {
+	all := splitObject(slices.Clone(b[start:]))
+	slices.SortFunc(all, func(a, b pair) int { return strings.Compare(a.name, b.name) })
+	return appendObject(b[:start], all)
+}
+
+// canonicalMarshaler appends the encoding of a marshaler with its members sorted. A struct that
+// writes its fields by their usual names has the zero ones left out like any other struct.
+func (e *encoder) canonicalMarshaler(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
+	encoded, err := e.marshal(nil, n, p)
+	if err != nil {
+		return nil, err
+	}
+	var tree any
+	decoder := json.NewDecoder(bytes.NewReader(encoded))
+	decoder.UseNumber()
+	if err := decoder.Decode(&tree); err != nil {
+		return nil, n.cannotBe("read back", err)
+	}
+	if object, ok := tree.(map[string]any); ok && n.typ.Kind() == reflect.Struct {
+		for _, f := range reflect.VisibleFields(n.typ) {
+			if v, err := n.value(p).FieldByIndexErr(f.Index); err == nil && f.IsExported() && v.IsZero() {
+				delete(object, parseTag(f).name)
+			}
+		}
+	}
+	if encoded, err = json.Marshal(tree); err != nil {
+		return nil, n.cannotBe("written", err)
+	}
+	return append(b, encoded...), nil
+}

@@ -1,0 +1,326 @@
+package plan
+
+import (
+	"bytes"
+	"math"
+	"reflect"
+	"time"
+	"unicode/utf8"
+	"unsafe"
+)
+
+// Upper bounds of the bytes that parts of a value take, in JSON and in the protobuf wire format.
+const (
+	delimiters  = 16 // around a field, an element or an entry: punctuation, or tags and lengths
+	numberBytes = 28
+	timeBytes   = 40
+	// escapedByte is the most that one byte of a string takes: \u0001, escaped again by the option
+	// "string".
+	escapedByte = 7
+)
+
+// maxGrowth ends the check of a value that is far too large. Pointers to shared data can make a
+// value exponentially larger than its memory.
+const maxGrowth = 1 << 30
+
+// Check checks the parts of the value at p that differ from the snapshot. It returns an upper
+// bound of the bytes by which the encoding has grown, which is 0 only if nothing has changed. It
+// returns an [*Error] if the value cannot be encoded or would not be read back.
+func (s *Snapshot) Check(p unsafe.Pointer) (growth int, err error) {
+	c := checker{encoder: encoder{plan: s.plan, scratch: s}, saved: s}
+	err = c.value(s.plan.root, p, s.root, 0)
+	return c.growth, err
+}
+
+// Check checks a whole value as [Snapshot.Check] does, and returns an upper bound of the size of
+// its encoding.
+func (p *Plan) Check(value unsafe.Pointer) (size int, err error) {
+	c := checker{encoder: encoder{plan: p}}
+	err = c.value(p.root, value, nil, 0)
+	c.release()
+	return c.growth, err
+}
+
+// checker compares a value with a snapshot.
+type checker struct {
+	encoder
+
+	saved      *Snapshot
+	growth     int
+	references int // the length of the chain that led to the present value
+	// comparing says that only the presence of a difference matters, so new parts are not checked.
+	comparing bool
+}
+
+// value checks the value at p. old is its shallow copy in the snapshot, whose blocks start at the
+// index ref, or nil if the value is new.
+func (c *checker) value(n *node, p, old unsafe.Pointer, ref int) error {
+	if old != nil && n.plain && n.same(p, old) {
+		return nil
+	}
+	if old == nil && c.comparing {
+		c.growth++
+		return nil
+	}
+	switch n.kind {
+	case kindBool, kindInt, kindUint:
+		c.growth += numberBytes
+	case kindFloat:
+		if c.growth += numberBytes; n.mode&inJSON != 0 && !finite(loadFloat(p, n.size)) {
+			return notFinite()
+		}
+	case kindBits:
+		if c.growth += numberBytes; n.base64 {
+			c.growth += (*sliceHeader)(p).len
+		}
+	case kindString:
+		if text := *(*string)(p); old == nil || text != *(*string)(old) {
+			return c.text(text)
+		}
+	case kindTime:
+		if c.growth += timeBytes; !encodable((*time.Time)(p)) {
+			return badTime()
+		}
+	case kindStruct:
+		return c.fields(n, p, old, ref)
+	case kindArray:
+		if old == nil {
+			c.growth += delimiters
+			return c.elements(n.elem, p, n.length, block{})
+		}
+		return c.elements(n.elem, p, n.length, block{values: old, count: n.length, first: ref})
+	case kindPointer, kindOneof, kindSlice, kindMap:
+		return c.reference(n, p, old, ref)
+	case kindMarshaler:
+		return c.marshaler(n, p, old, ref)
+	case kindUnsupported:
+		return unsupported(n)
+	}
+	return nil
+}
+
+func finite(f float64) bool { return !math.IsNaN(f) && !math.IsInf(f, 0) }
+
+// encodable reports whether RFC 3339 can express a time.
+func encodable(t *time.Time) bool {
+	const day, year0, year10000 = 24 * 60 * 60, -62167219200, 253402300800
+	_, offset := t.Zone()
+	local := t.Unix() + int64(offset)
+	return -day < offset && offset < day && year0 <= local && local < year10000
+}
+
+func (c *checker) text(s string) error {
+	if c.growth += escapedByte*len(s) + delimiters; !utf8.ValidString(s) {
+		return notUTF8()
+	}
+	return nil
+}
+
+func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
+	before, depth := c.growth, c.depth
+	if !n.inline {
+		if c.depth++; c.depth > maxDepth {
+			return tooDeep()
+		}
+	}
+	for i := range n.fields {
+		f := &n.fields[i]
+		at, was := unsafe.Add(p, f.offset), old
+		if old != nil {
+			was = unsafe.Add(old, f.offset)
+		}
+		switch {
+		case f.role == lost && !Empty(reflect.NewAt(f.typ, at).Elem()):
+			return lostValue(f.name)
+		case f.role != stored:
+		case f.guarded && !c.comparing:
+			err = c.guarded(f, at, was, ref+f.ref)
+		default:
+			err = c.value(f.node, at, was, ref+f.ref)
+		}
+		if err != nil {
+			return within(f.name, err)
+		}
+	}
+	if c.depth = depth; old == nil || c.growth != before {
+		c.growth += n.overhead + delimiters
+	}
+	return nil
+}
+
+// guarded checks a field that need not be valid while it is omitted. So if it has changed, the
+// parts that have not changed must be checked too.
+func (c *checker) guarded(f *field, p, old unsafe.Pointer, ref int) error {
+	if old != nil && !c.differs(f.node, p, old, ref) {
+		return nil
+	}
+	if c.growth++; f.omit(p) {
+		return nil
+	}
+	return c.value(f.node, p, nil, 0)
+}
+
+func (c *checker) differs(n *node, p, old unsafe.Pointer, ref int) bool {
+	probe := *c
+	probe.comparing = true
+	return probe.value(n, p, old, ref) != nil || probe.growth != c.growth
+}
+
+// reference checks a pointer, a oneof, a slice or a map. The first word of each is nil exactly if the
+// value is.
+func (c *checker) reference(n *node, p, old unsafe.Pointer, ref int) (err error) {
+	var was block
+	switch {
+	case old == nil || (target(old) == nil) != (target(p) == nil):
+		c.growth += delimiters
+	case n.kind == kindOneof && !sameVariant((*oneofHeader)(p), (*oneofHeader)(old)):
+		c.growth += delimiters
+	case target(p) != nil:
+		was = c.saved.blocks[ref]
+	}
+	if target(p) == nil {
+		return nil
+	}
+	if c.references++; c.references > maxReferences {
+		return tooDeep()
+	}
+	if c.growth > maxGrowth {
+		return &Error{What: "far too much data"}
+	}
+	switch n.kind {
+	case kindPointer:
+		err = c.value(n.elem, target(p), was.values, was.first)
+	case kindOneof:
+		if wrapper := (*oneofHeader)(p).wrapper; wrapper != nil {
+			err = c.value(c.plan.variant(n, p), wrapper, was.values, was.first)
+		}
+	case kindSlice:
+		h := (*sliceHeader)(p)
+		if !n.base64 {
+			err = c.elements(n.elem, h.data, h.len, was)
+		} else if bits(h.data, uintptr(h.len)) != bits(was.values, uintptr(was.count)) {
+			c.growth += 2*h.len + delimiters
+		}
+	default:
+		err = c.entries(n, p, was)
+	}
+	c.references--
+	return err
+}
+
+func sameVariant(a, b *oneofHeader) bool {
+	return a.itab == b.itab && (a.wrapper == nil) == (b.wrapper == nil)
+}
+
+// elements checks the elements of a slice or an array. It pairs each with at most one old element,
+// and follows insertions and removals, so that the elements that only moved are not checked again.
+func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) error {
+	if c.depth++; c.depth > maxDepth {
+		return tooDeep()
+	}
+	aligned := true // the rest may well be unchanged
+	j := 0          // the first old element that is not paired yet
+	for i := 0; i < count; i++ {
+		if run := min(count-i, was.count-j); aligned && n.plain && run > 0 && n.sameAll(n.at(p, i), n.at(was.values, j), run) {
+			i, j, aligned = i+run-1, j+run, false
+			continue
+		}
+		at, old := n.at(p, i), unsafe.Pointer(nil)
+		skip := counterpart(n, p, i, count, was, j)
+		if aligned = skip != 0; aligned {
+			c.growth += delimiters
+		}
+		if skip >= 0 {
+			old, j = n.at(was.values, j+skip), j+skip+1
+		}
+		if err := c.value(n, at, old, was.first+(j-1)*n.refs); err != nil {
+			return err
+		}
+	}
+	if c.depth--; j < was.count {
+		c.growth++
+	}
+	return nil
+}
+
+// counterpart returns how many old elements to skip, from j on, to find the one that element i
+// was, or -1 if the element is new. A wrong guess only costs time.
+func counterpart(n *node, p unsafe.Pointer, i, count int, was block, j int) int {
+	const lookAhead = 8
+	if j >= was.count {
+		return -1
+	}
+	for skip := range min(lookAhead, was.count-j) {
+		if n.same(n.at(p, i), n.at(was.values, j+skip)) {
+			return skip
+		}
+	}
+	if i+1 < count && n.same(n.at(p, i+1), n.at(was.values, j)) {
+		return -1
+	}
+	return 0
+}
+
+func (c *checker) entries(n *node, p unsafe.Pointer, was block) error {
+	if c.depth++; c.depth > maxDepth {
+		return tooDeep()
+	}
+	now, index, added := c.memory().entries(n, p), keyIndex{key: n.key, block: was}, 0
+	for i := range now.count {
+		key, old := n.key.at(now.keys, i), unsafe.Pointer(nil)
+		j := index.find(key)
+		if j >= 0 {
+			old = n.elem.at(was.values, j)
+		} else if added++; !c.comparing {
+			if err := c.key(n, key); err != nil {
+				return err
+			}
+		}
+		if err := c.value(n.elem, n.elem.at(now.values, i), old, was.first+j*n.elem.refs); err != nil {
+			return err
+		}
+	}
+	if c.depth--; added > 0 || now.count != was.count {
+		c.growth++
+	}
+	if added == 0 || !n.textKeys || c.comparing {
+		return nil
+	}
+	_, err := c.sort(n, now) // finds keys with the same text
+	return err
+}
+
+func (c *checker) key(n *node, p unsafe.Pointer) error {
+	if c.growth += numberBytes + delimiters; !n.textKeys {
+		return c.value(n.key, p, nil, 0)
+	}
+	text, err := keyText(n, p)
+	if err != nil {
+		return err
+	}
+	c.growth += escapedByte * len(text)
+	return checkTextKey(n, p)
+}
+
+func (c *checker) marshaler(n *node, p, old unsafe.Pointer, ref int) error {
+	var was []byte
+	switch shape := n.marshaler.shape; {
+	case old == nil:
+	case shape != nil:
+		if !c.differs(shape, p, old, ref) {
+			return nil
+		}
+	case c.saved.blocks[ref].count >= 0:
+		was = c.saved.encoding(c.saved.blocks[ref])
+	case n.value(p).IsZero():
+		return nil
+	}
+	encoded, err := c.marshal(nil, n, p)
+	if err != nil || was != nil && bytes.Equal(encoded, was) {
+		return err
+	}
+	if c.growth += len(encoded) + delimiters; c.comparing {
+		return nil
+	}
+	return c.roundTrip(encoded, n, p)
+}

@@ -1,0 +1,292 @@
+package plan
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"reflect"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+	"unsafe"
+)
+
+var errNotUTF8 = errors.New("it has text that is not UTF-8")
+
+// DecodeJSON decodes into a zero Go value, and keeps no reference to b. Empty input leaves the value
+// zero. If strict is set, a member that the type does not have is an error. complete reports that
+// there certainly was no such member.
+func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete bool, err error) {
+	if b = bytes.TrimSpace(b); len(b) == 0 {
+		return true, nil
+	}
+	if !utf8.Valid(b) {
+		return false, errNotUTF8
+	}
+	d := decoder{text: b}
+	if d.value(p.root, value) && d.at == len(b) {
+		return !d.uncertain, nil
+	}
+	p.root.value(value).SetZero()
+	into := reflect.NewAt(p.root.typ, value).Interface()
+	if !strict {
+		return false, json.Unmarshal(b, into) //nolint:wrapcheck // the caller says what was decoded
+	}
+	standard := json.NewDecoder(bytes.NewReader(b))
+	standard.DisallowUnknownFields()
+	if err := standard.Decode(into); err != nil {
+		return false, err //nolint:wrapcheck // as above
+	}
+	if rest := bytes.TrimSpace(b[standard.InputOffset():]); len(rest) > 0 {
+		return false, fmt.Errorf("%q follows the JSON value", rest[:min(len(rest), 20)])
+	}
+	return false, nil
+}
+
+// decoder reads valid JSON that fits its type exactly. Its methods return false for anything else,
+// and for the rare cases that are not worth handling, such as a member that appears twice.
+type decoder struct {
+	text  []byte
+	at    int
+	depth int
+	// uncertain says that a struct decoded an object itself, and may have ignored members.
+	uncertain bool
+}
+
+// usualDepth is the deepest nesting that the decoder handles.
+const usualDepth = 100
+
+// take skips white space and then the given character, if it is there.
+func (d *decoder) take(c byte) bool {
+	if d.at = skipSpace(d.text, d.at); d.at == len(d.text) || d.text[d.at] != c {
+		return false
+	}
+	d.at++
+	return true
+}
+
+func (d *decoder) takeText(s string) bool {
+	if end := d.at + len(s); end > len(d.text) || string(d.text[d.at:end]) != s {
+		return false
+	}
+	d.at += len(s)
+	return true
+}
+
+// token takes the next value without validating it.
+func (d *decoder) token() []byte {
+	start := d.at
+	d.at, _ = valueEnd(d.text, start)
+	return d.text[start:d.at]
+}
+
+func (d *decoder) value(n *node, p unsafe.Pointer) bool {
+	if d.at = skipSpace(d.text, d.at); n.mode&quoted != 0 {
+		return false
+	}
+	if n.kind != kindMarshaler && d.takeText("null") {
+		return true
+	}
+	switch n.kind {
+	case kindBool:
+		*(*bool)(p) = d.takeText("true")
+		return *(*bool)(p) || d.takeText("false")
+	case kindInt, kindUint:
+		return parseInteger(d.token(), n, p)
+	case kindFloat:
+		return parseFloat(d.token(), n, p)
+	case kindString:
+		return d.string((*string)(p))
+	case kindTime:
+		token := d.token()
+		return len(token) > 2 && ordinary(view(token[1:])) == len(token)-2 && (*time.Time)(p).UnmarshalJSON(token) == nil
+	case kindMarshaler:
+		token := d.token()
+		d.uncertain = d.uncertain || n.typ.Kind() == reflect.Struct && bytes.HasPrefix(token, []byte("{"))
+		return n.marshaler.holder == nil && decodesItself(n.typ) && depthOf(token) < usualDepth && n.unmarshal(token, p) == nil
+	default:
+		if d.depth++; d.depth > usualDepth {
+			return false
+		}
+		ok := d.composite(n, p)
+		d.depth--
+		return ok
+	}
+}
+
+func (d *decoder) composite(n *node, p unsafe.Pointer) bool {
+	switch {
+	case n.kind == kindStruct:
+		return d.object(n, p)
+	case n.kind == kindPointer:
+		*(*unsafe.Pointer)(p) = reflect.New(n.elem.typ).UnsafePointer()
+		return d.value(n.elem, target(p))
+	case n.kind == kindSlice && n.base64:
+		return json.Unmarshal(d.token(), reflect.NewAt(n.typ, p).Interface()) == nil
+	case n.kind == kindSlice:
+		return d.slice(n, p)
+	case n.kind == kindArray:
+		i := -1
+		return d.list('[', ']', func() bool { i++; return i < n.length && d.value(n.elem, n.elem.at(p, i)) })
+	case n.kind == kindMap && !n.textKeys:
+		return d.entries(n, p)
+	default:
+		return false
+	}
+}
+
+// list reads an array or an object, and calls item to read each element or member.
+func (d *decoder) list(opening, closing byte, item func() bool) bool {
+	if !d.take(opening) {
+		return false
+	}
+	if d.take(closing) {
+		return true
+	}
+	for item() {
+		if !d.take(',') {
+			return d.take(closing)
+		}
+	}
+	return false
+}
+
+func (d *decoder) object(n *node, p unsafe.Pointer) bool {
+	var seen uint64
+	next := 0
+	return len(n.members) <= 64 && d.list('{', '}', func() bool {
+		name, ok := d.plainString()
+		if !ok || !d.take(':') {
+			return false
+		}
+		for range n.members { // they usually come in order
+			if next == len(n.members) {
+				next = 0
+			}
+			m, bit := &n.members[next], uint64(1)<<next
+			if next++; m.name == name && seen&bit == 0 {
+				seen |= bit
+				return d.value(m.node, locate(n, p, m.path))
+			}
+		}
+		return false
+	})
+}
+
+// locate returns the address of a member, and allocates the embedded structs on the way to it.
+func locate(n *node, p unsafe.Pointer, path []int) unsafe.Pointer {
+	for _, i := range path {
+		if n.kind == kindPointer {
+			if target(p) == nil {
+				*(*unsafe.Pointer)(p) = reflect.New(n.elem.typ).UnsafePointer()
+			}
+			n, p = n.elem, target(p)
+		}
+		n, p = n.fields[i].node, unsafe.Add(p, n.fields[i].offset)
+	}
+	return p
+}
+
+func (d *decoder) slice(n *node, p unsafe.Pointer) bool {
+	v, h := n.value(p), (*sliceHeader)(p)
+	ok := d.list('[', ']', func() bool {
+		if h.len == h.cap {
+			v.Grow(1)
+		}
+		h.len++
+		return d.value(n.elem, n.elem.at(h.data, h.len-1))
+	})
+	if h.len == 0 {
+		v.Set(reflect.MakeSlice(n.typ, 0, 0))
+	}
+	return ok
+}
+
+func (d *decoder) entries(n *node, p unsafe.Pointer) bool {
+	m, key, value := reflect.MakeMap(n.typ), reflect.New(n.key.typ), reflect.New(n.elem.typ)
+	n.value(p).Set(m)
+	return d.list('{', '}', func() bool {
+		var ok bool
+		if n.key.kind == kindString {
+			ok = d.string((*string)(key.UnsafePointer()))
+		} else if name, plain := d.plainString(); plain && (n.key.kind == kindInt || n.key.kind == kindUint) {
+			ok = parseInteger([]byte(name), n.key, key.UnsafePointer())
+		}
+		if value.Elem().SetZero(); !ok || !d.take(':') || !d.value(n.elem, value.UnsafePointer()) {
+			return false
+		}
+		m.SetMapIndex(key.Elem(), value.Elem())
+		return true
+	})
+}
+
+// view returns bytes as a string that is valid as long as they do not change.
+func view(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+
+// plainString takes a string without escapes. The result points into the input.
+func (d *decoder) plainString() (string, bool) {
+	start := skipSpace(d.text, d.at)
+	if start == len(d.text) || d.text[start] != '"' {
+		return "", false
+	}
+	for i := start + 1; ; i++ {
+		switch i += ordinary(view(d.text[i:])); {
+		case i < len(d.text) && d.text[i] == '"':
+			d.at = i + 1
+			return view(d.text[start+1 : i]), true
+		case i == len(d.text) || d.text[i] < utf8.RuneSelf:
+			return "", false
+		}
+	}
+}
+
+func (d *decoder) string(to *string) bool {
+	if s, ok := d.plainString(); ok {
+		*to = strings.Clone(s)
+		return true
+	}
+	if !d.take('"') {
+		return false
+	}
+	start := d.at - 1
+	d.at = stringEnd(d.text, start)
+	return json.Unmarshal(d.text[start:d.at], to) == nil
+}
+
+func parseInteger(token []byte, n *node, p unsafe.Pointer) bool {
+	digits, negative := bytes.CutPrefix(token, []byte("-"))
+	if len(digits) == 0 || len(digits) > 1 && digits[0] == '0' || negative && n.kind == kindUint {
+		return false
+	}
+	var v uint64
+	for _, c := range digits {
+		digit := uint64(c - '0')
+		if digit > 9 || v > math.MaxUint64/10 || v*10+digit < digit {
+			return false
+		}
+		v = v*10 + digit
+	}
+	limit := uint64(math.MaxUint64) >> (64 - 8*n.size)
+	if n.kind == kindInt {
+		limit >>= 1
+	}
+	if negative {
+		storeUint(p, n.size, -v)
+		return v <= limit+1
+	}
+	storeUint(p, n.size, v)
+	return v <= limit
+}
+
+func parseFloat(token []byte, n *node, p unsafe.Pointer) bool {
+	f, err := strconv.ParseFloat(view(token), 8*int(n.size))
+	if n.size == 4 {
+		*(*float32)(p) = float32(f)
+	} else {
+		*(*float64)(p) = f
+	}
+	return err == nil && json.Valid(token)
+}

@@ -1,0 +1,298 @@
+package plan
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+	"unsafe"
+)
+
+// AppendJSON appends the JSON of a Go value. It returns an [*Error] if the value cannot be encoded,
+// or if its encoding would lose data.
+func (p *Plan) AppendJSON(b []byte, value unsafe.Pointer) ([]byte, error) {
+	e := encoder{plan: p}
+	b, err := e.value(b, p.root, value)
+	e.release()
+	return b, err
+}
+
+// encoder holds the state of one walk through a value.
+type encoder struct {
+	plan    *Plan
+	scratch *Snapshot // see memory
+	depth   int
+	// pointers is the length of the chain of pointers that led to the present value.
+	pointers int
+	// canonical selects the form of [Plan.AppendCanonical].
+	canonical bool
+}
+
+// memory returns scratch memory, which most values do not need.
+func (e *encoder) memory() *Snapshot {
+	if e.scratch == nil {
+		e.scratch = e.plan.Snapshot()
+	}
+	return e.scratch
+}
+
+func (e *encoder) release() {
+	if e.scratch != nil {
+		e.scratch.Release()
+	}
+}
+
+func (e *encoder) value(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
+	switch n.kind {
+	case kindString:
+		if n.mode&quoted == 0 {
+			return appendString(b, *(*string)(p))
+		}
+		inner, err := appendString(nil, *(*string)(p))
+		if err != nil {
+			return nil, err
+		}
+		return appendString(b, string(inner))
+	case kindBool, kindInt, kindUint, kindFloat:
+		if n.mode&quoted == 0 {
+			return appendScalar(b, n, p)
+		}
+		b, err := appendScalar(append(b, '"'), n, p)
+		return append(b, '"'), err
+	case kindTime:
+		b, err := (*time.Time)(p).AppendText(append(b, '"'))
+		if err != nil {
+			return nil, badTime()
+		}
+		return append(b, '"'), nil
+	case kindStruct:
+		return e.object(b, n, p)
+	case kindArray:
+		return e.array(b, n.elem, p, n.length)
+	case kindPointer, kindSlice, kindMap:
+		return e.reference(b, n, p)
+	case kindMarshaler:
+		if e.canonical {
+			return e.canonicalMarshaler(b, n, p)
+		}
+		return e.appendMarshaler(b, n, p)
+	default:
+		return nil, unsupported(n)
+	}
+}
+
+func (e *encoder) reference(b []byte, n *node, p unsafe.Pointer) (_ []byte, err error) {
+	switch {
+	case target(p) == nil:
+		return append(b, "null"...), nil
+	case n.kind == kindMap:
+		return e.entries(b, n, p)
+	case n.base64:
+		return append(base64.StdEncoding.AppendEncode(append(b, '"'), *(*[]byte)(p)), '"'), nil
+	case n.kind == kindSlice:
+		h := (*sliceHeader)(p)
+		return e.array(b, n.elem, h.data, h.len)
+	}
+	if e.pointers++; e.pointers > maxReferences {
+		return nil, tooDeep()
+	}
+	b, err = e.value(b, n.elem, target(p))
+	e.pointers--
+	return b, err
+}
+
+// closeWith ends an object or an array in which every item is followed by a comma.
+func closeWith(b []byte, bracket byte) []byte {
+	if b[len(b)-1] == ',' {
+		b = b[:len(b)-1]
+	}
+	return append(b, bracket)
+}
+
+func (e *encoder) object(b []byte, n *node, p unsafe.Pointer) (_ []byte, err error) {
+	if e.depth++; e.depth > maxDepth {
+		return nil, tooDeep()
+	}
+	start := len(b)
+	if b, err = e.members(append(b, '{'), n, p); err != nil {
+		return nil, err
+	}
+	if b, e.depth = closeWith(b, '}'), e.depth-1; e.canonical {
+		b = sortMembers(b, start)
+	}
+	return b, nil
+}
+
+// members appends the members of a struct, each followed by a comma.
+func (e *encoder) members(b []byte, n *node, p unsafe.Pointer) (_ []byte, err error) {
+	for i := range n.fields {
+		f := &n.fields[i]
+		switch at := unsafe.Add(p, f.offset); {
+		case f.role == lost && !Empty(reflect.NewAt(f.typ, at).Elem()):
+			return nil, lostValue(f.name)
+		case f.role != stored, f.omit != nil && f.omit(at), e.canonical && f.node.value(at).IsZero():
+		case f.label != "":
+			b, err = e.value(append(b, f.label...), f.node, at)
+			b = append(b, ',')
+		case f.node.kind == kindStruct:
+			b, err = e.members(b, f.node, at)
+		case target(at) != nil:
+			b, err = e.members(b, f.node.elem, target(at))
+		}
+		if err != nil {
+			return nil, within(f.name, err)
+		}
+	}
+	return b, nil
+}
+
+func (e *encoder) array(b []byte, n *node, p unsafe.Pointer, count int) (_ []byte, err error) {
+	if e.depth++; e.depth > maxDepth {
+		return nil, tooDeep()
+	}
+	b = append(b, '[')
+	for i := range count {
+		if b, err = e.value(b, n, n.at(p, i)); err != nil {
+			return nil, err
+		}
+		b = append(b, ',')
+	}
+	e.depth--
+	return closeWith(b, ']'), nil
+}
+
+// entry is an entry of a map, with the name that it has in JSON.
+type entry struct {
+	name  string
+	index int // in its block
+}
+
+// sort pushes the entries of a map on the stack in scratch memory, ordered by name, and returns them.
+func (e *encoder) sort(n *node, b block) ([]entry, error) {
+	s := e.memory()
+	start := len(s.sorted)
+	for i := range b.count {
+		name, err := keyText(n, n.key.at(b.keys, i))
+		if err != nil {
+			return nil, err
+		}
+		s.sorted = append(s.sorted, entry{name, i})
+	}
+	sorted := s.sorted[start:]
+	slices.SortFunc(sorted, func(a, b entry) int { return strings.Compare(a.name, b.name) })
+	for i := 1; n.textKeys && i < len(sorted); i++ {
+		if sorted[i].name == sorted[i-1].name {
+			return nil, &Error{What: fmt.Sprintf("two keys that are both written as %.100q", sorted[i].name)}
+		}
+	}
+	return sorted, nil
+}
+
+func (e *encoder) entries(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
+	if e.depth++; e.depth > maxDepth {
+		return nil, tooDeep()
+	}
+	all := e.memory().entries(n, p)
+	sorted, err := e.sort(n, all)
+	if err != nil {
+		return nil, err
+	}
+	b = append(b, '{')
+	for _, one := range sorted {
+		if b, err = appendString(b, one.name); err != nil {
+			return nil, err
+		}
+		if b, err = e.value(append(b, ':'), n.elem, n.elem.at(all.values, one.index)); err != nil {
+			return nil, err
+		}
+		b = append(b, ',')
+	}
+	e.scratch.sorted = e.scratch.sorted[:len(e.scratch.sorted)-len(sorted)]
+	e.depth--
+	return closeWith(b, '}'), nil
+}
+
+func appendInteger(b []byte, n *node, p unsafe.Pointer) []byte {
+	if n.kind == kindInt {
+		return strconv.AppendInt(b, loadInt(p, n.size), 10)
+	}
+	return strconv.AppendUint(b, loadUint(p, n.size), 10)
+}
+
+func appendScalar(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
+	switch n.kind {
+	case kindBool:
+		return strconv.AppendBool(b, *(*bool)(p)), nil
+	case kindFloat:
+		return appendFloat(b, loadFloat(p, n.size), 8*int(n.size))
+	default:
+		return appendInteger(b, n, p), nil
+	}
+}
+
+// appendFloat writes a number as ECMAScript does: with an exponent only outside of [1e-6, 1e21).
+func appendFloat(b []byte, f float64, width int) ([]byte, error) {
+	if !finite(f) {
+		return nil, notFinite()
+	}
+	low, high := 1e-6, 1e21
+	if width == 32 {
+		low, high = float64(float32(low)), float64(float32(high))
+	}
+	if size := math.Abs(f); size == 0 || low <= size && size < high {
+		return strconv.AppendFloat(b, f, 'f', -1, width), nil
+	}
+	b = strconv.AppendFloat(b, f, 'e', -1, width)
+	if end := len(b); string(b[end-4:end-1]) == "e-0" { // strconv pads the exponent
+		b = append(b[:end-2], b[end-1])
+	}
+	return b, nil
+}
+
+// ordinary returns the length of the longest prefix of s that has no quote, backslash, control
+// character or byte outside of ASCII.
+func ordinary(s string) int {
+	const ones, highs = 0x0101010101010101, 0x8080808080808080
+	data, i := unsafe.Slice(unsafe.StringData(s), len(s)), 0
+	for ; i+8 <= len(data); i += 8 {
+		// If all bytes are ASCII, a subtraction sets a high bit exactly if some byte is less than what is subtracted.
+		w := binary.LittleEndian.Uint64(data[i:])
+		if (w|(w-ones*' ')|((w^ones*'"')-ones)|((w^ones*'\\')-ones))&highs != 0 {
+			break
+		}
+	}
+	for i < len(data) && data[i] >= ' ' && data[i] < utf8.RuneSelf && data[i] != '"' && data[i] != '\\' {
+		i++
+	}
+	return i
+}
+
+func appendString(b []byte, s string) ([]byte, error) {
+	const short, letters = "\"\\\b\f\n\r\t", `"\bfnrt`
+	b = append(b, '"')
+	for {
+		run := ordinary(s)
+		if b, s = append(b, s[:run]...), s[run:]; s == "" {
+			return append(b, '"'), nil
+		}
+		r, size := utf8.DecodeRuneInString(s)
+		switch {
+		case r == utf8.RuneError && size == 1:
+			return nil, notUTF8()
+		case r >= utf8.RuneSelf && r != '\u2028' && r != '\u2029': // these two end a line in JavaScript
+			b = append(b, s[:size]...)
+		case strings.ContainsRune(short, r):
+			b = append(b, '\\', letters[strings.IndexRune(short, r)])
+		default:
+			const digits = "0123456789abcdef"
+			b = append(b, '\\', 'u', digits[r>>12], digits[r>>8&15], digits[r>>4&15], digits[r&15])
+		}
+		s = s[size:]
+	}
+}

@@ -1,0 +1,89 @@
+package plan
+
+import (
+	"unicode/utf8"
+	"unsafe"
+)
+
+// Flat describes a type that consists of stored numbers, booleans and strings. Copying such a value
+// has the same result as encoding and decoding it. Unlike those of [Plan], the methods that read a
+// value do not make it escape to the heap.
+type Flat struct {
+	root            *node
+	strings         []uintptr // offsets
+	floats, doubles []uintptr // in JSON only, since protobuf can encode every number
+	overhead        int       // bounds the encoding without the strings
+}
+
+// Flat returns nil if the type is not flat.
+func (p *Plan) Flat() *Flat { return p.flat }
+
+func flatten(root *node) *Flat {
+	if f := (&Flat{root: root}); f.add(root, 0) {
+		return f
+	}
+	return nil
+}
+
+func (f *Flat) add(n *node, offset uintptr) bool {
+	f.overhead += numberBytes + n.overhead
+	switch n.kind {
+	case kindBool, kindInt, kindUint:
+	case kindBits: // the unknown fields of a message
+		return n.base64
+	case kindString:
+		f.strings = append(f.strings, offset)
+	case kindFloat:
+		if n.mode&inJSON != 0 && n.size == 4 {
+			f.floats = append(f.floats, offset)
+		} else if n.mode&inJSON != 0 {
+			f.doubles = append(f.doubles, offset)
+		}
+	case kindStruct:
+		for i := range n.fields {
+			if field := &n.fields[i]; field.role != stored || field.guarded || !f.add(field.node, offset+field.offset) {
+				return false
+			}
+		}
+	default:
+		return false
+	}
+	return true
+}
+
+// Copy makes the value at to equal to the one at from.
+func (f *Flat) Copy(to, from unsafe.Pointer) { f.root.move(to, from) }
+
+// HasText reports whether the type has strings.
+func (f *Flat) HasText() bool { return len(f.strings) > 0 }
+
+// Size returns the total length of the strings of a value.
+func (f *Flat) Size(p unsafe.Pointer) (size int) {
+	for _, offset := range f.strings {
+		size += len(*(*string)(unsafe.Add(p, offset)))
+	}
+	return size
+}
+
+// Bound returns an upper bound of the size of a value's encoding.
+func (f *Flat) Bound(p unsafe.Pointer) int { return f.overhead + escapedByte*f.Size(p) }
+
+// Check returns an [*Error] if a value cannot be encoded.
+func (f *Flat) Check(p unsafe.Pointer) error {
+	for _, offset := range f.strings {
+		if !utf8.ValidString(*(*string)(unsafe.Add(p, offset))) {
+			return notUTF8()
+		}
+	}
+	for _, offset := range f.floats {
+		if !finite(float64(*(*float32)(unsafe.Add(p, offset)))) {
+			return notFinite()
+		}
+	}
+	for _, offset := range f.doubles {
+		if !finite(*(*float64)(unsafe.Add(p, offset))) {
+			return notFinite()
+		}
+	}
+	return nil
+}

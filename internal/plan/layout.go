@@ -1,0 +1,196 @@
+package plan
+
+import (
+	"reflect"
+	"unsafe"
+)
+
+const (
+	wordSize = unsafe.Sizeof(uintptr(0))
+	// manyWords is the size from which package reflect copies faster than a loop over words.
+	manyWords = 32
+)
+
+// layout describes the memory of a type, to copy and compare values shallowly.
+type layout struct {
+	typ  reflect.Type
+	size uintptr
+	// pointers and scalars are the offsets of the words that do and do not hold pointers. The
+	// garbage collector must see every write of a pointer. Both are nil if the type has no pointers
+	// or is large.
+	pointers, scalars []uintptr
+	large             bool
+}
+
+func layoutOf(t reflect.Type) layout {
+	l := layout{typ: t, size: t.Size()}
+	if l.size > manyWords*wordSize {
+		l.large = true
+		return l
+	}
+	l.listWords(func(uintptr) bool { return true })
+	return l
+}
+
+// listWords fills in the offsets of the words that are wanted.
+func (l *layout) listWords(wanted func(offset uintptr) bool) {
+	holdsPointer := make([]bool, l.size/wordSize)
+	l.pointers, l.scalars, l.large = nil, nil, false
+	if !markPointers(l.typ, 0, holdsPointer) {
+		return
+	}
+	for i, pointer := range holdsPointer {
+		switch offset := uintptr(i) * wordSize; {
+		case !wanted(offset):
+		case pointer:
+			l.pointers = append(l.pointers, offset)
+		default:
+			l.scalars = append(l.scalars, offset)
+		}
+	}
+}
+
+// markPointers marks the words that hold pointers, and reports whether there are any.
+func markPointers(t reflect.Type, offset uintptr, words []bool) (found bool) {
+	switch t.Kind() {
+	case reflect.Struct:
+		for f := range t.Fields() {
+			found = markPointers(f.Type, offset+f.Offset, words) || found
+		}
+		return found
+	case reflect.Array:
+		for at := uintptr(0); at < t.Size(); at += t.Elem().Size() {
+			found = markPointers(t.Elem(), offset+at, words)
+		}
+		return found
+	case reflect.Interface:
+		words[offset/wordSize], words[offset/wordSize+1] = true, true
+		return true
+	case reflect.String, reflect.Slice, reflect.Pointer, reflect.Map, reflect.Chan, reflect.Func, reflect.UnsafePointer:
+		words[offset/wordSize] = true
+		return true
+	default:
+		return false
+	}
+}
+
+// value returns the addressable value at p.
+func (l *layout) value(p unsafe.Pointer) reflect.Value { return reflect.NewAt(l.typ, p).Elem() }
+
+// at returns the address of an element of an array that starts at p.
+func (l *layout) at(p unsafe.Pointer, i int) unsafe.Pointer { return unsafe.Add(p, uintptr(i)*l.size) }
+
+// move copies one value.
+func (l *layout) move(to, from unsafe.Pointer) {
+	switch {
+	case l.pointers != nil:
+		for _, offset := range l.pointers {
+			*(*unsafe.Pointer)(unsafe.Add(to, offset)) = *(*unsafe.Pointer)(unsafe.Add(from, offset))
+		}
+		for _, offset := range l.scalars {
+			*(*uintptr)(unsafe.Add(to, offset)) = *(*uintptr)(unsafe.Add(from, offset))
+		}
+	case l.large:
+		l.value(to).Set(l.value(from))
+	default:
+		copy(unsafe.Slice((*byte)(to), l.size), unsafe.Slice((*byte)(from), l.size))
+	}
+}
+
+// moveAll copies n consecutive values.
+func (l *layout) moveAll(to, from unsafe.Pointer, n int) {
+	switch {
+	case l.pointers == nil && !l.large:
+		size := uintptr(n) * l.size
+		copy(unsafe.Slice((*byte)(to), size), unsafe.Slice((*byte)(from), size))
+	case n > 1 && uintptr(n)*l.size > manyWords*wordSize:
+		reflect.Copy(reflect.SliceAt(l.typ, to, n), reflect.SliceAt(l.typ, from, n))
+	default:
+		for i := range n {
+			l.move(l.at(to, i), l.at(from, i))
+		}
+	}
+}
+
+// same reports whether two values have the same bits. Equal strings at different addresses
+// do not, so false only says that a closer look is needed.
+func (l *layout) same(a, b unsafe.Pointer) bool {
+	if l.pointers == nil {
+		return bits(a, l.size) == bits(b, l.size)
+	}
+	var differ uintptr
+	for _, offset := range l.pointers {
+		differ |= *(*uintptr)(unsafe.Add(a, offset)) ^ *(*uintptr)(unsafe.Add(b, offset))
+	}
+	for _, offset := range l.scalars {
+		differ |= *(*uintptr)(unsafe.Add(a, offset)) ^ *(*uintptr)(unsafe.Add(b, offset))
+	}
+	return differ == 0
+}
+
+// sameAll is same for n consecutive values.
+func (l *layout) sameAll(a, b unsafe.Pointer, n int) bool {
+	if n == 1 {
+		return l.same(a, b)
+	}
+	return bits(a, uintptr(n)*l.size) == bits(b, uintptr(n)*l.size)
+}
+
+// bits returns memory as a string, for comparing it.
+func bits(p unsafe.Pointer, size uintptr) string { return unsafe.String((*byte)(p), size) }
+
+// sliceHeader is the memory of any slice.
+type sliceHeader struct {
+	data     unsafe.Pointer
+	len, cap int
+}
+
+// target returns the address that a pointer or a map holds.
+func target(p unsafe.Pointer) unsafe.Pointer { return *(*unsafe.Pointer)(p) }
+
+func loadInt(p unsafe.Pointer, size uintptr) int64 {
+	switch size {
+	case 8:
+		return *(*int64)(p)
+	case 4:
+		return int64(*(*int32)(p))
+	case 2:
+		return int64(*(*int16)(p))
+	default:
+		return int64(*(*int8)(p))
+	}
+}
+
+func loadUint(p unsafe.Pointer, size uintptr) uint64 {
+	switch size {
+	case 8:
+		return *(*uint64)(p)
+	case 4:
+		return uint64(*(*uint32)(p))
+	case 2:
+		return uint64(*(*uint16)(p))
+	default:
+		return uint64(*(*uint8)(p))
+	}
+}
+
+// storeUint stores the low bits of a number.
+func storeUint(p unsafe.Pointer, size uintptr, v uint64) {
+	switch size {
+	case 8:
+		*(*uint64)(p) = v
+	case 4:
+		*(*uint32)(p) = uint32(v)
+	case 2:
+		*(*uint16)(p) = uint16(v)
+	default:
+		*(*uint8)(p) = uint8(v)
+	}
+}
+
+func loadFloat(p unsafe.Pointer, size uintptr) float64 {
+	if size == 4 {
+		return float64(*(*float32)(p))
+	}
+	return *(*float64)(p)
+}

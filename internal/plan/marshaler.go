@@ -1,0 +1,315 @@
+package plan
+
+import (
+	"bytes"
+	"encoding"
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"runtime"
+	"slices"
+	"unicode/utf8"
+	"unsafe"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// marshaler describes a type that encodes or decodes itself.
+type marshaler struct {
+	// shape describes its memory. It is nil if the type is opaque.
+	shape *node
+	// regular describes the type as if it had no methods. It encodes a type that only decodes
+	// itself.
+	regular *node
+	// holder is a struct with the type as its only field, if encoding/json decodes such a field
+	// differently from a value that it is given a pointer to.
+	holder reflect.Type
+	// bypassed are the indexes of the fields that a method of an embedded field cannot see.
+	bypassed []int
+}
+
+var (
+	jsonMarshaler   = reflect.TypeFor[json.Marshaler]()
+	jsonUnmarshaler = reflect.TypeFor[json.Unmarshaler]()
+	textMarshaler   = reflect.TypeFor[encoding.TextMarshaler]()
+	textUnmarshaler = reflect.TypeFor[encoding.TextUnmarshaler]()
+	numberType      = reflect.TypeFor[json.Number]()
+)
+
+func encodesItself(t reflect.Type) bool {
+	return reflect.PointerTo(t).Implements(jsonMarshaler) || reflect.PointerTo(t).Implements(textMarshaler)
+}
+
+func decodesItself(t reflect.Type) bool {
+	return reflect.PointerTo(t).Implements(jsonUnmarshaler) || reflect.PointerTo(t).Implements(textUnmarshaler)
+}
+
+// hasMarshaler reports whether only a round trip shows that a value of the type can be read back.
+func hasMarshaler(t reflect.Type) bool {
+	if t.Kind() == reflect.Pointer && t.Name() != "" { // encoding/json uses the target's methods only to encode
+		t = t.Elem()
+	}
+	return t == numberType || encodesItself(t) || decodesItself(t)
+}
+
+func hasTextKeys(t reflect.Type) bool {
+	_, scalar := scalarKind(t.Key())
+	return !scalar || t.Key().Implements(textMarshaler) || reflect.PointerTo(t.Key()).Implements(textUnmarshaler)
+}
+
+func (c *compiler) compileMarshaler(n *node) {
+	t, m := n.typ, new(marshaler)
+	n.kind, n.refs, n.marshaler = kindMarshaler, 1, m
+	if transparent(t, nil) {
+		m.shape = c.compile(t, inMemory)
+		n.refs, n.plain = m.shape.refs, m.shape.plain
+	}
+	switch {
+	case n.mode&quoted != 0:
+		m.holder = reflect.StructOf([]reflect.StructField{{Name: "V", Type: t, Tag: `json:",string"`}})
+	case t.Name() == "" && n.mode&pointedTo == 0:
+		m.holder = reflect.StructOf([]reflect.StructField{{Name: "V", Type: t}})
+	}
+	if !encodesItself(t) {
+		m.regular = c.newNode(t, n.mode)
+		c.compileKind(m.regular)
+	}
+	if from := promotedFrom(t); from >= 0 {
+		for i := range t.NumField() {
+			if f := t.Field(i); i != from && !parseTag(f).skipped && f.Type.Size() > 0 {
+				m.bypassed = append(m.bypassed, i)
+				c.lose(t, f.Name, fmt.Sprintf("the struct gets its JSON methods from the embedded %s; give that field a name", t.Field(from).Name))
+			}
+		}
+	}
+}
+
+// transparent reports whether all the memory of a value can be reached through exported fields,
+// so that it is the value's own and may be copied. A recursive type is not transparent, because it
+// may have cycles that its marshaler knows to avoid. outer lists the types that led to t.
+func transparent(t reflect.Type, outer []reflect.Type) bool {
+	if plainData(t) {
+		return true
+	}
+	if slices.Contains(outer, t) || isSync(t) {
+		return false
+	}
+	outer = append(slices.Clip(outer), t)
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array:
+		return transparent(t.Elem(), outer)
+	case reflect.Map:
+		return plainData(t.Key()) && transparent(t.Elem(), outer)
+	case reflect.Struct:
+		for f := range t.Fields() {
+			if !plainData(f.Type) && (!f.IsExported() || parseTag(f).skipped || !transparent(f.Type, outer)) {
+				return false
+			}
+		}
+		return true
+	default:
+		return false
+	}
+}
+
+// promotedFrom returns the index of the embedded field from which a struct gets the method that
+// encodes or decodes it, or -1.
+func promotedFrom(t reflect.Type) int {
+	if t.Kind() != reflect.Struct {
+		return -1
+	}
+	for _, pair := range [][]reflect.Type{{jsonMarshaler, textMarshaler}, {jsonUnmarshaler, textUnmarshaler}} {
+		used := slices.IndexFunc(pair, reflect.PointerTo(t).Implements)
+		if used < 0 || declares(t, pair[used]) {
+			continue
+		}
+		for i := range t.NumField() {
+			if f := t.Field(i); f.Anonymous && (f.Type.Implements(pair[used]) || reflect.PointerTo(f.Type).Implements(pair[used])) {
+				return i
+			}
+		}
+	}
+	return -1
+}
+
+// declares reports whether a type declares the method of an interface itself. The compiler
+// generates a wrapper for a promoted method.
+func declares(t, methodOf reflect.Type) bool {
+	if !t.Implements(methodOf) {
+		t = reflect.PointerTo(t)
+	}
+	// The names are constants, so that the linker can still remove unused methods.
+	var m reflect.Method
+	switch methodOf {
+	case jsonMarshaler:
+		m, _ = t.MethodByName("MarshalJSON")
+	case textMarshaler:
+		m, _ = t.MethodByName("MarshalText")
+	case jsonUnmarshaler:
+		m, _ = t.MethodByName("UnmarshalJSON")
+	default:
+		m, _ = t.MethodByName("UnmarshalText")
+	}
+	f := runtime.FuncForPC(m.Func.Pointer())
+	if f == nil {
+		return false
+	}
+	file, _ := f.FileLine(f.Entry())
+	return file != "<autogenerated>"
+}
+
+// marshal appends the encoding of a value. A panic of the type's method becomes an error, because
+// values are also encoded outside of turns.
+func (e *encoder) marshal(b []byte, n *node, p unsafe.Pointer) (out []byte, err error) {
+	if n.mode == inMessage {
+		return n.appendOpaqueMessage(b, p)
+	}
+	defer n.recoverFrom("written", &err)
+	if n.typ != numberType && n.marshaler.regular != nil {
+		return e.value(b, n.marshaler.regular, p)
+	}
+	var text []byte
+	switch v := reflect.NewAt(n.typ, p).Interface().(type) {
+	case json.Marshaler:
+		text, err = v.MarshalJSON()
+	case encoding.TextMarshaler:
+		if text, err = v.MarshalText(); err == nil {
+			return appendString(b, string(text))
+		}
+	default:
+		if text, err = json.Marshal(v); err == nil && n.mode&quoted != 0 {
+			return appendString(b, string(text))
+		}
+	}
+	compact := bytes.NewBuffer(b)
+	if err == nil {
+		err = json.Compact(compact, text)
+	}
+	switch {
+	case err != nil:
+		return nil, n.cannotBe("written", err)
+	case !utf8.Valid(text):
+		return nil, notUTF8()
+	case e.depth+len(text)/2 > maxDepth && e.depth+depthOf(text) > maxDepth:
+		return nil, tooDeep()
+	}
+	return compact.Bytes(), nil
+}
+
+// unmarshal decodes into a zero value.
+func (n *node) unmarshal(b []byte, p unsafe.Pointer) (err error) {
+	if n.mode == inMessage {
+		return n.decodeOpaqueMessage(b, p, proto.UnmarshalOptions{AllowPartial: true})
+	}
+	defer n.recoverFrom("read back", &err)
+	into := n.typ
+	if n.marshaler.holder != nil {
+		into, b = n.marshaler.holder, slices.Concat([]byte(`{"V":`), b, []byte("}"))
+	}
+	if err := json.Unmarshal(b, reflect.NewAt(into, p).Interface()); err != nil {
+		return n.cannotBe("read back", err)
+	}
+	return nil
+}
+
+func (n *node) recoverFrom(done string, err *error) {
+	if reason := recover(); reason != nil {
+		*err = n.cannotBe(done, fmt.Errorf("panic: %v", reason))
+	}
+}
+
+func (n *node) cannotBe(done string, err error) error {
+	return &Error{What: fmt.Sprintf("a %v that cannot be %s (%.200v)", n.typ, done, err)}
+}
+
+// readBack decodes the encoding of a value, and checks that no bypassed field is lost.
+func (n *node) readBack(encoded []byte, p unsafe.Pointer) (reflect.Value, error) {
+	back := reflect.New(n.typ)
+	if err := n.unmarshal(encoded, back.UnsafePointer()); err != nil {
+		return back, err
+	}
+	for _, i := range n.marshaler.bypassed {
+		if !Empty(n.value(p).Field(i)) && Empty(back.Elem().Field(i)) {
+			return back, lostValue(n.typ.Field(i).Name)
+		}
+	}
+	return back, nil
+}
+
+// roundTrip checks that the encoding of a value is read back as the same value.
+func (e *encoder) roundTrip(encoded []byte, n *node, p unsafe.Pointer) error {
+	if n.mode == inMessage {
+		return n.decodeOpaqueMessage(encoded, reflect.New(n.typ).UnsafePointer(), proto.UnmarshalOptions{RecursionLimit: max(1, maxDepth-e.depth)})
+	}
+	back, err := n.readBack(encoded, p)
+	if err != nil {
+		return err
+	}
+	again, err := e.marshal(nil, n, back.UnsafePointer())
+	// A marshaler may write the same value in several ways, such as a set in any order.
+	if err != nil || bytes.Equal(encoded, again) || reflect.DeepEqual(reflect.NewAt(n.typ, p).Interface(), back.Interface()) {
+		return err
+	}
+	return &Error{What: fmt.Sprintf("a %v that is written as %.100s and read back as %.100s", n.typ, encoded, again)}
+}
+
+// replacement is how encoding/json writes bytes that are not UTF-8. It is also a valid escape.
+var replacement = []byte(`\ufffd`)
+
+// appendMarshaler appends a value, and checks it if there is a sign that it loses data.
+func (e *encoder) appendMarshaler(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
+	start := len(b)
+	b, err := e.marshal(b, n, p)
+	switch {
+	case err != nil:
+	case bytes.Contains(b[start:], replacement):
+		err = e.roundTrip(b[start:], n, p)
+	case n.marshaler.bypassed != nil:
+		_, err = n.readBack(b[start:], p)
+	}
+	return b, err
+}
+
+// keyText returns the name of the member that a map's key becomes.
+func keyText(m *node, p unsafe.Pointer) (text string, err error) {
+	key := m.key
+	switch {
+	case key.kind == kindString:
+		return *(*string)(p), nil
+	case m.textKeys && key.typ.Implements(textMarshaler):
+		defer key.recoverFrom("written", &err)
+		v, _ := reflect.TypeAssert[encoding.TextMarshaler](key.value(p))
+		b, err := v.MarshalText()
+		if err != nil {
+			return "", key.cannotBe("written", err)
+		}
+		return string(b), nil
+	case key.kind == kindInt || key.kind == kindUint:
+		return string(appendInteger(nil, key, p)), nil
+	default:
+		return "", unsupported(m)
+	}
+}
+
+// checkTextKey checks that a key with marshaling methods is read back with the same text.
+func checkTextKey(m *node, p unsafe.Pointer) (err error) {
+	text, err := keyText(m, p)
+	if err != nil {
+		return err
+	}
+	object, err := appendString([]byte("{"), text)
+	if err != nil {
+		return err
+	}
+	defer m.key.recoverFrom("read back", &err)
+	back, key := reflect.New(reflect.MapOf(m.key.typ, reflect.TypeFor[int]())), reflect.New(m.key.typ)
+	if err := json.Unmarshal(append(object, ":0}"...), back.Interface()); err != nil {
+		return m.key.cannotBe("read back", err)
+	}
+	key.Elem().Set(back.Elem().MapKeys()[0])
+	again, err := keyText(m, key.UnsafePointer())
+	if err == nil && again != text {
+		err = &Error{What: fmt.Sprintf("a key that is written as %.100q and read back as %.100q", text, again)}
+	}
+	return err
+}

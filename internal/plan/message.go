@@ -1,0 +1,107 @@
+package plan
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"unsafe"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// The private fields that protoc-gen-go gives every message.
+const (
+	messageState  = "state"
+	sizeCache     = "sizeCache"
+	unknownFields = "unknownFields"
+)
+
+func isMessage(t reflect.Type) bool {
+	return reflect.PointerTo(t).Implements(reflect.TypeFor[proto.Message]())
+}
+
+// compileMessage fills in the node of a message's struct.
+func (c *compiler) compileMessage(n *node) {
+	if !transparentMessage(n.typ) {
+		n.kind, n.refs, n.marshaler = kindMarshaler, 1, new(marshaler)
+		return
+	}
+	c.compileFields(n)
+	// Package proto writes the other fields even while a message is only read.
+	n.listWords(func(word uintptr) bool {
+		return slices.ContainsFunc(n.fields, func(f field) bool { return f.offset < word+wordSize && word < f.offset+f.typ.Size() })
+	})
+}
+
+// transparentMessage reports whether the exported fields and the unknown bytes are all that a
+// message holds, and whether it is valid exactly if its strings are UTF-8.
+func transparentMessage(t reflect.Type) bool {
+	if t.Kind() != reflect.Struct {
+		return false
+	}
+	generated := false
+	for f := range t.Fields() {
+		switch {
+		case f.Name == unknownFields:
+			generated = true
+		case f.Name == messageState, f.Name == sizeCache:
+		case !f.IsExported():
+			return false
+		case f.Tag.Get("protobuf_oneof") == "" && !isProto3(f):
+			return false
+		}
+	}
+	return generated
+}
+
+func isProto3(f reflect.StructField) bool {
+	return slices.Contains(strings.Split(f.Tag.Get("protobuf"), ","), "proto3")
+}
+
+// unknownBytes returns the node of a message's unknown fields. Package proto only appends to
+// them or replaces them, so they are treated like a string.
+func (c *compiler) unknownBytes() *node {
+	n := c.newNode(reflect.TypeFor[[]byte](), inMessage)
+	n.kind, n.plain, n.base64 = kindBits, true, true
+	return n
+}
+
+// oneofHeader is the memory of a oneof: an interface that holds a pointer to a wrapper struct.
+type oneofHeader struct{ itab, wrapper unsafe.Pointer }
+
+// variant returns the node of the wrapper in a oneof that is set.
+func (p *Plan) variant(n *node, at unsafe.Pointer) *node {
+	t := n.value(at).Elem().Type().Elem()
+	cached, ok := p.variants.Load(t)
+	if !ok {
+		p.mu.Lock()
+		cached = p.compiler.complete(t, inMessage)
+		p.mu.Unlock()
+		p.variants.Store(t, cached)
+	}
+	wrapper, _ := cached.(*node)
+	return wrapper
+}
+
+func (n *node) message(p unsafe.Pointer) proto.Message {
+	m, _ := reflect.TypeAssert[proto.Message](reflect.NewAt(n.typ, p))
+	return m
+}
+
+// appendOpaqueMessage encodes a message that is not transparent, even if it lacks required fields.
+func (n *node) appendOpaqueMessage(b []byte, p unsafe.Pointer) ([]byte, error) {
+	b, err := proto.MarshalOptions{Deterministic: true, AllowPartial: true}.MarshalAppend(b, n.message(p))
+	return b, n.messageError(err)
+}
+
+func (n *node) decodeOpaqueMessage(b []byte, p unsafe.Pointer, options proto.UnmarshalOptions) error {
+	return n.messageError(options.Unmarshal(b, n.message(p)))
+}
+
+func (n *node) messageError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &Error{What: fmt.Sprintf("an invalid %v (%v)", n.typ, err)}
+}

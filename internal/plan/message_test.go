@@ -1,0 +1,129 @@
+package plan_test
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	_ "google.golang.org/protobuf/types/descriptorpb" // proto2, with required fields and extensions
+	"google.golang.org/protobuf/types/known/structpb"
+	_ "google.golang.org/protobuf/types/known/wrapperspb" // all scalars
+
+	"github.com/quern-io/quern/internal/plan"
+	_ "github.com/quern-io/quern/messages/quern/v1" // maps, oneofs and optional fields
+)
+
+// messageTypes returns all the message types of the program, in a fixed order.
+func messageTypes() []protoreflect.MessageType {
+	var all []protoreflect.MessageType
+	protoregistry.GlobalTypes.RangeMessages(func(t protoreflect.MessageType) bool {
+		all = append(all, t)
+		return true
+	})
+	slices.SortFunc(all, func(a, b protoreflect.MessageType) int {
+		return cmp.Compare(a.Descriptor().FullName(), b.Descriptor().FullName())
+	})
+	return all
+}
+
+func (m mutator) scalar(f protoreflect.FieldDescriptor, like protoreflect.Value) protoreflect.Value {
+	if f.Kind() == protoreflect.BytesKind {
+		return protoreflect.ValueOfBytes(bytes.Repeat([]byte{0xff}, pick(m.Rand, 0, 1, 200)))
+	}
+	v := reflect.New(reflect.TypeOf(like.Interface())).Elem()
+	m.change(v, 1)
+	return protoreflect.ValueOf(v.Interface())
+}
+
+func (m mutator) changeMessage(to protoreflect.Message, depth int) {
+	fields := to.Descriptor().Fields()
+	if m.IntN(20) == 0 {
+		to.SetUnknown(protowire.AppendVarint(protowire.AppendTag(to.GetUnknown(), 999, protowire.VarintType), m.Uint64()))
+	}
+	for range min(fields.Len(), depth, 3) {
+		switch f := fields.Get(m.IntN(fields.Len())); {
+		case m.IntN(8) == 0:
+			to.Clear(f)
+		case f.IsMap():
+			entries, key := to.Mutable(f).Map(), m.scalar(f.MapKey(), f.MapKey().Default()).MapKey()
+			if f.MapValue().Message() != nil {
+				m.changeMessage(entries.Mutable(key).Message(), depth-1)
+			} else {
+				entries.Set(key, m.scalar(f.MapValue(), entries.NewValue()))
+			}
+		case f.IsList() && f.Message() != nil:
+			list := to.Mutable(f).List()
+			if list.Len() == 0 || m.IntN(2) == 0 {
+				list.AppendMutable()
+			}
+			m.changeMessage(list.Get(m.IntN(list.Len())).Message(), depth-1)
+		case f.IsList():
+			list := to.Mutable(f).List()
+			list.Append(m.scalar(f, list.NewElement()))
+		case f.Message() != nil:
+			m.changeMessage(to.Mutable(f).Message(), depth-1)
+		default:
+			to.Set(f, m.scalar(f, f.Default()))
+		}
+	}
+}
+
+var deterministic = proto.MarshalOptions{Deterministic: true}
+
+// messageTurn holds one turn of a message to what package proto says.
+func messageTurn(r *rand.Rand, p *plan.Plan, s *plan.Snapshot, m proto.Message) error {
+	at, was := reflect.ValueOf(m).UnsafePointer(), m.ProtoReflect().New().Interface()
+	before, incomplete := deterministic.Marshal(m)
+	// proto.Clone would drop a negative zero.
+	if err := cmp.Or(s.Save(at), proto.UnmarshalOptions{AllowPartial: true}.Unmarshal(before, was)); err != nil {
+		return err
+	}
+	mutator{Rand: r}.changeMessage(m.ProtoReflect(), 4)
+	growth, wrong := s.Check(at)
+	size, whole := p.Check(at)
+	after, invalid := deterministic.Marshal(m)
+	switch {
+	case (whole == nil) != (invalid == nil), incomplete == nil && (wrong == nil) != (invalid == nil):
+		return fmt.Errorf("%v: the checks say %v and %v, package proto says %v", m, wrong, whole, invalid) //nolint:errorlint // each may be nil
+	case invalid != nil || r.IntN(3) == 0:
+		clone := m.ProtoReflect().New().Interface()
+		if err := cmp.Or(s.Clone(reflect.ValueOf(clone).UnsafePointer()), s.Restore(at)); err != nil || !proto.Equal(clone, was) {
+			return fmt.Errorf("the clone of %v is %v: %w", was, clone, err)
+		}
+		mutator{Rand: r}.changeMessage(clone.ProtoReflect(), 4) // must not reach m
+		if !proto.Equal(m, was) {
+			return fmt.Errorf("%v was restored as %v", was, m)
+		}
+	case len(after) > size, len(after) > len(before)+growth, growth == 0 && !bytes.Equal(before, after):
+		return fmt.Errorf("%v became %v; the bounds are %d in all and %d more", was, m, size, growth)
+	}
+	return nil
+}
+
+// TestTurnsOfMessages is TestTurnsOfGeneratedTypes for protobuf messages.
+func TestTurnsOfMessages(t *testing.T) {
+	t.Parallel()
+	types := messageTypes()
+	eachSeed(t, 1, func(r *rand.Rand) error {
+		m := pick(r, types...).New().Interface()
+		if r.IntN(4) == 0 {
+			m = new(structpb.Struct)
+		}
+		p := plan.Of(reflect.TypeOf(m).Elem())
+		s := p.Snapshot()
+		for range 10 {
+			if err := messageTurn(r, p, s, m); err != nil {
+				return fmt.Errorf("%T: %w", m, err)
+			}
+		}
+		return nil
+	})
+}

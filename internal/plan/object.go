@@ -1,0 +1,282 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"unicode"
+	"unsafe"
+)
+
+// This file applies the rules by which encoding/json maps the fields of a struct to the members
+// of an object.
+
+// member is a member of the JSON object of a struct.
+type member struct {
+	name string
+	node *node
+	// path holds the indexes in node.fields that lead to it through embedded structs.
+	path []int
+}
+
+// tag is what the declaration of a field means to encoding/json.
+type tag struct {
+	name    string // of the member
+	named   bool   // the tag gives the name
+	options []string
+	skipped bool         // by json:"-"
+	private bool         // encoding/json cannot see it
+	inline  reflect.Type // the struct, if the field's own fields become members
+}
+
+func parseTag(f reflect.StructField) tag {
+	text := f.Tag.Get("json")
+	parts := strings.Split(text, ",")
+	t := tag{name: parts[0], options: parts[1:], skipped: text == "-" || f.Name == "_"}
+	if t.named = t.name != "" && !strings.ContainsFunc(t.name, forbiddenInName); !t.named {
+		t.name = f.Name
+	}
+	embedsStruct := f.Anonymous && pointee(f.Type).Kind() == reflect.Struct
+	if t.private = !f.IsExported() && !embedsStruct; embedsStruct && !t.named {
+		t.inline = pointee(f.Type)
+	}
+	return t
+}
+
+func forbiddenInName(r rune) bool {
+	if r > ' ' && r <= '~' {
+		return strings.ContainsRune("\"'\\`", r)
+	}
+	return r != ' ' && !unicode.IsLetter(r) && !unicode.IsDigit(r)
+}
+
+// pointee returns the target of an unnamed pointer type, and any other type as it is.
+func pointee(t reflect.Type) reflect.Type {
+	if t.Kind() == reflect.Pointer && t.Name() == "" {
+		return t.Elem()
+	}
+	return t
+}
+
+// visibleFields returns the paths of the fields of a struct that become members, such as
+// "Buyer.ID". Of several fields with one name, the least deeply embedded one wins, and then the one
+// with a tag. If that leaves several, none wins.
+func visibleFields(t reflect.Type) map[string]bool {
+	visible, decided, seen := make(map[string]bool), make(map[string]bool), map[reflect.Type]bool{t: true}
+	for level := []*embedding{{typ: t, times: 1}}; len(level) > 0; {
+		var claims map[string][]claim
+		claims, level = scanLevel(level, seen)
+		for name, rivals := range claims {
+			if decided[name] {
+				continue
+			}
+			decided[name] = true
+			if slices.ContainsFunc(rivals, func(c claim) bool { return c.named }) {
+				rivals = slices.DeleteFunc(rivals, func(c claim) bool { return !c.named })
+			}
+			if len(rivals) == 1 {
+				visible[rivals[0].path] = true
+			}
+		}
+	}
+	return visible
+}
+
+// embedding is a struct that is embedded one or more times at one depth.
+type embedding struct {
+	typ    reflect.Type
+	prefix string // of the paths of its first occurrence
+	times  int
+}
+
+// claim is a field that wants a name.
+type claim struct {
+	path  string
+	named bool
+}
+
+// scanLevel returns the claims of the structs at one depth, and the structs at the next depth
+// that were not seen before.
+func scanLevel(level []*embedding, seen map[reflect.Type]bool) (claims map[string][]claim, next []*embedding) {
+	claims = make(map[string][]claim)
+	for _, e := range level {
+		for f := range e.typ.Fields() {
+			switch t := parseTag(f); {
+			case t.skipped || t.private:
+			case t.inline == nil:
+				for range e.times {
+					claims[t.name] = append(claims[t.name], claim{e.prefix + f.Name, t.named})
+				}
+			case !seen[t.inline]:
+				seen[t.inline] = true
+				next = append(next, &embedding{t.inline, e.prefix + f.Name + ".", 1})
+			default:
+				if i := slices.IndexFunc(next, func(o *embedding) bool { return o.typ == t.inline }); i >= 0 {
+					next[i].times++
+				}
+			}
+		}
+	}
+	return claims, next
+}
+
+// compileObject fills in a struct in JSON.
+func (c *compiler) compileObject(n *node) {
+
+	c.compileInline(n, "", visibleFields(n.typ), []reflect.Type{n.typ})
+	n.listMembers()
+}
+
+// compileInline fills in the outermost struct of an object or an embedded one. outer lists the
+// structs from the outermost to this one.
+func (c *compiler) compileInline(n *node, prefix string, visible map[string]bool, outer []reflect.Type) {
+	n.kind, n.plain, n.inline = kindStruct, true, prefix != ""
+	for f := range n.typ.Fields() {
+		switch t := parseTag(f); {
+		case t.skipped && plainData(f.Type):
+			n.add(f, field{role: kept, node: c.compile(f.Type, inMemory)})
+		case t.skipped:
+			n.add(f, field{role: cleared})
+		case visible[prefix+f.Name]:
+			n.add(f, c.compileMember(f, t))
+		case !t.private && t.inline != nil && !slices.Contains(outer, t.inline):
+			inner := c.newNode(t.inline, inJSON)
+			c.compileInline(inner, prefix+f.Name+".", visible, append(slices.Clip(outer), t.inline))
+			if f.Type.Kind() == reflect.Pointer {
+				pointer := c.newNode(f.Type, inJSON)
+				pointer.kind, pointer.refs, pointer.elem = kindPointer, 1, inner
+				inner = pointer
+			}
+			n.add(f, field{node: inner})
+		default:
+			why := "another field has the same JSON name; give it a name of its own with a json tag"
+			if t.private || t.inline != nil {
+				why = `encoding/json does not see it; name the embedded field, or tag it json:"-"`
+			}
+			c.lose(outer[0], prefix+f.Name, why)
+			n.add(f, field{role: lost})
+		}
+	}
+}
+
+// lose records a field that is not stored.
+func (c *compiler) lose(t reflect.Type, path, why string) {
+	loss := fmt.Sprintf("%s.%s is not stored, because %s", cmp.Or(t.Name(), "struct"), path, why)
+	if !slices.Contains(c.losses, loss) {
+		c.losses = append(c.losses, loss)
+	}
+}
+
+func (c *compiler) compileMember(f reflect.StructField, t tag) field {
+	m := inJSON
+	if _, scalar := scalarKind(pointee(f.Type)); scalar && slices.Contains(t.options, "string") {
+		m |= quoted
+	}
+	out := field{node: c.compile(f.Type, m), label: `"` + t.name + `":`}
+	if slices.Contains(t.options, "omitempty") {
+		out.omit = emptyTest(f.Type)
+		out.guarded = out.omit != nil && out.node.kind == kindMarshaler
+	}
+	if slices.Contains(t.options, "omitzero") {
+		empty, zero := out.omit, zeroTest(f.Type)
+		out.omit = func(p unsafe.Pointer) bool { return empty != nil && empty(p) || zero(p) }
+		k := out.node.kind
+		out.guarded = k == kindStruct || k == kindArray || k == kindMarshaler || hasIsZero(f.Type)
+	}
+	return out
+}
+
+// emptyTest returns the test of the option omitempty, or nil if it never applies to the type.
+func emptyTest(t reflect.Type) func(unsafe.Pointer) bool {
+	size := t.Size()
+	switch t.Kind() {
+	case reflect.String:
+		return func(p unsafe.Pointer) bool { return *(*string)(p) == "" }
+	case reflect.Slice:
+		return func(p unsafe.Pointer) bool { return (*sliceHeader)(p).len == 0 }
+	case reflect.Pointer:
+		return func(p unsafe.Pointer) bool { return target(p) == nil }
+	case reflect.Map, reflect.Array:
+		return func(p unsafe.Pointer) bool { return reflect.NewAt(t, p).Elem().Len() == 0 }
+	case reflect.Float32, reflect.Float64:
+		return func(p unsafe.Pointer) bool { return loadFloat(p, size) == 0 }
+	default:
+		if _, scalar := scalarKind(t); !scalar {
+			return nil
+		}
+		return func(p unsafe.Pointer) bool { return loadUint(p, size) == 0 }
+	}
+}
+
+type zeroer interface{ IsZero() bool }
+
+func hasIsZero(t reflect.Type) bool {
+	return t.Implements(reflect.TypeFor[zeroer]()) || reflect.PointerTo(t).Implements(reflect.TypeFor[zeroer]())
+}
+
+// zeroTest returns the test of the option omitzero.
+func zeroTest(t reflect.Type) func(unsafe.Pointer) bool {
+	if !hasIsZero(t) {
+		return func(p unsafe.Pointer) bool { return reflect.NewAt(t, p).Elem().IsZero() }
+	}
+	return func(p unsafe.Pointer) bool {
+		v := reflect.NewAt(t, p)
+		if t.Kind() == reflect.Pointer {
+			if v = v.Elem(); v.IsNil() {
+				return true
+			}
+		}
+		z, ok := reflect.TypeAssert[zeroer](v)
+		return ok && z.IsZero()
+	}
+}
+
+// listMembers fills in the members of an outermost struct.
+func (n *node) listMembers() {
+	var walk func(in *node, path []int)
+	walk = func(in *node, path []int) {
+		for i := range in.fields {
+			switch f, here := &in.fields[i], append(slices.Clip(path), i); {
+			case f.role != stored:
+			case f.label != "":
+				n.members = append(n.members, member{f.label[1 : len(f.label)-2], f.node, here})
+			case f.node.kind == kindPointer:
+				walk(f.node.elem, here)
+			default:
+				walk(f.node, here)
+			}
+		}
+	}
+	walk(n, nil)
+}
+
+// member returns the member that encoding/json reads a name into, or nil.
+func (n *node) member(name string) *member {
+	i := slices.IndexFunc(n.members, func(m member) bool { return m.name == name })
+	if i < 0 {
+		i = slices.IndexFunc(n.members, func(m member) bool { return strings.EqualFold(m.name, name) })
+	}
+	if i < 0 {
+		return nil
+	}
+	return &n.members[i]
+}
+
+// Empty reports whether a Go value holds nothing but zeros, empty maps and empty slices.
+func Empty(v reflect.Value) bool {
+	switch v.Kind() {
+	case reflect.Map, reflect.Slice:
+		return v.Len() == 0
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if !Empty(v.Field(i)) {
+				return false
+			}
+		}
+		return true
+	default:
+		return v.IsZero()
+	}
+}

@@ -1,0 +1,310 @@
+package plan
+
+import (
+	"reflect"
+	"sync"
+	"time"
+	"unsafe"
+)
+
+// Plan describes the values of one type. It is safe for concurrent use. Its methods take
+// pointers to values of that type.
+type Plan struct {
+	root   *node
+	losses []string
+	flat   *Flat
+	// snapshots holds idle snapshots. They also serve as scratch memory for walking maps.
+	snapshots sync.Pool
+	// variants maps the wrapper types of oneofs to their nodes. They are compiled when a value
+	// first has them, because only the descriptor lists them, and a package that is being
+	// initialized has no descriptors yet.
+	variants sync.Map
+
+	mu       sync.Mutex
+	compiler compiler // guarded by mu
+}
+
+var plans sync.Map // from reflect.Type to *Plan
+
+// Of returns the plan of a Go type, or of the struct type of a protobuf message.
+func Of(t reflect.Type) *Plan {
+	cached, ok := plans.Load(t)
+	if !ok {
+		cached, _ = plans.LoadOrStore(t, newPlan(t))
+	}
+	p, _ := cached.(*Plan)
+	return p
+}
+
+func newPlan(t reflect.Type) *Plan {
+	p := &Plan{compiler: compiler{nodes: make(map[use]*node)}}
+	m := inJSON | pointedTo
+	if isMessage(t) {
+		m = inMessage
+	}
+	p.root = p.compiler.complete(t, m)
+	p.losses, p.flat = p.compiler.losses, flatten(p.root)
+	return p
+}
+
+// Losses describes the fields that encoding/json leaves out although no tag says so.
+func (p *Plan) Losses() []string { return p.losses }
+
+// Plain reports whether values refer to no memory that can change.
+func (p *Plan) Plain() bool { return p.root.plain }
+
+// Move makes a shallow copy of a value.
+func (p *Plan) Move(to, from unsafe.Pointer) { p.root.move(to, from) }
+
+// kind says how a node treats its values.
+type kind uint8
+
+const (
+	kindBool kind = iota
+	kindInt
+	kindUint
+	kindFloat
+	kindBits // other data that an assignment copies
+	kindString
+	kindTime
+	kindStruct
+	kindArray
+	kindPointer
+	kindSlice
+	kindMap
+	kindOneof
+	kindMarshaler
+	kindUnsupported
+)
+
+// mode is the context in which a type is used. It decides how the type is encoded.
+type mode uint8
+
+const (
+	inJSON    mode = 1 << iota
+	inMessage      // in a protobuf message
+	inMemory       // only copied and compared; all fields count, and methods are ignored
+	quoted         // with inJSON: the field has the option "string"
+	pointedTo      // with inJSON: the value is the target of a pointer
+)
+
+// node describes a type in one context. It does not change after it was compiled.
+type node struct {
+	layout
+
+	kind kind
+	mode mode
+	id   int // the index of its slab in a snapshot
+	// refs is the number of blocks that the memory of one value refers to directly.
+	refs int
+	// plain says that a shallow copy is a complete one, and that equal bits mean equal values.
+	plain bool
+
+	elem, key *node
+	length    int // of an array
+
+	fields  []field  // of a struct, in the order of their declaration
+	members []member // of a struct in JSON, including those of embedded structs
+	inline  bool     // it is an embedded struct whose members belong to the outer one
+	// overhead bounds the bytes that the names and delimiters of a struct take.
+	overhead int
+	// fresh says that a struct has cleared or lost fields.
+	fresh bool
+
+	base64    bool // it is a slice of bytes
+	textKeys  bool // it is a map whose keys have marshaling methods
+	marshaler *marshaler
+}
+
+// role says what becomes of a field. The package comment describes the roles.
+type role uint8
+
+const (
+	stored role = iota
+	kept
+	cleared
+	lost
+)
+
+// field is a field of a struct.
+type field struct {
+	node   *node // nil if the field is cleared or lost
+	typ    reflect.Type
+	name   string // in Go
+	offset uintptr
+	ref    int // the index of its first block among those of the struct
+	role   role
+	// label is the quoted name of its member and a colon. It is empty for an inline struct.
+	label string
+	// omit reports whether the encoding leaves the value out. It is nil if it never does.
+	omit func(unsafe.Pointer) bool
+	// guarded says that a value that is omitted may be one that cannot be encoded.
+	guarded bool
+}
+
+// use identifies a node.
+type use struct {
+	typ  reflect.Type
+	mode mode
+}
+
+// compiler builds the nodes of one plan.
+type compiler struct {
+	nodes map[use]*node
+	count int
+	// later compiles the targets of references. A recursive type needs that to wait until the
+	// struct that holds the reference is complete.
+	later  []func()
+	losses []string
+}
+
+// complete returns the node of a type, with all the nodes that it refers to.
+func (c *compiler) complete(t reflect.Type, m mode) *node {
+	n := c.compile(t, m)
+	for i := 0; i < len(c.later); i++ {
+		c.later[i]()
+	}
+	c.later = nil
+	return n
+}
+
+func (c *compiler) newNode(t reflect.Type, m mode) *node {
+	c.count++
+	return &node{layout: layoutOf(t), mode: m, id: c.count - 1}
+}
+
+var timeType = reflect.TypeFor[time.Time]()
+
+func (c *compiler) compile(t reflect.Type, m mode) *node {
+	if n := c.nodes[use{t, m}]; n != nil {
+		return n
+	}
+	n := c.newNode(t, m)
+	c.nodes[use{t, m}] = n
+	switch {
+	case t == timeType:
+		n.kind, n.plain = kindTime, true
+	case m&inJSON != 0 && hasMarshaler(t):
+		c.compileMarshaler(n)
+	case m == inMessage && isMessage(t):
+		c.compileMessage(n)
+	default:
+		c.compileKind(n)
+	}
+	return n
+}
+
+// compileKind fills in a node by the structure of its type, whatever methods the type has.
+func (c *compiler) compileKind(n *node) {
+	t, within := n.typ, n.mode&^(quoted|pointedTo)
+	if k, ok := scalarKind(t); ok {
+		n.kind, n.plain = k, true
+		return
+	}
+	switch t.Kind() {
+	case reflect.Struct:
+		if n.mode&inJSON != 0 {
+			c.compileObject(n)
+		} else {
+			c.compileFields(n)
+		}
+	case reflect.Array:
+		n.kind, n.length, n.elem = kindArray, t.Len(), c.compile(t.Elem(), within)
+		n.refs, n.plain = n.length*n.elem.refs, n.elem.plain
+	case reflect.Pointer:
+		if n.mode&inJSON != 0 {
+			within = n.mode | pointedTo
+		}
+		c.compileReference(n, kindPointer, within)
+	case reflect.Slice:
+		n.base64 = t.Elem().Kind() == reflect.Uint8 && !encodesItself(t.Elem())
+		c.compileReference(n, kindSlice, within)
+	case reflect.Map:
+		n.textKeys = n.mode&inJSON != 0 && hasTextKeys(t)
+		c.later = append(c.later, func() { n.key = c.compile(t.Key(), inMemory) })
+		c.compileReference(n, kindMap, within)
+	case reflect.Interface:
+		if n.kind = kindUnsupported; n.mode == inMessage {
+			n.kind, n.refs = kindOneof, 1
+		}
+	case reflect.Complex64, reflect.Complex128:
+		n.kind, n.plain = kindBits, true
+	default:
+		n.kind = kindUnsupported
+	}
+}
+
+func (c *compiler) compileReference(n *node, k kind, elem mode) {
+	n.kind, n.refs = k, 1
+	c.later = append(c.later, func() { n.elem = c.compile(n.typ.Elem(), elem) })
+}
+
+// compileFields fills in a struct in memory or in a message.
+func (c *compiler) compileFields(n *node) {
+	n.kind, n.plain = kindStruct, true
+	for f := range n.typ.Fields() {
+		switch {
+		case n.mode == inMemory || f.IsExported():
+			n.add(f, field{node: c.compile(f.Type, n.mode)})
+		case f.Name == unknownFields:
+			n.add(f, field{node: c.unknownBytes()})
+		}
+	}
+}
+
+// add appends a field to a struct.
+func (n *node) add(of reflect.StructField, f field) {
+	f.typ, f.name, f.offset, f.ref = of.Type, of.Name, of.Offset, n.refs
+	if f.node == nil {
+		n.plain, n.fresh = false, true
+	} else {
+		n.refs += f.node.refs
+		n.plain = n.plain && f.node.plain
+	}
+	n.overhead += len(f.label) + delimiters
+	n.fields = append(n.fields, f)
+}
+
+func scalarKind(t reflect.Type) (kind, bool) {
+	switch k := t.Kind(); {
+	case k == reflect.Bool:
+		return kindBool, true
+	case reflect.Int <= k && k <= reflect.Int64:
+		return kindInt, true
+	case reflect.Uint <= k && k <= reflect.Uintptr:
+		return kindUint, true
+	case k == reflect.Float32 || k == reflect.Float64:
+		return kindFloat, true
+	default:
+		return kindString, k == reflect.String
+	}
+}
+
+func isSync(t reflect.Type) bool { return t.PkgPath() == "sync" || t.PkgPath() == "sync/atomic" }
+
+// plainData reports whether an assignment copies a value of the type completely. Locks and
+// atomic values must not be copied at all.
+func plainData(t reflect.Type) bool {
+	if t == timeType {
+		return true
+	}
+	if isSync(t) {
+		return false
+	}
+	switch t.Kind() {
+	case reflect.Array:
+		return plainData(t.Elem())
+	case reflect.Struct:
+		for f := range t.Fields() {
+			if !plainData(f.Type) {
+				return false
+			}
+		}
+		return true
+	case reflect.Complex64, reflect.Complex128:
+		return true
+	default:
+		_, scalar := scalarKind(t)
+		return scalar
+	}
+}

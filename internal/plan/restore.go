@@ -1,0 +1,166 @@
+package plan
+
+import (
+	"reflect"
+	"unsafe"
+)
+
+// Restore makes the value at p, which was saved, equal to the snapshot again. It fails as
+// [Snapshot.Clone] does.
+func (s *Snapshot) Restore(p unsafe.Pointer) error {
+	if s.rebuild {
+		return s.Clone(p)
+	}
+	s.restoreBlock(s.plan.root, p, block{values: s.root, count: 1})
+	return nil
+}
+
+// restoreBlock writes a block back to its address. It does not write to memory that has not
+// changed, which other goroutines may be reading.
+func (s *Snapshot) restoreBlock(n *node, p unsafe.Pointer, b block) {
+	if b.count > 0 && !n.sameAll(p, b.values, b.count) {
+		n.moveAll(p, b.values, b.count)
+	}
+	s.restoreEach(n, b.values, b.count, b.first)
+}
+
+func (s *Snapshot) restoreEach(n *node, saved unsafe.Pointer, count, ref int) {
+	if n.plain {
+		return
+	}
+	for i := range count {
+		s.restore(n, n.at(saved, i), ref+i*n.refs)
+	}
+}
+
+// restore restores the memory that a saved value refers to.
+func (s *Snapshot) restore(n *node, saved unsafe.Pointer, ref int) {
+	switch n.kind {
+	case kindStruct:
+		for i := range n.fields {
+			f := &n.fields[i]
+			s.restoreEach(f.node, unsafe.Add(saved, f.offset), 1, ref+f.ref)
+		}
+	case kindArray:
+		s.restoreEach(n.elem, saved, n.length, ref)
+	case kindPointer:
+		if to := target(saved); to != nil {
+			s.restoreBlock(n.elem, to, s.blocks[ref])
+		}
+	case kindOneof:
+		if to := (*oneofHeader)(saved).wrapper; to != nil {
+			s.restoreBlock(s.plan.variant(n, saved), to, s.blocks[ref])
+		}
+	case kindSlice:
+		s.restoreBlock(n.elem, (*sliceHeader)(saved).data, s.blocks[ref])
+	case kindMap:
+		s.restoreMap(n, saved, s.blocks[ref])
+	case kindMarshaler:
+		s.restore(n.marshaler.shape, saved, ref)
+	default:
+	}
+}
+
+func (s *Snapshot) restoreMap(n *node, saved unsafe.Pointer, was block) {
+	s.restoreEach(n.elem, was.values, was.count, was.first)
+	m, now, index := n.value(saved), s.entries(n, saved), keyIndex{key: n.key, block: was}
+	intact := now.count == was.count
+	for i := 0; intact && i < now.count; i++ {
+		j := index.find(n.key.at(now.keys, i))
+		if intact = j >= 0; intact && !n.elem.same(n.elem.at(now.values, i), n.elem.at(was.values, j)) {
+			m.SetMapIndex(n.key.value(n.key.at(was.keys, j)), n.elem.value(n.elem.at(was.values, j)))
+		}
+	}
+	if intact {
+		return
+	}
+	m.Clear()
+	for i := range was.count {
+		m.SetMapIndex(n.key.value(n.key.at(was.keys, i)), n.elem.value(n.elem.at(was.values, i)))
+	}
+}
+
+// Clone replaces the value at p by a copy of the snapshot that shares no changeable memory with
+// anything. It does not read the value that was saved, which may be changing. It returns an
+// [*Error] if an opaque part cannot be decoded; the value is then incomplete.
+func (s *Snapshot) Clone(p unsafe.Pointer) error {
+	n := s.plan.root
+	n.move(p, s.root)
+	return s.unshareEach(n, p, 1, 0)
+}
+
+func (s *Snapshot) unshareEach(n *node, p unsafe.Pointer, count, ref int) error {
+	if n.plain {
+		return nil
+	}
+	for i := range count {
+		if err := s.unshare(n, n.at(p, i), ref+i*n.refs); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// unshare turns the shallow copy at p into a deep one.
+func (s *Snapshot) unshare(n *node, p unsafe.Pointer, ref int) error {
+	switch n.kind {
+	case kindStruct:
+		for i := range n.fields {
+			f := &n.fields[i]
+			if at := unsafe.Add(p, f.offset); f.node == nil {
+				reflect.NewAt(f.typ, at).Elem().SetZero()
+			} else if err := s.unshareEach(f.node, at, 1, ref+f.ref); err != nil {
+				return within(f.name, err)
+			}
+		}
+	case kindArray:
+		return s.unshareEach(n.elem, p, n.length, ref)
+	case kindPointer:
+		if to := (*unsafe.Pointer)(p); *to != nil {
+			*to = reflect.New(n.elem.typ).UnsafePointer()
+			return s.cloneBlock(n.elem, *to, s.blocks[ref])
+		}
+	case kindOneof:
+		if h := (*oneofHeader)(p); h.wrapper != nil {
+			wrapper := s.plan.variant(n, p)
+			h.wrapper = reflect.New(wrapper.typ).UnsafePointer()
+			return s.cloneBlock(wrapper, h.wrapper, s.blocks[ref])
+		}
+	case kindSlice:
+		if h := (*sliceHeader)(p); h.data != nil {
+			h.data, h.cap = reflect.MakeSlice(n.typ, h.len, h.len).UnsafePointer(), h.len
+			return s.cloneBlock(n.elem, h.data, s.blocks[ref])
+		}
+	case kindMap:
+		if target(p) != nil {
+			return s.cloneMap(n, p, s.blocks[ref])
+		}
+	case kindMarshaler:
+		if shape := n.marshaler.shape; shape != nil {
+			return s.unshare(shape, p, ref)
+		}
+		if n.value(p).SetZero(); s.blocks[ref].count >= 0 {
+			return n.unmarshal(s.encoding(s.blocks[ref]), p)
+		}
+	default:
+	}
+	return nil
+}
+
+func (s *Snapshot) cloneBlock(n *node, p unsafe.Pointer, b block) error {
+	n.moveAll(p, b.values, b.count)
+	return s.unshareEach(n, p, b.count, b.first)
+}
+
+func (s *Snapshot) cloneMap(n *node, p unsafe.Pointer, b block) error {
+	m, value := reflect.MakeMapWithSize(n.typ, b.count), reflect.New(n.elem.typ)
+	n.value(p).Set(m)
+	for i := range b.count {
+		one := block{values: n.elem.at(b.values, i), count: 1, first: b.first + i*n.elem.refs}
+		if err := s.cloneBlock(n.elem, value.UnsafePointer(), one); err != nil {
+			return err
+		}
+		m.SetMapIndex(n.key.value(n.key.at(b.keys, i)), value.Elem())
+	}
+	return nil
+}

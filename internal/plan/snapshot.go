@@ -1,0 +1,251 @@
+package plan
+
+import (
+	"reflect"
+	"slices"
+	"unsafe"
+)
+
+// Snapshot is a value as it was at one moment. It is not safe for concurrent use.
+type Snapshot struct {
+	plan *Plan
+	// root is the shallow copy of the value. The blocks that it refers to start at index 0.
+	root   unsafe.Pointer
+	blocks []block
+	// encodings holds the opaque values.
+	encodings []byte
+	// rebuild says that the value has opaque parts or cleared fields. Restore must replace those,
+	// and cannot do so in memory that the value may share with others.
+	rebuild bool
+
+	slabs    []slab // by the id of a node
+	iterator reflect.MapIter
+	sorted   []entry // a stack of the entries of the maps that are being encoded
+}
+
+// block is the shallow copy of a pointer's target, a slice's elements or a map's entries.
+type block struct {
+	values, keys unsafe.Pointer
+	// count is the number of values. For an opaque value it is the length of its encoding,
+	// or -1 for the zero value.
+	count int
+	// first is the index of the first block that the values refer to. For an opaque value it is
+	// the start of its encoding.
+	first int
+}
+
+// slab is memory for values of one type.
+type slab struct {
+	memory reflect.Value // a slice
+	data   unsafe.Pointer
+	used   int
+	size   int
+}
+
+// allocate returns memory for count values, which holds stale data, and the index of the first of
+// them in the slab. The memory is valid until the snapshot is reset.
+func (s *Snapshot) allocate(n *node, count int) (unsafe.Pointer, int) {
+	if n.id >= len(s.slabs) {
+		s.slabs = append(s.slabs, make([]slab, n.id+1-len(s.slabs))...)
+	}
+	b := &s.slabs[n.id]
+	if b.used+count > b.size { // the blocks keep the old memory alive
+		b.size, b.used = max(count, 2*b.size), 0
+		b.memory = reflect.MakeSlice(reflect.SliceOf(n.typ), b.size, b.size)
+		b.data = b.memory.UnsafePointer()
+	}
+	b.used += count
+	return n.at(b.data, b.used-count), b.used - count
+}
+
+// entries returns a shallow copy of the entries of the map at p.
+func (s *Snapshot) entries(n *node, p unsafe.Pointer) (b block) {
+	m := n.value(p)
+	if b.count = m.Len(); b.count == 0 {
+		return b
+	}
+	var firstKey, firstValue int
+	b.keys, firstKey = s.allocate(n.key, b.count)
+	keys := s.slabs[n.key.id].memory
+	b.values, firstValue = s.allocate(n.elem, b.count)
+	values := s.slabs[n.elem.id].memory
+	s.iterator.Reset(m)
+	for i := 0; i < b.count && s.iterator.Next(); i++ {
+		keys.Index(firstKey + i).SetIterKey(&s.iterator)
+		values.Index(firstValue + i).SetIterValue(&s.iterator)
+	}
+	return b
+}
+
+// Snapshot returns an empty snapshot. [Snapshot.Release] lets others reuse its memory.
+func (p *Plan) Snapshot() *Snapshot {
+	s, ok := p.snapshots.Get().(*Snapshot)
+	if !ok {
+		s = &Snapshot{plan: p, root: reflect.New(p.root.typ).UnsafePointer()}
+	}
+	s.reset()
+	return s
+}
+
+// Release gives the snapshot back to its plan. The garbage collector frees it if it stays unused.
+func (s *Snapshot) Release() { s.plan.snapshots.Put(s) }
+
+func (s *Snapshot) reset() {
+	s.blocks, s.encodings, s.sorted, s.rebuild = s.blocks[:0], s.encodings[:0], s.sorted[:0], false
+	for i := range s.slabs {
+		s.slabs[i].used = 0
+	}
+}
+
+// Save replaces the snapshot by one of the value at p. It returns an [*Error] if the value has a
+// cycle or an opaque part that cannot be encoded.
+func (s *Snapshot) Save(p unsafe.Pointer) error {
+	n := s.plan.root
+	if n.move(s.root, p); n.plain {
+		return nil
+	}
+	s.reset()
+	return s.save(n, p, s.reserve(n.refs), 0)
+}
+
+// reserve adds blocks, which hold stale data, and returns the index of the first.
+func (s *Snapshot) reserve(count int) int {
+	first := len(s.blocks)
+	s.blocks = slices.Grow(s.blocks, count)[:first+count]
+	return first
+}
+
+// save fills in the blocks that the value at p refers to, from the index ref on. depth counts
+// the references that led to the value.
+func (s *Snapshot) save(n *node, p unsafe.Pointer, ref, depth int) error {
+	switch n.kind {
+	case kindStruct:
+		s.rebuild = s.rebuild || n.fresh
+		for i := range n.fields {
+			if f := &n.fields[i]; f.node != nil && !f.node.plain {
+				if err := s.save(f.node, unsafe.Add(p, f.offset), ref+f.ref, depth); err != nil {
+					return within(f.name, err)
+				}
+			}
+		}
+	case kindArray:
+		return s.saveEach(n.elem, p, n.length, ref, depth)
+	case kindPointer:
+		if to := target(p); to != nil {
+			return s.saveBlock(n.elem, to, 1, ref, depth)
+		}
+	case kindOneof:
+		if to := (*oneofHeader)(p).wrapper; to != nil {
+			return s.saveBlock(s.plan.variant(n, p), to, 1, ref, depth)
+		}
+	case kindSlice:
+		h := (*sliceHeader)(p)
+		return s.saveBlock(n.elem, h.data, h.len, ref, depth)
+	case kindMap:
+		b := s.entries(n, p)
+		b.first = s.reserve(b.count * n.elem.refs)
+		s.blocks[ref] = b
+		return s.saveEach(n.elem, b.values, b.count, b.first, depth+1)
+	case kindMarshaler:
+		if shape := n.marshaler.shape; shape != nil {
+			return s.save(shape, p, ref, depth)
+		}
+		return s.saveOpaque(n, p, ref)
+	default:
+	}
+	return nil
+}
+
+func (s *Snapshot) saveBlock(n *node, p unsafe.Pointer, count, ref, depth int) error {
+	if count == 0 {
+		s.blocks[ref] = block{}
+		return nil
+	}
+	values, _ := s.allocate(n, count)
+	n.moveAll(values, p, count)
+	first := s.reserve(count * n.refs)
+	s.blocks[ref] = block{values: values, count: count, first: first}
+	return s.saveEach(n, p, count, first, depth+1)
+}
+
+func (s *Snapshot) saveEach(n *node, p unsafe.Pointer, count, ref, depth int) error {
+	if n.plain {
+		return nil
+	}
+	if depth > maxReferences {
+		return tooDeep()
+	}
+	for i := range count {
+		if err := s.save(n, n.at(p, i), ref+i*n.refs, depth); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Snapshot) saveOpaque(n *node, p unsafe.Pointer, ref int) error {
+	s.rebuild = true
+	if n.value(p).IsZero() {
+		s.blocks[ref] = block{count: -1}
+		return nil
+	}
+	e, start := encoder{plan: s.plan, scratch: s}, len(s.encodings)
+	encodings, err := e.marshal(s.encodings, n, p)
+	if err != nil {
+		return err
+	}
+	s.encodings, s.blocks[ref] = encodings, block{count: len(encodings) - start, first: start}
+	return nil
+}
+
+// encoding returns the saved encoding of an opaque value that was not zero.
+func (s *Snapshot) encoding(b block) []byte { return s.encodings[b.first : b.first+b.count] }
+
+// keyIndex finds keys in the block of a map.
+type keyIndex struct {
+	key   *node
+	block block
+	// next is the position after the last match. Go starts each iteration at a random entry but
+	// mostly keeps the order, so the next key is usually there.
+	next     int
+	searches int
+	table    map[string]int
+}
+
+// identity returns a string that is equal for two copies of the same key.
+func (x *keyIndex) identity(p unsafe.Pointer) string {
+	if x.key.kind == kindString {
+		return *(*string)(p)
+	}
+	return bits(p, x.key.size)
+}
+
+// find returns the position of the key at p, or -1.
+func (x *keyIndex) find(p unsafe.Pointer) int {
+	const linearSearches = 16
+	id, count := x.identity(p), x.block.count
+	if x.searches > linearSearches {
+		return x.lookUp(id)
+	}
+	for tried := range count {
+		if x.next >= count {
+			x.next = 0
+		}
+		if x.next++; x.identity(x.key.at(x.block.keys, x.next-1)) == id {
+			x.searches += min(tried, 1)
+			return x.next - 1
+		}
+	}
+	x.searches++
+	return -1
+}
+
+func (x *keyIndex) lookUp(id string) int {
+	if x.table == nil {
+		x.table = make(map[string]int, x.block.count)
+		for i := range x.block.count {
+			x.table[x.identity(x.key.at(x.block.keys, i))] = i + 1
+		}
+	}
+	return x.table[id] - 1
+}

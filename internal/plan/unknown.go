@@ -1,0 +1,298 @@
+package plan
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// Unknown holds the members of a JSON value that its Go type does not have, so that they can be
+// written again. It does not change. A nil *Unknown holds nothing.
+//
+// A member stays with the struct in which it was found. A struct in a map is identified by its key.
+// A struct in a slice or array has no identity, so its members stay only as long as it is unchanged.
+type Unknown struct {
+	members []pair
+	// children is indexed by the name of a member, or by the encoding of an element. Equal
+	// elements share an entry, in which they are listed in order.
+	children map[string][]*Unknown
+	// checkNames says that the value has a marshaler, which may start to write one of the members.
+	checkNames bool
+}
+
+// Unknown returns the unknown members of valid JSON that decodes into the type.
+func (p *Plan) Unknown(b []byte) *Unknown {
+	var compact bytes.Buffer
+	if json.Compact(&compact, b) != nil {
+		return nil
+	}
+	return p.unknown(p.root, compact.Bytes(), 0)
+}
+
+func (p *Plan) unknown(n *node, b []byte, depth int) *Unknown {
+	if depth > usualDepth {
+		return nil
+	}
+	u := new(Unknown)
+	switch n.kind {
+	case kindPointer:
+		return p.unknown(n.elem, b, depth+1)
+	case kindStruct:
+		for _, m := range splitObject(b) {
+			if known := n.member(m.name); known == nil {
+				u.keep(m)
+			} else {
+				u.addChild(known.name, p.unknown(known.node, m.value, depth+1))
+			}
+		}
+	case kindMap:
+		for _, m := range splitObject(b) {
+			u.addChild(m.name, p.unknown(n.elem, m.value, depth+1))
+		}
+	case kindSlice, kindArray:
+		for _, element := range splitArray(b) {
+			if child := p.unknown(n.elem, element, depth+1); child != nil {
+				u.addChild(string(p.recode(n.elem, element)), child)
+			}
+		}
+	case kindMarshaler:
+		u.checkNames = true
+		for _, m := range p.ignoredMembers(n, b) {
+			u.keep(m)
+		}
+	default:
+	}
+	return u.orNil()
+}
+
+func (u *Unknown) keep(m pair) {
+	u.members = append(u.members, pair{m.name, bytes.Clone(m.quoted), bytes.Clone(m.value)})
+}
+
+func (u *Unknown) addChild(id string, child *Unknown) {
+	if child == nil {
+		return
+	}
+	if u.children == nil {
+		u.children = make(map[string][]*Unknown)
+	}
+	u.children[id] = append(u.children[id], child)
+}
+
+func (u *Unknown) orNil() *Unknown {
+	if len(u.members) == 0 && len(u.children) == 0 {
+		return nil
+	}
+	return u
+}
+
+// decodeNew decodes into a new value. The result is not valid if that fails.
+func decodeNew(n *node, b []byte) (v reflect.Value) {
+	var err error
+	defer n.recoverFrom("read back", &err)
+	into := reflect.New(n.typ)
+	if json.Unmarshal(b, into.Interface()) != nil {
+		return reflect.Value{}
+	}
+	return into
+}
+
+// recode returns the encoding of the value that b decodes to, or nil.
+func (p *Plan) recode(n *node, b []byte) []byte {
+	v := decodeNew(n, b)
+	if !v.IsValid() {
+		return nil
+	}
+	e := encoder{plan: p}
+	defer e.release()
+	b, err := e.value(nil, n, v.UnsafePointer())
+	if err != nil {
+		return nil
+	}
+	return b
+}
+
+// ignoredMembers returns the members of an object that the unmarshaler of a struct does not use.
+// It finds them by experiment. Keeping a member that is used would be harmful: an unmarshaler that
+// converts an old member would do so again at every load.
+func (p *Plan) ignoredMembers(n *node, b []byte) (ignored []pair) {
+	all := splitObject(b)
+	if n.typ.Kind() != reflect.Struct || len(all) == 0 {
+		return nil
+	}
+	written := make(map[string]bool)
+	for _, m := range splitObject(p.recode(n, b)) {
+		written[m.name] = true
+	}
+	for _, f := range reflect.VisibleFields(n.typ) {
+		if t := parseTag(f); !t.private && !t.skipped {
+			written[t.name] = true
+		}
+	}
+	alike := func(a, b []pair) bool {
+		x, y := decodeNew(n, appendObject(nil, a)), decodeNew(n, appendObject(nil, b))
+		return x.IsValid() == y.IsValid() && (!x.IsValid() || reflect.DeepEqual(x.Interface(), y.Interface()))
+	}
+	for i, m := range all {
+		if !written[m.name] && alike(all, slices.Delete(slices.Clone(all), i, i+1)) && alike(nil, all[i:i+1]) {
+			ignored = append(ignored, m)
+		}
+	}
+	return ignored
+}
+
+// Nested reports whether some members are below the top level. [Unknown.Merge] may drop those.
+func (u *Unknown) Nested() bool { return u != nil && len(u.children) > 0 }
+
+// Names returns the distinct names of the members, sorted.
+func (u *Unknown) Names() []string {
+	names := make(map[string]bool)
+	var collect func(*Unknown)
+	collect = func(u *Unknown) {
+		for _, m := range u.members {
+			names[m.name] = true
+		}
+		for _, children := range u.children {
+			for _, child := range children {
+				collect(child)
+			}
+		}
+	}
+	collect(u)
+	return slices.Sorted(maps.Keys(names))
+}
+
+// Merge adds the members to the JSON that [Plan.AppendJSON] has written at b[start:]. It also returns
+// the members that still have a place in the value.
+func (u *Unknown) Merge(b []byte, start int) ([]byte, *Unknown) {
+	if u == nil {
+		return b, nil
+	}
+	if u.checkNames || u.Nested() || b[start] != '{' {
+		return u.appendMerged(b[:start], slices.Clone(b[start:]))
+	}
+	if b = b[:len(b)-1]; len(b) > start+1 {
+		b = append(b, ',')
+	}
+	end := len(b)
+	return slices.Delete(appendObject(b, u.members), end, end+1), u
+}
+
+func (u *Unknown) appendMerged(b, value []byte) ([]byte, *Unknown) {
+	left, used := &Unknown{checkNames: u.checkNames}, make(map[string]int)
+	appendChild := func(id string, value []byte) {
+		if children := u.children[id]; used[id] < len(children) {
+			var child *Unknown
+			b, child = children[used[id]].appendMerged(b, value)
+			left.addChild(id, child)
+			used[id]++
+		} else {
+			b = append(b, value...)
+		}
+		b = append(b, ',')
+	}
+	switch value[0] {
+	case '[':
+		b = append(b, '[')
+		for _, element := range splitArray(value) {
+			appendChild(string(element), element)
+		}
+		return closeWith(b, ']'), left.orNil()
+	case '{':
+		b = append(b, '{')
+		written := splitObject(value)
+		for _, m := range written {
+			b = append(append(b, m.quoted...), ':')
+			appendChild(m.name, m.value)
+		}
+		for _, m := range u.members {
+			if !slices.ContainsFunc(written, func(w pair) bool { return w.name == m.name }) {
+				b = append(append(append(append(b, m.quoted...), ':'), m.value...), ',')
+				left.members = append(left.members, m)
+			}
+		}
+		return closeWith(b, '}'), left.orNil()
+	default:
+		return append(b, value...), nil
+	}
+}
+
+// Renamed looks for the sign that a field was renamed since valid JSON was written: an object that
+// has an unknown member with a value and lacks a member of its struct. It returns the quoted names of the
+// two, or empty strings.
+func (p *Plan) Renamed(b []byte) (unknown, missing string) {
+	return p.renamed(p.root, bytes.TrimSpace(b), 0)
+}
+
+func (p *Plan) renamed(n *node, b []byte, depth int) (unknown, missing string) {
+	if depth > usualDepth {
+		return "", ""
+	}
+	look := func(n *node, b []byte) {
+		if unknown == "" {
+			unknown, missing = p.renamed(n, b, depth+1)
+		}
+	}
+	switch n.kind {
+	case kindPointer:
+		look(n.elem, b)
+	case kindSlice, kindArray:
+		for _, element := range splitArray(b) {
+			look(n.elem, element)
+		}
+	case kindMap:
+		for _, m := range splitObject(b) {
+			look(n.elem, m.value)
+		}
+	case kindStruct:
+		var strangers []pair
+		all := splitObject(b)
+		for _, m := range all {
+			if known := n.member(m.name); known == nil {
+				strangers = append(strangers, m)
+			} else {
+				look(known.node, m.value)
+			}
+		}
+		if unknown == "" {
+			return mismatch(all, strangers, n.members)
+		}
+	case kindMarshaler:
+		if ignored := p.ignoredMembers(n, b); ignored != nil {
+			var wanted []member
+			for _, f := range reflect.VisibleFields(n.typ) {
+				if t := parseTag(f); !t.private && !t.skipped && t.inline == nil {
+					wanted = append(wanted, member{name: t.name})
+				}
+			}
+			return mismatch(splitObject(b), ignored, wanted)
+		}
+	default:
+	}
+	return unknown, missing
+}
+
+// mismatch returns the name of an unknown member with a value and the name of a wanted member that
+// is absent, if there are both.
+func mismatch(all, strangers []pair, wanted []member) (unknown, missing string) {
+	stranger := slices.IndexFunc(strangers, func(m pair) bool { return hasValue(m.value) })
+	absent := slices.IndexFunc(wanted, func(w member) bool {
+		return !slices.ContainsFunc(all, func(m pair) bool { return strings.EqualFold(m.name, w.name) })
+	})
+	if stranger < 0 || absent < 0 {
+		return "", ""
+	}
+	return string(strangers[stranger].quoted), `"` + wanted[absent].name + `"`
+}
+
+// hasValue reports whether JSON is something other than what a zero field is written as.
+func hasValue(b []byte) bool {
+	switch string(b) {
+	case "null", "false", "0", `""`, `"0"`, "[]", `"0001-01-01T00:00:00Z"`:
+		return false
+	}
+	return b[0] != '{' || depthOf(b) > usualDepth || slices.ContainsFunc(splitObject(b), func(m pair) bool { return hasValue(m.value) })
+}
