@@ -141,6 +141,8 @@ check-generated: buf plugins ## Check that messages/ is what proto/ generates, a
 	diff -ru messages .tools/gen/messages
 	cd examples/bank && $(WITH_PLUGINS) buf generate -o $(ROOT)/.tools/gen
 	diff -ru examples/bank/bankv1 .tools/gen/bankv1
+	cd bench/peers/statesv1 && $(WITH_PLUGINS) buf generate -o $(ROOT)/.tools/gen
+	diff -u bench/peers/statesv1/states.pb.go .tools/gen/states.pb.go
 
 .PHONY: check-tidy
 check-tidy: ## Check that go.mod lists what the code needs and nothing else
@@ -205,6 +207,7 @@ generate: buf plugins ## Generate messages/ from proto/, and the code of example
 	$(BUF) format --write
 	$(BUF) generate
 	cd examples/bank && $(WITH_PLUGINS) buf generate
+	cd bench/peers/statesv1 && $(WITH_PLUGINS) buf generate
 
 .PHONY: docs
 docs: ## Write the generated tables into the manual

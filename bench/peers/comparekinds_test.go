@@ -31,7 +31,7 @@ var (
 )
 
 func kinds() []*grains.Kind {
-	return []*grains.Kind{
+	return append(workloadKinds(),
 		grains.New("peers.Message", grains.OnWrite(messageAdd, func(s *number, _ *grains.Turn, delta *number) (*number, error) {
 			s.Value += delta.GetValue()
 			return wrapperspb.Int64(s.GetValue()), nil
@@ -48,7 +48,7 @@ func kinds() []*grains.Kind {
 			s.Value += delta
 			return s.Value, nil
 		})),
-	}
+	)
 }
 
 // kindCounters are the kinds and the built-in counter as Counters.

@@ -161,6 +161,13 @@ func (r *Redis) SetFor(connections, keys, pipeline, size int) func(context.Conte
 	})
 }
 
+// HashIncrFor is For with HINCRBY on one field of each of so many hashes, without pipelining.
+func (r *Redis) HashIncrFor(connections, keys int) func(context.Context, time.Duration) (float64, error) {
+	return sized(connections, func(ctx context.Context, n int) (float64, error) {
+		return r.benchmark(ctx, n, connections, keys, 1, "HINCRBY", "basket:__rand_int__", "sku-1", "1")
+	})
+}
+
 // sized sizes each run, of at least so many operations, by the rate of the one
 // before.
 func sized(least int, run func(ctx context.Context, n int) (float64, error)) func(context.Context, time.Duration) (float64, error) {

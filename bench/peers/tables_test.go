@@ -3,6 +3,7 @@ package peers
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -160,12 +161,12 @@ func TestPlacesOfTables(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	files, err := os.ReadDir(".")
+	files, err := filepath.Glob("*_test.go")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, file := range files {
-		source, err := os.ReadFile(file.Name())
+		source, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
