@@ -20,20 +20,21 @@ import (
 type home[S any] struct {
 	*machine[S]
 
-	// snapshot is nil in the home that all shards share.
-	snapshot *plan.Snapshot
 	// armed says that snapshot, more and was hold the state from before the present turn.
-	armed bool
-	more  *more
-	was   more // the contents of more
+	armed    bool
+	more     *more
+	was      more // the contents of more
+	root     S    // belongs to snapshot
+	snapshot plan.Snapshot
 }
 
 // Begin implements kind.Undoer.
 func (s *state[S]) Begin(log kind.State) {
 	l, _ := log.(*state[S])
 	h := l.home
-	if h.snapshot == nil {
-		h = &home[S]{machine: h.machine, snapshot: h.form.plan.Snapshot()}
+	if h == &h.shared {
+		h = &home[S]{machine: h.machine}
+		h.snapshot = h.form.plan.Snapshot(unsafe.Pointer(&h.root))
 		l.home = h
 	}
 	if s.home != h {
@@ -139,12 +140,16 @@ func (s *state[S]) checked() bool {
 // check makes sure that the state that a turn leaves can be stored and read back, and reports
 // whether the turn has changed it.
 func (h *home[S]) check(s *state[S], t *kind.Turn) (changed bool, err error) {
-	growth, err := h.snapshot.Check(unsafe.Pointer(&s.value))
+	at := unsafe.Pointer(&s.value)
+	if s.more == nil && h.form.fixed() && h.form.flat.Check(at) == nil {
+		return !h.snapshot.Unchanged(at), nil
+	}
+	growth, err := h.snapshot.Check(at)
 	if err == nil && growth == 0 {
 		return false, nil
 	}
 	if err == nil && !s.checked() {
-		growth, err = h.form.plan.Check(unsafe.Pointer(&s.value))
+		growth, err = h.form.plan.Check(at)
 	}
 	switch {
 	case err != nil && s.empty(): // it has no record, so nothing has to be read back
@@ -152,8 +157,6 @@ func (h *home[S]) check(s *state[S], t *kind.Turn) (changed bool, err error) {
 		return true, nil
 	case err != nil:
 		return false, failure.Wrap(err, failure.HandlerFailed, "the new state of %s/%s has %v; the change was undone", h.name, t.Key(), err)
-	case s.more == nil && h.form.fixed():
-		return true, nil
 	}
 	return true, s.grow(t, growth)
 }

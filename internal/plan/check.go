@@ -226,6 +226,10 @@ func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) erro
 			continue
 		}
 		at, old := n.at(p, i), unsafe.Pointer(nil)
+		if j < was.count && c.untouched(n, at, n.at(was.values, j), was.first+j) {
+			j, aligned = j+1, false
+			continue
+		}
 		skip := counterpart(n, p, i, count, was, j)
 		if aligned = skip != 0; aligned {
 			c.growth += delimiters
@@ -265,29 +269,41 @@ func (c *checker) entries(n *node, p unsafe.Pointer, was block) error {
 	if c.depth++; c.depth > maxDepth {
 		return tooDeep()
 	}
-	now, index, added := c.memory().entries(n, p), keyIndex{key: n.key, block: was}, 0
-	for i := range now.count {
-		key, old := n.key.at(now.keys, i), unsafe.Pointer(nil)
-		j := index.find(key)
+	index, count, added := keyIndex{key: n.key, block: was}, 0, 0
+	var now cursor
+	for now.iterator.Reset(n.value(p)); now.next(); count++ {
+		j, old := index.find(now.key), unsafe.Pointer(nil)
 		if j >= 0 {
-			old = n.elem.at(was.values, j)
+			if old = n.elem.at(was.values, j); c.untouched(n.elem, now.value, old, was.first+j) {
+				continue
+			}
 		} else if added++; !c.comparing {
-			if err := c.key(n, key); err != nil {
+			if err := c.key(n, now.key); err != nil {
 				return err
 			}
 		}
-		if err := c.value(n.elem, n.elem.at(now.values, i), old, was.first+j*n.elem.refs); err != nil {
+		if err := c.value(n.elem, now.value, old, was.first+j*n.elem.refs); err != nil {
 			return err
 		}
 	}
-	if c.depth--; added > 0 || now.count != was.count {
+	if c.depth--; added > 0 || count != was.count {
 		c.growth++
 	}
 	if added == 0 || !n.textKeys || c.comparing {
 		return nil
 	}
-	_, err := c.sort(n, now) // finds keys with the same text
+	_, err := c.sort(n, c.memory().entries(n, p)) // finds keys with the same text
 	return err
+}
+
+// untouched is a shortcut for the usual items of slices and maps: plain values and pointers to them. It
+// reports whether an item is certainly unchanged.
+func (c *checker) untouched(n *node, p, old unsafe.Pointer, ref int) bool {
+	if n.plain {
+		return n.same(p, old)
+	}
+	return n.kind == kindPointer && n.elem.plain && target(p) == target(old) && target(p) != nil &&
+		n.elem.same(target(p), c.saved.blocks[ref].values)
 }
 
 func (c *checker) key(n *node, p unsafe.Pointer) error {

@@ -37,14 +37,17 @@ type encoder struct {
 // memory returns scratch memory, which most values do not need.
 func (e *encoder) memory() *Snapshot {
 	if e.scratch == nil {
-		e.scratch = e.plan.Snapshot()
+		if e.scratch, _ = e.plan.scratch.Get().(*Snapshot); e.scratch == nil {
+			e.scratch = new(Snapshot)
+		}
+		e.scratch.reset()
 	}
 	return e.scratch
 }
 
 func (e *encoder) release() {
 	if e.scratch != nil {
-		e.scratch.Release()
+		e.plan.scratch.Put(e.scratch)
 	}
 }
 

@@ -304,7 +304,6 @@ func contents(v reflect.Value) string {
 			n, _ := reflect.TypeAssert[big.Int](v)
 			found[path+"="+n.String()] = n.Sign() != 0
 		case kind == reflect.Pointer:
-			found[path+"*"] = strings.HasSuffix(path, ".Loop.Loop") // JSON has no place even for an empty one
 			walk(path, v.Elem())
 		case kind == reflect.Struct && v.Type() != reflect.TypeFor[netip.Addr]():
 			for f, field := range v.Fields() {

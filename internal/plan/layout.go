@@ -16,10 +16,11 @@ type layout struct {
 	typ  reflect.Type
 	size uintptr
 	// pointers and scalars are the offsets of the words that do and do not hold pointers. The
-	// garbage collector must see every write of a pointer. Both are nil if the type has no pointers
-	// or is large.
+	// garbage collector must see every write of a pointer. Both are nil unless wordwise is set.
 	pointers, scalars []uintptr
-	large             bool
+	// wordwise says that values are handled word by word. Otherwise they are large, or they have no
+	// pointers and are not aligned to words.
+	wordwise, large bool
 }
 
 func layoutOf(t reflect.Type) layout {
@@ -36,9 +37,10 @@ func layoutOf(t reflect.Type) layout {
 func (l *layout) listWords(wanted func(offset uintptr) bool) {
 	holdsPointer := make([]bool, l.size/wordSize)
 	l.pointers, l.scalars, l.large = nil, nil, false
-	if !markPointers(l.typ, 0, holdsPointer) {
+	if l.wordwise = uintptr(l.typ.Align()) >= wordSize; !l.wordwise {
 		return
 	}
+	markPointers(l.typ, 0, holdsPointer)
 	for i, pointer := range holdsPointer {
 		switch offset := uintptr(i) * wordSize; {
 		case !wanted(offset):
@@ -50,27 +52,22 @@ func (l *layout) listWords(wanted func(offset uintptr) bool) {
 	}
 }
 
-// markPointers marks the words that hold pointers, and reports whether there are any.
-func markPointers(t reflect.Type, offset uintptr, words []bool) (found bool) {
+// markPointers marks the words that hold pointers.
+func markPointers(t reflect.Type, offset uintptr, words []bool) {
 	switch t.Kind() {
 	case reflect.Struct:
 		for f := range t.Fields() {
-			found = markPointers(f.Type, offset+f.Offset, words) || found
+			markPointers(f.Type, offset+f.Offset, words)
 		}
-		return found
 	case reflect.Array:
 		for at := uintptr(0); at < t.Size(); at += t.Elem().Size() {
-			found = markPointers(t.Elem(), offset+at, words)
+			markPointers(t.Elem(), offset+at, words)
 		}
-		return found
 	case reflect.Interface:
 		words[offset/wordSize], words[offset/wordSize+1] = true, true
-		return true
 	case reflect.String, reflect.Slice, reflect.Pointer, reflect.Map, reflect.Chan, reflect.Func, reflect.UnsafePointer:
 		words[offset/wordSize] = true
-		return true
 	default:
-		return false
 	}
 }
 
@@ -83,7 +80,7 @@ func (l *layout) at(p unsafe.Pointer, i int) unsafe.Pointer { return unsafe.Add(
 // move copies one value.
 func (l *layout) move(to, from unsafe.Pointer) {
 	switch {
-	case l.pointers != nil:
+	case l.wordwise:
 		for _, offset := range l.pointers {
 			*(*unsafe.Pointer)(unsafe.Add(to, offset)) = *(*unsafe.Pointer)(unsafe.Add(from, offset))
 		}
@@ -115,7 +112,7 @@ func (l *layout) moveAll(to, from unsafe.Pointer, n int) {
 // same reports whether two values have the same bits. Equal strings at different addresses
 // do not, so false only says that a closer look is needed.
 func (l *layout) same(a, b unsafe.Pointer) bool {
-	if l.pointers == nil {
+	if !l.wordwise {
 		return bits(a, l.size) == bits(b, l.size)
 	}
 	var differ uintptr

@@ -118,7 +118,7 @@ func TestTurnsOfMessages(t *testing.T) {
 			m = new(structpb.Struct)
 		}
 		p := plan.Of(reflect.TypeOf(m).Elem())
-		s := p.Snapshot()
+		s := newSnapshot(reflect.TypeOf(m).Elem())
 		for range 10 {
 			if err := messageTurn(r, p, s, m); err != nil {
 				return fmt.Errorf("%T: %w", m, err)

@@ -13,8 +13,8 @@ type Plan struct {
 	root   *node
 	losses []string
 	flat   *Flat
-	// snapshots holds idle snapshots. They also serve as scratch memory for walking maps.
-	snapshots sync.Pool
+	// scratch holds snapshots of nothing, whose memory serves to sort the entries of maps.
+	scratch sync.Pool
 	// variants maps the wrapper types of oneofs to their nodes. They are compiled when a value
 	// first has them, because only the descriptor lists them, and a package that is being
 	// initialized has no descriptors yet.
@@ -49,9 +49,6 @@ func newPlan(t reflect.Type) *Plan {
 
 // Losses describes the fields that encoding/json leaves out although no tag says so.
 func (p *Plan) Losses() []string { return p.losses }
-
-// Plain reports whether values refer to no memory that can change.
-func (p *Plan) Plain() bool { return p.root.plain }
 
 // Move makes a shallow copy of a value.
 func (p *Plan) Move(to, from unsafe.Pointer) { p.root.move(to, from) }

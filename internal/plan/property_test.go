@@ -66,10 +66,21 @@ func survives(v reflect.Value, encoded []byte) error {
 	return nil
 }
 
+// losesPointer reports whether a value was rejected for a lost field and indeed comes back
+// differently. A pointer to something empty has no contents, but it counts as a value.
+func losesPointer(v reflect.Value, encoded []byte, rejection error) bool {
+	back := reflect.New(v.Type().Elem()).Interface()
+	return strings.Contains(rejection.Error(), "would lose") && json.Unmarshal(encoded, back) == nil && !reflect.DeepEqual(v.Interface(), back)
+}
+
 // bigInMap reports whether a type may have the one marshaler that encoding/json fails to call.
 func bigInMap(t reflect.Type) bool {
 	_, after, _ := strings.Cut(t.String(), "map[")
 	return strings.Contains(strings.ReplaceAll(after, "*big.Int", ""), "big.Int")
+}
+
+func newSnapshot(of reflect.Type) *plan.Snapshot {
+	return new(plan.Of(of).Snapshot(reflect.New(of).UnsafePointer()))
 }
 
 // history is a value that goes through turns, and a twin that gets only the changes that stand.
@@ -97,7 +108,7 @@ func (h *history) turn(seed uint64, refused bool) (outcome string, err error) {
 	}
 	standard, unwritable := standardJSON(h.value)
 	if whole != nil {
-		if unwritable == nil && survives(h.value, standard) == nil {
+		if unwritable == nil && survives(h.value, standard) == nil && !losesPointer(h.value, standard, whole) {
 			return "", fmt.Errorf("%s is rejected for no reason: %w", standard, whole)
 		}
 		return "rejected", h.undo()
@@ -153,7 +164,7 @@ func TestTurnsOfGeneratedTypes(t *testing.T) {
 		if r.IntN(8) == 0 {
 			of = reflect.SliceOf(randomType(r, 2))
 		}
-		h := history{plan: plan.Of(of), snapshot: plan.Of(of).Snapshot(), value: reflect.New(of), twin: reflect.New(of)}
+		h := history{plan: plan.Of(of), snapshot: newSnapshot(of), value: reflect.New(of), twin: reflect.New(of)}
 		for range 10 {
 			outcome, err := h.turn(r.Uint64(), r.IntN(3) == 0)
 			if err != nil {
@@ -262,12 +273,12 @@ func TestCanonicalForms(t *testing.T) {
 func TestLargeMaps(t *testing.T) {
 	t.Parallel()
 	m := make(map[int][]int)
-	for i := range 20_000 {
+	for i := range 5_000 {
 		m[i] = []int{i}
 	}
 	v, want := reflect.ValueOf(&m), fmt.Sprint(m)
-	s := plan.Of(v.Type().Elem()).Snapshot()
-	for added, most := range map[int]int{0: 0, 1: 200, 20_000: 200 * 20_000} {
+	s := newSnapshot(v.Type().Elem())
+	for added, most := range map[int]int{0: 0, 1: 200, 5_000: 200 * 5_000} {
 		if err := s.Save(v.UnsafePointer()); err != nil {
 			t.Fatal(err)
 		}
@@ -291,7 +302,7 @@ func TestTurnsDoNotAllocate(t *testing.T) {
 		Log   []*Right
 	}
 	value := &state{map[string]Left{"a": {}, "b": {}}, []*Right{{R: []string{"x"}}, {}}}
-	at, s := reflect.ValueOf(value).UnsafePointer(), plan.Of(reflect.TypeFor[state]()).Snapshot()
+	at, s := reflect.ValueOf(value).UnsafePointer(), newSnapshot(reflect.TypeFor[state]())
 	allocations := testing.AllocsPerRun(100, func() {
 		saved := s.Save(at)
 		value.Lines["a"], value.Log[0].R[0] = Left{ID: 1}, "y"

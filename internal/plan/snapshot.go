@@ -18,9 +18,8 @@ type Snapshot struct {
 	// and cannot do so in memory that the value may share with others.
 	rebuild bool
 
-	slabs    []slab // by the id of a node
-	iterator reflect.MapIter
-	sorted   []entry // a stack of the entries of the maps that are being encoded
+	slabs  []slab  // by the id of a node
+	sorted []entry // a stack of the entries of the maps that are being encoded
 }
 
 // block is the shallow copy of a pointer's target, a slice's elements or a map's entries.
@@ -36,59 +35,29 @@ type block struct {
 
 // slab is memory for values of one type.
 type slab struct {
-	memory reflect.Value // a slice
-	data   unsafe.Pointer
-	used   int
-	size   int
+	data unsafe.Pointer
+	used int
+	size int
 }
 
-// allocate returns memory for count values, which holds stale data, and the index of the first of
-// them in the slab. The memory is valid until the snapshot is reset.
-func (s *Snapshot) allocate(n *node, count int) (unsafe.Pointer, int) {
+// allocate returns memory for count values. It holds stale data, and is valid until the snapshot
+// is reset.
+func (s *Snapshot) allocate(n *node, count int) unsafe.Pointer {
 	if n.id >= len(s.slabs) {
 		s.slabs = append(s.slabs, make([]slab, n.id+1-len(s.slabs))...)
 	}
 	b := &s.slabs[n.id]
 	if b.used+count > b.size { // the blocks keep the old memory alive
 		b.size, b.used = max(count, 2*b.size), 0
-		b.memory = reflect.MakeSlice(reflect.SliceOf(n.typ), b.size, b.size)
-		b.data = b.memory.UnsafePointer()
+		b.data = reflect.MakeSlice(reflect.SliceOf(n.typ), b.size, b.size).UnsafePointer()
 	}
 	b.used += count
-	return n.at(b.data, b.used-count), b.used - count
+	return n.at(b.data, b.used-count)
 }
 
-// entries returns a shallow copy of the entries of the map at p.
-func (s *Snapshot) entries(n *node, p unsafe.Pointer) (b block) {
-	m := n.value(p)
-	if b.count = m.Len(); b.count == 0 {
-		return b
-	}
-	var firstKey, firstValue int
-	b.keys, firstKey = s.allocate(n.key, b.count)
-	keys := s.slabs[n.key.id].memory
-	b.values, firstValue = s.allocate(n.elem, b.count)
-	values := s.slabs[n.elem.id].memory
-	s.iterator.Reset(m)
-	for i := 0; i < b.count && s.iterator.Next(); i++ {
-		keys.Index(firstKey + i).SetIterKey(&s.iterator)
-		values.Index(firstValue + i).SetIterValue(&s.iterator)
-	}
-	return b
-}
-
-// Snapshot returns an empty snapshot. [Snapshot.Release] lets others reuse its memory.
-func (p *Plan) Snapshot() *Snapshot {
-	s, ok := p.snapshots.Get().(*Snapshot)
-	if !ok {
-		s = &Snapshot{plan: p, root: reflect.New(p.root.typ).UnsafePointer()}
-	}
-	s.reset()
-	return s
-}
-
-// Release gives the snapshot back to its plan. The garbage collector frees it if it stays unused.
-func (s *Snapshot) Release() { s.plan.snapshots.Put(s) }
+// Snapshot returns an empty snapshot. root points to a value of the plan's type, which belongs to
+// the snapshot from then on.
+func (p *Plan) Snapshot(root unsafe.Pointer) Snapshot { return Snapshot{plan: p, root: root} }
 
 func (s *Snapshot) reset() {
 	s.blocks, s.encodings, s.sorted, s.rebuild = s.blocks[:0], s.encodings[:0], s.sorted[:0], false
@@ -161,7 +130,7 @@ func (s *Snapshot) saveBlock(n *node, p unsafe.Pointer, count, ref, depth int) e
 		s.blocks[ref] = block{}
 		return nil
 	}
-	values, _ := s.allocate(n, count)
+	values := s.allocate(n, count)
 	n.moveAll(values, p, count)
 	first := s.reserve(count * n.refs)
 	s.blocks[ref] = block{values: values, count: count, first: first}
@@ -175,6 +144,10 @@ func (s *Snapshot) saveEach(n *node, p unsafe.Pointer, count, ref, depth int) er
 	if depth > maxReferences {
 		return tooDeep()
 	}
+	if n.kind == kindPointer && n.elem.plain {
+		s.saveTargets(n.elem, unsafe.Slice((*unsafe.Pointer)(p), count), ref)
+		return nil
+	}
 	for i := range count {
 		if err := s.save(n, n.at(p, i), ref+i*n.refs, depth); err != nil {
 			return err
@@ -182,6 +155,24 @@ func (s *Snapshot) saveEach(n *node, p unsafe.Pointer, count, ref, depth int) er
 	}
 	return nil
 }
+
+// saveTargets is saveEach for pointers to plain values, which repeated fields of messages are. A
+// tight loop lets the processor wait for several of them at once.
+func (s *Snapshot) saveTargets(n *node, pointers []unsafe.Pointer, ref int) {
+	if len(pointers) == 0 {
+		return
+	}
+	values, blocks := s.allocate(n, len(pointers)), s.blocks[ref:]
+	for i, p := range pointers {
+		if p != nil {
+			n.move(n.at(values, i), p)
+			blocks[i] = block{values: n.at(values, i), count: 1}
+		}
+	}
+}
+
+// Unchanged reports whether a plain value has exactly the bits that were saved.
+func (s *Snapshot) Unchanged(p unsafe.Pointer) bool { return s.plan.root.same(p, s.root) }
 
 func (s *Snapshot) saveOpaque(n *node, p unsafe.Pointer, ref int) error {
 	s.rebuild = true
@@ -200,52 +191,3 @@ func (s *Snapshot) saveOpaque(n *node, p unsafe.Pointer, ref int) error {
 
 // encoding returns the saved encoding of an opaque value that was not zero.
 func (s *Snapshot) encoding(b block) []byte { return s.encodings[b.first : b.first+b.count] }
-
-// keyIndex finds keys in the block of a map.
-type keyIndex struct {
-	key   *node
-	block block
-	// next is the position after the last match. Go starts each iteration at a random entry but
-	// mostly keeps the order, so the next key is usually there.
-	next     int
-	searches int
-	table    map[string]int
-}
-
-// identity returns a string that is equal for two copies of the same key.
-func (x *keyIndex) identity(p unsafe.Pointer) string {
-	if x.key.kind == kindString {
-		return *(*string)(p)
-	}
-	return bits(p, x.key.size)
-}
-
-// find returns the position of the key at p, or -1.
-func (x *keyIndex) find(p unsafe.Pointer) int {
-	const linearSearches = 16
-	id, count := x.identity(p), x.block.count
-	if x.searches > linearSearches {
-		return x.lookUp(id)
-	}
-	for tried := range count {
-		if x.next >= count {
-			x.next = 0
-		}
-		if x.next++; x.identity(x.key.at(x.block.keys, x.next-1)) == id {
-			x.searches += min(tried, 1)
-			return x.next - 1
-		}
-	}
-	x.searches++
-	return -1
-}
-
-func (x *keyIndex) lookUp(id string) int {
-	if x.table == nil {
-		x.table = make(map[string]int, x.block.count)
-		for i := range x.block.count {
-			x.table[x.identity(x.key.at(x.block.keys, i))] = i + 1
-		}
-	}
-	return x.table[id] - 1
-}

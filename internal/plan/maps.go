@@ -1,0 +1,113 @@
+package plan
+
+import (
+	"reflect"
+	"unsafe"
+)
+
+// cursor iterates over a map and yields the addresses of its keys and values, which are only read.
+//
+// Package reflect hands out copies, and they cost more than the iteration itself. So the cursor reads
+// the addresses from the runtime's iterator, as a range loop does. It finds the two fields by
+// name, and falls back on copies if a release of Go no longer has them.
+type cursor struct {
+	iterator   reflect.MapIter
+	key, value unsafe.Pointer
+}
+
+var keyOffset, valueOffset, hasAddresses = findAddresses()
+
+func findAddresses() (key, value uintptr, ok bool) {
+	inner, ok := reflect.TypeFor[reflect.MapIter]().FieldByName("hiter")
+	if !ok || inner.Type.Kind() != reflect.Struct {
+		return 0, 0, false
+	}
+	k, _ := inner.Type.FieldByName("key")
+	v, _ := inner.Type.FieldByName("elem")
+	address := reflect.TypeFor[unsafe.Pointer]()
+	return inner.Offset + k.Offset, inner.Offset + v.Offset, k.Type == address && v.Type == address
+}
+
+func (c *cursor) next() bool {
+	if !c.iterator.Next() {
+		return false
+	}
+	if hasAddresses {
+		at := unsafe.Pointer(&c.iterator)
+		c.key, c.value = target(unsafe.Add(at, keyOffset)), target(unsafe.Add(at, valueOffset))
+	} else {
+		c.key, c.value = addressOfCopy(c.iterator.Key()), addressOfCopy(c.iterator.Value())
+	}
+	return true
+}
+
+func addressOfCopy(v reflect.Value) unsafe.Pointer {
+	p := reflect.New(v.Type())
+	p.Elem().Set(v)
+	return p.UnsafePointer()
+}
+
+// entries returns a shallow copy of the entries of the map at p.
+func (s *Snapshot) entries(n *node, p unsafe.Pointer) (b block) {
+	m := n.value(p)
+	if b.count = m.Len(); b.count == 0 {
+		return b
+	}
+	b.keys, b.values = s.allocate(n.key, b.count), s.allocate(n.elem, b.count)
+	var c cursor
+	c.iterator.Reset(m)
+	for i := 0; i < b.count && c.next(); i++ {
+		n.key.move(n.key.at(b.keys, i), c.key)
+		n.elem.move(n.elem.at(b.values, i), c.value)
+	}
+	return b
+}
+
+// keyIndex finds keys in the block of a map.
+type keyIndex struct {
+	key   *node
+	block block
+	// next is the position after the last match. Go starts each iteration at a random entry but
+	// mostly keeps the order, so the next key is usually there.
+	next     int
+	searches int
+	table    map[string]int
+}
+
+// identity returns a string that is equal for two copies of the same key.
+func (x *keyIndex) identity(p unsafe.Pointer) string {
+	if x.key.kind == kindString {
+		return *(*string)(p)
+	}
+	return bits(p, x.key.size)
+}
+
+// find returns the position of the key at p, or -1.
+func (x *keyIndex) find(p unsafe.Pointer) int {
+	const linearSearches = 16
+	id, count := x.identity(p), x.block.count
+	if x.searches > linearSearches {
+		return x.lookUp(id)
+	}
+	for tried := range count {
+		if x.next >= count {
+			x.next = 0
+		}
+		if x.next++; x.identity(x.key.at(x.block.keys, x.next-1)) == id {
+			x.searches += min(tried, 1)
+			return x.next - 1
+		}
+	}
+	x.searches++
+	return -1
+}
+
+func (x *keyIndex) lookUp(id string) int {
+	if x.table == nil {
+		x.table = make(map[string]int, x.block.count)
+		for i := range x.block.count {
+			x.table[x.identity(x.key.at(x.block.keys, i))] = i + 1
+		}
+	}
+	return x.table[id] - 1
+}

@@ -1,0 +1,27 @@
+package plan
+
+import (
+	"reflect"
+	"testing"
+)
+
+// TestCursor covers both ways to reach an entry, with values so large that the runtime stores them
+// outside of the map. It fails if a release of Go leaves only the slow way.
+func TestCursor(t *testing.T) {
+	if !hasAddresses {
+		t.Fatal("reflect.MapIter has changed; adapt findAddresses")
+	}
+	defer func() { hasAddresses = true }()
+	for _, hasAddresses = range []bool{true, false} {
+		var c cursor
+		seen := 0
+		for c.iterator.Reset(reflect.ValueOf(map[int][40]int{1: {39: 10}, 2: {39: 20}})); c.next(); seen++ {
+			if key, value := *(*int)(c.key), (*[40]int)(c.value)[39]; key == 0 || value != 10*key {
+				t.Errorf("with addresses %t: the entry is %d: %d", hasAddresses, key, value)
+			}
+		}
+		if seen != 2 {
+			t.Errorf("with addresses %t: %d entries", hasAddresses, seen)
+		}
+	}
+}
