@@ -10,8 +10,9 @@
 // a few kinds of faults, so that these meet each other often (Groce et al., "Swarm Testing",
 // ISSTA 2012). Half of the faults wait until a node logs that a transition begins, such as a change
 // of raft's members. While the schedule runs, clients use counters, map entries, transactions, locks,
-// watches, reminders, and a program of accounts that pay each other by messages. In a third of the
-// plans the clients stop before the faults do, because traffic can hide a fault by repairing it.
+// watches, reminders, states that are changed and then refused, and a program of accounts that pay
+// each other by messages. In a third of the plans the clients stop before the faults do, because
+// traffic can hide a fault by repairing it.
 //
 // After the last fault everything must make progress again within a bound, and then the run checks
 // the promises: the histories, the accounts, and the replicas. If the plan has taken a backup, the

@@ -62,7 +62,10 @@ func newLoad(w *world) *load {
 		}
 		l.clients = append(l.clients, c)
 	}
-	l.workloads = []workload{l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}}
+	l.workloads = []workload{
+		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w},
+		&shelves{world: w},
+	}
 	return l
 }
 

@@ -105,7 +105,7 @@ func (m *machine) start() {
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
-	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind()))
+	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind(), shelfKind()))
 }
 
 func (p *process) open(ctx context.Context, kinds []*grains.Kind) {

@@ -1,0 +1,166 @@
+package sim_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+)
+
+// shelves is the workload of states with a map, a slice and a time. Every write changes all three in
+// place, and many are then refused, fail, or leave a value that cannot be stored. Those must leave no
+// trace, and the others must survive every restart.
+type shelves struct {
+	world *world
+
+	mu sync.Mutex
+	// acknowledged holds the ids of this round's successful writes, by key.
+	acknowledged map[string][]int
+}
+
+const (
+	shelfKeys = 3
+	shelfBins = 4
+)
+
+// shelf holds the same history three times, so a part that was not restored contradicts the others.
+type shelf struct {
+	Log     []stocking
+	Bins    map[int]*bin
+	Changed time.Time
+	// Wrong is the first contradiction that a write has found.
+	Wrong string
+}
+
+type bin struct{ IDs []int }
+
+type stocking struct {
+	ID   int
+	At   time.Time
+	Ends ending
+	// Followed is set by the next write.
+	Followed bool
+}
+
+// ending says how a write ends after it has changed the state.
+type ending int
+
+const (
+	endsWell ending = iota
+	endsRefused
+	endsInError
+	endsUnstorable
+)
+
+var (
+	stock     = grains.Write[stocking, none]("Shelf", "Stock")
+	showShelf = grains.Read[none, shelf]("Shelf", "Show")
+)
+
+func shelfKind() *grains.Kind {
+	return grains.New("Shelf", grains.OnWrite(stock, (*shelf).stock),
+		grains.OnRead(showShelf, func(s *shelf, _ *grains.View, _ none) (shelf, error) { return *s, nil }))
+}
+
+func (s *shelf) stock(t *grains.Turn, in stocking) (none, error) {
+	if s.Wrong == "" {
+		s.Wrong = s.contradiction()
+	}
+	if s.Bins == nil {
+		s.Bins = make(map[int]*bin)
+	}
+	if s.Bins[in.ID%shelfBins] == nil {
+		s.Bins[in.ID%shelfBins] = new(bin)
+	}
+	if len(s.Log) > 0 {
+		s.Log[len(s.Log)-1].Followed = true
+	}
+	b := s.Bins[in.ID%shelfBins]
+	in.At = t.Now()
+	s.Log, b.IDs, s.Changed = append(s.Log, in), append(b.IDs, in.ID), in.At
+	switch in.Ends {
+	case endsRefused:
+		return none{}, declined
+	case endsInError:
+		return none{}, errors.New("the shelf is stuck")
+	case endsUnstorable:
+		s.Changed = s.Changed.AddDate(10_000, 0, 0)
+	case endsWell:
+	}
+	return none{}, nil
+}
+
+func (s *shelf) contradiction() string {
+	bins, changed := make(map[int][]int), time.Time{}
+	for i, e := range s.Log {
+		if e.Ends != endsWell || e.Followed != (i < len(s.Log)-1) || slices.Contains(bins[e.ID%shelfBins], e.ID) {
+			return fmt.Sprintf("entry %d of %d in the log is %+v", i, len(s.Log), e)
+		}
+		bins[e.ID%shelfBins], changed = append(bins[e.ID%shelfBins], e.ID), e.At
+	}
+	for i, b := range s.Bins {
+		if !slices.Equal(b.IDs, bins[i]) {
+			return fmt.Sprintf("bin %d has %v, and the log says %v", i, b.IDs, bins[i])
+		}
+	}
+	if len(s.Bins) != len(bins) || !s.Changed.Equal(changed) {
+		return fmt.Sprintf("there are %d bins, changed at %v; the log says %d and %v", len(s.Bins), s.Changed, len(bins), changed)
+	}
+	return ""
+}
+
+func (l *shelves) begin() int {
+	l.acknowledged = make(map[string][]int) // a restore may have dropped those of the last round
+	return 1
+}
+
+func (l *shelves) step(k *worker) {
+	key := fmt.Sprint("shelf", k.IntN(shelfKeys))
+	in := stocking{ID: k.newID(), Ends: oneOf(k.dice, endsWell, endsWell, endsWell, endsRefused, endsRefused, endsInError, endsUnstorable)}
+	call := func(ctx context.Context, id string) error {
+		_, err := once(stock, id).Call(ctx, k.client, key, in)
+		return err
+	}
+	var r result
+	if in.Ends == endsWell || in.Ends == endsRefused {
+		r = k.write(call)
+	} else { // a repeat would fail for ever
+		r = k.attempt(func(ctx context.Context) error { return call(ctx, "") })
+	}
+	switch {
+	case (r.err == nil || errors.Is(r.err, failure.HandlerFailed)) && (r.err == nil) != (in.Ends == endsWell):
+		l.world.violate("%s: the write %+v returned %v", key, in, r.err)
+	case r.err == nil:
+		l.mu.Lock()
+		l.acknowledged[key] = append(l.acknowledged[key], in.ID)
+		l.mu.Unlock()
+	}
+	pass(k.upTo(300 * time.Millisecond))
+}
+
+func (l *shelves) check(c *client.Client) bool {
+	return l.world.eventually("all shelves can be read", func(ctx context.Context) error {
+		for i := range shelfKeys {
+			key := fmt.Sprint("shelf", i)
+			s, err := showShelf.Call(ctx, c, key, none{})
+			if err != nil {
+				return fmt.Errorf("%s: %w", key, err)
+			}
+			if wrong := s.Wrong + s.contradiction(); wrong != "" {
+				l.world.violate("%s: %s", key, wrong)
+			}
+			for _, id := range l.acknowledged[key] {
+				if !slices.ContainsFunc(s.Log, func(e stocking) bool { return e.ID == id }) {
+					l.world.violate("%s: the acknowledged write %d is lost", key, id)
+				}
+			}
+		}
+		return nil
+	})
+}
