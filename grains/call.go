@@ -191,7 +191,7 @@ func mistake(err error) error {
 	return fmt.Errorf("it has %w", err)
 }
 
-// put takes an answered call back. One that failed is not put back: the shard may
+// put takes back a call that got a reply or a refusal. After any other error the shard may
 // still use its messages.
 func (p *pool[Q, A]) put(c *call[Q, A]) { p.free.Put(c) }
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plan"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -101,7 +100,7 @@ func (m *machine[S]) ToJSON(record []byte) ([]byte, bool) {
 		return nil, false
 	}
 	if e.GetType() == 0 {
-		return record, len(e.GetState()) == 0 || plan.ValidJSON(e.GetState())
+		return record, true
 	}
 	of, known := m.versionOf(e.GetVersion())
 	if !known || of.empty == nil || of.typ != e.GetType() {

@@ -93,10 +93,10 @@ func TestImportOverUnreadableState(t *testing.T) {
 	t.Parallel()
 	k := engineOf(t, accounts())
 	good := encoded(t, &storev1.GrainState{Version: 1, State: []byte(`{"Balance":7}`)})
-	for state, isJSON := range map[string]bool{`{"Balance":"x"}`: true, strings.Repeat("[", 10_001) + strings.Repeat("]", 10_001): false} {
+	for _, state := range []string{`{"Balance":"x"}`, strings.Repeat("[", 10_001) + strings.Repeat("]", 10_001)} {
 		s, bad := newGrain(t, k), encoded(t, &storev1.GrainState{Version: 1, State: []byte(state)})
-		if _, ok := k.(kind.Transcriber).ToJSON(bad); ok != isJSON { //nolint:errcheck,forcetypeassert // fails the test
-			t.Errorf("%.20s is exported as JSON: %t", state, ok)
+		if exported, _ := k.(kind.Transcriber).ToJSON(bad); !bytes.Equal(exported, bad) { //nolint:errcheck,forcetypeassert // fails the test
+			t.Errorf("%.20s is exported as %.40q", state, exported)
 		}
 		if err := s.Decode(bad); err != nil {
 			t.Fatal(err)

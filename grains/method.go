@@ -125,6 +125,9 @@ func (m *method[Q, A]) call(ctx context.Context, to handles.Invoker, key, once s
 		return out, failure.Wrap(err, failure.InvalidField, "the request of %s cannot be sent: %v", m, err)
 	}
 	if err := to.Invoke(ctx, &c.op); err != nil {
+		if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused { //nolint:errorlint // invokers return it bare
+			m.calls.put(c)
+		}
 		return out, err //nolint:wrapcheck // a *failure.Error
 	}
 	if out, err = c.reply.take(); err != nil {
