@@ -124,7 +124,6 @@ func scanLevel(level []*embedding, seen map[reflect.Type]bool) (claims map[strin
 
 // compileObject fills in a struct in JSON.
 func (c *compiler) compileObject(n *node) {
-
 	c.compileInline(n, "", visibleFields(n.typ), []reflect.Type{n.typ})
 	n.listMembers()
 }
