@@ -53,7 +53,7 @@ func TestReminderEndsTheProcess(t *testing.T) {
 	if err := node.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=1m") //nolint:gosec // this test
+	child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=1m")
 	child.Env = append(os.Environ(), dirVariable+"="+dir)
 	out, _ := child.CombinedOutput() // it fails
 	before, _, died := bytes.Cut(out, []byte("panic: boom"))

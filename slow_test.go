@@ -105,7 +105,7 @@ func TestSlowCallsMove(t *testing.T) {
 	closing, cancel := context.WithTimeout(t.Context(), 5*time.Second) // it waits for the handlers for most of that time
 	defer cancel()
 	_ = nodes[0].Close(closing) // a busy machine may need more than the rest
-	turn := <-began // of the other node
+	turn := <-began             // of the other node
 	close(hold)
 	all.Wait()
 	close(began)

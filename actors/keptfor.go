@@ -92,8 +92,9 @@ func (s *shard) startInquiries() {
 func (r *Runtime) messagesGone(ctx context.Context, batch []inquiry) []bool {
 	questions, ids := make([]grainQuery, len(batch)), make([]string, len(batch))
 	for i, one := range batch {
-		q, rest := &questions[i], ""
-		q.kind, rest, _ = strings.Cut(one.message, "/")
+		kind, rest, _ := strings.Cut(one.message, "/")
+		q := &questions[i]
+		q.kind = kind
 		ids[i], q.key, _ = strings.Cut(rest, "/")
 		q.method, q.request = handles.GrainMessages, []byte(`"`+ids[i]+`"`)
 	}

@@ -312,7 +312,7 @@ func (r *Runtime) lookAt(ctx context.Context, look *stateLook, record *listedRec
 	case value = <-done:
 		return value, true
 	case <-timeout.C:
-		r.log.Error("decoding a state for a list did not end; its Upgrade or an unmarshaler hangs",
+		r.log.ErrorContext(ctx, "decoding a state for a list did not end; its Upgrade or an unmarshaler hangs",
 			slog.String("kind", look.kind.Name()), slog.String("key", record.key), slog.Duration("after", lostAfter))
 	case <-ctx.Done():
 	}

@@ -224,7 +224,7 @@ func (s *shard) moveMail(t timerKey) {
 			s.gate.deletions = append(s.gate.deletions, appendTimerKey(nil, t.due, t.class, t.kind, t.key))
 			for _, l := range letters {
 				s.gate.deletions = append(s.gate.deletions, appendMailKey(nil, t.kind, t.key, l.number))
-				s.deliver(l.again(), nil)
+				s.deliver(l.again(), nil) //nolint:contextcheck // a turn has no context
 			}
 		})
 	})

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-const noSeats = failure.Refusal("NO_SEATS")
+const errNoSeats = failure.Refusal("NO_SEATS")
 
 // script is a slow handler of the kind Scripted, whose method is play.
 type script func(t *grains.SlowTurn) (string, error)
@@ -65,7 +65,7 @@ func TestOutcomeAfterInnerCalls(t *testing.T) {
 		lost    = failure.New(failure.OutcomeUnknown, "the answer was lost")
 		failed  = errors.New("no card")
 		fail    = func(*grains.SlowTurn) (string, error) { return "", failed }
-		refuse  = func(*grains.SlowTurn) (string, error) { return "", noSeats }
+		refuse  = func(*grains.SlowTurn) (string, error) { return "", errNoSeats }
 		succeed = func(*grains.SlowTurn) (string, error) { return "", nil }
 	)
 	for name, row := range map[string]struct {
@@ -83,12 +83,12 @@ func TestOutcomeAfterInnerCalls(t *testing.T) {
 		"invalid message": {
 			then: func(t *grains.SlowTurn) (string, error) { arrive.Send(t, "", 1); return "", nil }, want: failure.OutcomeUnknown,
 		},
-		"refusal":                  {then: refuse, want: noSeats},
+		"refusal":                  {then: refuse, want: errNoSeats},
 		"write moving":             {inner: moving, then: fail, want: failure.OutcomeUnknown},
 		"write lost":               {inner: lost, then: fail, want: failure.OutcomeUnknown},
 		"write lost, then refusal": {inner: lost, then: refuse, want: failure.OutcomeUnknown},
 		"write lost, then success": {inner: lost, then: succeed},
-		"write refused":            {inner: noSeats.Refuse(""), then: fail, want: failure.HandlerFailed},
+		"write refused":            {inner: errNoSeats.Refuse(""), then: fail, want: failure.HandlerFailed},
 		"read":                     {reads: true, then: fail, want: failure.HandlerFailed},
 		"read moving":              {reads: true, inner: moving, then: fail, want: failure.OutcomeUnknown},
 	} {
@@ -115,7 +115,7 @@ func TestOutcomeAfterInnerCalls(t *testing.T) {
 				if !unknown || row.reads {
 					return
 				}
-				if !strings.Contains(err.Error(), "same idempotency key") || errors.Is(err, noSeats) {
+				if !strings.Contains(err.Error(), "same idempotency key") || errors.Is(err, errNoSeats) {
 					t.Errorf("the error gives wrong advice: %v", err)
 				}
 				then, d.instead = succeed, nil

@@ -138,7 +138,7 @@ type workload struct {
 
 // refused is the answer to a negative amount. The handler changes the state first, which is the
 // expensive case for the undo.
-const refused = failure.Refusal("REFUSED") //nolint:errname // it is an answer
+const refused = failure.Refusal("REFUSED")
 
 func verdict(in request) error {
 	if in.Amount < 0 {

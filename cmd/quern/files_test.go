@@ -18,8 +18,14 @@ func TestRemotePathsAreRefused(t *testing.T) {
 	n := openPurses(t, quern.Config{DataDir: t.TempDir(), BackupDir: backups, Shards: 1})
 	for _, target := range []string{"s3://bucket/x", "nas:/vol/q", "ann@nas:backups", `\\nas\backups`} {
 		for _, args := range [][]string{
-			{"backup", target}, {"backup", target, "--data", "data"}, {"restore", backups, "--data", target}, {"restore", target},
-			{"export", target}, {"import", target}, {"debug", target, "--profile", "0s"}, {"cert", "ca", target},
+			{"backup", target},
+			{"backup", target, "--data", "data"},
+			{"restore", backups, "--data", target},
+			{"restore", target},
+			{"export", target},
+			{"import", target},
+			{"debug", target, "--profile", "0s"},
+			{"cert", "ca", target},
 			{"bench", "run", "--duration", "1ms", "--out", target},
 		} {
 			if got := newFake().try(t, args...); got.code != exitUsage || !strings.Contains(got.stderr, "not a local path") {

@@ -34,8 +34,8 @@ func (i *importer) compare(ctx context.Context) error {
 	if i.told != i.read && !i.Cut {
 		fmt.Fprintf(i.app.stderr, "quern: the file was written with %d keys, and has %d\n", i.told, i.read)
 	}
-	i.unknown.print(i.app)
-	i.unchecked.print(i.app)
+	i.unknown.report(i.app)
+	i.unchecked.report(i.app)
 	if i.found.Kept > 0 && !i.Overwrite && !i.DryRun {
 		return failure.New(failure.ConditionFailed, "%d of %d keys are there with another content, such as %s; --overwrite replaces them",
 			i.found.Kept, i.found.total(), strings.Join(i.differ, ", "))
@@ -192,7 +192,7 @@ func (w *warning) add(b *importBatch, index uint32, message string) {
 	}
 }
 
-func (w *warning) print(a *app) {
+func (w *warning) report(a *app) {
 	switch {
 	case w.keys == 1:
 		fmt.Fprintln(a.stderr, "quern:", oneLine(w.first))

@@ -104,7 +104,8 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 func compose(p *parser, lines []txnLine) (q *quernv1.TransactionServiceCommitRequest, commands []txnLine, err error) {
 	q = new(quernv1.TransactionServiceCommitRequest)
 	for _, l := range lines {
-		what, count := "operations", 0
+		var count int
+		what := "operations"
 		if l.words[0] == "if" {
 			c, err := condition(l.words[1:])
 			if err != nil {
