@@ -91,6 +91,10 @@ linters:
       - path: _test\.go
         linters: [modernize]
         text: stringsbuilder
+      # The function that inBubble takes is a subtest, not a helper.
+      - path: _test\.go
+        linters: [thelper]
+        source: inBubble\(
       # Lengths that were checked, times, and the codec's own casts.
       - path: ^storage/(embedded|internal|postgres|replicated)/
         linters: [gosec]

@@ -20,7 +20,6 @@ func TestStartPaused(t *testing.T) {
 	t.Parallel()
 	for name, refuses := range map[string]bool{"the store works": false, "the store refuses at first": true} {
 		inBubble(t, name, func(t *testing.T) {
-			t.Helper()
 			s := &stepper{steps: steps{"set": sends("ring", grains.After(time.Second))}}
 			store := &flakyStore{gatedStore: gatedStore{newStore()}}
 			r := newRig(t, store, s.kind())

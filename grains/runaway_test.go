@@ -63,7 +63,6 @@ func TestRunawayTakesTurns(t *testing.T) {
 		"refusals": func(t *grains.Turn) { act.Send(t, t.Key(), "refuse") },
 	} {
 		inBubble(t, name, func(t *testing.T) {
-			t.Helper()
 			var turns atomic.Int64
 			tick := func(t *grains.Turn) error {
 				if turns.Add(1) < enough {
@@ -108,7 +107,6 @@ func TestLongChain(t *testing.T) {
 	t.Parallel()
 	for name, length := range map[string]int{"it ends": 900, "it does not end": 1 << 30} {
 		inBubble(t, name, func(t *testing.T) {
-			t.Helper()
 			var turns atomic.Int64
 			s := &stepper{steps: steps{"start": sends("tick"), "tick": func(t *grains.Turn) error {
 				if turns.Add(1) < int64(length) {
