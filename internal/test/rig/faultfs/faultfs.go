@@ -47,6 +47,11 @@ func (f *tapFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 		return nil, err
 	}
 	file, err := f.FS.Create(name, c)
+	if err == nil { // It has replaced the file whose pages were lost.
+		f.mu.Lock()
+		delete(f.lying, name)
+		f.mu.Unlock()
+	}
 	return f.wrap(file, err, name)
 }
 
