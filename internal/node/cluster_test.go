@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,6 +20,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 )
 
@@ -168,6 +172,35 @@ func TestReplicasRememberFeatures(t *testing.T) {
 		w.openAll(feeds, feeds)
 		w.disks[3] = vfs.NewMem()
 		wantRefused() // by the record
+	})
+}
+
+// TestFeatureIsRememberedAfterAFailedWrite checks that a node writes its replica file again if the disk was full.
+func TestFeatureIsRememberedAfterAFailedWrite(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		const feeds = "feeds"
+		var full atomic.Bool
+		w.disks[3] = faultfs.Wrap(w.disks[3], func(_, path string) error {
+			if full.Load() && strings.Contains(path, "replica.json") {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		all := w.openAll(feeds, feeds, feeds)
+		full.Store(true)
+		_ = all[0].UseFeature(feeds) // The first use only begins to record it.
+		w.pass(5 * time.Second)
+		full.Store(false)
+		w.pass(5 * time.Second)
+		file, err := w.disks[3].Open("data/replica.json")
+		if err != nil {
+			w.Fatal(err)
+		}
+		text, err := io.ReadAll(file)
+		if err = errors.Join(err, file.Close()); err != nil || !strings.Contains(string(text), feeds) {
+			w.Errorf("the file has %s, %v", text, err)
+		}
 	})
 }
 

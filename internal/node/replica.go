@@ -43,6 +43,8 @@ type replica struct {
 	changed chan struct{}
 	// reopened is when the replica was last reopened. It belongs to the goroutine that runs fill.
 	reopened time.Time
+	// unsaved says that the last write of file has failed. It belongs to the goroutine that runs follow.
+	unsaved bool
 
 	mu    sync.Mutex
 	file  replicaFile

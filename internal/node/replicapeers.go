@@ -137,8 +137,10 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	}
 	file := r.file // health checks and dials must not wait for the disk
 	r.mu.Unlock()
-	if !news {
+	if !news && !r.unsaved {
 		return nil
 	}
-	return file.write(r.fs, r.dir)
+	err := file.write(r.fs, r.dir)
+	r.unsaved = err != nil
+	return err
 }
