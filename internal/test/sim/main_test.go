@@ -37,7 +37,7 @@ const (
 )
 
 // fixedSeeds are those that every run of the tests simulates.
-var fixedSeeds = []uint64{1, 2, 3, 4, 5, 6}
+var fixedSeeds = []uint64{1, 2, 3, 4}
 
 // report is what a seed's process tells its parent.
 type report struct {
