@@ -97,7 +97,7 @@ type rare struct {
 	due            int64            // of the timer whose turn this is
 	slow           *slowCall        // its handler, where that may wait
 	wroteOthers    bool             // an earlier run of that handler may have written to other grains
-	arrival        arrival          // at a busy grain; a call that takes a letter has that of the call behind it
+	arrival        arrival          // at a busy grain; a call that takes a letter has the arrival of the call behind it
 	short          bool             // Operation.Short
 	identity       kind.Identity    // of a call without session and key whose handler may wait
 	parcels        []*parcel        // that it delivers

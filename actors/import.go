@@ -345,7 +345,7 @@ func (l *stateLook) try(in *kind.Import, stored []byte) error {
 	l.state = l.kind.New()
 	if len(stored) > 0 {
 		if err := decode(l.state, stored); err != nil {
-			return failure.Wrap(err, failure.Internal, "what is there does not decode: %v", err)
+			return failure.Wrap(err, failure.Internal, "the stored state does not decode: %v", err)
 		}
 		if due := l.state.Due(); due != 0 && due <= l.now {
 			if _, err := l.apply(in.GetKey(), nil, nil); err != nil {

@@ -96,7 +96,7 @@ func (s *shard) refuseSend(g *grain, of *letter) error {
 		return errMailUnread
 	}
 	waiting := m.own
-	if of == nil { // what is away is back soon: a call may wait for that, a letter would come late
+	if of == nil { // Letters in transit arrive soon. A call can wait for them, but a letter would be late.
 		waiting += m.away
 	}
 	full := (waiting >= mailLimit || m.ownBytes >= mailBytes) && s.overfills(g, m, waiting, of)

@@ -22,7 +22,7 @@ func printable(text string) string {
 	return quoted(text)
 }
 
-// cell returns a field for a list. Programs that read lists get U+FFFD for what is not printable.
+// cell returns a field for a list. Programs that read lists get U+FFFD for unprintable characters.
 func (o *output) cell(text string) string {
 	if o.terminal {
 		return printable(text)

@@ -22,7 +22,7 @@ type importCommand struct {
 	Overwrite bool   `help:"Replace keys that are there with another content."`
 	Cut       bool   `help:"Take a file whose end is missing, as far as it goes."`
 	Unknown   bool   `name:"allow-unknown-fields" help:"Take states with fields that the kind does not have, even if they look misspelt."`
-	File      string `arg:"" optional:"" default:"-" local:"" help:"The file to read, perhaps compressed by gzip; - is stdin."`
+	File      string `arg:"" optional:"" default:"-" local:"" help:"The file to read, which may be compressed with gzip; - is stdin."`
 }
 
 // Help implements kong.HelpProvider.

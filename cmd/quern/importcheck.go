@@ -134,7 +134,7 @@ func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
 	}
 	a, err := compare(ctx, q)
 	if errors.Is(err, errNoUpload) {
-		i.found.Added++ // its write tells what was there
+		i.found.Added++ // The write reports whether the key existed.
 		i.unchecked.add(b, 0, err.Error())
 		return nil
 	}
