@@ -5,13 +5,14 @@ import (
 	"time"
 )
 
-// activation holds all state that lives for one activation of a shard. An activation is one life
-// of the shard in memory, and starts from the store alone. A shard always has an activation, which
-// is empty while the shard is not serving. When an activation ends it is replaced as a whole, so
-// no part can carry state into the next one by accident.
+// activation holds all state that lives for one activation of a shard. An activation is one period
+// during which the shard is loaded in memory. It starts with only the data that is in the store. A
+// shard always has an activation, which is empty while the shard is not serving. When an
+// activation ends it is replaced as a whole, so no part can carry state into the next one by
+// accident.
 //
-// Work that leaves the turn, such as a read, a commit or a timer, keeps a pointer to its
-// activation and returns through [activation.post].
+// Work that runs outside the turn, such as a read, a commit or a timer, keeps a pointer to its
+// activation and delivers its result through [activation.post].
 type activation struct {
 	residents    residents
 	gate         gate

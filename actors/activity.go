@@ -14,15 +14,15 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// A node measures its load by sampling. Each call draws a pseudorandom number, and the few calls
-// that are selected are measured and represent all the others. Sampling therefore costs each call
-// one addition and one comparison, and costs the node about samplesPerSecond samples, regardless
-// of its load.
+// A node measures its load by sampling. Each call draws a pseudorandom number, and a few calls are
+// selected by that number. Only those are measured, and they represent all the others. Sampling
+// therefore costs each call one addition and one comparison, and costs the node about
+// samplesPerSecond samples, regardless of its load.
 
 const (
 	samplesPerSecond = 1000
-	// burstSamples is the number of samples within one tick after which the sampling rate is
-	// lowered without waiting for the next tick.
+	// If burstSamples samples are taken within one tick, the sampling rate is lowered immediately
+	// instead of at the next tick.
 	burstSamples = 200
 	// rarest is the lowest probability with which a call is sampled.
 	rarest = 1e-6
@@ -37,7 +37,7 @@ const (
 type activity struct {
 	// passed is the sampling threshold. A call is sampled if its number is at least this high.
 	passed atomic.Uint64
-	_      [56]byte // gives passed its own cache line, which every call reads
+	_      [56]byte // padding, so that passed, which every call reads, has its own cache line
 	// failed counts, by reason, the calls that failed through no fault of their callers. Calls
 	// that a shard rejects as OVERLOADED are counted in shardCounts instead.
 	failed [64]atomic.Uint64
@@ -117,7 +117,7 @@ func (a *activity) measured(c *call) {
 		a.now.took.Add(took, represents*float64(operations))
 	}
 	if c.commands != nil {
-		return // ran has already counted a key for the batch
+		return // activity.ran has already counted a key for the batch
 	}
 	kind := a.kinds[c.kindIndex].kind.Name()
 	if c.parkingSlot.call != nil {
@@ -131,7 +131,7 @@ func (a *activity) measured(c *call) {
 	}
 }
 
-// ran counts one key as the representative of a whole sampled batch.
+// ran attributes all operations of a sampled batch to the key of g, which represents the batch.
 func (a *activity) ran(g *grain, c *call, write bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -180,9 +180,9 @@ func (a *activity) tick(now time.Duration) {
 	a.ticked, a.taken, a.represented = now, 0, 0
 }
 
-// Activity returns the node's current activity. It does not set the node's name or the findings.
-// If a shard does not respond before ctx ends, the calls that wait there are omitted. The returned
-// points are shared and must not be modified.
+// Activity returns the node's current activity. It leaves the node name and the findings in the
+// result unset. If a shard does not respond before ctx ends, the calls that wait there are
+// omitted. The returned points are shared and must not be modified.
 func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 	out := &quernv1.NodeActivity{Waiting: uint64(max(0, r.parked.Load()))}
 	for _, s := range r.shards {

@@ -45,8 +45,8 @@ func (b *Bundle) Fail(err error) {
 	}
 }
 
-// submitAll is like submit, but for a list of calls. The list may take the queue over its limit,
-// and is rejected only if the queue is already full.
+// submitAll is like submit, but for a list of calls. The list is rejected only if the queue is
+// already full, so an accepted list may make the queue exceed its limit.
 func (m *mailbox) submitAll(calls callList) bool {
 	oldest, newest := calls.first, calls.last
 	stacked := false // whether the links run from the newest call to the oldest

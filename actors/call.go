@@ -27,9 +27,10 @@ const (
 	slotAbandoned
 )
 
-// call is one operation on its way through a shard or, if event is set, an event that was posted
-// to the shard. It also serves as the reply slot. After complete, only the caller may touch the
-// call, because the caller may already have returned it to the pool.
+// call is one operation on its way through a shard. If the field event is set, it is instead an
+// event that was posted to the shard. A call also serves as the slot that receives its reply.
+// After complete, only the caller may touch the call, because the caller may already have returned
+// it to the pool.
 type call struct {
 	// next links the call into the mailbox, a grain's queue or the gate. A call is in only one of
 	// these lists at a time.
@@ -43,15 +44,15 @@ type call struct {
 	pool  *callPool
 	sample
 
-	// plain is set for an operation that uses none of the fields in rare, and whose kind never
-	// waits for a wake-up. See [shard.fastPath].
+	// plain is set if the operation uses none of the fields of the struct rare, and calls of its
+	// kind never wait for a wake-up. See [shard.fastPath].
 	plain bool
 	// userCode is set if the handler belongs to the user's program and so may never return. Other
 	// callers must not run such a handler on their own goroutines.
 	userCode  bool
 	task      task
 	admitted  bool  // the call was admitted before it had to wait
-	wrote     bool  // its turn changed something, or must not run again
+	wrote     bool  // its turn changed something, or for another reason must not be repeated
 	hosts     bool  // the submitting goroutine may run any handler
 	finished  bool  // its slow handler has finished; see rare.slow
 	numbered  bool  // its result was stored in its session, or replayed from there
@@ -76,14 +77,14 @@ type call struct {
 	commands *op.Commands
 	items    []commandItem
 	running  commandItem // the running command, if its handler is user code
-	// weight and bytes are the session's weight and size before the batch.
+	// weight and bytes are the weight and the size that the session had before the batch ran.
 	weight, bytes int
 }
 
 // rare holds the fields that few calls use. It is cleared as a whole.
 type rare struct {
 	session        handles.Session
-	memo           *handles.Memo // the session's memo; may be nil
+	memo           *handles.Memo // caches the lookup of the session; may be nil
 	client         *grain        // the session's grain; set when the call is admitted
 	idempotencyKey string
 	keptFor        string    // Operation.KeptFor
@@ -97,7 +98,7 @@ type rare struct {
 	due            int64            // due time of the timer that caused the call
 	slow           *slowCall        // set if the handler is slow
 	wroteOthers    bool             // an earlier run of the slow handler may have written to other grains
-	arrival        arrival          // arrival at a busy grain; a message's call copies it from the call behind it
+	arrival        arrival          // when it first found its grain busy; a message's call copies this from the call that yields to it
 	short          bool             // Operation.Short
 	identity       kind.Identity    // identifies a message, or a slow call without a session or idempotency key
 	deliveries     []*delivery      // the delivery batches of a taskDeliver

@@ -13,11 +13,11 @@ import (
 //
 //	No epoch in use is above the ceiling, which is the Unix time in seconds plus maxLead.
 //
-// A node starts with an epoch equal to the Unix time, or one above the last epoch, and the ceiling
-// rises faster than such steps. An import rejects epochs above the ceiling. A restore continues
-// just above the ceiling, and the store stays closed until the ceiling has caught up ([Revive]).
-// The ceiling does not depend on any store's history, so no sequence of imports and restores can
-// push epochs further and further ahead of the clock.
+// When a node starts, it sets the epoch to the Unix time or to the last epoch plus one. The
+// ceiling rises faster than restarts can raise the epoch. An import rejects epochs above the
+// ceiling. A restore sets the epoch just above the ceiling, and the store stays closed until the
+// ceiling has caught up ([Revive]). The ceiling does not depend on any store's history, so no
+// sequence of imports and restores can push epochs further and further ahead of the clock.
 
 const (
 	day = 24 * 60 * 60 // in epochs, which count seconds
@@ -39,18 +39,19 @@ func clockEpoch(t time.Time) uint64 { return uint64(max(0, t.Unix())) }
 func ceiling(now time.Time) uint64 { return clockEpoch(now) + maxLead }
 
 // advanced returns the highest epoch that a store can have reached by now through restarts and
-// changes of owner alone, given that it had the specified epoch at time at.
+// changes of owner alone, given that it had the specified epoch at the time in the second
+// argument.
 func advanced(epoch uint64, at, now time.Time) uint64 {
 	return epoch + uint64(max(0, now.Sub(at)/time.Second))
 }
 
 // EpochBeyond returns an epoch that no other copy of a store can have reached by now, given that
-// the store had the specified epoch at time at.
+// the store had the specified epoch at the time in the second argument.
 func EpochBeyond(epoch uint64, at, now time.Time) uint64 {
 	if epoch > clockEpoch(now) && epoch > ceiling(at)+leadSlack {
-		// An earlier release pushed this store above the ceiling. The store keeps its lead, so
-		// that a later restore of the same backup still gets a higher epoch than an earlier
-		// restore.
+		// An earlier release pushed this store above the ceiling. Keep its epoch as far ahead of
+		// the clock as it was, so that each restore of the same backup still gets a higher epoch
+		// than the previous restore.
 		return advanced(epoch, at, now) + day
 	}
 	return max(epoch, ceiling(now)) + 1
@@ -76,8 +77,8 @@ func checkExportEpoch(epoch, highest uint64, now time.Time) *failure.Error {
 
 // importEpoch returns the epoch that a shard must have for an import, or current if that is high
 // enough. The result is above the export's epoch. For a durable store it is also above the clock,
-// because the exporting store may have been restarted since the export. An in-memory store starts
-// from the clock again after a restart, so it gets the smallest possible lead.
+// because the exporting store may have been restarted since the export. An in-memory store takes
+// its epoch from the clock again after a restart, so its epoch is raised as little as possible.
 func importEpoch(q exportOrigin, current uint64, durable bool, now time.Time) uint64 {
 	exported := q.GetEpoch()
 	if !durable || current > max(exported, clockEpoch(now)) {

@@ -7,11 +7,11 @@ import (
 	"github.com/quern-io/quern/internal/clock"
 )
 
-// shardClock is a shard's own clock. It starts at the later of the last commit's time and the wall
-// clock, and then follows the monotonic clock.
+// shardClock is a shard's own clock. It starts at the time of the last commit or at the wall clock
+// time, whichever is later, and then follows the monotonic clock.
 type shardClock struct {
-	cached int64 // the last result of now; never decreases
-	asked  bool  // cached has been updated in the current batch
+	cached int64 // the last result of shard.now; never decreases
+	asked  bool  // the field cached has been updated in the current batch
 	runs   bool
 	// simulated is Config.Now. It is nil if the shard uses the system clock.
 	simulated func() time.Time
@@ -82,7 +82,7 @@ func (s *shard) deadlinePassed(c *call) bool {
 	return c.deadline <= int64(passed)
 }
 
-// begin starts a batch. The next call of now reads the clock.
+// begin starts a batch. The next call of shard.now reads the clock.
 func (k *shardClock) begin() { k.asked = false }
 
 // beginAt starts a batch at a time that the caller has already read.

@@ -22,9 +22,9 @@ import (
 // This file runs batches of commands. The shard decodes, runs and encodes the commands of a batch
 // in one turn, without allocating a call or protobuf messages for each. This covers the common
 // case: the shard is serving, the grain and the session are resident, and the operation's number
-// is new. All other commands are left to the caller, which submits them as single operations,
-// because those handle loads, retries, guards and waits. The shard keeps the same results either
-// way.
+// is new. All other commands are left to the caller, which submits them as single operations. Only
+// the code for single operations handles loads, retries, guards and waits. Both paths store the
+// same results in the session.
 
 // methodMessages holds the request and reply messages of a method, which are reused for each
 // command.
@@ -52,8 +52,8 @@ func (m *methodMessages) reset() {
 	of.Reply = buffer
 }
 
-// methodCache holds the messages of every method that it has been used for. It is not safe for
-// concurrent use.
+// methodCache holds a reusable request and reply for each method that has been looked up in it. It
+// is not safe for concurrent use.
 type methodCache struct{ methods []*methodMessages }
 
 // of returns the messages of a method.
@@ -206,8 +206,9 @@ func (r *batchRun) fail(index int, err error) {
 	r.commands.Failed = append(r.commands.Failed, op.CommandFailure{Place: index, Err: failed})
 }
 
-// batchReplies limits the total size of a batch's replies; the last reply may exceed it. The
-// remaining commands are left to the caller, because other limits apply to replies of that size.
+// batchReplies limits the total size of a batch's replies; the last reply may exceed it. Once it
+// is reached, the remaining commands are left to the caller, because larger amounts of replies are
+// subject to other limits.
 const batchReplies = 256 << 10
 
 // noReply is the encoding of an empty reply.
@@ -242,7 +243,7 @@ func (s *shard) commandsFrom(r *batchRun) {
 		reason := recover()
 		s.undo(g)
 		if err := s.panicked(g, r.call, reason, debug.Stack()); reason != nil {
-			r.messages.of(s.rt, r.commands.Method(r.next)).reset() // the next command reuses it
+			r.messages.of(s.rt, r.commands.Method(r.next)).reset() // the next command reuses the reply
 			r.fail(r.next, err)
 			r.next++
 		}
@@ -362,7 +363,7 @@ func (s *shard) residentGrain(m *methodMessages, request []byte) *grain {
 	if g == nil || g.is(loading|quarantined) || g.is(busy) && m.method.Write || g.isDue(s) {
 		return nil
 	}
-	if !g.is(touched) { // a write would invalidate the cache line on other processors
+	if !g.is(touched) { // avoid a needless write, which would invalidate the cache line on other processors
 		g.set(touched)
 	}
 	return g
@@ -377,8 +378,8 @@ type commandItem struct {
 
 // loseCommand fails the running command, whose outcome is unknown, and leaves the commands that
 // have not run to the caller. Writes that have already run also fail with an unknown outcome, so
-// the client retries them and gets their results from the session. If they were left to the caller
-// instead, they could be rejected as not applied.
+// the client retries them and gets their results from the session. If those writes were left to
+// the caller instead, they could be rejected with an error that says that they were not applied.
 func (s *shard) loseCommand(c *call, why *failure.Error) error {
 	b, lost := c.commands, c.running
 	if c.client == nil {
@@ -405,8 +406,8 @@ func (s *shard) loseCommand(c *call, why *failure.Error) error {
 
 var errReplyLost = failure.New(failure.OutcomeUnknown, "the reply was lost when the handler of another call failed; a retry returns it")
 
-// takeBackCommands fails the commands that changed a grain whose change is rolled back.
-// It removes their results from the session and adds them to changed.
+// takeBackCommands fails the commands that changed a grain whose change is rolled back. It removes
+// their results from the session and adds the keys of those results to the map changed.
 func (s *shard) takeBackCommands(g *grain, c *call, err error, changed map[resultKey]bool) {
 	for _, item := range c.items {
 		if item.grain != g {

@@ -9,14 +9,15 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// gate is the output gate of a shard. It collects the changes for the next commit, and holds
-// each reply until the state that the reply reveals is durable. A changed grain is dirty
-// until the next commit starts, and then committing until the store's verdict.
+// gate is the output gate of a shard. It collects the changes for the next commit, and holds each
+// reply until the state that the reply reveals is durable. A changed grain is "dirty" until the
+// next commit starts, and then "committing" until the store returns its verdict.
 type gate struct {
 	shard *shard
 	// weight estimates the size of the next commit, in bytes.
 	weight int
-	// inFlight is set while a commit, or a raise of the epoch, waits for the store.
+	// inFlight is set while the shard waits for the store to finish a commit or to raise the
+	// epoch.
 	inFlight bool
 	// request records whether the committer has been told about the dirty states.
 	request commitRequest
@@ -60,20 +61,21 @@ func (gt *gate) init(s *shard) {
 }
 
 // Size limits of a commit. A commit takes all dirty states, because a session's results must be
-// committed together with the states that they belong to. To bound its size, no turn starts while
-// commitBytes or more are dirty.
+// committed together with the states that they belong to. To bound the size of a commit, no turn
+// starts while the dirty states total commitBytes or more.
 const (
 	commitBytes = 4 << 20
 	keptArena   = 1 << 20 // the largest buffer that is reused for the next commit
-	// recordOverhead is the size of a record in addition to its key and value. It includes room
-	// for moving a timer.
+	// recordOverhead is the number of bytes that a record costs in addition to its key and value.
+	// It includes the records that reschedule a timer.
 	recordOverhead = record.Overhead
 )
 
 // full reports whether the next commit has reached its size limit.
 func (gt *gate) full() bool { return gt.weight >= commitBytes }
 
-// busy reports whether a commit, or a raise of the epoch, waits for the store.
+// busy reports whether the shard is waiting for the store to finish a commit or to raise the
+// epoch.
 func (gt *gate) busy() bool { return gt.inFlight }
 
 // mustCommit reports whether the next commit is full and can start.
@@ -175,7 +177,7 @@ func (gt *gate) rollback(err error) {
 	}
 	gt.committingGrains, gt.dirtyGrains = gt.committingGrains[:0], gt.dirtyGrains[:0]
 	gt.weight, gt.allOrNothing = 0, false
-	gt.deletions = nil // they may belong to messages that the discarded grains were about to receive
+	gt.deletions = nil // these may delete the old copies of messages that were being moved to the discarded grains
 }
 
 // answerRolledBack fails the waiting writes with err, and runs the waiting reads again.
@@ -184,8 +186,9 @@ func (gt *gate) answerRolledBack(err error) {
 	gt.undoAll(&gt.dirtyCalls, err)
 }
 
-// reset fails the calls that wait for a commit with err, or withholds their replies if the
-// lease term has ended. A commit in flight stays with the committer, and its verdict is dropped.
+// reset ends the calls that wait for a commit. They fail with err, or their replies are withheld
+// if the lease term has ended. A commit in flight stays with the committer, and its verdict is
+// dropped.
 func (gt *gate) reset(err error) {
 	s := gt.shard
 	if s.ownership.leased() && s.ownership.is(idle) {
@@ -273,9 +276,9 @@ func (gt *gate) markDirty(g *grain) {
 	}
 }
 
-// markChanged marks a grain dirty. before is the size of its state before the change. The function
-// is small enough to be inlined, and does nothing in the common case of a small state that is
-// already dirty.
+// markChanged marks a grain dirty. The argument before is the size that the state had before the
+// change. The function is small enough to be inlined, and does nothing in the common case of a
+// small state that is already dirty.
 func (gt *gate) markChanged(g *grain, before int) {
 	if g.flags&(dirty|watched|mailOnly) != dirty || g.kind.sized {
 		gt.noteChange(g, before)
@@ -330,7 +333,7 @@ func (gt *gate) answerCarried() {
 	}
 }
 
-// withhold fails the calls that wait for a commit without revealing their results; see
+// withhold fails the calls that wait for a commit. Their errors do not reveal their results; see
 // replies.withhold.
 func (gt *gate) withhold() {
 	s := gt.shard
@@ -340,13 +343,13 @@ func (gt *gate) withhold() {
 	}
 }
 
-// commitWaiter is a goroutine that waits until gate.commits reaches after.
+// commitWaiter is a goroutine that waits until gate.commits reaches the value of the field after.
 type commitWaiter struct {
 	after uint64
 	done  chan<- struct{}
 }
 
-// awaitCommit sends on done once all changes made so far are committed.
+// awaitCommit sends on the channel done when all changes made so far have been committed.
 func (gt *gate) awaitCommit(done chan<- struct{}) {
 	after := gt.commits
 	if gt.inFlight {

@@ -14,7 +14,7 @@ import (
 // includes everything that has become dirty by then.
 type committer struct {
 	store storage.Store
-	// pace is the minimum interval between commits, for a store whose commits no reply waits for.
+	// pace is the minimum interval between commits. It is used if replies do not wait for commits.
 	// Zero means committing as fast as the disk allows.
 	pace     time.Duration
 	counts   commitCounts
@@ -60,8 +60,8 @@ func (k *committer) wakeFirst() {
 	}
 }
 
-// askAll asks each shard that has announced changes for its commit. It returns a slice to pass as
-// spare next time.
+// askAll requests a commit from each shard that has announced changes. It returns a slice for
+// reuse as the argument of the next call.
 func (k *committer) askAll(spare []*activation) []*activation {
 	k.mu.Lock()
 	asked := k.dirty

@@ -49,9 +49,9 @@ func (gt *gate) encode(f *pendingCommit) error {
 	return gt.encodeDirty(f, false)
 }
 
-// encodeDirty adds either the dirty sessions or all other dirty grains to the commit. A grain that
-// cannot be encoded is rolled back on its own, unless allOrNothing is set, in which case
-// encodeDirty fails.
+// encodeDirty adds either the dirty sessions or all other dirty grains to the commit. If a grain
+// cannot be encoded, only that grain is rolled back. If allOrNothing is set, encodeDirty fails
+// instead.
 func (gt *gate) encodeDirty(f *pendingCommit, sessions bool) error {
 	s := gt.shard
 	for _, g := range gt.dirtyGrains {
@@ -95,7 +95,7 @@ func (gt *gate) failEncode(g *grain, err error) {
 	all := gt.dirtyCalls.take()
 	for c := all.pop(); c != nil; c = all.pop() {
 		failed := c.grain == g
-		if c.numbered && c.grain == c.client && changed[c.resultKey()] { // a retry of a removed result
+		if c.numbered && c.grain == c.client && changed[c.resultKey()] { // a retry whose kept result may have been removed
 			if kept := c.kept(); kept != nil {
 				c.err = c.replay(kept)
 			} else {

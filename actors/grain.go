@@ -8,8 +8,8 @@ type grain struct {
 	key   string
 	state State
 	extra *extra // usually nil
-	// timer is the due time that the timer table will have for this grain after the commit in
-	// flight, or 0 if it will have none.
+	// timer is the due time that the timer table will have for this grain once the commit in
+	// flight is durable, or 0 if it will have none.
 	timer     int64
 	kind      *kindGrains
 	flags     grainFlags
@@ -25,19 +25,19 @@ const (
 	dirty
 	// committing means that the grain is part of the commit in flight.
 	committing
-	// touched means that the grain has been used since the eviction hand last passed it.
+	// touched means that the grain has been used since the eviction scan last visited it.
 	touched
 	// dropped means that the grain has been removed from the shard.
 	dropped
-	// watched means that the grain has a topic.
+	// watched means that the grain has watchers, and therefore a topic.
 	watched
 	// quarantined means that a handler did not return, so calls are rejected for a while; see
 	// extra.lost.
 	quarantined
 	// busy means that a slow handler is running, so writes have to wait; see extra.slow.
 	busy
-	// mailOnly means that the grain is dirty only because of its inbox. Its state is not written
-	// again, and may not even be loaded.
+	// mailOnly means that the grain is dirty only because its inbox has changed. Its state is not
+	// written again, and may not even be loaded.
 	mailOnly
 	// awaited means that the grain is in parkedCalls.grains.
 	awaited
@@ -58,8 +58,8 @@ type extra struct {
 	loadDedup, loadGuards, loadInbox bool
 	// inbox holds the waiting messages. It is nil if the grain has not dealt with any messages.
 	inbox *inbox
-	// waiters are the calls that wait for a wake-up, by name. spare is an unused group that is
-	// reused for the next name.
+	// waiters holds the calls that wait for a wake-up, grouped by the name under which they wait.
+	// spare is an empty group that is kept for reuse.
 	waiters map[string]*waiters
 	spare   *waiters
 	// lost is set when a handler of the grain did not return.
@@ -88,8 +88,8 @@ func (g *grain) dedup() *dedupTable {
 	return g.extra.dedup
 }
 
-// evictable reports whether the grain is durable and unused. No call may be waiting for it, and if
-// it is a session, it must not have been used within sessionPinned.
+// evictable reports whether the grain is durable and unused. Unused means that no call is waiting
+// for it. A session must also have been idle for sessionPinned.
 func (g *grain) evictable(now int64) bool {
 	if g.flags&(loading|dirty|committing|quarantined|busy) != 0 ||
 		g.extra != nil && (g.extra.loadWaiters.n > 0 || g.extra.holds > 0 || g.extra.loadDedup || g.extra.loadGuards || g.extra.loadInbox || len(g.extra.waiters) > 0 ||

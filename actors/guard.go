@@ -22,9 +22,9 @@ import (
 // when it resumes. If that check fails, it leaves the lock's queue. A retry gets the first result,
 // even if its token has become stale since.
 const (
-	// guardLimit is the number of locks that a grain remembers. A further lock replaces the least
-	// recently used one if that has been unused for at least guardKept. Otherwise the operation
-	// fails with OVERLOADED.
+	// guardLimit is the number of locks that a grain remembers. When the table is full, a new lock
+	// replaces the least recently used one. If even that lock was used within guardKept, the
+	// operation fails with OVERLOADED instead.
 	guardLimit = record.MaxMarks
 	guardKept  = int64(7 * 24 * time.Hour / time.Millisecond)
 	// guardStep is the granularity of a mark's last-use time, so that most writes with the same
@@ -40,9 +40,10 @@ func (gs *guards) init(s *shard) { gs.shard = s }
 
 // guardTable holds the highest fencing tokens that one grain has seen.
 type guardTable struct {
-	// marks is replaced but never modified, because the undo log refers to the previous slice.
+	// The slice marks is replaced on each change and never modified in place, because the undo log
+	// refers to the previous slice.
 	marks   []record.Mark
-	changed bool // since the last commit started
+	changed bool // marks has changed since the last commit started
 }
 
 func checkGuard(g *handles.Guard) error {
@@ -102,7 +103,7 @@ func (gs *guards) check(g *grain, guard *handles.Guard) error {
 	return errGuardsFull
 }
 
-// note records a guard that has passed check, and reports whether that changed the table.
+// note records a guard that guards.check has accepted, and reports whether that changed the table.
 func (gs *guards) note(g *grain, guard *handles.Guard) bool {
 	s := gs.shard
 	t := g.guards()

@@ -40,7 +40,7 @@ func (r *Runtime) totals() (sum totals) {
 // history holds the most recent points, oldest first. Points are immutable.
 type history struct {
 	points []*quernv1.ActivityPoint
-	last   totals // at the end of the last point
+	last   totals // the totals at the end of the last point
 	failed [64]uint64
 	began  int64 // start of the current point, in Unix milliseconds
 }
@@ -50,7 +50,7 @@ func (r *Runtime) note(at time.Time) {
 	a, every := &r.activity, pointEvery.Milliseconds()
 	began := at.UnixMilli() / every * every
 	h := &a.history
-	if began == h.began { // needs no lock, because only this goroutine writes it
+	if began == h.began { // needs no lock, because only this goroutine writes h.began
 		return
 	}
 	sum := r.totals()

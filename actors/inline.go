@@ -13,8 +13,8 @@ type Inline struct {
 	rt       *Runtime
 	call     *call // nil before the first batch, and after a batch whose handler panicked
 	messages methodCache
-	// passed is the last reading of the time since clockOrigin. fresh is the number of further
-	// batches that may reuse it.
+	// passed is the time since clockOrigin when the clock was last read. fresh is the number of
+	// further batches that may reuse that reading.
 	passed time.Duration
 	fresh  int
 	err    error // the error of a batch whose handler panicked
@@ -47,8 +47,8 @@ func (d *Inline) readClock() time.Duration {
 }
 
 // Proven implements op.CommandRunner. It reports whether all shards that have run batches since
-// the last call still hold their leases. It reads the clock once for all of them, because that
-// takes a system call.
+// the last call still hold their leases. It reads the clock once for all of them, because reading
+// it takes a system call.
 func (d *Inline) Proven() bool {
 	if len(d.unchecked) == 0 {
 		return true

@@ -20,9 +20,10 @@ type kindInfo struct {
 
 	parks    bool // its calls may wait for a wake-up
 	userCode bool // its handlers are the user's code
-	plain    bool // it neither parks nor composes
+	plain    bool // its calls never wait for a wake-up, and it is not a Composer
 
-	// These are the kind itself if it implements the interface, and nil otherwise.
+	// Each of these fields holds the kind itself if the kind implements the field's interface, and
+	// is nil otherwise.
 	composer Composer
 	hasher   kind.Hasher
 	replayer kind.Replayer

@@ -27,7 +27,7 @@ func (s *shard) startCommit() {
 }
 
 // encode adds all changes since the last commit to f. It fails if a record cannot be encoded and
-// cannot be rolled back on its own, which indicates a bug in a kind.
+// its change cannot be rolled back separately from the others. That indicates a bug in a kind.
 func (s *shard) encode(f *pendingCommit) error {
 	// Sessions are encoded after the states, because if a state cannot be encoded, its results
 	// must first be removed from the sessions.
@@ -37,7 +37,7 @@ func (s *shard) encode(f *pendingCommit) error {
 	return cmp.Or(s.outbox.encode(f), s.mail.encode(f))
 }
 
-// encodeGrain adds the records that the parts keep for one dirty grain to f.
+// encodeGrain adds to f the records that the parts keep for one dirty grain.
 func (s *shard) encodeGrain(f *pendingCommit, g *grain) error {
 	if !g.is(mailOnly) {
 		if err := s.residents.encode(f, g); err != nil {
@@ -108,7 +108,7 @@ func (s *shard) endActivation(err error) {
 	s.ownership.endLiveRaise()
 	s.gate.reset(err)
 	s.sessions.reset()
-	s.outbox.reset() // before waits: a slow handler that is cut off must not start a message's turn
+	s.outbox.reset() // before waits.reset, so that interrupting a slow handler does not start a message's turn
 	s.mail.reset()
 	s.waits.reset()
 	s.residents.reset() // last, because the other parts find their calls through the grains

@@ -68,8 +68,9 @@ func (r *Runtime) scanKind(name string) (scan.Kind, error) {
 	return scan.Kind{Kind: r.kinds[index].kind, UserCode: r.kinds[index].userCode}, nil
 }
 
-// prepareScan waits until a scan will see every write that has been acknowledged. A durable store
-// already has those writes, and the owner of a shard commits them when it is asked for records.
+// prepareScan waits until a scan will see every write that has been acknowledged. No wait is
+// needed with a durable store, which already has those writes. None is needed either if the
+// records are read from the shards' owners, because an owner commits before it responds.
 func (r *Runtime) prepareScan(ctx context.Context) error {
 	switch {
 	case r.stopping.Load():

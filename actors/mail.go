@@ -14,18 +14,19 @@ import (
 
 // Messages between grains. A message becomes durable together with the turn that sends it. It then
 // waits in the inbox of its receiver, which processes it in a separate turn. That turn's changes,
-// the messages that it sends and the removal of the processed message are one commit, so each
+// the messages that it sends and the removal of the processed message go into one commit, so each
 // message is applied once.
 //
 // Messages to other shards go through the outbox; see mail_outbox.go. A message that is due later
 // waits in the inbox of its sender, and so does a message that was refused and came back.
 
 const (
-	// mailLimit and mailBytes limit how much of a grain's own messages may be waiting.
+	// mailLimit and mailBytes limit the number and the total size of the waiting messages that one
+	// grain has sent.
 	mailLimit = 1000
 	mailBytes = 1 << 20
-	// inboxMessages and inboxBytes limit the inbox of a grain that is slow to process the messages
-	// of other grains.
+	// inboxMessages and inboxBytes limit the size of an inbox, which grows if its grain is slow to
+	// process the messages from other grains.
 	inboxMessages = 100_000
 	inboxBytes    = 64 << 20
 	// A failed message is retried after a delay that grows from MailLimits.FirstRetry to
@@ -44,12 +45,13 @@ type mail struct {
 	loose []looseMessage
 	// moved holds the timers for which moveInbox has been called.
 	moved map[record.TimerKey]bool
-	// resting lists the inboxes that may be dropped from memory, oldest first. restingNext is when
-	// the first of them is checked, by the shard's clock, or 0 if the list is empty. The sweeper
-	// reads restingNext.
+	// resting lists the idle inboxes that may be dropped from memory, oldest first. restingNext is
+	// when the first of them is checked, by the shard's clock, or 0 if the list is empty. The
+	// sweeper reads restingNext.
 	resting     []restingInbox
 	restingNext atomic.Int64
-	// failureChanges are applied to failures once the commit in flight is durable.
+	// failureChanges are applied to the table in the field failures when the commit in flight is
+	// durable.
 	failureChanges []failureChange
 	failures       failureTable
 	// activated is when the shard began to serve, by its clock.
@@ -67,7 +69,8 @@ func (ml *mail) start() {
 // changed reports whether messages need a commit even if no grain is dirty.
 func (ml *mail) changed() bool { return len(ml.loose) > 0 || ml.shard.outbox.commits() }
 
-// committed publishes the failures that the commit has stored or removed.
+// committed updates the table of failed messages with the changes that the commit has made
+// durable.
 func (ml *mail) committed() {
 	ml.failures.committed(ml.failureChanges)
 	ml.failureChanges = nil
@@ -76,18 +79,19 @@ func (ml *mail) committed() {
 // rollback discards the changes that do not belong to a resident grain.
 func (ml *mail) rollback() { ml.loose, ml.moved, ml.failureChanges = nil, nil, nil }
 
-// reset ends a pending survey.
+// reset cancels any pending survey of the inboxes; see mail_survey.go.
 func (ml *mail) reset() { ml.failures.reset(nil) }
 
-// busy reports whether a runaway chain is resting, and will continue without being called.
+// busy reports whether a runaway chain of messages (see mail_pace.go) is pausing. Such a chain
+// continues by itself.
 func (ml *mail) busy() bool { return ml.pace.resting > 0 }
 
 // errInboxUnread ends a turn that sent a message before the grain's inbox was loaded. The turn
 // runs again after the load; see [mail.awaitInbox].
 var errInboxUnread = failure.New(failure.Overloaded, "the grain's inbox is not loaded yet")
 
-// refuseSend returns an error if the grain may not send the messages of the running turn. of is
-// the message that the turn processes, or nil if a call caused the turn.
+// refuseSend returns an error if the grain may not send the messages of the running turn. The
+// second argument is the message that the turn processes, or nil if a call caused the turn.
 func (ml *mail) refuseSend(g *grain, of *message) error {
 	s := ml.shard
 	ib := g.inbox()
@@ -96,7 +100,7 @@ func (ml *mail) refuseSend(g *grain, of *message) error {
 		return errInboxUnread
 	}
 	waiting := ib.own
-	if of == nil { // Messages in the outbox leave soon. A call can be retried after that, but a message would be delayed.
+	if of == nil { // Count the outbox only for a call. The outbox empties soon and the caller can then retry, but a rejected message would wait for its retry delay.
 		waiting += ib.away
 	}
 	full := (waiting >= mailLimit || ib.ownBytes >= mailBytes) && ml.overfills(g, ib, waiting, of)
@@ -137,8 +141,8 @@ func (ml *mail) overfills(g *grain, ib *inbox, waiting int, of *message) bool {
 		}
 	}
 	for i := range sent {
-		// The handler of the grain's own message may send to other grains. Otherwise a full inbox
-		// could never shrink.
+		// While a grain handles a message that it sent to itself, its immediate messages to other
+		// grains do not count. If they did, a full inbox could never shrink.
 		if one := &sent[i]; !one.Cancel && (!own || one.Due != 0 || one.Key == g.key) {
 			added++
 			addedBytes += messageBytes(len(one.Request)+one.Size, one.Key, g.key)
@@ -196,7 +200,7 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 	return behind
 }
 
-// cancelSent removes the waiting messages that the newly sent message by cancels or replaces.
+// cancelSent removes the waiting messages that a newly sent message cancels or replaces.
 func (ml *mail) cancelSent(g *grain, ib *inbox, by *kind.Message) {
 	for _, msg := range slices.Backward(ib.messages) {
 		if msg.cancelledBy(g, by) {
@@ -206,8 +210,8 @@ func (ml *mail) cancelSent(g *grain, ib *inbox, by *kind.Message) {
 }
 
 // route sends a message toward its receiver's inbox. While the message is in the outbox, it counts
-// against the limit of the inbox sender, which may be nil. If the message joined a local queue
-// that is backed up, route returns that queue.
+// against the limit of its sender, whose inbox is the second argument and may be nil. If the
+// message joined a local queue that is backed up, route returns that queue.
 func (ml *mail) route(msg *message, sender *inbox) (behind *localQueue) {
 	s := ml.shard
 	_, key := msg.recipient()
@@ -224,8 +228,9 @@ func (ml *mail) route(msg *message, sender *inbox) (behind *localQueue) {
 	return nil
 }
 
-// deliver adds a message to the inbox of a grain on this shard. If possible, by, the call that
-// brought the message, also runs its handler. Otherwise, or if by is nil, a separate call does.
+// deliver adds a message to the inbox of a grain on this shard. The second argument is the call
+// that brought the message, or nil. If possible, that call also runs the message's handler. If
+// not, deliver schedules a separate call for it.
 func (ml *mail) deliver(msg *message, by *call) {
 	s := ml.shard
 	s.gate.requireAll() // the changes of the sender and of the receiver must be committed together
@@ -302,14 +307,14 @@ func (ml *mail) scheduleTurn(index int, g *grain) {
 func (ml *mail) queueTurn(index int, key string, due int64) *call {
 	c := ml.newCall(index, key)
 	c.due = due
-	ml.shard.box.ready.push(c) // queued instead of run here, so that the gate can stall it
+	ml.shard.box.ready.push(c) // queue the call instead of running it here, so that the gate can stall it
 	return c
 }
 
 // newCall returns a call that processes one message of a grain.
 func (ml *mail) newCall(index int, key string) *call {
 	c := ml.shard.rt.calls.get()
-	c.state.Store(slotAbandoned) // no caller waits, so complete recycles the call
+	c.state.Store(slotAbandoned) // no caller waits, so call.complete recycles the call
 	c.task, c.admitted, c.userCode, c.readOnly = taskMail, true, true, false
 	c.kindIndex, c.key = index, key
 	return c

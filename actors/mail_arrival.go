@@ -1,11 +1,11 @@
 package actors
 
 // The calls and messages that wait for a busy grain run in the order of their arrival. When the
-// grain becomes free, its calls are resumed before anything else. Each call then yields to the
-// messages that were already due when it arrived.
+// grain becomes free, its calls are resumed before anything else. Before each call runs, it yields
+// to the messages that were already due when the call arrived.
 
-// arrival is the moment at which a call first found its grain busy. The zero value means that it
-// never did.
+// arrival is the moment at which a call first found its grain busy. The zero value means that the
+// call has never found its grain busy.
 type arrival struct {
 	number uint64 // messages that arrived later have higher numbers
 	at     int64  // by the shard's clock
@@ -24,15 +24,15 @@ func (ib *inbox) before(a arrival) (found *message) {
 	return found
 }
 
-// runEarlierFirst reports whether a message arrived before c, a call that has waited for its busy
-// grain. If so, it queues the message's turn, and c directly after it.
+// runEarlierFirst reports whether a message arrived before the call c, which has waited for its
+// busy grain. If so, it queues the message's turn, and queues c directly after that turn.
 func (ml *mail) runEarlierFirst(g *grain, c *call) bool {
 	ib := g.inbox()
 	if ib == nil || !ib.read {
 		return false
 	}
 	msg := ib.before(c.arrival)
-	if msg == nil || msg.number == c.arrival.passed { // the message cannot run now, for example during a pause
+	if msg == nil || msg.number == c.arrival.passed { // no earlier message, or one that cannot run now, for example during a pause
 		return false
 	}
 	first := ml.newCall(c.kindIndex, g.key)

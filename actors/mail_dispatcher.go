@@ -21,10 +21,10 @@ type dispatcher struct {
 
 	mu      sync.Mutex       // guards the fields below
 	waiting []dispatchable   // in order of arrival
-	groups  []*deliveryGroup // by shard: the group that still accepts batches, or nil
+	groups  []*deliveryGroup // for each shard, the group that still accepts batches, or nil
 	workers int
-	// taken counts the items that workers have taken from waiting. seen is its value at the last
-	// call of watch.
+	// taken counts the items that workers have removed from the list waiting. seen is the value
+	// that taken had at the last call of dispatcher.watch.
 	taken, seen uint64
 }
 
@@ -61,7 +61,7 @@ func (dp *dispatcher) enqueue(to uint32, d *delivery) {
 	dp.mu.Unlock()
 }
 
-// start starts a worker if needed is true and work is waiting. The caller must hold dp.mu.
+// start starts a worker if its argument is true and work is waiting. The caller must hold dp.mu.
 func (dp *dispatcher) start(needed bool) {
 	if needed && len(dp.waiting) > 0 {
 		dp.workers++
@@ -107,8 +107,8 @@ func (group *deliveryGroup) seal(dp *dispatcher) {
 	}
 }
 
-// watch retries the local queues that were refused, and starts another worker if the current ones
-// have made no progress since the last call. The sweeper calls it.
+// watch retries the local queues whose shards rejected their last dispatch, and starts another
+// worker if the current ones have made no progress since the last call. The sweeper calls it.
 func (dp *dispatcher) watch() {
 	dp.mu.Lock()
 	defer dp.mu.Unlock()

@@ -13,7 +13,8 @@ import (
 )
 
 // A shard tracks which of its grains have a stored message that has failed or was refused. Each
-// activation reads that from the store (see mail_survey.go), and each commit keeps it up to date.
+// activation builds that list from the store (see mail_survey.go), and each commit keeps the list
+// up to date.
 
 const (
 	// ListedTroubles is the maximum number of grains with failed or refused messages that an
@@ -86,7 +87,7 @@ type failureTable struct {
 	survey           *survey // nil if none is pending
 }
 
-// reset empties the table, and makes next its pending survey, which may be nil.
+// reset empties the table and sets its pending survey, which may be nil.
 func (t *failureTable) reset(next *survey) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -169,8 +170,8 @@ func (r *Runtime) failureCounts() (refused, failing int) {
 	return refused, failing
 }
 
-// reportFailures counts the grains with failed or refused messages on all shards, and lists the
-// most recent ones in out.
+// reportFailures counts the grains with failed or refused messages on all shards, and lists those
+// with the most recent failures in the given report.
 func (r *Runtime) reportFailures(ctx context.Context, out *quernv1.NodeActivity) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()

@@ -4,7 +4,7 @@ import "slices"
 
 // inbox holds the messages that wait at a grain.
 type inbox struct {
-	read     bool       // the stored messages have been loaded into messages
+	read     bool       // the stored messages have been loaded
 	called   bool       // a call that processes messages is queued
 	caller   *call      // the latest such call, which supersedes earlier ones
 	messages []*message // ordered by number
@@ -57,9 +57,9 @@ func (ib *inbox) clogged(g *grain, backlog int) bool {
 	return first >= 0 && ib.messages[first].GetFailures() > 0 && !ib.messages[first].awaitsMethod()
 }
 
-// next returns the message to process now, or nil. That is the first message that is due, except
-// that retries are ordered by their retry time, so that handlers that fail slowly cannot starve
-// other messages.
+// next returns the message to process now, or nil. That is normally the first message that is due.
+// A failed message is ordered by the time of its retry instead, so that a handler that takes long
+// to fail cannot starve other messages.
 func (ib *inbox) next(now int64) (found *message) {
 	ib.each(func(msg *message) bool {
 		if msg.GetNextAtMs() > now {
@@ -82,9 +82,9 @@ func (ib *inbox) due() (first int64) {
 	return first
 }
 
-// each calls visit for every message that may run once it is due, until visit returns false. It
-// skips a message that waits behind a failed one with the same sender and receiver. Reminders are
-// exempt from that order.
+// each calls visit for every message that needs only its due time in order to run, until visit
+// returns false. It skips a message if an earlier one with the same sender and receiver has failed
+// and must go first. That rule does not apply to reminders.
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
 	for _, msg := range ib.messages {
@@ -100,6 +100,6 @@ func (ib *inbox) each(visit func(*message) bool) {
 	}
 }
 
-// timerPassed reports whether the time of the inbox's timer has come. Either a message is then
-// due, or the timer must be moved.
+// timerPassed reports whether the inbox's timer has expired. If so, either a message is due or the
+// timer must be rescheduled.
 func (ib *inbox) timerPassed(now int64) bool { return ib.timer != 0 && ib.timer <= now }

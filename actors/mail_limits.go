@@ -15,11 +15,11 @@ type MailLimits struct {
 	// returned to their senders. The default is 1,000.
 	Backlog int
 	// FirstRetry is the delay after the first failure of a message's handler. It doubles with each
-	// further failure, up to five minutes, and jitter shortens it by up to half. The default is 1
-	// s.
+	// further failure, up to five minutes, and jitter shortens it by up to half. The default is
+	// one second.
 	FirstRetry time.Duration
-	// Chain is the length at which a chain of messages, each sent without a delay by the handler
-	// of the previous one, is reported as a runaway. The default is 10,000.
+	// Chain is the length at which a chain of messages is reported as a runaway. In a chain, each
+	// message is sent without a delay by the handler of the previous one. The default is 10,000.
 	Chain int
 }
 

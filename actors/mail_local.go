@@ -7,8 +7,8 @@ import (
 )
 
 // On a single node whose store is not durable, messages pass between shards in memory, without an
-// outbox record or an acknowledgment. Such a node can only lose all its data at once, so no
-// message can be lost or repeated between two of its shards.
+// outbox record or an acknowledgment. If such a node crashes, all its shards lose their data
+// together, so no message can be lost or repeated between two of its shards.
 
 // localQueues holds the local queues of a runtime. dispatcher.mu guards the fields that are not
 // atomic.
@@ -25,9 +25,9 @@ type localQueue struct {
 	of      *dispatcher
 	to      uint32
 	queued  bool       // the queue is waiting for a worker, or is being dispatched
-	pending []*message // added since sent was last filled
-	// sent holds the messages that are being dispatched. Its first arrived elements have been
-	// delivered, and are nil.
+	pending []*message // messages added since the field sent was last filled
+	// sent holds the messages that are being dispatched. The field arrived counts how many of them
+	// have been delivered; those are at the start of the slice, and are nil.
 	sent     []*message
 	arrived  int
 	n, bytes int      // number and size of the messages delivered since the last Completed
@@ -35,7 +35,8 @@ type localQueue struct {
 }
 
 // localBatch is the number of messages that a shard accepts at a time, before other calls get
-// their turns. If more are pending for a shard, a call that sends another one waits with them.
+// their turns. If more than that are pending for a shard, the reply to a call that sends another
+// message is delayed until the queue has caught up.
 const localBatch = 64
 
 // sendLocal sends a message to another shard of this runtime. It returns that shard's queue if the
@@ -62,7 +63,8 @@ func (dp *dispatcher) sendLocal(to uint32, msg *message) (behind *localQueue) {
 }
 
 // hold delays the reply to a plain call until the queue has caught up. It returns false, and does
-// not hold the call, if the queue has already caught up or its shard is refusing it.
+// not hold the call, if the queue has already caught up or the destination shard has rejected its
+// last dispatch.
 func (dp *dispatcher) hold(queue *localQueue, c *call) bool {
 	dp.mu.Lock()
 	defer dp.mu.Unlock()
@@ -70,7 +72,7 @@ func (dp *dispatcher) hold(queue *localQueue, c *call) bool {
 		return false
 	}
 	queue.senders.push(c)
-	dp.start(dp.workers < runtime.GOMAXPROCS(0)) // the new worker uses the processor that the caller leaves idle
+	dp.start(dp.workers < runtime.GOMAXPROCS(0)) // the waiting caller frees a processor, which a new worker can use
 	return true
 }
 
@@ -96,7 +98,7 @@ func (queue *localQueue) arrive(s *shard, c *call) {
 	for range min(localBatch, len(queue.sent)-queue.arrived) {
 		msg := queue.sent[queue.arrived]
 		queue.sent[queue.arrived] = nil
-		queue.arrived++ // before the delivery, because the handler may never return
+		queue.arrived++ // count it before the delivery, because the handler may never return
 		queue.n++
 		queue.bytes += msg.bytes
 		s.mail.deliver(msg, c)

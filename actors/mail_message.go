@@ -23,16 +23,16 @@ type message struct {
 	stored bool   // it has a record under its number, or the commit in flight writes one
 	noted  bool   // it has changed since the last commit started
 	gone   bool
-	// reminder is set for a message in its sender's inbox that was sent with a due time and has
-	// not come back refused.
+	// reminder is set if the message was sent with a due time and is waiting in its sender's
+	// inbox. It is not set for a refused message that has returned there.
 	reminder bool
-	// chain counts the earlier messages of this message's chain, as far as this process knows
-	// them. rested is set once a runaway has rested at this message. See mail_pace.go.
+	// chain is the number of earlier messages in this message's chain, as far as this process
+	// knows. rested is set once a runaway chain has paused before this message. See mail_pace.go.
 	chain  uint32
 	rested bool
 	logged bool // it was logged as overdue; see mail_suspects.go
-	// durable is set once the message may leave the outbox. Until it has left, it counts against
-	// the limit of the inbox sender.
+	// durable is set once the message may leave the outbox. Until the message has left, it counts
+	// against the limit of the inbox that the field sender points to.
 	durable bool
 	queue   *outQueue
 	sender  *inbox
@@ -65,7 +65,7 @@ func (msg *message) identity() kind.Identity {
 	return kind.Identity{Of: originOf(msg.GetOriginShard()), Number: msg.GetOriginNumber()}
 }
 
-// kept reports whether the message has no next attempt, and waits for an operator.
+// kept reports whether the message is waiting for an operator, with no further attempt scheduled.
 func (msg *message) kept() bool { return msg.GetNextAtMs() == 0 }
 
 // firstDue returns the earliest time at which the message could have been processed.
@@ -98,8 +98,8 @@ func messageBytes(request int, to, from string) int {
 	return request + len(to) + len(from) + recordOverhead
 }
 
-// copyTo copies the message's content, but not its number or its failures, so that it can travel
-// on.
+// copyTo copies the message's content so that it can be forwarded. It does not copy the number or
+// the failures.
 func (msg *message) copyTo(to *message) {
 	to.Kind, to.Key, to.Method, to.Request, to.Encoding = msg.GetKind(), msg.GetKey(), msg.GetMethod(), msg.GetRequest(), msg.GetEncoding()
 	to.FromKind, to.FromKey, to.OriginShard, to.OriginNumber = msg.GetFromKind(), msg.GetFromKey(), msg.GetOriginShard(), msg.GetOriginNumber()
@@ -107,7 +107,7 @@ func (msg *message) copyTo(to *message) {
 	to.value, to.bytes, to.chain = msg.value, msg.bytes, msg.chain
 }
 
-// forward returns a copy of the message that can be sent on from an inbox.
+// forward returns a copy of the message that can be forwarded from an inbox.
 func (msg *message) forward() *message {
 	next := new(message)
 	msg.copyTo(next)
@@ -130,10 +130,10 @@ func (msg *message) waitsToLeave(g *grain) bool {
 	return msg.GetNextAtMs() != 0 && msg.GetNextAtMs() == msg.GetDueAtMs() && msg.GetRefusal() == nil && msg.sentBy(g)
 }
 
-// cancelledBy reports whether sent, a message that g sends, removes this message from g's inbox.
-// Cancel removes any message with the given name. Deleting the grain, or sending another message
-// with the same name, removes only messages that were sent with a due time, whether or not that
-// time has come.
+// cancelledBy reports whether msg is removed from g's inbox when g sends the given message. Cancel
+// removes any message with the given name. Deleting the grain, or sending another message with the
+// same name, removes only messages that were sent with a due time, whether or not that time has
+// come.
 func (msg *message) cancelledBy(g *grain, sent *kind.Message) bool {
 	switch {
 	case !msg.sentBy(g) || msg.GetRefusal() != nil:
@@ -150,8 +150,8 @@ func (msg *message) sentBy(g *grain) bool {
 }
 
 // samePair reports whether two messages in one inbox have the same sender and receiver. The
-// receiver's kind can have two names, so it is compared only if the messages have come back
-// refused.
+// receiver's kind is compared only for refused messages that have returned. All others are
+// addressed to this inbox, but may use different names for its kind.
 func (msg *message) samePair(o *message) bool {
 	back := msg.GetRefusal() != nil
 	return msg.GetFromKey() == o.GetFromKey() && msg.GetKey() == o.GetKey() && msg.GetFromKind() == o.GetFromKind() &&

@@ -18,8 +18,8 @@ import (
 // A message to another shard waits in the outbox of its sender's shard until the receiving shard
 // has stored it. Each pair of shards has at most one delivery batch in flight, which holds the
 // durable messages with the lowest numbers. The receiver records the highest number that it has
-// taken, in the same commit that adds the messages to their inboxes, and skips messages whose
-// numbers are not higher. A batch may therefore be repeated at any later time, even by a later
+// accepted, in the same commit that adds the messages to their inboxes. From then on it skips all
+// messages up to that number. A batch may therefore be repeated at any later time, even by a later
 // owner of the sending shard.
 //
 // The high bits of a number hold the epoch, so a shard does not reuse a number even if its store
@@ -45,7 +45,7 @@ type Carrier interface {
 }
 
 // outbox is the part that holds a shard's messages to other shards. It also records which messages
-// the shard has taken from them.
+// the shard has accepted from other shards.
 type outbox struct {
 	shard         *shard
 	read, reading bool
@@ -90,11 +90,11 @@ type outQueue struct {
 	retry      int64
 }
 
-// taken records the highest message number that this shard has taken from another shard.
+// taken records the highest message number that this shard has accepted from another shard.
 type taken struct {
 	from                       uint32
 	highest, committed, stored uint64
-	flags                      grainFlags // dirty and committing, as for a grain
+	flags                      grainFlags // whether it is dirty or committing, as for a grain
 }
 
 // delivery is a delivery batch: copies of messages that are on their way to one shard.
@@ -258,8 +258,9 @@ func (o *outbox) rollback() {
 	o.pause.rollback()
 }
 
-// reset holds the calls that wait for the load until the next activation. It also marks the outbox
-// as not loaded, which keeps messages from being processed while the remaining parts are reset.
+// reset passes the calls that are waiting for the load to the next activation. It also marks the
+// outbox as not loaded, which keeps messages from being processed while the remaining parts are
+// reset.
 func (o *outbox) reset() {
 	o.shard.ownership.holdAll(&o.loadWaiters)
 	o.read, o.queues = false, nil
@@ -268,8 +269,8 @@ func (o *outbox) reset() {
 // busy reports whether the outbox is being loaded or has deliveries in progress.
 func (o *outbox) busy() bool { return o.reading || o.inFlight > 0 || len(o.ready) > 0 }
 
-// retryDue reports whether retry has work to do at now, which is the time since
-// clockOrigin. Any goroutine may call it.
+// retryDue reports whether outbox.retry has work to do. The argument is the current time, measured
+// since clockOrigin. Any goroutine may call retryDue.
 func (o *outbox) retryDue(now int64) bool {
 	next := o.retryAt.Load()
 	return next != 0 && next <= now
@@ -384,9 +385,10 @@ func (o *outbox) deliveryEnded(d *delivery, err error) {
 	o.enqueue(queue)
 }
 
-// retry repeats the deliveries, or the load, that have failed. The sweeper posts it.
+// retry repeats any failed deliveries, and the load of the outbox if that has failed. The sweeper
+// posts it as an event.
 func (o *outbox) retry() {
-	if !o.shard.ownership.active() { // Another owner has the stored outbox now, or a commit may still change it.
+	if !o.shard.ownership.active() { // Do not load the outbox: either another node owns it now, or a commit may still change it.
 		return
 	}
 	now := int64(time.Since(clockOrigin))
@@ -442,7 +444,7 @@ func (o *outbox) receive(d *delivery, c *call) grainFlags {
 			continue
 		}
 		t.highest = msg.number
-		if !t.is(dirty) { // before the delivery, because the handler may never return
+		if !t.is(dirty) { // mark it before the delivery, because the handler may never return
 			t.flags |= dirty
 			o.takenDirty = append(o.takenDirty, t)
 		}

@@ -114,8 +114,8 @@ func (o *outbox) install(found storedOutbox, err error) {
 	s.resume(&o.loadWaiters)
 }
 
-// adopt links the outbox messages of g that were loaded before its inbox to that inbox, so that
-// they count against its limit. It returns their number.
+// adopt links g's messages in the outbox to g's inbox, so that they count against its limit. This
+// is needed for messages that were loaded before the inbox was. It returns their number.
 func (o *outbox) adopt(g *grain, ib *inbox) (n int) {
 	if o.orphans == 0 {
 		return 0

@@ -7,17 +7,18 @@ import (
 	"time"
 )
 
-// Messages take turns with calls and commits. A shard works in rounds, and each round handles the
-// calls and events that arrived before it started. Within a round, messages go first, which slows
-// senders down to the pace of their receivers. Two limits keep messages from running forever:
+// Messages are interleaved with calls and commits. A shard works in rounds, and each round handles
+// the calls and events that arrived before it started. Within a round, messages go first, which
+// slows senders down to the pace of their receivers. Two limits keep messages from running
+// forever:
 //
-//   - After roundMessages turns, a message that is sent later in the round waits for the next
-//     round.
+//   - Once a round has run roundMessages turns for messages, any newly sent message waits for the
+//     next round.
 //   - Once the sweeper has ticked, all messages wait for the next round.
 //
 // A chain is a series of messages, each sent without a delay by the handler of the previous one. A
-// chain that is longer than MailLimits.Chain is a runaway. A runaway is reported, and it rests
-// periodically so that it does not occupy a whole processor.
+// chain that is longer than MailLimits.Chain is a runaway. A runaway is reported, and it "rests"
+// (pauses briefly) at intervals, so that it does not occupy a whole processor.
 
 const (
 	roundMessages = 64
@@ -36,13 +37,13 @@ type mailPace struct {
 	round  uint64 // the round of the shard's mailbox that the next three fields describe
 	tick   uint64 // Runtime.ticks at the round's first message
 	turns  int
-	newest uint64 // the shard's latest number when turns reached roundMessages
+	newest uint64 // the last number that the shard had issued when turns reached roundMessages
 	// deliveriesFrom is the first round in which delivery batches are accepted again.
 	deliveriesFrom uint64
 	// chain is the length of the chain that the running turn continues. It is 0 outside of a
 	// message's turn.
 	chain   uint32
-	resting int // the number of runaway calls that are waiting for their rest to end
+	resting int // the number of calls that are delayed because their runaway chain is resting
 }
 
 // runaways records the last runaway of a shard. It outlives activations, because a runaway is
@@ -106,7 +107,8 @@ func (ml *mail) roundIsOver(msg *message) bool {
 	return tick != p.tick || p.turns > roundMessages && msg.number > p.newest
 }
 
-// isRunaway reports whether the message belongs to a runaway and ends one of its bursts.
+// isRunaway reports whether the message belongs to a runaway and is the last one of a burst of
+// runawayBurst messages.
 func (ml *mail) isRunaway(msg *message) bool {
 	return int(msg.chain) >= ml.shard.rt.cfg.Mail.Chain && msg.chain%runawayBurst == 0
 }

@@ -12,23 +12,25 @@ import (
 
 // User-defined grains can be paused. Their messages and reminders then stay where they are, while
 // calls continue. Each shard stores the pause in a record, so that it also applies to later
-// owners. The record is loaded together with the outbox, and no message is sent or processed
-// before that.
+// owners. The record is loaded together with the outbox, and no message is sent or processed until
+// it has been loaded.
 
 // grainPause is the pause state of one shard.
 type grainPause struct {
-	// since is when the grains were paused, by the shard's clock, or 0 if they are not paused.
-	// committing is its value in the commit in flight, and stored is its value in the store.
+	// The field since is the time at which the grains were paused, by the shard's clock, or 0 if
+	// they are not paused. committing is that time as written by the commit in flight, and stored
+	// is that time as it is in the store.
 	since, committing, stored int64
-	flags                     grainFlags // dirty and committing, as for a grain
-	// imposed equals since if Config.Paused caused the pause and it is not stored yet. Such a
-	// pause stays in effect even if its commit is refused, and is then written by the next commit.
+	flags                     grainFlags // whether it is dirty or committing, as for a grain
+	// imposed is the start time of a pause that Config.Paused has caused and that is not stored
+	// yet. Such a pause stays in effect even if its commit is refused, and is then written by the
+	// next commit.
 	imposed int64
 }
 
 // PauseGrains holds back the messages and reminders of all grains on this node's shards until
-// [Runtime.ResumeGrains] is called. It returns those shards once the pause is durable. A message
-// whose handler is already running is still applied.
+// [Runtime.ResumeGrains] is called. It waits until the pause is durable, and returns the numbers
+// of those shards. A message whose handler is already running is still applied.
 func (r *Runtime) PauseGrains(ctx context.Context) (shards []uint32, err error) {
 	return r.setPause(ctx, true)
 }

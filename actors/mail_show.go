@@ -68,9 +68,9 @@ func (o *outbox) find(g *grain, id string) *message {
 	return nil
 }
 
-// dropPosted makes the next commit delete a message from the outbox. The grains must be paused,
-// which keeps the message out of delivery batches until then: a resumption takes effect with that
-// commit at the earliest.
+// dropPosted makes the next commit delete a message from the outbox. The grains must be paused, so
+// that the message is not delivered before that commit. Resuming the grains does not break this,
+// because a resumption also needs a commit to take effect.
 func (o *outbox) dropPosted(g *grain, msg *message) error {
 	switch {
 	case o.pause.since == 0:
@@ -114,7 +114,7 @@ type messageInfo struct {
 	Request json.RawMessage `json:"request,omitempty"`
 	Name    string          `json:"name,omitempty"`
 	SentAt  time.Time       `json:"sent_at"`
-	// DueAt is when the message is next sent or attempted.
+	// DueAt is the time at which the message will be sent, or at which its handler will next run.
 	DueAt    *time.Time `json:"due_at,omitempty"`
 	Failures uint32     `json:"failures,omitempty"`
 	Why      string     `json:"why,omitempty"`

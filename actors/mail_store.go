@@ -24,8 +24,8 @@ type restingInbox struct {
 	since int64
 }
 
-// rest is called when a grain has been committed. If its inbox has messages, rest lists the inbox
-// for forgetResting to check later.
+// rest is called when a grain has been committed. If its inbox has messages, rest adds the inbox
+// to the list that forgetResting checks later.
 func (ml *mail) rest(g *grain) {
 	if ib := g.inbox(); ib != nil && len(ib.messages) > 0 && !ib.resting {
 		ib.resting = true
@@ -49,7 +49,7 @@ func (ml *mail) restingDue() bool {
 	return next != 0 && next <= ml.shard.clock.seen()
 }
 
-// forgetResting drops inboxes from memory that have been idle for a while, for example because
+// forgetResting drops from memory the inboxes that have been idle for a while, for example because
 // they hold only reminders for tomorrow. They are loaded again when they are needed.
 func (ml *mail) forgetResting() {
 	s := ml.shard
@@ -94,7 +94,7 @@ func (ml *mail) addLoose(msg *message, kind, key string) {
 	ml.shard.gate.charge(msg.bytes)
 }
 
-// encode adds the messages for inboxes that are not in memory to the commit.
+// encode adds to the commit the messages whose inboxes are not in memory.
 func (ml *mail) encode(f *pendingCommit) error {
 	for _, msg := range ml.loose {
 		if err := f.addMessage(msg.kind, msg.key, msg.message); err != nil {
@@ -131,14 +131,15 @@ func (ml *mail) encodeInbox(f *pendingCommit, g *grain, ib *inbox) error {
 	clear(ib.gone)
 	ib.gone = ib.gone[:0]
 	// As with idempotency results, a timer that fires too early is harmless, so it need not be
-	// moved.
+	// rescheduled.
 	if due := ib.due(); ib.timer == 0 || due == 0 || due < ib.timer || ib.timer <= s.now() {
 		s.timers.encode(f, g, record.TableMail, &ib.timer, due)
 	}
 	return nil
 }
 
-// addMessage adds a record that writes a message, or that deletes it if it is gone.
+// addMessage adds a record that writes a message, or deletes the message if it was removed from
+// its inbox.
 func (f *pendingCommit) addMessage(kind, key string, msg *message) (err error) {
 	start := len(f.arena)
 	f.arena = record.AppendMailKey(f.arena, kind, key, msg.number)
@@ -154,7 +155,7 @@ func (f *pendingCommit) addMessage(kind, key string, msg *message) (err error) {
 }
 
 // install merges the loaded messages into a grain's inbox. Messages that arrived during the load
-// go after them. Some of those may already be stored, and so appear in read as well.
+// go after them. Some of those may already be stored, and so are also among the loaded messages.
 func (ml *mail) install(g *grain, read []*message) {
 	s := ml.shard
 	ib := g.ownInbox()
@@ -211,8 +212,9 @@ func (r *Runtime) scanInbox(ctx context.Context, shard uint32, kind, key string)
 	return messages, broken, err
 }
 
-// moveInbox redelivers messages that were stored under an alias of their kind instead of its name
-// in the store. A node that did not know the kind stored them under the name that the sender used.
+// moveInbox redelivers messages that were stored under an alias of their kind rather than under
+// the kind's stored name. This happens if a node does not know the kind, because it then stores
+// messages under the name that the sender used.
 func (ml *mail) moveInbox(t record.TimerKey) {
 	s := ml.shard
 	if ml.moved == nil {

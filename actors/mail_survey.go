@@ -16,7 +16,7 @@ import (
 // not wait for it.
 
 const (
-	surveyPage  = 1000 // records
+	surveyPage  = 1000 // records per page
 	surveyRetry = time.Second
 )
 
@@ -97,7 +97,7 @@ func (ml *mail) survey(ctx context.Context, v *survey) (err error) {
 	return nil
 }
 
-// surveyPage visits one page of messages, starting at the key from. It returns the first key of
+// surveyPage visits one page of messages, starting at the given key. It returns the first key of
 // the next page, or nil after the last page. It skips corrupt records, which are reported when
 // their grain is loaded.
 func (r *Runtime) surveyPage(ctx context.Context, shard uint32, from []byte, visit func(keyID, *message)) (next []byte, err error) {

@@ -10,10 +10,12 @@ import (
 // A handler can crash the process in ways that cannot be recovered, such as a stack overflow or a
 // panic in a goroutine that it started. Its message is then still stored, and is overdue when the
 // shard is next activated, here or on another node. Each overdue message is therefore logged
-// before its handler runs. If a node dies at startup, the last lines of its log name the suspects.
+// before its handler runs. If a node dies at startup, the last lines of its log name the messages
+// that may have caused the crash.
 
-// suspectsLogged is how many overdue messages per method and minute are logged at level Info. The
-// rest are logged at level Debug, because many messages are overdue after an outage.
+// suspectsLogged is the number of overdue messages that are logged at level Info, per method and
+// per minute. The rest are logged at level Debug, because many messages are overdue after an
+// outage.
 const suspectsLogged = 20
 
 // suspects counts the overdue messages that were logged. It may be used concurrently.

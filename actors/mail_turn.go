@@ -18,12 +18,12 @@ import (
 func (ml *mail) turn(g *grain, c *call) {
 	s := ml.shard
 	ib := g.extra.inbox
-	if ib.called && ib.caller != c && c.due == 0 && !c.finished { // superseded; otherwise each timer would start its own series of calls
+	if ib.called && ib.caller != c && c.due == 0 && !c.finished { // A newer call has replaced this one, so drop it. If both ran, each timer would start its own series of calls.
 		c.complete(nil)
 		return
 	}
 	ib.called = false
-	if c.due != 0 && c.due != ib.timer { // the inbox does not know the timer that caused this call
+	if c.due != 0 && c.due != ib.timer { // the timer that caused this call is not the one that the inbox has recorded
 		if ib.timer != 0 {
 			s.gate.deleteRecord(record.AppendTimerKey(nil, c.due, record.TableMail, g.kind.kind.Name(), g.key))
 		} else {
@@ -48,7 +48,7 @@ func (ml *mail) turn(g *grain, c *call) {
 	case g.is(busy): // leaveSlow schedules another turn when the slow handler ends
 	case msg == nil:
 		if ib.timerPassed(s.now()) {
-			s.gate.markDirty(g) // the commit moves the timer
+			s.gate.markDirty(g) // the commit reschedules the timer
 		}
 	case c.arrival.number == 0 && ml.postpone(ib, msg, c):
 		return
@@ -98,7 +98,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	changed, err := s.apply(g, c, c.command)
 	t.Due, t.Returned, t.Message = 0, nil, false
 	if waits, ok := err.(kind.Slow); ok { //nolint:errorlint // handlers return it bare
-		msg.Failures, msg.NextAtMs = failures, next // a move or a stop may interrupt the handler, which is not a failure
+		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler
 		ml.markChanged(g, msg)
 		if c.task == taskDeliver { // c has more messages to deliver, so the handler needs its own call
 			own := ml.newCall(c.kindIndex, c.key)
@@ -121,14 +121,14 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	if c.opened != nil {
 		c.opened.Close()
 	}
-	if err == nil && s.rt.localDelivery { // otherwise msg may be an element of a delivery batch's slice
+	if err == nil && s.rt.localDelivery { // without local delivery, msg may be an element of a delivery batch's slice, and must not be pooled
 		s.rt.messagePool.put(msg)
 	}
 	return true
 }
 
-// beginAttempt makes a message the command of a call. It counts the attempt as a failure in
-// advance, because the handler may never return.
+// beginAttempt sets up the call c to run a message's handler. It counts the attempt as a failure
+// in advance, because the handler may never return.
 func (ml *mail) beginAttempt(msg *message, c *call) {
 	s := ml.shard
 	msg.Failures++
@@ -168,9 +168,10 @@ func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 			ml.sendBack(msg.forward(), refused)
 		}
 	case msg.GetRefusal() != nil && isUnhandled(err) && s.rt.kindOf(msg.GetKind()) >= 0:
-		// The sender has no handler for the refusal, so the message waits for an operator. But if
-		// the receiver's kind is unknown here, this node runs an older program, and the default
-		// case retries the message like one whose method is missing.
+		// The sender has no handler for the refusal, so the message waits for an operator. This
+		// case does not apply if the receiver's kind is unknown here, which means that this node
+		// runs an older program. The default case then retries the message, as it does for a
+		// missing method.
 		msg.Failures, msg.NextAtMs = 0, 0
 		ml.markChanged(g, msg)
 		ml.refusalKept(g, msg)
@@ -179,7 +180,7 @@ func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 		msg.NextAtMs = s.now() + msg.retryDelay(s.rt.cfg.Mail.FirstRetry) // measured from now, since a slow handler may have taken long
 		ml.markChanged(g, msg)
 		ml.logFailure(g, msg, err)
-		switch { // Neither failure is the message's fault, so later messages must not overtake it.
+		switch { // In these two cases the message is not at fault. Cap its count of failures, so that later messages never overtake it.
 		case isTemporary(err):
 			msg.Failures = min(msg.GetFailures(), orderedAttempts/2) // retry at least every 32 s
 		case msg.awaitsMethod():
@@ -188,8 +189,9 @@ func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 	}
 }
 
-// isTemporary reports whether a handler was not allowed to send, or failed after one of its own
-// calls returned a retryable error. No other handler error is retryable.
+// isTemporary reports whether a handler's error is retryable. That is so only if the handler was
+// not allowed to send its messages, or if it failed after one of its own calls returned a
+// retryable error.
 func isTemporary(err error) bool {
 	e, ok := err.(*failure.Error) //nolint:errorlint // as above
 	return ok && e.Retryable()
@@ -251,8 +253,8 @@ func (ml *mail) logFailure(g *grain, msg *message, err error) {
 	log.Warn("message failed; retrying", slog.Any("failures", n), slog.Any("err", err))
 }
 
-// endSlowAttempt ends an attempt whose handler is slow. Such an attempt counts only when it ends,
-// and not at all if it failed because the node is stopping.
+// endSlowAttempt ends an attempt whose handler is slow. Unlike other attempts, it is not counted
+// in advance but here. It is not counted at all if it failed because the node is stopping.
 func (ml *mail) endSlowAttempt(g *grain, c *call, err error) {
 	if err != nil && c.slow.stopping {
 		return

@@ -15,15 +15,15 @@ import (
 // whole stack at once. After it has run a number of calls for other callers, it hands the shard
 // over to a worker goroutine.
 //
-// mailbox implements Proto.Actor's Mailbox. The actor receives the mailbox itself as a message,
-// which means that there are calls to run, and takes them with pop.
+// mailbox implements Proto.Actor's Mailbox. When there are calls to run, the mailbox sends itself
+// to the actor as a message. The actor then takes the calls with pop.
 type mailbox struct {
 	// head is nil while the shard is idle, and &busy while it has a runner but no call on the
-	// stack. Otherwise it is the call that was pushed last.
+	// stack. In all other cases it is the call that was pushed last.
 	head atomic.Pointer[call]
-	// systemCount is the number of queued system messages. The poster increments it before it
-	// tries to become the runner, so either the poster finds the shard idle or the runner sees the
-	// message.
+	// systemCount is the number of queued system messages. A goroutine that posts such a message
+	// increments the count before it tries to become the runner. So either that goroutine finds
+	// the shard idle, or the current runner sees the message.
 	systemCount atomic.Int32
 	// limit is the maximum depth of the stack; see submit.
 	limit int32
@@ -44,7 +44,8 @@ type mailbox struct {
 	invoker   pactor.MessageInvoker
 	unwound   bool // a turn ended its goroutine, so the shard must run once more
 	suspended bool
-	// stopped is set when the actor has ended. Later calls are passed to dead.
+	// stopped is set when the actor has ended. Later calls are passed to the function in the field
+	// dead.
 	stopped  bool
 	schedule func() // calls driveMore on another goroutine
 	dead     func(*call)
@@ -74,7 +75,7 @@ func (m *mailbox) submit(c *call) bool {
 				m.todo = c
 				switch {
 				case c.event != nil:
-					// The poster of an event runs only that event, and no user code.
+					// A goroutine that posts an event runs only that event, and no user code.
 					m.drive(1, nil)
 				case c.finished, c.hosts:
 					m.drive(inlineCalls, &m.busy)
@@ -89,9 +90,9 @@ func (m *mailbox) submit(c *call) bool {
 		case top == &m.busy:
 			c.depth.Store(1)
 		default:
-			// top may leave the stack concurrently. Then either the swap below fails, or top was
-			// reused and is on top again. A stale depth is harmless, because it was within the
-			// limit.
+			// The runner may remove the top call concurrently. In that case the swap below fails,
+			// unless the same call has been reused and pushed again. A stale depth is harmless,
+			// because it was within the limit.
 			depth := top.depth.Load()
 			if depth >= m.limit && c.event == nil && !c.finished {
 				return false
@@ -143,8 +144,8 @@ func (m *mailbox) pop() *call {
 func (m *mailbox) driveMore() { m.drive(inlineCalls, &m.busy) }
 
 // drive runs the shard until its queue is empty or the quota is used up, in which case a worker
-// continues. The caller must be the runner. A call to user code runs on this goroutine only if own
-// is that call, or if own is &m.busy, which allows all calls.
+// continues. The caller must be the runner. The argument own is the only call that may run user
+// code on this goroutine. The special value &m.busy allows all calls to do so.
 func (m *mailbox) drive(quota int, own *call) {
 	m.quota, m.own = quota, own
 	finished := false
@@ -153,7 +154,7 @@ func (m *mailbox) drive(quota int, own *call) {
 			return
 		}
 		reason := recover()
-		if _, lost := reason.(kind.Lost); !lost { // after Lost, another goroutine runs the shard
+		if _, lost := reason.(kind.Lost); !lost { // after a kind.Lost panic, another goroutine runs the shard
 			m.recover(reason)
 		}
 	}()
@@ -190,7 +191,7 @@ func (m *mailbox) drive(quota int, own *call) {
 	finished = true
 }
 
-// yield queues a call again for the next round. Unlike a call in ready, it runs only after all
+// yield queues a call again for the next round. Unlike a call in m.ready, it runs only after all
 // calls that have already been gathered.
 func (m *mailbox) yield(c *call) { m.yielded.push(c) }
 
@@ -233,7 +234,8 @@ func (m *mailbox) release() bool {
 	if !m.head.CompareAndSwap(&m.busy, nil) {
 		return false
 	}
-	// A poster that found the shard busy relies on this second check.
+	// Check again for system messages. A goroutine that posted one while the shard was busy relies
+	// on this runner to handle it.
 	return m.systemCount.Load() == 0 || !m.head.CompareAndSwap(nil, &m.busy)
 }
 

@@ -68,8 +68,8 @@ func (w *watchNotifier) deliver() {
 }
 
 // ownershipEvents calls Config.OnEpoch and Config.OnFenced. It uses a dedicated goroutine, because
-// the lease owner may itself be running the turn that reports the event. Its queue holds each
-// shard at most once, with the latest event of each type.
+// the turn that reports an event may be running on a goroutine of the lease owner, which receives
+// the event. Its queue holds each shard at most once, with the latest event of each type.
 type ownershipEvents struct {
 	notifier
 	cfg    *Config

@@ -9,15 +9,16 @@ import (
 // epochShift reserves 2^32 numbers for each epoch.
 const epochShift = 32
 
-// shardNumbers is the range over which the shards' first numbers in an epoch are spread, so that a
-// fencing token from one shard is very unlikely to be valid in another.
+// Each shard starts an epoch at a different number, and shardNumbers is the range over which those
+// starting points are spread. As a result, a fencing token from one shard is very unlikely to be
+// valid in another.
 const shardNumbers = 1 << 24
 
 // numbers holds the counters of a shard. They outlive activations, so that this process never
 // issues a number twice.
 type numbers struct {
 	shard   *shard
-	last    uint64        // the last result of next
+	last    uint64        // the last result of numbers.next
 	event   uint64        // the last result of nextEvent
 	unnamed atomic.Uint64 // counts the results of newIdentity
 }
@@ -30,7 +31,7 @@ func (ns *numbers) enter(epoch uint64) {
 	ns.last = max(ns.last, epoch<<epochShift+uint64(s.id)*shardNumbers/uint64(len(s.rt.shards)))
 }
 
-// latest returns the last result of next.
+// latest returns the number that numbers.next returned last.
 func (ns *numbers) latest() uint64 { return ns.last }
 
 // nextEvent returns the next number for a watch event. Events are numbered in the order of their
@@ -49,8 +50,8 @@ func (ns *numbers) next() uint64 {
 	return ns.last
 }
 
-// newIdentity returns a unique identity for a call that has no session or idempotency key by which
-// it could be retried.
+// newIdentity returns a unique identity for a call that has neither a session nor an idempotency
+// key, and whose retries therefore cannot be recognized.
 func (ns *numbers) newIdentity() kind.Identity {
 	s := ns.shard
 	return kind.Identity{Of: s.rt.process, Number: ns.unnamed.Add(1)*uint64(len(s.rt.shards)) + uint64(s.id)}

@@ -36,15 +36,15 @@ type Operation struct {
 	// Session numbers the operation within a session at the shard. A retry with the same number
 	// gets the first result. Session cannot be combined with IdempotencyKey.
 	Session handles.Session
-	// Memo is the session's memo. It may be nil.
+	// Memo caches the shard's lookup of the session. It may be nil.
 	Memo *handles.Memo
 	// Guard is the lock under which the operation writes, or nil. The operation fails with
 	// FENCED_TOKEN if the grain has already been written under a higher token of that lock.
 	Guard *handles.Guard
 	// ReadOnly forbids the command to change any state.
 	ReadOnly bool
-	// Short marks an operation that occupies capacity that other operations need soon. It fails
-	// with SLOW if its handler is a slow handler.
+	// Short marks an operation that must finish quickly, because it occupies capacity that other
+	// operations need. It fails with SLOW if its method has a slow handler.
 	Short          bool
 	Command, Reply proto.Message
 }
@@ -55,9 +55,9 @@ type Session = handles.Session
 // Completer receives the result of a submitted operation.
 type Completer = op.Completer
 
-// Invoke runs an operation on a shard. It returns when the result is durable, together with the
-// epoch under which the operation ran. It does not retain op. Any error is a *failure.Error; after
-// an error, the shard may still be using Command and Reply.
+// Invoke runs an operation on a shard. It waits until the result is durable, and returns the epoch
+// under which the operation ran. It does not retain op. Any error is a *failure.Error; after an
+// error, the shard may still be using Command and Reply.
 func (r *Runtime) Invoke(ctx context.Context, shard uint32, op *Operation) (epoch uint64, err error) {
 	s := r.shards[shard]
 	c, err := r.newCall(op)
@@ -215,7 +215,7 @@ func (r *Runtime) check(op *Operation) error {
 			return err
 		}
 	}
-	switch { // the two ways to recognize a retry
+	switch { // check the session and the idempotency key, the two ways to recognize a retry
 	case op.Session.ID != "":
 		if err := checkSession(&op.Session, op.IdempotencyKey); err != nil {
 			return err

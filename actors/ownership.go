@@ -31,8 +31,8 @@ const (
 	frozen   // runs no turns, but may resume serving
 )
 
-// active reports whether the shard's activation has begun to serve. Only then may it keep records
-// from the store in memory, because other owners may change the store in all other phases.
+// active reports whether the shard's activation has begun to serve. Only then may the shard cache
+// records from the store, because in all other phases another owner may change them.
 func (p phase) active() bool { return p == serving || p.turnless() }
 
 // turnless reports whether the shard starts no new turns, and only finishes work in progress.
@@ -48,7 +48,7 @@ type ownership struct {
 	shard        *shard
 	shutDownDone chan struct{} // closed when shutDown has finished; nil until shutDown is called
 
-	owned     atomic.Bool               // the shard serves, or raises its epoch to serve again
+	owned     atomic.Bool               // the shard is serving, or is raising its epoch in order to serve again
 	ready     atomic.Bool               // the phase is serving
 	granted   atomic.Pointer[leaseTerm] // the latest term that the lease owner granted
 	refusal   *failure.Error            // the error for calls while idle or draining; nil means NOT_OWNER
@@ -204,8 +204,8 @@ func (o *ownership) reload(err error) {
 	s.rt.epochRaiser.enqueue(o.raise(storage.Raise{Epoch: next, From: o.epoch()}))
 }
 
-// onFenced stops a shard whose epoch the store has rejected. why is the store's error, and known
-// is the store's epoch, or 0 if that is unknown.
+// onFenced stops a shard whose epoch the store has rejected. The argument why is the store's
+// error, and the argument known is the store's epoch, or 0 if that is unknown.
 func (o *ownership) onFenced(why error, known uint64) {
 	s := o.shard
 	s.rt.log.Error("shard lost: the store rejected its epoch",
@@ -234,8 +234,8 @@ func (o *ownership) fence(known uint64) {
 	}
 }
 
-// holdAll holds calls that have had no turn for the next activation. It drops the turns of timers
-// and messages, which that activation finds by itself.
+// holdAll passes calls that have had no turn to the next activation. It drops the calls for timers
+// and messages, because that activation finds them again in the store.
 func (o *ownership) holdAll(l *callList) {
 	calls := l.take()
 	for c := calls.pop(); c != nil; c = calls.pop() {
@@ -249,8 +249,8 @@ func (o *ownership) holdAll(l *callList) {
 }
 
 // shutDown closes the shard as soon as all turns that have run are durable and their replies are
-// sent, and then closes done. A shard that is raising its epoch closes at once, because its held
-// calls have had no turn.
+// sent, and then closes the channel done. A shard that is raising its epoch closes at once,
+// because its held calls have had no turn.
 func (o *ownership) shutDown(done chan struct{}) {
 	s := o.shard
 	o.shutDownDone = done
@@ -334,7 +334,7 @@ func (o *ownership) raiseForImport() {
 	o.reload(failure.New(failure.OutcomeUnknown, "the shard is raising its epoch for an import; the operation may have been applied"))
 }
 
-// failHeldWaits fails the held calls that might be parked later with STOPPING.
+// failHeldWaits returns STOPPING to the held calls that might later wait for a wake-up.
 func (o *ownership) failHeldWaits() {
 	s := o.shard
 	calls := o.held.take()

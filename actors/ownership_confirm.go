@@ -25,8 +25,8 @@ type question struct {
 	epoch      uint64
 }
 
-// checkEvery is the interval at which shards without a lease are checked even if no reply waits
-// for it.
+// checkEvery is the interval at which shards without a lease are checked even if no reply is
+// waiting for a check.
 const checkEvery = 500 * time.Millisecond
 
 // ask adds a shard to the next check, and returns the number of that check.
@@ -61,9 +61,9 @@ func (c *confirmer) check(ctx context.Context) {
 	}
 }
 
-// confirmed reports whether a check that begins after this call confirms the shard's epoch. It
-// returns false if the check fails, if ctx is done, or if changed is closed first, which also
-// happens when the shard is lost.
+// confirmed requests a new check of the shard's epoch, and reports whether the check confirms it.
+// It returns false early if ctx is done or the channel changed is closed. Losing the shard also
+// closes that channel.
 func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
 	beat, s := make(chan bool, 1), w.shard
 	s.box.post(func() {
@@ -115,9 +115,9 @@ type liveRaise struct {
 	notify []func(*storage.Raised)
 }
 
-// raiseServed handles the requests for shards that this node is still serving, by raising each
-// from its current epoch. It stores their results in raised, and returns the indexes of the
-// remaining requests.
+// raiseServed handles the requests for shards that this node is still serving, by raising the
+// epoch of each from its current value. It stores their results in the slice raised, and returns
+// the indexes of the remaining requests.
 func (r *Runtime) raiseServed(ctx context.Context, requests []storage.Raise, raised []storage.Raised) (remaining []int, err error) {
 	type answer struct {
 		i      int

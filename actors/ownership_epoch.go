@@ -100,7 +100,7 @@ func (r *epochRaiser) attempted(err error) {
 	}
 }
 
-// refuseHeld fails the calls that wait for an epoch with STORE_UNAVAILABLE, if the store has not
+// refuseHeld returns STORE_UNAVAILABLE to the calls that wait for an epoch, if the store has not
 // responded for heldTimeout.
 func (r *epochRaiser) refuseHeld(now time.Time) {
 	r.mu.Lock()
@@ -152,8 +152,8 @@ func (r *epochRaiser) raise(ctx context.Context, requests []raiseRequest) ([]rai
 // RaiseEpochs ends the current activation of every serving shard. It is meant for a node that was
 // unable to prove its ownership for a while. Operations in progress get OUTCOME_UNKNOWN. Later
 // ones wait for at most 5 s, and then get STORE_UNAVAILABLE. Each shard raises its epoch with a
-// compare-and-set, and reloads its states. A shard whose epoch another node has raised in the
-// meantime is lost. RaiseEpochs does not wait for any of this.
+// compare-and-set, and reloads its states. If another node has raised a shard's epoch in the
+// meantime, this node loses the shard. RaiseEpochs does not wait for any of this.
 func (r *Runtime) RaiseEpochs(why error) {
 	err := failure.Wrap(why, failure.OutcomeUnknown, "the store was temporarily unreachable; the operation may have been applied")
 	for _, s := range r.shards {

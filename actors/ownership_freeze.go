@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// slowShare is how long a drain waits for slow handlers. Handlers that are still running then are
-// cut off, and their calls start again, here or on the next owner.
+// slowShare is how long a drain waits for slow handlers. Handlers that are still running after
+// that time are interrupted, and their calls start again, here or on the next owner.
 const slowShare = 200 * time.Millisecond
 
 // freeze is the state of a shard that runs no turns because it is about to be handed over. The
@@ -54,10 +54,10 @@ func (f *freeze) end(err error) {
 // Drain prepares a shard for its next owner. The shard starts no more turns. It commits the turns
 // that have run, and sends their replies as long as the lease is valid. Then Drain returns.
 //
-// The shard keeps its states, watches and waiting calls until [Runtime.Resume] is called, or until
-// it is revoked, which ends the watches and calls with MOVING. If Drain fails, for example because
-// ctx is done first, the shard resumes serving and loses none of them. A lease term that has
-// already ended counts as drained.
+// The shard keeps its states, watches and waiting calls until [Runtime.Resume] is called or the
+// shard is revoked. Revoking it ends the watches and calls with MOVING. If Drain fails, for
+// example because ctx is done first, the shard resumes serving with its states, watches and calls
+// intact. If the lease term has already ended, the shard counts as drained.
 func (r *Runtime) Drain(ctx context.Context, shard uint32, epoch uint64) error {
 	s := r.shards[shard]
 	t := s.ownership.granted.Load()
@@ -124,8 +124,8 @@ func (o *ownership) thaw(f *freeze) {
 	s.resume(&o.held)
 }
 
-// endFreeze ends a drain together with its activation. It drops the held turns of timers and
-// messages, which the next activation finds by itself.
+// endFreeze ends a drain together with its activation. It drops the held calls for timers and
+// messages, because the next activation finds them again in the store.
 func (o *ownership) endFreeze() {
 	s := o.shard
 	if s.transitions.frozen != nil {

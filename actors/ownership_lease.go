@@ -22,13 +22,13 @@ type Lease struct {
 }
 
 // Serve starts a lease term, in which the shard reloads its states and replies under the lease. It
-// returns at once. If the previous term was not revoked, Serve ends it, and writes that were
-// acknowledged but are not durable are lost, so call Revoke first. A shard that is being served
-// without a lease, and has already raised its epoch for this lease, keeps its memory instead; see
-// [Runtime.Confirm].
+// returns at once. Call Revoke for the previous term first. Without that, Serve ends the previous
+// term itself, and loses the writes that were acknowledged but are not durable. A shard does not
+// reload if it is being served without a lease and has already raised its epoch for this lease;
+// see [Runtime.Confirm].
 //
-// Serve, Extend, Revoke and Drain must not be called concurrently for the same shard, except that
-// the other three may be called while Drain is waiting.
+// Serve, Extend, Revoke and Drain must not be called concurrently for the same shard. As an
+// exception, Serve, Extend and Revoke may be called while Drain is waiting.
 func (r *Runtime) Serve(l Lease) {
 	t := newLeaseTerm(l)
 	s := r.shards[l.Shard]
@@ -53,11 +53,11 @@ func (r *Runtime) Extend(shards []uint32, until time.Duration) {
 	}
 }
 
-// Revoke ends the shard's lease term, if that began with the given epoch or a lower one. The shard
-// sends no more results: writes in progress get OUTCOME_UNKNOWN, and reads and calls that have had
-// no turn get NOT_OWNER. If the store is not durable, acknowledged changes are written first, and
-// [Runtime.Raise] waits for that. Revoke itself returns at once. It does nothing if the term has
-// already ended or began with a higher epoch.
+// Revoke ends the shard's lease term, if the term began with the given epoch or a lower one. The
+// shard sends no more results: writes in progress get OUTCOME_UNKNOWN. Reads get NOT_OWNER, and so
+// do calls that have had no turn. If the store is not durable, acknowledged changes are written
+// first, and [Runtime.Raise] waits for that. Revoke itself returns at once. It does nothing if the
+// term has already ended or began with a higher epoch.
 func (r *Runtime) Revoke(shard uint32, epoch uint64) {
 	s := r.shards[shard]
 	if t := s.ownership.granted.Load(); t != nil && epoch >= t.firstEpoch {
@@ -146,7 +146,7 @@ func (o *ownership) revoke(t *leaseTerm) {
 }
 
 // startDraining ends the lease term as soon as the turns that have run are durable. The calls that
-// are still waiting then fail with refusal.
+// are still waiting then fail with the given error.
 func (o *ownership) startDraining(refusal *failure.Error) {
 	s := o.shard
 	o.phase, o.refusal, s.transitions.frozen = draining, refusal, nil
@@ -174,8 +174,8 @@ func (o *ownership) runNoTurns() {
 	}
 }
 
-// noteValidToEnd records whether the lease was still valid after the term's last turn. The term of
-// a drained shard is revoked afterward, so the lease itself no longer shows that.
+// noteValidToEnd records whether the lease was still valid after the term's last turn. This cannot
+// be determined later, because the lease of a drained shard is then revoked.
 func (o *ownership) noteValidToEnd() {
 	if o.shard.rt.leaseValid(o.term) {
 		o.term.validToEnd.Store(true)
@@ -192,7 +192,7 @@ func (o *ownership) releaseAfterDefect(why error) {
 }
 
 // endTerm ends the lease term at once. Pending replies are withheld. Calls that have had no turn
-// fail with refusal, and later calls with NOT_OWNER.
+// fail with the given error, and later calls fail with NOT_OWNER.
 func (o *ownership) endTerm(refusal *failure.Error) {
 	s := o.shard
 	o.phase, o.refusal = idle, refusal

@@ -5,8 +5,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// replies holds the replies of a leased shard from the end of their turn, or of their commit,
-// until it is certain that this node still owned the shard at that time.
+// replies holds back the replies of a leased shard after their turn or their commit has ended.
+// They are sent when it is certain that this node still owned the shard at that point.
 type replies struct {
 	shard       *shard
 	outgoing    callList      // sent at the end of the batch if the lease is valid
@@ -30,8 +30,8 @@ func (o *ownership) reply(c *call, err error) {
 }
 
 // release sends the replies and events of a batch if the lease is still valid. One reading of the
-// clock covers them all: no other node has owned the shard until then, so the states that the
-// turns read were current.
+// clock is enough for all of them. If the lease is valid now, no other node can have owned the
+// shard during the batch, so the states that the turns read were current.
 func (rs *replies) release() {
 	s := rs.shard
 	if rs.outgoing.n == 0 && !s.watches.anyUnpublished() {
@@ -94,7 +94,7 @@ func (rs *replies) confirm() {
 	}
 }
 
-// checked handles the result of a check.
+// checked handles the store's response to a check of the shard's epoch.
 func (rs *replies) checked(epoch, check uint64, verdict storage.Verdict) {
 	s := rs.shard
 	switch {

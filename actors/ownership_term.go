@@ -9,17 +9,19 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// leaseTerm is one period of ownership of a shard, from a call of Serve to its end. The lease
-// owner and the shard's turns share the atomic fields.
+// leaseTerm is one period of ownership of a shard, from a call of Serve until the node stops
+// serving the shard. The lease owner and the shard's turns share the atomic fields.
 type leaseTerm struct {
 	shard      uint32
 	firstEpoch uint64 // the epoch with which it began
-	// until is when the lease ends, in nanoseconds by Config.Clock, or the constant revoked.
+	// The field until is the end of the lease, in nanoseconds by Config.Clock. For a revoked
+	// lease, it holds the constant revoked.
 	until atomic.Int64
 	// validToEnd is set if the lease was still valid after the term's last turn. The term's
 	// replies may then be sent even after the lease has ended.
 	validToEnd atomic.Bool
-	// expiredAt is the last value of until that was seen to have passed, or 0 if there is none.
+	// expiredAt is the most recent lease end (see the field until) that was seen to have passed,
+	// or 0 if there is none.
 	expiredAt atomic.Int64
 	// ended is closed once the term can no longer send replies or write to the store.
 	ended chan struct{}
@@ -43,7 +45,7 @@ func (t *leaseTerm) extend(until time.Duration) {
 	}
 }
 
-// lapse ends the lease until it is extended.
+// lapse makes the lease expire now. A later extension makes it valid again.
 func (t *leaseTerm) lapse() {
 	for old := t.until.Load(); old != revoked && !t.until.CompareAndSwap(old, 0); old = t.until.Load() { //nolint:revive // the loop only retries the swap
 	}
@@ -55,7 +57,7 @@ func (t *leaseTerm) revoke() { t.until.Store(revoked) }
 func (t *leaseTerm) isRevoked() bool { return t.until.Load() == revoked }
 
 // leaseValid reads the clock, and reports whether the shard may reply under the term t. It always
-// may if t is nil, which means that the runtime has no leases.
+// returns true if t is nil, which means that the runtime has no leases.
 func (r *Runtime) leaseValid(t *leaseTerm) bool {
 	if t == nil || r.ignoreLeaseEnd {
 		return true

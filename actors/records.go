@@ -27,8 +27,8 @@ const (
 	firstOwned = 64
 	// ownerRetryInterval is the interval between retries while a shard is changing owners.
 	ownerRetryInterval = 20 * time.Millisecond
-	// ownerCommitTimeout is how long an owner waits for a commit. If it loses the shard, the commit
-	// never happens.
+	// ownerCommitTimeout is how long an owner waits for a commit. The timeout is needed because
+	// the commit never happens if the owner loses the shard.
 	ownerCommitTimeout = time.Second
 )
 

@@ -11,14 +11,16 @@ import (
 
 // residents is the part that loads grains and keeps them in memory. It evicts with the clock
 // algorithm, which approximates "least recently used" without writing to other grains on each use.
-// A hand moves around the ring, and skips each grain that has been used since its last visit.
+// A cursor (the clock's "hand") moves around a ring of all grains, and evicts those that have not
+// been used since its last visit.
 type residents struct {
 	shard  *shard
 	load   loadQueue
 	ring   []*grain
 	hand   int
 	weight int // the sum of the grains' weights
-	// kinds is indexed like Runtime.kinds. Every turn reads it, so it comes last, next to the gate.
+	// kinds is indexed like Runtime.kinds. Every turn reads it, so it is the last field, which
+	// puts it next to the gate in memory.
 	kinds []kindGrains
 }
 
@@ -52,8 +54,8 @@ func (r *residents) init(s *shard) {
 	}
 }
 
-// reset holds the calls that wait for a load for the next activation. It also frees the grains,
-// because a session's memo or a stuck handler may keep the activation reachable.
+// reset passes the calls that are waiting for a load to the next activation. It also frees the
+// grains, because a session's memo or a stuck handler may keep the activation reachable.
 func (r *residents) reset() {
 	s := r.shard
 	for g := range r.all() {
@@ -117,7 +119,7 @@ func (r *residents) find(kindIndex int, key string) *grain {
 	k := &r.kinds[kindIndex]
 	g := k.grains[key]
 	if g != nil {
-		if !g.is(touched) { // a write would invalidate the cache line on other processors
+		if !g.is(touched) { // avoid a needless write, which would invalidate the cache line on other processors
 			g.set(touched)
 		}
 		return g
@@ -141,8 +143,8 @@ func (r *residents) newGrain(k *kindGrains, key string) *grain {
 	return g
 }
 
-// memoryFull reports whether a call on the key needs a new grain in memory while too few resident
-// grains can be evicted.
+// memoryFull reports whether there is no room for the key's grain: the grain is not in memory, and
+// too few resident grains can be evicted.
 func (r *residents) memoryFull(kindIndex int, key string) bool {
 	return r.overfull() && r.lookup(kindIndex, key) == nil
 }
@@ -179,7 +181,7 @@ func (r *residents) evict(limit int, now int64) (evicted int) {
 		default:
 			r.drop(g)
 			if ses := g.session(); ses != nil {
-				*ses = session.Session{} // free the results, because memos may still refer to the grain
+				*ses = session.Session{} // free the results, because a handles.Memo may still refer to the grain
 			}
 			evicted++
 		}

@@ -95,7 +95,7 @@ func (r *Runtime) read(ctx context.Context, shard uint32, items []wanted) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	states := record.NewStateKeys(len(items))
-	var guarded []int // indexes of the items whose guard keys follow the state keys
+	var guarded []int // indexes of the items that need guards; the guard keys follow the state keys in this order
 	for i, w := range items {
 		states.Add(w.grain.kind.kind.Name(), w.grain.key)
 		if w.guards {
@@ -155,8 +155,8 @@ func (r *Runtime) readDedup(ctx context.Context, shard uint32, w *wanted) error 
 	return tableError(w.grain, err, broken)
 }
 
-// tableError returns the reason why a table of a grain cannot be used, or nil. err is the error
-// from the scan, and broken is the error from decoding a record.
+// tableError returns the reason why a table of a grain cannot be used, or nil. The argument err is
+// the error from the scan, and the argument broken is the error from decoding a record.
 func tableError(g *grain, err, broken error) error {
 	switch {
 	case err != nil:
@@ -266,8 +266,8 @@ func (r *residents) failLoad(g *grain, err error) {
 	s.failAll(&waiting, err)
 }
 
-// skipUnreadable removes the calls whose steps are independent from l, and runs them without the
-// grain that cannot be decoded.
+// skipUnreadable removes from l the calls that consist of independent steps. It runs those calls,
+// skipping the steps on the grain that cannot be decoded.
 func (r *residents) skipUnreadable(g *grain, l *callList, err error) {
 	s := r.shard
 	var others callList

@@ -12,8 +12,9 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// ReviveDelay is how long a store must stay closed after [Revive]. Each second of the clock allows
-// one more epoch: one for Revive, one for the first start, and one for an early change of owner.
+// ReviveDelay is how long a store must stay closed after [Revive]. The ceiling on epochs rises by
+// one per second, and three epochs are needed: one for Revive, one for the first start, and one
+// for an early change of owner.
 const ReviveDelay = 3 * time.Second
 
 // Revive prepares a store that was rolled back, for example to a backup, for the next node that
@@ -22,8 +23,8 @@ const ReviveDelay = 3 * time.Second
 // client may still hold. No node may have the store open. If Revive fails, it is safe to run it
 // again.
 //
-// The new epoch is just above the highest one that any store may use at the time now. The caller
-// must keep the store closed for [ReviveDelay], so that the next restore gets a higher one.
+// The new epoch is just above the highest one that any store may use at the given time. The caller
+// must keep the store closed for [ReviveDelay], so that the next restore gets a higher epoch.
 func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 	shards := store.Info().Shards
 	requests := make([]storage.Raise, shards)

@@ -35,8 +35,8 @@ const (
 	readTimeout          = 10 * time.Second
 	// relaxedPace is the interval between commits to a store that is not durable. Replies do not
 	// wait for such commits, so a shard that restarts after a bug loses the writes that it has
-	// acknowledged since its last commit. That is at most this interval plus the duration of a
-	// commit.
+	// acknowledged since its last commit. Those writes span at most this interval plus the
+	// duration of a commit.
 	relaxedPace = 50 * time.Millisecond
 )
 
@@ -71,7 +71,7 @@ type Config struct {
 	// Mail sets the limits for messages between grains.
 	Mail MailLimits
 	// Paused pauses the grains of each shard that this runtime activates, before any message is
-	// delivered, until [Runtime.ResumeGrains] is called.
+	// delivered. They stay paused until [Runtime.ResumeGrains] is called.
 	Paused bool
 	// Leased makes each shard serve only under a lease; see [Runtime.Serve]. A leased runtime
 	// rejects [Runtime.Activate].
@@ -85,18 +85,19 @@ type Config struct {
 	// suspended. Nil means CLOCK_BOOTTIME.
 	Clock func() time.Duration
 	// Now is the time source for the shards' clocks, and must never go backward. Tests that
-	// simulate time set it; nil means the system clock. Call deadlines and the watchdog for
-	// handlers always use the system clock, as contexts do.
+	// simulate time set it; nil means the system clock. The deadlines of calls and the watchdog
+	// for handlers always use the system clock, as contexts do.
 	Now func() time.Time
 
-	// sweepEvery overrides the constant of the same name in tests that wait for days.
+	// sweepEvery overrides the constant of the same name in tests that simulate days of waiting.
 	sweepEvery time.Duration
-	// OnEpoch is called when a shard has raised its own epoch in the store, because the outcome of
-	// a commit was unknown, and is serving under the new epoch.
+	// OnEpoch is called when a shard starts serving under an epoch that it has raised itself. A
+	// shard does that after a commit whose outcome was unknown.
 	//
-	// OnFenced is called when a shard has stopped serving under an epoch, or never will serve
-	// under it: the store rejected the epoch, a bug ended the lease term, or the epoch is not
-	// higher than the previous one. known is the conflicting epoch, or 0 if it is not known.
+	// OnFenced is called when a shard has stopped serving under an epoch, or cannot start serving
+	// under it. There are three causes: the store rejected the epoch, a bug ended the lease term,
+	// or the epoch is not higher than the previous one. The argument known is the conflicting
+	// epoch, or 0 if it is not known.
 	//
 	// Both apply only to leased runtimes, and may be nil. They are called from a single goroutine,
 	// in order for each shard. If a shard goes through several epochs, it is possible that only
@@ -223,7 +224,7 @@ func New(cfg Config) (*Runtime, error) {
 	for _, k := range cfg.Kinds {
 		r.kinds = append(r.kinds, newKindInfo(k))
 	}
-	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // last, and without a name, so no operation can reach it
+	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // the session kind is last and has no entry in kindNames, so no operation can reach it
 	shards := int(info.Shards)
 	r.process = rand.Text()
 	r.residentPerShard = max(1, cfg.ResidentLimit/max(1, shards))
@@ -367,7 +368,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 	}
 }
 
-// EndWaits fails all calls that wait for a wake-up with STOPPING, and rejects such waits from now
+// EndWaits returns STOPPING to all calls that wait for a wake-up, and rejects such waits from now
 // on. The calls' entries stay in the states, so that clients can resume waiting on another node. A
 // node that is stopping calls EndWaits before it waits for its callers.
 func (r *Runtime) EndWaits() {

@@ -16,21 +16,22 @@ import (
 const sessionLimit = 8192
 
 // sessions is the part that keeps the results of numbered operations. Each session is a grain, so
-// the part itself only counts the open sessions. It counts their records in the store before an
-// activation opens its first session.
+// the part itself only counts the open sessions. It initializes that count from the records in the
+// store, before an activation opens its first session.
 type sessions struct {
 	shard   *shard
 	scratch []byte // the buffer in which replies are encoded
 
-	open     int // number of open sessions; valid only if counted is set
+	open     int // number of open sessions; valid only if the field counted is set
 	counted  bool
 	counting bool
 	// round is incremented by each rollback. A count that started before a rollback may miss the
 	// sessions that the rollback restored, so it is repeated.
 	round uint64
-	// ended holds the sessions that have ended but may still be included in the running count.
+	// ended holds the sessions that have ended but may still be included in the count that is in
+	// progress.
 	ended map[string]struct{}
-	// openers are the calls that wait for the count in order to open a session.
+	// openers are the calls that want to open a session and are waiting for the count to finish.
 	openers callList
 }
 
@@ -45,7 +46,7 @@ func (ss *sessions) rollback() {
 	ss.round++
 }
 
-// reset holds the calls that wait for the count for the next activation.
+// reset passes the calls that are waiting for the count to the next activation.
 func (ss *sessions) reset() { ss.shard.ownership.holdAll(&ss.openers) }
 
 func (r *Runtime) sessionIndex() int { return len(r.kinds) - 1 }
@@ -213,8 +214,8 @@ func (ss *sessions) finishCount(round uint64, ids []string, err error) {
 }
 
 // admit checks a numbered operation against its session before the operation's turn. It returns
-// true if it has answered the call, or has queued it until the session is loaded. Otherwise the
-// handler must run.
+// true if it has answered the call, or has queued it until the session is loaded. If it returns
+// false, the handler must run.
 func (ss *sessions) admit(c *call) (handled bool) {
 	s := ss.shard
 	g := ss.sessionOf(c)
@@ -251,7 +252,7 @@ func (ss *sessions) admit(c *call) (handled bool) {
 		s.waits.abandonWait(c)
 		s.counts.overloaded.Add(1)
 		c.complete(errWindow)
-	case window.Bytes() >= session.MaxBytes && n != window.Settled()+1 && !c.finished: // always accept the lowest number, because settling it frees room
+	case window.Bytes() >= session.MaxBytes && n != window.Settled()+1 && !c.finished: // always accept the lowest unsettled number, because the client must settle it to free room
 		s.waits.abandonWait(c)
 		s.counts.overloaded.Add(1)
 		c.complete(errSessionFull)
@@ -304,7 +305,7 @@ func (ss *sessions) use(g *grain, in *handles.Session) {
 	}
 }
 
-// keepResult stores the result of the handler that has just run in the call's session. Failures
+// keepResult stores in the call's session the result of the handler that has just run. Failures
 // that reveal nothing about the state are not stored. If the reply cannot be encoded, the turn is
 // undone.
 func (ss *sessions) keepResult(g *grain, c *call, changed bool, err error) (bool, error) {

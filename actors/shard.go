@@ -19,8 +19,8 @@ import (
 type shard struct {
 	rt  *Runtime
 	box *mailbox
-	// activation is the current activation. Other goroutines must load it from published. It is
-	// embedded so that the parts can be named directly, as in s.gate.
+	// activation is the current activation. Other goroutines must load it from the field
+	// published. It is embedded so that the parts can be named directly, as in s.gate.
 	*activation
 	current *call // the call whose turn is running
 	// waiting counts the admitted calls that wait for an epoch, a load or a commit.
@@ -39,7 +39,7 @@ type shard struct {
 }
 
 // lasting holds the state that must survive the end of an activation, apart from [ownership]. The
-// comment of each type gives the reason.
+// comment on the type of each field explains why it must survive.
 type lasting struct {
 	numbers  numbers
 	backlog  backlog
@@ -100,7 +100,7 @@ func (s *shard) Receive(ctx pactor.Context) {
 	case *pactor.Stopped:
 		s.ownership.close()
 		s.box.stopped = true
-	default: // Started and Stopping need no action, because the runtime drives the shard with events.
+	default: // The messages Started and Stopping need no action, because the runtime drives the shard with events.
 	}
 }
 
@@ -151,8 +151,8 @@ func (s *shard) endBatch() {
 		s.ownership.raiseForImport()
 	}
 	s.settlers.settle()
-	// The next page of timers, a shutdown and Settle all wait until the last call has run, so the
-	// next batch has to check them again.
+	// Reading the next page of timers, shutting down and Settle can each continue only when no
+	// call remains. If any of them is pending, the next batch must check again.
 	s.needsFlush = s.timers.hasBacklog() || s.ownership.stopping() || s.settlers.any() || s.transitions.importWaits()
 	if s.ownership.stopping() && s.quiet() {
 		s.ownership.close()
@@ -217,7 +217,7 @@ func (s *shard) handle(c *call) {
 	case c.grain != nil:
 		s.gate.stall(c) // c.grain is still set, which keeps the grain resident
 	case c.parking != nil && !s.gate.stalls():
-		s.admit(c) // even if its caller has given up; see resumeWaiter
+		s.admit(c) // admit it even if its caller has given up; see resumeWaiter
 	case !c.internal() && c.givenUp() && c.session.ID == "":
 		c.complete(errGivenUp)
 	case s.deadlinePassed(c):

@@ -9,13 +9,13 @@ import (
 
 // This file provides the hooks for tests that simulate time and power failures.
 
-// Settle runs all work that is due in a shard, and returns when the shard is idle: it has no
-// commit, no timer turn and no call in progress, except for calls that wait for a wake-up. next is
-// the time until the next timer is due, or 0 if there is no timer.
+// Settle runs all work that is due in a shard, and returns when the shard is idle. Idle means that
+// no commit, timer or call is in progress; calls that wait for a wake-up do not count. The result
+// next is the time until the next timer is due, or 0 if there is no timer.
 //
-// A test that simulates time (Config.Now) advances its clock by next and calls Settle again. That
-// runs all timers in order, each at its due time. Settle fails if a chain of messages does not
-// end.
+// A test that simulates time (Config.Now) advances its clock by that duration and calls Settle
+// again. That runs all timers in order, each at its due time. Settle fails if a chain of messages
+// does not end.
 func (r *Runtime) Settle(ctx context.Context, shard uint32) (next time.Duration, err error) {
 	s := r.shards[shard]
 	answer := make(chan settled, 1)
@@ -85,8 +85,8 @@ var errPowerLost = failure.New(failure.OutcomeUnknown, "the power failed before 
 
 // LosePower simulates a power failure: all shards discard their memory and continue from the
 // store, as they do after a start. Calls whose turn has started fail with OUTCOME_UNKNOWN. The
-// other calls wait for the restart, as a client would. A commit in flight may or may not become
-// durable.
+// other calls wait until their shard has reloaded, just as a client would wait for a restarted
+// node. A commit in flight may or may not become durable.
 func (r *Runtime) LosePower() {
 	for _, s := range r.shards {
 		s.box.post(func() {

@@ -13,9 +13,9 @@ import (
 // The timer table in the store is the only index of the grains that are due, whether or not they
 // are resident. A sweep reads the start of the table, and gives each grain that it finds a turn.
 
-// sweepEvery is the interval at which the shards' timers are checked. A call expires its own
-// grain, so the sweep is only needed to remove expired states that no call uses, and to wake calls
-// that wait for an expiry.
+// sweepEvery is the interval at which the shards' timers are checked. Each call applies any
+// overdue expiry to its own grain, so the sweep is only needed to remove expired states that no
+// call uses, and to wake calls that wait for an expiry.
 const sweepEvery = 100 * time.Millisecond
 
 // A sweep runs the first firstPage timers of a shard at once. The rest are the shard's backlog,
@@ -35,13 +35,15 @@ type timers struct {
 	// reads it.
 	next       atomic.Int64
 	inProgress bool
-	restart    bool // again was called during the read in progress, so the sweep must start over
-	// refused is set from a refused commit until the next sweep. No message is processed in the
-	// meantime: the rollback has put the processed messages back, so a store that refuses
-	// immediately would make the shard spin.
+	restart    bool // timers.again was called during the current read, so the sweep must start over
+	// refused is set from the time when the store refuses a commit until the next sweep. No
+	// message is processed in the meantime. The rollback has returned the processed messages to
+	// their inboxes, so without this delay the shard would spin if the store kept refusing
+	// commits.
 	refused bool
-	// committing is the earliest timer in the commit in flight, and missed is the earliest
-	// that the pages of the current sweep may not have seen. 0 means none.
+	// committing is the due time of the earliest timer in the commit in flight. missed is the due
+	// time of the earliest timer that the current sweep may have missed. Each is 0 if there is no
+	// such timer.
 	committing, missed int64
 }
 
@@ -50,7 +52,7 @@ func (ts *timers) init(s *shard) { ts.shard = s }
 // start makes the sweeper check the timer table once, when the shard begins to serve.
 func (ts *timers) start() { ts.next.Store(1) }
 
-// committed notes that reads now see the timers of the commit.
+// committed records that the timers of the commit are now visible to reads.
 func (ts *timers) committed() { ts.committing = 0 }
 
 // rollback restarts the sweep, so that it finds the stored messages that were put back.
@@ -90,8 +92,8 @@ func (ts *timers) add(due int64) {
 	ts.sweepAt(due)
 }
 
-// sweepAt schedules a sweep for the given time. A timer that its turn has left in place is only
-// found again this way.
+// sweepAt schedules a sweep for the given time. If a timer's turn leaves the timer in the table,
+// this is the only way to find it again.
 func (ts *timers) sweepAt(at int64) {
 	if ts.inProgress || ts.cursor != nil {
 		ts.missed = earlier(ts.missed, at)
@@ -107,7 +109,7 @@ func earlier(a, b int64) int64 {
 	return a
 }
 
-// encode adds the records that move a timer to its new due time to the commit.
+// encode adds to the commit the records that move a timer to its new due time.
 func (ts *timers) encode(f *pendingCommit, g *grain, class byte, timer *int64, due int64) {
 	if due == *timer {
 		return
@@ -167,8 +169,8 @@ type timerPage struct {
 	next int64
 }
 
-// readTimers returns at most one page of due timers, starting at the key from, or at the start of
-// the table if from is nil.
+// readTimers returns at most one page of due timers, starting at the given key, or at the start of
+// the table if that key is nil.
 func (r *Runtime) readTimers(ctx context.Context, shard uint32, from []byte, now int64) (page timerPage, err error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
@@ -250,16 +252,16 @@ func (ts *timers) runDue(kindIndex int, t record.TimerKey) {
 		return
 	}
 	c := s.rt.calls.get()
-	c.state.Store(slotAbandoned) // no caller waits, so complete recycles the call
+	c.state.Store(slotAbandoned) // no caller waits, so call.complete recycles the call
 	c.task, c.admitted = taskDue, true
 	c.kindIndex, c.key, c.due = kindIndex, t.Key, t.Due
 	if t.Class == record.TableDedup {
 		c.idempotencyKey = dedupSweep
 	}
-	s.box.ready.push(c) // queued instead of run here, so that the gate can stall it
+	s.box.ready.push(c) // queue the call instead of running it here, so that the gate can stall it
 }
 
-// dedupSweep is the idempotency key of a timer's turn that removes expired idempotency results.
-// Carrying a key makes the grain load those results. No caller can send this key, because it is
-// not valid UTF-8.
+// dedupSweep is a placeholder idempotency key for the timer call that removes a grain's expired
+// results. The call needs a key because the results are loaded only for calls that have one. No
+// caller can send this key, because it is not valid UTF-8.
 const dedupSweep = "\xff"

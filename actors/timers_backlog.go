@@ -9,12 +9,12 @@ import (
 
 // Many timers may be due at once, for example after an outage or at midnight. If all shards ran
 // their timers as fast as possible, calls would have to queue behind them for store reads and for
-// processors. Shards with a backlog therefore take turns, one page each, and use only half of the
-// processors.
+// processors. Shards with a backlog therefore alternate, running one page of timers each, and
+// together use only half of the processors.
 
-// pageTimeout is the longest time that one page may hold up the pages of other shards. A page that
-// takes longer is waiting for its store or its shard, or the machine is busy with calls, which
-// must not starve timers.
+// pageTimeout is the longest time that one page may hold up the pages of other shards. A page can
+// take longer if it waits for the store or for its shard, or if the machine is busy with calls.
+// None of these should starve the other shards' timers.
 const pageTimeout = 20 * time.Millisecond
 
 // backlog is a shard's entry in the queue Runtime.behind. It outlives activations, because that
@@ -73,8 +73,8 @@ func (ts *timers) fallBehind() {
 	}
 }
 
-// expireAwaited runs the due turns of grains at which calls are parked, ahead of the backlog. Such
-// a call may be waiting for a lock's lease to end, for example.
+// expireAwaited runs the due timers of grains that have parked calls, without waiting for the
+// backlog. Such a call may be waiting for a lock's lease to end, for example.
 func (ts *timers) expireAwaited() {
 	s := ts.shard
 	if !s.ownership.is(serving) {

@@ -35,7 +35,8 @@ type transactions struct {
 	shard  *shard
 	items  []*grain // the grains of the running call
 	undone undoLog
-	// stateParts holds the parts received so far of states that are imported in several parts.
+	// stateParts holds the pieces received so far of each state that is imported in several
+	// pieces.
 	stateParts map[*grain][]byte
 }
 
@@ -52,14 +53,14 @@ type undoStep struct {
 	grain *grain
 	state State // nil if only the guards changed
 	size  int
-	// guarded is set if the step changed the grain's fencing tokens. marks and changed are then
-	// the earlier values of the fields of its guardTable.
+	// guarded is set if the step changed the grain's fencing tokens. In that case, the fields
+	// marks and changed hold the earlier values of the guardTable fields with the same names.
 	guarded, changed bool
 	marks            []record.Mark
 }
 
 // compose splits the command of a Composer into steps, and validates them. The keys of all steps
-// must be in the same shard as key.
+// must be in the same shard as the call's own key.
 func (r *Runtime) compose(of Composer, key string, command, reply proto.Message) ([]Step, error) {
 	steps, err := of.Compose(command, reply)
 	if err != nil {
@@ -161,7 +162,7 @@ func (tx *transactions) admit(c *call) {
 }
 
 // waitPinned makes a call wait for the load of one of its grains, and keeps the others resident.
-// Otherwise they could evict each other when memory is short.
+// If they were not kept resident, loading one could evict another when memory is short.
 func (tx *transactions) waitPinned(c *call, on *grain) {
 	for _, g := range tx.items {
 		if g != nil {
@@ -226,8 +227,8 @@ func (tx *transactions) stepAlone(c *call, st *Step) error {
 	return nil
 }
 
-// stepsTurn runs the turn of a transaction. If the call has an idempotency key, own is the grain
-// that stores its result; otherwise own is nil.
+// stepsTurn runs the turn of a transaction. The argument own is the grain that stores the call's
+// result under its idempotency key, or nil if the call has no such key.
 func (tx *transactions) stepsTurn(own *grain, c *call) {
 	s := tx.shard
 	c.epoch = s.ownership.epoch()
@@ -282,7 +283,8 @@ func (tx *transactions) step(c *call, st *Step) error {
 		return failure.New(failure.UnknownMethod, "a transaction can use a %s only in a condition", st.Kind)
 	}
 	size := g.size()
-	// The handler reads the reply and the guard from the call, so lend it the step's.
+	// The handler reads the reply and the guard from the call, so temporarily replace them with
+	// those of the step.
 	reply, guard := c.reply, c.guard
 	c.reply, c.guard = st.Reply, st.Guard
 	changed, err := s.applyGuarded(g, c, st.Command)
@@ -348,7 +350,7 @@ func (tx *transactions) forgetUndo() {
 	tx.undone.steps = tx.undone.steps[:0]
 }
 
-// acceptSteps marks the grains that the steps changed as dirty. It returns the combined flags of
+// acceptSteps marks as dirty the grains that the steps changed. It returns the combined flags of
 // all grains that the steps read or changed.
 func (tx *transactions) acceptSteps(c *call) (flags grainFlags) {
 	s := tx.shard

@@ -16,10 +16,10 @@ import (
 )
 
 // An import brings keys from another store, with one command for many keys of a shard. Each key is
-// an independent step. The grain's state decides whether it is replaced ([kind.Import]), and all
-// data of the key is added in the same turn, so that no commit contains only a part of it.
-// Acknowledged data is kept: idempotency results, guards and messages are merged with the ones
-// that the grain already has. Repeating an import therefore changes nothing.
+// an independent step. The existing state's handler decides whether the imported state replaces it
+// ([kind.Import]). All data of the key is added in the same turn, so that no commit contains only
+// a part of it. Acknowledged data is kept: idempotency results, guards and messages are merged
+// with the ones that the grain already has. Repeating an import therefore changes nothing.
 
 // importKind is the kind of the import command. Its grains have no state.
 type importKind struct{}
@@ -97,8 +97,8 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 // maxPartialStates is how many partly received states a shard keeps.
 const maxPartialStates = 16
 
-// joinState collects the parts of a state. When the last part arrives, it puts the whole state
-// into in.
+// joinState collects the parts of a state. When the last part arrives, it stores the whole state
+// in the import command.
 func (tx *transactions) joinState(g *grain, in *kind.Import) error {
 	if in.GetStateSize() == 0 {
 		return nil
@@ -123,7 +123,7 @@ func (tx *transactions) joinState(g *grain, in *kind.Import) error {
 // awaitsImport reports whether c is an import that cannot run now, because it must wait or was
 // rejected. An import waits until the shard's epoch is higher than that of the exporting store.
 // The versions and fencing tokens that the shard issues afterward are then higher than any that
-// either store has issued.
+// either store issued before.
 func (tx *transactions) awaitsImport(c *call) bool {
 	s := tx.shard
 	q, ok := c.command.(*quernv1.TransferServiceImportRequest)
@@ -144,7 +144,7 @@ func (tx *transactions) awaitsImport(c *call) bool {
 	switch needed := importEpoch(q, current, s.rt.gated, now); {
 	case needed == current:
 		if len(q.GetKeys()) == 0 {
-			s.gate.force() // the commit stores the time of the new epoch, from which a restore computes the lead
+			s.gate.force() // store the time of the new epoch, from which a restore computes how far the epoch is ahead of the clock
 			s.needsFlush = true
 		}
 		return false
@@ -169,8 +169,8 @@ func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCom
 	if err := checkExportEpoch(q.GetEpoch(), highest, now); err != nil {
 		return nil, err
 	}
-	// Allow for an epoch that rose during the export, which only the last line of the file
-	// reveals.
+	// Add a margin in case the epoch rose during the export. Only the last line of the exported
+	// file would show that.
 	next := min(max(highest, q.GetEpoch(), clockEpoch(now))+importLead, math.MaxUint32) << epochShift
 	if err := r.prepareScan(ctx); err != nil {
 		return nil, err

@@ -47,7 +47,7 @@ func (s *shard) turn(g *grain, c *call) {
 		s.waits.leaveSlow(c.slow)
 	}
 	if last && err != nil {
-		s.waits.cancel(g, c) // no waiter remains for the entry that the call left in the state
+		s.waits.cancel(g, c) // remove the call's entry from the state, because no other call waits on it
 	}
 	flags := grainFlags(0)
 	switch {
@@ -86,8 +86,9 @@ func (s *shard) plainTurn(g *grain, c *call) {
 }
 
 // finishTurn applies the effects of a handler: it marks the grain dirty if it has changed, sends
-// its messages, and resumes the calls that it has woken. before is the size of the state before
-// the turn. If a message joined a local queue that is backed up, finishTurn returns that queue.
+// its messages, and resumes the calls that it has woken. The argument before is the size that the
+// state had before the turn. If a message joined a local queue that is backed up, finishTurn
+// returns that queue.
 func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQueue) {
 	if finished := s.turnArg.Finished; finished != nil {
 		s.turnArg.Finished = nil
@@ -137,8 +138,8 @@ func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, res
 	return true
 }
 
-// dueTurn completes the turn of a timer. If the state itself was due, expire has already handled
-// that, so only expired idempotency keys remain to be pruned.
+// dueTurn completes the turn of a timer. If the state itself was due, shard.expire has already
+// handled that, so only expired idempotency keys remain to be pruned.
 func (s *shard) dueTurn(g *grain, c *call) {
 	if t := g.dedup(); t != nil && c.idempotencyKey == dedupSweep {
 		s.dedup.prune(g)
@@ -161,8 +162,8 @@ func (s *shard) applyGuarded(g *grain, c *call, command proto.Message) (changed 
 	return s.apply(g, c, command)
 }
 
-// apply runs the handler, and undoes its changes if it fails. A nil command runs the grain's due
-// turn, which precedes the call's own turn.
+// apply runs the handler, and undoes its changes if it fails. A nil command tells the state that
+// its due time has passed. That turn precedes the call's own turn.
 func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, err error) {
 	g.begin()
 	returned, last := false, uint64(0)
@@ -205,7 +206,7 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 	return changed, err
 }
 
-// begin saves the information that undo needs to restore the state.
+// begin saves the information that shard.undo needs to restore the state.
 func (g *grain) begin() {
 	if g.kind.undoes {
 		if u, ok := g.state.(Undoer); ok {
@@ -230,14 +231,14 @@ func (s *shard) undo(g *grain) {
 }
 
 // handlerFailed undoes a turn that panicked. reason is nil if the handler called runtime.Goexit,
-// which ends the runner's goroutine; in that case panicked completes the call.
+// which ends the runner's goroutine; in that case shard.panicked completes the call.
 func (s *shard) handlerFailed(g *grain, c *call, reason any) error {
 	s.undo(g)
 	return s.panicked(g, c, reason, debug.Stack())
 }
 
-// expire runs the due turn of a state if its due time has passed, before any other call sees the
-// state. If expire fails, the call must not run, because it would see an expired state.
+// expire gives a state whose due time has passed a turn in which to expire, before any call sees
+// the state. If expire fails, the call must not run, because it would see an expired state.
 func (s *shard) expire(g *grain, c *call) error {
 	due := g.state.Due()
 	if due == 0 || due > s.now() {
@@ -336,7 +337,7 @@ func (s *shard) undoTurn(g *grain, c *call) {
 }
 
 // panicked logs a handler's panic and returns the error for it. reason is nil if the handler ended
-// its goroutine instead; in that case panicked also completes the call.
+// its goroutine instead; in that case this function also completes the call.
 func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 	s.counts.panics.Add(1)
 	method := methodName(c.method, c.command)

@@ -11,14 +11,15 @@ import (
 // has given up are safe, because they touch only the Waiter.
 type Waiter struct {
 	sinks []sink
-	// remaining counts the operations that have not completed, plus one until Wait is called.
+	// remaining counts the operations that have not completed, plus one as long as Wait has not
+	// been called.
 	remaining atomic.Int32
 	ended     chan struct{}
 	err       error // the error of the operations that Wait gave up on
 }
 
-// sink is the completer of one operation. The result races with a Waiter that gives up, and the
-// first to swap state decides the outcome.
+// sink is the completer of one operation. The operation may complete just as the Waiter gives up.
+// Whichever of them first swaps the field state decides the outcome.
 type sink struct {
 	waiter *Waiter
 	state  atomic.Uint32

@@ -1,7 +1,8 @@
 package actors
 
 // waits is the part that keeps the calls that wait for something other than the store. These are
-// parked calls, which wait for a wake-up, and slow handlers with the calls queued behind them.
+// the parked calls, which wait for a wake-up, the calls of running slow handlers, and the calls
+// that are queued behind those handlers.
 type waits struct {
 	shard  *shard
 	parked parkedCalls
@@ -10,8 +11,8 @@ type waits struct {
 
 func (wt *waits) init(s *shard) { wt.shard = s }
 
-// reset holds the parked calls and the calls of slow handlers for the next activation, in
-// which they start again.
+// reset passes the parked calls and the calls of slow handlers to the next activation, in which
+// they start again.
 func (wt *waits) reset() {
 	wt.holdParked()
 	wt.holdSlow()
@@ -26,8 +27,8 @@ func (wt *waits) awaitedGrains() []*grain {
 // anySlow reports whether a slow handler is running. Any goroutine may call it.
 func (wt *waits) anySlow() bool { return wt.slow.n.Load() > 0 }
 
-// overdue reports whether a parked call's deadline has passed at now, which is the time since
-// clockOrigin. Any goroutine may call it.
+// overdue reports whether a parked call's deadline has passed. The argument is the current time,
+// measured since clockOrigin. Any goroutine may call overdue.
 func (wt *waits) overdue(now int64) bool {
 	next := wt.parked.next.Load()
 	return next != 0 && next <= now

@@ -14,11 +14,11 @@ import (
 // Slow handlers that call each other's grains can deadlock. If the cycle lies within one chain of
 // calls, the last call detects it at once, because each call carries the list of its callers.
 //
-// Otherwise the cycle includes two or more calls that are queued at busy grains. If a shard has
-// such a call at a grain whose handler is itself waiting for a write, it reads the wait-for graph,
-// starting at that grain. An edge counts only if both of its ends confirm it. Every shard on the
-// cycle finds the cycle, but only the queued call whose caller has the greatest ID fails, so the
-// other handlers continue.
+// Any other cycle includes two or more calls that are queued at busy grains. A shard looks for a
+// cycle when a call is queued at one of its grains and that grain's handler is itself waiting for
+// a write. It reads the wait-for graph, starting at that grain. An edge counts only if both of its
+// ends confirm it. Every shard on the cycle finds the cycle, but only the queued call whose caller
+// has the greatest ID fails, so the other handlers continue.
 
 const (
 	// searchSweeps is the number of sweeps before the first search, and between searches.
@@ -84,7 +84,7 @@ func (wt *waits) deadlock(g *grain, c *call) error {
 	return nil
 }
 
-// deadlockError describes a cycle by the keys of its grains. The first one is of the given kind.
+// deadlockError describes a cycle by the keys of its grains. The first grain is of the given kind.
 func deadlockError(kind string, keys []string) error {
 	return failure.New(failure.Deadlock, "%s/%s is waiting for this call (%s → %s); use Send", kind, keys[0], strings.Join(keys, " → "), keys[0])
 }
@@ -167,9 +167,10 @@ func (r *Runtime) readWaitGraph(ctx context.Context, name grainName, start *grai
 	return graph
 }
 
-// cycle returns the keys on a path from the grain at to the handler victim, whose call waits for
-// the handler first. It considers only paths on which victim has the greatest ID among the queued
-// callers, and returns nil if there is no such path.
+// cycle looks for a path in the graph from the given grain to the victim, and returns the keys on
+// that path. The victim is a handler whose call waits for the handler at which the search began
+// (the argument first). cycle considers only paths on which the victim has the greatest ID among
+// the queued callers, and returns nil if there is no such path.
 func (graph waitGraph) cycle(at grainName, first, victim string, seen map[grainName]bool) []string {
 	seen[at] = true
 	from := graph[at]

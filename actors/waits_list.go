@@ -10,13 +10,14 @@ import (
 )
 
 const (
-	// keptAwaited is how many grains a shard lists before it checks which are still awaited.
+	// keptAwaited is the length that parkedCalls.grains may reach before the grains that have no
+	// parked call are removed from it.
 	keptAwaited = 64
 	// comparedWaits limits how many waits at one grain are compared to find the longest.
 	comparedWaits = 1000
 )
 
-// note adds a grain at which a call is parked to p.grains.
+// note adds a grain to p.grains, because a call is parked at it.
 func (p *parkedCalls) note(g *grain) {
 	if g.is(awaited) {
 		return
@@ -29,7 +30,7 @@ func (p *parkedCalls) note(g *grain) {
 	p.listed.Store(int32(len(p.grains)))
 }
 
-// tidy removes the grains at which no call waits any more from p.grains.
+// tidy removes from p.grains the grains at which no call is waiting.
 func (p *parkedCalls) tidy() {
 	p.grains = slices.DeleteFunc(p.grains, func(g *grain) bool {
 		over := g.extra == nil || len(g.extra.waiters) == 0

@@ -10,8 +10,9 @@ import (
 // those writes would then be applied twice. Such a call therefore ends with OUTCOME_UNKNOWN. That
 // result is not stored, so a retry runs the handler again, under the same identity.
 //
-// A refusal is returned unchanged, because the handler chose it and knows what it has written.
-// Otherwise a handler that compensates for its writes and then refuses could never end its call.
+// A refusal is returned unchanged, because the handler chose it and knows what it has written. If
+// refusals also became OUTCOME_UNKNOWN, a handler that compensates for its writes and then refuses
+// could never give its call a final result.
 
 // outcome returns the error to report for a call that fails with err after its slow handler may
 // have run.
@@ -31,7 +32,7 @@ func (c *call) outcome(err error) error {
 	case e.Reason == failure.Refused && traces.Unsettled:
 		return c.unknown(e, "the handler refused with "+string(e.Refusal())+" without knowing whether its write to another grain was applied")
 	case c.task == taskMail && e.Reason == failure.HandlerFailed && traces.Hindrance != nil:
-		return failure.New(traces.Hindrance.Reason, "%s", e.Message) // if this is retryable, no later message overtakes
+		return failure.New(traces.Hindrance.Reason, "%s", e.Message) // a retryable reason keeps later messages from overtaking this one
 	case e.Reason == failure.Refused, c.task == taskMail: // a message is retried in any case
 		return e
 	case traces.Wrote || c.wroteOthers:

@@ -20,7 +20,7 @@ type parkedCalls struct {
 	n   int
 	seq uint64 // the sequence number of the call that was parked last
 	// byDeadline holds the calls whose deadlines the shard must enforce, because no goroutine is
-	// blocked on them.
+	// blocked waiting for those calls.
 	byDeadline deadlines
 	// next is the earliest of these deadlines (see moment), or 0 if there is none. The sweeper
 	// reads it.
@@ -110,8 +110,8 @@ func (wt *waits) giveUp(t *Ticket) {
 	}
 }
 
-// mayPark reports whether err asks to park the call, and the call may be parked. Its kind must be
-// able to cancel the wait, and it must be a single operation.
+// mayPark reports whether err asks to park the call, and the call may be parked. A call may be
+// parked only if it is a single operation and its kind can cancel the wait.
 func (wt *waits) mayPark(g *grain, c *call, command proto.Message, err error) bool {
 	_, parks := err.(*Parked) //nolint:errorlint // handlers return it bare
 	_, cancels := g.state.(Canceler)
@@ -159,7 +159,7 @@ func (wt *waits) park(g *grain, c *call, name string) {
 	wt.parked.note(g)
 	c.parking = p
 	if c.client != nil {
-		c.client.extras().holds++ // to keep it resident
+		c.client.extras().holds++ // keep the session resident
 	}
 	w.add(p)
 	w.n++
@@ -248,10 +248,13 @@ func (wt *waits) wakeUp(g *grain) {
 	s.woken = s.woken[:0]
 }
 
-// resumeWaiter begins the next turn of a call that was parked. resumed is true if the handler must
-// be told that the call has waited. It is false after a reload, because the call then starts from
-// the beginning. last is true if the group has no other call. ended is true if resumeWaiter has
-// completed the call, because it was canceled or its deadline has passed.
+// resumeWaiter begins the next turn of a call that was parked. It has three results:
+//
+//   - resumed is true if the handler must be told that the call has waited. It is false after
+//     a reload, because the call then starts from the beginning.
+//   - last is true if the group has no other call.
+//   - ended is true if the call was canceled or its deadline has passed, and resumeWaiter has
+//     therefore completed it.
 func (wt *waits) resumeWaiter(g *grain, c *call) (resumed, last, ended bool) {
 	s := wt.shard
 	p := c.parking
@@ -279,7 +282,7 @@ func (wt *waits) endParked(c *call, err *failure.Error) {
 	s := wt.shard
 	g := c.parking.grain
 	c.epoch = s.ownership.epoch()
-	wt.unpark(c) // before anything can complete it
+	wt.unpark(c) // do this first, before anything can complete the call
 	if broken := s.expire(g, c); broken != nil {
 		s.rt.log.Warn("cannot expire state", slog.Any("shard", s.id), slog.Any("err", broken))
 	}
@@ -329,7 +332,7 @@ func (wt *waits) cancel(g *grain, c *call) {
 	s.finishTurn(g, changed, before)
 }
 
-// failWaiters fails the calls that are parked at a grain with err.
+// failWaiters returns err to all calls that are parked at a grain.
 func (wt *waits) failWaiters(g *grain, err error) {
 	if g.extra == nil {
 		return

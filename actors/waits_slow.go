@@ -17,8 +17,8 @@ import (
 // the meantime: writes queue in order of arrival, and reads see the state from before the handler.
 // When the handler has ended, its call gets a second turn, which adopts the handler's changes.
 //
-// Like a reply, a slow handler can reveal the state that it sees to the outside world. Its start
-// therefore passes through the output gate.
+// Like a reply, a slow handler can reveal the state that it sees to the outside world. It
+// therefore waits at the output gate, and starts only when that state is durable.
 
 const (
 	// slowGrace is how long a handler may keep running after its context is done.
@@ -39,8 +39,8 @@ type slowCalls struct {
 }
 
 // slowCall is one run of a slow handler, from the turn that returns the handler to the turn that
-// adopts its changes. It implements error so that it can pass through the gate as the call's
-// result; call.complete then starts the handler.
+// adopts its changes. slowCall implements error so that it can wait at the gate in place of the
+// call's result. When the gate releases the call, call.complete starts the handler.
 type slowCall struct { //nolint:errname // it stands in for an error, but is not one
 	slowContext
 
@@ -375,8 +375,8 @@ func (wt *waits) endOverdueBusy(g *grain, now time.Time) {
 	})
 }
 
-// failBusy calls why for each call that waits for a busy grain, and fails the call if why returns
-// an error.
+// failBusy passes each call that waits for a busy grain to the given function, and fails the call
+// if the function returns an error.
 func (wt *waits) failBusy(g *grain, why func(*call) error) {
 	if g.extra == nil {
 		return
@@ -417,8 +417,8 @@ func (wt *waits) holdSlow() {
 	}
 }
 
-// dropSlow makes the call of a grain's slow handler start again, because the grain's state was
-// rolled back.
+// dropSlow restarts the call whose slow handler is running at the grain, because the grain's state
+// was rolled back.
 func (wt *waits) dropSlow(g *grain) {
 	r := g.extra.slow
 	if r == nil {
@@ -438,7 +438,7 @@ func (wt *waits) dropSlow(g *grain) {
 	wt.shard.box.ready.push(c)
 }
 
-// cutSlow cuts off the handlers that hold up a drain. Their calls start again later.
+// cutSlow interrupts the handlers that delay a drain. Their calls start again later.
 func (wt *waits) cutSlow(now time.Time) {
 	s := wt.shard
 	if !s.transitions.drainOverdue(now) {

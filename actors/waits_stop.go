@@ -14,8 +14,8 @@ const stopGrace = time.Second
 // stopping node calls FinishHandlers first, and only once.
 //
 // If refuse is true, new slow handlers start only for calls from running ones. Other calls to slow
-// handlers get STOPPING, and messages stay stored for the next start. A member of a cluster does
-// not refuse, because handlers that start later can run again on the next owner.
+// handlers get STOPPING, and messages stay stored for the next start. A member of a cluster passes
+// false, because handlers that start later can run again on the next owner.
 func (r *Runtime) FinishHandlers(ctx context.Context, refuse bool) {
 	r.finishing.Store(refuse)
 	finished := make([]chan struct{}, len(r.shards))
@@ -51,8 +51,8 @@ func (wt *waits) stopsSlow(c *call) bool {
 	return s.ownership.stopping() || s.rt.noWaits.Load() || s.rt.finishing.Load() && len(c.callers()) == 0
 }
 
-// endSlow cancels the contexts of all slow handlers, and fails the calls that wait for their
-// grains. It is called when the node stops.
+// endSlow cancels the contexts of all slow handlers, and fails the calls that are queued behind
+// those handlers. It is called when the node stops.
 func (wt *waits) endSlow() {
 	now := time.Since(clockOrigin)
 	for _, r := range wt.slow.running {

@@ -26,8 +26,8 @@ const (
 	maxQuarantine   = 5 * time.Minute
 )
 
-// watchdog is the part that watches the running handler from the sweeper's goroutine. It
-// outlives activations, because it belongs to the sweeper.
+// watchdog is the part that watches the running handler from the sweeper's goroutine. It outlives
+// activations, because the sweeper, which uses it, does too.
 type watchdog struct {
 	shard *shard
 	call  uint64       // the number of the handler run that was last seen
@@ -93,7 +93,7 @@ func (wd *watchdog) loseHandler() {
 		slog.String("method", method), slog.String("key", key),
 		slog.Duration("after", lostAfter), slog.String("stack", wd.stack()))
 	s.counts.panics.Add(1)
-	s.turnArg.Face = nil // the detached handler keeps the current one
+	s.turnArg.Face = nil // the detached handler keeps using the current wrapper, so later turns need a new one
 	s.dropWoken()
 	if c != nil {
 		g := s.residents.lookup(c.kindIndex, c.key)
@@ -148,7 +148,7 @@ func (wd *watchdog) refuseQuarantined(g *grain, c *call) bool {
 	return true
 }
 
-// maxStacks limits the size of the goroutine dump in which stack searches.
+// maxStacks limits the size of the goroutine dump that watchdog.stack searches.
 const maxStacks = 64 << 20
 
 // stack returns the stack of the goroutine that runs a turn of this shard.

@@ -74,19 +74,19 @@ type watcher struct {
 	shard   *shard
 	started chan error // buffered, with capacity 1
 	seen    *handles.Event
-	// The shard's turn sets these fields before it sends on started.
+	// The shard's turn sets these fields before it sends on the channel started.
 	topic *topic
 	first *handles.Event // the state that the initial call saw
 	gone  bool
 }
 
-// Watch calls each with the grain's current state, and then with every change. Events are durable
-// and arrive in order, but a slow caller gets only the latest one. If idle is not 0, each gets a
-// heartbeat after that much time without an event.
+// Watch calls the callback with the grain's current state, and then with every change. Events are
+// durable and arrive in order, but a slow caller gets only the latest one. If idle is not 0, the
+// callback gets a heartbeat after that much time without an event.
 //
-// Watch returns when ctx is done, each returns an error, or the shard ends its watches. The shard
-// does so with STOPPING or NOT_OWNER, and uses NOT_OWNER even if it only raises its epoch. The
-// returned error is either the error from each or a *failure.Error.
+// Watch returns when ctx is done, the callback returns an error, or the shard ends its watches.
+// The shard ends them with STOPPING or NOT_OWNER; it uses NOT_OWNER even if it is only raising its
+// epoch. The returned error is either the callback's error or a *failure.Error.
 func (r *Runtime) Watch(ctx context.Context, shard uint32, kind, key string, idle time.Duration, each func(*handles.Event) error) error {
 	w, err := r.beginWatch(shard, kind, key)
 	if err != nil {
@@ -115,7 +115,7 @@ func (w *watcher) refused(err error) error {
 	return err
 }
 
-// run calls each with one event after another, until the watch ends.
+// run passes one event after another to the callback, until the watch ends.
 func (w *watcher) run(ctx context.Context, idle time.Duration, each func(*handles.Event) error) error {
 	beat := &time.Ticker{}
 	if idle > 0 {
@@ -171,8 +171,8 @@ func (w *watcher) Completed(_ uint64, err error) { w.started <- err }
 func (w *watcher) next(ctx context.Context, beat <-chan time.Time) (*handles.Event, error) {
 	t := w.topic
 	for {
-		// The order of the loads matters. The shard first stores event, then ended, and closes the
-		// channel last.
+		// The order of the loads matters. The shard first stores t.event, then stores t.ended, and
+		// closes the channel last.
 		changed, ended, event := t.changed.Load(), t.ended.Load(), t.event.Load()
 		switch {
 		case event != nil && event.After(w.seen):
@@ -279,7 +279,7 @@ func (ws *watches) newEvent(g *grain) *handles.Event {
 }
 
 // encode captures the event of a grain that is being committed. Watchers get this state when the
-// commit is durable, whatever later turns change.
+// commit is durable, even if later turns have changed it again.
 func (ws *watches) encode(g *grain) {
 	if t := g.kind.topics[g.key]; t != nil && !ws.shard.rt.openWatches {
 		ws.committing = append(ws.committing, topicEvent{t, ws.newEvent(g)})

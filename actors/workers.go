@@ -17,15 +17,16 @@ func (f jobFunc) run() { f() }
 // a new goroutine would have to grow its stack again. It is the Dispatcher of the shards' actors.
 type workers struct {
 	// idle holds the idle workers. A sync.Pool keeps each worker near the processor that has its
-	// stack in cache. Because a pool may drop its items, all also lists the workers, for trim.
+	// stack in cache. Because a pool may drop its items, the workers are also listed in the field
+	// all, where trim finds them.
 	idle   sync.Pool
 	closed atomic.Bool
 	mu     sync.Mutex
 	all    []*worker
 }
 
-// worker is a goroutine that runs jobs. The goroutine that changes its state from workerIdle must
-// either send it a job or close jobs.
+// worker is a goroutine that runs jobs. Whoever changes the worker's state from workerIdle must
+// either send it a job or close its channel jobs.
 type worker struct {
 	state atomic.Uint32
 	jobs  chan job

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// The tables of a shard, which are the first bytes of its keys.
+// The tables of a shard. Each constant is the first byte of the keys in its table.
 const (
 	TableState = 's'
 	TableDedup = 'o'
@@ -133,7 +133,7 @@ func ParseMailKey(b []byte) (kind, key string, ok bool) {
 	return string(kindName), string(keyName), true
 }
 
-// AppendOutboxKey appends the key of an outgoing message that is addressed to the shard to.
+// AppendOutboxKey appends the key of an outgoing message that is addressed to the given shard.
 func AppendOutboxKey(b []byte, to uint32, number uint64) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(append(b, TableOutbox), to), number)
 }
@@ -146,7 +146,8 @@ func ParseOutboxKey(b []byte) (to uint32, number uint64, ok bool) {
 	return binary.BigEndian.Uint32(b[1:]), binary.BigEndian.Uint64(b[5:]), true
 }
 
-// AppendTakenKey appends the key of the highest message number accepted from the shard from.
+// AppendTakenKey appends the key of the record that holds the highest message number accepted from
+// the given shard.
 func AppendTakenKey(b []byte, from uint32) []byte {
 	return binary.BigEndian.AppendUint32(append(b, TableTaken), from)
 }

@@ -34,7 +34,8 @@ func restoreRefusal(reason failure.Reason, message string, name failure.Refusal,
 	return name.Restore(message, details)
 }
 
-// RefusalBytes returns the size of a refusal that counts toward the limits on kept results.
+// RefusalBytes returns the number of bytes that a refusal counts as toward the limits on kept
+// results.
 func RefusalBytes(e *failure.Error) int {
 	n := len(e.Message) + len(e.Refusal())
 	for key, value := range e.Details() {

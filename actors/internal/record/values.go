@@ -23,8 +23,8 @@ func DecodeState(state kind.State, b []byte) (err error) {
 	return state.Decode(b)
 }
 
-// DecodeMessage decodes a stored message into m. Earlier releases accepted times after
-// [kind.MaxDue], which can be neither displayed nor imported, so it clamps times to that limit.
+// DecodeMessage decodes a stored message into m. It clamps times to [kind.MaxDue], because earlier
+// releases accepted later times, which can be neither displayed nor imported.
 func DecodeMessage(b []byte, m *storev1.MessageRecord) error {
 	err := codec.Unmarshal(b, m)
 	m.DueAtMs, m.NextAtMs = min(m.GetDueAtMs(), kind.MaxDue), min(m.GetNextAtMs(), kind.MaxDue)

@@ -21,7 +21,8 @@ type evaluator struct {
 	turn  *kind.Turn
 	next  uint64 // returned by turn.Next; higher than every version or token in the states
 	now   int64
-	// abandoned is true if state and turn belong to a goroutine that has not returned.
+	// abandoned is true if a goroutine that has not returned is still using the fields state and
+	// turn.
 	abandoned bool
 }
 

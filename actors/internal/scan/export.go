@@ -35,7 +35,7 @@ type exporter struct {
 	incoming map[string][]inTransit
 }
 
-// inTransit is a message in the outbox of the shard from.
+// inTransit is a message in an outbox, together with the shard that sent it.
 type inTransit struct {
 	from    uint32
 	number  uint64
@@ -165,7 +165,7 @@ func (s *Scanner) countKeys(ctx context.Context, name, prefix string) (uint64, e
 // finisher prepares the states of a page for output.
 type finisher struct {
 	expirer     *evaluator       // set if the kind's states can expire
-	transcriber kind.Transcriber // set if they can be converted to JSON
+	transcriber kind.Transcriber // set if the kind's states can be converted to JSON
 }
 
 func (p *exporter) newFinisher() (f finisher) {

@@ -64,8 +64,8 @@ func (s *Scanner) storedKinds(ctx context.Context) ([]string, error) {
 }
 
 // find returns the keys that follow the previous page, in order and without gaps, and reports
-// whether the kind has no further keys. A key with more set has other records than a state, and
-// must be read again by readWhole.
+// whether the kind has no further keys. An entry whose field more is set has records other than a
+// state, and must be read again by readWhole.
 func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err error) {
 	q := &Query{Prefix: p.q.GetPrefix(), After: p.after, Most: int(p.q.GetLimit())}
 	parts := make([][]shardPart, p.s.Shards)
@@ -162,12 +162,13 @@ func (t *tableScan) keys(ctx context.Context) (parts []shardPart, err error) {
 	return parts, nil
 }
 
-// maxSkipped is how many records of one key a scan steps over before it seeks to the next key.
+// maxSkipped is the number of records of one key that a scan skips one by one before it seeks to
+// the next key.
 const maxSkipped = 16
 
-// scan finds the grain keys among the records that have the prefix group. If exact is true, every
-// grain key has the given size and may be followed by a suffix. Otherwise the grain key is the
-// rest of the record key, and size is its maximum.
+// scan finds the grain keys among the records whose keys start with the bytes in group. If exact
+// is true, every grain key has the given size and may be followed by a suffix. Otherwise the grain
+// key is the rest of the record key, and size is its maximum length.
 func (t *tableScan) scan(ctx context.Context, group []byte, size int, exact bool) (part shardPart, err error) {
 	prefix, after := t.q.Prefix, t.q.After
 	if size < len(prefix) {

@@ -46,8 +46,8 @@ func (p *exporter) isKind(name string) bool {
 	return err == nil && k.Name() == p.kind.Name()
 }
 
-// readOutboxes finds the messages in transit to grains of the kind, and whether any shard is
-// delivering messages rather than being paused.
+// readOutboxes finds the messages in transit to grains of the kind. It also records whether any
+// shard is still delivering messages, that is, whether its grains are not paused.
 func (p *exporter) readOutboxes(ctx context.Context) error {
 	s := p.s
 	found, paused := make([]map[string][]inTransit, s.Shards), make([]bool, s.Shards)
@@ -80,8 +80,9 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 	return err
 }
 
-// complete calls readWhole for each key that has More set. Once the page is too large it skips
-// keys, which keep More set. It never skips the first key, so that the export makes progress.
+// complete calls readWhole for each key whose field More is set. Once the page is too large, it
+// skips the remaining keys and leaves their More set. It never skips the first key, so that the
+// export makes progress.
 func (p *exporter) complete(ctx context.Context, records []quernv1.KeyRecord) error {
 	shards := uint32(p.s.Shards)
 	byShard := make([][]*quernv1.KeyRecord, shards)
@@ -157,8 +158,8 @@ func (p *exporter) readRelated(ctx context.Context, shard uint32, key string) (f
 		found = append(found, storage.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
 		return true
 	}
-	// Read the accepted numbers first. A message that they cover is then either in the inbox or
-	// already applied when the inbox is read.
+	// Read the accepted numbers first. By the time the inbox is read, every accepted message is
+	// then either in the inbox or already applied.
 	if incoming := p.incoming[key]; incoming != nil {
 		marks := make([][]byte, len(incoming))
 		for i, sent := range incoming {
@@ -180,7 +181,7 @@ func (p *exporter) readRelated(ctx context.Context, shard uint32, key string) (f
 	return found, nil
 }
 
-// addRelated adds the records that readRelated returned to r, followed by the messages that are
+// addRelated adds to r the records that readRelated returned, followed by the messages that are
 // still in transit.
 func (p *exporter) addRelated(r *quernv1.KeyRecord, related []storage.Record) error {
 	taken := make(map[uint32]uint64)

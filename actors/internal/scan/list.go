@@ -55,9 +55,9 @@ func (s *Scanner) List(ctx context.Context, k Kind, q *Query, found func(key str
 	return next, nil
 }
 
-// valueOf is like ev.value, but applies DecodeTimeout to a program's kind, whose Upgrade function
-// may hang. After a timeout the rest of the page has no values, so that each page leaks at most
-// one goroutine.
+// valueOf is like ev.value, but applies DecodeTimeout if the kind is user-defined, because its
+// Upgrade function may hang. After a timeout the rest of the page has no values, so that each page
+// leaks at most one goroutine.
 func (s *Scanner) valueOf(ctx context.Context, ev *evaluator, e *entry, q *Query) (value proto.Message, exists bool) {
 	if !ev.kind.UserCode || q.Get == nil {
 		return ev.value(e, q)

@@ -14,18 +14,19 @@ import (
 const (
 	// pageBytes limits the total size of the records that are read for a page.
 	pageBytes = 8 << 20
-	// A shard may exceed its share of pageBytes until it has read fewRecords or fewBytes. A page
-	// ends where the shortest part ends, so one record per shard would give pages of one key.
+	// A shard may exceed its share of pageBytes until it has read fewRecords records or fewBytes
+	// bytes. A page ends where the shortest shard's part ends, so reading only one record per
+	// shard would give pages with a single key.
 	fewRecords, fewBytes = 4, 256 << 10
 	// typicalSuffix is the number of bytes to reserve for the part of a key after the prefix.
 	typicalSuffix = 16
 )
 
-// page holds the records that follow the previous page. Lists reuse pages, because with a large
-// heap allocation would dominate their cost.
+// page holds the records that follow the previous page. List reuses pages, because allocating them
+// would dominate its cost when the heap is large.
 type page struct {
 	parts []shardPart
-	order []position // of the records, sorted by key
+	order []position // the positions of the records, sorted by key
 }
 
 // entry is a key and its stored state.
@@ -37,7 +38,7 @@ type entry struct {
 
 // shardPart holds the records that one table of one shard contributes to a page, in key order.
 type shardPart struct {
-	// more is true if the keys were found by a record other than their state.
+	// more is true if the keys were found in a table other than the state table.
 	more      bool
 	keys      string // concatenated
 	buffer    []byte // reused for building keys
@@ -93,17 +94,17 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 	return err
 }
 
-// recordsPerShard returns how many records to read from each shard for a page of most keys.
-// Hashing spreads keys randomly, so the mean plus three standard deviations fills nearly every
-// page.
+// recordsPerShard returns how many records to read from each shard to fill a page with the given
+// number of keys. Hashing spreads keys randomly, so the mean plus three standard deviations fills
+// nearly every page.
 func recordsPerShard(most, shards int) int {
 	share := float64(most) / float64(shards)
 	return int(share+3*math.Sqrt(share)) + 4
 }
 
 // merge sorts the records of all parts by key. It stops at the lowest key at which a truncated
-// part ends, because records after that key may be missing, and reports whether no part was
-// truncated. Among records with the same key, one with more set comes first.
+// part ends, because records after that key may be missing. It returns true if no part was
+// truncated. Among records with the same key, a record whose field more is set comes first.
 func (p *page) merge() (complete bool) {
 	parts, complete := p.parts, true
 	var first, last, end string

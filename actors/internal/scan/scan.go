@@ -22,7 +22,8 @@ type Kind struct {
 	kind.Kind
 
 	// UserCode is true for a kind that a program has declared. Its grains can have messages, and
-	// decoding one of its states runs code that may hang. Only the other kinds' states expire.
+	// decoding one of its states runs code that may hang. Only the states of built-in kinds
+	// expire.
 	UserCode bool
 }
 
@@ -43,14 +44,14 @@ type Scanner struct {
 	DecodeTimeout time.Duration
 	Log           *slog.Logger
 
-	pages sync.Pool // of *page
+	pages sync.Pool // holds *page
 }
 
 // remoteReaders is the number of shards that are read concurrently over the network.
 const remoteReaders = 16
 
-// readers returns the number of shards to read concurrently. Reads from a store in this process
-// leave half of the processors to calls.
+// readers returns the number of shards to read concurrently. If the store is in this process, the
+// readers use only half of the processors, so that calls can use the rest.
 func (s *Scanner) readers() int {
 	if s.Remote {
 		return remoteReaders

@@ -58,8 +58,8 @@ func (w *Window) append(b []byte, field protowire.Number) []byte {
 // maxSmall is the maximum encoded size of a result with a small reply.
 const maxSmall = 5*tagBytes + binary.MaxVarintLen64 + smallReply
 
-// encodeSmall is the fast path of [Result.append] for a small reply, in which every tag and length
-// takes one byte. It returns the number of bytes written.
+// encodeSmall is the fast path of [Result.append]. It handles a small reply, for which every tag
+// and length takes one byte. It returns the number of bytes written.
 func (r *Result) encodeSmall(b *[maxSmall]byte, to protowire.Number, number uint64) int {
 	b[0], b[2] = byte(to<<3)|byte(protowire.BytesType), fieldNumber<<3|byte(protowire.VarintType)
 	n := 3 + binary.PutUvarint(b[3:], number)

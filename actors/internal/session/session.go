@@ -47,14 +47,15 @@ func (s *Session) Window(in *handles.Session) *Window {
 	return &s.Default
 }
 
-// Weight returns how many additional grains the session counts as toward the resident limit,
-// which is about one for every 128 bytes.
+// Weight returns the session's extra weight toward the resident limit. About every 128 bytes count
+// as one more grain.
 func (s *Session) Weight() int { return s.Default.weight() + s.Waits.weight() }
 
 // Bytes returns the total size of the kept results.
 func (s *Session) Bytes() int { return s.Default.bytes + s.Waits.bytes }
 
-// Size implements kind.Sizer. The record exceeds the result by at most a few bytes.
+// Size implements kind.Sizer. The encoded record is at most a few bytes larger than the returned
+// size.
 func (s *Session) Size() int { return s.Default.size() + s.Waits.size() }
 
 // Apply implements kind.State. It always fails, because the shard changes sessions directly.

@@ -16,7 +16,7 @@ const (
 // Window holds the results of the numbers that the client has not settled yet. The zero value is
 // an empty window.
 type Window struct {
-	// All numbers up to and including settled are settled.
+	// settled is the highest settled number. All lower numbers are settled too.
 	settled uint64
 	// results is a ring buffer that is indexed by number modulo its length. The length is a
 	// power of two and at most WindowSize.
@@ -30,9 +30,9 @@ const smallReply = 22
 
 // Result is the first reply or refusal that was given for a number.
 type Result struct {
-	large *largeResult // set for a refusal, or for a reply that does not fit in small
+	large *largeResult // set for a refusal, or for a reply that does not fit in the field small
 	state resultState
-	size  uint8 // bytes used in small
+	size  uint8 // the number of bytes used in the field small
 	small [smallReply]byte
 }
 
@@ -55,9 +55,9 @@ func (w *Window) Settled() uint64 { return w.settled }
 // Bytes returns the total size of the kept results.
 func (w *Window) Bytes() int { return w.bytes }
 
-// Settle marks all numbers up to and including to as settled and drops their results.
+// Settle marks the given number and all lower ones as settled, and drops their results.
 func (w *Window) Settle(to uint64) {
-	for n := w.settled + 1; n > w.settled && n <= min(to, w.top); n++ { // n > w.settled detects overflow
+	for n := w.settled + 1; n > w.settled && n <= min(to, w.top); n++ { // the condition n > w.settled ends the loop if n overflows
 		w.Forget(n)
 	}
 	w.settled = max(w.settled, to)
@@ -91,7 +91,7 @@ func (w *Window) Forget(number uint64) {
 }
 
 // KeepReply stores a copy of an encoded reply as the result of a number. The number must not have
-// a result yet, and must be between 1 and WindowSize above [Window.Settled].
+// a result yet, and must exceed [Window.Settled] by at least 1 and at most WindowSize.
 func (w *Window) KeepReply(number uint64, reply []byte) {
 	if len(reply) > smallReply {
 		w.keep(number, Result{state: resultLarge, large: &largeResult{reply: append([]byte(nil), reply...)}})

@@ -12,12 +12,12 @@ import (
 const MaxTop = 50
 
 const (
-	// decay is the time in which a weight falls to 1/e.
+	// decay is the time in which a weight falls to 1/e of its value.
 	decay = 10 * time.Second
 	// capacity is the number of keys that are tracked.
 	capacity = 256
-	// minSamples is the number of samples after which a key is considered to recur, rather than
-	// to be tracked by chance.
+	// minSamples is the number of samples that a key needs to count as frequent. A key with fewer
+	// may be in the table only by chance.
 	minSamples = 4
 )
 
@@ -31,11 +31,11 @@ type keyID struct{ kind, key string }
 //
 // All times that are passed to its methods must be measured from the same origin.
 type TopKeys struct {
-	index map[keyID]int // into keys
+	index map[keyID]int // the position of each key in the slice keys
 	keys  []countedKey
 	total float64
 	// Instead of decaying all stored weights, Add scales new weights up. scaled is the time at
-	// which the factor is 1.
+	// which the scale factor is 1.
 	scaled time.Duration
 	began  time.Duration // time of the first Add
 }
