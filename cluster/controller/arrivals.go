@@ -15,7 +15,7 @@ type Cause string
 const (
 	Balanced Cause = "balance" // the previous owner had more than its share
 	Drained  Cause = "drain"   // the previous owner was drained or stopped
-	Lost     Cause = "lost"    // the previous owner did not hand it over
+	Lost     Cause = "lost"    // the previous owner lost the shard without handing it over
 	Started  Cause = "start"   // the shard had no owner when this node started
 )
 
@@ -40,8 +40,8 @@ type arrivals struct {
 }
 
 type shardPast struct {
-	// name is the last other member that was seen to own the shard. It is cleared when the shard
-	// arrives.
+	// name is the name of the last member, other than this node, that was seen to own the shard.
+	// It is cleared when the shard arrives.
 	name     string
 	draining bool
 	arrival  *Arrival
@@ -59,8 +59,8 @@ func (a *arrivals) observe(v *View) {
 	}
 }
 
-// served records that this node has started to serve a shard. If the shard was here before and had
-// no other owner in between, it has not moved.
+// served records that this node has started to serve a shard. If this node was also the shard's
+// previous owner, the shard does not count as having moved.
 func (a *arrivals) served(shard uint32, handedOver bool, now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -8,12 +8,12 @@ import (
 )
 
 // noteLeader tracks whether the authority has a leader. A blocking read may hang on a server that
-// is no longer the leader, so both watches are restarted when a call succeeds after one has gone
-// unanswered.
+// is no longer the leader. So if a call succeeds after an earlier call got no response, noteLeader
+// restarts the watches on the table and on the members.
 func (ctl *Controller) noteLeader(call string, err error) {
 	switch call {
 	case "join", "keep_alive", "announce":
-		return // the local agent can respond to these without a leader
+		return // the local agent can respond to these calls without a leader
 	}
 	switch {
 	case errors.Is(err, cluster.ErrUnreachable), errors.Is(err, context.DeadlineExceeded):

@@ -31,8 +31,8 @@ func (m *moving) elect(takes time.Duration) {
 	m.moved, m.leads = make(chan struct{}), time.Now().Add(takes)
 }
 
-// passed starts a read. The returned function reports whether its response was lost in an
-// election.
+// passed is called at the start of a read. The returned function reports whether the read's
+// response was lost in an election.
 func (m *moving) passed(ctx context.Context) (lost func() error) {
 	m.mu.Lock()
 	moved := m.moved
@@ -105,8 +105,8 @@ func TestLostWatches(t *testing.T) {
 	})
 }
 
-// TestSilent checks that a node that cannot reach the authority rejects offers, because it could
-// not acquire the released locks.
+// TestSilent checks that a node that cannot reach the authority rejects offers, because it would
+// be unable to acquire the released locks.
 func TestSilent(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {

@@ -12,9 +12,9 @@ import (
 
 const (
 	never = time.Duration(math.MaxInt64)
-	// lockBatch is the number of locks that one call writes, and renewBatch the number that one
-	// call renews. Both fill one transaction of the authority. raiseBatch is the number of epochs
-	// that one call raises in the store.
+	// lockBatch is the number of locks that one call writes, and renewBatch is the number that one
+	// call renews. Each is the most that fits in one transaction of the authority. raiseBatch is
+	// the number of epochs that one call raises in the store.
 	lockBatch  = 32
 	renewBatch = 64
 	raiseBatch = 128
@@ -113,7 +113,8 @@ func (c *core) send(ctx context.Context) {
 	c.pending.renewals = nil
 }
 
-// call runs ask in a goroutine with a timeout. The loop then runs the function that ask returned.
+// call runs the function ask in a goroutine with a timeout. ask returns another function, which
+// the loop then runs to handle the result.
 func (c *core) call(ctx context.Context, k callKind, timeout time.Duration, ask func(context.Context) func(*core)) {
 	ctl := c.ctl
 	c.pending.inFlight[k]++
@@ -128,8 +129,9 @@ func (c *core) call(ctx context.Context, k callKind, timeout time.Duration, ask 
 	})
 }
 
-// lockTimeout returns the timeout for calls that concern locks. A lease counts from the start of
-// the call, so a later response would be useless.
+// lockTimeout returns the timeout for calls that concern locks. A lease is measured from the start
+// of the call, so a response that arrives after this timeout would grant a lease that has already
+// expired.
 func (c *core) lockTimeout() time.Duration { return min(c.delay()*9/10, attemptTimeout) }
 
 func (c *core) sendWrites(ctx context.Context, k callKind) {
@@ -198,8 +200,8 @@ func (c *core) sendRenewal(ctx context.Context, p lease.Renew) {
 		part := p
 		part.Locks = p.Locks[from:min(len(p.Locks), from+renewBatch)]
 		if c.pending.inFlight[renewing] >= callLimits[renewing] {
-			// So many renewals are hanging that another one would not help. The next one is due
-			// soon anyway.
+			// So many renewals are hanging that starting another would not help. The next renewal
+			// is due soon anyway.
 			ctl.stats.renewalsFailed.Inc()
 			continue
 		}
@@ -242,8 +244,8 @@ func (c *core) renewalDone(p lease.Renew, results []cluster.Result) {
 		c.rereadTable()
 	}
 	// If no lock is held any more, the session has probably ended, and renewing the session might
-	// not reveal that for several seconds. A new session is cheap, so open one now. This does not
-	// apply if the last locks were released while the renewal was in flight.
+	// not reveal its end for several seconds. A new session is cheap, so open one now. The
+	// exception is if this node itself released its last locks while the renewal was in flight.
 	session := cluster.Session(p.Session)
 	if held > 1 && len(missing) == len(locks) && len(missing) > 1 && session == c.session && c.m.Holding() == 0 {
 		c.sessionFoundLost(session)

@@ -31,12 +31,13 @@ type testCluster struct {
 	confirms bool
 	// filling gives the nodes that boot from now on an empty replica of the store.
 	filling bool
-	// earlier makes nodes behave like release 0.1.0, which does not report whether it is serving.
+	// The field earlier makes nodes behave like release 0.1.0, which does not report whether it is
+	// serving.
 	earlier bool
 	// protocol is the protocol version of the nodes that boot from now on.
 	protocol uint32
-	// features are the features that the nodes that boot from now on support, and recorded are the
-	// features that they remember as recorded.
+	// These two fields apply to nodes that boot from now on. They are the features that such a
+	// node supports, and the features that it remembers from the cluster's record.
 	features, recorded cluster.Features
 	store              *rows
 	witness            *witness
@@ -79,7 +80,7 @@ type node struct {
 	shards     *fakeShards
 	store      *rows
 	skew       time.Duration
-	failing    error // the error that its store reports
+	failing    error // the error that the node's store reports
 
 	mu   sync.Mutex
 	gate chan struct{} // closed by resume; nil unless paused
@@ -273,8 +274,8 @@ type rows struct {
 	mu     sync.Mutex
 	epochs map[uint32]uint64
 	by     map[uint32]cluster.Incarnation
-	// written records who last served the states in this store. received holds the copies that
-	// arrived for a move.
+	// written records, for each shard, which node last served the states in this store. received
+	// holds the copies that arrived for a move.
 	written  map[uint32]lastServed
 	received map[uint32]received
 	// installed counts the copies that were installed in this store.
@@ -313,7 +314,7 @@ func (r *rows) raise(requests []controller.EpochRaise) []controller.EpochRaised 
 	return raised
 }
 
-// cas raises a shard's epoch by one from the owner's epoch, as the runtime does after a commit
+// cas increments a shard's epoch if it has the expected value, as the runtime does after a commit
 // with an unknown outcome.
 func (r *rows) cas(shard uint32, from uint64) bool {
 	r.mu.Lock()
@@ -325,7 +326,8 @@ func (r *rows) cas(shard uint32, from uint64) bool {
 	return true
 }
 
-// has reports whether no other incarnation has raised a shard's epoch since this one did.
+// has reports whether a shard still has the given epoch, or a higher one that the given
+// incarnation has written.
 func (r *rows) has(shard uint32, epoch uint64, by cluster.Incarnation) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -344,7 +346,8 @@ func (r *rows) Empty(shard uint32) {
 	delete(r.written, shard)
 }
 
-// copies implements controller.Copies. A shard's states are represented by their last writer.
+// copies implements controller.Copies. It copies no real states, only the record of which node
+// last wrote them.
 type copies struct{ n *node }
 
 type statesCopy struct {
@@ -388,7 +391,8 @@ func (s statesCopy) Send(ctx context.Context, frozen bool) error {
 
 func (statesCopy) Close() {}
 
-// fakeShards is a runtime that handles no calls, but tracks whether it would.
+// fakeShards is a runtime that handles no calls, but tracks the shards for which a real runtime
+// would reply.
 type fakeShards struct {
 	n      *node
 	mu     sync.Mutex
@@ -397,8 +401,8 @@ type fakeShards struct {
 	last   map[uint32]uint64
 	// confirmed holds the shards that are served without a lease.
 	confirmed map[uint32]bool
-	// drains is how long a drain takes, except for the shards in done. frozen holds the shards
-	// that are draining or drained.
+	// drains is how long a drain takes. It does not apply to the shards in the field done. frozen
+	// holds the shards that are draining or drained.
 	drains time.Duration
 	done   map[uint32]bool
 	frozen map[uint32]bool
@@ -528,8 +532,8 @@ type witness struct {
 	longest time.Duration
 	wrong   string
 	served  int
-	// kept counts the times that a shard started with its latest states, and lost the times that
-	// it started without any.
+	// kept counts how often a shard started with its latest states. lost counts how often a shard
+	// started without any states.
 	kept, lost int
 	// forgets disables the check that epochs increase.
 	forgets bool
@@ -554,8 +558,8 @@ func (v *witness) fail(format string, args ...any) {
 	}
 }
 
-// known returns the highest epoch of a shard that was written by an incarnation other than n, as
-// far as n and the nodes that it can reach know.
+// known returns the highest epoch of a shard that is known to n or to a node that n can reach. It
+// ignores the epochs that n itself wrote.
 func (w *testCluster) known(n *node, shard uint32) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -576,8 +580,8 @@ func (v *witness) serves(n *node, s controller.Serving) {
 	defer v.mu.Unlock()
 	v.served++
 	last := &v.last[s.Shard]
-	// The runtime may have raised its epoch just as the controller was about to raise the same
-	// one.
+	// The same node may serve under the same epoch twice, because the runtime may have raised the
+	// epoch just as the controller was about to do so.
 	if !v.forgets && (s.Epoch < last.epoch || s.Epoch == last.epoch && last.by != n.member.Incarnation) {
 		v.fail("%s serves %d#%d after #%d", n.member.Name, s.Shard, s.Epoch, last.epoch)
 	}
@@ -586,8 +590,8 @@ func (v *witness) serves(n *node, s controller.Serving) {
 	n.store.mu.Lock()
 	defer n.store.mu.Unlock()
 	if !n.w.shared {
-		// The states in the store must be the ones that were served last, as far as any node that
-		// this node can reach knows.
+		// The store must hold the shard's latest states, unless no node that this node can reach
+		// knows of them.
 		switch written := n.store.written[s.Shard]; {
 		case written.epoch == 0 && was.epoch != 0:
 			v.lost++
@@ -669,8 +673,8 @@ func (w *testCluster) run(d time.Duration) {
 	}
 }
 
-// fence notifies nodes about the shards that they serve without a lease but have lost to another
-// node.
+// fence tells a node when another node has taken over a shard that it is still serving without a
+// lease.
 func (w *testCluster) fence() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

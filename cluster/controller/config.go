@@ -15,7 +15,7 @@ import (
 )
 
 // MaxSkew is the maximum difference between a node's clock and the clock of the store or its
-// peers. A node whose clock differs by more accepts no shards.
+// peers. A node that exceeds this limit accepts no shards.
 const MaxSkew = 5 * time.Second
 
 // Errors returned by Start, Offered and Leave, in addition to those of package cluster.
@@ -45,12 +45,12 @@ type Config struct {
 	// Member is this node. Its State is ignored.
 	Member cluster.Member
 	// Record holds this node's settings. Zero fields match any value; see cluster.Record.Fit.
-	// LockDelay is used only if this node creates the record. Features are the features that this
-	// node knows from an earlier run to be recorded.
+	// LockDelay is used only if this node creates the record. Features lists the features that
+	// this node saw in the cluster's record during an earlier run.
 	Record cluster.Record
 	// Store raises epochs.
 	Store Store
-	// Shards is the runtime.
+	// Shards is the runtime, which serves this node's shards.
 	Shards Shards
 	// Peers reaches the other members. If it is nil, the next owner of a shard always waits for
 	// the lock-delay, and no peer is asked for epochs.
@@ -64,9 +64,9 @@ type Config struct {
 	// Filling indicates that this node's replica of the store has yet to catch up. The node
 	// accepts no shards until Filled is called.
 	Filling bool
-	// Failing returns the reason why this node's store has been unable to commit for a while, or
-	// nil if it can commit. A node with a failing store releases its shards to other nodes. The
-	// field is nil if the store cannot report this.
+	// Failing returns an error if this node's store has been unable to commit for a while, and nil
+	// if the store can commit. A node with a failing store releases its shards to other nodes. The
+	// field is nil if the store cannot report such failures.
 	Failing func() error
 	// Skew returns how far this node's clock is ahead of the clock of the store or the peers. The
 	// field is nil if the skew cannot be measured.
@@ -100,7 +100,7 @@ type EpochRaise struct {
 	Shard uint32
 	Epoch uint64
 	// From, if not zero, is the epoch that the store must currently have. The request also
-	// succeeds if this incarnation has already raised the store to Epoch.
+	// succeeds if this incarnation has already raised the store's epoch to Epoch.
 	From        uint64
 	Incarnation cluster.Incarnation
 }
@@ -108,7 +108,8 @@ type EpochRaise struct {
 // EpochRaised is the result of one EpochRaise.
 type EpochRaised struct {
 	OK bool
-	// Epoch is the store's epoch. If OK is false, a conflict with this epoch may be the reason.
+	// Epoch is the store's epoch. If OK is false, the request may have failed because it conflicts
+	// with this epoch.
 	Epoch uint64
 	// Time is the shard's clock at its last commit, in Unix milliseconds.
 	Time int64
@@ -170,12 +171,13 @@ type Offer struct {
 	Epoch   uint64
 	Handoff cluster.HandoffID
 	// GivenUp and LockIndex report the owner's progress when it sends the offer again. GivenUp
-	// means that it has stopped serving the shard. A non-zero LockIndex means that it has released
-	// the lock, which now has that index.
+	// means that the owner has stopped serving the shard. A non-zero LockIndex means that the
+	// owner has released the lock, and is the lock's new index.
 	GivenUp   bool
 	LockIndex uint64
-	// Served marks a notice from the receiver instead: the sender has received the shard and is
-	// serving it under Epoch. The notice is for the nodes that forward calls to the shard.
+	// Served means that this is not an offer from the owner but a notice from the receiver, which
+	// is now serving the shard under Epoch. The notice is for the nodes that forward calls to the
+	// shard.
 	Served bool
 }
 

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// TestAuthorityAway checks that callers notice neither an outage of the authority, however long,
-// nor its end, if the store can report epochs. Each shard is served throughout by the same node,
-// and every node knows its owner.
+// TestAuthorityAway uses a store that can report epochs. It checks that callers notice nothing
+// during or after an outage of the authority, however long the outage lasts. Each shard is served
+// throughout by the same node, and every node knows each shard's owner.
 func TestAuthorityAway(t *testing.T) {
 	t.Parallel()
 	for name, away := range map[string]func(w *testCluster, d time.Duration){
@@ -70,7 +70,8 @@ func (n *node) leased() int {
 }
 
 // TestServesOnAlone checks that a node that cannot reach the authority after an outage keeps its
-// shards for as long as it serves them. Once it is gone, the other nodes take them over.
+// shards for as long as it serves them. Once the node is gone, the other nodes take over its
+// shards.
 func TestServesOnAlone(t *testing.T) {
 	t.Parallel()
 	for which, whose := range []string{"who led", "who did not lead"} {

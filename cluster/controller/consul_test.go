@@ -66,7 +66,7 @@ func (r *agentNode) count() int {
 	return n
 }
 
-// direct reaches the nodes of this process.
+// direct lets the nodes of this process call each other without a network.
 type direct map[cluster.Incarnation]*agentNode
 
 func (d direct) Offer(_ context.Context, to cluster.Member, from cluster.Incarnation, offers []controller.Offer) error {
@@ -92,9 +92,9 @@ func (s instant) Raise(_ context.Context, requests []controller.EpochRaise) ([]c
 	return s.raise(requests), nil
 }
 
-// TestConsul runs three nodes on a real Consul, and checks that the others take over from one that
-// disappears and from one that leaves. How quickly they do so is checked by the tests that use
-// virtual time.
+// TestConsul runs three nodes on a real Consul, and checks that shards are taken over both from a
+// node that disappears and from a node that leaves gracefully. The speed of the takeover is
+// checked by the tests that use virtual time.
 func TestConsul(t *testing.T) {
 	t.Parallel()
 	agent := testservice.Consul(t, consulproc.Options{})

@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// Controller keeps the shards that are assigned to this node leased and served. It is safe for
-// concurrent use.
+// Controller acquires and renews the leases of the shards that are assigned to this node, and has
+// the runtime serve those shards. It is safe for concurrent use.
 type Controller struct {
 	cfg      Config
 	events   *eventQueue
@@ -44,7 +44,8 @@ type Controller struct {
 	refusals      refusals
 	// lastFailure is the error of the last call if it got no response, and nil otherwise.
 	lastFailure atomic.Pointer[error]
-	// lostSessions tells keepSession about a session that a response has shown to be lost.
+	// lostSessions tells keepSession that, according to a response from the authority, a session
+	// has been lost.
 	lostSessions chan cluster.Session
 
 	running sync.WaitGroup
@@ -84,10 +85,10 @@ func (ctl *Controller) Highest(asks cluster.Incarnation, shards []uint32) []uint
 }
 
 // Offered handles a peer's announcement that it will release shards to this node, or a report of
-// its progress. It returns ErrNoAuthority if this node currently could not acquire the locks, and
-// another error if this node is not accepting shards. The peer stops serving the shards once
-// Offered returns, so Offered waits briefly until this node has seen the placement that assigns
-// them to it.
+// the peer's progress. It returns ErrNoAuthority if this node is currently unable to acquire the
+// locks, and another error if this node is not accepting shards. The peer stops serving the shards
+// once Offered returns, so Offered waits briefly until this node has seen the placement that
+// assigns the shards to this node.
 func (ctl *Controller) Offered(from cluster.Incarnation, offers []Offer) error {
 	if ctl.unanswered.Load() || !ctl.View().Fresh {
 		return ErrNoAuthority
@@ -122,8 +123,8 @@ func (ctl *Controller) EpochBumped(shard uint32, epoch uint64) {
 	ctl.events.post(func(c *core) { c.epochBumped(shard, epoch) })
 }
 
-// Fenced tells the controller that the store rejected a write under epoch. known is the store's
-// epoch, or 0 if it is unknown.
+// Fenced tells the controller that the store rejected a write under the given epoch. The argument
+// known is the store's epoch, or 0 if that epoch is unknown.
 func (ctl *Controller) Fenced(shard uint32, epoch, known uint64) {
 	ctl.events.post(func(c *core) { c.fenced(shard, epoch, known) })
 }
@@ -238,7 +239,7 @@ func (ctl *Controller) noteCall(call string, err error) {
 	}
 }
 
-// self returns this node as it announces itself.
+// self returns the Member that this node announces to the cluster.
 func (ctl *Controller) self() cluster.Member {
 	m := ctl.cfg.Member
 	m.State, _ = ctl.state.Load().(cluster.State)

@@ -69,7 +69,8 @@ func TestIdle(t *testing.T) {
 		if each > 6.2 {
 			t.Errorf("an idle node asks %.2f times a second", each)
 		}
-		// A single lock that no node can acquire is enough to keep the watches' waits short.
+		// If even one lock stays free because no node can acquire it, the watches keep using short
+		// waits and so send more requests.
 		w.consul.Restore(w.consul.Snapshot())
 		nodes[0].setSkew(time.Hour)
 		nodes[1].setSkew(time.Hour)
@@ -112,7 +113,7 @@ func TestSkew(t *testing.T) {
 			t.Errorf("its view is %+v", v)
 		}
 		w.settle(0, a, b)
-		// It does not reacquire shards that it loses.
+		// The node with the skewed clock does not reacquire shards that it loses.
 		w.consul.EndSession(w.session(b))
 		w.run(10 * time.Second)
 		if n := b.count(); n != 0 {
@@ -124,8 +125,8 @@ func TestSkew(t *testing.T) {
 }
 
 // TestNames checks that a second process with the same name waits for the first to disappear, and
-// is rejected if it does not. Of several processes that start at the same time, exactly one gets
-// the name.
+// is rejected if the first keeps running. If several processes start at the same time, exactly one
+// gets the name.
 func TestNames(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -300,7 +301,7 @@ func (w *testCluster) recordNow() cluster.Record {
 }
 
 // TestLeaveThatCannot checks that Leave releases the remaining shards and returns an error when
-// its context is done, and that another node then serves them.
+// its context is done, and that another node then serves those shards.
 func TestLeaveThatCannot(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {

@@ -50,7 +50,7 @@ type copying struct {
 }
 
 // copied reports whether a member has a copy of a shard's states, apart from recent changes. If
-// not, it starts the copy, unless other copies have to finish first.
+// the member has none, copied starts copying the states, unless other copies have to finish first.
 func (c *core) copied(ctx context.Context, shard uint32, epoch uint64, to cluster.Member) bool {
 	m, ctl := &c.moves, c.ctl
 	if ctl.cfg.Copies == nil || to.Incarnation == (cluster.Incarnation{}) || m.leaving != nil && m.failures >= maxOfferFailures {
@@ -115,7 +115,7 @@ func (c *core) copyDone(shard uint32, k *copying, to string, err error) {
 	}
 }
 
-// takeCopy attaches the copy that was made for a move to m.
+// takeCopy attaches the shard's copy, if one was made, to the move m.
 func (c *core) takeCopy(m moving) moving {
 	if k := c.moves.copies[m.shard]; k != nil {
 		m.handoff, m.copy = k.handoff, k.copy
@@ -124,7 +124,8 @@ func (c *core) takeCopy(m moving) moving {
 	return m
 }
 
-// endCopy discards the copy of a shard that is no longer moving, or is moving to another member.
+// endCopy discards the copy of a shard. It is called when the shard is no longer moving, or is
+// moving to a different member than the one that has the copy.
 func (c *core) endCopy(shard uint32) {
 	k := c.moves.copies[shard]
 	if k == nil {
@@ -177,9 +178,9 @@ func (c *core) inherit(d lease.Serve) {
 	}
 }
 
-// outlived reports whether another node has owned a shard since this node wrote its states. The
-// other node may have had the same epoch, because epochs can be reused if the authority loses
-// data.
+// outlived reports whether another node has owned a shard since this node wrote the shard's
+// states. The other node may have had the same epoch, because epochs can be reused if the
+// authority loses data.
 func (c *core) outlived(shard uint32, written uint64) bool {
 	return c.ctl.epochs.highestBut(c.ctl.cfg.Member.Incarnation, []uint32{shard})[0] >= written
 }

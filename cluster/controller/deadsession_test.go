@@ -6,9 +6,10 @@ import (
 	"time"
 )
 
-// TestDeadSession cuts off a node briefly. The node passes again before it knows that its session
-// is gone, and then has a new session before it has read anything. Neither stage may delay the
-// shards of an owner that leaves at that moment.
+// TestDeadSession cuts off a node briefly, so that it loses its session. The node then goes
+// through two stages. First, its health check passes again before it knows that the session is
+// gone. Second, it has a new session but has not read the table yet. If another node leaves during
+// either stage, that node's shards must move without delay.
 func TestDeadSession(t *testing.T) {
 	t.Parallel()
 	// The timing of the cut matters, because a session is renewed only every few seconds.

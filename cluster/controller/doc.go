@@ -12,10 +12,10 @@
 // One goroutine, the loop, owns the lease machine and everything that the node knows about the
 // cluster. It blocks only to wait for events or its next deadline, so the runtime's methods must
 // return quickly. All other calls run in goroutines, with a timeout and a concurrency limit for
-// each kind of call, and their results come back as events. Every request of the lease machine
-// gets an outcome, which is lease.Unknown if the result is not known. A call that concerns locks
-// times out when the lease that it could grant would end, measured from the decision to make the
-// call.
+// each kind of call, and their results come back as events. Every request of the lease machine gets
+// an outcome, which is lease.Unknown if the result is not known. A lease is measured from the
+// decision to make the call that grants it, so a call that concerns locks times out when that lease
+// would end.
 //
 // Four more goroutines watch the table, watch the members, keep the member and its session alive,
 // and measure the clock skew. A read of the table waits up to 10 s for a change while every lock
@@ -26,41 +26,43 @@
 //
 // # Placement
 //
-// The placement is a record in the authority. Shortly after the members change, the leader
-// computes the next placement from the current one and the members. Members that are not passing
-// or not listed lose their shards.
+// The placement is a record in the authority. Shortly after the members change, the leader computes
+// the next placement from the current one and the members. A member loses its shards if its health
+// check is not passing or the authority does not list it.
 //
 // There is an exception after the authority itself was unavailable or has lost data. For one
 // lock-delay plus two check TTLs, members that have not come back keep their shards, so that after
 // an outage each node gets back the shards that it served. During that time, every node probes the
-// missing members. A member that misses two probes, which takes a second, loses its shards. A
+// missing members. A member that fails two probes in a row loses its shards; this takes a second. A
 // member that reports that it is still serving without the authority (Config.Witness) keeps its
 // shards until it is back.
 //
-// A member that is passing again may have lost its session without noticing, and could not acquire
-// any lock. So the leader reads the sessions before it writes a placement. A member without a
-// session gets no new shards, and is checked again soon. It keeps its current shards for 7 s,
-// which is long enough for a running process to open a new session. After a node rejoins, both of
-// its watches read immediately, because a node that has not read anything rejects offers.
+// A member whose health check is passing again may have lost its session without noticing, and
+// would then be unable to acquire any lock. So the leader reads the sessions before it writes a
+// placement. A member without a session gets no new shards, and is checked again soon. It keeps its
+// current shards for 7 s, which is long enough for a running process to open a new session. After a
+// node rejoins, it reads the table and the members immediately, because it rejects offers until it
+// has read them.
 //
 // While the authority is unavailable, nodes keep serving if the store can report epochs
 // (Config.Witness). If such a node loses a shard's lock, every View still shows it as the owner
 // until the lock is acquired again.
 //
-// If the authority is wiped, the nodes repopulate it. The first node that notices writes a record
-// whose base is at least as high as every epoch that the node knows. The leader writes the last
-// known placement, and each node creates and acquires its locks.
+// If the authority is wiped, the nodes repopulate it. The first node that notices writes a new
+// record, whose base epoch is at least as high as every epoch that the node knows. The leader
+// writes the last known placement, and each node creates and acquires its locks.
 //
 // # Processes of one node
 //
-// The authority lists a process for a minute after it has exited. That process passes until its
-// check expires, and passes again if a snapshot is restored. So among the processes with the same
-// name, only the latest passing one counts as passing for the placement, for moves and in the
-// View.
+// The authority lists a process for a minute after it has exited. The process's health check is
+// shown as passing until it expires, and is shown as passing again if a snapshot is restored. So if
+// several processes with the same name are shown as passing, the placement, the moves and the View
+// use only the latest of them.
 //
 // A starting node probes each passing member that has its name or address. The start fails if that
-// process responds or keeps renewing its session. The node continues immediately if the probe
-// reaches the node itself, and otherwise once the member's check or session has expired.
+// process responds or keeps renewing its session. If the probe reaches the starting node itself,
+// the other process must have exited, and the start continues immediately. If nothing responds, the
+// start continues once the member's check or session has expired.
 //
 // # Moves
 //
@@ -110,23 +112,23 @@
 // The states in a node's own store are current only if no other node has served the shard since
 // they were written. So before a node raises an epoch, it asks all live members for the highest
 // epochs that they have seen from other incarnations. Members that do not respond within half a
-// second are ignored. Before the shard is served, the node discards any states that
-// [lease.Inherit] does not allow. It also discards states from an epoch that another node has
-// reached as well, because epochs can be reused if the authority loses data.
+// second are ignored. Before the shard is served, the node discards any states that [lease.Inherit]
+// does not allow. It also discards states if another node has used the same epoch or a higher one,
+// because epochs can be reused if the authority loses data.
 //
 // Outdated states are therefore served again only if the authority has lost every trace of the
-// newer ones, and no responding member knows about them. That requires that their owner is gone,
-// and that the other members were cut off from the authority.
+// newer ones, and no responding member knows about them. For that to happen, the node with the
+// newer states must be gone, and the other members must have been cut off from the authority.
 //
-// A move transfers the states with the shard ([Copies]). Most of them are copied while the shard
-// is still being served, and the remaining changes are copied after it has been drained. If that
-// fails, the shard continues to serve. The receiver uses the copy only if the lock that it
-// acquires was released to it by the same move, so a copy from an interrupted move is never used.
-// The previous owner keeps its states until another node has acquired the lock.
+// A move transfers the states with the shard ([Copies]). Most of them are copied while the shard is
+// still being served, and the remaining changes are copied after it has been drained. If that
+// fails, the shard continues to serve. The receiver uses a copy only if the move that made the copy
+// also released the lock, so a copy from an interrupted move is never used. The previous owner
+// keeps its states until another node has acquired the lock.
 //
 // # Limits
 //
 // States that exist only in a node's memory are lost with the node, including those that it has
-// just received. Unless the nodes share a store that can report epochs, they stop serving when the
-// authority is unavailable for longer than a lease lasts.
+// just received. Nodes stop serving if the authority is unavailable for longer than a lease lasts,
+// unless they share a store that can report epochs.
 package controller

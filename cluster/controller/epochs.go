@@ -14,8 +14,8 @@ type epochTable struct {
 	shards []shardEpochs
 }
 
-// shardEpochs holds a shard's highest epoch and its writer, and the highest epoch from any other
-// writer.
+// shardEpochs holds a shard's highest epoch and the incarnation that wrote it, and also the
+// highest epoch that any other incarnation wrote.
 type shardEpochs struct {
 	highest      uint64
 	writer       cluster.Incarnation
@@ -28,7 +28,7 @@ func (e *shardEpochs) note(epoch uint64, by cluster.Incarnation) {
 	switch {
 	case epoch > lease.MaxEpoch:
 	case epoch == e.highest && e.writer == (cluster.Incarnation{}):
-		e.writer = by // the epoch was learned from a peer, without its writer
+		e.writer = by // a peer reported this epoch earlier, but did not name its writer
 	case by == e.writer:
 		e.highest = max(e.highest, epoch)
 	case epoch > e.highest:
@@ -38,7 +38,7 @@ func (e *shardEpochs) note(epoch uint64, by cluster.Incarnation) {
 	}
 }
 
-// highestBut returns the highest epoch that was written by an incarnation other than who.
+// highestBut returns the highest epoch that was not written by the given incarnation.
 func (e *shardEpochs) highestBut(who cluster.Incarnation) uint64 {
 	if e.writer == who {
 		return e.highestOther
@@ -70,8 +70,8 @@ func (k *epochTable) noteLocks(locks []cluster.ShardLock) {
 	}
 }
 
-// highestBut returns, for each of the given shards, the highest epoch that was written by an
-// incarnation other than who. The result is 0 for unknown shards.
+// highestBut returns, for each of the given shards, the highest epoch that was not written by the
+// given incarnation. The result is 0 for unknown shards.
 func (k *epochTable) highestBut(who cluster.Incarnation, shards []uint32) []uint64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -142,7 +142,7 @@ var events = []struct {
 		w.cutPeers("b", true)
 		left := make(chan error, 1)
 		go func() { left <- n[1].leave(w.Context()) }()
-		for len(left) == 0 { // it keeps trying for some time
+		for len(left) == 0 { // the leaving node keeps trying to hand over its shards for some time
 			w.run(w.lookEvery)
 		}
 		if err := <-left; err != nil {

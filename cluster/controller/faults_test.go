@@ -26,9 +26,9 @@ type chaos struct {
 	saved []clustertest.Snapshot
 	// log records what happened.
 	log []string
-	// keeps means that the authority never loses data. With one store per node, epochs are only
-	// guaranteed to increase in that case, because every node that knew the last epoch may be
-	// gone.
+	// keeps is true if the authority never loses data. With one store per node, epochs are
+	// guaranteed to increase only if keeps is true, because every node that knew the last epoch
+	// may be gone.
 	keeps bool
 }
 
@@ -42,14 +42,14 @@ func (c *chaos) between(from, to time.Duration) time.Duration {
 	return from + time.Duration(c.rng.Int64N(int64(to-from)))
 }
 
-// later calls do after d, unless the test has ended.
+// later calls the given function after d, unless the test has ended.
 func (c *chaos) later(d time.Duration, do func()) {
 	timer := time.AfterFunc(d, do)
 	c.Cleanup(func() { timer.Stop() })
 }
 
-// boots starts a node in the background, because it may have to wait for its name or for the
-// authority.
+// boots starts a node in the background, because the node may have to wait until its name is free
+// or the authority is available.
 func (c *chaos) boots(name string) {
 	n := c.boot(name)
 	c.live = append(c.live, n)

@@ -20,11 +20,12 @@ var (
 	ErrFeaturePending = errors.New("controller: the feature is being recorded")
 )
 
-// UseFeature returns nil if the cluster has recorded a feature, so that its stored forms may be
-// written. It never blocks, and in that case it does not allocate.
+// UseFeature returns nil if the cluster has recorded a feature, which means that the feature's
+// stored forms may be written. It never blocks, and does not allocate when it returns nil.
 //
-// Otherwise, if all nodes have the feature, UseFeature starts one attempt to record it and returns
-// ErrFeaturePending. If not, it returns ErrFeatureLacking and nothing is recorded, not even later.
+// If the feature is not recorded yet and all nodes have it, UseFeature starts one attempt to
+// record it and returns ErrFeaturePending. If a node lacks the feature, UseFeature returns
+// ErrFeatureLacking, and the call does not cause the feature to be recorded later.
 func (ctl *Controller) UseFeature(name string) error {
 	v := ctl.View()
 	switch {
@@ -44,8 +45,8 @@ func (ctl *Controller) UseFeature(name string) error {
 	return fmt.Errorf("%w: %s", ErrFeaturePending, name)
 }
 
-// allHave returns nil if every node in the view has the features. That includes nodes that are not
-// passing, because they may be about to come back.
+// allHave returns nil if every node in the view has the features. It also checks nodes whose
+// health check is failing, because they may be about to come back.
 func (v *View) allHave(features cluster.Features) error {
 	nodes := v.Nodes()
 	if err := allHave(nodes, features); err != nil {
@@ -92,9 +93,9 @@ func (c *core) learnFeatures(recorded cluster.Features) {
 	}
 }
 
-// recordFeatures adds features to the authority's record. It adds the wanted features, and any
-// that the authority has lost because it was restored, or was wiped and then established by
-// another node.
+// recordFeatures adds the features that UseFeature has requested to the authority's record. It
+// also adds features that the authority has lost. The authority can lose features if it is
+// restored, or if it is wiped and another node then writes a new record.
 func (c *core) recordFeatures(ctx context.Context) {
 	f, ctl, read := &c.features, c.ctl, c.table.Record
 	wanted := f.wanted
@@ -143,8 +144,9 @@ func (ctl *Controller) putFeatures(ctx context.Context, leader cluster.Session, 
 	return err
 }
 
-// admits reports whether a member has all recorded features. A member that lacks one joined just
-// as the feature was being recorded, or while the authority had lost it, and must not get shards.
+// admits reports whether a member has all recorded features. A member that lacks a feature must
+// not get shards. Such a member can have joined just as the feature was being recorded, or while
+// the feature was missing because the authority had lost data.
 func (c *core) admits(m *cluster.Member) bool {
 	return c.record.Features == "" || c.record.Features.Without(m.Features) == ""
 }

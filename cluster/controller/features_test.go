@@ -31,7 +31,7 @@ func (w *testCluster) wantRecorded(want cluster.Features) {
 	}
 }
 
-// use retries the first use of feeds, as a client does.
+// use calls UseFeature for the feature "feeds" until the call succeeds, retrying as a client does.
 func (w *testCluster) use(n *node) {
 	w.Helper()
 	for end := w.clock() + time.Second; ; w.run(20 * time.Millisecond) {
@@ -74,10 +74,10 @@ func TestFeatureInRollingUpgrade(t *testing.T) {
 				w.wantLacking(old, "c")
 				old.kill()
 				w.settle(10*time.Second, a, b)
-				w.wantLacking(b, "c") // It may come back without being upgraded.
+				w.wantLacking(b, "c") // Node c still blocks the feature, because it may come back without being upgraded.
 
-				// Neither the upgrade nor the rejected uses record anything, so a downgrade still
-				// works.
+				// Neither the upgrade nor the failed calls to UseFeature record anything, so a
+				// downgrade still works.
 				c := w.startWith("c", feeds)
 				w.settle(10*time.Second, a, b, c)
 				w.wantRecorded("")
@@ -88,7 +88,7 @@ func TestFeatureInRollingUpgrade(t *testing.T) {
 				w.settle(10*time.Second, a, b, c)
 
 				w.gap()
-				w.use(b) // a is the leader
+				w.use(b) // b records the feature although node a is the leader
 				w.wantRecorded(feeds)
 				w.run(5 * time.Second)
 				if gap := w.gap(); gap > 20*time.Millisecond {
@@ -154,7 +154,7 @@ func TestFeatureIsNotForgotten(t *testing.T) {
 				snapshot := w.consul.Snapshot()
 				w.use(b)
 				w.run(100 * time.Millisecond)
-				b.kill() // a has never used the feature.
+				b.kill() // The remaining node, a, has never used the feature.
 				switch how {
 				case "emptied":
 					w.consul.Empty()
@@ -191,8 +191,9 @@ func (a slowRecord) PutRecord(ctx context.Context, s cluster.Session, r cluster.
 	return a.Authority.PutRecord(context.WithoutCancel(ctx), s, r)
 }
 
-// TestOlderNodeJoinsWhileFeatureIsRecorded lets a node join after the members were checked and before
-// the record is written. It stops serving, and the others take its shards.
+// TestOlderNodeJoinsWhileFeatureIsRecorded lets a node that lacks a feature join after the members
+// were checked and before the record is written. That node must stop serving, and the others must
+// take its shards.
 func TestOlderNodeJoinsWhileFeatureIsRecorded(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {
@@ -225,8 +226,8 @@ func TestOlderNodeJoinsWhileFeatureIsRecorded(t *testing.T) {
 	})
 }
 
-// TestMemberWithoutFeatureGetsNoShards covers releases that remain members although they cannot
-// read the record.
+// TestMemberWithoutFeatureGetsNoShards covers nodes of older releases, which remain members
+// although they cannot read the record.
 func TestMemberWithoutFeatureGetsNoShards(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {

@@ -25,9 +25,9 @@ var ErrTwoStores = errors.New("controller: a cluster can have only one store")
 // record names their replicas. If one candidate already has data, it bootstraps the store alone,
 // and the others catch up from it.
 //
-// The error wraps cluster.ErrRecord if the record is incompatible with want, or else ErrTwoStores
-// or the context's error. Whenever the reason for waiting changes, Found calls waits on the
-// caller's goroutine.
+// The error wraps cluster.ErrRecord if the record is incompatible with the argument want. Any
+// other error wraps ErrTwoStores or the context's error. Whenever the reason for waiting changes,
+// Found passes the reason to the function waits, on the caller's goroutine.
 func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self cluster.Candidate, log *slog.Logger, waits func(why string)) (cluster.Record, error) {
 	f := founding{a: a, want: want, self: self, log: log, waits: waits}
 	defer func() {
@@ -41,7 +41,7 @@ func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self c
 		case there:
 			return f.join(ctx)
 		case errors.Is(err, ErrTwoStores):
-			f.session = "" // stay registered until the session expires, so that the other node is rejected too
+			f.session = "" // stay registered until the session expires, so that the conflicting candidate also gets this error
 			return cluster.Record{}, err
 		case err == nil:
 			again = backoff{}
@@ -90,7 +90,7 @@ func (f *founding) step(ctx context.Context) (there bool, err error) {
 	f.index = t.Index
 	stands := slices.Contains(t.Candidates, f.self)
 	if f.session, err = f.a.Stand(ctx, f.session, f.self); err != nil {
-		f.session = "" // the session may be lost; if not, it expires by itself
+		f.session = "" // the session may have been lost; if it still exists, it expires by itself
 		return false, err
 	}
 	first, missing := founders(t.Candidates)
@@ -137,15 +137,15 @@ func (f *founding) join(ctx context.Context) (cluster.Record, error) {
 	return r, err
 }
 
-// founders returns the candidates that bootstrap the store, or the reason why that is not possible
-// yet.
+// founders returns the candidates that bootstrap the store, or the reason why the store cannot be
+// bootstrapped yet.
 func founders(all []cluster.Candidate) (first []cluster.Candidate, missing string) {
 	var names []string
 	for _, c := range all { // sorted by name and ID
 		switch last := len(first) - 1; {
 		case last < 0 || first[last].Node != c.Node:
 			first, names = append(first, c), append(names, c.Node)
-		case first[last].ID != c.ID: // an equal ID belongs to an earlier process on the same directory, which has just exited
+		case first[last].ID != c.ID: // a candidate with the same ID is an earlier process on the same directory, which has just exited
 			return nil, fmt.Sprintf("two nodes with different data directories are named %s: give each a unique name, or wait 20 s if one of them has stopped", c.Node)
 		}
 	}

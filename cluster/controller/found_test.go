@@ -57,7 +57,7 @@ func (w *candidates) said() string {
 	return w.log.String()
 }
 
-// ended returns the number of nodes that have found the store or given up.
+// ended returns the number of nodes whose call to Found has returned, with or without an error.
 func (w *candidates) ended() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -74,8 +74,8 @@ func found(t *testing.T, f func(w *candidates)) {
 	})
 }
 
-// TestFound checks that three nodes bootstrap a store despite faults in between, and that a fourth
-// node finds it.
+// TestFound checks that three nodes bootstrap a store despite faults during the bootstrap, and
+// that a fourth node then joins the same store.
 func TestFound(t *testing.T) {
 	t.Parallel()
 	found(t, func(w *candidates) {
@@ -151,8 +151,8 @@ func TestFoundAtOnce(t *testing.T) {
 	}
 }
 
-// TestFoundWithData checks that a node with data bootstraps the store alone, and is rejected if
-// there is other data.
+// TestFoundWithData checks that a node with data bootstraps the store alone. Such a node is
+// rejected if another candidate also has data, or if the store has already been bootstrapped.
 func TestFoundWithData(t *testing.T) {
 	t.Parallel()
 	found(t, func(w *candidates) {

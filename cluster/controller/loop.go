@@ -32,7 +32,7 @@ type core struct {
 	// (storedEpoch), and its owner (routes).
 	want        []bool
 	serving     []uint64
-	confirmed   []bool   // whether it is served without a lease
+	confirmed   []bool   // whether the shard is served without a lease
 	firstEpoch  []uint64 // the epoch of the last Serve
 	leaseUntil  []time.Duration
 	clocks      []int64
@@ -214,7 +214,7 @@ func (c *core) logStopped() {
 	}
 	for why, n := range c.stopCounts {
 		if n > 0 {
-			reason := lease.Reason(why).String() // "why" is the deprecated name of "reason", kept until the next release
+			reason := lease.Reason(why).String() // "why" is a deprecated alias of "reason"; released names are never removed
 			c.ctl.cfg.Logger.Warn("stopped serving shards", slog.Int("shards", n), slog.String("reason", reason), slog.String("why", reason))
 			c.stopCounts[why] = 0
 		}
@@ -263,8 +263,8 @@ func (c *core) setRoute(shard uint32, r Route) {
 func (c *core) epochBumped(shard uint32, epoch uint64) {
 	c.ctl.epochs.note(shard, epoch, c.ctl.cfg.Member.Incarnation)
 	if int(shard) < len(c.firstEpoch) && c.serving[shard] == epoch && c.firstEpoch[shard] == epoch {
-		// The runtime had already used this epoch before it was told to serve under it, so it is
-		// not serving the shard.
+		// The runtime had already used this epoch when the controller told it to serve under the
+		// epoch. It never serves under an epoch twice, so it is not serving the shard.
 		c.do(c.m.Fenced(c.now(), shard, epoch, epoch))
 		return
 	}
@@ -273,7 +273,8 @@ func (c *core) epochBumped(shard uint32, epoch uint64) {
 		return
 	}
 	if c.serving[shard] == 0 {
-		// The shard was told to stop under its previous epoch, which had no effect.
+		// The runtime was told to stop the shard under its previous epoch, and ignored that call.
+		// Repeat the call with the new epoch.
 		c.ctl.cfg.Shards.Stop(shard, epoch)
 		return
 	}
@@ -296,8 +297,8 @@ func (c *core) staleAt() time.Duration {
 	return time.Duration(c.ctl.lastAnswer.Load()) + c.delay() + 1
 }
 
-// checkFresh tracks whether the authority is responding. When it responds again, members may be
-// missing only because of the outage, even if this node's session has survived it.
+// checkFresh tracks whether the authority is responding. After an outage, members may be missing
+// only because of the outage. That is true even if this node's own session has survived.
 func (c *core) checkFresh() {
 	answers := c.now() <= time.Duration(c.ctl.lastAnswer.Load())+c.delay()
 	fresh := c.session != "" && c.haveTable && answers
@@ -346,8 +347,8 @@ func (c *core) replicas() map[string]cluster.Replica {
 }
 
 // listed returns the members that the authority lists. With Config.Witness, it adds unlisted
-// members that own shards, because a wiped authority lists them again only after they have noticed
-// and rejoined.
+// members that own shards, because a wiped authority lists those members again only after they
+// have noticed the wipe and rejoined.
 func (c *core) listed() []cluster.Member {
 	if !c.ctl.cfg.Witness {
 		return c.members.List

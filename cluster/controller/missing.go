@@ -21,9 +21,10 @@ const (
 	maxLastSeen = 4096
 )
 
-// missingMembers tracks the members that have shards but are not passing shortly after the
-// authority has come back. Those that are still running will pass again, so they keep their shards
-// for a while. Every node probes them, because any node may become the next leader.
+// missingMembers tracks the members that have shards but whose health checks are not passing
+// shortly after an outage of the authority. The checks of members that are still running will pass
+// again, so missing members keep their shards for a while. Every node probes them, because any
+// node may become the next leader.
 type missingMembers struct {
 	// lastSeen maps each node's name to its current process, as far as this node knows.
 	lastSeen map[string]cluster.Member
@@ -62,7 +63,8 @@ func (a *missingMembers) serves(name string) bool {
 }
 
 // remember records the current process of each node. A process that is no longer listed is kept
-// until another one passes, because the authority may only have lost it in a wipe or restore.
+// until another process of the same node has a passing health check, because the authority may
+// merely have lost the entry in a wipe or restore.
 func (a *missingMembers) remember(list []cluster.Member, now time.Duration) {
 	if a.lastSeen == nil || len(a.lastSeen)+len(list) > maxLastSeen {
 		a.lastSeen = make(map[string]cluster.Member)
@@ -82,9 +84,9 @@ func (a *missingMembers) remember(list []cluster.Member, now time.Duration) {
 	a.probeAt = now
 }
 
-// eachMissing calls yield with the name and first shard of each member that has shards and is not
-// passing. That includes members that have passed since the authority came back, because at first
-// the authority repeats what it knew before the outage.
+// eachMissing calls yield with the name and first shard of each member that has shards and whose
+// health check is not passing. A member counts as missing even if its check was passing at some
+// point after the outage, because at first the authority repeats what it knew before the outage.
 func (c *core) eachMissing(yield func(name string, shard uint32)) {
 	p := &c.placement
 	seen := map[string]bool{"": true, c.ctl.cfg.Member.Name: true}
@@ -112,7 +114,7 @@ func (c *core) probeMissing(ctx context.Context) {
 	}
 	a.probeAt = 0
 	if c.ctl.cfg.Peers == nil || c.session == "" || !c.haveTable || c.members.Index == 0 {
-		return // the events that change this also schedule the next probes
+		return // the event that supplies the missing information also schedules the next probes
 	}
 	c.eachMissing(func(name string, shard uint32) {
 		m, met := a.lastSeen[name]
@@ -128,7 +130,7 @@ func (c *core) probeMissing(ctx context.Context) {
 		case q.inFlight || q.failures >= maxProbeFailures:
 		case now < q.next:
 			a.scheduleProbe(q.next)
-		case a.inFlight < maxProbes: // otherwise the next probe result schedules this one
+		case a.inFlight < maxProbes: // at the limit, this probe is scheduled when another probe finishes
 			c.probe(ctx, m, shard, q)
 		}
 	})
@@ -141,13 +143,13 @@ func (a *missingMembers) scheduleProbe(at time.Duration) {
 	}
 }
 
-// probe asks a member about one of its shards. Any result from the member counts as success. An
-// error does not, and neither does a response from another incarnation at the member's address.
+// probe asks a member about one of its shards. The probe succeeds if the member returns any
+// result. It fails on an error, or if another incarnation responds at the member's address.
 func (c *core) probe(ctx context.Context, m cluster.Member, shard uint32, q *probeState) {
 	ctl := c.ctl
 	q.inFlight, q.next = true, c.now()+probeEvery
 	c.placement.missing.inFlight++
-	serves := q.serves // kept until the member reports otherwise, which an earlier release never does
+	serves := q.serves // keep the last value if the member does not answer Serves, which earlier releases lack
 	ctl.running.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 		_, err := ctl.cfg.Peers.Highest(ctx, m, ctl.cfg.Member.Incarnation, []uint32{shard})

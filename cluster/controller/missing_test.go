@@ -5,16 +5,17 @@ import (
 	"time"
 )
 
-// TestAwaited checks what happens to a node that does not come back after an outage of the
-// authority. If it responds to its peers, they wait for it for at most one lock-delay plus two
-// check TTLs. If it is gone, its shards are unavailable for little more than one lock-delay, which
-// runs while the node is being probed.
+// TestAwaited checks what happens to a node that does not rejoin after an outage of the authority.
+// If the node responds to its peers, they wait for at most one lock-delay plus two check TTLs
+// before they take its shards. If the node is gone, its shards are unavailable for little more
+// than one lock-delay, because the probes run during that delay.
 func TestAwaited(t *testing.T) {
 	t.Parallel()
 	const (
 		delay = 2 * time.Second
 		held  = delay + 2*2*time.Second
-		// again is how long the other nodes may take to come back after the authority.
+		// The constant again is how long the other nodes may take to rejoin once the authority is
+		// back.
 		again = time.Second
 	)
 	for _, test := range []struct {
@@ -59,9 +60,9 @@ func TestAwaited(t *testing.T) {
 	}
 }
 
-// TestAwaitedComes checks that a node gets its own shards back if it responds to its peers and
-// returns late, but before they give up on it. That also holds for an earlier release, which does
-// not report whether it is serving.
+// TestAwaitedComes covers a node that rejoins late after an outage, but responds to its peers in
+// the meantime. If it rejoins before the peers stop waiting, it gets its own shards back. The same
+// holds for a node of an earlier release, which does not report whether it is serving.
 func TestAwaitedComes(t *testing.T) {
 	t.Parallel()
 	for name, earlier := range map[string]bool{"now": false, "earlier release": true} {

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// Shards move in waves of 1/waveDivisor of all shards, but at least minWave. Shards that are
-	// released together cost the authority only one write, but each shard in a wave is paused for
-	// as long as the whole wave takes.
+	// Shards move in waves. A wave has 1/waveDivisor of all shards, but at least minWave shards.
+	// The size is a trade-off: shards that are released together cost the authority only one
+	// write, but each shard in a wave is paused for as long as the whole wave takes.
 	minWave     = 8
 	waveDivisor = 32
 	// waveTimeout is how long the next wave waits for the notice that the shards of the previous
@@ -44,8 +44,8 @@ const (
 // moves tracks the shards that are being handed over.
 type moves struct {
 	// pending is set if there may be shards to move. retryAt and againAt are times at which
-	// pending is set again, or 0 if they are not scheduled. They differ in that no shard moves
-	// before retryAt.
+	// pending is set again, or 0 if they are not scheduled. No shard moves before retryAt, whereas
+	// againAt does not delay any move.
 	pending          bool
 	retryAt, againAt time.Duration
 	// inProgress maps each moving shard to the name of its receiver, or to "" if it has none.
@@ -56,8 +56,8 @@ type moves struct {
 	// progress.
 	copies  map[uint32]*copying
 	copying int
-	// failing is the set of members to which the last copy failed. Each of them gets only one copy
-	// at a time, so that copies to other members are not starved.
+	// failing is the set of members to which the last copy failed. Only one copy at a time is sent
+	// to each of these members, so that copies to other members are not starved.
 	failing map[cluster.Incarnation]bool
 	// givenUp holds the shards whose locks are being released to a receiver. notices holds the
 	// notices that have not been sent yet, by recipient.
@@ -67,7 +67,8 @@ type moves struct {
 	// delay the next wave until waveEnd at the latest.
 	unserved []uint32
 	waveEnd  time.Duration
-	// unplaced holds the offers for shards that this node may not have seen assigned to it yet.
+	// unplaced holds the offers that may have arrived before the placement that assigns their
+	// shards to this node.
 	unplaced []unplaced
 	// offered holds the time of the offer for each shard that was offered to this node but is not
 	// being served yet.
@@ -109,7 +110,7 @@ func (m *moves) due() time.Duration {
 	return due
 }
 
-// again schedules pending to be set no later than at.
+// again makes sure that the field pending is set no later than the given time.
 func (m *moves) again(at time.Duration) {
 	if m.againAt == 0 || at < m.againAt {
 		m.againAt = at
@@ -138,7 +139,7 @@ func (c *core) moveShards(ctx context.Context) {
 		to, ok := c.receiver(shard)
 		switch {
 		case c.confirmed[i] && m.leaving == nil:
-			continue // whichever node acquires the lock takes over
+			continue // without a lease there is nothing to hand over; the next node to acquire the lock takes the shard
 		case c.confirmed[i]:
 			to = cluster.Member{}
 		case !ok && !alone:
@@ -158,7 +159,7 @@ func (c *core) moveShards(ctx context.Context) {
 	}
 	for id, batch := range batches {
 		must := m.leaving != nil || m.failures >= maxOfferFailures
-		if c.ctl.cfg.Copies != nil { // the states of a shard that is released without an offer are lost
+		if c.ctl.cfg.Copies != nil { // releasing a shard without an offer would lose its states, so do that only as a last resort
 			must = m.leaving != nil && m.failures >= maxOfferFailures
 		}
 		c.ctl.running.Go(func() { c.ctl.handOver(ctx, members[id], batch, must, c.delay()) })
@@ -208,9 +209,9 @@ func (c *core) othersReady() bool {
 }
 
 // handOver offers shards to a member, and then drains and releases each of them. The offer comes
-// first, so that the shards are still served if the receiver does not respond. If must is set,
-// they are released even then, and the receiver waits for the lock-delay. The zero member means
-// that there is no receiver.
+// first, so that the shards are still served if the receiver does not respond. If the argument
+// must is true, the shards are released even without a response, and the receiver waits for the
+// lock-delay. The zero member means that there is no receiver.
 func (ctl *Controller) handOver(ctx context.Context, to cluster.Member, batch []moving, must bool, delay time.Duration) {
 	nobody := to.Incarnation == cluster.Incarnation{}
 	offered := false
@@ -297,8 +298,8 @@ func (c *core) moveFailed(batch []moving) {
 	c.moves.retryAt = c.now() + moveRetry
 }
 
-// takenBack records why a shard's drain was aborted and the shard continues to serve. It returns
-// false if the shard must be released anyway.
+// takenBack records that a shard continues to be served because its drain was aborted, and records
+// the reason. It returns false if the shard must be released anyway.
 func (c *core) takenBack(to cluster.Member, m moving, why error) bool {
 	b := c.moves.setbacks[m.shard]
 	nobody := to.Incarnation == cluster.Incarnation{}
@@ -324,12 +325,13 @@ func (c *core) drained(to cluster.Member, m moving, clean bool) {
 		return
 	}
 	if c.moves.leaving == nil && clean && (c.serving[m.shard] != m.epoch || c.confirmed[m.shard]) {
-		c.ctl.cfg.Shards.Resume(m.shard, c.serving[m.shard]) // the receiver would have to wait for the lock-delay
+		c.ctl.cfg.Shards.Resume(m.shard, c.serving[m.shard]) // keep serving, because the release would not be clean and the receiver would have to wait for the lock-delay
 		return
 	}
 	var handoff lease.Clean
-	// A receiver that lacks a feature must not be told that the lock is free. It has to read the
-	// table instead, because the table includes the record that stops it from serving.
+	// A receiver that lacks a feature must not be told that the lock is free. It has to learn of
+	// the free lock from the table, because the table also includes the cluster's record, which
+	// tells it not to serve.
 	if clean && c.serving[m.shard] == m.epoch && c.admits(&to) {
 		handoff = lease.Clean{Receiver: idString(to.Incarnation), Handoff: idString(m.handoff)}
 	}

@@ -7,8 +7,9 @@ import (
 )
 
 const (
-	// A node reports how long the last maxPauses shards that were handed to it were unavailable.
-	// It reports that until pausesKept after the last handover.
+	// A node reports the pauses of the last maxPauses shards that were handed to it. A pause is
+	// the time for which the shard was unavailable. The node stops reporting the pauses once
+	// pausesKept has passed since the last handover.
 	maxPauses  = 1024
 	pausesKept = 10 * time.Minute
 )

@@ -11,10 +11,10 @@ import (
 )
 
 // The receiver of a shard would eventually see the free lock through its watch on the authority.
-// To save time, the owner notifies it directly. The owner also notifies it when it has given up
-// the shard, so that the receiver can raise the epoch while the lock is being released. Once the
-// receiver is serving the shard, it notifies all members, whose calls are waiting for that. A lost
-// notice only costs time.
+// To save time, the owner notifies the receiver directly. The owner also sends a notice as soon as
+// it has stopped serving the shard, so that the receiver can raise the epoch while the lock is
+// being released. Once the receiver is serving the shard, it notifies all members, because they
+// may have calls that are waiting for the new owner. A lost notice only costs time.
 
 // givenUp is a shard that is being released to a receiver.
 type givenUp struct {
@@ -76,9 +76,9 @@ func (c *core) sendNotices(ctx context.Context) {
 	}
 }
 
-// unplaced holds offers for shards that this node may not have seen assigned to it yet, because
-// the owner can learn of a placement first. The offers are accepted once this node has seen the
-// placement too.
+// unplaced holds offers that may have arrived before the placement that assigns their shards to
+// this node, because the owner can learn of a placement first. The offers are accepted once this
+// node has seen the placement too.
 type unplaced struct {
 	offers []Offer
 	answer chan<- error // buffered, so sending never blocks
@@ -99,7 +99,7 @@ func (c *core) answerOffers() {
 		}
 		for _, o := range u.offers {
 			if _, waits := c.moves.offered[o.Shard]; waits && o.isRequest() {
-				c.moves.offered[o.Shard] = c.now() // the owner keeps serving the shard until it gets this response
+				c.moves.offered[o.Shard] = c.now() // the pause starts only now, because the owner serves the shard until it gets this response
 			}
 		}
 		u.answer <- nil

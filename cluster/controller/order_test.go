@@ -27,11 +27,11 @@ func TestOrders(t *testing.T) {
 		again := func() {
 			w.Helper()
 			nodes[2].kill()
-			w.settle(10*time.Second, nodes[:2]...) // killed
+			w.settle(10*time.Second, nodes[:2]...) // c was killed
 			nodes[2] = w.start("c")
 		}
 		w.putOrder(nodes[0], "c", cluster.Order{Drains: nodes[2].member.Incarnation})
-		w.settle(10*time.Second, nodes[:2]...) // drained
+		w.settle(10*time.Second, nodes[:2]...) // c is drained
 		if gap := w.gap(); gap > 100*time.Millisecond {
 			t.Errorf("a shard that was drained had no owner for %v", gap)
 		}
@@ -39,22 +39,22 @@ func TestOrders(t *testing.T) {
 			t.Errorf("a was handed %+v", m)
 		}
 		w.putOrder(nodes[0], "c", cluster.Order{})
-		w.settle(10*time.Second, nodes...) // order cleared
+		w.settle(10*time.Second, nodes...) // the order was cleared
 		w.putOrder(nodes[0], "c", cluster.Order{Drains: nodes[2].member.Incarnation})
-		w.settle(10*time.Second, nodes[:2]...) // drained again
+		w.settle(10*time.Second, nodes[:2]...) // c is drained again
 		again()
-		w.settle(10*time.Second, nodes...) // restarted
+		w.settle(10*time.Second, nodes...) // c has restarted, which ends the drain
 		w.putOrder(nodes[1], "c", cluster.Order{Cordoned: true})
 		again()
 		w.run(10 * time.Second)
-		w.settle(10*time.Second, nodes[:2]...) // cordoned and restarted
+		w.settle(10*time.Second, nodes[:2]...) // c is cordoned and has restarted
 		w.consul.Empty()
 		w.run(20 * time.Second)
-		w.settle(10*time.Second, nodes[:2]...) // cordoned, and the authority was wiped
+		w.settle(10*time.Second, nodes[:2]...) // c is still cordoned after the authority was wiped
 		again()
 		w.run(10 * time.Second)
-		w.settle(10*time.Second, nodes[:2]...) // restarted after that
+		w.settle(10*time.Second, nodes[:2]...) // c is still cordoned after another restart
 		w.putOrder(nodes[1], "c", cluster.Order{})
-		w.settle(10*time.Second, nodes...) // uncordoned
+		w.settle(10*time.Second, nodes...) // c is no longer cordoned
 	})
 }

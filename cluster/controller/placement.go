@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// Changes to the members are collected for collectFor before a placement is computed, or for
-	// collectForLeave if a member is leaving.
+	// After the members change, the leader waits for further changes before it computes a
+	// placement. The wait is collectFor, or collectForLeave if a member is leaving.
 	collectFor      = 100 * time.Millisecond
 	collectForLeave = 10 * time.Millisecond
 	// campaignEvery is how often this node tries to become the leader while there is no leader.
@@ -135,8 +135,9 @@ func (c *core) applyPlacement() {
 	c.placement.reapply = false
 	for shard := range c.want {
 		s := uint32(shard)
-		// A node that has accepted an offer takes the shard, even if only to pass it on. Other
-		// nodes would have to wait for the lock-delay, and have no copy of the shard's states.
+		// A node that has accepted an offer takes the shard, even if it then has to hand the shard
+		// over again. Any other node would have to wait for the lock-delay, and would have no copy
+		// of the shard's states.
 		_, offered := c.moves.offered[s]
 		want := offered && c.recordErr == nil || c.placement.known.Node(s) == c.ctl.cfg.Member.Name && (takes || c.serving[shard] != 0)
 		if want != c.want[shard] {
@@ -173,7 +174,7 @@ func (c *core) lead(ctx context.Context) {
 	}
 }
 
-// later returns at if it is after now, else 0.
+// later returns the first time if it is later than the current time, and 0 otherwise.
 func later(at, now time.Duration) time.Duration {
 	if at > now {
 		return at
@@ -209,8 +210,8 @@ func (c *core) establish(ctx context.Context) {
 	})
 }
 
-// raiseProtocol writes the highest protocol version that all members support into the record. That
-// keeps out nodes that do not support it.
+// raiseProtocol updates the record to the highest protocol version that all members support. Nodes
+// that do not support this version can then no longer join.
 func (c *core) raiseProtocol(ctx context.Context) {
 	p, ctl, session, next := &c.placement, c.ctl, c.session, *c.table.Record
 	least := ctl.cfg.Record.Protocol
@@ -329,8 +330,8 @@ func (c *core) placeShards(ctx context.Context, alive map[cluster.Incarnation]bo
 	c.writePlacement(ctx, next, value)
 }
 
-// noteSessions records the members that are passing but have no session, and so could not acquire
-// any lock. alive is nil if the sessions are unknown.
+// noteSessions records the members that have a passing health check but no session, and so cannot
+// acquire any lock. The argument alive is nil if the sessions are unknown.
 func (c *core) noteSessions(alive map[cluster.Incarnation]bool) {
 	sessionless := make(map[cluster.Incarnation]time.Duration)
 	for _, m := range c.members.List {
@@ -358,10 +359,13 @@ func (c *core) collectTime() time.Duration {
 	return collectFor
 }
 
-// candidates returns the members across which shards are placed. A missing member gets no new
-// shards. Unless it fails its probes, it keeps its shards for a while, or for as long as it
-// reports that it is serving them. A member without a session gets no new shards either, and loses
-// its shards once a running process would have opened a new session.
+// candidates returns the members across which shards are placed.
+//
+// A missing member gets no new shards. It keeps its current shards for a while, and beyond that
+// for as long as it reports that it is serving them. It loses them early if it fails its probes.
+//
+// A member without a session gets no new shards either. It loses its shards after a period that is
+// long enough for a running process to open a new session.
 func (c *core) candidates() []placement.Member {
 	p := &c.placement
 	self := c.ctl.self()

@@ -6,13 +6,15 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// supersede decides which of each node's listed processes is the current one. For this node's
-// name, it is this process. For other names, it is the latest passing process or, if none is
-// passing, the latest process. supersede returns a copy of the list in which the current process
-// is the last of its name, and the others are marked as not passing.
+// supersede decides which of each node's listed processes is the current one. For this node, the
+// current process is the running one. For another node, it is the latest process whose health
+// check is passing or, if there is none, simply the latest process. supersede returns a copy of
+// the list in which each node's current process comes after its other processes, and those others
+// are marked as not passing.
 //
-// The authority's health status is not enough, because a process that has exited passes until its
-// check expires, and passes again after a snapshot is restored.
+// The authority's health status is not enough to find the current process. A process that has
+// exited is listed as passing until its check expires, and is listed as passing again after a
+// snapshot is restored.
 func supersede(list []cluster.Member, self cluster.Member) []cluster.Member {
 	out := make([]cluster.Member, 0, len(list)+1)
 	for len(list) > 0 {

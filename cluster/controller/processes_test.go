@@ -13,8 +13,8 @@ import (
 // sessionEnd is how long the session of an exited process survives after a restore.
 const sessionEnd = 2 * cluster.SessionTTL
 
-// restoreEnded starts the nodes a, b and c, kills c, and restores a snapshot in which c passes and
-// has the given state. It returns a and b.
+// restoreEnded starts the nodes a, b and c, kills c, and restores a snapshot in which c has a
+// passing health check and the given state. It returns a and b.
 func restoreEnded(w *testCluster, state cluster.State) (a, b *node) {
 	w.Helper()
 	w.confirms, w.lookEvery = true, 50*time.Millisecond
@@ -72,8 +72,8 @@ func TestRestartAfterRestore(t *testing.T) {
 	}
 }
 
-// TestEndedProcessLosesItsShards checks that shards do not wait for a process that passes only
-// because a snapshot has brought it back.
+// TestEndedProcessLosesItsShards checks that shards are not reserved for an exited process that is
+// listed as passing only because a snapshot was restored.
 func TestEndedProcessLosesItsShards(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -95,8 +95,8 @@ func TestAddressOfEndedProcess(t *testing.T) {
 	})
 }
 
-// TestUnreachableProcessKeepsItsName checks that a process that does not respond, but renews its
-// session, counts as running.
+// TestUnreachableProcessKeepsItsName checks that an unresponsive process counts as running for as
+// long as it renews its session.
 func TestUnreachableProcessKeepsItsName(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -112,8 +112,9 @@ func TestUnreachableProcessKeepsItsName(t *testing.T) {
 	})
 }
 
-// TestRestartWhileAuthorityHangs checks that time during which the authority hangs does not count
-// toward how long a killed process has been passing.
+// TestRestartWhileAuthorityHangs restarts a node while the authority hangs. The killed process
+// stays listed as passing during the hang, and that time must not count as evidence that it is
+// still running.
 func TestRestartWhileAuthorityHangs(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -162,7 +163,8 @@ func TestStaleCheckAfterOutage(t *testing.T) {
 	})
 }
 
-// passes reports whether a node has a fresh view in which the other node passes.
+// passes reports whether the first node has a fresh view in which the second node's health check
+// is passing.
 func passes(by, other *node) bool {
 	v := by.controller.View()
 	for _, m := range v.Members {

@@ -55,8 +55,9 @@ type raiseResult struct {
 	time       int64
 }
 
-// raiseOutcome interprets the store's result. If the store failed for a reason other than its
-// current epoch, the lease machine retries the raise: without From if From was set, and otherwise
+// raiseOutcome converts the store's result to an outcome for the lease machine. If the store
+// failed for a reason other than a conflicting epoch, the outcome makes the machine retry the
+// raise. A request in which From was set is retried without From, and any other request is retried
 // after a pause.
 func raiseOutcome(q EpochRaise, r EpochRaised, known uint64) raiseResult {
 	switch {

@@ -10,8 +10,9 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// rivals tracks the other passing members that have a starting node's name or address. A rival may
-// have exited even though it is passing, so each one is examined.
+// rivals tracks the members that have the same name or address as a starting node, and whose
+// health checks are passing. A rival may have exited even though its check is still passing, so
+// each rival is examined.
 type rivals struct {
 	ctl   *Controller
 	known map[cluster.Incarnation]*rival
@@ -71,12 +72,13 @@ func (r *rivals) find(ctx context.Context, w cluster.Watch) (other *cluster.Memb
 	return other, members.Index, err
 }
 
-// runs examines a rival that was just seen passing, and reports whether the rival is certainly
-// running. If the rival has certainly exited, runs records that.
+// runs examines a rival whose health check was just seen passing, and reports whether the rival is
+// certainly running. If the rival has certainly exited, runs marks it as ended.
 //
 // A rival is running if it still responds after two check TTLs, because a process that is shutting
-// down would be gone by then. A silent rival may just be cut off from this node, so its session
-// decides: only a running process keeps a session for longer than twice the session TTL.
+// down would be gone by then. A rival that does not respond may just be cut off from this node, so
+// it is judged by its session: only a running process keeps a session for longer than twice the
+// session TTL.
 func (r *rivals) runs(ctx context.Context, m cluster.Member) bool {
 	cfg := &r.ctl.cfg
 	known := r.known[m.Incarnation]
@@ -101,7 +103,8 @@ func (r *rivals) runs(ctx context.Context, m cluster.Member) bool {
 	return false
 }
 
-// probe returns nil if the member responds, or if there are no Peers through which to ask.
+// probe returns nil if the member responds. It also returns nil if Config.Peers is nil, because
+// the member cannot be asked.
 func (r *rivals) probe(ctx context.Context, m cluster.Member) error {
 	cfg := &r.ctl.cfg
 	if cfg.Peers == nil {

@@ -52,7 +52,7 @@ func (ctl *Controller) begin(end context.CancelFunc) error {
 		return err
 	}
 	ctl.begun, ctl.end = true, end
-	ctl.running.Add(1) // for Start itself, so that Close waits for the goroutines that Start launches
+	ctl.running.Add(1) // counts Start itself, so that Close waits for the goroutines that Start launches
 	return nil
 }
 
@@ -100,9 +100,9 @@ func (ctl *Controller) establish(ctx context.Context) (cluster.Record, error) {
 	return establish(ctx, ctl.cfg.Authority, ctl.cfg.Record, ctl.cfg.Logger, func(err error) { ctl.noteCall("establish", err) })
 }
 
-// joinAlone joins the cluster in the state first, once no other live process has this node's name
-// or address. If two such processes join at the same moment, they see each other afterwards. Both
-// then leave, and retry after different pauses.
+// joinAlone waits until no other live process has this node's name or address, and then joins the
+// cluster with the given initial state. If two processes with the same name or address join at the
+// same moment, they see each other afterwards. Both then leave, and retry after different pauses.
 func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (cluster.Session, error) {
 	ctl.state.Store(first)
 	others := rivals{ctl: ctl, known: make(map[cluster.Incarnation]*rival)}

@@ -28,8 +28,9 @@ type nodeStatus struct {
 	announcing bool
 	announceAt time.Duration
 	waiting    []chan struct{}
-	// order is the operator's order for this node. If the authority has lost it (lost), it must be
-	// written again. putDue means that this write is due, and putting that it is in progress.
+	// order is the operator's order for this node. lost is set if the authority has lost the
+	// order, which must then be written again. putDue is set while that write is due, and putting
+	// is set while it is in progress.
 	order                 cluster.Order
 	lost, putDue, putting bool
 
@@ -125,8 +126,8 @@ func (ctl *Controller) cordonedAtStart(ctx context.Context) bool {
 	return t.Orders[ctl.cfg.Member.Name].Cordoned
 }
 
-// setState updates this node's own view of its state. The other members see the new state after
-// announce.
+// setState updates this node's own view of its state. The other members see the new state only
+// after the announce method has published it.
 func (c *core) setState() {
 	state := c.status.state()
 	if c.ctl.state.Swap(state) == state {
@@ -179,7 +180,7 @@ func (c *core) announceDone(session cluster.Session, state cluster.State, err er
 // skewedAtStart reports whether the clock skew is too large, before this node joins. If the
 // measurement fails, the clock is assumed to be correct.
 func (ctl *Controller) skewedAtStart(ctx context.Context) (skewed bool) {
-	if ctl.cfg.Skew == nil || ctl.cfg.Filling { // Filled measures the skew in that case
+	if ctl.cfg.Skew == nil || ctl.cfg.Filling { // if the replica is still catching up, Filled measures the skew later
 		return false
 	}
 	skew, err := ctl.measureSkew(ctx)

@@ -8,8 +8,9 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// storeCheckEvery is how often this node checks whether its store is failing. It is short compared
-// with the lock-delay, for which the other nodes have to wait afterwards.
+// storeCheckEvery is how often this node checks whether its store is failing. The interval adds
+// little to a failover, because the other nodes have to wait for the much longer lock-delay
+// anyway.
 const storeCheckEvery = 100 * time.Millisecond
 
 // Filled tells the controller that this node's replica of the store has caught up, so that the

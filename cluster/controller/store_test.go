@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// fail makes a node's store fail, or recover if why is nil.
+// fail makes a node's store fail with the given error. A nil error makes the store recover.
 func (n *node) fail(why error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -65,7 +65,7 @@ func TestStoreFails(t *testing.T) {
 }
 
 // TestFilling checks that a node whose replica is catching up is a member but has no shards. Once
-// it has caught up, it still gets none while its clock is off.
+// the replica has caught up, the node still gets no shards while its clock is skewed.
 func TestFilling(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 64, true, func(w *testCluster) {

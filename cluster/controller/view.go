@@ -9,12 +9,12 @@ import (
 // View is the state of the cluster as far as this node knows. It is immutable and
 // replaced on every change.
 type View struct {
-	// Self is this node with its state.
+	// Self is this node, including its current state.
 	Self   cluster.Member
 	Record cluster.Record
 	// Members lists the processes that the authority knows, plus those that are serving shards
-	// although the authority has lost them. A node may have several processes. Its current process
-	// is the last of them, and the only one that can be passing; see Nodes.
+	// although the authority has lost them. A node may have several processes in the list. Its
+	// current process comes last, and is the only one that can be marked as passing; see Nodes.
 	Members []cluster.Member
 	// Shards holds the route for each shard.
 	Shards []Route
@@ -49,7 +49,7 @@ func (v *View) Changed() <-chan struct{} { return v.changed }
 func (v *View) Nodes() []cluster.Member { return currentProcesses(v.Members) }
 
 // Owner returns the owner of a shard and its epoch. ok is false if the shard has no owner or the
-// owner is not listed, in which case the epoch may still be set.
+// owner is not in Members. The epoch may be set even if ok is false.
 func (v *View) Owner(shard uint32) (m cluster.Member, epoch uint64, ok bool) {
 	if int(shard) >= len(v.Shards) {
 		return cluster.Member{}, 0, false

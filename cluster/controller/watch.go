@@ -25,7 +25,7 @@ type backoff struct{ next time.Duration }
 // wait pauses. It returns false if ctx has ended.
 func (p *backoff) wait(ctx context.Context) bool { return p.waitOr(ctx, nil) }
 
-// waitOr is like wait, but returns early if now is signaled. now may be nil.
+// waitOr is like wait, but returns early if the given channel is signaled. The channel may be nil.
 func (p *backoff) waitOr(ctx context.Context, now <-chan struct{}) bool {
 	p.next = min(max(2*p.next, minBackoff), maxBackoff)
 	timer := time.NewTimer(p.next)
@@ -72,8 +72,8 @@ func (ctl *Controller) watchTable(ctx context.Context) {
 	}
 }
 
-// cancelOn cancels a read when now is signaled. The returned function stops waiting for the
-// signal, and reports whether the read was canceled.
+// cancelOn cancels a read when the given channel is signaled. The returned function stops waiting
+// for the signal, and reports whether the read was canceled.
 func (ctl *Controller) cancelOn(ctx context.Context, cancel context.CancelFunc, now <-chan struct{}) (stop func() bool) {
 	cut, done := make(chan bool, 1), make(chan struct{})
 	ctl.running.Go(func() {
@@ -196,7 +196,7 @@ func (c *core) readRecord(r *cluster.Record) {
 	}
 	if lacking := c.record.Admit(c.ctl.cfg.Member.Features); lacking != nil {
 		wrong = lacking
-		c.releaseAll() // The node must not keep serving without leases either.
+		c.releaseAll() // This also stops the shards that are served without leases.
 	}
 	c.setRecordErr(wrong)
 }
@@ -263,7 +263,7 @@ func (c *core) readMembers(m cluster.Members) {
 	c.placement.missing.remember(m.List, c.now())
 }
 
-// keepSession keeps the member passing and its session alive until ctx is done, and rejoins if the
+// keepSession renews the member's health check and session until ctx is done, and rejoins if the
 // session is lost. While the store is failing, this node stays out of the cluster. If the node
 // lacks a recorded feature, it leaves permanently, so that it holds neither locks nor leadership.
 func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session) {
@@ -274,7 +274,7 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 		if why == nil {
 			return
 		}
-		lost := session // session may have changed by the time the loop runs the event
+		lost := session // copied, because the variable may have changed by the time the loop runs the event
 		switch {
 		case errors.Is(why, cluster.ErrSessionLost):
 			ctl.events.post(func(c *core) { c.sessionLost(lost) })
@@ -358,14 +358,14 @@ func (ctl *Controller) join(ctx context.Context) (cluster.Session, error) {
 	return session, nil
 }
 
-// sessionFoundLost ends a session that a response has shown to be lost, and makes keepSession open
-// a new one.
+// sessionFoundLost is called when a response shows that a session has been lost. It ends the
+// session, and makes keepSession open a new one.
 func (c *core) sessionFoundLost(s cluster.Session) {
 	if s == "" || s != c.session {
 		return
 	}
 	select {
-	case <-c.ctl.lostSessions: // discard an earlier session
+	case <-c.ctl.lostSessions: // discard an earlier session that keepSession has not received yet
 	default:
 	}
 	c.ctl.lostSessions <- s // does not block, because only the loop sends
