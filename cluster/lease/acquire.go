@@ -42,9 +42,10 @@ func (m *Machine) observe(s *state, lock Lock, restart bool) {
 	}
 }
 
-// confirm handles a read of a held lock. Renewals check whether the lock is still held, so only
-// the first read after the acquisition matters. It shows whether the authority's state was
-// replaced just before the acquisition, in which case the wait starts over.
+// confirm handles a read of a lock that this node holds. Renewals check whether the lock is still
+// held, so only the first read after the acquisition matters. That read shows whether the
+// authority's state was replaced just before the acquisition. If it was, the wait for the previous
+// owner's lease to end starts over.
 func (m *Machine) confirm(s *state, lock Lock) {
 	if h := s.held; !h.confirmed && lock.Session == m.session && lock.Index == h.index {
 		h.confirmed = true
@@ -71,8 +72,9 @@ func (m *Machine) isHandoff(s *state, v Value) bool {
 		s.offer.Epoch == v.Epoch
 }
 
-// acquire requests a lock that has been free for long enough. If a read shows that this session
-// holds a lock that the machine has no record of, acquire releases it.
+// acquire requests a lock that has been free for long enough. A read may instead show that this
+// session already holds the lock, although the machine has no record of acquiring it. In that
+// case, acquire releases the lock.
 func (m *Machine) acquire(s *state) {
 	switch {
 	case !s.observed || m.session == "":
@@ -111,9 +113,9 @@ func (m *Machine) Acquired(at time.Duration, a Acquire, outcome Outcome, index u
 }
 
 // acquired records a newly acquired lock. The acquisition counts as the first renewal of its
-// lease. If this node knows a higher epoch than the lock had, another node owned the shard without
-// leaving a trace in the lock. It is then unknown how long the lock has been free, so the wait
-// starts now.
+// lease. If this node knows a higher epoch than the lock had, another node has owned the shard
+// without leaving a trace in the lock. That node's lease may still be valid, so the wait for the
+// lease to end starts now.
 func (m *Machine) acquired(s *state, a Acquire, index uint64) {
 	v := a.found
 	h := &heldLock{
@@ -124,7 +126,7 @@ func (m *Machine) acquired(s *state, a Acquire, index uint64) {
 	if m.skipsWait(s, v, h.known) {
 		h.noWaitUntil = s.offered + m.cfg.Delay
 		if s.confirmed == 0 {
-			s.memoryEpoch = 0 // another node has served the shard since
+			s.memoryEpoch = 0 // another node has served the shard since this node did
 		}
 	}
 	if m.isHandoff(s, v) {

@@ -42,8 +42,9 @@ func (m *Machine) Freed(at time.Duration, shard uint32, l Lock) []Decision {
 	})
 }
 
-// epochFor returns the epoch with which to acquire a lock. It returns the epoch that was raised
-// ahead if the lock was released by the move for which that epoch was raised.
+// epochFor returns the epoch with which to acquire a lock. If this node has raised an epoch in
+// advance for a move, and that same move has released the lock, the result is the epoch that was
+// raised.
 func (m *Machine) epochFor(s *state, v Value) uint64 {
 	if a := s.ahead; a.handoff != "" && a.handoff == v.Clean.Handoff && m.isHandoff(s, v) && a.epoch > max(s.highest, m.base) {
 		return a.epoch

@@ -29,8 +29,9 @@ func (m *Machine) EpochBumped(at time.Duration, shard uint32, epoch uint64) []De
 	})
 }
 
-// Fenced tells the machine that the store rejected a write under epoch. known is the store's
-// epoch, or 0 if it is unknown. The lease ends, and the states in memory are considered stale.
+// Fenced tells the machine that the store rejected a write under the given epoch. The argument
+// known is the store's epoch, or 0 if that epoch is unknown. The lease ends, and the states in
+// memory are considered stale.
 func (m *Machine) Fenced(at time.Duration, shard uint32, epoch, known uint64) []Decision {
 	if known > MaxEpoch {
 		known = 0
@@ -85,9 +86,9 @@ func (m *Machine) lockUpdated(s *state, r Rewrite, outcome Outcome, index uint64
 	h.index, h.lockBehind = index, h.epoch != r.Value.Epoch
 }
 
-// adoptLock takes the index and epoch of a served shard's lock from a read if they are unknown, or
-// if the authority was restored to an older state. A read that predates this node's last write is
-// ignored.
+// adoptLock updates the machine's record of a served shard's lock with the index and epoch that a
+// read has found. That is needed if they are unknown, or if the authority was restored to an older
+// state. A read that predates this node's last write is ignored.
 func (m *Machine) adoptLock(s *state, lock Lock, fell bool) {
 	h := s.held
 	if h == nil || !h.serving || s.pending != 0 || lock.Index == h.index ||

@@ -12,15 +12,14 @@
 // increase. The guarantee relies on time, with the store as a second line of defense.
 //
 // Time: a renewal finds the lock held at some moment after the renewal started. Another node can
-// only find the lock free later than that, and then waits for a full delay. The owner's lease
+// find the lock free only after that moment, and must then wait for a full delay. The owner's lease
 // lasts for the delay minus a margin, measured from the start of the renewal. So the lease ends
-// before the wait does, provided that the rates of the two clocks differ by at most Margin /
-// Delay.
+// before the wait does, provided that the rates of the two clocks differ by at most Margin / Delay.
 //
-// The store: a new epoch is higher than every epoch that the node knows, and is raised in the
-// store before any reply is sent under it. The store rejects a raise to an epoch that is not
-// higher than its own. So the store reveals a previous owner even if the authority has lost all
-// trace of it, and that owner cannot write even if the clocks are wrong.
+// The store: a new epoch is higher than every epoch that the node knows, and is raised in the store
+// before any reply is sent under it. The store accepts only a new epoch that is higher than its
+// current one. So the store reveals a previous owner even if the authority has lost all trace of
+// it, and that owner cannot write even if the clocks are wrong.
 //
 // # Serving without a lease
 //
@@ -55,20 +54,22 @@
 //
 // The wait for a free lock continues as long as every read finds the lock unchanged. Stale reads
 // are ignored. The wait starts over if the authority's index decreases, if the cluster's record is
-// replaced, or if the last read is older than a delay. If that happens between the last read and
-// the acquisition, the first read after the acquisition detects it, and the wait starts then. If
-// the store or a peer knows a higher epoch than the lock had, the wait starts at the acquisition.
+// replaced, or if the last read is older than a delay. If one of these events occurs between the
+// last read and the acquisition, the first read after the acquisition detects it, and the wait
+// starts over at that read. If the store or a peer knows a higher epoch than the lock had, the wait
+// starts at the acquisition.
 //
-// There is no wait after a clean release that names this incarnation, provided that the owner
-// offered it the shard less than a delay ago and no higher epoch is known. Once the owner has
-// given up the shard, the epoch may even be raised before the lock is held ([Machine.GivenUp]).
+// There is no wait after a clean release, in which the owner names this incarnation as the
+// receiver. This exception applies only if the owner offered the shard less than a delay ago and no
+// higher epoch is known. Once the owner has given up the shard, the epoch may even be raised before
+// the lock is held ([Machine.GivenUp]).
 //
 // # Outcomes of requests
 //
 // The caller passes every request back to the machine with its outcome. Requests carry a serial
 // number, so late outcomes have no effect. If the outcome of an acquisition or a rewrite is
-// unknown, the lock does not count as held. If a later read shows that this session holds it, it
-// is released without naming a receiver. A release is final whatever its outcome.
+// unknown, the lock does not count as held. If a later read shows that this session does hold the
+// lock, the machine releases it without naming a receiver. A release is final whatever its outcome.
 //
 // # Limits
 //

@@ -36,7 +36,7 @@ type Reading struct {
 	// Index is the authority's index for the result.
 	Index uint64
 	// Stale reports whether the result may come from a lagging server. A stale result never counts
-	// toward a wait.
+	// toward the wait for a free lock.
 	Stale bool
 	// Locks holds the lock of each shard, in shard order. Missing locks are zero.
 	Locks []Lock
@@ -84,9 +84,10 @@ type Acquire struct {
 
 	attempt uint64
 	start   time.Duration
-	// found is the value of the observed lock, and since is when it was first observed. known is
-	// the highest epoch that was known when the request was made. It is saved here because a read
-	// that shows this acquisition may arrive before its outcome.
+	// The field found is the value that the lock had when it was read, and the field since is when
+	// that value was first read. The field known is the highest epoch that was known when the
+	// request was made. It is saved here because a read that shows this acquisition may arrive
+	// before the acquisition's outcome.
 	found Value
 	known uint64
 	since time.Duration
@@ -99,7 +100,8 @@ type Renew struct {
 	Session string
 	// Locks may be split across several transactions.
 	Locks []LockID
-	// By is the time after which a result is too late for the first of the leases to expire.
+	// By is the time at which the first of the leases expires. A result that arrives later cannot
+	// renew that lease.
 	By time.Duration
 
 	start time.Duration
@@ -123,10 +125,12 @@ type Rewrite struct {
 	known   uint64
 }
 
-// Raise requests a new epoch in the store. Pass the outcome to [Machine.Raised]. If the store is
-// not shared, also ask the other members. The raise is refused if one of them knows an epoch of at
-// least Epoch or, if From is set, an epoch higher than From. A shard that is served without a
-// lease continues under the new epoch.
+// Raise requests a new epoch in the store. Pass the outcome to [Machine.Raised]. A shard that is
+// served without a lease continues under the new epoch.
+//
+// If the store is not shared, also ask the other members for their highest epochs. The raise is
+// refused if a member knows an epoch of at least Epoch. If From is set, the raise is also refused
+// if a member knows an epoch higher than From.
 type Raise struct {
 	Shard uint32
 	Epoch uint64
@@ -136,7 +140,7 @@ type Raise struct {
 	attempt uint64
 }
 
-// Serve says that the shard may be served under Epoch until the clock reaches Until.
+// Serve says that the shard may be served under Epoch until the time in the field Until.
 type Serve struct {
 	Shard   uint32
 	Epoch   uint64
@@ -144,16 +148,16 @@ type Serve struct {
 	Inherit Inherit
 }
 
-// Extend says that the leases of served shards now last until Until.
+// Extend says that the leases of served shards have been extended to the time in the field Until.
 type Extend struct {
 	Shards []uint32
 	Until  time.Duration
 }
 
 // Confirm says that a served shard has lost its lease, and is to be served without one until the
-// next [Serve] or [Stop]. A reply may be sent only if a check made after its turn finds exactly
-// the shard's epoch in the store. Confirm replaces Stop if Config.Witness is set and the store is
-// not known to have a different epoch.
+// next [Serve] or [Stop]. After each turn, the node must read the store's epoch, and may send the
+// reply only if that epoch equals the shard's. The machine returns Confirm instead of Stop if
+// Config.Witness is set and the store is not known to have a different epoch.
 type Confirm struct {
 	Shard  uint32
 	Epoch  uint64
@@ -216,18 +220,18 @@ func (Release) decision() {}
 // store.
 type Inherit struct {
 	// Keep reports whether this node's states in memory are still current, because no other node
-	// has raised the epoch in between.
+	// has raised the epoch since this node last served the shard.
 	Keep bool
 	// Handoff is the ID of the copy that may be installed, or "" if there is none.
 	Handoff string
 	// Replaces is the epoch that the lock had before, or 0 if it had none.
 	Replaces uint64
-	// Known is the highest epoch of the shard that the node knew when it chose its own.
+	// Known is the shard's highest epoch that the node knew when it chose the new epoch.
 	Known uint64
 }
 
-// Loads reports whether states that were written to a node's own, unshared store under the given
-// epoch may be loaded. If not, and there is no handoff, the shard starts empty.
+// Loads reports whether a node may load states from its own, unshared store, given the epoch under
+// which they were written. If it may not, and there is no handoff, the shard starts empty.
 func (i Inherit) Loads(written uint64) bool {
 	return written >= i.Known && (i.Replaces == 0 || written == i.Replaces)
 }

@@ -29,7 +29,7 @@ func (m *Machine) Omit(rule Omitted) {
 		m.omit.store = true
 	case NoMargin:
 		m.cfg.Margin = 0
-	case NoOmitted, Unasked: // the simulation implements Unasked
+	case NoOmitted, Unasked: // the simulation, not the machine, disables the rule Unasked
 	}
 }
 
@@ -38,8 +38,7 @@ func (m *Machine) Heard(at time.Duration, shard uint32, epoch uint64) []Decision
 	return m.Fenced(at, shard, 0, epoch)
 }
 
-// Serves returns the epoch under which the node may serve the shard at that time,
-// and whether it may.
+// Serves reports whether the node may serve the shard at the given time, and under which epoch.
 func (m *Machine) Serves(shard uint32, at time.Duration) (epoch uint64, ok bool) {
 	h := m.states[shard].held
 	if h == nil || !h.serving || max(at, m.now) >= h.until {

@@ -28,8 +28,9 @@ type Config struct {
 	// Delay is how long a lock must be free before another node may serve its shard. It must be
 	// between MinDelay and MaxDelay. Zero means 2 s.
 	Delay time.Duration
-	// Margin allows for clocks that run at different rates: a lease ends Delay minus Margin after
-	// its renewal started. It must be less than half of Delay. Zero means a tenth of Delay.
+	// Margin allows for clocks that run at different rates. A lease lasts for Delay minus Margin,
+	// measured from the start of its renewal. Margin must be less than half of Delay. Zero means a
+	// tenth of Delay.
 	Margin time.Duration
 	// RenewEvery is the interval between lease renewals. Zero means a quarter of Delay.
 	RenewEvery time.Duration
@@ -88,7 +89,8 @@ type Machine struct {
 	readAt time.Duration
 	// renewDue is when the next renewal starts.
 	renewDue time.Duration
-	// serial numbers requests and acquisitions, so that late outcomes can be recognized.
+	// serial is a counter that numbers requests and acquisitions, so that late outcomes can be
+	// recognized.
 	serial uint64
 	states []state
 	// out collects the decisions for the current event.
@@ -101,9 +103,10 @@ type omit struct {
 	wait bool
 	// afterGap makes the machine renew a lapsed lease as if it had not lapsed.
 	afterGap bool
-	// renewStart makes a lease count from the response to its renewal instead of from the start.
+	// renewStart makes the machine measure a lease from the end of its renewal instead of from the
+	// start.
 	renewStart bool
-	// store makes the machine serve an epoch that the store refused.
+	// store makes the machine serve a shard under an epoch that the store refused.
 	store bool
 }
 
@@ -140,7 +143,7 @@ func (m *Machine) SessionBegan(at time.Duration, id string) []Decision {
 	m.session = id
 	return m.each(at, func(s *state) {
 		if s.held == nil && s.pending == 0 {
-			return // keep waiting for a lock that another node has freed
+			return // this node has no lock to lose, so its wait for a free lock continues
 		}
 		s.pending = 0
 		m.drop(s, SessionEnded)
@@ -164,8 +167,8 @@ func (m *Machine) Cluster(at time.Duration, id string, base uint64) []Decision {
 	})
 }
 
-// on handles an event for one shard. It ignores shards that do not exist, which a node of another
-// cluster might mention.
+// on handles an event for one shard. It ignores shard numbers that are out of range, which a node
+// of another cluster might send.
 func (m *Machine) on(at time.Duration, shard uint32, event func(*state)) []Decision {
 	if shard >= m.cfg.Shards {
 		return m.Clock(at)

@@ -87,8 +87,8 @@ func find[D lease.Decision](t *testing.T, decisions []lease.Decision) D {
 	return found[0]
 }
 
-// TestRenewalIsPerShard checks that a lock that a renewal does not find is lost while the others
-// are renewed, even if the result arrives in parts.
+// TestRenewalIsPerShard checks that if a renewal finds one lock not held, only that lock is lost
+// and the other leases are renewed. This must also hold if the result arrives in parts.
 func TestRenewalIsPerShard(t *testing.T) {
 	t.Parallel()
 	const second = time.Second

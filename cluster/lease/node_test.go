@@ -29,11 +29,11 @@ type node struct {
 	memory [simShards]uint64
 	// confirmed holds the epoch under which each shard is served without a lease.
 	confirmed [simShards]uint64
-	// paused, cut and slow are the times until which the node is frozen, is cut off, and gets its
-	// responses late.
+	// These are the times at which three faults end. The node is frozen until n.paused, is cut off
+	// until n.cut, and gets its responses late until n.slow.
 	paused, cut, slow time.Duration
 	handoffs          int
-	// history is the authority's history at the last read.
+	// history is the value that the authority's history counter had at the last read.
 	history int
 }
 
@@ -62,8 +62,8 @@ func (n *node) start() {
 
 func (n *node) clock() time.Duration { return n.offset + time.Duration(float64(n.w.now)*n.rate) }
 
-// later calls do after d, unless the node has restarted. If the node is paused then, do runs after
-// the pause.
+// later calls the given function after d, unless the node has restarted. If the node is paused at
+// that time, the call is delayed until the pause ends.
 func (n *node) later(d time.Duration, do func()) {
 	life := n.life
 	var try func()
@@ -85,8 +85,9 @@ func (n *node) every(d time.Duration, do func(again func())) {
 	again()
 }
 
-// ask sends a request to the authority, or to the store, which never stalls. It calls done exactly
-// once, either with the result of the request or with nil after a timeout.
+// ask sends a request to the authority or to the store. Unlike the authority, the store never
+// stalls. ask calls the function done exactly once, either with the result of the request or with
+// nil after a timeout.
 func ask[T any](n *node, store bool, request func() T, done func(*T)) {
 	w := n.w
 	told := false

@@ -2,10 +2,10 @@ package lease
 
 import "time"
 
-// GiveUp releases a shard to the receiver that c names, to which it must have been offered before.
-// If c is zero, the release names no receiver. The release is clean only if the shard was served
-// up to now. If the shard is still wanted and the receiver has not acquired it within a delay,
-// this node acquires it again.
+// GiveUp releases a shard to the receiver that c names. The shard must have been offered to that
+// receiver before. If c is zero, the release names no receiver. The release is clean only if the
+// shard was served up to now. If the shard is still assigned to this node and the receiver has not
+// acquired it within the lock-delay, this node acquires it again.
 func (m *Machine) GiveUp(at time.Duration, shard uint32, c Clean) []Decision {
 	return m.on(at, shard, func(s *state) {
 		m.stopConfirmed(s, GivenUp)

@@ -23,8 +23,9 @@ func (m *Machine) checkLease(s *state) {
 	}
 }
 
-// endLease ends the lease of a held lock. Later renewals prove nothing about the gap before them,
-// so this node must wait like any other node and then use a new epoch.
+// endLease ends the lease of a held lock. A later renewal cannot prove that no other node held the
+// lock in the meantime. So this node must wait for the lock-delay like any other node, and then
+// use a new epoch.
 func (m *Machine) endLease(s *state, why Reason) {
 	m.stop(s, why)
 	h := s.held
@@ -85,9 +86,10 @@ func (m *Machine) renew() {
 	}
 }
 
-// Renewed handles the result of a renewal, or of the part of it whose Locks were checked in one
-// transaction. missing lists the shards whose locks were not held, and all other leases are
-// renewed. Do not report transactions that got no response.
+// Renewed handles the result of a renewal. If the renewal was split into several transactions,
+// call Renewed for each, with only that transaction's locks in p.Locks. The argument missing lists
+// the shards whose locks were not held, and all other leases in p are renewed. Do not report
+// transactions that got no response.
 func (m *Machine) Renewed(at time.Duration, p Renew, missing []uint32) []Decision {
 	lost := make(map[uint32]bool, len(missing))
 	for _, shard := range missing {
@@ -117,8 +119,8 @@ func (m *Machine) Renewed(at time.Duration, p Renew, missing []uint32) []Decisio
 }
 
 // renewed records that a lock was found held, and reports whether that extends the lease of a
-// served shard. The first result after a lease has lapsed proves nothing about the time before it
-// arrived, so the wait starts now.
+// served shard. If the lease has lapsed, another node may have held the lock at any time before
+// the first new result arrived, so the wait for the lock-delay starts with that result.
 func (m *Machine) renewed(s *state, until time.Duration) bool {
 	h := s.held
 	if h.lapsed && until > m.now {

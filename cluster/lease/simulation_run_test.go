@@ -59,7 +59,8 @@ func TestOneOwner(t *testing.T) {
 			count[what] += n
 		}
 	}
-	// Each event must occur at least this often per ten runs, or the test would prove little.
+	// Each event must occur at least the listed number of times in every ten runs, or the test
+	// would prove little.
 	for what, least := range map[string]uint64{
 		"served": 200, "kept": 30, "handed": 2, "loaded": 20,
 		"reraised":          20,

@@ -17,14 +17,14 @@ const simShards = 4
 type simulation struct {
 	rng  *rand.Rand
 	omit lease.Omitted
-	// blind means that the store is not shared and no peer reports epochs, so that only time keeps
-	// owners apart. In this mode every reader notices when the index has decreased, and epochs and
-	// in-memory states are not checked.
+	// blind means that the store is not shared and no peer reports epochs, so that only the timing
+	// of leases prevents two nodes from serving a shard at once. In this mode every reader notices
+	// when the index has decreased, and epochs and in-memory states are not checked.
 	blind bool
 	// witness means that nodes keep serving without leases, and the store confirms their replies.
 	// unasked means that they skip that confirmation.
 	witness, unasked bool
-	// Clocks run at rates between slow and fast, which the margin must cover.
+	// The clocks run at rates between w.slow and w.fast, and the margin must cover the difference.
 	margin     time.Duration
 	slow, fast float64
 	now        time.Duration
@@ -108,8 +108,8 @@ func (w *simulation) run(d time.Duration) {
 	}
 }
 
-// look checks that each shard is served by at most one node. A paused node counts if it would
-// serve the shard on resuming now.
+// look checks that each shard is served by at most one node. A paused node counts as serving if it
+// would serve the shard were it to resume now.
 func (w *simulation) look() {
 	for shard := range uint32(simShards) {
 		var by *node
@@ -159,8 +159,9 @@ func (w *simulation) leg() (time.Duration, bool) {
 	}
 }
 
-// reshuffle reassigns the shards to nodes at random. During faults, two nodes want each shard, as
-// if they knew different placements, so that one is ready to take over when the other loses it.
+// reshuffle reassigns the shards to nodes at random. During faults, each shard is assigned to two
+// nodes, as if they knew different placements. One of them is then always ready to take over when
+// the other loses the shard.
 func (w *simulation) reshuffle() {
 	for shard := range uint32(simShards) {
 		to := w.rng.IntN(len(w.nodes))
@@ -171,7 +172,8 @@ func (w *simulation) reshuffle() {
 	}
 }
 
-// authority stores locks like Consul, but has no lock-delay, so the machine gets no help from it.
+// authority stores locks like Consul, but enforces no lock-delay, so safety depends on the machine
+// alone.
 type authority struct {
 	w *simulation
 	// index is the index of the last change as readers see it. raft is the counter from which
@@ -276,8 +278,8 @@ func (a *authority) save() {
 	a.saved = &c
 }
 
-// restore restores the saved state. The index is lower until the next change, so a node that does
-// not read in between does not notice.
+// restore restores the saved state. The index stays lower only until the next change, so a node
+// that does not read before that change does not notice the restore.
 func (a *authority) restore() {
 	if a.saved == nil {
 		return

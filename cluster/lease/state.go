@@ -12,21 +12,21 @@ type state struct {
 	// highest is the highest epoch ever seen in a lock, in the store or from a peer, including
 	// this node's own epochs.
 	highest uint64
-	// memoryEpoch is the store epoch for which this node believes its states in memory to be
-	// current, or 0 if it has none.
+	// memoryEpoch is the store's epoch to which, as far as this node knows, its states in memory
+	// correspond. It is 0 if the node has no states in memory.
 	memoryEpoch uint64
 	// confirmed is the epoch at which the shard lost its lease, if it is still served without one,
 	// and 0 otherwise; see [Confirm]. The epoch may have been raised since.
 	confirmed uint64
-	// observed reports whether lock holds the result of a read. That lock is not held by this
-	// node, and has not changed since observedAt.
+	// observed reports whether the field lock contains the result of a read. If so, this node does
+	// not hold the lock, and the lock has not changed since observedAt.
 	observed   bool
 	lock       Lock
 	observedAt time.Duration
 	// countFrom is the earliest time at which the wait for a free lock can start.
 	countFrom time.Duration
-	// offer is the offer that this incarnation received at the time offered. It is zero if there
-	// is none.
+	// offer is the offer that this incarnation has received, or zero if there is none. The field
+	// offered is the time at which it arrived.
 	offer   Offer
 	offered time.Duration
 	// ahead is the last epoch that was raised before the lock was held.
@@ -45,10 +45,11 @@ type heldLock struct {
 	acquisitionID uint64
 	index         uint64
 	epoch         uint64
-	// lastServed is the epoch of the most recent states. It starts as the epoch that the
-	// acquisition replaced, and later is the epoch that was last served.
+	// lastServed is the epoch of the shard's most recent states. Initially, it is the epoch that
+	// the lock had before the acquisition. Once this node has served the shard, it is the last
+	// epoch under which the node did so.
 	lastServed uint64
-	// known is the highest epoch that was known when epoch was chosen.
+	// known is the highest epoch that this node knew when it chose the lock's current epoch.
 	known uint64
 	// handoff is the ID of the planned move through which this node got the lock.
 	handoff string
@@ -56,8 +57,8 @@ type heldLock struct {
 	until  time.Duration
 	lapsed bool
 	// waitUntil is when the previous owner's lease is certain to have ended. confirmed reports
-	// whether a read after the acquisition has verified the wait. Both are ignored before
-	// noWaitUntil.
+	// whether a read after the acquisition has verified waitUntil. After a clean handover there is
+	// no need to wait, so both fields are ignored until noWaitUntil.
 	waitUntil, noWaitUntil time.Duration
 	confirmed              bool
 	// needsEpoch means that a new epoch must be written before the shard is served. rewriteValid
@@ -71,8 +72,8 @@ type heldLock struct {
 	lockBehind bool
 }
 
-// noteKnown raises known to highest, unless highest is the lock's own epoch, which a read may
-// already have shown.
+// noteKnown raises h.known to the given epoch. It ignores the lock's own epoch, which the caller
+// may already have seen in a read.
 func (h *heldLock) noteKnown(highest uint64) {
 	if highest != h.epoch {
 		h.known = max(h.known, highest)
