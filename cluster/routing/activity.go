@@ -8,9 +8,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// AskActivity fetches a node's recent activity. after is the end time of the newest data point
-// that the caller already has. The result is nil if the node runs an older release that does not
-// report activity. It returns the same errors as Offer.
+// AskActivity fetches a node's recent activity. The argument after is the end time of the newest
+// data point that the caller already has. The result is nil if the node runs an older release that
+// does not report activity. AskActivity returns the same errors as Offer.
 func (r *Router) AskActivity(ctx context.Context, node, addr string, after int64) (*quernv1.NodeActivity, error) {
 	out, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceDescribeResponse, error) {
 		return quernv1.NewPeerServiceClient(c).Describe(ctx, &quernv1.PeerServiceDescribeRequest{Activity: true, AfterMs: after}, o)

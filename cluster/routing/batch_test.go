@@ -13,8 +13,8 @@ import (
 )
 
 // TestBatch checks that the commands of a batch get the same replies and are applied exactly once,
-// wherever their shard is served and whatever happens to it in the meantime. Two commands for one
-// key run in order if the shard stays put. If it moves, their order is undefined, because each is
+// wherever their shard is served and even if it moves in the meantime. Two commands for one key
+// run in order if the shard does not move. If it moves, their order is undefined, because each is
 // retried separately.
 func TestBatch(t *testing.T) {
 	t.Parallel()

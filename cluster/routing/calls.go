@@ -63,8 +63,9 @@ func (r *Router) conn(addr string, watch bool) (_ *grpc.ClientConn, done func(),
 	for watch && i < len(c.conns) && c.watches[i] >= connWatches {
 		i++
 	}
-	// After a failure, gRPC rejects calls for a backoff that grows to minutes, even if the node is
-	// back. Callers have their own backoff, so a failed connection is replaced.
+	// After a connection has failed, gRPC rejects calls on it during a backoff that grows to
+	// minutes, even if the node is back. Callers have their own backoff, so replace the failed
+	// connection.
 	if i == len(c.conns) || c.conns[i].GetState() == connectivity.TransientFailure {
 		conn, err := grpc.NewClient("passthrough:///"+addr,
 			grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(), grpc.WithContextDialer(r.dialer.call),
@@ -146,8 +147,8 @@ func (r *Router) withTarget(ctx context.Context, to peerKey) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, wire.HeaderTo, wire.Identity(r.ClusterID(), to.node))
 }
 
-// verifyResponder returns err if the intended node responded to the call. A response from any
-// other node, including an error, is reported as UNREACHABLE.
+// verifyResponder returns err unchanged if the response came from the intended node. A response
+// from any other node, including an error, is reported as UNREACHABLE.
 func (r *Router) verifyResponder(header metadata.MD, to peerKey, err error) error {
 	want, by := wire.Identity(r.ClusterID(), to.node), header.Get(wire.HeaderBy)
 	switch {
@@ -180,7 +181,7 @@ func (r *Router) Offer(ctx context.Context, node, addr string, in *quernv1.PeerS
 // Copy sends one part of a shard's states to a node. It returns the same errors as Offer, and
 // errors.ErrUnsupported if the node's release does not accept copies.
 func (r *Router) Copy(ctx context.Context, node, addr string, in *quernv1.PeerServiceCopyRequest) error {
-	known := true // a node that lacks the method does not identify itself, so check the code here
+	known := true // a node that lacks the method does not identify itself, so call would hide its status code
 	_, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceCopyResponse, error) {
 		out, err := quernv1.NewPeerServiceClient(c).Copy(ctx, in, o)
 		known = status.Code(err) != codes.Unimplemented
@@ -201,8 +202,8 @@ func (r *Router) Highest(ctx context.Context, node, addr string, in *quernv1.Pee
 	return out.GetEpochs(), err
 }
 
-// Describe asks a node for the parts of its status that only it knows. It returns the same errors
-// as Offer.
+// Describe asks a node for the parts of its status that other nodes do not know. It returns the
+// same errors as Offer.
 func (r *Router) Describe(ctx context.Context, node, addr string) (*quernv1.ClusterNode, error) {
 	out, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceDescribeResponse, error) {
 		return quernv1.NewPeerServiceClient(c).Describe(ctx, &quernv1.PeerServiceDescribeRequest{}, o)
@@ -244,7 +245,7 @@ func (r *Router) ReadAtOwner(ctx context.Context, in *quernv1.PeerServiceReadReq
 	if owner.peer == nil {
 		return nil, r.notOwner(in.GetShard())
 	}
-	known := true // see Copy
+	known := true // set as in Copy
 	out, err := call(ctx, r, owner.peer.peerKey, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceReadResponse, error) {
 		out, err := quernv1.NewPeerServiceClient(c).Read(ctx, in, o)
 		known = status.Code(err) != codes.Unimplemented

@@ -20,7 +20,7 @@ import (
 
 // TestCommandsForAnotherNode checks that the owner's replies to a forwarded batch reach the
 // caller. Commands that the owner defers, or that are lost with the connection, go back to the
-// caller, marked if they may have been applied.
+// caller. MaybeApplied is set if they may have been applied.
 func TestCommandsForAnotherNode(t *testing.T) {
 	t.Parallel()
 	session := handles.Session{ID: "0123456789abcdef", Number: 7}
@@ -54,7 +54,7 @@ func TestCommandsForAnotherNode(t *testing.T) {
 					return s, nil
 				})
 				n.Learn(1, routing.Owner{Node: "b", Addr: "b:1", Epoch: 1}, false)
-				n.Submit(addOf(keyOf(1, 0)), time.Time{}, nothing{}) // opens the link, and stays in the window
+				n.Submit(addOf(keyOf(1, 0)), time.Time{}, nothing{}) // opens the link; this add is never answered, so it keeps its slot in the window
 				synctest.Wait()
 				ended := make(ending, 1)
 				c := &op.Commands{
@@ -85,8 +85,8 @@ func TestCommandsForAnotherNode(t *testing.T) {
 	}
 }
 
-// TestRefusalOfWhatWasPerhapsDone checks that an operation whose first attempt was lost as part of
-// a batch fails in the same way as one whose first attempt was sent alone.
+// TestRefusalOfWhatWasPerhapsDone covers an operation whose first attempt is lost and whose retry
+// is rejected. The error must be the same whether the first attempt was sent alone or in a batch.
 func TestRefusalOfWhatWasPerhapsDone(t *testing.T) {
 	t.Parallel()
 	for _, maybe := range []bool{false, true} {

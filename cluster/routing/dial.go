@@ -113,8 +113,8 @@ func begin(ctx context.Context, conn net.Conn) (wire.Stream, error) {
 	return f, nil
 }
 
-// call opens a connection for gRPC. It relies on the stream to the same node to detect that TLS
-// does not work, because the stream learns of a rejected certificate sooner.
+// call opens a connection for gRPC. It falls back to plaintext only if the stream to the same node
+// has already done so, because a stream learns of a rejected certificate sooner than gRPC does.
 func (d *nodeDialer) call(ctx context.Context, addr string) (net.Conn, error) {
 	return d.known(ctx, addr, "h2")
 }

@@ -8,16 +8,18 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// The table prefers the higher epoch, but an epoch in a lock is only a claim until the store has
-// recorded it. If the authority is wiped or restored in between, the next owner may get the same
-// or a lower epoch, and the table would keep the abandoned claim forever. A fresh view therefore
-// overrules an entry whose node does not serve the shard.
+// If two owners are reported for a shard, the table keeps the one with the higher epoch. But an
+// epoch in a lock is only a claim until the store has recorded it. If the authority is wiped or
+// restored before then, the next owner may get the same or a lower epoch, and the table would keep
+// the abandoned claim forever. A fresh view therefore overrules an entry whose node does not serve
+// the shard.
 
 // disputes holds the entries that contradicted the last fresh view, by shard.
 type disputes map[uint32]*route
 
-// settle overrules the entries that contradict a fresh view for the second time in a row, unless
-// their nodes serve the shards. It returns the entries that contradict the view now.
+// settle compares the table with a fresh view, and returns the entries that contradict the view.
+// If an entry also contradicted the previous view and its node does not serve the shard, settle
+// replaces the entry with the view's owner.
 func (r *Router) settle(v View, before disputes) (now disputes) {
 	ctx, cancel := context.WithTimeout(r.ctx, askTimeout)
 	defer cancel()
@@ -33,7 +35,7 @@ func (r *Router) settle(v View, before disputes) (now disputes) {
 			now = make(disputes)
 		}
 		if now[shard] = known; before[shard] != known {
-			continue // The view is usually just a moment behind.
+			continue // The first time that they differ, the view is usually just a moment behind the table.
 		}
 		probes.Go(func() {
 			if !r.mayServe(ctx, shard, known) && r.table.overrule(shard, known, viewed, r.peerOf) {

@@ -6,8 +6,8 @@ import (
 	"github.com/quern-io/quern/cluster/routing"
 )
 
-// TestViewOverrulesAnAbandonedClaim checks that the table drops an owner with a higher epoch than
-// the view's, but only if that node does not serve the shard.
+// TestViewOverrulesAnAbandonedClaim checks that the view can replace an owner that has a higher
+// epoch in the table, but only if that owner does not serve the shard.
 func TestViewOverrulesAnAbandonedClaim(t *testing.T) {
 	t.Parallel()
 	const served, claimed, claimedHere, vacated = 0, 1, 2, 3
@@ -24,8 +24,8 @@ func TestViewOverrulesAnAbandonedClaim(t *testing.T) {
 		return a.At(claimed).Node == "b" && a.At(claimedHere).Node == "b" && a.At(vacated).Node == "b"
 	})
 
-	// Once another dispute has been settled, the dispute about the served shard has also been
-	// examined at least once.
+	// Start a second dispute and wait until it is settled. By then, the router has examined the
+	// dispute about the served shard at least once.
 	a.Learn(claimed, claim, false)
 	until(t, func() bool { return a.At(claimed).Node == "b" })
 	if got := a.At(served); got != claim {

@@ -8,13 +8,13 @@
 //
 // # The routing table
 //
-// The table holds the owner, address and epoch of each shard. It is fed by the View, by the owners
-// that other nodes name when they reject an operation, and, while the View is stale, by the tables
-// of the other members, which are polled every 500 ms.
+// The table holds the owner, address and epoch of each shard. Its entries come from the View, and
+// from other nodes, which name the owner when they reject an operation. While the View is stale,
+// the router also polls the tables of the other members every 500 ms.
 //
 // An entry is replaced by one with a lower epoch only if a fresh View keeps naming another owner
 // and the entry's node does not serve the shard. Once the View has given an address for an epoch,
-// only the View can change it.
+// only the View can change that address.
 //
 // # States of an operation
 //
@@ -31,14 +31,16 @@
 // While no node serves its shard, an operation waits in the retry queue for at most 5 s, and never
 // past its deadline. It is routed again as soon as the table changes. If its time runs out, it
 // fails with MOVING, which means that it was not applied. An operation that has been out of the
-// queue for more than a second, for example while waiting for a lock, gets another 5 s. The
-// exception is a non-waiting operation that came back because its stream broke.
+// queue for more than a second, for example while waiting for a lock, gets another 5 s. But if an
+// operation returns to the queue because its stream broke, it gets more time only if its method may
+// wait.
 //
 // When the stream to an owner breaks, operations that had not been written to it are routed again.
-// Operations that had been written may have been applied. Of those, reads, operations in a session
-// and operations with an idempotency key are sent again, and all others fail with OUTCOME_UNKNOWN.
-// If a retry is rejected, that says nothing about the first attempt, so the error also becomes
-// OUTCOME_UNKNOWN, unless it is a refusal that the shard records.
+// Operations that had been written may have been applied. Such an operation is sent again if it is
+// a read, is part of a session, or has an idempotency key. Otherwise it fails with OUTCOME_UNKNOWN.
+// If the second attempt is rejected, the first may still have been applied, so that error also
+// becomes OUTCOME_UNKNOWN. The exception is a refusal that the shard has recorded as the
+// operation's result.
 //
 // Only the first node that receives an operation queues it. A node that receives a forwarded
 // operation for a shard that it does not own forwards it again, up to three hops in total. After

@@ -20,8 +20,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestOwnersChangeUnderLoad has clients of all nodes add while shards move. No add may fail, and
-// each must be applied exactly once.
+// TestOwnersChangeUnderLoad moves shards while clients of all nodes increment counters. No add may
+// fail, and each must be applied exactly once.
 func TestOwnersChangeUnderLoad(t *testing.T) {
 	t.Parallel()
 	w, a, b, c := three(t)
@@ -54,7 +54,7 @@ func TestOwnersChangeUnderLoad(t *testing.T) {
 				}
 			})
 		}
-		all.Go(func() { // batches for all shards
+		all.Go(func() { // this goroutine sends batches that span all shards
 			keys := make([]string, 2*shards)
 			for k := range keys {
 				keys[k] = keyOf(uint32(k)%shards, 100+2*i+k/shards)
@@ -156,8 +156,8 @@ func addOf(key string) *handles.Operation {
 	}
 }
 
-// TestMovingShard checks that operations that an owner rejects during a handover continue at the
-// next owner, however they were submitted, so that no client has to retry.
+// TestMovingShard covers operations that an owner rejects during a handover. However they were
+// submitted, the router must send them to the next owner, so that no client has to retry.
 func TestMovingShard(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -358,7 +358,7 @@ func TestWatchIsPassedOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-seen
-	a.Heard(failure.Owner{Shard: 1, Node: "c", Addr: w.nodes["c"].srv.GRPCAddr(), Epoch: 2}) // b has not noticed
+	a.Heard(failure.Owner{Shard: 1, Node: "c", Addr: w.nodes["c"].srv.GRPCAddr(), Epoch: 2}) // b does not know that it has lost the shard
 	if err := <-ended; !errors.Is(err, failure.NotOwner) {
 		t.Errorf("ended with %v", err)
 	}
@@ -421,8 +421,8 @@ func TestPeerCalls(t *testing.T) {
 	}
 }
 
-// TestEndWaits checks that EndWaits fails an operation that is waiting at another node with an
-// unknown outcome, because the lock may just have been granted.
+// TestEndWaits covers an operation that is waiting for a lock at another node. EndWaits must fail
+// it with an unknown outcome, because the lock may just have been granted.
 func TestEndWaits(t *testing.T) {
 	t.Parallel()
 	w, a, _, _ := three(t)
@@ -457,8 +457,8 @@ func try(key, owner string) *handles.Operation {
 	}
 }
 
-// TestTriesKeepToTheWindow checks that an Acquire that does not wait counts against the window
-// like any other operation. Those that exceed the owner's window are queued, and do not break the
+// TestTriesKeepToTheWindow checks that a non-waiting Acquire counts against the window like any
+// other operation. Acquires that exceed the owner's window are queued, and do not break the
 // stream.
 func TestTriesKeepToTheWindow(t *testing.T) {
 	t.Parallel()
@@ -488,8 +488,8 @@ func TestTriesKeepToTheWindow(t *testing.T) {
 	}
 }
 
-// TestTryAtTheEndOfWaits checks that an Acquire that does not wait still gets its owner's reply
-// while the forwarding node is stopping.
+// TestTryAtTheEndOfWaits checks that a non-waiting Acquire still gets its owner's reply while the
+// forwarding node is stopping.
 func TestTryAtTheEndOfWaits(t *testing.T) {
 	t.Parallel()
 	_, a, b, _ := three(t)

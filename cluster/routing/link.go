@@ -74,7 +74,7 @@ type link struct {
 	origins    []handles.Origin // by shard
 	cancels    []cancelled
 
-	clock time.Time // cached by now; zero if the clock has not been read
+	clock time.Time // the time that the now method has cached; zero if the clock has not been read
 	// batch and batchReply are scratch space for encoding a batch and decoding its reply.
 	batch      wire.Batch
 	batchReply wire.BatchReply
@@ -190,7 +190,7 @@ func (l *link) encode(t *task) *failure.Error {
 	if len(l.operations) >= frameBytes {
 		l.seal()
 	}
-	if w := t.canceler; w != nil && w.requested.Load() != cancelNone { // canceled in the meantime
+	if w := t.canceler; w != nil && w.requested.Load() != cancelNone { // the task was canceled in the meantime
 		l.cancels = append(l.cancels, cancelled{id: t.id, final: w.requested.Load() == cancelFinal})
 	}
 	return nil
@@ -253,8 +253,9 @@ func appendOperation(b []byte, o *wire.Operation, request proto.Message) (_ []by
 
 var errPanicked = errors.New("routing: panic")
 
-// limitFrame moves the last operation, which starts at offset before, to a new frame if it makes
-// the current one too large. It fails if the operation alone exceeds the limit. l.mu must be held.
+// limitFrame checks whether the last operation has made the current frame too large, and if so
+// moves that operation to a new frame. The argument before is the offset at which the operation
+// starts. limitFrame fails if the operation alone exceeds the limit. l.mu must be held.
 func (l *link) limitFrame(t *task, before int) *failure.Error {
 	limit := int(l.hello.GetMaxFrameBytes())
 	if len(l.head)+len(l.operations)+len(l.last) <= limit {
@@ -345,8 +346,8 @@ func (l *link) assignID(t *task) uint64 {
 	return t.id
 }
 
-// releaseID frees the task's ID. It also drops any pending cancellation, which would otherwise hit
-// the next task with this ID.
+// releaseID frees the task's ID. It also drops any pending cancellation, which would otherwise
+// cancel the next task that gets this ID.
 func (l *link) releaseID(t *task) {
 	if t.inWindow {
 		l.inFlight -= t.operations()
@@ -360,7 +361,8 @@ func (l *link) releaseID(t *task) {
 	t.id = 0
 }
 
-// cancel cancels an operation that may wait, if the link still has it.
+// cancel cancels an operation that may wait, for example for a lock. It does nothing if the link
+// no longer holds the operation.
 func (l *link) cancel(t *task, final bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -425,8 +427,8 @@ func (l *link) write() error {
 	}
 }
 
-// nextFrame returns the next frame to send, or nil if there is none. sent is the previous frame,
-// whose buffer is reused.
+// nextFrame returns the next frame to send, or nil if there is none. The argument is the frame
+// that was sent last, whose buffer is reused.
 func (l *link) nextFrame(sent []byte) []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()

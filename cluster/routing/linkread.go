@@ -193,7 +193,7 @@ func (r *Router) handleLost(t *task) {
 		if t.maybeApplied {
 			r.counts.repeated.Inc()
 		}
-		if t.outsideWindow() { // only waiting operations get more time; others could otherwise be retried forever
+		if t.outsideWindow() { // only operations that may wait for a lock get more time, so that others are not retried forever
 			t.renewRetryTime(time.Now())
 		}
 		r.requeue(t)

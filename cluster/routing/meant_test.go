@@ -53,8 +53,8 @@ func TestOthersAtTheOwnersAddress(t *testing.T) {
 	}
 }
 
-// TestAddressOfAnother checks that a node that has taken over a departed node's address is reached
-// once it owns a shard itself.
+// TestAddressOfAnother covers a node that has taken over a departed node's address. The router
+// must reach the new node once that node owns a shard.
 func TestAddressOfAnother(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

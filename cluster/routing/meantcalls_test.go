@@ -21,8 +21,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// alike starts servers that could be mistaken for node b. It returns their addresses, keyed by the
-// text that the error for each must contain.
+// alike starts servers that could be mistaken for node b, and returns their addresses. The map's
+// key is the text that must appear in the error when a call reaches that server.
 func alike(t *testing.T, w *testCluster) map[string]string {
 	t.Helper()
 	other := newTestCluster()

@@ -21,8 +21,8 @@ import (
 var errMoving = failure.New(failure.Moving, "it moves").After(time.Millisecond)
 
 // TestGivenUpAfterAMove covers a waiting operation that the local runtime rejects synchronously
-// during a handover. A later cancellation must reach the node at which the operation is waiting by
-// then.
+// during a handover. The operation then waits at the next owner, and a later cancellation must
+// reach that node.
 func TestGivenUpAfterAMove(t *testing.T) {
 	t.Parallel()
 	w, a, _, _ := three(t)
@@ -92,8 +92,8 @@ func (n *node) numbered(op *handles.Operation, number uint64) *handles.Operation
 	return op
 }
 
-// TestWaitOutlivesItsOwners checks that a numbered waiting operation is resent however many owners
-// fail, and that a non-waiting operation is not.
+// TestWaitOutlivesItsOwners checks that a waiting operation with a sequence number is resent no
+// matter how many owners fail, whereas a non-waiting operation is eventually failed.
 func TestWaitOutlivesItsOwners(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -222,8 +222,9 @@ type ending chan error
 
 func (e ending) Completed(_ uint64, err error) { e <- err }
 
-// TestBulkOfAMovingShard checks that an unnumbered bulk add is queued during a move like a single
-// add, in whole or in part, however it was submitted.
+// TestBulkOfAMovingShard checks that a bulk add without a sequence number is queued during a move,
+// like a single add. This must hold whether all or only some of its keys are moving, and however
+// it was submitted.
 func TestBulkOfAMovingShard(t *testing.T) {
 	t.Parallel()
 	for name, o := range map[string]client.Options{"stream": {Patience: -1}, "unary": {Unary: true}, "itself": {}} {

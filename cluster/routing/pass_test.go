@@ -162,7 +162,7 @@ func plain(t *testing.T, n *node) *grpc.ClientConn {
 	return conn
 }
 
-// until polls for a condition that has no signal.
+// until polls a condition until it is true. It is for conditions that no channel signals.
 func until(t *testing.T, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(testTimeout); !ok(); {

@@ -130,8 +130,8 @@ func (p *peer) levelOf(err error) slog.Level {
 	return slog.LevelDebug
 }
 
-// backOff sets the time of the next attempt. The delay doubles after each failure, and is reset if
-// the link lasted.
+// backOff sets the time of the next connection attempt. The delay doubles after each failure. It
+// is reset if lasted is true, which means that the link stayed open for more than a second.
 func (p *peer) backOff(lasted bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -171,8 +171,8 @@ func (p *peer) open(ctx context.Context) (*link, error) {
 	return newLink(p, f, h), nil
 }
 
-// verify checks that the hello came from the expected node. A standalone node, or a node of
-// another cluster, would execute whatever it is sent.
+// verify checks that the hello came from the expected node. The check is needed because a
+// standalone node, or a node of another cluster, would execute any operation that it received.
 func (p *peer) verify(h *quernv1.StreamHello) error {
 	r := p.router
 	switch {

@@ -50,7 +50,7 @@ func (h *retryQueue) add(t *task) bool {
 	return true
 }
 
-// take removes and returns the tasks for which want is true.
+// take removes and returns the tasks for which the given function returns true.
 func (h *retryQueue) take(want func(*task) bool) []*task {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -109,7 +109,7 @@ func (r *Router) requeue(t *task) {
 		r.reject(t)
 	case r.noWaits.Load() && r.retryQueue.remove(t): // EndWaits was called in the meantime
 		t.finish(0, t.localError(errStopping))
-	case w != nil && w.requested.Load() != cancelNone && r.retryQueue.remove(t): // canceled in the meantime
+	case w != nil && w.requested.Load() != cancelNone && r.retryQueue.remove(t): // the task was canceled in the meantime
 		t.finish(0, t.localError(errCanceled))
 	}
 }
@@ -222,8 +222,8 @@ func (r *Router) handleNotQueued(t *task, refused *failure.Error) {
 	t.finish(0, t.localError(refused))
 }
 
-// requeueOrReject requeues a task that cannot be forwarded right now. If the task came from
-// another node, it is rejected instead, and that node requeues it.
+// requeueOrReject requeues a task that cannot be forwarded right now. A task that came from
+// another node is rejected instead, so that the sending node requeues it.
 func (r *Router) requeueOrReject(t *task) {
 	if t.hops == 0 {
 		r.requeue(t)

@@ -51,7 +51,8 @@ func (n *node) end(t *testing.T) {
 // own makes the node the owner of a shard, without an address.
 func (n *node) own(shard uint32, epoch uint64) { n.local.epochs[shard].Store(epoch) }
 
-// TestHeld checks that an operation without an owner waits for one, but no longer than its limit.
+// TestHeld checks that an operation whose shard has no owner waits for an owner, but only up to
+// its time limit.
 func TestHeld(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -187,7 +188,7 @@ func (s *silentStream) Recv() ([]byte, error) {
 }
 
 // TestSilentOwnerIsGivenUp checks that the link to a silent owner is closed. A write that was sent
-// has an unknown outcome, and one that was queued behind a full window is not applied.
+// has an unknown outcome, and a write that was queued behind a full window is not applied.
 func TestSilentOwnerIsGivenUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

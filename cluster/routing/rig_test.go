@@ -122,7 +122,7 @@ func (n *node) Routes(ctx context.Context, version uint64) (*quernv1.ClusterServ
 	return n.Router.Routes(ctx, version)
 }
 
-// age freezes the table that clients receive in its current state.
+// age freezes the routing table that clients receive, so that it becomes stale.
 func (n *node) age(tb testing.TB) {
 	tb.Helper()
 	old, err := n.Router.Routes(tb.Context(), 0)
@@ -134,7 +134,7 @@ func (n *node) age(tb testing.TB) {
 	n.old = old
 }
 
-// dialPeer opens a stream to another node that the test can break.
+// dialPeer opens a stream to another node, and records the stream so that the test can break it.
 func (n *node) dialPeer(ctx context.Context, addr string) (wire.Stream, error) {
 	n.mu.Lock()
 	cut := n.cut
@@ -168,11 +168,11 @@ type local struct {
 	epochs [shards]atomic.Uint64 // 0 if the shard is not served
 	calls  atomic.Int64
 	moving atomic.Bool // reject everything with MOVING
-	// denied, if not 0, is one more than the number of a shard that is served but rejects
-	// operations as moving.
+	// denied selects a shard that is served but rejects operations with MOVING. Its value is the
+	// shard's number plus one, or 0 for no shard.
 	denied atomic.Uint32
 	added  atomic.Int64 // number of adds that arrived in batches
-	// hang, if not nil, receives operations instead of running them.
+	// If hang is not nil, operations are sent to this channel instead of being run.
 	hang atomic.Pointer[chan hung]
 }
 
@@ -310,7 +310,7 @@ func three(tb testing.TB) (w *testCluster, a, b, c *node) {
 	return w, a, b, c
 }
 
-// The following methods are those that the server needs in addition to the router's.
+// The server needs the following methods, which the router does not provide.
 
 func (n *node) Status(context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
 	return &quernv1.ClusterServiceStatusResponse{ShardsTotal: shards}, nil

@@ -98,8 +98,8 @@ const (
 	MaxHops = 3
 	// maxRetryTime limits how long a task waits for its shard to have an owner.
 	maxRetryTime = 5 * time.Second
-	// A task that has spent retryTimeReset outside the retry queue may wait for maxRetryTime
-	// again.
+	// A task that has spent more than retryTimeReset outside the retry queue gets a new time limit
+	// of maxRetryTime when it returns to the queue.
 	retryTimeReset = time.Second
 	// minRetryDelay and maxRetryDelay bound the backoff after the presumed owner has rejected a
 	// task.
@@ -407,9 +407,9 @@ func (r *Router) SubmitWait(op *handles.Operation, deadline time.Time, done op.C
 	return t.cancel
 }
 
-// EndWaits fails every operation that is waiting for a lock or for an owner with STOPPING, and
-// does the same for later operations that would have to wait. The operations keep their positions
-// in lock queues.
+// EndWaits fails every operation that is waiting for a lock or for an owner, with the reason
+// STOPPING. Later operations that would have to wait fail in the same way. The operations keep
+// their positions in lock queues.
 func (r *Router) EndWaits() {
 	r.noWaits.Store(true)
 	r.local.EndWaits()

@@ -34,8 +34,8 @@ func (r *Router) Routes(_ context.Context, version uint64) (*quernv1.ClusterServ
 	return WithVersion(out, version), nil
 }
 
-// owner returns a shard's owner. If this node serves the shard, that takes precedence unless the
-// table has a higher epoch.
+// owner returns a shard's owner. If this node serves the shard, the result is this node, unless
+// the table has an owner with a higher epoch.
 func (r *Router) owner(shard uint32) Owner {
 	o := r.table.at(shard).owner
 	if epoch, ok := r.local.Serving(shard); ok && epoch >= o.Epoch {
@@ -57,8 +57,9 @@ func (r *Router) Owner(shard uint32) (Owner, bool) {
 	return o, o.Node != ""
 }
 
-// WithVersion sets the version of a routing table and returns the table. If the version equals
-// known, it returns a short response that marks the table as unchanged.
+// WithVersion sets the version of a routing table and returns the table. If the caller already has
+// that version, as given by the argument known, WithVersion instead returns a short response that
+// marks the table as unchanged.
 func WithVersion(table *quernv1.ClusterServiceRoutesResponse, known uint64) *quernv1.ClusterServiceRoutesResponse {
 	h := fnv.New64a()
 	var number [8]byte

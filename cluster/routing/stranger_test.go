@@ -63,8 +63,8 @@ func (s *stranger) serve(conn net.Conn, hello *quernv1.StreamHello) {
 	}
 }
 
-// TestStrangerAtAnOwnersAddress checks that a client with a stale table sends nothing to a
-// different node that it finds at a departed owner's address.
+// TestStrangerAtAnOwnersAddress covers a client whose stale table has the address of an owner that
+// has left. The client must send nothing to the different node that now listens at that address.
 func TestStrangerAtAnOwnersAddress(t *testing.T) {
 	t.Parallel()
 	for name, hello := range map[string]*quernv1.StreamHello{

@@ -62,7 +62,8 @@ func (t *table) at(shard uint32) *route {
 }
 
 // learn sets a shard's owner, unless the table has a newer one, and reports whether the owner has
-// changed. viewed is true if o comes from the View. peerOf returns the peer for an owner.
+// changed. The argument viewed is true if o comes from the View. The function peerOf returns the
+// peer for an owner.
 func (t *table) learn(shard uint32, o Owner, viewed bool, peerOf func(Owner) *peer) bool {
 	if int(shard) >= len(t.routes) {
 		return false

@@ -158,8 +158,8 @@ func (t *task) repeatable() bool {
 	return t.kind != taskOperation || t.op.Session.ID != "" || t.op.IdempotencyKey != "" || !t.op.Method.Write
 }
 
-// localError returns the error with which this node should fail the task. That is err, or
-// OUTCOME_UNKNOWN if an earlier attempt may have been applied.
+// localError returns the error with which this node should fail the task. It returns
+// OUTCOME_UNKNOWN if an earlier attempt may have been applied, and err otherwise.
 func (t *task) localError(err *failure.Error) *failure.Error {
 	if !t.maybeApplied || t.kind != taskOperation || !t.op.Method.Write || err.Outcome() == failure.Unknown {
 		return err
@@ -308,13 +308,14 @@ func (t *task) handleAnswer() {
 	t.finish(t.origin.Epoch, nil)
 }
 
-// handleRefusal requeues a task that was rejected because the node does not own the shard, or
-// because the handler is slow and must be called as such. It fails any other task with the error.
+// handleRefusal handles an error from the node to which a task was sent. It requeues the task if
+// that node does not own the shard, or if the method has a slow handler and must be called as a
+// slow write. Any other error fails the task.
 func (r *Router) handleRefusal(t *task) {
 	e := t.err
 	r.learn(e.Owner)
 	if e.Reason == failure.Slow && t.kind == taskOperation && t.op.Method == handles.GrainWrite && t.op.Passage == nil {
-		t.op.Method = handles.GrainWriteSlow // for an operation from the network, the client does this itself
+		t.op.Method = handles.GrainWriteSlow // for an operation from the network, the client switches to the slow method itself
 		r.requeue(t)
 		return
 	}
