@@ -41,8 +41,8 @@ const (
 	MaxLockDelay     = time.Minute
 	// DefaultRenewEvery is how often an owner renews its leases.
 	DefaultRenewEvery = 500 * time.Millisecond
-	// SessionTTL is the minimum time that a session lives without being renewed. It is only a
-	// backstop, because a session normally ends when its member's health check fails.
+	// SessionTTL is the minimum time that a session lives without being renewed. This limit is
+	// only a backstop, because a session normally ends when its member's health check fails.
 	SessionTTL = 10 * time.Second
 )
 
@@ -61,11 +61,11 @@ type Authority interface {
 
 // Membership registers and lists members.
 type Membership interface {
-	// Join registers this process as a passing member and opens a session for its locks. The
-	// session ends when the member's health check stops passing. A lock that is freed because the
-	// session ended, rather than by Release, cannot be acquired for lockDelay. A process that has
-	// lost its session joins again with the same incarnation. It gets a new session, and must not
-	// assume that it still holds any lock.
+	// Join registers this process as a member whose health check is passing, and opens a session
+	// for its locks. The session ends when the health check stops passing. A lock that is freed
+	// because the session ended, rather than by Release, cannot be acquired for lockDelay. A
+	// process that has lost its session joins again with the same incarnation. It gets a new
+	// session, and must not assume that it still holds any lock.
 	Join(ctx context.Context, m Member, lockDelay time.Duration) (Session, error)
 	// KeepAlive marks the member's health check as passing, and renews the session if a renewal is
 	// due. Call it three times per check TTL. Success does not imply that any lock is still held.
@@ -81,40 +81,46 @@ type Membership interface {
 	Leave(ctx context.Context, s Session) error
 	// Members waits for a change as specified by w, and returns all members.
 	Members(ctx context.Context, w Watch) (Members, error)
-	// Sessions returns the set of members that currently have a session. A passing member may have
-	// none: it may have lost its session while its check was failing, and not have noticed yet.
+	// Sessions returns the set of members that currently have a session. Even a member whose
+	// health check is passing may have no session: it may have lost the session while its check
+	// was failing, and not have noticed yet.
 	Sessions(ctx context.Context) (map[Incarnation]bool, error)
 }
 
 // Registry stores the cluster's record, placement and leader.
 type Registry interface {
-	// Establish returns the cluster's record. If there is none, it writes want. Zero fields of
-	// want match any value in an existing record, and get their defaults in a new one. Establish
-	// returns ErrRecord if the record is incompatible with want; see Record.Fit.
+	// Establish returns the cluster's record. If no record exists, Establish creates one from the
+	// argument want. Zero fields of want match any value in an existing record, and get their
+	// defaults in a new one. Establish returns ErrRecord if the existing record is incompatible
+	// with want; see Record.Fit.
 	Establish(ctx context.Context, want Record) (Record, error)
 	// Table waits for a change as specified by w, and returns a consistent snapshot of the record,
 	// the placement and all locks.
 	Table(ctx context.Context, w Watch) (Table, error)
-	// Lead tries to make this session the leader, which writes the placement, and reports whether
-	// the session is now the leader. The leader may call it again.
+	// Lead tries to make this session the leader, and reports whether the session is now the
+	// leader. The leader is responsible for writing the placement. A session that is already the
+	// leader may call Lead again.
 	Lead(ctx context.Context, s Session) (bool, error)
 	// PutRecord replaces the record that was read at r.Index. It returns ErrIndexMoved if the
 	// record has changed, or if s is not the leader's session. Any member may call it by passing
 	// Table.Leader as the session.
 	PutRecord(ctx context.Context, s Session, r Record) error
-	// PutPlacement replaces the placement that was read at the given index, which is zero if there
-	// was none, and returns the new index. It returns ErrIndexMoved if the placement has changed,
-	// or if s is not the leader's session. If the response is lost, read the placement to find out
-	// whether it was written.
+	// PutPlacement replaces the placement that was read at the given index, and returns the new
+	// index. Pass an index of zero if there was no placement. PutPlacement returns ErrIndexMoved
+	// if the placement has changed, or if s is not the leader's session. If the response is lost,
+	// read the placement to find out whether it was written.
 	PutPlacement(ctx context.Context, s Session, index uint64, value []byte) (uint64, error)
-	// PutOrder replaces the order for the named node. The zero Order clears it. Any member may
-	// call it, whether or not that node is running.
+	// PutOrder replaces the operator's order for the named node, such as an order to drain. The
+	// zero Order clears the stored order. Any member may call PutOrder, whether or not the named
+	// node is running.
 	PutOrder(ctx context.Context, node string, o Order) error
 	// PutReplica replaces the entry for a node's replica. The zero Replica clears it.
 	PutReplica(ctx context.Context, node string, r Replica) error
-	// Stand adds a candidate to the table if s is empty, and returns the session that keeps it
-	// there. Calling Stand with that session renews it. A candidate that is not renewed expires
-	// after SessionTTL or somewhat later, and Stand then returns ErrSessionLost.
+	// Stand registers a node as a candidate to bootstrap the replicated store. If s is empty,
+	// Stand adds the candidate to the table and returns a new session, which keeps the candidate
+	// registered. Calling Stand with that session renews the registration. A registration that is
+	// not renewed expires after SessionTTL or somewhat later, and Stand then returns
+	// ErrSessionLost.
 	Stand(ctx context.Context, s Session, c Candidate) (Session, error)
 	// Withdraw removes a candidate from the table. It is not an error if the candidate is already
 	// gone.
@@ -129,8 +135,8 @@ type Locks interface {
 	// unchanged and gets the verdict Moved. LockWrite.Index is ignored.
 	Create(ctx context.Context, locks []LockWrite) ([]Result, error)
 	// Acquire acquires the locks that are free and have not changed since they were read, and
-	// writes their values. If the session already holds a lock, its value is rewritten under the
-	// same condition.
+	// writes their values. If the session already holds a lock, Acquire rewrites the lock's value,
+	// again only if the lock has not changed since it was read.
 	Acquire(ctx context.Context, s Session, locks []LockWrite) ([]Result, error)
 	// Release frees the locks that the session holds and that have not changed since they were
 	// read, and writes their values. A released lock can be acquired immediately.
@@ -147,13 +153,13 @@ type Session string
 // Watch specifies how long a read may wait for a change.
 type Watch struct {
 	// Index is the index of the previous response. The read waits until the state differs from the
-	// state at that index. If Index is zero, the read does not wait. If the authority was restored
-	// to a lower index before the read began, the read may take all of Wait, so start again from
-	// zero after an error.
+	// state at that index. If Index is zero, the read does not wait. After an error, start again
+	// with an Index of zero: the authority may have been restored to a lower index, and a read
+	// with the old index could then block for all of Wait.
 	Index uint64
-	// Wait is the maximum time to wait, up to MaxWait. An authority may add up to a sixteenth as
-	// jitter. The response is complete even if nothing has changed. If Wait is zero or negative,
-	// the read does not wait.
+	// Wait is the maximum time to wait, up to MaxWait. An authority may add up to a sixteenth of
+	// Wait as jitter. The response contains the full state even if nothing has changed. If Wait is
+	// zero or negative, the read does not wait.
 	Wait time.Duration
 }
 
@@ -190,8 +196,8 @@ const (
 	Moved
 	// Held means that another session holds the lock.
 	Held
-	// Delayed means that the lock cannot be acquired yet, because its last holder was lost and the
-	// lock-delay has not passed.
+	// Delayed means that the lock cannot be acquired yet, because its last holder lost its session
+	// and the lock-delay has not passed.
 	Delayed
 	// Gone means that the session does not hold the lock, or that the lock does not exist.
 	Gone

@@ -14,8 +14,8 @@ type Replica struct {
 	ID uint64
 	// Addr is the HOST:PORT at which other nodes reach the replica.
 	Addr string
-	// Filled reports whether the replica has ever caught up with all committed data. If no replica
-	// has, the store's data is lost.
+	// Filled reports whether the replica has ever caught up with all committed data. If Filled is
+	// false for every replica, the store's data is lost.
 	Filled bool
 }
 

@@ -110,7 +110,8 @@ type Record struct {
 	LockDelay time.Duration
 	// Base is lower than every epoch that is issued under this record.
 	Base uint64
-	// Format is the format version of the data and of this record, starting at 1.
+	// Format is the version of the format in which the cluster's data and this record are stored.
+	// Versions start at 1.
 	Format uint32
 	// Founders are the IDs of the replicas that bootstrap a replicated store. Unused elements are
 	// zero.
@@ -126,15 +127,16 @@ type Record struct {
 	Index uint64
 }
 
-// BaseEpoch returns the Record.Base for a record that is written at the time now, by a node whose
-// highest known epoch is highest.
+// BaseEpoch returns the Record.Base for a new record, given the current time and the highest epoch
+// that the node knows.
 func BaseEpoch(now time.Time, highest uint64) uint64 {
 	return max(highest, uint64(max(0, now.Unix())))
 }
 
-// Fit checks the cluster's record against a node's own. If they are incompatible, it returns an
-// error that wraps ErrRecord and names the first difference. Zero fields of own match any value.
-// LockDelay, Base and Features are not compared, because the cluster's values always apply.
+// Fit checks the cluster's record r against the node's own record, which is the argument. If they
+// are incompatible, Fit returns an error that wraps ErrRecord and names the first difference. Zero
+// fields of the node's record match any value. LockDelay, Base and Features are not compared,
+// because the cluster's values always apply.
 func (r Record) Fit(own Record) error {
 	differ := func(what string, cluster, own any) error {
 		return fmt.Errorf("%w: %s is %v, this node has %v", ErrRecord, what, cluster, own)

@@ -23,7 +23,7 @@ type Client struct {
 	mu            sync.Mutex
 	self          memberKey // set by Join
 	renewed       time.Time
-	session       cluster.Session // the session that was renewed at that time
+	session       cluster.Session // the session that was last renewed
 	failure       error
 	stall         chan struct{} // closed by Resume; nil unless stalled
 	repliesToLose int           // the number of write replies still to be lost
@@ -133,8 +133,8 @@ func (c *Client) write(ctx context.Context, what string, carryOut func(now time.
 
 // sendOptions describes a request.
 type sendOptions struct {
-	mayBeLate bool // it may still be executed after the caller has abandoned it
-	counted   bool // it has already been counted in Requests
+	mayBeLate bool // the request may still be executed after the caller has abandoned it
+	counted   bool // the request has already been counted in Requests
 }
 
 // send executes a request as soon as no injected fault blocks it.

@@ -14,7 +14,7 @@ import (
 const (
 	// sessionGrace is the number of TTLs for which Consul keeps a session that is not renewed.
 	sessionGrace = 2
-	// forget is how long a failing member stays listed.
+	// forget is how long a member stays listed after its health check has failed.
 	forget = time.Minute
 	// catalogSync is how often an agent syncs all its members with the servers' catalog.
 	catalogSync = time.Minute
@@ -42,7 +42,7 @@ type FakeConsul struct {
 	abandoned    []func()      // writes abandoned during a stall, which Resume executes
 	changes      chan struct{} // closed and replaced on every change
 	sessionCount int           // used to name sessions
-	requests     int           // executed or refused; see Requests
+	requests     int           // the number of requests, whether executed or refused; see Requests
 }
 
 // state is the content of a snapshot.
@@ -183,8 +183,8 @@ func (fc *FakeConsul) endSessionsOf(k memberKey, at time.Time) {
 	}
 }
 
-// endSession ends a session and frees its locks. They cannot be acquired for the session's
-// lock-delay, measured from at. The caller must hold mu.
+// endSession ends a session at the given time and frees its locks. The locks cannot be acquired
+// until the session's lock-delay has passed.
 func (fc *FakeConsul) endSession(id cluster.Session, at time.Time) {
 	ended, found := fc.state.sessions[id]
 	if !found {
@@ -205,8 +205,8 @@ func (fc *FakeConsul) endSession(id cluster.Session, at time.Time) {
 	fc.changed()
 }
 
-// advance expires the checks, sessions and members that are due by now, each as of its own
-// deadline. The caller must hold mu.
+// advance expires the checks, sessions and members whose deadlines have passed. Each expiry is
+// recorded as happening at its own deadline. The caller must hold mu.
 func (fc *FakeConsul) advance(now time.Time) {
 	for !fc.down {
 		at, happen := fc.next()
@@ -217,7 +217,8 @@ func (fc *FakeConsul) advance(now time.Time) {
 	}
 }
 
-// next returns the earliest deadline and its action. happen is nil if there is no deadline.
+// next returns the earliest deadline and the function to run at that time. The function is nil if
+// there is no deadline.
 func (fc *FakeConsul) next() (at time.Time, happen func(time.Time)) {
 	earlier := func(due time.Time) bool { return happen == nil || due.Before(at) }
 	for k, m := range fc.state.members {
@@ -244,8 +245,8 @@ func (fc *FakeConsul) overdue(k memberKey, at time.Time) {
 	fc.endSessionsOf(k, at)
 }
 
-// tableIndex returns the index that Consul reports for a cluster's keys. If the cluster has no
-// keys and none were deleted, that is the highest index of any cluster.
+// tableIndex returns the index that Consul reports for a cluster's keys. If the cluster has never
+// had a key, Consul reports the highest index of any cluster.
 func (fc *FakeConsul) tableIndex(name string) uint64 {
 	index := fc.state.deleted[name]
 	for k, e := range fc.state.entries {

@@ -7,8 +7,8 @@ import (
 )
 
 // Stall makes all requests hang, including watches in progress. A request returns when its context
-// is done. If it was a write, Resume still executes it, like a request that was delayed in the
-// network.
+// is done. Resume still executes a write that was abandoned in this way, as if the write had been
+// delayed in the network.
 func (fc *FakeConsul) Stall() {
 	fc.mu.Lock()
 	defer fc.mu.Unlock()
@@ -99,8 +99,8 @@ func (fc *FakeConsul) Restore(s Snapshot) {
 }
 
 // RestoreWithMembers is like Restore, but also brings back processes that have exited. A member
-// that passes in the snapshot is listed as passing again for a minute, which is how long an agent
-// takes to correct the servers' catalog.
+// whose health check is passing in the snapshot is listed as passing again for a minute, which is
+// how long an agent takes to correct the servers' catalog.
 func (fc *FakeConsul) RestoreWithMembers(s Snapshot) {
 	fc.Restore(s)
 	fc.mu.Lock()

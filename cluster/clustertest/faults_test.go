@@ -20,8 +20,8 @@ type rig struct {
 	as, bs cluster.Session
 }
 
-// inBubble runs a test with two members whose checks last for a minute and whose lock-delay is 2
-// s. Member a holds lock 1.
+// inBubble runs a test with two members, a and b, whose health checks have a TTL of a minute and
+// whose lock-delay is two seconds. Member a holds lock 1.
 func inBubble(t *testing.T, run func(r *rig)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -108,7 +108,7 @@ func TestLateWrite(t *testing.T) {
 		}
 		r.consul.Stall()
 		late(5)
-		late(6) // with the same index
+		late(6) // expects the same index as the first write, so it must be rejected
 		r.consul.Resume()
 		if after := r.lock(); after.Value.Epoch != 5 || after.Index <= before.Index {
 			r.Errorf("after the late writes: %+v, before %+v", after, before)
@@ -170,7 +170,8 @@ func TestFaultsOfAClient(t *testing.T) {
 }
 
 // TestRestartOfTheServer checks that an outage shorter than the check TTL only makes requests
-// fail. A longer one ends all sessions at the restart, and the lock-delays start then.
+// fail. After a longer outage, all sessions end when the server restarts, and their lock-delays
+// start at that moment.
 func TestRestartOfTheServer(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(r *rig) {

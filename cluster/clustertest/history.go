@@ -15,8 +15,8 @@ import (
 const (
 	historyNodes  = 3
 	historyShards = 6
-	// historyDelay is longer than a history takes to run, so that the result does not depend on
-	// the server's speed.
+	// historyDelay is the lock-delay in a history. It is longer than the history takes to run, so
+	// that the result does not depend on the server's speed.
 	historyDelay = time.Minute
 )
 
@@ -184,8 +184,8 @@ func (h *history) class(err error) string {
 	}
 }
 
-// readTable reads the table, and describes its contents and the direction in which each index has
-// changed.
+// readTable reads the table, and describes its contents and whether each index has increased,
+// decreased or stayed the same.
 func (h *history) readTable() string {
 	table, err := h.nodes[0].Table(h.ctx, cluster.Watch{})
 	if err != nil {

@@ -36,7 +36,7 @@ func TestIdleNodesAskLittle(t *testing.T) {
 	})
 }
 
-// idler is a node that only keeps its locks.
+// idler is a node that does nothing except keep its locks.
 type idler struct {
 	*testing.T
 

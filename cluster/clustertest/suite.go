@@ -37,8 +37,8 @@ type Target struct {
 	Virtual bool
 }
 
-// tests is the suite. The tests that are marked alone affect the whole server, so they get their
-// own.
+// tests is the suite. A test whose field alone is set affects the whole server, so it runs on a
+// separate server.
 var tests = []struct {
 	name  string
 	alone bool
@@ -107,8 +107,8 @@ const (
 	// suiteTimeout bounds every wait in a test. Like all durations here, it is much longer than a
 	// busy machine needs for a few calls.
 	suiteTimeout = 30 * time.Second
-	// steadyCheck is the TTL of a check that must not expire during a test. shortCheck is the TTL
-	// of a check that a test waits to see expire.
+	// steadyCheck is the TTL of a health check that must not expire during a test. shortCheck is
+	// the TTL to use if a test waits for the check to expire.
 	steadyCheck = time.Minute
 	shortCheck  = 4 * time.Second
 	// delay is the lock-delay of sessions in most tests.
@@ -176,7 +176,7 @@ func (f *fixture) table(a cluster.Authority) cluster.Table {
 	return table
 }
 
-// eventually waits until holds returns true.
+// eventually waits until the given condition is true.
 func (f *fixture) eventually(what string, holds func() bool) {
 	f.Helper()
 	ctx := f.ctx()
@@ -248,8 +248,8 @@ func (f *fixture) want(what string, results []cluster.Result, err error, shards 
 	f.wantEach(what, results, shards, func(uint32) cluster.Verdict { return want })
 }
 
-// wantEach checks the order and the verdicts of the results, and that exactly the successful
-// writes have an index.
+// wantEach checks the order and the verdicts of the results. It also checks that a result has an
+// index if and only if the write succeeded.
 func (f *fixture) wantEach(what string, results []cluster.Result, shards []uint32, want func(uint32) cluster.Verdict) {
 	f.Helper()
 	if len(results) != len(shards) {

@@ -7,8 +7,8 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// testAnnounce changes a member's state repeatedly, for longer than its check TTL. The member must
-// pass throughout, and keep its session and locks.
+// testAnnounce changes a member's state repeatedly, for longer than its check TTL. The member's
+// health check must keep passing throughout, and the member must keep its session and locks.
 func testAnnounce(f *fixture) {
 	n, other := f.joinWith("a", shortCheck, delay), f.join("b")
 	n.holds(1, 2)
@@ -54,8 +54,8 @@ func testAnnounce(f *fixture) {
 	}
 }
 
-// watchPassing watches a member until stop is closed, and then reports on gaps whether the member
-// ever failed to pass.
+// watchPassing watches a member until stop is closed. It then sends to the channel gaps whether
+// the member's health check was ever failing.
 func (f *fixture) watchPassing(a cluster.Authority, name string, stop <-chan struct{}, gaps chan<- bool) {
 	ctx := f.ctx()
 	go func() {

@@ -169,7 +169,8 @@ func testRace(f *fixture) {
 	var wins [100]atomic.Int32
 	together(nodes, func(i int) {
 		locks := members[i].writes(shards...)
-		// Use opposite orders, so that the nodes meet in the middle.
+		// The nodes request the locks in opposite orders, so that they collide in the middle of
+		// the list.
 		if i%2 == 1 {
 			slices.Reverse(locks)
 		}
@@ -291,7 +292,7 @@ func testLead(f *fixture) {
 	if err := a.Leave(f.ctx(), a.session); err != nil {
 		f.Fatal(err)
 	}
-	leads(b, true) // immediately, because Leave gives up leadership
+	leads(b, true) // succeeds immediately, because Leave gives up leadership
 	if err := a.Leave(f.ctx(), a.session); err != nil {
 		f.Errorf("leave again: %v", err)
 	}

@@ -208,7 +208,7 @@ func testCheckEnds(f *fixture) {
 		results, err := silent.Acquire(f.ctx(), silent.session, silent.writes(1, 2))
 		for _, r := range results {
 			// During the lock-delay, an authority may report Delayed without checking the session.
-			// The delay may end between two shards.
+			// The shards' verdicts may differ, because the delay may end partway through the call.
 			if r.Verdict != cluster.Refused && r.Verdict != cluster.Delayed {
 				f.Fatalf("shard %d is %v, %v", r.Shard, r.Verdict, err)
 			}
@@ -229,8 +229,8 @@ func testCheckEnds(f *fixture) {
 	})
 }
 
-// testSessions checks that Sessions omits a member that has lost its session, even once the member
-// is passing again.
+// testSessions checks that Sessions omits a member that has lost its session, even once the
+// member's health check is passing again.
 func testSessions(f *fixture) {
 	silent, other := f.joinWith("silent", shortCheck, delay), f.join("other")
 	left := f.join("left")

@@ -36,7 +36,7 @@ func testWatch(f *fixture) {
 	if got.err != nil || got.table.Index != table.Index || got.table.IndexReset || len(got.table.Locks) != 1 || got.took < wait {
 		f.Errorf("without news: %+v after %v", got, got.took)
 	}
-	// With a zero Wait, it returns immediately.
+	// With a zero Wait, the watch returns immediately.
 	got = <-f.watch(f.ctx(), b, cluster.Watch{Index: table.Index})
 	if got.err != nil || len(got.table.Locks) != 1 || got.took > suiteTimeout/2 {
 		f.Errorf("without a wait: %+v", got)
@@ -102,8 +102,8 @@ func testWatchMembers(f *fixture) {
 }
 
 // testRestoreBringsBack checks that restoring a snapshot lowers the indexes and returns a lock to
-// a session that had lost it. So finding the same session and value proves nothing about the time
-// in between.
+// a session that had lost it. So even if two reads of a lock find the same session and value,
+// another session may have held the lock between the reads.
 func testRestoreBringsBack(f *fixture) {
 	a, b := f.join("a"), f.join("b")
 	a.holds(1)
@@ -117,8 +117,8 @@ func testRestoreBringsBack(f *fixture) {
 	if after.Index <= before.Index {
 		f.Fatalf("the index was %d and is %d", before.Index, after.Index)
 	}
-	// A watch that arrives only after the restore waits for its full duration, and then reports
-	// the reset.
+	// A watch that reaches the server after the restore blocks for its full duration, and then
+	// reports that the index was reset.
 	waiting := f.watch(f.ctx(), b, cluster.Watch{Index: after.Index, Wait: suiteTimeout / 10})
 	f.settle()
 	restore(f)
@@ -137,8 +137,7 @@ func testRestoreBringsBack(f *fixture) {
 	b.acquire(cluster.Done, 2)
 }
 
-// settle waits long enough for a watch that was just started to reach the server, in all
-// likelihood.
+// settle pauses until a watch that was just started has very likely reached the server.
 func (f *fixture) settle() {
 	timer := time.NewTimer(200 * time.Millisecond)
 	defer timer.Stop()

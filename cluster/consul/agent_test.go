@@ -87,8 +87,8 @@ func TestRequests(t *testing.T) {
 	t.Logf("create 256: %v, acquire 256: %v, check 86: %v", create, acquire, check)
 }
 
-// TestSession checks the settings of a session: the checks that end it, and what happens to its
-// locks then.
+// TestSession checks the settings of a session: which health checks end it, and what happens to
+// its locks when it ends.
 func TestSession(t *testing.T) {
 	t.Parallel()
 	server := startAgent(t)
@@ -146,9 +146,9 @@ func expire(t *testing.T, dir, name string) {
 	}
 }
 
-// TestOutage kills the only server and restarts it. A member whose check outlasts the outage keeps
-// its locks. A member whose check expires loses them all at the restart, and the lock-delay starts
-// then.
+// TestOutage kills the only server and restarts it. A member keeps its locks if its check TTL is
+// longer than the outage. A member whose check has expired loses all its locks at the restart, and
+// the lock-delay starts at that moment.
 func TestOutage(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -175,7 +175,8 @@ func TestOutage(t *testing.T) {
 		t.Fatalf("%v, %v", other, err)
 	}
 
-	// The agent persists a check's last update, but not the status with which it was registered.
+	// Update the check once, because the agent persists a check's last update but not the status
+	// with which the check was registered.
 	if err := long.KeepAlive(t.Context(), longSession); err != nil {
 		t.Fatal(err)
 	}
@@ -249,7 +250,7 @@ func TestHandsInTheData(t *testing.T) {
 		}
 	}
 
-	// A failing check of the whole machine must not make a member fail.
+	// A failing health check that applies to the whole machine must not make a member fail.
 	if err := server.api.Agent().CheckRegister(&api.AgentCheckRegistration{
 		Name: "disk", AgentServiceCheck: api.AgentServiceCheck{TTL: "1h", Status: api.HealthCritical},
 	}); err != nil {
@@ -269,7 +270,7 @@ func TestHandsInTheData(t *testing.T) {
 		for _, e := range entries {
 			checks += len(e.Checks)
 		}
-		if len(entries) == 2 && checks == 5 { // serfHealth and disk for both instances, plus the member's check
+		if len(entries) == 2 && checks == 5 { // each of the two instances has the checks serfHealth and disk, and the member also has its own
 			break
 		}
 	}
@@ -312,7 +313,7 @@ func TestRights(t *testing.T) {
 		t.Fatal(err)
 	}
 	management, _, err := client.ACL().Bootstrap()
-	for err != nil && strings.Contains(err.Error(), "legacy mode") { // the server has only just become the leader
+	for err != nil && strings.Contains(err.Error(), "legacy mode") { // retry, because Consul returns this error just after the server has become the leader
 		management, _, err = client.ACL().Bootstrap()
 	}
 	if err != nil {

@@ -39,11 +39,11 @@ func (a *Authority) agentsOf(ctx context.Context, id string) []string {
 	return names
 }
 
-// wrongAgent returns an error if the agent does not know a member because the member is registered
-// at another agent. The agent may instead have lost its data, in which case the servers still list
-// the member under this agent's name for a while. Telling the two cases apart requires the
-// agent:read permission. Without it, the misconfiguration is detected only after the member has
-// joined at two agents.
+// wrongAgent is called when the agent does not know a member. It returns an error if the reason is
+// that the member is registered at another agent. The other possible reason is that the agent has
+// lost its data, in which case the servers still list the member under this agent's name for a
+// while. Telling the two cases apart requires the agent:read permission. Without that permission,
+// the misconfiguration is detected only after the member has joined at two agents.
 func (a *Authority) wrongAgent(ctx context.Context, id string) error {
 	names := a.agentsOf(ctx, id)
 	switch len(names) {

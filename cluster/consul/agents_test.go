@@ -69,7 +69,7 @@ func TestSeveralAgents(t *testing.T) {
 	if !errors.Is(err, cluster.ErrSeveralAgents) || errors.Is(err, cluster.ErrSessionLost) || !strings.Contains(err.Error(), client.Name()) {
 		t.Errorf("keep alive at another agent: %v", err)
 	}
-	if err := a.Leave(t.Context(), session); err != nil { // goes to the agent that does not have the member
+	if err := a.Leave(t.Context(), session); err != nil { // this request goes to the agent that does not have the member
 		t.Error(err)
 	}
 	if err := a.KeepAlive(t.Context(), session); !errors.Is(err, cluster.ErrSessionLost) {

@@ -70,8 +70,8 @@ func upTo(n uint32) []uint32 {
 	return shards
 }
 
-// TestAnswersThatProveNothing checks responses that prove nothing about the locks that they do not
-// name.
+// TestAnswersThatProveNothing covers responses that name some locks, but allow no conclusion about
+// the other locks in the request.
 func TestAnswersThatProveNothing(t *testing.T) {
 	t.Parallel()
 	const session = `failed session check for key \"quern/c/shards/00001\", current session \"\" != \"s\"`
@@ -116,8 +116,9 @@ func TestAnswersThatProveNothing(t *testing.T) {
 	}
 }
 
-// TestLostReplies checks the verdicts if a reply is lost partway through a call: Done for the
-// transactions before it, Unknown for the lost one, and Refused for those that were never sent.
+// TestLostReplies checks the verdicts if the reply to one of a call's transactions is lost.
+// Earlier transactions are Done, the one whose reply was lost is Unknown, and those that were
+// never sent are Refused.
 func TestLostReplies(t *testing.T) {
 	t.Parallel()
 	requests := 0
@@ -292,7 +293,7 @@ func TestFiltered(t *testing.T) {
 		r := answer(http.StatusOK, "[]")
 		r.Header.Set("X-Consul-Results-Filtered-By-ACLs", "true")
 		r.Header.Set("X-Consul-Index", "9")
-		r.Header.Set("X-Consul-LastContact", "0") // without it, the library ignores the remaining headers
+		r.Header.Set("X-Consul-LastContact", "0") // without this header, the library ignores the remaining headers
 		return r, nil
 	})
 	_, errTable := authority.Table(t.Context(), cluster.Watch{})

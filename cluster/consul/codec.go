@@ -38,7 +38,7 @@ func (k keys) candidate(session cluster.Session) string {
 // shard returns the key of a shard's lock. The number is zero-padded so that keys sort by shard.
 func (k keys) shard(shard uint32) string { return fmt.Sprintf("%sshards/%05d", string(k), shard) }
 
-// parseShard parses a key that shard returned.
+// parseShard returns the shard number in a key that the shard method has built.
 func (k keys) parseShard(key string) (uint32, bool) {
 	digits, ok := strings.CutPrefix(key, string(k)+"shards/")
 	if !ok || len(digits) != 5 {
@@ -90,7 +90,7 @@ func decodeLock(value []byte) (cluster.LockValue, error) {
 
 type orderJSON struct {
 	Cordoned bool `json:"cordoned,omitempty"`
-	// Drains is an incarnation.
+	// Drains is the incarnation of the process that must be drained.
 	Drains string `json:"drains,omitempty"`
 }
 
@@ -225,7 +225,8 @@ const (
 	// recordFormat is the highest cluster.Record.Format that this version knows.
 	recordFormat = 1
 	// featuresFormat is stored instead of recordFormat if the record has features. Releases that
-	// predate features would ignore the field, but they reject this format.
+	// predate features would silently ignore the list of features, so this format makes them
+	// reject the record.
 	featuresFormat = 2
 )
 

@@ -36,9 +36,9 @@ type Config struct {
 	// lower-case letters, digits and inner hyphens.
 	Cluster string
 	// Address is the address of a Consul agent, as HOST:PORT or a URL. If it is empty, the address
-	// comes from API, then from the environment, and defaults to localhost:8500. Use the agent on
-	// the local machine, because the member's health check is registered at the agent and fails
-	// with it.
+	// comes from the API field, then from the environment, and defaults to localhost:8500. Use the
+	// agent on the local machine, because the member's health check is registered at the agent and
+	// fails if the agent fails.
 	Address string
 	// API holds the remaining consul/api settings: token, TLS, namespace, partition and
 	// datacenter. The library fills empty fields from the environment (CONSUL_HTTP_TOKEN,
@@ -125,7 +125,7 @@ func New(cfg Config) (*Authority, error) {
 	}
 	if conf.Transport == pooled {
 		pooled.MaxIdleConnsPerHost = idleConns
-		pooled.ForceAttemptHTTP2 = false // with HTTP/2, all requests would share one connection, even a dead one
+		pooled.ForceAttemptHTTP2 = false // HTTP/2 would send all requests over one connection, even if that connection were dead
 	}
 	conf.Address = cmp.Or(cfg.Address, conf.Address)
 	takeUser(conf)
@@ -214,10 +214,11 @@ func (a *Authority) bounded(ctx context.Context) (context.Context, context.Cance
 // The query uses consistent mode, so that a newly elected leader responds only after it has caught
 // up. Otherwise its response could be stale or even empty.
 //
-// When Consul's state is replaced, it wakes all blocked queries with the old state, and another
-// query with that index would block. So if a response arrives early and contains nothing new,
-// watch repeats the query without an index. It does the same if the response did not come from the
-// leader, because agents always forward a query that has no index.
+// When Consul's state is replaced, Consul wakes all blocked queries but answers them from the old
+// state. Another query with the same index would block and miss the replacement. So if a response
+// arrives early and contains nothing new, watch repeats the query without an index. It also does
+// so if the response did not come from the leader, because agents always forward a query without
+// an index to the servers.
 func (a *Authority) watch(ctx context.Context, w cluster.Watch, read func(*api.QueryOptions) (*api.QueryMeta, error)) (index uint64, fell bool, err error) {
 	q := &api.QueryOptions{RequireConsistent: true}
 	if w.Index > 0 && w.Wait > 0 {

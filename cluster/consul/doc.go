@@ -35,9 +35,9 @@
 //
 // CheckHeld is a transaction that contains only check-session operations. It runs in consistent
 // mode, so the leader confirms with a majority that it is still the leader before it reads. Such a
-// transaction evaluates all of its operations, so if it fails, the locks that it does not name are
-// held. That is true only if every reported reason is a failed session check, because a missing
-// permission aborts the transaction early.
+// transaction evaluates all of its operations. So if it fails, every lock that is not named in the
+// error is still held. This conclusion is valid only if every reported reason is a failed session
+// check, because a missing permission aborts the transaction early.
 //
 // One query watches the record, the placement and the locks, so a table is a consistent snapshot.
 // A second query watches the members. Both use consistent mode, because in the default mode a
@@ -45,16 +45,16 @@
 // [cluster.Table.IndexReset].
 //
 // With default settings, a node with 86 shards sends about 6 requests per second: 4 to renew
-// leases, 1.5 for its health check, 0.2 for its session, and the two watches.
+// leases, 1.5 for its health check, 0.2 for its session, and 0.2 for the two watches.
 //
 // # Tokens and certificates
 //
 // The token file is read for every request. If Consul rejects the token, the request falls back to
-// the last token that Consul accepted. New certificates apply to new connections. If they cannot
-// establish a connection, the open connections stay in use.
+// the last token that Consul accepted. New certificates apply to new connections. If no connection
+// can be established with them, the open connections stay in use.
 //
-// The agent keeps using the token with which a member was registered, so the member registers
-// again when its token changes. That does not affect its session.
+// The agent keeps using the token with which a member was registered, so the member registers again
+// when its token changes. Registering again does not affect the member's session.
 //
 // # Errors
 //

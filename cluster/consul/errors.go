@@ -64,8 +64,8 @@ const (
 	needsSessions = "session_prefix write"
 )
 
-// classify wraps err with one of the errors of package cluster. The argument what names the call,
-// and needs lists the ACL rules that the call requires.
+// classify wraps err with one of the errors of package cluster. The first argument names the call,
+// and the second lists the ACL rules that the call requires.
 func classify(what, needs string, err error) error {
 	switch {
 	case err == nil:
@@ -84,7 +84,7 @@ func classify(what, needs string, err error) error {
 }
 
 // denied reports whether err means that a permission is missing. It checks Consul's message rather
-// than the status code, because the code may come from a proxy that has already forwarded the
+// than the status code, because a proxy may return the same code after it has forwarded the
 // request.
 func denied(err error) bool { return errors.Is(err, errHidden) || isDenial(err.Error()) }
 

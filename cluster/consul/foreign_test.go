@@ -82,8 +82,8 @@ func TestAnswersOfOthers(t *testing.T) {
 	}
 }
 
-// TestSessionIsKept checks that a session counts as lost only if Consul says so, and not if a
-// proxy has no route.
+// TestSessionIsKept checks that a session counts as lost only if Consul says so. An error from a
+// proxy that has no route to Consul must not count.
 func TestSessionIsKept(t *testing.T) {
 	t.Parallel()
 	const empty = "[]"

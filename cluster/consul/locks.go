@@ -46,8 +46,9 @@ func (a *Authority) txn(ctx context.Context, q *api.QueryOptions, ops api.TxnOps
 		}
 	}
 	for _, op := range ops {
-		// Every verb that we use returns its key, unless the token may not read the key. That is
-		// not a rejection: the writes have been applied.
+		// Every operation that this package uses returns its key, unless the token may not read
+		// the key. A missing key therefore does not mean a rejection: the writes have been
+		// applied.
 		if found[op.KV.Key] == nil {
 			return nil, nil, requestError("transaction response is missing the key " + op.KV.Key)
 		}
@@ -116,7 +117,7 @@ func (a *Authority) write(ctx context.Context, what string, locks []cluster.Lock
 				verdict = cluster.Refused
 			}
 			setVerdicts(units[:n], verdict)
-			setVerdicts(units[n:], cluster.Refused) // never sent
+			setVerdicts(units[n:], cluster.Refused) // these locks were never sent
 			return results, err
 		}
 		units = units[n:]
@@ -170,9 +171,9 @@ func opsOf(units []lockOps) api.TxnOps {
 	return ops
 }
 
-// setRefused assigns a verdict to each rejected lock, of which there is at least one. If a lock
-// was rejected for two reasons, the more specific one wins. setRefused returns an error if a
-// reason does not concern a single lock.
+// setRefused assigns a verdict to each rejected lock. The transaction must have rejected at least
+// one. If a lock was rejected for two reasons, the more specific reason determines the verdict.
+// setRefused returns an error if a reason does not concern a single lock.
 func setRefused(units []lockOps, refusals api.TxnErrors) error {
 	verdicts := make([]cluster.Verdict, len(units))
 	each := len(units[0].ops)

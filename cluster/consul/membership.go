@@ -20,17 +20,18 @@ const (
 	// deregisterAfter is how long Consul keeps listing a member whose check is failing. It is the
 	// minimum that Consul accepts.
 	deregisterAfter = time.Minute
-	// agentCheck is the health check of the machine's agent. It fails if the whole machine is
-	// gone, which the member's own check cannot detect because that agent runs it.
+	// agentCheck is the health check of the machine's agent, and fails if the whole machine is
+	// gone. The member's own check cannot detect that failure, because it is run by the agent on
+	// the same machine.
 	agentCheck = "serfHealth"
 	// An agent syncs a new check to the servers asynchronously, so Join retries with a backoff
 	// that grows from joinFirst to joinLast.
 	joinFirst, joinLast = 10 * time.Millisecond, 250 * time.Millisecond
-	// nearAgent makes Consul sort members by their distance from the agent. We do not need the
-	// order, but only the servers can compute it, so it forces the query to go to them. Otherwise,
-	// an agent of Consul 1.10 or later serves a blocking query from its local view
-	// (use_streaming_backend), however stale that view is and whatever consistency mode was
-	// requested.
+	// nearAgent makes Consul sort members by their distance from the agent. The order is
+	// irrelevant, but only the servers can compute it, so asking for it forces the agent to
+	// forward the query to the servers. Without this option, an agent of Consul 1.10 or later
+	// serves a blocking query from its local view (use_streaming_backend), however stale that view
+	// is and whatever consistency mode was requested.
 	nearAgent = "_agent"
 )
 
@@ -45,7 +46,8 @@ const (
 	metaKinds       = "kinds" // followed by the number of the part, starting at 0
 )
 
-// Consul accepts 64 metadata values of at most 512 bytes each. Kinds that do not fit are omitted.
+// Consul accepts 64 metadata values of at most 512 bytes each. If the list of a member's kinds is
+// too long for these limits, the remaining kinds are omitted.
 const (
 	maxMetaBytes = 512
 	maxKindParts = 32
@@ -53,9 +55,9 @@ const (
 
 func (a *Authority) service() string { return "quern-" + a.cluster }
 
-// instance returns the ID of a member's service instance. The ID of its check is the same with a
-// prefix. The ID is used in URL paths, so special characters are replaced. The incarnation keeps
-// it unique.
+// instance returns the ID of a member's service instance. The ID of the instance's check is this
+// ID with a prefix. The ID is used in URL paths, so special characters are replaced. It stays
+// unique because it contains the incarnation.
 func (a *Authority) instance(m cluster.Member) string {
 	name := strings.Map(func(r rune) rune {
 		if r < 0x80 && (r == '-' || r == '.' || r == '_' || '0' <= r && r <= '9' || 'a' <= r|0x20 && r|0x20 <= 'z') {
@@ -124,8 +126,8 @@ func (a *Authority) registration(m cluster.Member) (*api.AgentServiceRegistratio
 
 // Announce implements cluster.Membership. It registers the member again with new metadata. The
 // agent keeps the passing check, so the session survives. Registering must not bring back a member
-// that has been removed in the meantime, so Announce first passes the check, which fails in that
-// case.
+// that has been removed in the meantime. So Announce first marks the check as passing, which
+// returns an error if the member has been removed.
 func (a *Authority) Announce(ctx context.Context, s cluster.Session, state cluster.State) error {
 	const what = "announce the node's state"
 	ctx, cancel := a.bounded(ctx)
@@ -166,7 +168,8 @@ func (a *Authority) register(ctx context.Context, what string, change func(self 
 }
 
 // renewRegistration registers the member again if the token has changed. The agent keeps the token
-// from the registration, and needs it to be valid to report the member's failure to the servers.
+// from the registration, and can report the member's failure to the servers only while that token
+// is valid.
 func (a *Authority) renewRegistration(ctx context.Context) error {
 	a.mu.Lock()
 	as := a.as
@@ -208,8 +211,8 @@ func (a *Authority) openSession(ctx context.Context, id string, lockDelay time.D
 		if ended := sleep(ctx, wait); ended != nil {
 			return "", classify("open a session", needsSessions, fmt.Errorf("%w: %w", ended, err))
 		}
-		// Passing the check makes the agent sync it to the servers, and keeps it from expiring
-		// while we wait.
+		// Marking the check as passing makes the agent sync it to the servers, and keeps it from
+		// expiring between attempts.
 		if err := a.passCheck(ctx, id); err != nil {
 			return "", err
 		}
@@ -230,11 +233,11 @@ func (a *Authority) KeepAlive(ctx context.Context, s cluster.Session) error {
 	if id == "" || s == "" {
 		return fmt.Errorf("cluster/consul: keep alive: %w: never joined", cluster.ErrSessionLost)
 	}
-	// Pass the check first. The agent handles that by itself, so it may succeed even if the
-	// servers are down.
+	// Mark the check as passing first. The agent handles this request by itself, so it may succeed
+	// even if the servers are down.
 	err := a.passCheck(ctx, id)
 	if errors.Is(err, cluster.ErrSeveralAgents) {
-		// Only the servers know whether this has ended the session.
+		// Only the servers know whether the session has ended as a result, so ask them.
 		if renewed := a.renew(ctx, s); errors.Is(renewed, cluster.ErrSessionLost) {
 			return fmt.Errorf("%w: %w", renewed, err)
 		}
@@ -300,8 +303,8 @@ func (a *Authority) passCheck(ctx context.Context, id string) error {
 	session := a.session
 	a.mu.Unlock()
 	if session != "" && a.exists(ctx, session) {
-		// An agent knows no checks while it reloads its configuration. If it has really lost its
-		// data, it syncs that to the servers, which ends the session.
+		// An agent knows no checks while it reloads its configuration. If the agent has really
+		// lost its data, it reports the missing check to the servers, and they end the session.
 		return fmt.Errorf("cluster/consul: %s: %w: the member is temporarily unknown to the agent: %w", what, cluster.ErrUnreachable, err)
 	}
 	return fmt.Errorf("cluster/consul: %s: %w: the agent has forgotten the member: %w", what, cluster.ErrSessionLost, err)
@@ -379,7 +382,7 @@ func membersOf(entries []*api.ServiceEntry) (list []cluster.Member) {
 		case !ok:
 		case !known:
 			positions[m.Incarnation], list = len(list), append(list, m)
-		case m.Passing: // A member that is registered at several agents passes if it passes at any of them.
+		case m.Passing: // A member that is registered at several agents counts as passing if its check is passing at any of them.
 			list[at] = m
 		}
 	}
@@ -387,8 +390,8 @@ func membersOf(entries []*api.ServiceEntry) (list []cluster.Member) {
 }
 
 // exists reports whether a session exists. A session ends with its member. So if the session
-// exists but the member is not listed, the token lacks permission to see the member, which old
-// versions of Consul do not report.
+// exists but the member is not listed, the token lacks permission to see the member. Old versions
+// of Consul do not report the missing permission.
 func (a *Authority) exists(ctx context.Context, s cluster.Session) bool {
 	ctx, cancel := a.bounded(ctx)
 	defer cancel()

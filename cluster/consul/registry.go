@@ -59,8 +59,8 @@ func (a *Authority) fit(found *api.KVPair, want cluster.Record) (cluster.Record,
 	return record, nil
 }
 
-// readRecord reads only the record's key. If the token may not read it, Consul returns an error,
-// whereas a list would just be empty.
+// readRecord reads only the record's key. If the token may not read that key, Consul returns an
+// error, whereas a query that lists keys would just return nothing.
 func (a *Authority) readRecord(ctx context.Context) (*api.KVPair, error) {
 	pair, meta, err := a.api.KV().Get(a.keys.record(), query(ctx))
 	if err == nil {
@@ -141,8 +141,9 @@ func shardLock(shard uint32, pair *api.KVPair) cluster.ShardLock {
 	return lock
 }
 
-// Lead implements cluster.Registry. It uses a transaction, because the response names the key. For
-// a single write, the library only checks whether the response contains "true".
+// Lead implements cluster.Registry. It uses a transaction, because a transaction's response names
+// the key that was written and so can be verified. For a write outside a transaction, the library
+// only checks whether the response contains "true".
 func (a *Authority) Lead(ctx context.Context, s cluster.Session) (bool, error) {
 	const what = "acquire leadership"
 	if s == "" {

@@ -106,7 +106,8 @@ func TestReplacedFiles(t *testing.T) {
 	var watching sync.WaitGroup
 	watching.Go(func() { a.Watch(ctx) })
 	defer func() { cancel(); watching.Wait() }()
-	// changed replaces files, and waits until the log has a new line that contains words.
+	// changed calls the given function to replace files, and waits until the log has a new line
+	// that contains the given text.
 	changed := func(words string, replace func()) {
 		t.Helper()
 		before := strings.Count(log.String(), words)
@@ -129,7 +130,7 @@ func TestReplacedFiles(t *testing.T) {
 				t.Fatalf("after %s: %v\n%s", after, err, log)
 			}
 			var together sync.WaitGroup
-			for range 12 { // more than there are idle connections
+			for range 12 { // more calls than there are idle connections, so that some open new ones
 				together.Go(func() {
 					held, err := a.CheckHeld(t.Context(), session, upTo(3))
 					if err != nil || slices.ContainsFunc(held, func(r cluster.Result) bool { return r.Verdict != cluster.Done }) {
@@ -175,7 +176,7 @@ func TestReplacedFiles(t *testing.T) {
 
 	second := testcert.New(t, "second")
 	changed(reloaded, func() { testcert.Replace(t, g.file("ca.crt"), second.PEM) })
-	works("an authority that is not Consul's") // over the connections that are still open
+	works("an authority that is not Consul's") // calls still succeed over the connections that are already open
 	both := append(slices.Clone(g.authority.PEM), second.PEM...)
 	changed(reloaded, func() { testcert.Replace(t, g.file("ca.crt"), both) })
 	testcert.Replace(t, g.file("consul-ca.crt"), both)
@@ -195,8 +196,8 @@ func TestReplacedFiles(t *testing.T) {
 	}
 }
 
-// TestEndUnderANewToken lets a member's check expire after the token with which it first
-// registered was deleted. The agent must still be able to report that to the servers.
+// TestEndUnderANewToken lets a member's check expire after the token with which the member first
+// registered was deleted. The agent must still be able to report the expiry to the servers.
 func TestEndUnderANewToken(t *testing.T) {
 	t.Parallel()
 	g := newGuarded(t)
@@ -304,8 +305,8 @@ func TestExpiredCertificate(t *testing.T) {
 	}
 }
 
-// TestEachRight removes one of the permissions in the manual at a time, and checks that the error
-// names it.
+// TestEachRight removes each permission that the manual lists, one at a time, and checks that the
+// error names the missing permission.
 func TestEachRight(t *testing.T) {
 	t.Parallel()
 	g := newGuarded(t)

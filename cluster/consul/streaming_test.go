@@ -20,7 +20,7 @@ type streaming struct {
 	t *testing.T
 	// leader is the servers' state, and view is the agent's local view.
 	leader, view []*api.ServiceEntry
-	// always makes the agent use its local view even for sorted queries.
+	// If the field always is set, the agent uses its local view even for sorted queries.
 	always bool
 }
 
@@ -52,7 +52,7 @@ func (s *streaming) RoundTrip(r *http.Request) (*http.Response, error) {
 	response := answer(http.StatusOK, string(body))
 	response.Header.Set("X-Consul-Index", strconv.Itoa(index))
 	response.Header.Set("X-Consul-LastContact", "0")
-	response.Header.Set("X-Consul-Effective-Consistency", "consistent") // the agent claims this even for its local view
+	response.Header.Set("X-Consul-Effective-Consistency", "consistent") // the agent claims consistency even for its local view
 	for name, value := range header {
 		response.Header.Set("X-Consul-"+name, value)
 	}

@@ -30,13 +30,13 @@ type tokens struct {
 
 	mu       sync.Mutex
 	token    string // the current token from the file
-	accepted bool   // whether Consul has accepted token
-	previous string // the last accepted token before it, or empty
+	accepted bool   // whether Consul has accepted the current token
+	previous string // the last token that Consul accepted before the current one, or empty
 	warning  string // the last warning that was logged
 }
 
-// newTokens returns nil unless the token in conf, which the library has already filled in, comes
-// from a token file.
+// newTokens returns nil unless the token in conf comes from a token file. The Consul library must
+// already have filled in conf.
 func newTokens(conf *api.Config, log *slog.Logger) *tokens {
 	if conf.TokenFile == "" {
 		return nil
@@ -78,7 +78,7 @@ func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
 		_ = again.Body.Close() // the body has already been read
 		return resp, nil
 	}
-	_ = resp.Body.Close() // as above
+	_ = resp.Body.Close() // this body has already been read too
 	reportToken(r, previous)
 	t.warn("Consul rejected the new token; still using the previous one", errors.New("the token is invalid, expired or lacks permissions"))
 	return again, nil
@@ -147,7 +147,8 @@ func (t *tokens) read() string {
 	return t.token
 }
 
-// isNew reports whether the current token differs from the given one and Consul has accepted it.
+// isNew reports whether Consul has accepted the current token, and that token differs from the
+// given one.
 func (t *tokens) isNew(token string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -15,15 +15,15 @@
 //     gives up all its shards as soon as there is an active member to take them.
 //   - The same record and the same members, in any order, give the same result.
 //
-// No function of the members alone has these properties, which is why the previous record is an
-// input. Consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam, SODA 2018)
-// only decides between equally balanced assignments. Members and shards are points on a ring of
-// 64-bit hashes, and each member has 32 points. A shard goes to the first member after its point
-// that has room. Unlike in the paper, a member is full at the average load, not at some percentage
-// above it. An overloaded member first gives up the shards that are closest to a member with room,
-// relative to their distance from the current owner. As a result, the shards of a lost node are
-// spread over all other nodes, and a node that returns under the same name gets many of its shards
-// back.
+// An assignment that is computed from the members alone cannot have these properties, which is why
+// the previous record is an input. Consistent hashing with bounded loads (Mirrokni, Thorup and
+// Zadimoghaddam, SODA 2018) is used only to choose between equally balanced assignments. Members
+// and shards are points on a ring of 64-bit hashes, and each member has 32 points. A shard goes to
+// the first member that has room, searching forward from the shard's point. Unlike in the paper, a
+// member is full at the average load, not at some percentage above it. An overloaded member first
+// gives up the shards that are far from its own points and close to those of a member with room. As
+// a result, the shards of a lost node are spread over all other nodes, and a node that returns
+// under the same name gets many of its shards back.
 //
 // The hash functions are not part of the stored format, because the record contains the resulting
 // assignment.

@@ -2,8 +2,8 @@ package placement
 
 import "math"
 
-// Twin is a naive reference implementation. It assigns each shard to the member with room that has
-// the nearest point ahead, which it finds by checking every point.
+// Twin is a naive reference implementation. For each shard, it checks every point on the ring, and
+// picks the nearest point ahead of the shard whose member has room.
 func Twin(shards int, names []string) []string {
 	load := make(map[string]int)
 	low, extra := shards/len(names), shards%len(names)

@@ -44,10 +44,10 @@ type plan struct {
 	owners []int32
 	// load is the number of shards of each member.
 	load []int
-	// In a balanced assignment, every active member has low shards, and extra of those members
-	// have one more.
+	// In a balanced assignment, every active member has at least p.low shards. p.extra is the
+	// number of active members that have one shard more.
 	low, extra int
-	// above counts the active members with more than low shards.
+	// above counts the active members with more than p.low shards.
 	above int
 	// ring contains the active members that had room at the start.
 	ring ring
@@ -104,7 +104,8 @@ func (p *plan) unplaceDraining() {
 	}
 }
 
-// measure computes the balanced load for the shards that cordoned members do not keep.
+// measure computes the balanced load per active member. It leaves out the shards that cordoned
+// members keep.
 func (p *plan) measure() {
 	open := len(p.owners)
 	for i, cordoned := range p.cordoned {
@@ -146,10 +147,10 @@ func (p *plan) mustShed(member int32) bool {
 	return load > p.low+1 || load == p.low+1 && p.above > p.extra
 }
 
-// shed takes the excess shards from overloaded members. It starts with the shards that are closest
-// to a member with room, relative to their distance from the current owner. One pass is enough,
-// because the conditions in mustShed can only change from true to false, and the loop visits every
-// shard of each overloaded member.
+// shed takes the excess shards from overloaded members. It starts with the shards that gain the
+// most by moving: on the ring, they are far from their current owner and close to a member with
+// room. One pass is enough, because the conditions in mustShed can only change from true to false,
+// and the loop visits every shard of each overloaded member.
 func (p *plan) shed() {
 	type candidate struct {
 		shard int

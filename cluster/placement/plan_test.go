@@ -57,7 +57,7 @@ func loads(r *placement.Record) (on map[string]int, none int) {
 	return on, none
 }
 
-// moved returns the shards that are on a different node in b than in a.
+// moved returns the shards whose node differs between the two records.
 func moved(a, b *placement.Record) []uint32 {
 	var shards []uint32
 	for shard := range a.Shards() {
@@ -304,8 +304,9 @@ func judge(before, after *placement.Record, old, members []placement.Member) str
 	return strings.Join(wrong, "; ")
 }
 
-// needed returns the minimum number of shards that must move. That is all shards except those that
-// the members can keep if the largest quotas go to the most loaded members.
+// needed returns the minimum number of shards that must move. It gives the largest quotas to the
+// most loaded members, lets each member keep shards up to its quota, and counts the remaining
+// shards.
 func needed(open int, active []string, had map[string]int) int {
 	loads := make([]int, len(active))
 	for i, name := range active {
@@ -323,8 +324,8 @@ func needed(open int, active []string, had map[string]int) int {
 	return open - keep
 }
 
-// joined returns the previous number of members if exactly one active member has joined and all
-// others are active. Otherwise it returns 0.
+// joined returns the previous number of members if the change is a plain join: exactly one member
+// was added, and all members are active. For any other change it returns 0.
 func joined(old, members []placement.Member) int {
 	idle := func(m placement.Member) bool { return m.Cordoned || m.Draining }
 	if len(members) != len(old)+1 || slices.ContainsFunc(members, idle) {

@@ -31,17 +31,19 @@ func newRing(names []string, members []int32) ring {
 	return r
 }
 
-// from returns the index of the first point at or after at, wrapping around to the start of the
-// ring.
+// from returns the index of the first point at or after the given position, wrapping around to the
+// start of the ring.
 func (r ring) from(at uint64) int {
 	i, _ := slices.BinarySearchFunc(r, at, func(p point, at uint64) int { return cmp.Compare(p.at, at) })
 	return i % len(r)
 }
 
-// nearest returns the distance from at to the next point. The ring must not be empty.
+// nearest returns the distance from the given position to the next point. The ring must not be
+// empty.
 func (r ring) nearest(at uint64) uint64 { return r[r.from(at)].at - at }
 
-// first returns the first member at or after at that has room. There must be such a member.
+// first returns the first member that has room, searching from the given position. There must be
+// such a member.
 func (r ring) first(at uint64, room func(member int32) bool) int32 {
 	i := r.from(at)
 	for !room(r[i].member) {
@@ -60,7 +62,7 @@ func points(name string) [pointsPerMember]uint64 {
 	return all
 }
 
-// distance returns the distance from at to the named member's next point.
+// distance returns the distance from the given position to the named member's next point.
 func distance(name string, at uint64) uint64 {
 	nearest := ^uint64(0)
 	for _, p := range points(name) {
