@@ -20,9 +20,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Every entry point consults package access before it does any work. It passes the decoded
-// request, so that the request that is authorized is exactly the one that is executed. Requests
-// forwarded by another node have already been authorized there.
+// Every entry point consults package access before it does any work. The entry point passes the
+// decoded request, so that exactly the same request is authorized and executed. Requests forwarded
+// by another node have already been authorized there.
 
 // authorizationKey is the context key for the Authorization header of an HTTP request.
 type authorizationKey struct{}
@@ -66,7 +66,8 @@ func (c *core) check(ctx context.Context, n *access.Need, request proto.Message)
 }
 
 // follow authorizes a long-lived call. If the caller later loses the permission, the returned
-// context is canceled with the denial as its cause. done must be called when the call ends.
+// context is canceled with the denial as its cause. The returned function must be called when the
+// call ends.
 func (c *core) follow(ctx context.Context, n *access.Need, request proto.Message) (_ context.Context, done func(), refused *failure.Error) {
 	if c.access == nil || c.forwarded(ctx) {
 		return ctx, func() {}, nil
@@ -107,9 +108,9 @@ func (c *core) onlyKnown(srv any, stream grpc.ServerStream, info *grpc.StreamSer
 	return next(srv, stream)
 }
 
-// reading returns the caller that should run a command of a user-defined kind. A client may send
-// any command as a write. If this node knows that the method is read-only, it runs the command as
-// a read, for which read permission is enough.
+// reading returns the *caller with which to run a command of a user-defined kind. A client may
+// send any command as a write. If this node knows that the method is read-only, it runs the
+// command as a read, for which read permission is enough.
 func (c *caller) reading(in *quernv1.GrainCommand) *caller {
 	if c.access == nil || c.reads == nil || c.method != handles.GrainWrite || !c.reads(in.GetKind(), in.GetMethod()) {
 		return c
@@ -128,7 +129,7 @@ func (c *caller) authorize(ctx context.Context, request proto.Message) (_ contex
 	return ctx, func() {}, c.check(ctx, c.need, request)
 }
 
-// streamAccess holds a stream's authorization state. It belongs to the reader.
+// streamAccess holds a stream's authorization state. Only the stream's reader goroutine uses it.
 type streamAccess struct {
 	who      *access.Caller // nil if there is no access file
 	fromPeer bool           // the client is a node, which has authorized its own clients
@@ -188,8 +189,8 @@ func (s *stream) openLate() {
 	s.opening = s.opening[:0]
 }
 
-// checkBatch reports whether the client may run all commands of a batch. If not, the caller must
-// check each command separately.
+// checkBatch reports whether the client may run all commands of a batch. If it returns false, each
+// command must be checked separately.
 func (s *stream) checkBatch(b *streamBatch) bool {
 	if s.who == nil || s.fromPeer {
 		return true

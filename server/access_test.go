@@ -240,8 +240,8 @@ func requestOf(d protoreflect.MessageDescriptor) proto.Message {
 	return m.Interface()
 }
 
-// way calls a method through one of the server's entry points. It returns the response that a
-// caller with the token gets, or "" if the method is not available that way.
+// way calls a method through one of the server's entry points, using the given token. It returns
+// the response, or "" if the method is not available through that entry point.
 type way func(t *testing.T, s *server.Server, token string, m protoreflect.MethodDescriptor) string
 
 func procedureOf(m protoreflect.MethodDescriptor) string {
@@ -626,8 +626,9 @@ func (b *grants) Invoke(_ context.Context, o *handles.Operation) error {
 	return nil
 }
 
-// TestHoldWithoutItsRight checks that a hold ends when its caller loses the right to it, but that
-// the lock is kept until its lease expires, so that the holder has time to notice.
+// TestHoldWithoutItsRight checks that a call that holds a lock ends when its caller loses the
+// right to the lock. The lock itself is kept until its lease expires, so that the holder has time
+// to notice.
 func TestHoldWithoutItsRight(t *testing.T) {
 	t.Parallel()
 	file, control := controlled(t, map[string][]string{"shop": {"write lock *"}})

@@ -125,7 +125,8 @@ func TestCallOutlastsTheArrival(t *testing.T) {
 	})
 }
 
-// TestWatchOutlastsTheArrival checks the same for a watch, in every protocol.
+// TestWatchOutlastsTheArrival checks that the read timeout does not limit the duration of a watch,
+// in any protocol.
 func TestWatchOutlastsTheArrival(t *testing.T) {
 	t.Parallel()
 	for kind, body := range map[string]string{
@@ -153,8 +154,8 @@ func TestWatchOutlastsTheArrival(t *testing.T) {
 }
 
 // TestWatchWhoseRequestDoesNotArrive checks that the read timeout applies to the request of a
-// watch in every protocol. That includes the remaining bytes of a request that was rejected or
-// decoded before it had fully arrived.
+// watch in every protocol. If a request is rejected or decoded before it has fully arrived, the
+// timeout must still apply to its remaining bytes.
 func TestWatchWhoseRequestDoesNotArrive(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ kind, framing, sent string }{

@@ -28,10 +28,10 @@ const testTimeout = 2 * time.Minute
 // fake is a backend that keeps counters in memory. Its fields must be set before it is used.
 type fake struct {
 	calls atomic.Int64
-	// answer, if set, handles operations instead of the counters.
+	// If answer is set, it handles all operations, and the counters are not used.
 	answer func(ctx context.Context, op *handles.Operation) error
 	ready  atomic.Pointer[failure.Error]
-	// events and ends deliver events and final errors to watches.
+	// A test sends events to watches on the channel events, and final errors on the channel ends.
 	events chan *handles.Event
 	ends   chan error
 

@@ -46,8 +46,8 @@ type boundedBody struct {
 	err       error
 }
 
-// Read implements io.Reader. It withholds the first byte beyond the limit, because a caller that
-// gets all the bytes it asked for may ignore the error.
+// Read implements io.Reader. It never returns a byte beyond the limit, because a caller that gets
+// all the bytes it asked for may ignore the error.
 func (b *boundedBody) Read(p []byte) (int, error) {
 	if b.remaining < 0 {
 		return 0, b.err

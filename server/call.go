@@ -78,7 +78,7 @@ type workFunc func(ctx context.Context, b Backend) error
 func (f workFunc) run(ctx context.Context, b Backend) error { return f(ctx, b) }
 
 // run authorizes and admits a call, runs w, records metrics, and converts any error for the
-// transport. w fills in origin as far as it becomes known.
+// transport. While it runs, w fills in the fields of origin that become known.
 func (c *caller) run(ctx context.Context, request proto.Message, origin *handles.Origin, w work) error {
 	if c.access != nil {
 		allowed, done, refused := c.authorize(ctx, request)

@@ -10,8 +10,8 @@ import (
 )
 
 // received wraps a request that is being decoded. If a codec returns an error, grpc-go responds
-// before the handler can attach a reason. The codec therefore never fails for a received, and
-// stores the error in it instead.
+// before the handler can attach a reason. When it decodes into this wrapper, the codec therefore
+// stores any error in the wrapper instead of returning it.
 type received struct {
 	into    proto.Message
 	refused error // a gRPC status that carries a failure reason

@@ -23,17 +23,18 @@ import (
 type Backend interface {
 	handles.Invoker
 	op.Submitter
-	// SubmitWait is like Submit for a method that may wait. The returned function, which may be
-	// nil, cancels the operation and may be called at any time. final means that the client will
-	// not retry under the same sequence number.
+	// SubmitWait is like Submit for a method that may wait, for example for a lock. The returned
+	// function, which may be nil, cancels the operation and may be called at any time. Its
+	// argument is true if the client will not retry under the same sequence number.
 	SubmitWait(op *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool))
 	// EndWaits fails all waiting operations with STOPPING, and does the same for later operations
 	// that would have to wait.
 	EndWaits()
 	// Watch runs until the key's owner ends the watch.
 	handles.Watcher
-	// OpenSession opens a session for a shard. done receives the 16-byte session ID once the
-	// session is durable, or an error. Like a Completer, done must not block.
+	// OpenSession opens a session for a shard. The function done receives the 16-byte session ID
+	// once the session is durable, or else an error. Like a Completer, that function must not
+	// block.
 	OpenSession(shard uint32, done func(id string, epoch uint64, err error))
 	// CloseSession closes a session. Closing an unknown session is not an error.
 	CloseSession(shard uint32, id string, done func(epoch uint64, err error))
@@ -55,8 +56,8 @@ type Backend interface {
 	ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) (*quernv1.KeyServiceListResponse, error)
 	// GetKeys reads the values of many keys of a kind.
 	GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error)
-	// ExportKeys returns one page of stored keys and their data. CompareKeys reports what an
-	// import of the given keys would find.
+	// ExportKeys returns one page of stored keys and their data. CompareKeys reports how the given
+	// keys compare with the stored ones, without importing them.
 	ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error)
 	CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error)
 	// PauseGrains suspends the delivery of messages to user-defined grains on all nodes, and
@@ -119,8 +120,8 @@ type Config struct {
 	// listeners. Browser requests for hosts in other domains are rejected, unless they use TLS or
 	// carry a token.
 	Names []string
-	// Reads reports whether a method of one of Kinds is known to be read-only. If it is nil, no
-	// method is.
+	// Reads reports whether a method of a user-defined kind is known to be read-only. If Reads is
+	// nil, no method is treated as read-only.
 	Reads func(kind, method string) bool
 	// Access authorizes requests. If it is nil, everything is allowed.
 	Access *access.Control
@@ -150,8 +151,8 @@ type Config struct {
 	// lower limit on both listeners together. Further connections are closed immediately. The
 	// default is 65,536.
 	MaxConns int
-	// KeepAlive is how long a client may be silent before it is pinged. If it stays silent for as
-	// long again, it is disconnected. The minimum is one second, and the default is 10 s.
+	// KeepAlive is how long a client may be silent before it is pinged. If it stays silent for
+	// another KeepAlive, it is disconnected. The minimum is one second, and the default is 10 s.
 	KeepAlive time.Duration
 	// HandshakeTimeout limits the time to receive a gRPC connection's preface or an HTTP request's
 	// headers. The default is 10 s.
@@ -203,7 +204,8 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// limit returns def if v is zero, off if v is negative, and v otherwise.
+// limit returns the value to use for the setting v. Zero selects the default value def, and a
+// negative v selects the value off, which disables the limit.
 func limit[T int | time.Duration](v, def, off T) T {
 	switch {
 	case v == 0:

@@ -10,7 +10,7 @@ import (
 )
 
 // TestWriteTimeoutIsOfAWrite checks that the write timeout does not close a connection that is
-// merely idle, but does close one whose client stops reading.
+// merely idle, but does close a connection whose client stops reading.
 func TestWriteTimeoutIsOfAWrite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

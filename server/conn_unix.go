@@ -18,7 +18,7 @@ import (
 // holds no buffer.
 type readyReader struct {
 	raw  syscall.RawConn
-	read func(fd uintptr, p []byte) (int, error) // does not block
+	read func(fd uintptr, p []byte) (int, error) // a non-blocking read
 	step func(fd uintptr) bool                   // the attempt method, bound once to avoid an allocation per read
 
 	// These are the arguments and results of the current read.
@@ -116,8 +116,8 @@ func (c *secureConn) SyscallConn() (syscall.RawConn, error) {
 	return c.raw.tcp.SyscallConn()
 }
 
-// TryRead implements wire.TryReader. Package tls can continue after EAGAIN, because it is a
-// temporary error.
+// TryRead implements wire.TryReader. Package tls treats EAGAIN as a temporary error, so the
+// connection stays usable after a read that finds no data.
 func (c *secureConn) TryRead(fd uintptr, p []byte) (int, error) {
 	c.raw.trying = fd + 1
 	n, err := c.Read(p)

@@ -82,9 +82,9 @@ func (c *core) errNotNode() *failure.Error {
 	return failure.New(failure.Denied, "only nodes of this cluster may make this request: a certificate for %s is required", c.nodeName)
 }
 
-// fromNode reports whether the client of a connection may act as a node of this cluster. A
-// plaintext client cannot prove that it is a node, so if plaintext is accepted, such a client may
-// act as one unless access rules are enforced.
+// fromNode reports whether the client of a connection may act as a node of this cluster. A client
+// with a node certificate always may. A plaintext client cannot prove that it is a node, so it may
+// act as one only if the server accepts plaintext and enforces no access rules.
 func (c *core) fromNode(ctx context.Context) bool {
 	i := connInfoOf(ctx)
 	if c.nodeName != "" && slices.Contains(i.names, c.nodeName) {

@@ -38,7 +38,7 @@ type console struct {
 	version string // ETag of the files
 
 	mu sync.Mutex // guards the fields below
-	// of is the response whose encodings are cached in the following fields.
+	// This is the response whose encodings are cached in the following fields.
 	of            *quernv1.MaintenanceServiceActivityResponse
 	plain, zipped []byte
 	tag           string

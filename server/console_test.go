@@ -82,8 +82,8 @@ func TestConsoleFiles(t *testing.T) {
 	}
 }
 
-// TestConsoleActivity checks that each page receives a response only once, that the response is
-// compressed, and that it preserves user-supplied text exactly.
+// TestConsoleActivity checks that an unchanged response is not sent to the same page twice, that
+// the response is compressed, and that it preserves user-supplied text exactly.
 func TestConsoleActivity(t *testing.T) {
 	t.Parallel()
 	const key = "</script>\u202e\x00"

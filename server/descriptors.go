@@ -24,8 +24,8 @@ func newDescriptors(limit int64) *descriptors {
 	return &descriptors{budget: limit - reserve}
 }
 
-// share returns the connection limit for one listener. That is maxConns or seven eighths of the
-// budget, whichever is lower, so that some descriptors remain for the other listener.
+// share returns the connection limit for one listener. The limit is maxConns or seven eighths of
+// the budget, whichever is lower, so that some descriptors remain for the other listener.
 func (d *descriptors) share(maxConns int) int64 {
 	if d.budget == 0 {
 		return int64(maxConns)

@@ -13,7 +13,7 @@ func TestDescriptors(t *testing.T) {
 		limit, maxConns int64
 		budget, share   int64
 	}{
-		{0, 65_536, 0, 65_536}, // unknown
+		{0, 65_536, 0, 65_536}, // the process's limit is unknown
 		{1_024, 65_536, 512, 448},
 		{4_096, 65_536, 2_896, 2_534},
 		{20_000, 65_536, 17_500, 15_313},

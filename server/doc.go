@@ -14,19 +14,18 @@
 //
 // # TLS
 //
-// If Config.TLS is set, both listeners use TLS for all of these protocols, and streams on
-// dedicated connections are negotiated by ALPN (wire.ALPN). The first byte of a connection
-// distinguishes TLS from plaintext. A plaintext client is rejected with an error in its own
-// protocol, unless AllowPlaintext is set. Client certificates are requested but not required;
-// connInfoOf returns the names in a verified one. Even with TLS, an idle connection holds no read
-// buffer.
+// If Config.TLS is set, both listeners use TLS for all of these protocols, and streams on dedicated
+// connections are negotiated by ALPN (wire.ALPN). The first byte of a connection distinguishes TLS
+// from plaintext. A plaintext client is rejected with an error in its own protocol, unless
+// AllowPlaintext is set. Client certificates are requested but not required; connInfoOf returns the
+// names in a verified certificate. Even with TLS, an idle connection holds no read buffer.
 //
 // # JSON
 //
 // Request bodies are protobuf JSON, in any text encoding that package textfile reads. The value of
 // a map entry is base64, and the field "text" holds the same value as a plain string. A body is
-// treated as JSON only if its Content-Type says so. Any web page can send bodies of other types,
-// so those are rejected with status 415.
+// treated as JSON only if its Content-Type says so. A body with a content type that any web page
+// could send, such as a form, is rejected with status 415.
 //
 // # The path of a call
 //
@@ -49,9 +48,9 @@
 //
 // A watch is a long-lived call. Watches have their own limits, Config.MaxWatches and
 // MaxWatchesPerConn, and do not count against the limits for calls. Stop ends them with STOPPING.
-// The sink interface hides the differences between gRPC, Connect and gRPC-Web, and the lines of
-// JSON that a client gets if it posts plain JSON. Each event is encoded once for all watchers of
-// its key.
+// Events are sent over gRPC, Connect or gRPC-Web, or as lines of JSON if the client has posted
+// plain JSON. The sink interface hides the differences between these transports. Each event is
+// encoded once for all watchers of its key.
 //
 // # Requests that are rejected early
 //

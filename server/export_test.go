@@ -10,8 +10,8 @@ import (
 // HTTP returns the server for the HTTP listener, for tests that provide their own network.
 func (s *Server) HTTP() *http.Server { return s.newHTTP("localhost") }
 
-// Open returns a function that serves a stream, and a function that reports what the stream and
-// the node's limiter count as in flight.
+// Open returns two functions. The first serves a stream, and the second reports the in-flight
+// counts of the stream and of the node's limiter.
 func (s *Server) Open(f wire.Stream) (serve func() error, counts func() (pending, unsent, bytes, calls int)) {
 	s.handlers.Add(1)
 	o := s.grains.newStream(f)

@@ -77,8 +77,8 @@ func FuzzJSONRequest(f *testing.F) {
 	})
 }
 
-// FuzzTextOfEntries puts arbitrary text, which must become the value unchanged, and also sends
-// arbitrary bodies.
+// FuzzTextOfEntries stores arbitrary text in a map entry, and checks that the entry's value is
+// exactly that text. It also sends arbitrary request bodies.
 func FuzzTextOfEntries(f *testing.F) {
 	f.Add(`{"text":"a","value":null}`, "<\"ä\u2028\x00>")
 	f.Add(`{"text":"a","text":[{}]}`, "")

@@ -110,7 +110,7 @@ func TestGarbage(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				_, _ = raw.Write(bytes)             // the server may have closed it already
+				_, _ = raw.Write(bytes)             // the server may have closed the connection already
 				_ = raw.(*net.TCPConn).CloseWrite() //nolint:errcheck // as above
 				readToEnd(t, raw)
 				_ = raw.Close()
@@ -156,8 +156,8 @@ func TestSlowClients(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer func() { _ = raw.Close() }()
-			_, _ = raw.Write(test.bytes) // the server may have closed it already
-			readToEnd(t, raw)            // the server must be the one to close it
+			_, _ = raw.Write(test.bytes) // the server may have closed the connection already
+			readToEnd(t, raw)            // the server, not the client, must close the connection
 		})
 	}
 	t.Cleanup(func() {

@@ -27,9 +27,9 @@ const (
 	// a new goroutine. Too many workers are worse than too few, because the stacks of idle workers
 	// shrink again.
 	streamWorkers = 64
-	// readMargin is the multiple of the message size limit up to which gRPC reads a message, so
-	// that the server can reject it with a reason. Beyond that, gRPC stops reading and returns
-	// resource_exhausted itself.
+	// readMargin lets gRPC read a message of up to this many times the size limit, so that the
+	// server can reject an oversized message with a reason. If a message is even larger, gRPC
+	// stops reading and returns resource_exhausted itself.
 	readMargin = 4
 	// minClientPing is the minimum interval between a client's pings. Other nodes and the Go
 	// client ping every few seconds to detect a dead node.

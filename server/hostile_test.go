@@ -152,7 +152,7 @@ func TestReset(t *testing.T) {
 
 // These set the size of a flood and the resources that it may use.
 const (
-	floodFrames  = 100_000 // a tenth of this under the race detector, which distorts memory use
+	floodFrames  = 100_000 // the test sends only a tenth as many under the race detector, which distorts memory use
 	floodStreams = 100     // Config.MaxStreams
 	floodBytes   = 64 << 20
 )
@@ -182,7 +182,7 @@ func (f *flooded) Invoke(ctx context.Context, op *handles.Operation) error {
 // TestFloods sends more small frames than any legitimate client needs. The server may throttle or
 // close the connection, but must neither use excessive memory nor fail the calls of other clients.
 func TestFloods(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(100)) // the peak includes as much garbage as GOGC allows
+	defer debug.SetGCPercent(debug.SetGCPercent(100)) // fix GOGC, because peak memory includes as much garbage as GOGC allows
 	headers := requestHeaders(t, addPath)
 	for _, flood := range []struct {
 		name  string

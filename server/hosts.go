@@ -18,7 +18,8 @@ import (
 // private network. Only the Host header reveals the attack.
 
 // localOnly rejects requests for non-loopback hosts if the listener is bound to a loopback
-// address. bound is the listener's actual address, and named is the configured one.
+// address. The first argument is the listener's actual address, and the second is its configured
+// address.
 func localOnly(bound, named string, next http.Handler) http.Handler {
 	if !machine.LocalHost(hostOf(bound)) {
 		return next
@@ -38,9 +39,9 @@ func localOnly(bound, named string, next http.Handler) http.Handler {
 }
 
 // ownPages rejects browser requests for a host name that a third party could have registered. It
-// accepts names in the node's own domains. It also accepts requests that cannot come from a
-// rebinding attack: those over TLS, where the browser has verified the node's certificate, and
-// those with a token if the node has access rules.
+// accepts names in the node's own domains. It also accepts two types of request that cannot come
+// from a rebinding attack. One is a request over TLS, because the browser has verified the node's
+// certificate. The other is a request with a token, if the node has access rules.
 func (s *Server) ownPages(next http.Handler) http.Handler {
 	domains := s.ownDomains()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

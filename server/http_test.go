@@ -140,7 +140,7 @@ func TestHTTPOversized(t *testing.T) {
 		t.Errorf("the largest message: got %d %s", r.code, r.body)
 	}
 	large := `{"key":"` + strings.Repeat("k", 2000) + `"}`
-	unsized := func() io.Reader { return io.MultiReader(strings.NewReader(large)) } // hides its length
+	unsized := func() io.Reader { return io.MultiReader(strings.NewReader(large)) } // hides the body's length
 	for name, r := range map[string]response{
 		"sized":   post(t, s, addPath, large),
 		"chunked": do(t, s, http.MethodPost, addPath, unsized(), "Content-Type", "application/json"),

@@ -161,7 +161,7 @@ func greetFrames(tb testing.TB, addr string) (net.Conn, error) {
 	if _, err := io.CopyN(io.Discard, c, int64(len(framesPreface))); err != nil {
 		return nil, err
 	}
-	if _, err := skipRecord(c); err != nil { // hello
+	if _, err := skipRecord(c); err != nil { // skip the node's hello
 		return nil, err
 	}
 	if _, err := c.Write(record); err != nil {
@@ -231,13 +231,13 @@ func holdIdle(tb testing.TB, addr string, n int, env ...string) {
 	tb.Fatal("the clients' process ended early")
 }
 
-// These limit the cost of an idle connection. It measures 17 to 18 KiB, of which 10 KiB are
-// stacks, and would be 49 KiB if each connection kept a read buffer.
+// These limit the cost of an idle connection. A connection uses 17 to 18 KiB, of which 10 KiB are
+// stacks. It would use 49 KiB if it kept a read buffer.
 const (
 	maxIdleBytes      = 26 << 10
 	maxIdleGoroutines = 3
 
-	// A stream on a dedicated connection measures 9 KiB.
+	// A stream on a dedicated connection uses 9 KiB.
 	maxIdleFrameBytes      = 13 << 10
 	maxIdleFrameGoroutines = 1
 
@@ -315,8 +315,8 @@ func idleServer(t *testing.T, n int, transport string, maxBytes int, maxGoroutin
 	}
 }
 
-// fewIdle is the number of connections to use if more would take too long. It is enough for a
-// measurement.
+// fewIdle is the number of connections to use if opening more would take too long. This many are
+// enough for a measurement.
 const fewIdle = 2_000
 
 // idleCount returns the number of connections that this machine can support in a test.
@@ -357,7 +357,7 @@ func quietest(conns int, before usedMemory, maxBytes int) usedMemory {
 // usage returns the memory that is currently live.
 func usage() usedMemory {
 	runtime.GC()
-	runtime.GC() // collects what the first run's finalizers released
+	runtime.GC() // a second collection frees the memory that finalizers released after the first
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return usedMemory{heap: int(m.HeapAlloc), stack: int(m.StackInuse), goroutines: runtime.NumGoroutine()}
@@ -380,8 +380,8 @@ func connections(t *testing.T, s *server.Server, transport string) int {
 	return 0
 }
 
-// BenchmarkReturn measures the time until 10,000 clients that arrive at once, as they do after a
-// restart, have each connected over TLS and run an operation.
+// BenchmarkReturn has 10,000 clients arrive at once, as they do after a restart. It measures the
+// time until each has connected over TLS and run an operation.
 func BenchmarkReturn(b *testing.B) {
 	const clients = 10_000
 	node := newAuthority(b).node(b, "")

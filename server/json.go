@@ -74,7 +74,8 @@ func compact(b []byte) []byte {
 	return out
 }
 
-// escaped reports whether the byte that follows s in a JSON string is escaped.
+// escaped reports whether s, the start of a JSON string, ends with a backslash that escapes the
+// next byte.
 func escaped(s []byte) bool {
 	return (len(s)-len(bytes.TrimRight(s, `\`)))%2 == 1
 }

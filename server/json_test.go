@@ -181,8 +181,8 @@ func TestBodiesAsProgramsSaveThem(t *testing.T) {
 	}
 }
 
-// TestRefusalsNameTheHeader checks that requests that any web page could send are rejected, with
-// an error that explains how to send them correctly.
+// TestRefusalsNameTheHeader checks that the server rejects requests of the types that any web page
+// could send. The error must explain how to send the request correctly.
 func TestRefusalsNameTheHeader(t *testing.T) {
 	t.Parallel()
 	b := &asked{}

@@ -133,8 +133,8 @@ func (s *stream) enterColumn(in *quernv1.StreamColumn, c *streamColumn) *failure
 	return refused
 }
 
-// takesPuts reports whether this node accepts columns of puts. Only bulk adds can be forwarded, so
-// a cluster node does not.
+// takesPuts reports whether this node accepts columns of puts. A cluster node does not, because it
+// can forward bulk adds but not bulk puts.
 func (g *grainService) takesPuts() bool { return g.peers == nil }
 
 // columnOperation builds the operation for a part, whose keys are in.Keys[from:to].

@@ -54,7 +54,8 @@ func (g *limiter) enter() *failure.Error {
 	return errOverloaded
 }
 
-// enterAs is like enter, but applies waitingLimit instead if waits is true.
+// enterAs is like enter. If its argument is true, the call may wait for other calls, and counts
+// against waitingLimit instead of the usual limit.
 func (g *limiter) enterAs(waits bool) *failure.Error {
 	if !waits {
 		return g.enter()
@@ -78,8 +79,9 @@ func (g *limiter) leaveAs(waits bool) {
 	}
 }
 
-// enterAhead reserves capacity for n expected calls, either for all of them or for none. It keeps
-// at least half the limit free for calls that have actually arrived.
+// enterAhead reserves capacity for n calls that are expected to arrive, and reports whether it
+// did. It reserves either all n or none, and keeps at least half the limit free for calls that
+// have actually arrived.
 func (g *limiter) enterAhead(n int64) bool {
 	if g.inFlight.Load() >= g.limit/4 || g.closed.Load() {
 		return false

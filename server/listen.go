@@ -120,8 +120,8 @@ type conn struct {
 	once sync.Once
 
 	ready *readyReader // created by the first call to ReadOnReady
-	// trying, if not zero, is a file descriptor plus one, and makes Read do a non-blocking read
-	// from that descriptor; see secureConn.TryRead.
+	// trying is normally zero. If it is set to a file descriptor plus one, Read does a
+	// non-blocking read from that descriptor; see secureConn.TryRead.
 	trying uintptr
 	// peeked holds bytes that were read to detect the protocol. Read returns them first.
 	peeked []byte
@@ -142,8 +142,9 @@ func (c *conn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// SetDeadline implements net.Conn. It does nothing on a connection that has been taken from gRPC,
-// because gRPC still clears its handshake deadline on such a connection.
+// SetDeadline implements net.Conn. It does nothing on a connection that has been taken from gRPC.
+// gRPC still clears its handshake deadline on such a connection, which would remove the new
+// owner's deadline.
 func (c *conn) SetDeadline(t time.Time) error {
 	if c.taken.Load() {
 		return nil
@@ -152,7 +153,8 @@ func (c *conn) SetDeadline(t time.Time) error {
 }
 
 // Write implements net.Conn. It closes the connection if the client reads nothing for the
-// listener's writeTimeout, because the gRPC and HTTP servers would otherwise keep reading from it.
+// listener's writeTimeout. Returning an error is not enough, because the gRPC and HTTP servers
+// would keep reading from the connection.
 func (c *conn) Write(p []byte) (n int, err error) {
 	if c.taken.Load() { // the stream sets its own deadlines
 		return c.Conn.Write(p)

@@ -70,8 +70,8 @@ func holdOf(ctx context.Context, l *oneLock, ttl time.Duration) error {
 	return serveLockHold(ctx, l, c, &quernv1.LockServiceHoldRequest{Key: "k", Ttl: durationpb.New(ttl)}, anyClient{})
 }
 
-// TestHoldIsRenewed checks that a hold is renewed for as long as the call lasts, and that it ends
-// when the call ends or the lock is released by force.
+// TestHoldIsRenewed checks that the node renews a held lock's lease for as long as the call lasts.
+// The hold must end when the call ends or the lock is released by force.
 func TestHoldIsRenewed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

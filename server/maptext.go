@@ -19,8 +19,9 @@ import (
 // JSON. A reply belongs to one call and is modified in place, whereas an event is shared and is
 // copied first.
 //
-// Requests have no text field in the schema, and accept "text" only as an alternative spelling in
-// JSON. Over gRPC, a node that did not know such a field would store an empty value.
+// Requests have no text field in the schema, and accept "text" only in JSON, as another way to
+// write the value. If the schema had such a field, an older node would ignore it in a gRPC request
+// and store an empty value.
 func withText(m proto.Message) proto.Message {
 	switch m := m.(type) {
 	case *quernv1.MapServiceGetResponse:

@@ -186,8 +186,9 @@ func (o *invocation) run(ctx context.Context, b Backend) error {
 	return b.Invoke(ctx, (*handles.Operation)(o))
 }
 
-// ask runs a call that is addressed to the node itself. It verifies the target first, even if the
-// node is overloaded. call sets the origin if the response concerns a shard.
+// ask runs a call that is addressed to the node itself. It first verifies that this node is the
+// intended target, even if the node is overloaded. The function argument does the work, and sets
+// the origin if the response concerns a shard.
 func ask[R any](ctx context.Context, c *caller, in proto.Message, call func(context.Context, *handles.Origin) (*R, error)) (out *R, err error) {
 	if refused := c.verifyTarget(ctx); refused != nil {
 		c.metrics.fail(refused.Reason)

@@ -50,8 +50,8 @@ type ownKinds struct{ write *caller }
 
 func newOwnKinds(on newCaller) ownKinds { return ownKinds{on(handles.GrainWrite)} }
 
-// run runs a method. It is submitted as a write even though it may be a read, because only a node
-// that has the kind can tell.
+// run runs a method. It always submits the method as a write, because only a node that has the
+// kind can tell whether the method is a read.
 func (s ownKinds) run(ctx context.Context, procedure, key, once string, in *rawMessage) (*rawMessage, error) {
 	kind, method, _ := ownKind(procedure)
 	command := &quernv1.GrainCommand{
@@ -92,7 +92,8 @@ func (s ownKinds) stream(_ any, stream grpc.ServerStream) error {
 	return stream.SendMsg(out)
 }
 
-// only returns the grain key that the caller has given. It fails unless there is exactly one.
+// only returns the single grain key in the given lists. It fails if the client has sent no key or
+// several keys.
 func only(names ...[]string) (string, *failure.Error) {
 	found := []string(nil)
 	for _, n := range names {

@@ -16,16 +16,16 @@ import (
 )
 
 // Peer is implemented by a Backend that is part of a cluster. If the server's backend is a Peer,
-// other nodes can forward their clients' requests to it, and it forwards requests for shards that
-// it does not own.
+// other nodes can forward their clients' requests to this server, and the backend forwards
+// requests for shards that this node does not own.
 type Peer interface {
 	// Serving reports whether this node currently serves a shard, as far as it knows. It is called
 	// for every operation.
 	Serving(shard uint32) bool
-	// Again offers the backend the chance to retry an operation from the network that has failed
-	// with err. If the backend retries it, Again returns nil and done is called again later.
-	// Otherwise Again returns the error to send to the client. It is called from Completed, so it
-	// must not block.
+	// Again lets the backend retry an operation that came from the network and has failed with
+	// err. If the backend retries the operation, Again returns nil and done.Completed is called a
+	// second time later. Otherwise Again returns the error to send to the client. Again is called
+	// from Completed, so it must not block.
 	Again(op *handles.Operation, deadline time.Time, done op.Completer, err error) (instead error)
 	// OpenSessionHere and CloseSessionHere are like OpenSession and CloseSession, but never
 	// forward. They fail with NOT_OWNER or MOVING if this node does not serve the shard.
@@ -48,12 +48,13 @@ const (
 	// a stream.
 	streamRefs = 16_384
 	// peerOpens is the number of sessions per shard that another node may request in a minute. It
-	// equals the most that a shard can hold, because that node already limits its own clients.
+	// is as high as the number of sessions that a shard can hold, because the other node already
+	// limits its own clients.
 	peerOpens = 8192
 )
 
 // forwardingPeer holds the state of a stream whose client is another node, which forwards the
-// operations of its own clients. It belongs to the reader.
+// operations of its own clients. Only the stream's reader goroutine uses it.
 type forwardingPeer struct {
 	node string        // the node's name; empty for other clients
 	refs []*sessionRef // indexed by reference number
@@ -123,8 +124,8 @@ func (s *stream) mayOpen() uint32 {
 	return streamOpens * s.grains.backend.Shards()
 }
 
-// opener returns the function that opens sessions for this stream. Like closer, it does not
-// forward a request that another node has already forwarded.
+// opener returns the function that opens sessions for this stream. If the stream's client is
+// another node, that function does not forward the request again. The same applies to closer.
 func (s *stream) opener() func(uint32, func(string, uint64, error)) {
 	if s.peer.node != "" && s.grains.peers != nil {
 		return s.grains.peers.OpenSessionHere

@@ -61,8 +61,8 @@ func (member) Highest(context.Context, *quernv1.PeerServiceHighestRequest) (*que
 	return &quernv1.PeerServiceHighestResponse{}, nil
 }
 
-// TestNumbersOfSessions checks that session references are limited, and that a reference that is
-// undefined or belongs to another shard names no session.
+// TestNumbersOfSessions checks that the number of session references is limited. It also checks
+// that an operation gets no session if its reference is undefined or belongs to another shard.
 func TestNumbersOfSessions(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

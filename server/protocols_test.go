@@ -52,7 +52,8 @@ func TestGRPCMessageLimit(t *testing.T) {
 	}
 }
 
-// TestHealthKnowsEveryService checks the node's own services and those of its kinds.
+// TestHealthKnowsEveryService checks that the health service knows the node's own services and the
+// services of its user-defined kinds.
 func TestHealthKnowsEveryService(t *testing.T) {
 	t.Parallel()
 	s := start(t, new(fake), func(c *server.Config) { c.Kinds = []string{"bank.v1.Account"} })

@@ -20,9 +20,10 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// sniffer detects the protocol of each connection on the gRPC listener, and takes over those that
-// start with the preface of package wire. It poses as gRPC's transport credentials, because gRPC
-// runs their handshake with a goroutine and a deadline for each connection.
+// sniffer detects the protocol of each connection on the gRPC listener, and takes over the
+// connections that start with the preface of package wire. It implements gRPC's transport
+// credentials interface, because gRPC gives each credentials handshake its own goroutine and a
+// deadline.
 type sniffer struct {
 	credentials.TransportCredentials
 
@@ -97,8 +98,8 @@ func (s *sniffer) take(c *conn, over net.Conn, info *connInfo) (net.Conn, creden
 	return nil, nil, credentials.ErrConnDispatched
 }
 
-// takeStore passes a connection between replicas to Config.Store, provided that a node has opened
-// it. The connection outlives the server, because the node's final commits still need it.
+// takeStore passes a connection between replicas to Config.Store, provided that the client may act
+// as a node. The connection outlives the server, because this node's final commits still need it.
 func (s *sniffer) takeStore(c *conn, over net.Conn, info *connInfo) (net.Conn, credentials.AuthInfo, error) {
 	cfg := &s.server.cfg
 	node := s.server.core.fromNode(withConnInfo(context.Background(), info)) && (info.tls || cfg.TLS == nil || cfg.AllowPlaintext)

@@ -17,7 +17,7 @@ const (
 	// replies have not been handed to the transport.
 	streamWindow = 4096
 	// streamMinShare is the number of operations that a stream may always have in flight, even on
-	// a crowded node.
+	// a heavily loaded node.
 	streamMinShare = 64
 	// streamBytes limits the total size of a stream's requests in flight and buffered replies. A
 	// single operation is always accepted, regardless of its size.
@@ -27,15 +27,16 @@ const (
 	// streamOpens is the number of sessions per shard that a stream may request in a minute.
 	streamOpens = 4
 	// streamBurst is the number of operations that a stream decodes or starts before it yields the
-	// processor. If it is the only stream, it continues for at least streamTurn, because each
-	// yield costs a wake-up.
+	// processor. If the node has only one stream, that stream runs for at least streamTurn before
+	// it yields, because each yield costs a wake-up.
 	streamBurst = 64
 	streamTurn  = 100 * time.Microsecond
 	// streamCork limits how long replies are held back while a frame is processed. A client that
 	// receives nothing for a second or more assumes that the node is dead.
 	streamCork = 50 * time.Millisecond
-	// batchCork replaces streamCork while batches are run inline. It is shorter so that one caller
-	// can prepare its next batch while the node runs the batches of others.
+	// batchCork replaces streamCork while batches are run inline. It is shorter, so that a caller
+	// gets its replies early and can prepare its next batch while the node runs the batches of
+	// other callers.
 	batchCork = 200 * time.Microsecond
 	// streamGather is the number of operations that are decoded before they are submitted. It is
 	// large enough that several share a shard, and small enough that they stay in the CPU caches.
@@ -67,8 +68,9 @@ type stream struct {
 	turn     time.Time     // when the reader last yielded
 	worked   time.Duration // time spent on frames since yieldAfter last yielded
 	flushed  time.Time     // when replies last had a chance to be sent
-	// asked counts the requests in the current frame. Of those, waited counts the operations that
-	// may wait, and refused counts the rejected requests to open a session.
+	// The field asked counts all requests in the current frame. The field waited counts only the
+	// operations that may wait, and the field refused counts only the rejected requests to open a
+	// session.
 	asked, waited, refused int
 	mayWait                bool // the stream has registered a method that may wait
 	empty, burst           frameCount
@@ -87,8 +89,8 @@ type stream struct {
 	runner   op.CommandRunner // set while a frame is processed; may be nil
 	// leaseLost is true if replies were discarded; see checkLeases.
 	leaseLost bool
-	// admitted records that the limiter has counted a call that no operation is responsible for
-	// yet. If the reader panics, cutOff releases that call.
+	// admitted is set from the moment that the limiter counts a call until an operation takes over
+	// the duty to release it. If the reader panics during that time, cutOff releases the call.
 	admitted admission
 
 	buffer []byte // belongs to the goroutine that is sending
@@ -106,7 +108,7 @@ type stream struct {
 	// operations are not counted in pending.
 	waits   map[uint64]func(final bool)
 	out     outgoing
-	sealed  [][]byte // frames to be sent before out
+	sealed  [][]byte // complete frames, which are sent before the contents of s.out
 	corked  bool     // the reader is about to add more replies
 	stalled bool     // the reader is waiting for room
 	sending bool     // a goroutine is sending the previous contents of the buffers
@@ -129,7 +131,7 @@ const (
 type shardState struct {
 	session   *sessionRef // the stream's own session for the shard; belongs to the reader
 	announced uint64      // the last epoch sent to the client; guarded by mu
-	seen      uint64      // the reader's own copy of announced
+	seen      uint64      // the reader's copy of the field announced, which it can read without mu
 }
 
 // shardState returns the stream's state for a shard, allocating it if necessary. Only the reader
@@ -248,8 +250,8 @@ func (s *stream) readAll() (err error) {
 	return err
 }
 
-// cutOff ends a stream whose reader has panicked. If reason is nil, the reader is instead exiting
-// because a handler that it was running has called runtime.Goexit.
+// cutOff ends a stream whose reader has panicked. A nil reason means that the reader has not
+// panicked, but is exiting because a handler that it was running has called runtime.Goexit.
 func (s *stream) cutOff(reason any) error {
 	p := &panicked{value: reason, stack: debug.Stack()}
 	if reason == nil {
@@ -331,8 +333,8 @@ func (s *stream) refuse(e *failure.Error) error {
 // ended.
 func (s *stream) waitForRoom() bool { return s.waitForRoomBeside(0) }
 
-// waitForRoomBeside is like waitForRoom for a caller that has already counted own operations as
-// pending.
+// waitForRoomBeside is like waitForRoom for a caller that has already counted its operations as
+// pending. The argument is the number of those operations.
 func (s *stream) waitForRoomBeside(own int) bool {
 	s.mu.Lock()
 	for !s.ended && s.full(own) {
@@ -372,8 +374,9 @@ func (s *stream) stall() {
 // one request to open and one to close a session for each shard.
 func (g *grainService) window() int { return streamWindow + 2*int(g.backend.Shards()) }
 
-// full reports whether the stream has no room for another operation, not counting own operations
-// of the caller. s.mu must be held.
+// full reports whether the stream has no room for another operation. The argument is the number of
+// pending operations that belong to the caller, which are left out of the count. s.mu must be
+// held.
 func (s *stream) full(own int) bool {
 	n := s.pending + s.unsent - own
 	return n >= s.most && s.unsent > 0 || n > 0 && s.bytes+s.out.len()+s.sealedBytes() > streamBytes || n >= streamMinShare && n >= s.grains.share()

@@ -348,7 +348,7 @@ func streamWindow(t *testing.T, openStream streamOpener) {
 	t.Helper()
 	b := newHeldBackend()
 	k := openStream(t, start(t, b))
-	window := int(k.hello.GetWindow()) + 2*256 // plus the allowance for session requests
+	window := int(k.hello.GetWindow()) + 2*256 // the client's window, plus the allowance for session requests
 	var frame []*quernv1.StreamOperation
 	for id := 1; id <= window; id++ {
 		frame = append(frame, addOf(t, uint64(id), "a"))
@@ -368,7 +368,7 @@ func streamWindow(t *testing.T, openStream streamOpener) {
 		t.Errorf("ended with %v", got)
 	}
 	for _, h := range begun {
-		h.answer(1) // the client is gone
+		h.answer(1) // the client is gone, so nobody receives this reply
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -410,7 +410,7 @@ func TestUnreadRepliesCutTheClientOff(t *testing.T) { overBoth(t, unreadRepliesC
 
 func unreadRepliesCutTheClientOff(t *testing.T, openStream streamOpener) {
 	t.Helper()
-	const most = 1000 // replies of 64 KiB; by default, Linux buffers at most 36 MiB
+	const most = 1000 // the number of 64 KiB replies; by default, Linux buffers at most 36 MiB
 	b := &fake{answer: answerLarge(make([]byte, 64<<10))}
 	s := start(t, b, func(c *server.Config) { c.WriteTimeout = time.Second })
 	k := openStream(t, s)
@@ -422,8 +422,8 @@ func unreadRepliesCutTheClientOff(t *testing.T, openStream streamOpener) {
 		if err != nil {
 			break
 		}
-		// The client treats each operation as answered as soon as the backend has answered it, but
-		// never reads the replies.
+		// The client never reads the replies. To stay within its window, it treats each operation
+		// as answered as soon as the backend has answered it.
 		m.Methods = nil
 		for _, op := range m.GetOperations() {
 			op.Id += uint64(len(m.GetOperations()))
@@ -438,7 +438,7 @@ func unreadRepliesCutTheClientOff(t *testing.T, openStream streamOpener) {
 	other.receive()
 }
 
-// cutByNode reports whether a client's Send failed because the node ended the stream, and not
+// cutByNode reports whether a client's Send failed because the node ended the stream, rather than
 // because the test timed out.
 func cutByNode(l link, err error) bool {
 	for errors.Is(err, io.EOF) { // gRPC reports the reason only when the stream is read

@@ -17,7 +17,7 @@ type streamBatch struct {
 
 	stream *stream
 	in     wire.Operation    // the fields that all its operations share
-	specs  []*streamMethod   // one for all commands or one per command; nil for an unknown method
+	specs  []*streamMethod   // either one method for all commands or one per command; an unknown method is nil
 	known  []*handles.Method // backing array for Methods
 	bytes  int
 	own    []byte // a copy of the requests, if they must outlive their frame
@@ -94,7 +94,7 @@ func (b *streamBatch) fill(s *stream, in *wire.Batch, bytes int) {
 	b.stream, b.bytes = s, bytes
 	b.in = wire.Operation{ID: in.ID, Settled: in.Settled, SettledOther: in.SettledOther, TimeoutMS: in.TimeoutMS}
 	b.Hops, b.MaybeApplied = in.Hops, false
-	if len(in.Methods) != 1 || len(b.specs) != 1 || b.specs[0] != s.methodOf(in.Methods[0]) { // otherwise reuse the previous batch's method
+	if len(in.Methods) != 1 || len(b.specs) != 1 || b.specs[0] != s.methodOf(in.Methods[0]) { // the methods differ from those of the previous batch, so look them up
 		b.specs, b.known = b.specs[:0], b.known[:0]
 		for _, ref := range in.Methods {
 			spec := s.methodOf(ref)
@@ -154,8 +154,8 @@ func (b *streamBatch) numberOf(index int) uint64 {
 	return number
 }
 
-// appendOutcome appends the errors and the indexes of deferred commands. They follow the replies,
-// which start at offset first.
+// appendOutcome appends the errors and the indexes of deferred commands after the batch's replies.
+// The argument first is the offset at which the replies start.
 func (b *streamBatch) appendOutcome(out []byte, first int) []byte {
 	if len(out) == first { // all replies are empty
 		for range b.Requests {
@@ -173,8 +173,9 @@ func (b *streamBatch) appendOutcome(out []byte, first int) []byte {
 	return out
 }
 
-// counted records the batch's results in the metrics, except for the successes of its first
-// method. It returns the number of those, which the caller must record.
+// counted records the batch's results in the metrics, except for the successful commands that use
+// the batch's first method. It returns the number of those commands, and the caller must record
+// them.
 func (b *streamBatch) counted() (first int) {
 	for _, f := range b.Failed {
 		b.spec(f.Place).metrics.fail(f.Err.Reason)
@@ -210,7 +211,7 @@ func (b *streamBatch) begins() int {
 // startDeferred starts the deferred commands as single operations. The batch's bytes are charged
 // to the last of them.
 func (s *stream) startDeferred(b *streamBatch) error {
-	s.grains.limiter.inFlight.Add(int64(len(b.Left))) // they were admitted with their batch
+	s.grains.limiter.inFlight.Add(int64(len(b.Left))) // skip the limit check, because these commands were admitted with their batch
 	begun := 0
 	defer func() { // fails the remaining commands if the stream ends or the backend panics
 		for _, index := range b.Left[begun:] {
@@ -291,7 +292,7 @@ func (b *streamBatch) Completed(epoch uint64, err error) {
 	}
 	begins := b.begins()
 	answered := len(b.Requests) - begins
-	s.grains.limiter.inFlight.Add(int64(begins)) // they were admitted with their batch
+	s.grains.limiter.inFlight.Add(int64(begins)) // skip the limit check, because these commands were admitted with their batch
 	if answered > 0 {
 		b.specs[0].metrics.ok.Add(b.counted())
 		s.mu.Lock()
@@ -317,8 +318,9 @@ func (b *streamBatch) Completed(epoch uint64, err error) {
 	b.recycle()
 }
 
-// spread fails the writes of a batch with the error of the whole batch, and defers the reads so
-// that they are retried individually. If another node owns the shard, it defers all commands.
+// spread handles an error that concerns a whole batch. It fails each write with that error, and
+// defers the reads so that they are retried individually. If another node owns the shard, it
+// defers all commands.
 func (b *streamBatch) spread(err error) {
 	e := b.stream.grains.failure(b.stream.frames.Context(), err)
 	elsewhere := e.Reason == failure.NotOwner || e.Reason == failure.Moving

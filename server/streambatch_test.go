@@ -31,14 +31,14 @@ type together struct {
 	fake
 
 	atOnce bool // run batches inline
-	// held, if not nil, receives submitted batches, which then wait for the test.
+	// If held is not nil, submitted batches are sent to this channel, and the test completes them.
 	held chan *op.Commands
-	// whole, if not nil, is the error with which every batch completes.
+	// If the field whole is not nil, every batch completes with this error.
 	whole error
-	// each, if not nil, is called for each command.
+	// If this function is not nil, it is called for each command.
 	each func(key string)
-	// lost is true if another node has taken the shards. found, if not nil, is called when a
-	// stream detects that.
+	// The field lost is true if another node has taken the shards. The function found, if not nil,
+	// is called when a stream detects the loss.
 	lost   atomic.Bool
 	found  func()
 	begins atomic.Int64
@@ -352,7 +352,7 @@ func (f *frames) closeSend() error                       { close(f.up); return n
 func (f *frames) ended(err error) (*failure.Error, bool) { return errors.AsType[*failure.Error](err) }
 
 // TestUnprovenBatchesStay checks that no reply is sent if another node may already have owned the
-// shard, even if the node detects that in the middle of a frame. The client is told that the
+// shard, even if this node detects the loss in the middle of a frame. The client is told that the
 // outcome of all its commands is unknown.
 func TestUnprovenBatchesStay(t *testing.T) {
 	overBoth(t, func(t *testing.T, openStream streamOpener) {
@@ -398,7 +398,7 @@ func TestUnprovenBatchesStay(t *testing.T) {
 func TestUnprovenAndSubmitted(t *testing.T) {
 	overBoth(t, func(t *testing.T, openStream streamOpener) {
 		t.Helper()
-		for range 100 { // the order of the completion and the stream's end is random
+		for range 100 { // repeat, because the batch may complete before or after the stream ends
 			b := &halfBusy{together: together{atOnce: true}, held: make(chan *op.Commands, 1)}
 			var ending sync.WaitGroup
 			b.found = sync.OnceFunc(func() { ending.Go(func() { b.answer(<-b.held) }) })
@@ -465,17 +465,17 @@ func batchesAreBounded(t *testing.T, openStream streamOpener) {
 		t.Errorf("past the window the stream ended with %v", got)
 	}
 	for range most {
-		b.answer(<-b.held) // the client is gone
+		b.answer(<-b.held) // the client is gone, so nobody receives this reply
 	}
 }
 
-// TestLargeBatches checks that the server does not start all batches with potentially large
-// replies if the client reads nothing.
+// TestLargeBatches sends many batches with potentially large replies from a client that reads
+// nothing. The server must start only a limited number of them.
 func TestLargeBatches(t *testing.T) { overBoth(t, largeBatches) }
 
 func largeBatches(t *testing.T, openStream streamOpener) {
 	t.Helper()
-	const asked, most = 2000, 256 // replies of 64 KiB, so at most 16 MiB
+	const asked, most = 2000, 256 // each reply has 64 KiB, so 256 replies take 16 MiB
 	b := &together{held: make(chan *op.Commands, asked)}
 	k := openStream(t, start(t, b))
 	k.send(batchMethods)

@@ -11,13 +11,14 @@ const (
 	creditReplies    = 16
 )
 
-// streamReply is the size assumed for a potentially large reply until it arrives. If each reply
-// really has 64 KiB, a client that reads none of them costs at most 16 MiB.
+// streamReply is the size in bytes that is reserved for a potentially large reply until the reply
+// arrives. Even if every reply turns out to be 64 KiB, a client that reads none of them costs the
+// node at most 16 MiB.
 const streamReply = 16 << 10
 
 // credit is the reader's current allowance. The unused part is returned at the end of each frame.
-// entered is the number of calls already admitted by the limiter, and replies is the number of
-// large replies already charged at streamReply bytes each.
+// The field entered is the number of calls that the limiter has admitted in advance. The field
+// replies is the number of large replies for which streamReply bytes each have been reserved.
 type credit struct{ operations, bytes, entered, replies int }
 
 // errOverWindow ends the stream of a client that ignores its window.
@@ -57,8 +58,8 @@ func (s *stream) beginSome(n, bytes int) error {
 	return nil
 }
 
-// grant gives the reader a new credit, unless that could bring the stream to one of its limits.
-// s.mu must be held.
+// grant gives the reader a new credit, unless using the credit could make the stream reach one of
+// its limits. s.mu must be held.
 func (s *stream) grant() {
 	n := s.pending + s.unsent + creditOperations
 	if n >= min(streamWindow, s.grains.share()) || s.bytes+creditBytes+s.out.len()+s.sealedBytes() > streamBytes/2 {
@@ -135,15 +136,15 @@ func (s *stream) admit(waits bool) *failure.Error {
 // updating them for each operation would be expensive.
 type tally struct {
 	finished int64 // calls to release from the limiter
-	ok       int   // successful calls to add to of.ok
+	ok       int   // successful calls that have yet to be added to the method's metrics
 	of       *methodMetrics
 }
 
 // tallyLimit is the number of finished calls after which the tally is flushed.
 const tallyLimit = 64
 
-// countFinished records that a call has finished. of is the metrics of its method if it succeeded,
-// and nil otherwise. s.mu must be held.
+// countFinished records that a call has finished. The first argument is the metrics of the call's
+// method if the call succeeded, and nil if it failed. s.mu must be held.
 func (s *stream) countFinished(of *methodMetrics, waits bool) {
 	if waits {
 		s.grains.limiter.leaveAs(true)

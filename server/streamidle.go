@@ -72,8 +72,8 @@ func (s *stream) writeWhileAwake() {
 		}
 		s.grains.idle.add(s)
 		s.writing.Store(false)
-		// From here on, wakeWriter starts a new writer. Any earlier call has left a signal in
-		// s.wake, which this writer must handle.
+		// From here on, a call to wakeWriter starts a new writer. Any earlier call has only left a
+		// signal in s.wake, so this writer must check for that signal before it exits.
 		if len(s.wake) == 0 && !s.grains.limiter.closed.Load() || !s.writing.CompareAndSwap(false, true) {
 			return
 		}

@@ -9,7 +9,8 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// If replies do not have to wait for a commit, the stream's reader runs batches inline.
+// If replies do not have to wait for a commit, the stream's reader runs batches inline, that is,
+// on its own goroutine.
 
 // earlyReplies holds the replies to batches that the reader ran inline. They are kept outside the
 // stream's buffers so that the reader does not need the lock for each batch.
@@ -18,7 +19,7 @@ type earlyReplies struct {
 	batches  int
 	answered int // number of operations answered
 	bytes    int // total size of their requests
-	ok       int // successful operations to add to of.ok
+	ok       int // successful operations that have yet to be added to the method's metrics
 	of       *methodMetrics
 	since    int // operations since the last call to flushEarly
 }
@@ -65,7 +66,8 @@ func (s *stream) runBatch(b *streamBatch) (done bool, err error) {
 	return true, err
 }
 
-// answeredEarly accounts for the last of the early replies, which starts at offset before.
+// answeredEarly updates the counts after the reply to b has been appended to the early replies.
+// The argument before is the offset at which that reply starts.
 func (s *stream) answeredEarly(b *streamBatch, before int) {
 	e, metrics := &s.early, b.specs[0].metrics
 	state := s.shardState(b.Origin.Shard)
@@ -138,8 +140,8 @@ func (s *stream) resumeRunner() {
 }
 
 // checkLeases verifies that this node still owned the shards when it produced the replies that are
-// about to be sent. If it cannot, it discards the replies and ends the stream, so that the client
-// retries with the new owner. s.mu must be held.
+// about to be sent. If ownership cannot be proven, checkLeases discards the replies and ends the
+// stream, so that the client retries with the new owner. s.mu must be held.
 func (s *stream) checkLeases() {
 	if s.runner == nil || s.runner.Proven() {
 		return

@@ -20,10 +20,10 @@ func largeRepliesAreBounded(t *testing.T, openStream streamOpener) {
 	const (
 		writeTimeout = time.Second
 		asked        = 2000
-		most         = 320 // replies of 64 KiB, so 20 MiB
+		most         = 320 // each reply has 64 KiB, so 320 replies take 20 MiB
 	)
 	answer := answerLarge(make([]byte, 64<<10))
-	var begun, last, before atomic.Int64 // before counts the operations started before the first pause
+	var begun, last, before atomic.Int64 // the last variable counts the operations started before the first pause
 	started := time.Now()
 	s := start(t, &fake{answer: func(ctx context.Context, op *handles.Operation) error {
 		now := int64(time.Since(started))
@@ -45,13 +45,14 @@ func largeRepliesAreBounded(t *testing.T, openStream streamOpener) {
 	}
 }
 
-// TestLargeRepliesToCome checks that the same applies to reads that complete later. Otherwise a
-// client that reads nothing could make the node hold all of their replies.
+// TestLargeRepliesToCome is like TestLargeRepliesAreBounded for reads that the backend completes
+// later. Without a limit on such reads, a client that reads nothing could make the node hold all
+// of their replies.
 func TestLargeRepliesToCome(t *testing.T) { overBoth(t, largeRepliesToCome) }
 
 func largeRepliesToCome(t *testing.T, openStream streamOpener) {
 	t.Helper()
-	const asked, most = 2000, 256 // replies of 64 KiB, so at most 16 MiB
+	const asked, most = 2000, 256 // each reply has 64 KiB, so 256 replies take 16 MiB
 	b := newHeldBackend()
 	k := openStream(t, start(t, b))
 	reads := readsOf(t, asked)

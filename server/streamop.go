@@ -41,7 +41,7 @@ type grainService struct {
 	// commands is the backend if it accepts batches. Otherwise it is nil, and the server does not
 	// offer batches to clients.
 	commands op.CommandSubmitter
-	batches  sync.Pool // of *streamBatch
+	batches  sync.Pool // holds *streamBatch values
 }
 
 // enter counts a new stream. It fails if the server is stopping.
@@ -54,8 +54,8 @@ func (g *grainService) enter() *failure.Error {
 }
 
 // share returns the number of operations that a stream may have in flight. Once half of the node's
-// limit is in use, the streams divide that half equally, so that greedy streams leave room for
-// others.
+// limit is in use, each stream is limited to an equal part of that half, so that busy streams
+// leave room for others.
 func (g *grainService) share() int {
 	if g.limiter.inFlight.Load() < g.limiter.limit/2 {
 		return math.MaxInt
@@ -81,7 +81,7 @@ type streamMethod struct {
 	need    *access.Need
 	metrics *methodMetrics
 	large   bool      // its replies can be large
-	calls   sync.Pool // of *streamOp
+	calls   sync.Pool // holds *streamOp values
 	// newRequest returns an empty request.
 	newRequest func() proto.Message
 }
@@ -142,10 +142,10 @@ func streamMethodsOf(on newCaller) map[string]*streamMethod {
 	return all
 }
 
-// Operations implements wire.RequestVisitor. It rejects a frame that alone exceeds the window,
-// because the client cannot have received any replies to the frame before sending it. Operations
-// that may wait do not count against the window, so the check is skipped if the stream has such
-// methods.
+// Operations implements wire.RequestVisitor. It rejects a frame with more operations than the
+// window allows. Such a frame always violates the window, because the client cannot have received
+// any replies to the frame before sending it. Operations that may wait do not count against the
+// window, so the check is skipped if the stream has registered a method that may wait.
 func (s *stream) Operations(n int) error {
 	if n > s.most && !s.mayWait {
 		return errOverWindow
@@ -178,8 +178,8 @@ func (s *stream) Operation(in *wire.Operation) error {
 }
 
 // start submits or gathers an operation that has been admitted. If the operation is part of a
-// batch, of is the batch and index is its position there. bytes is the size that has been charged
-// to the stream for it.
+// batch, the arguments include that batch and the operation's index in it. The argument bytes is
+// the size that has been charged to the stream for the operation.
 func (s *stream) start(in *wire.Operation, spec *streamMethod, of *streamBatch, index uint32, bytes int) error {
 	o, _ := spec.calls.Get().(*streamOp)
 	o.stream, o.id, o.index, o.bytes, o.batched = s, in.ID, index, bytes, of != nil
@@ -217,8 +217,8 @@ func (s *stream) deadline(in *wire.Operation) time.Time {
 	return s.now.Add(time.Duration(in.TimeoutMS) * time.Millisecond)
 }
 
-// prepare decodes, authorizes and validates the operation, and returns its shard. of is the batch
-// that contains the operation, if any.
+// prepare decodes, authorizes and validates the operation, and returns its shard. The second
+// argument is the batch that contains the operation, or nil.
 func (o *streamOp) prepare(in *wire.Operation, of *streamBatch) (shard uint32, refused *failure.Error) {
 	if o.passage.Hops = in.Hops; in.Hops > 0 && !o.stream.fromNode {
 		return 0, o.stream.grains.errNotNode()
@@ -271,8 +271,9 @@ func (o *streamOp) decode(in *wire.Operation) (shard uint32, refused *failure.Er
 	return o.stream.shardOf(o.sub.Op.Request, o.sub.Op.Key), nil
 }
 
-// shardOf returns the shard of an operation, which also selects the session that numbers it. All
-// keys of a numbered bulk operation must belong to one shard, which the backend checks.
+// shardOf returns the shard of an operation. The shard also determines the session to which the
+// operation's sequence number belongs. All keys of a bulk operation with a sequence number must
+// therefore belong to one shard, which the backend checks.
 func (s *stream) shardOf(request proto.Message, key string) uint32 {
 	if many, ok := request.(interface{ GetKeys() []string }); ok && len(many.GetKeys()) > 0 {
 		key = many.GetKeys()[0]

@@ -19,8 +19,8 @@ type wholeNode struct{ *node.Node }
 func (wholeNode) Ready() error { return nil }
 
 // TestAnswerOfAnotherShard covers a bulk add whose first key is invalid, so that its reply comes
-// from a shard for which the reader has allocated no state. It needs the race detector to find a
-// bug.
+// from a shard for which the reader has allocated no state. The test can detect a bug only when it
+// runs under the race detector.
 func TestAnswerOfAnotherShard(t *testing.T) {
 	t.Parallel()
 	const shards = 4096
@@ -61,7 +61,7 @@ func TestAnswerOfAnotherShard(t *testing.T) {
 			var rest []*quernv1.StreamOperation
 			for range 60 {
 				id++
-				rest = append(rest, many(id, "", "")) // maps to the page that is already allocated
+				rest = append(rest, many(id, "", "")) // the empty key's shard is in a page of state that is already allocated
 			}
 			k.send(operations(rest...))
 			sent += 61

@@ -27,7 +27,7 @@ type fragile struct {
 
 	grief func()
 	at    string
-	armed atomic.Bool // if set, the next call to Shards fails in the same way
+	armed atomic.Bool // if set, the next call to Shards also panics or exits
 }
 
 func (b *fragile) Shards() uint32 {

@@ -100,9 +100,9 @@ type gathered struct {
 	n           int
 }
 
-// gather queues an operation by shard until enough have accumulated or the frame ends. At most
-// streamBurst operations are queued for one shard, so that other clients of the shard are not kept
-// waiting.
+// gather adds an operation to its shard's queue. The queues are submitted when enough operations
+// have accumulated or the frame ends. At most streamBurst operations are queued for one shard, so
+// that other clients of the shard are not kept waiting.
 //
 // Gathering matters for operations that clients do not batch, above all writes with an idempotency
 // key; see BenchmarkIdempotentWrites in internal/node.
@@ -204,8 +204,8 @@ func (s *stream) yield(steps int) {
 }
 
 // yieldAfter adds the time spent on a frame to s.worked, and yields once the total reaches
-// streamTurn. Most streams block on their client after a frame anyway, but a client that sends
-// continuously must not monopolize the processor.
+// streamTurn. Most streams block after a frame anyway to wait for the next one, but a client that
+// sends continuously must not monopolize the processor.
 func (s *stream) yieldAfter(after time.Duration) {
 	if s.worked += after; s.worked < streamTurn {
 		return
@@ -260,7 +260,7 @@ func (s *stream) origin(o *handles.Origin) {
 	if o.Node == "" || o.Epoch == 0 {
 		return
 	}
-	if !s.shardStates.has(o.Shard) { // the request named another shard or none, and only the reader may allocate the state
+	if !s.shardStates.has(o.Shard) { // the stream has no state for the shard that replied, and only the reader may allocate it
 		if len(s.out.replies) > 0 {
 			s.sealed = append(s.sealed, s.out.take(nil))
 		}

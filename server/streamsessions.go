@@ -8,8 +8,8 @@ import (
 )
 
 // sessionRef is a session for one shard, shared by the streams that use it. The streams of one
-// client usually use the same sessions, and sharing keeps the shard's memo for each session in the
-// CPU caches.
+// client usually use the same sessions. Sharing lets them use one handles.Memo per session, which
+// then tends to stay in the CPU caches.
 type sessionRef struct {
 	memo    handles.Memo
 	shard   uint32
@@ -58,9 +58,9 @@ func (n *sessionRefs) release(session *sessionRef) {
 	}
 }
 
-// forgetShardStates frees the pages of shard states in which the stream has no session. The owners
-// of those shards are sent to the client again when needed. s.mu must be held, and no operation
-// may be in flight.
+// forgetShardStates frees each page of shardState values in which the stream has no session. The
+// stream tells the client the owners of those shards again when needed. s.mu must be held, and no
+// operation may be in flight.
 func (s *stream) forgetShardStates() {
 	for i, page := range s.shardStates.pages {
 		if !slices.ContainsFunc(page, func(state shardState) bool { return state.session != nil }) {

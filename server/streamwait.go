@@ -14,9 +14,9 @@ var errTwice = failure.New(failure.InvalidField, "duplicate operation ID on this
 
 var errStreamWaits = failure.New(failure.Overloaded, "too many waiting operations on this stream: limit %d", streamWaits)
 
-// beginWait submits an operation that may wait. The operation does not count against the stream's
-// window, because the holder of the lock that it waits for may need the window to release the
-// lock.
+// beginWait submits an operation that may wait for a lock. The operation does not count against
+// the stream's window. Otherwise waiting operations could fill the window, and the lock's holder
+// could not send its release.
 //
 // If another waiting operation has the same ID, the stream ends, because one of the two could
 // never be canceled.
@@ -68,11 +68,11 @@ func (s *stream) beginWait(o *streamOp) error {
 // endWait unregisters a waiting operation that has been answered. s.mu must be held.
 func (s *stream) endWait(id uint64) {
 	delete(s.waits, id)
-	s.pending++ // the caller then calls answered, which decrements it
+	s.pending++ // offsets the decrement in s.answered, which the caller calls next
 }
 
-// Cancel implements wire.RequestVisitor. It ignores an ID that is not waiting, because that
-// operation has been answered or will be soon.
+// Cancel implements wire.RequestVisitor. It ignores the ID of an operation that is not waiting,
+// because that operation has been answered or will be soon.
 func (s *stream) Cancel(id uint64) error {
 	s.submit()
 	s.mu.Lock()

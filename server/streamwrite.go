@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// This file sends a stream's replies.
+// This file contains the code that sends a stream's replies.
 
 // outgoing holds the parts of the next frame.
 type outgoing struct{ origins, sessions, replies, last []byte }
@@ -47,7 +47,7 @@ func (s *stream) flushEarly(now time.Time, after time.Duration) {
 		return
 	}
 	s.cork(false)
-	_ = s.flush()    // any error recurs at the end of the frame
+	_ = s.flush()    // if this fails, so does the flush at the end of the frame
 	s.resumeRunner() // flush may have blocked
 	s.cork(true)
 	s.flushed = time.Now()
@@ -87,7 +87,7 @@ func (s *stream) write() error {
 		if err := s.flush(); err != nil {
 			return err
 		}
-		if draining && s.idle() { // otherwise the last operation wakes the writer when it completes
+		if draining && s.idle() { // if operations remain, the last one wakes the writer when it completes
 			if stopping == nil && read != nil {
 				return s.refuse(errStopping)
 			}

@@ -141,7 +141,7 @@ func TestFailuresThroughClient(t *testing.T) {
 			err := c.Invoke(t.Context(), op)
 			want := row.reason
 			switch want {
-			case failure.DeadlineExceeded, failure.Canceled: // these come from the node, not from this context
+			case failure.DeadlineExceeded, failure.Canceled: // the node reports these reasons while the caller's own context is still live
 				want = failure.OutcomeUnknown
 			default:
 			}

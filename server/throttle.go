@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// A frame without operations costs the node as much as a frame with a few. A client needs only a
-// few such frames, for pings and session IDs. After emptyPerSecond of them in one second, the
-// stream pauses between reads, so that flow control slows the client down.
+// A frame without operations costs the node as much as a frame with a few operations. A client
+// needs only a few empty frames, for pings and session IDs. After emptyPerSecond empty frames in
+// one second, the stream pauses between reads, so that flow control slows the client down.
 const (
 	emptyPerSecond = 100
 	emptyPause     = 10 * time.Millisecond
@@ -70,8 +70,8 @@ const (
 	callRefusals    = 20 // a denied call counts as this many denied stream operations
 )
 
-// spacing paces events across all clients, such as bursts or denials, so that they are pause
-// apart. No delay exceeds most.
+// spacing paces events, such as bursts or denials, across all clients. The field pause is the
+// minimum time between two events, and the field most is the longest that a caller is delayed.
 type spacing struct {
 	pause, most time.Duration
 

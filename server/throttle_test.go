@@ -53,7 +53,7 @@ func frameBeyondTheWindow(t *testing.T, openStream streamOpener) {
 }
 
 // TestWaitsAreBeyondTheWindow checks that operations that may wait do not count against the
-// window, so that a frame may hold more of them.
+// window. A frame may therefore hold more such operations than the window's size.
 func TestWaitsAreBeyondTheWindow(t *testing.T) { overBoth(t, waitsAreBeyondTheWindow) }
 
 func waitsAreBeyondTheWindow(t *testing.T, openStream streamOpener) {

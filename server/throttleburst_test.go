@@ -15,9 +15,9 @@ type silent struct{ wire.Stream }
 
 func (silent) Context() context.Context { return context.Background() }
 
-// TestHaste checks that 1,000 back-to-back frames are throttled if there are other streams, except
-// for each stream's first 50, and that several such streams share one rate limit. A client that
-// pauses between frames is not throttled.
+// TestHaste sends 1,000 back-to-back frames per stream. If the node has other streams, all but a
+// stream's first 50 frames must be throttled, and several throttled streams must share one rate
+// limit. A client that pauses between frames is not throttled.
 func TestHaste(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

@@ -153,8 +153,8 @@ func fetch(t *testing.T, s *server.Server, config *tls.Config, version int) (str
 	return string(body), err
 }
 
-// TestTLS checks that every entry point works over TLS, and also in plaintext on the same ports if
-// that is allowed.
+// TestTLS checks that every entry point works over TLS. If plaintext is allowed, each must also
+// work in plaintext on the same port.
 func TestTLS(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority(t)
@@ -368,7 +368,7 @@ func TestHandshakesThatFail(t *testing.T) {
 	plain := start(t, new(fake))
 	named := config(t, certs.Files{CA: node.CA})
 	named.ServerName = "other.example"
-	wrong := stranger // its own certificate is from another certificate authority
+	wrong := stranger // this client trusts the node, but its own certificate is from another certificate authority
 	wrong.CA = node.CA
 	for name, o := range ways {
 		for _, tt := range []struct {

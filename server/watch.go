@@ -13,7 +13,7 @@ import (
 )
 
 // sink receives a watch's events on any transport. Send may block for as long as the client does
-// not read. In the meantime, each new event replaces the previous one.
+// not read. While Send is blocked, only the latest new event is kept.
 type sink interface {
 	Send(e *handles.Event) error
 }

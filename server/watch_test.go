@@ -31,8 +31,8 @@ func newWatched() *fake {
 // nextEvent returns the next response of a watch, or the reason why the watch ended.
 type nextEvent func() (*quernv1.CounterServiceWatchResponse, string)
 
-// watchWays lists all transports that support watches. Each returns a function that reads events,
-// and the header that names the responding node.
+// watchWays has a function for each transport that supports watches. The function starts a watch,
+// and returns a reader for its events and the header that names the responding node.
 var watchWays = map[string]func(t *testing.T, ctx context.Context, s *server.Server, key string) (nextEvent, func() string){
 	"gRPC": func(t *testing.T, ctx context.Context, s *server.Server, key string) (nextEvent, func() string) {
 		t.Helper()
@@ -306,7 +306,7 @@ func TestClientWatches(t *testing.T) {
 	for sequence := uint64(7); sequence <= 107; sequence++ {
 		f.tell(t, sequence, int64(sequence))
 	}
-	f.events <- counterEvent(107, 0).Heartbeat() // once this is received, all earlier events have been sent
+	f.events <- counterEvent(107, 0).Heartbeat() // once this heartbeat is received, all earlier events have been sent
 	steps := 0
 	for last := int64(0); last < 107; steps++ {
 		g := <-events

@@ -30,9 +30,9 @@ func (c *watchCaller) connect(ctx context.Context, in keyedMessage, out connect.
 // after reading its request.
 type endRequestKey struct{}
 
-// endRequest clears the request's read deadline, because a watch outlasts it. It first drains the
-// body while the deadline still applies, because net/http would otherwise read the rest without a
-// deadline before it ends the call.
+// endRequest clears the request's read deadline, because a watch outlasts that deadline. It first
+// reads the rest of the body while the deadline still applies. Otherwise net/http would read the
+// rest at the end of the call, without any deadline.
 func endRequest(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err == nil {
 		_ = http.NewResponseController(w).SetReadDeadline(time.Time{})
