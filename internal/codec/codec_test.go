@@ -56,7 +56,8 @@ func TestIsProto(t *testing.T) {
 	}
 }
 
-// TestPlain checks that a request is not plain if it needs more than a turn on its key.
+// TestPlain checks that a request is not plain if it has an idempotency key, a guard or several
+// keys.
 func TestPlain(t *testing.T) {
 	t.Parallel()
 	for m, want := range map[proto.Message]bool{
@@ -79,9 +80,10 @@ func TestPlain(t *testing.T) {
 	}
 }
 
-// FuzzRequest checks that a plain request decodes to the same message as with package proto, if
-// that accepts it. Package proto also rejects invalid UTF-8 and numbers of more than 64 bits. All
-// inputs share one decoder, to check that nothing remains from the previous request.
+// FuzzRequest checks that a plain request decodes to the same message as with package proto. It
+// skips inputs that package proto rejects, because that package is stricter: it also rejects
+// invalid UTF-8 and numbers of more than 64 bits. All inputs share one decoder, to check that
+// nothing remains from the previous request.
 func FuzzRequest(f *testing.F) {
 	for _, m := range messages() {
 		if b, err := proto.Marshal(m); err == nil {

@@ -12,10 +12,10 @@ import (
 type Commands struct {
 	// Origin names the shard. The executor sets its other fields.
 	Origin handles.Origin
-	// Session numbers the writes if its Number is not 0. The first write has that number, and
-	// later writes have consecutive numbers.
+	// Session assigns sequence numbers to the writes, unless Session.Number is 0. The first write
+	// gets Session.Number, and later writes get consecutive numbers.
 	Session handles.Session
-	// Memo is the session's memo. It may be nil.
+	// Memo caches the shard's lookup of the session; see handles.Memo. It may be nil.
 	Memo *handles.Memo
 	// Deadline is the time by which the commands must have had their turns. Zero means no
 	// deadline.
@@ -32,18 +32,18 @@ type Commands struct {
 	Replies []byte
 	// Failed lists the commands that failed, ordered by index.
 	Failed []CommandFailure
-	// Left lists the indexes of deferred commands in ascending order. These commands were not run
-	// because they must wait for something or need the full path. The caller must submit them as
-	// single operations.
+	// Left lists the indexes of deferred commands in ascending order. These commands were not run,
+	// because they must wait for something or need handling that only single operations get. The
+	// caller must submit them as single operations.
 	Left []uint32
 	// MaybeApplied is true if the commands in Left may nevertheless have been applied.
 	MaybeApplied bool
-	// Done is called when a submitted batch completes. An error applies to all writes that were
-	// run, and the replies must then be ignored.
+	// Done is called when a submitted batch completes. If it receives an error, the error applies
+	// to all writes that were run, and the replies must be ignored.
 	Done Completer
 }
 
-// CommandFailure is the error of the command at index Place.
+// CommandFailure is the error of one command. Place is the command's index in its batch.
 type CommandFailure struct {
 	Place int
 	Err   *failure.Error
@@ -84,8 +84,8 @@ type CommandSubmitter interface {
 	// SubmitCommands starts a batch. c.Done is called as described for [Submitter.Submit], and c
 	// belongs to the engine until then.
 	SubmitCommands(c *Commands)
-	// Runner returns a CommandRunner for use by one goroutine, or nil if commands always have to
-	// wait.
+	// Runner returns a CommandRunner for use by one goroutine, or nil if commands can never
+	// complete on the calling goroutine.
 	Runner() CommandRunner
 }
 
@@ -99,8 +99,9 @@ type CommandRunner interface {
 	// is busy, Run does nothing and returns false. An error has the same meaning as one passed to
 	// c.Done.
 	Run(c *Commands) (done bool, err error)
-	// Proven must be called before sending any reply produced since the previous call. If it
-	// returns false, none of those replies may be sent: another node may already have owned their
+	// Proven reports whether this node is certain to have owned the shards of the batches that
+	// were run since the previous call. Call it before sending the replies to those batches. If it
+	// returns false, none of the replies may be sent: another node may already have owned the
 	// shards, and the outcome of the commands is unknown.
 	Proven() bool
 }

@@ -35,8 +35,8 @@ func CheckMany(op *handles.Operation) (*quernv1.CounterServiceAddManyRequest, *q
 	return in, out, nil
 }
 
-// SubmitEach runs a bulk add that has no session by splitting it into one add per key and passing
-// each to submit.
+// SubmitEach runs a bulk add that has no session. It splits the bulk add into one add per key, and
+// passes each add to the function submit.
 func SubmitEach(op *handles.Operation, submit func(*handles.Operation, time.Time, Completer), deadline time.Time, done Completer) {
 	in, out, err := CheckMany(op)
 	if err != nil || len(in.GetKeys()) == 0 {

@@ -16,13 +16,14 @@ type Completer interface {
 
 // Submitter runs operations without starting a goroutine for each.
 type Submitter interface {
-	// Submit starts an operation and returns without waiting for the result. done is called
-	// exactly once, possibly before Submit returns: either when the reply is filled in and
-	// durable, or with an error. This holds even if Submit panics or a handler exits its
-	// goroutine.
+	// Submit starts an operation and returns without waiting for the result. It arranges for
+	// done.Completed to be called exactly once, possibly before Submit returns: either when the
+	// reply is filled in and durable, or with an error. This holds even if Submit panics or a
+	// handler exits its goroutine.
 	//
-	// If deadline is not zero, an operation that has not had its turn by then is not applied. o,
-	// its messages and done belong to the operation until done is called.
+	// If deadline is not zero, an operation that has not had its turn by then is not applied. The
+	// arguments o and done, and the messages in o, belong to the engine until done.Completed is
+	// called.
 	Submit(o *handles.Operation, deadline time.Time, done Completer)
 }
 
@@ -39,7 +40,8 @@ type Submission struct {
 // ListSubmitter is a Submitter that also accepts a list of operations in one call.
 type ListSubmitter interface {
 	Submitter
-	// SubmitList submits operations in order. All of them must be Placed on the same shard. The
-	// caller must not read an operation's Next field once the operation has started.
+	// SubmitList submits operations in order. All of them must belong to the same shard, and have
+	// their Placed field set. The caller must not read an operation's Next field once the
+	// operation has started.
 	SubmitList(first *Submission)
 }

@@ -42,8 +42,8 @@ func begin(b []byte, field protowire.Number) (_ []byte, start int) {
 	return b, len(b)
 }
 
-// end writes the length of the bytes appended since begin. begin reserved one byte for the length,
-// so the contents are shifted if the length needs more.
+// end finishes a nested message by writing its length. The function begin reserved one byte for
+// the length, so end shifts the contents if the length needs more bytes.
 func end(b []byte, start int) []byte {
 	n := len(b) - start
 	if n < 1<<7 {

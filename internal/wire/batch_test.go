@@ -120,8 +120,8 @@ func TestBatchReplyIsProtobuf(t *testing.T) {
 	}
 }
 
-// FuzzReadBatch checks that any input that package proto accepts is either decoded identically by
-// ReadBatch or rejected as inconsistent.
+// FuzzReadBatch compares ReadBatch with package proto. If package proto accepts an input,
+// ReadBatch must either decode it identically or reject it as inconsistent.
 func FuzzReadBatch(f *testing.F) {
 	for _, m := range []*quernv1.StreamBatch{
 		{Id: 1, Methods: []uint32{1}, Requests: [][]byte{{}}},

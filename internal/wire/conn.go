@@ -37,8 +37,8 @@ type ConnConfig struct {
 	// connection is closed. The effective timeout may be up to 50% longer.
 	WriteTimeout time.Duration
 	// KeepAlive is how long a client may be silent before the node pings it. If the client stays
-	// silent for as long again, it is disconnected. A client that is reading the data sent to it
-	// does not count as silent. Only the node's end uses KeepAlive.
+	// silent for another KeepAlive, it is disconnected. A client that is reading the data sent to
+	// it does not count as silent. Only the node's end uses KeepAlive.
 	KeepAlive time.Duration
 }
 
@@ -61,7 +61,7 @@ type Conn struct {
 
 	receiving sync.Mutex // guards the fields below
 	in        reader
-	asked     time.Time // time of the last ping; it is outstanding if this is after in.heard
+	asked     time.Time // time of the last ping, which is unanswered if this time is after in.heard
 	pings     int       // number of unanswered pings
 }
 
@@ -207,8 +207,8 @@ func ended(rest []byte) error {
 	}
 }
 
-// pong answers a ping from a new goroutine. The reader must not block on the write, because the
-// peer may not read until its own output has been read.
+// pong answers a ping from a new goroutine. The reading goroutine must not block on the write,
+// because the peer may itself be blocked on a write until this end reads.
 func (f *Conn) pong() {
 	if f.out.ponging.CompareAndSwap(false, true) {
 		go func() {
@@ -243,12 +243,12 @@ func (f *Conn) silent(now time.Time) error {
 	if err := f.out.record(kindPing, nil); err != nil {
 		return err
 	}
-	f.asked = time.Now() // the ping may have waited behind a frame
+	f.asked = time.Now() // read the clock again, because writing the ping may have blocked behind a frame
 	return f.rearm(f.asked)
 }
 
-// rearm sets the read deadline to keepAlive after since, so that Recv checks the client again at
-// that time.
+// rearm sets the read deadline to the given time plus keepAlive, so that Recv checks the client
+// again at that deadline.
 func (f *Conn) rearm(since time.Time) error {
 	if f.keepAlive <= 0 {
 		return nil

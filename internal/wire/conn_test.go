@@ -243,8 +243,8 @@ func TestEndComesBehindTheAnswers(t *testing.T) {
 	}
 }
 
-// TestSilentClientIsPingedAndCutOff checks that a client that answers pings stays connected, and
-// that one that does not is disconnected after twice the KeepAlive.
+// TestSilentClientIsPingedAndCutOff checks that a client stays connected if it answers pings, and
+// is disconnected after twice the KeepAlive if it does not.
 func TestSilentClientIsPingedAndCutOff(t *testing.T) {
 	t.Parallel()
 	const keepAlive = 20 * time.Second

@@ -37,8 +37,8 @@ func (*script) SetDeadline(time.Time) error      { return nil }
 func (*script) SetReadDeadline(time.Time) error  { return nil }
 func (*script) SetWriteDeadline(time.Time) error { return nil }
 
-// FuzzRecv checks that for any input, split in any way, a node receives the complete frames at its
-// start and then an error, and never panics.
+// FuzzRecv sends arbitrary input to a node, split into arbitrary pieces. Recv must return the
+// complete frames at the start of the input and then an error, and must never panic.
 func FuzzRecv(f *testing.F) {
 	preface := append([]byte("\x89QUERN\r\n\x01"), make([]byte, 15)...)
 	frame := func(b ...byte) []byte { return append(binary.BigEndian.AppendUint32([]byte{1}, uint32(len(b))), b...) }

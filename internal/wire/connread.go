@@ -22,13 +22,13 @@ type reader struct {
 	heard time.Time // when data last arrived
 
 	buf        *[]byte // nil while no data is buffered
-	begin, end int     // range of buf that next has not returned yet
+	begin, end int     // the range of buf that the next method has not returned yet
 	need       int     // size of the record being read
 	last       int     // size of the previous record, used to predict the next
 
 	tryRead func(fd uintptr, p []byte) (int, error)
-	// try is the attempt method, bound once to avoid allocations. n and err are the result of its
-	// last call.
+	// The field try holds the attempt method, bound once to avoid allocations. n and err are the
+	// result of its last call.
 	try func(fd uintptr) bool
 	n   int
 	err error

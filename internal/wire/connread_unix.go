@@ -50,8 +50,8 @@ type TryReader interface {
 
 // TryRead reads the available data without blocking. It fails with EAGAIN if there is none.
 func TryRead(fd uintptr, p []byte) (int, error) {
-	// This uses package syscall instead of x/sys/unix, because the race detector only orders the
-	// reads and writes of package net with those of package syscall.
+	// This uses package syscall instead of x/sys/unix, because the race detector sees a write in
+	// package net as happening before a read only if the read goes through package syscall.
 	n, err := syscall.Read(int(fd), p)
 	for errors.Is(err, syscall.EINTR) {
 		n, err = syscall.Read(int(fd), p)

@@ -22,14 +22,14 @@ type writer struct {
 	conn    net.Conn
 	timeout time.Duration // 0 means no timeout
 	began   time.Time
-	// moved is the time at which part of a frame was last written, in nanoseconds since began.
+	// moved is the time at which part of a frame was last written, in nanoseconds since w.began.
 	moved atomic.Int64
 	// ponging is true while a pong is waiting to be sent.
 	ponging atomic.Bool
 
 	mu sync.Mutex // guards the fields below
 	// due is the connection's current write deadline. It is extended only occasionally, because
-	// doing so costs as much as a short write.
+	// setting a deadline costs as much as a short write.
 	due    time.Time
 	failed error
 	ended  bool // the end record was sent, so nothing may follow

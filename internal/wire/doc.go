@@ -24,11 +24,12 @@
 //	9  11  zero
 //	20  4  the length of additional data, reserved for later versions: 0
 //
-// The HTTP/2 preface, HTTP/1 requests and TLS all start with a different byte. The magic contains
-// a line break, so that line-based servers reject it immediately, and the preface is as long as
-// that of HTTP/2, so that HTTP/2 servers do the same. A node that does not reply with a preface of
-// the same version does not support the protocol ([ErrUnsupported]), and the client falls back to
-// gRPC. The length field leaves room for a token. Over TLS, the protocol is negotiated as [ALPN].
+// The HTTP/2 preface, HTTP/1 requests and TLS all start with a different byte. The magic contains a
+// line break, so that line-based servers reject it immediately. The preface is as long as HTTP/2's,
+// so that HTTP/2 servers also reject it without waiting for more bytes. A node that does not reply
+// with a preface of the same version does not support the protocol ([ErrUnsupported]), and the
+// client falls back to gRPC. The length field leaves room for a token. Over TLS, the protocol is
+// negotiated as [ALPN].
 //
 // After the prefaces, both ends send records. A record consists of a one-byte kind, a four-byte
 // big-endian payload length, and the payload. The kinds are:
@@ -43,9 +44,10 @@
 // operations that the client has started, and cancels those that are waiting. Half-closed
 // connections are therefore not supported.
 //
-// A record's length is checked before any memory is allocated for it, and memory is allocated as
-// its bytes arrive: beyond the first 16 KiB, at most twice as much as has been received. On Unix,
-// an idle connection holds no buffer. [ConnConfig] sets the timeouts.
+// A record's length is checked before any memory is allocated for it, and memory is allocated only
+// as the record's bytes arrive. Beyond the first 16 KiB, the buffer is at most twice as large as
+// the data received so far. On Unix, an idle connection holds no buffer. [ConnConfig] sets the
+// timeouts.
 //
 // # Failures
 //

@@ -285,8 +285,8 @@ func TestUnknownReasonKeepsItsPromise(t *testing.T) {
 	}
 }
 
-// FuzzReadRequest checks that ReadRequest decodes any input that package proto accepts in the same
-// way.
+// FuzzReadRequest checks that if package proto accepts an input, ReadRequest decodes it to the
+// same message.
 func FuzzReadRequest(f *testing.F) {
 	for _, n := range []int{1, 200} {
 		b, _ := request(f, n)

@@ -8,7 +8,7 @@ const (
 	// HeaderTo holds the [Identity] of the node that a request is addressed to. Any other node
 	// rejects the request.
 	HeaderTo = "quern-to-bin"
-	// HeaderBy holds the [Identity] of the node that responds to such a request.
+	// HeaderBy holds the [Identity] of the node that responds to a request with HeaderTo.
 	HeaderBy = "quern-by-bin"
 )
 

@@ -7,8 +7,8 @@ import (
 
 // A replicated store that is recovered from one replica needs a new ID, so that members of the
 // former store cannot join it. To clients it is still the same cluster, with the same sessions.
-// The new ID therefore shares a prefix with the former one, called the lineage. Nodes compare
-// whole IDs, and clients compare only the lineage.
+// The new ID therefore starts with the same prefix as the former ID. This prefix is called the
+// lineage. Nodes compare whole IDs, and clients compare only the lineage.
 
 // lineageBytes is the length of the lineage prefix of an ID.
 const lineageBytes = 8
@@ -19,7 +19,8 @@ func SuccessorID(id [16]byte) [16]byte {
 	return id
 }
 
-// SameLineage reports whether two IDs belong to the same store or to its successors.
+// SameLineage reports whether two IDs have the same lineage, that is, whether they identify the
+// same store or stores that were recovered from the same original.
 func SameLineage(a, b []byte) bool {
 	return len(a) == len(b) && bytes.HasPrefix(a, b[:min(len(b), lineageBytes)])
 }

@@ -5,8 +5,9 @@ import quernv1 "github.com/quern-io/quern/messages/quern/v1"
 // StateUnreachable is the state of a member whose health check is failing.
 const StateUnreachable = "unreachable"
 
-// Addresses returns the address of each node in a routing table. Older releases also list a node's
-// dead processes, in any order. Those are used only if none of the node's processes is reachable.
+// Addresses returns the address of each node in a routing table. Tables from older releases also
+// list a node's dead processes, in any order. The address of a dead process is used only if none
+// of the node's processes is reachable.
 func Addresses(members []*quernv1.ClusterMember) map[string]string {
 	addrs := make(map[string]string, len(members))
 	for _, m := range members {

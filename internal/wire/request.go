@@ -127,7 +127,7 @@ type RequestVisitor interface {
 	// Operations receives the number of operations in the frame, before the first call to
 	// Operation.
 	Operations(n int) error
-	// Operation may retain the bytes of o.Request, but not o itself.
+	// Operation receives one operation. It may retain the bytes of o.Request, but not o itself.
 	Operation(o *Operation) error
 	// Column receives an encoded StreamColumn, after all operations of the frame. It must not
 	// retain the bytes.
@@ -219,7 +219,7 @@ func readCancels(b []byte, v RequestVisitor) error {
 	return nil
 }
 
-// eachVarint calls take for each number in a packed list.
+// eachVarint calls the given function for each number in a packed list.
 func eachVarint(list []byte, what string, take func(uint64) error) error {
 	for len(list) > 0 {
 		number, n := protowire.ConsumeVarint(list)
@@ -234,7 +234,7 @@ func eachVarint(list []byte, what string, take func(uint64) error) error {
 	return nil
 }
 
-// eachPart calls take for each occurrence of a field in a frame.
+// eachPart calls the given function for each occurrence of a field in a frame.
 func eachPart(b []byte, field uint64, take func([]byte) error) error {
 	for c := (cursor{rest: b}); c.next(); {
 		if c.tag != field<<3|message {
@@ -293,9 +293,9 @@ func readPart(c *cursor, v RequestVisitor) error {
 	return nil
 }
 
-// readCommon is the fast path of readOperation. It decodes the prefix of b that matches the layout
-// that AppendOperation writes, and returns the rest. A field that is repeated in the rest
-// overrides the value read here.
+// readCommon is the fast path of readOperation. It decodes b for as long as the fields are in the
+// order that AppendOperation writes, and returns the remaining bytes. If a field occurs again in
+// those bytes, the later value wins.
 func (o *Operation) readCommon(b []byte) []byte {
 	var n int
 	if o.ID, n = shortUint(b, operationID); n == 0 {
@@ -323,8 +323,8 @@ func (o *Operation) readCommon(b []byte) []byte {
 	return b[n:]
 }
 
-// shortUint decodes the given varint field at the start of b if its value has at most three bytes.
-// Otherwise n is 0.
+// shortUint decodes the given varint field at the start of b. It returns n = 0 if b starts with
+// another field, or if the value has more than three bytes.
 func shortUint(b []byte, field byte) (v uint64, n int) {
 	switch {
 	case len(b) < 2 || b[0] != field<<3:

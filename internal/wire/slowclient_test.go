@@ -80,7 +80,7 @@ func pingThatWaits(t *testing.T) {
 		<-waits.C
 		close(pinged)
 	})
-	far.OnIdle(once) // just before the ping
+	far.OnIdle(once) // runs just before the ping is written, and delays it
 	ended := make(chan error, 1)
 	go func() {
 		<-pinged

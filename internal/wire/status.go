@@ -38,7 +38,8 @@ const (
 	// HeaderKey is the grain's key in a call made through the stubs of a user-defined service. A
 	// non-ASCII key is sent under the same name with the suffix -bin.
 	HeaderKey = "quern-key"
-	// HeaderIdempotencyKey is the idempotency key of such a call.
+	// HeaderIdempotencyKey is the idempotency key in a call made through the stubs of a
+	// user-defined service.
 	HeaderIdempotencyKey = "idempotency-key"
 )
 
@@ -65,9 +66,10 @@ func Details(e *failure.Error) []proto.Message {
 	return details
 }
 
-// isNewReason reports whether r is unknown to 0.1.0 clients, which would treat it as an unknown
-// outcome and retry. Those clients read the last ErrorInfo of a status and the code of a stream
-// error, so both are set to UNKNOWN_METHOD, which they treat as permanent.
+// isNewReason reports whether r is unknown to 0.1.0 clients, which would assume that the outcome
+// is unknown and retry. Those clients take the reason from the last ErrorInfo of a status, or from
+// the code of a stream error. For a new reason, the node puts UNKNOWN_METHOD in both places,
+// because those clients treat it as permanent.
 func isNewReason(r failure.Reason) bool { return r == failure.Denied || r == failure.Unauthenticated }
 
 // Status converts a failure to a gRPC status. The failure's cause is not included.
@@ -120,7 +122,7 @@ func parseDetails(details []*anypb.Any) (*errdetails.ErrorInfo, time.Duration) {
 		}
 		switch m := m.(type) {
 		case *errdetails.ErrorInfo:
-			if m.GetDomain() == Domain && info == nil { // the first one wins; see isNewReason
+			if m.GetDomain() == Domain && info == nil { // the first ErrorInfo has the real reason; see isNewReason
 				info = m
 			}
 		case *errdetails.RetryInfo:
@@ -160,8 +162,9 @@ func Fallback(code uint32, outcomeUnknown bool) failure.Reason {
 }
 
 // Recorded reports whether r is a reason with which a kind refuses an operation. The shard records
-// such a refusal under the operation's sequence number or idempotency key. Any other failure says
-// nothing about an earlier attempt, which may still arrive.
+// such a refusal under the operation's sequence number or idempotency key, so it is the result of
+// every attempt. Any other failure applies to only one attempt, and an earlier attempt may still
+// arrive and be applied.
 func Recorded(r failure.Reason) bool {
 	switch r {
 	case failure.Limit, failure.Overflow, failure.ConditionFailed, failure.NotHolder, failure.InvalidField, failure.InvalidKey,

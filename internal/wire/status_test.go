@@ -30,8 +30,8 @@ func TestEveryReasonComesBack(t *testing.T) {
 	}
 }
 
-// TestReasonsOfNewerPeers checks that a reason that this build does not know keeps its outcome,
-// which determines whether a retry is safe.
+// TestReasonsOfNewerPeers checks that a failure with an unknown reason keeps its outcome, which
+// determines whether a retry is safe.
 func TestReasonsOfNewerPeers(t *testing.T) {
 	t.Parallel()
 	for code := codes.OK + 1; code <= codes.Unauthenticated; code++ {
