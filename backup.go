@@ -14,9 +14,9 @@ type RestoreOptions = node.RestoreOptions
 
 // Backup writes a backup of the embedded or replicated store to a new subdirectory of dir while
 // the node keeps serving. The backup is a consistent snapshot as of one commit, and contains every
-// write that was acknowledged before the call. Tables that the previous backup in dir already has
-// are hard-linked instead of copied. An interrupted backup cannot be restored, but the next backup
-// resumes it.
+// write that was acknowledged before the call. Table files that are already in the previous backup
+// in dir are hard-linked instead of copied. An interrupted backup cannot be restored, but the next
+// backup resumes it.
 func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 	return n.engine.Backup(ctx, dir)
 }
@@ -28,18 +28,19 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 	return node.BackupData(ctx, data, dir, progress)
 }
 
-// RestoreData creates the data directory data from a backup. from is either a backup or a
-// directory of backups, in which case the newest one is used. RestoreData reads the whole backup
-// first and reports any damaged files. The data directory must be empty or not exist.
+// RestoreData creates a data directory at the path data by restoring a backup. The argument from
+// names either one backup or a directory of backups, of which the newest is used. RestoreData
+// reads the whole backup first and reports any damaged files. The data directory must be empty or
+// not exist.
 //
-// Epochs, and therefore fencing tokens and versions, continue above any value that the lost store
-// could have reached. To ensure this, RestoreData waits 3 s and relies on the system clock, as
-// docs/backup.md describes. Messages and reminders stay paused until [Node.ResumeGrains] is
-// called.
+// The restored store's epochs, and therefore its fencing tokens and versions, are higher than any
+// that the lost store could have reached. To ensure this, RestoreData waits 3 s and relies on the
+// system clock, as docs/backup.md describes. Messages and reminders stay paused until
+// [Node.ResumeGrains] is called.
 //
-// To recover a cluster that has lost the majority of its replicas, pass the data directory of a
-// surviving node as both from and data. RestoreData then starts a new store from that node's
-// replica, which may lack the most recently acknowledged writes.
+// To recover a cluster that has lost the majority of its replicas, set both arguments, from and
+// data, to the data directory of a surviving node. RestoreData then starts a new store from that
+// node's replica, which may lack the most recently acknowledged writes.
 func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Backup, error) {
 	return node.RestoreData(ctx, from, data, o)
 }

@@ -46,7 +46,7 @@ type Config struct {
 	// default, the node replies from memory while it holds the lease on the key's shard. With
 	// [ReadsConfirmed], the store confirms every reply, which requires the replicated or the
 	// PostgreSQL store. Use ReadsConfirmed on machines that may be paused, or restored from a
-	// snapshot, without their clocks noticing.
+	// snapshot, in a way that their clocks do not reflect.
 	Reads string
 	// Listen is the HOST:PORT of the gRPC listener, to which package client connects. By default a
 	// standalone node has no gRPC listener, and a node with Consul listens on 127.0.0.1:0. Port 0
@@ -58,10 +58,10 @@ type Config struct {
 	// Advertise is the HOST:PORT at which clients and other nodes can reach the gRPC listener. It
 	// defaults to the listener's own address.
 	Advertise string
-	// Consul is the HOST:PORT or URL of a Consul agent, which makes the node join a cluster. If it
-	// is empty, the node runs standalone. Prefer the agent on the same machine, and never use a
-	// load balancer in front of several agents. The token and TLS settings come from the same
-	// environment variables that Consul's own tools use, such as CONSUL_HTTP_TOKEN.
+	// Consul is the HOST:PORT or URL of a Consul agent. Setting it makes the node join a cluster.
+	// If it is empty, the node runs standalone. Prefer the agent on the same machine, and never
+	// use a load balancer in front of several agents. The token and TLS settings come from the
+	// same environment variables that Consul's own tools use, such as CONSUL_HTTP_TOKEN.
 	Consul string
 	// Cluster is the name of the cluster to join if Consul is set. It consists of 1 to 40
 	// lower-case letters, digits and hyphens, and must not begin or end with a hyphen.
@@ -89,13 +89,13 @@ type Config struct {
 	AllowPlaintext bool
 	// Shards is the number of shards in a new store, a power of two up to 65,536. The default is
 	// 256, or 64 for the embedded store and for a memory store without Listen. With fewer shards,
-	// more commands share a batch. The number cannot be changed later: Open fails if an existing
-	// store has a different number, and 0 accepts whatever number the store has.
+	// each batch holds more operations. The number cannot be changed later: Open fails if an
+	// existing store has a different number, unless Shards is 0.
 	Shards uint32
 	// ResidentLimit is the maximum number of grains to keep in memory. Beyond the limit, the least
 	// recently used grains are evicted and are loaded again when they are next called. The default
-	// is one grain per 2 KiB of available memory, which is the smallest of the machine's memory,
-	// the process's cgroup limit and twice GOMEMLIMIT.
+	// is one grain per 2 KiB of available memory. The available memory is the smallest of the
+	// machine's memory, the process's cgroup limit and twice GOMEMLIMIT.
 	ResidentLimit int
 	// MinFreeBytes is the amount of free disk space below which a store in DataDir rejects writes.
 	// The default is 256 MiB or an eighth of the disk, whichever is less. A negative value
@@ -107,9 +107,10 @@ type Config struct {
 	BackupDir string
 	// Kinds are the user-defined kinds of grains that the node serves; see package grains.
 	Kinds []*grains.Kind
-	// Paused starts the node without delivering messages or reminders, which helps if a handler
-	// crashes the process. Every shard that the node acquires is paused as if by
-	// [Node.PauseGrains], and stays paused under later owners until [Node.ResumeGrains] is called.
+	// Paused starts the node without delivering messages or reminders, which helps if the handler
+	// of a message keeps crashing the process. Every shard that the node acquires is paused as if
+	// by [Node.PauseGrains], and stays paused under later owners until [Node.ResumeGrains] is
+	// called.
 	Paused bool
 	// Logger receives the node's state changes and errors. By default nothing is logged.
 	Logger *slog.Logger

@@ -77,8 +77,8 @@ func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.eng
 // Shards returns the number of shards in the store.
 func (n *Node) Shards() uint32 { return n.engine.Shards() }
 
-// Status lists the nodes of the cluster, with the kinds that each serves and the number of shards
-// that it owns. It never fails.
+// Status lists the nodes of the cluster, with the kinds that each node serves and the number of
+// shards that it owns. It never fails.
 func (n *Node) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
 	return n.engine.Status(ctx)
 }
@@ -121,9 +121,9 @@ func (n *Node) HTTPAddr() string { return n.engine.HTTPAddr() }
 // Metrics returns the set that holds the node's metrics.
 func (n *Node) Metrics() *metrics.Set { return n.engine.Metrics() }
 
-// Close shuts the node down gracefully. It first waits for running slow handlers, for up to four
-// fifths of the time until ctx's deadline. It then rejects new operations, finishes those in
+// Close shuts the node down gracefully. It first waits for running slow handlers, for up to 80% of
+// the time that remains until ctx's deadline. It then rejects new operations, finishes those in
 // progress and stops the node. If ctx is done first, the remaining operations fail with an unknown
-// outcome and Close returns an error. Later calls wait for the first call and return the same
-// error.
+// outcome and Close returns an error. If Close is called again, it waits for the first Close to
+// finish and returns the same error.
 func (n *Node) Close(ctx context.Context) error { return n.engine.Close(ctx) }

@@ -65,8 +65,8 @@ func TestOtherShardCountIsRefused(t *testing.T) {
 	}
 }
 
-// TestBusyPortUndoesTheStart checks that a start that fails on a busy port releases the data
-// directory.
+// TestBusyPortUndoesTheStart checks that Open releases the data directory if it fails because a
+// port is in use.
 func TestBusyPortUndoesTheStart(t *testing.T) {
 	t.Parallel()
 	taken, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -126,7 +126,8 @@ func TestSameHandleHereAndThere(t *testing.T) {
 
 // TestAddAllocatesNothing checks that an add does not allocate on its way from the handle to the
 // shard and back. The race detector makes pools drop items, which causes 0.9 allocations per add.
-// The limit therefore lies between that figure and 1.9.
+// One real allocation per add would raise that figure to 1.9, so the test's limit lies between the
+// two.
 func TestAddAllocatesNothing(t *testing.T) {
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory})
 	if err != nil {
@@ -152,9 +153,9 @@ func TestAddAllocatesNothing(t *testing.T) {
 	}
 }
 
-// TestClientOutlivesAReleasedNodeInMemory checks that the memory store has 256 shards by default,
-// as in the released versions. A client rejects a node whose number of shards differs from that of
-// the first node it connected to.
+// TestClientOutlivesAReleasedNodeInMemory checks that a memory store with a listener has 256
+// shards by default, as in the released versions. A client rejects a node whose number of shards
+// differs from that of the first node it connected to.
 func TestClientOutlivesAReleasedNodeInMemory(t *testing.T) {
 	t.Parallel()
 	n, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0"})
