@@ -20,14 +20,14 @@ type batch struct {
 	id        uint64 // id on the stream; 0 until the batch is sent
 	calls     []*call
 	remaining int // calls without a reply
-	// first is the sequence number of the first write, in the given generation of the session. The
-	// other writes have consecutive numbers. first is 0 until the batch is sent, unless its calls
-	// already had numbers.
+	// first is the sequence number of the first write, and generation identifies the session that
+	// assigned it. The other writes have consecutive numbers. first is 0 until the batch is sent,
+	// unless its calls already had numbers.
 	first      uint64
 	generation uint32
 	writes     uint32
 	bytes      int             // total size of the requests, which are stored in the calls' groups
-	method     *handles.Method // the method of all calls, if methods is empty
+	method     *handles.Method // the method that all calls share; used if methods is empty
 	methods    []uint32
 	deadline   time.Time // the latest deadline of the calls; zero if any call has none
 }
@@ -56,9 +56,9 @@ func (b *batch) fits(c *call, size int) bool {
 		(c.number == 0 || c.number == b.first+uint64(b.writes) && c.generation == b.generation)
 }
 
-// enqueue adds a call to the open batch for its shard, or to a new batch on the stream to the
-// shard's owner or on the group's stream. The stream's writer sends the batch later. enqueue
-// returns false if no stream has room.
+// enqueue adds a call to the open batch for its shard, or else to a new batch. A new batch uses
+// the stream to the shard's owner if possible, and otherwise the stream selected for the call's
+// group. The stream's writer sends the batch later. enqueue returns false if no stream has room.
 func (e *engine) enqueue(c *call) bool {
 	size := c.request.len()
 	owner := e.owner(c.shard)
@@ -149,7 +149,7 @@ func (c *call) leaveBatch() {
 	c.batch = nil
 }
 
-// filter removes the calls of an unsent batch for which stays returns false.
+// filter removes each call from an unsent batch unless the function stays returns true for it.
 func (b *batch) filter(stays func(*call) bool) {
 	all := slices.Clone(b.calls)
 	clear(b.calls)
@@ -311,8 +311,8 @@ func (c *call) message() []byte {
 	return b[1:]
 }
 
-// bound finishes the frame if it has become too large, and fails a batch that exceeds the node's
-// frame limit by itself.
+// bound finishes the frame if it has become too large. If b alone exceeds the node's frame limit,
+// bound fails its calls.
 func (st *stream) bound(b *batch, before int) {
 	limit := int(st.hello.GetMaxFrameBytes())
 	n := st.out.len()
@@ -438,13 +438,13 @@ func (e *engine) recycle(b *batch) {
 	e.spareBatches = append(e.spareBatches, b)
 }
 
-// each calls do for every call on the stream.
+// each invokes the callback for every call on the stream.
 func (st *stream) each(do func(*call)) {
 	for _, b := range slices.Concat(st.pending, st.inFlight) {
 		if b == nil {
 			continue
 		}
-		for _, c := range slices.Clone(b.calls) { // do may remove some of them
+		for _, c := range slices.Clone(b.calls) { // iterate over a copy, because the callback may remove calls
 			if c != nil {
 				do(c)
 			}

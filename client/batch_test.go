@@ -206,8 +206,8 @@ func TestOneOfABatchFails(t *testing.T) {
 	})
 }
 
-// TestSessionOfABatchExpired checks that the additions, which were not applied, are resent in a
-// new session.
+// TestSessionOfABatchExpired checks that additions that were rejected because their session
+// expired are resent in a new session.
 func TestSessionOfABatchExpired(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -231,8 +231,8 @@ func TestSessionOfABatchExpired(t *testing.T) {
 	})
 }
 
-// TestShortAnswerToABatch checks that too few replies end the stream, because they cannot be
-// matched to their calls.
+// TestShortAnswerToABatch checks that the client ends the stream if a batch gets too few replies,
+// because the replies cannot be matched to their calls.
 func TestShortAnswerToABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -347,7 +347,7 @@ func TestMethodsOfABatch(t *testing.T) {
 }
 
 // TestQueueBeyondTheNumbersOfASession checks that all calls that waited for a stream are sent,
-// even if they exceed the session's window.
+// even if there are more of them than fit in the session's window.
 func TestQueueBeyondTheNumbersOfASession(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

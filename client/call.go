@@ -60,7 +60,7 @@ const (
 	callInBatch                      // in a batch
 	callDelayed                      // waiting for its next attempt
 	callAnswered                     // completed
-	callAbandoned                    // its caller gave up while it was in a batch
+	callAbandoned                    // the caller gave up while the call was in a batch
 )
 
 // group is the set of calls that one caller is waiting for.
@@ -69,8 +69,8 @@ type group struct {
 	// requests holds the encoded requests, each framed as in a batch, and replies holds the
 	// encoded replies.
 	requests, replies []byte
-	// deadline is the caller's deadline, or zero if it has none. No attempt starts after
-	// retryUntil.
+	// deadline is the caller's deadline, or zero if it has none. retryUntil is the retry deadline,
+	// after which no attempt starts.
 	deadline, retryUntil time.Time
 	remaining            int  // calls that have not completed
 	turn                 uint // selects the stream; see engine.nextTurn
@@ -95,8 +95,8 @@ func (g *group) add(i int, op *handles.Operation, shards uint32) error {
 	return nil
 }
 
-// compact returns an equivalent but smaller request. Adding 1 needs no delta field, which costs
-// the node more to decode than the rest of the request.
+// compact returns an equivalent but smaller request. A request that adds 1 can omit the delta
+// field, which takes the node longer to decode than all the other fields.
 func (g *group) compact(request proto.Message) proto.Message {
 	q, ok := request.(*quernv1.CounterServiceAddRequest)
 	if !ok || q.Delta == nil || *q.Delta != 1 || q.Min != nil || q.Max != nil || q.Saturate || q.Guard != nil || q.IdempotencyKey != "" {
@@ -108,7 +108,7 @@ func (g *group) compact(request proto.Message) proto.Message {
 
 // deliver copies the call's result into the operation.
 func (c *call) deliver(op *handles.Operation) {
-	op.Err, op.Method = c.err, c.method // keep the method that the node wants, for the next call
+	op.Err, op.Method = c.err, c.method // if the node required another method, the next call uses it too
 	if c.origin != nil {
 		op.Origin = *c.origin
 	}
@@ -186,7 +186,7 @@ func (l *callList) pop() *call {
 	return c
 }
 
-// remove removes the calls for which drop returns true.
+// remove removes the calls for which the function drop returns true.
 func (l *callList) remove(drop func(*call) bool) {
 	all := *l
 	*l = callList{}

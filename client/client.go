@@ -75,8 +75,8 @@ var (
 // of the node's gRPC listener, or a comma-separated list of such addresses in one cluster. The
 // client uses the first address that responds, and fails over to another if it loses that node.
 //
-// Dial retries until ctx is done. Its error then names the addresses and wraps both ctx's error
-// and [ErrUnreachable].
+// Dial retries until ctx is done. The error that it then returns names the addresses and wraps
+// both ctx's error and [ErrUnreachable].
 func Dial(ctx context.Context, target string) (*Client, error) {
 	return DialWith(ctx, target, Options{})
 }
@@ -109,8 +109,8 @@ func DialWith(ctx context.Context, target string, o Options) (*Client, error) {
 	return c, nil
 }
 
-// Over is for the engine; programs do not need it. It returns a client that uses open to open its
-// streams. The client does not support Status and Where.
+// Over is for the engine; programs do not need it. It returns a client that creates its streams by
+// calling the given function. The client does not support Status and Where.
 func Over(ctx context.Context, open func(context.Context) (wire.Stream, error), o Options) (*Client, error) {
 	c := &Client{options: o.withDefaults(), tokens: &tokens{ask: o.Token}, addrs: "its streams", cancel: func() {}}
 	if err := c.stream(ctx, func(int) opener { return open }); err != nil {
@@ -132,7 +132,7 @@ func (c *Client) start(ctx context.Context) error {
 // stream opens the first stream, and starts the goroutines that keep all streams open.
 func (c *Client) stream(ctx context.Context, open func(index int) opener) error {
 	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	// Until the first stream is open, ctx can cancel life.
+	// The streams outlive ctx, but until the first one is open, canceling ctx aborts the attempt.
 	stop := context.AfterFunc(ctx, cancel)
 	first := open(0).dial(life)
 	for pause := minBackoff; c.again(first.err) && sleep(life, pause); pause = min(2*pause, maxBackoff) {
@@ -178,7 +178,7 @@ func (c *Client) again(err error) bool {
 	return err != nil && !c.options.FailFast && !errors.Is(err, errHello) && !errors.Is(err, failure.Unauthenticated) && status.Code(err) != codes.Unimplemented
 }
 
-// sleep waits for pause. It returns false if ctx is done first.
+// sleep waits for the given duration. It returns false if ctx is done first.
 func sleep(ctx context.Context, pause time.Duration) bool {
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
@@ -273,7 +273,7 @@ func (c *Client) unreachable() error {
 // Close closes the client's sessions and connections, and waits for its goroutines to exit.
 // Operations in flight fail with an unknown outcome. Once the node has confirmed that a session is
 // closed, none of its operations can take effect later. Close takes up to a second if the node
-// does not respond. Later calls return the same error as the first.
+// does not respond. If Close is called again, it returns the same error.
 func (c *Client) Close() error {
 	c.closing.Do(func() {
 		c.closed.Store(true)
@@ -337,7 +337,7 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if err == nil {
 		err = d.options.checkPlaintext(c)
 	}
-	if err != nil || d.options.TLS == nil { // with TLS, only the first read shows whether the node accepts the client
+	if err != nil || d.options.TLS == nil { // with TLS, success is not known until the first read
 		d.errors.note(err)
 	}
 	d.mu.Lock()

@@ -41,7 +41,7 @@ func value(v int64) func(context.Context) (*quernv1.CounterServiceAddResponse, e
 	}
 }
 
-// serve runs a node until the test ends or end is called.
+// serve runs a node until the test ends or the returned function is called.
 func serve(t *testing.T, add func(context.Context) (*quernv1.CounterServiceAddResponse, error)) (addr string, end func()) {
 	t.Helper()
 	return serveCounters(t, &node{add: add})
@@ -77,8 +77,9 @@ func deadAddr(t *testing.T) string {
 	return lis.Addr().String()
 }
 
-// inTime runs call with a deadline. If the call did not get far enough, which can happen on a busy
-// machine, inTime repeats it with a longer deadline. It returns the last error.
+// inTime runs the given function with a deadline. If the function reports that it did not get far
+// enough before the deadline, which can happen on a busy machine, inTime repeats it with a longer
+// deadline. It returns the last error.
 func inTime(t *testing.T, call func(context.Context) (enough bool, err error)) error {
 	t.Helper()
 	for bound := 50 * time.Millisecond; ; bound *= 2 {
@@ -186,7 +187,7 @@ func TestUnreachableIsNotDone(t *testing.T) {
 	addr, end := serve(t, value(1))
 	c := dial(t, addr)
 	end()
-	for { // the client may not have noticed yet
+	for { // the client may not have noticed yet that the node has stopped
 		_, err := c.Counter("k").Add(t.Context(), 1)
 		if !errors.Is(err, client.ErrUnreachable) {
 			if failure.OutcomeOf(err) != failure.Unknown {
@@ -213,7 +214,7 @@ func TestUnreachableIsNotDone(t *testing.T) {
 
 func TestContextEnds(t *testing.T) {
 	t.Parallel()
-	entered := make(chan struct{}, 100) // also has room for attempts that timed out too early
+	entered := make(chan struct{}, 100) // large enough for all of inTime's attempts
 	addr, _ := serve(t, func(ctx context.Context) (*quernv1.CounterServiceAddResponse, error) {
 		entered <- struct{}{}
 		<-ctx.Done()

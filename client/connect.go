@@ -46,7 +46,7 @@ func (o opener) dial(ctx context.Context) dialled {
 }
 
 // maintain keeps the stream with the given index open until ctx is done. d is the result of the
-// first attempt to open it.
+// first attempt to open that stream.
 func (e *engine) maintain(ctx context.Context, index int, open opener, d dialled) {
 	pause := minBackoff
 	for ctx.Err() == nil {
@@ -93,8 +93,9 @@ func (e *engine) runStream(ctx context.Context, index int, d dialled) error {
 
 // verifyCluster returns an error if the node belongs to a different cluster. Such a node may have
 // taken over the address of a former member, and would apply any operation that it is sent. A
-// store that was recovered from one of its replicas counts as the same cluster. Its sessions are
-// consistent with its states, so a retried call is either applied once or finds no session.
+// store that was recovered from one of its replicas counts as the same cluster. The sessions in
+// such a store are consistent with the grains' states, so a retried call is either applied exactly
+// once or rejected because its session is unknown.
 func (e *engine) verifyCluster(hello *quernv1.StreamHello) error {
 	switch {
 	case hello.GetShards() != e.shards:
@@ -187,9 +188,9 @@ func (e *engine) expireWaiting() {
 
 var streamDesc = grpc.StreamDesc{StreamName: "Stream", ServerStreams: true, ClientStreams: true}
 
-// opener returns the function that opens the client's own stream with the given index. The stream
-// uses a plain TCP connection, or gRPC if Options.GRPC is set or the node does not support the
-// framed protocol.
+// opener returns the function that opens the stream with the given index to an address passed to
+// Dial. The stream uses a plain TCP connection, or gRPC if Options.GRPC is set or the node does
+// not support the framed protocol.
 func (c *Client) opener(index int) opener {
 	return func(ctx context.Context) (wire.Stream, error) {
 		if c.options.GRPC {
@@ -233,7 +234,7 @@ func (f *grpcFrames) Context() context.Context { return f.stream.Context() }
 
 func (f *grpcFrames) Send(b []byte) error {
 	if err := f.stream.SendMsg(wire.NewGRPCFrame(b)); err != nil {
-		// The reader gets the error that ended the stream.
+		// The error that actually ended the stream is reported to the reader goroutine.
 		return fmt.Errorf("client: send a frame: %w", err)
 	}
 	return nil

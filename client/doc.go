@@ -32,7 +32,8 @@
 //
 //   - UNREACHABLE: no node could be reached, and nothing was sent. The error wraps
 //     [ErrUnreachable].
-//   - OUTCOME_UNKNOWN: the operation was sent, but no reply established its outcome.
+//   - OUTCOME_UNKNOWN: the operation was sent, but the client received no reply that shows whether
+//     it was applied.
 //   - DEADLINE_EXCEEDED and CANCELED: the caller's context is done, and the operation may have
 //     been applied. The error wraps the context's error.
 //
@@ -51,8 +52,7 @@
 //
 // The client keeps one TCP connection to the gRPC port of the first address that responds, and one
 // to each other node of the cluster that owns shards. It replaces a broken connection, with a
-// backoff from 20 ms to 1 s. If a reply is outstanding and the node is silent for a second, the
-// client pings the node, and drops the connection if there is no response within 2 s. The client
-// never sends operations to a node from a different cluster than the one that it first connected
-// to.
+// backoff from 20 ms to 1 s. If the node is silent for a second while a reply is outstanding, the
+// client pings it. The client drops the connection unless the node responds within 2 s. The client
+// sends operations only to nodes of the cluster that it first connected to.
 package client

@@ -21,9 +21,9 @@ type engine struct {
 	groups  groupPool
 
 	mu sync.Mutex // guards the fields below
-	// streams holds nil for a stream that is down. The first ownStreams entries are the client's
-	// own streams, to the addresses passed to Dial, and the rest lead to shard owners. turn
-	// selects one of the client's own streams; see nextTurn.
+	// streams holds nil for a stream that is down. The first ownStreams entries, called the
+	// client's own streams, lead to the addresses passed to Dial. The rest lead to shard owners.
+	// The field turn selects one of the client's own streams; see nextTurn.
 	streams    []*stream
 	ownStreams int
 	turn       uint
@@ -38,8 +38,8 @@ type engine struct {
 	closed       bool
 	dialErr      error // the last connection error, while no stream is open
 	stats        Stats
-	// timers holds the pending retry timers and their calls. The call is nil if the timer retries
-	// opening a session.
+	// timers holds the pending retry timers and their calls. A timer that retries opening a
+	// session has a nil call.
 	timers map[*time.Timer]*call
 	// closing is the number of sessions that are being closed. sessionsClosed is closed when that
 	// number reaches zero.
@@ -91,7 +91,7 @@ func (e *engine) run(ctx context.Context, ops []*handles.Operation) {
 	e.groups.put(g)
 }
 
-// refuse fails call i before it is sent.
+// refuse fails call i without sending it.
 func (g *group) refuse(i int, err error) {
 	g.calls[i].state, g.calls[i].err = callAnswered, err
 	g.remaining--
@@ -115,7 +115,7 @@ func (e *engine) runGroup(ctx context.Context, g *group) {
 	}
 	e.wakeWriters()
 	e.mu.Unlock()
-	if ctx.Done() == nil { // avoid a select, which costs a tenth of a single call's time
+	if ctx.Done() == nil { // avoid a select, which would add a tenth to the cost of a call
 		<-g.wake
 		return
 	}
@@ -142,14 +142,14 @@ func (e *engine) abandonGroup(ctx context.Context, g *group) {
 	e.removeWaiting(g)
 	for i := range g.calls {
 		c := &g.calls[i]
-		if c.listed { // queued again because another call has left its batch
+		if c.listed { // abandoning an earlier call of the same batch has requeued c
 			e.removeWaiting(g)
 		}
 		if c.state != callAnswered {
 			e.abandon(c, contextEnded(ctx.Err()))
 		}
 	}
-	e.wakeWriters() // settled numbers may have made room for other calls
+	e.wakeWriters() // settling sequence numbers may have unblocked other calls
 	<-g.wake        // does not block, because all calls have completed
 }
 
@@ -258,9 +258,10 @@ func (e *engine) dispatch(c *call) {
 // they use another stream.
 const sharedFrame = 16 << 10
 
-// nextTurn selects the stream for a group. It keeps using the stream whose next frame is being
-// filled while that frame is small, and otherwise moves on in round-robin order. A frame costs
-// both ends more than most operations do, so using several streams pays off only under load.
+// nextTurn selects the stream for a group. It keeps selecting the same stream as long as that
+// stream's next frame is partly filled and still small. Otherwise it moves on in round-robin
+// order. For both the client and the node, handling a frame costs more than handling a typical
+// operation, so using several streams pays off only under load.
 func (e *engine) nextTurn() uint {
 	n := uint(e.ownStreams)
 	if n == 0 {
@@ -272,8 +273,8 @@ func (e *engine) nextTurn() uint {
 	return e.turn
 }
 
-// pickStream returns a stream with room for c, preferring the one that was selected for its group.
-// It returns a stream to a stopping node only if there is no alternative.
+// pickStream returns a stream with room for c, preferring the stream that nextTurn selected for
+// c's group. It returns a stream to a stopping node only if there is no alternative.
 func (e *engine) pickStream(c *call) *stream {
 	var last *stream
 	n := uint(e.ownStreams)
@@ -317,7 +318,7 @@ func (e *engine) anyStream() *stream {
 func (e *engine) drainQueue() {
 	for c := e.queue.pop(); c != nil; c = e.queue.pop() { // pop first, because enqueue may put c in another list
 		if s := c.session; s != nil && c.number != 0 && c.generation != s.generation {
-			e.begin(c) // its session was replaced while it waited
+			e.begin(c) // the call's session was replaced while the call was queued
 		} else if !e.enqueue(c) {
 			e.queue.pushFront(c)
 			return
@@ -373,7 +374,7 @@ func (e *engine) onBatchReply(b *batch, st *stream, replies [][]byte) {
 	// The calls are no longer in the CPU cache. A loop this short lets the CPU fetch many of them
 	// in parallel.
 	for _, c := range b.calls {
-		if c.state != callInBatch { // abandoned, and already counted at that time
+		if c.state != callInBatch { // the call was abandoned, and was counted as completed then
 			e.stats.Operations--
 		}
 	}

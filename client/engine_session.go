@@ -69,11 +69,12 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 	}
 }
 
-// renumber moves the call with the lowest unsettled number to the top of the window, if that call
-// alone keeps the window full. Otherwise a call that waits for a long time would block all later
-// calls. The call is resent to the same owner with its new number, so that it keeps its position
-// in the lock's queue, and the old number is then canceled. Calls to slow handlers are not
-// renumbered, because the handler would run twice and its running time is bounded anyway.
+// renumber gives the oldest unsettled call a new sequence number if that call alone keeps the
+// session's window from advancing. Without renumbering, a call that waits a long time for a lock
+// would block all later calls. The call is resent to the same owner with its new number, so that
+// it keeps its position in the lock's queue, and the request with the old number is then canceled.
+// Calls to slow handlers are not renumbered, because the handler would run twice. Such calls have
+// a time limit anyway.
 func (e *engine) renumber(s *session) {
 	all := &s.waits
 	low := all.settled + 1
@@ -113,7 +114,7 @@ func (e *engine) close() {
 	}
 	e.closed = true
 	e.endCalls()
-	st := e.anyStream() // may break while close waits
+	st := e.anyStream() // this stream may break while close is waiting
 	told := st != nil && e.closeSessions(st)
 	e.mu.Unlock()
 	if !told {
@@ -148,7 +149,7 @@ func (e *engine) endCalls() {
 			}
 		})
 	}
-	e.giveUpAll(errClosed) // calls that were queued again when others left their batches
+	e.giveUpAll(errClosed) // removing calls from batches may have requeued other calls
 }
 
 // closeSessions asks the node to close all sessions, and reports whether there were any. The

@@ -72,7 +72,8 @@ func (e *engine) giveUpAll(why *failure.Error) {
 	e.failWaiting(func(c *call) error { return c.verdict(why) })
 }
 
-// failWaiting fails each waiting call for which why returns an error.
+// failWaiting passes each waiting call to the callback, and fails the call if the callback returns
+// an error.
 func (e *engine) failWaiting(why func(*call) error) {
 	late := func(c *call) bool {
 		err := why(c)

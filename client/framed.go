@@ -13,8 +13,9 @@ import (
 const (
 	// headStart is how long the client waits for one address before it also tries the next.
 	headStart = 250 * time.Millisecond
-	// answerTimeout bounds the wait for the response to the preface. A server that does not
-	// support the protocol usually rejects it or disconnects immediately.
+	// answerTimeout bounds the wait for the response to the preface, the bytes that start the
+	// framed protocol. A server that does not support the protocol usually rejects it or
+	// disconnects immediately.
 	answerTimeout = 3 * time.Second
 )
 
@@ -42,7 +43,7 @@ func (c *Client) openFramed(ctx context.Context, addrs ...string) (wire.Stream, 
 	return &framed{Conn: f, stop: context.AfterFunc(ctx, f.Close)}, nil
 }
 
-// framed is a stream that closes when the context that it was opened with is done.
+// framed is a stream that closes itself when the context passed to openFramed is done.
 type framed struct {
 	*wire.Conn
 

@@ -68,8 +68,8 @@ func serveOld(t *testing.T) (addr string) {
 	return lis.Addr().String()
 }
 
-// serveFrames runs a node that accepts only framed streams. It calls talk for each stream after
-// sending the hello.
+// serveFrames runs a node that accepts only framed streams. It sends the hello on each stream and
+// then passes the stream to the callback.
 func serveFrames(t *testing.T, talk func(*wire.Conn)) (addr string) {
 	t.Helper()
 	lis := listen(t)
@@ -103,7 +103,7 @@ func serveFramed(c net.Conn, talk func(*wire.Conn)) {
 	}
 }
 
-// answering replies to additions with value until the client disconnects.
+// answering replies to every addition with the given value until the client disconnects.
 func answering(value int64) func(*wire.Conn) {
 	return func(f *wire.Conn) {
 		for {
@@ -135,7 +135,7 @@ func dialStream(t *testing.T, target string, o client.Options) *client.Client {
 }
 
 // TestTransports checks that the client falls back to gRPC if the node, or a proxy in front of it,
-// supports nothing else.
+// does not support the framed protocol.
 func TestTransports(t *testing.T) {
 	t.Parallel()
 	old, frames := serveOld(t), serveFrames(t, answering(8))

@@ -29,7 +29,7 @@ var clientMetrics = []struct {
 	{"quern_client_connects_total", func(s Stats) uint64 { return s.Connects }},
 }
 
-// meters holds the meter for each set in which clients are registered.
+// meters holds one meter for each metrics.Set in which clients are registered.
 var meters = struct {
 	sync.Mutex
 
@@ -81,8 +81,8 @@ func (c *Client) register() {
 	m.open = append(m.open, c)
 }
 
-// unregister removes the client from its set's metrics, and removes the metrics if it was the last
-// client.
+// unregister removes the client from its set's metrics, and unregisters those metrics if no other
+// client uses the set.
 func (c *Client) unregister() {
 	set := c.options.Metrics
 	if set == nil || c.engine == nil { // the client was never registered

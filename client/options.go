@@ -33,15 +33,15 @@ type Options struct {
 	// client makes a single attempt and does not wait for an unreachable node, regardless of the
 	// context's deadline.
 	Patience time.Duration
-	// Connections is the number of connections to the node that Dial found. The default is 1. A
-	// few more connections let that node use more of its cores for one busy client.
+	// Connections is the number of connections to the node that Dial connects to. The default is
+	// 1. A few more connections let that node use more of its cores for one busy client.
 	Connections int
 	// Dial opens a connection to the HOST:PORT of a node, for example through a tunnel. By default
 	// the client dials TCP.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
-	// TLS is the TLS configuration for all connections, or nil for plain text. Its ServerName is
-	// verified against every node; all nodes of a cluster have the name
-	// node.CLUSTER.quern.internal. If ServerName is empty, the host of each node's address is
+	// TLS is the TLS configuration for all connections, or nil for plain text. Every node's
+	// certificate must match its ServerName; the certificates of a cluster's nodes all have the
+	// name node.CLUSTER.quern.internal. If ServerName is empty, the host of each node's address is
 	// used. [TLSFiles] builds a configuration from files.
 	TLS *tls.Config
 	// Unary sends each operation as a separate gRPC call, which suits programs that make one call
@@ -55,9 +55,9 @@ type Options struct {
 	// the same port, and falls back to gRPC only if a proxy or an older node does not support it.
 	GRPC bool
 	// Token returns the token with which the client authenticates. By default there is no token.
-	// The client calls Token every second, so that a running program picks up a new token, and the
-	// function must not block. If it returns an error, the client keeps the previous token.
-	// [TokenFile] returns a function that reads the token from a file.
+	// The client calls Token every second, so that a running program picks up a new token. Token
+	// must not block. If Token returns an error, the client keeps the previous token. [TokenFile]
+	// returns a function that reads the token from a file.
 	Token func() (string, error)
 	// PlaintextToken allows sending the token to other machines without TLS. Anyone on the network
 	// path can then read it.

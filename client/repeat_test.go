@@ -102,8 +102,8 @@ func block(fields ...string) []byte {
 }
 
 // TestRepeats checks that gRPC transparently retries only the calls that the server reports as
-// unprocessed. For any other call, a status that does not come from a node proves nothing, so the
-// outcome is unknown.
+// unprocessed. For any other call, a status that does not come from a node does not show whether
+// the call was applied, so the outcome is unknown.
 func TestRepeats(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {

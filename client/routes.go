@@ -12,7 +12,8 @@ import (
 // This file implements routing. Any node accepts any operation and forwards it to the shard's
 // owner. To save that hop, the client sends operations directly to the owners. When a reply comes
 // from a different node than the one that the client called, the client fetches the cluster's
-// routing table. It then keeps a stream to each owner, in addition to its own streams.
+// routing table. It then keeps a stream to each owner, in addition to its own streams, which lead
+// to the addresses passed to Dial.
 
 const (
 	// routesTimeout bounds one fetch of the routing table.
@@ -31,22 +32,22 @@ type routes struct {
 	stale chan struct{}
 }
 
-// route holds a shard's owner and epoch. owner is nil if it is unknown, or if the client's own
-// streams already lead to it.
+// route holds a shard's owner and epoch. The owner field is nil if the owner is unknown, or if the
+// client's own streams already lead to the owner.
 type route struct {
 	owner *ownerNode
 	epoch uint64
 }
 
-// ownerNode is a node to which the client keeps a stream because it owns shards.
+// ownerNode is a node that owns shards, and to which the client therefore keeps a stream.
 type ownerNode struct {
 	node, addr string
 	index      int // index in engine.streams
 	cancel     context.CancelFunc
 }
 
-// owner returns the stream to a shard's owner, or nil if there is no such stream or it has no
-// room.
+// owner returns the stream to a shard's owner, or nil if there is no such stream or the stream is
+// full.
 func (e *engine) owner(shard uint32) *stream {
 	if len(e.routes.shards) == 0 {
 		return nil
@@ -80,7 +81,7 @@ func (e *engine) refreshRoutes() {
 	}
 }
 
-// updateOwner updates the routing table with the owner that an error names.
+// updateOwner updates the routing table with the owner that a node reported in an error.
 func (e *engine) updateOwner(o *failure.Owner) {
 	if o == nil || len(e.routes.shards) <= int(o.Shard) {
 		if o != nil {

@@ -1,6 +1,6 @@
 package client
 
-// sessionWindow is the number of unsettled numbers that a shard accepts in a session.
+// sessionWindow is how many unsettled sequence numbers a shard allows in a session.
 const sessionWindow = 1024
 
 // session is this client's session on one shard. It is guarded by engine.mu.
@@ -10,7 +10,7 @@ type session struct {
 	id    string
 	// generation changes each time the session is opened or lost.
 	generation uint32
-	// nonBlocking numbers most operations, and waits numbers the blocking ones.
+	// nonBlocking is the sequence for most operations. Blocking operations use the other sequence.
 	nonBlocking, waits sequence
 	// opener is the stream on which the session was requested.
 	opener *stream
@@ -21,16 +21,17 @@ type session struct {
 // sequence allocates the sequence numbers of a session. A number is settled once its caller has
 // the result or has given up.
 type sequence struct {
-	// last is the highest number allocated. All numbers up to settled are settled.
+	// last is the highest number allocated. The field settled is the number up to which all
+	// numbers are settled.
 	last, settled uint64
-	// open is the number of unsettled numbers.
+	// open counts the sequence numbers that are not settled yet.
 	open int
 	// reserved is the number of slots in the window that are set aside for engine.renumber.
 	reserved uint64
 	// waiting holds the calls that are waiting for a number.
 	waiting callList
-	// marks is a bitmap of the settled numbers above settled, indexed by number modulo the window
-	// size.
+	// marks is a bitmap of the numbers that were settled out of order. It is indexed by number
+	// modulo the window size.
 	marks [sessionWindow / 64]uint64
 }
 
@@ -47,7 +48,7 @@ func (s *session) wanted() bool {
 	return s.nonBlocking.waiting.first != nil || s.waits.waiting.first != nil
 }
 
-// remove removes the waiting calls for which drop returns true.
+// remove removes the waiting calls for which the function drop returns true.
 func (s *session) remove(drop func(*call) bool) {
 	s.nonBlocking.waiting.remove(drop)
 	s.waits.waiting.remove(drop)
@@ -130,8 +131,8 @@ func (s *session) forget() {
 
 func (s *sequence) forget() { *s = sequence{waiting: s.waiting, reserved: s.reserved} }
 
-// settledFor returns the settled values of the sequence that c is numbered in and of the other
-// sequence.
+// settledFor returns the settled field of each of the session's two sequences, first the sequence
+// that c uses and then the other.
 func (s *session) settledFor(c *call) (own, other uint64) {
 	if c.waits {
 		return s.waits.settled, s.nonBlocking.settled

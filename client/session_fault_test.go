@@ -12,9 +12,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestRepeatUnderALostSession retries two additions. The first learns that the session has
-// expired, and the stream breaks before the second does. The second must not be resent in a new
-// session, because it could be applied twice.
+// TestRepeatUnderALostSession retries two additions. The first is rejected because the session has
+// expired, and the stream breaks before the second gets a reply. The second addition must not be
+// resent in a new session, because it could be applied twice.
 func TestRepeatUnderALostSession(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -49,8 +49,8 @@ func TestRepeatUnderALostSession(t *testing.T) {
 	})
 }
 
-// TestOpeningOfUnknownOutcome checks that an unknown outcome of opening a session does not matter
-// to the calls that wait for it.
+// TestOpeningOfUnknownOutcome makes a request to open a session fail with an unknown outcome. The
+// calls that are waiting for the session must still succeed.
 func TestOpeningOfUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

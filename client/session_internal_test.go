@@ -27,7 +27,7 @@ func TestSessionAgainstATwin(t *testing.T) {
 				open[n] = true
 			}
 		} else {
-			for n := range open { // pick any open number, and the numbers that follow it
+			for n := range open { // pick any unsettled number, and the numbers that follow it
 				count := uint32(0)
 				for open[n+uint64(count)] && count < 5 {
 					delete(open, n+uint64(count))

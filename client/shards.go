@@ -13,14 +13,15 @@ func (s shardSet) add(shard uint32)      { s[shard/64] |= 1 << (shard % 64) }
 func (s shardSet) remove(shard uint32)   { s[shard/64] &^= 1 << (shard % 64) }
 
 // owners holds, for each shard, the node that most recently replied on any stream. Streams usually
-// agree, so each stream stores only its differences. owners is guarded by engine.mu.
+// agree about the owners, so each stream stores only the entries that differ from this table.
+// owners is guarded by engine.mu.
 type owners struct{ last []*handles.Origin }
 
 // unknownOrigin is the origin of a shard for which no node has replied yet.
 var unknownOrigin = new(handles.Origin)
 
-// streamOwners is one stream's view of the shard owners. The shards in common have the owner in
-// owners.last, and the other shards have the owner in own.
+// streamOwners is one stream's view of the shard owners. If a shard is in the set s.common, its
+// owner is stored in owners.last. Otherwise its owner is stored in the map s.own.
 type streamOwners struct {
 	common shardSet
 	own    map[uint32]*handles.Origin
@@ -37,8 +38,8 @@ func (o *owners) of(s *streamOwners, shard uint32) *handles.Origin {
 	return unknownOrigin
 }
 
-// set records the node that serves a shard according to stream s. all lists all of the client's
-// streams.
+// set records the node that serves a shard according to stream s. The caller must also pass all of
+// the client's streams.
 func (o *owners) set(s *streamOwners, all []*stream, shard uint32, epoch uint64, node []byte) {
 	last := o.last[shard]
 	if last == nil || last.Epoch != epoch || last.Node != string(node) {
@@ -53,7 +54,7 @@ func (o *owners) set(s *streamOwners, all []*stream, shard uint32, epoch uint64,
 	delete(s.own, shard)
 }
 
-// setOwn records an owner that differs from the common one.
+// setOwn records, for this stream only, an owner that differs from the entry in owners.last.
 func (s *streamOwners) setOwn(shard uint32, o *handles.Origin) {
 	s.common.remove(shard)
 	if s.own == nil {

@@ -18,8 +18,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// If a stream is silent for too long, the client pings the node, and closes the stream if no frame
-// arrives.
+// If a stream is silent for too long, the client pings the node, and then closes the stream unless
+// a frame arrives.
 const (
 	busySilence = time.Second     // silence before a ping, while a reply is outstanding
 	pongTimeout = 2 * time.Second // time from an unanswered ping to closing the stream
@@ -110,8 +110,9 @@ func newStream(e *engine, index int, f wire.Stream, hello *quernv1.StreamHello) 
 	return st
 }
 
-// abandoner is a stream that can close its underlying connection. This is needed if a stream goes
-// silent, because a new stream on the same connection would be silent too.
+// abandoner is a stream that can close its underlying connection. The client must close the
+// connection if a stream goes silent, because a new stream on the same connection would be silent
+// too.
 type abandoner interface{ Abandon() }
 
 // run runs the stream until it breaks or ctx is done, and returns the cause.
@@ -152,8 +153,8 @@ func (st *stream) hasRoom() bool {
 	return n > 0 && n < min(sharedFrame, int(st.hello.GetMaxFrameBytes())) && len(st.ready) == 0
 }
 
-// cancel cancels a blocking call. The cancellation is sent in the next frame, after the call. It
-// is dropped if the reply arrives first, because the id may then be reused.
+// cancel cancels a blocking call. The cancellation is sent in the next frame, after the call. The
+// cancellation is dropped if the reply arrives first, because the id may then be reused.
 func (st *stream) cancel(id uint64) { st.cancels = append(st.cancels, id) }
 
 // ref returns the number of a method on this stream. It announces the method to the node on first
@@ -228,7 +229,7 @@ func (st *stream) next() []byte {
 		st.encodeBatches()
 	}
 	if len(st.ready) == 0 && st.out.len() == 0 && len(st.cancels) == 0 {
-		e.wakeWriters() // settled numbers may have made room on other streams
+		e.wakeWriters() // settling sequence numbers may have unblocked calls on other streams
 		return nil
 	}
 	if len(st.ready) == 0 {
@@ -250,8 +251,8 @@ func (st *stream) seal() {
 	st.finishFrame()
 }
 
-// finishFrame moves the encoded parts to st.ready. They form one frame, or several if together
-// they exceed the node's limit. No single part exceeds it.
+// finishFrame moves the encoded parts to st.ready. The parts form one frame, or several frames if
+// their total size exceeds the node's frame limit. No single part exceeds that limit.
 func (st *stream) finishFrame() {
 	limit := int(st.hello.GetMaxFrameBytes())
 	if n := len(st.out.operations); n > 0 && n == st.out.len() && n <= limit {
@@ -276,11 +277,12 @@ func (st *stream) finishFrame() {
 	}
 }
 
-// headPart is an upper bound on the size of one addition to a frame's head.
+// headPart is an upper bound on the size of one item in a frame's head, the part that precedes the
+// operations.
 const headPart = 128
 
-// headRoom turns the head into a separate frame if another addition could make it exceed the
-// node's limit.
+// headRoom makes room for another item in the frame's head. If that item could make the head
+// exceed the node's frame limit, the head so far becomes a separate frame.
 func (st *stream) headRoom() {
 	if len(st.out.head)+headPart <= int(st.hello.GetMaxFrameBytes()) || len(st.out.head) == 0 {
 		return

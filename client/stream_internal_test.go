@@ -59,8 +59,8 @@ func TestSealedFramesLeaveInOrder(t *testing.T) {
 	}
 }
 
-// TestOwnersOfStreams checks that the owner that one stream reports for a shard does not change
-// what the other streams have reported.
+// TestOwnersOfStreams checks that recording a shard's owner for one stream does not change the
+// owner recorded for the other streams.
 func TestOwnersOfStreams(t *testing.T) {
 	t.Parallel()
 	const shards = 100
@@ -173,8 +173,8 @@ func TestFramesFitTheNode(t *testing.T) {
 	})
 }
 
-// TestAbandonedCallsAreNotQueued checks that the retries of a caller that gives up are not sent,
-// even though removing the first one from the batch dispatches the others again.
+// TestAbandonedCallsAreNotQueued checks that none of a caller's retries are sent after it gives
+// up. The risk is that removing the first retry from its batch requeues the others.
 func TestAbandonedCallsAreNotQueued(t *testing.T) {
 	t.Parallel()
 	e := newEngine(Options{})

@@ -43,7 +43,7 @@ func TestOneCallIsOneFrame(t *testing.T) {
 	})
 }
 
-// end closes a client, with a node that confirms the closing of sessions immediately.
+// end closes a client, and makes the fake node confirm immediately that the sessions are closed.
 func end(c *client.Client, s *fakeStream) {
 	go func() {
 		for m := range s.in {
@@ -132,7 +132,8 @@ func TestExpiredSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newFakeNode(t)
 		c, s := g.dial(client.Options{})
-		// A first attempt was not applied, so it is resent in a new session.
+		// If the first attempt finds that the session has expired, the call was not applied, so it
+		// is resent in a new session.
 		got := add(c, t.Context())
 		s.refuse(s.operation(sessionOne), expired)
 		o := s.operation(sessionTwo)
@@ -143,7 +144,7 @@ func TestExpiredSession(t *testing.T) {
 		if r := <-got; r != (result{5, nil}) {
 			t.Errorf("got %v", r)
 		}
-		// The outcome of a retry is unknown.
+		// If a retry finds that the session has expired, the outcome is unknown.
 		got = add(c, t.Context())
 		s.operation(sessionTwo)
 		s.Close()
@@ -185,7 +186,7 @@ func TestRefusalsAreTriedAgain(t *testing.T) {
 		if r := <-got; !errors.Is(r.err, failure.Overloaded) || failure.OutcomeOf(r.err) != failure.NotDone {
 			t.Errorf("got %v", r)
 		}
-		// A rejection by the kind is final.
+		// If the counter itself rejects the call, the client does not retry.
 		got = add(c, t.Context())
 		s.refuse(s.operation(sessionOne), limited)
 		if r := <-got; !errors.Is(r.err, failure.Limit) {
@@ -548,8 +549,8 @@ func TestTwoConnections(t *testing.T) {
 	})
 }
 
-// TestQueuedCallsGetNumbersOfTheNewSession checks that calls that were queued when their session
-// was replaced are not sent with their old numbers.
+// TestQueuedCallsGetNumbersOfTheNewSession replaces a session while calls are queued. Those calls
+// must not be sent with their old sequence numbers.
 func TestQueuedCallsGetNumbersOfTheNewSession(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

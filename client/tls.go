@@ -50,7 +50,8 @@ func (c *Client) secure(ctx context.Context, conn net.Conn, addr string, protoco
 }
 
 // speaksFrames reports whether the TLS handshake allows a framed stream. For plain text, or a
-// proxy that negotiates no protocol, it returns true and leaves the decision to the preface.
+// proxy that negotiates no protocol, it returns true, and the server's response to the preface
+// then shows whether it supports frames.
 func speaksFrames(conn net.Conn) bool {
 	secured, ok := conn.(*tls.Conn)
 	return !ok || secured.ConnectionState().NegotiatedProtocol != "h2"
@@ -94,8 +95,8 @@ func (g grpcCredentials) ClientHandshake(ctx context.Context, authority string, 
 	return &grpcConn{Conn: secured, dials: &g.client.dials}, info, nil
 }
 
-// grpcConn records whether the node accepted the client's certificate and, if not, why. gRPC does
-// not report that.
+// grpcConn records whether the node accepted the client's certificate and, if not, why. gRPC
+// itself does not report this information.
 type grpcConn struct {
 	*tls.Conn
 

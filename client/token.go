@@ -35,7 +35,7 @@ const tokenEvery = time.Second
 // tokens caches the client's token.
 type tokens struct {
 	ask func() (string, error) // Options.Token; nil if there is no token
-	// sending prevents an older token from being sent after a newer one.
+	// sending is a mutex that prevents an older token from being sent after a newer one.
 	sending sync.Mutex
 
 	mu    sync.Mutex // guards the fields below
@@ -85,8 +85,8 @@ func errPlaintextToken(to net.Addr) *failure.Error {
 	return failure.New(failure.Unauthenticated, "refusing to send the token to %s in plain text; use TLS, or allow it with Options.PlaintextToken (--plaintext-token)", to)
 }
 
-// checkPlaintext closes conn and returns an error if sending the token over it would let others
-// read the token.
+// checkPlaintext closes conn and returns an error if the token could be intercepted on that
+// connection.
 func (o Options) checkPlaintext(conn net.Conn) error {
 	if o.Token == nil || o.PlaintextToken || o.TLS != nil {
 		return nil
@@ -114,8 +114,8 @@ func (t callToken) GetRequestMetadata(context.Context, ...string) (map[string]st
 // checkPlaintext enforces the policy.
 func (callToken) RequireTransportSecurity() bool { return false }
 
-// sendToken sends the client's token on this stream if it has changed. A new token is sent on all
-// other streams as well, because the old one may soon be revoked.
+// sendToken sends the client's token on this stream if the token has changed. A new token is sent
+// on all other streams as well, because the old one may soon be revoked.
 func (st *stream) sendToken() {
 	e := st.engine
 	e.tokens.sending.Lock()

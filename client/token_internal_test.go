@@ -23,7 +23,7 @@ func (c *reaching) Close() error {
 }
 
 // TestPlaintextKeepsTheToken checks that the token is sent in plain text only to this machine,
-// unless the options allow more.
+// unless Options.PlaintextToken is set.
 func TestPlaintextKeepsTheToken(t *testing.T) {
 	t.Parallel()
 	token := func() (string, error) { return "secret", nil }

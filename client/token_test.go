@@ -12,8 +12,9 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// TestTokenIsShown checks that the token is sent in the first frame, and a new token within two
-// seconds. If the token is temporarily unavailable, the client keeps the previous one.
+// TestTokenIsShown checks that the token is sent in the first frame, and that a changed token is
+// sent within two seconds. If the token is temporarily unavailable, the client keeps the previous
+// one.
 func TestTokenIsShown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

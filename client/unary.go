@@ -35,8 +35,8 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 	return nil
 }
 
-// feedback receives the header and the peer of a gRPC call. gRPC writes to it only until Invoke
-// returns.
+// feedback receives the header and the peer of a gRPC call. gRPC does not modify these fields
+// after Invoke returns.
 type feedback struct {
 	header  metadata.MD
 	node    peer.Peer // set if the call got a gRPC stream
@@ -177,15 +177,15 @@ func (c *Client) ask(ctx context.Context, procedure string, in, out proto.Messag
 	return nil
 }
 
-// failure converts a gRPC error into a *failure.Error. sent reports whether the call got a gRPC
-// stream; if it did not, nothing has left the client. For a write that was sent, only a reply from
-// a node proves that it was not applied, because a proxy that loses the reply may return any
-// status.
+// failure converts a gRPC error into a *failure.Error. The argument sent is true if the call got a
+// gRPC stream; without a stream, nothing has left the client. Once a write has been sent, only a
+// node's own reply can prove that the write was not applied, because a proxy that loses the reply
+// may return any status.
 func (c *Client) failure(ctx context.Context, err error, sent, write bool) *failure.Error {
 	st := status.Convert(err)
 	if ended := ctx.Err(); ended != nil {
 		if e, ok := wire.FromStatus(st); ok && e.Outcome() == failure.NotDone {
-			return e // the rejection arrived in time
+			return e // ctx is done, but the node's definite rejection did arrive
 		}
 		return contextEnded(ended)
 	}
@@ -198,16 +198,16 @@ func (c *Client) failure(ctx context.Context, err error, sent, write bool) *fail
 	case st.Code() == codes.Unimplemented && !write:
 		return failure.Wrap(err, failure.UnknownMethod, "%s", st.Message())
 	case st.Code() == codes.DeadlineExceeded:
-		// The timer of gRPC or of the node fired just before the context's.
+		// gRPC or the node noticed the deadline just before ctx did.
 		return contextEnded(context.DeadlineExceeded)
 	default:
 		return failure.Wrap(err, failure.OutcomeUnknown, "the call may have been applied: %s", st.Message())
 	}
 }
 
-// remote adapts an error that a node returned. If the node's context for the call ended, the cause
-// is either the deadline of ctx or something other than the caller, in which case the outcome is
-// unknown.
+// remote adapts an error that a node returned. DEADLINE_EXCEEDED is attributed to ctx if ctx has a
+// deadline. Any other timeout or cancellation on the node was not caused by the caller, and
+// becomes OUTCOME_UNKNOWN.
 func remote(ctx context.Context, e *failure.Error) *failure.Error {
 	switch e.Reason {
 	case failure.DeadlineExceeded:

@@ -38,8 +38,8 @@ func (c *Client) Watch(ctx context.Context, w *handles.Watch) error {
 	return handles.Rewatch(ctx, w, c.watchKnown, func(error) bool { return c.closed.Load() })
 }
 
-// watchKnown is like watchOnce, but returns a retryable error if the node rejects the token that
-// the watch started with and the client now has a different token.
+// watchKnown is like watchOnce, but handles token rotation. If the node rejects the watch's token
+// and the client has since obtained a new one, it returns a retryable error.
 func (c *Client) watchKnown(ctx context.Context, w *handles.Watch) error {
 	before, _ := c.tokens.get()
 	err := c.watchOnce(ctx, w)
@@ -94,7 +94,7 @@ func (c *Client) watchOnce(ctx context.Context, w *handles.Watch) error {
 
 // watchSlot holds only the latest event, so that a slow reader does not build up a backlog.
 type watchSlot struct {
-	mu    sync.Mutex // guards all fields but wake
+	mu    sync.Mutex // guards all fields except wake
 	from  handles.Origin
 	event *handles.Event
 	err   error
@@ -108,7 +108,7 @@ func (s *watchSlot) put(from handles.Origin, m handles.WatchMessage, err error) 
 	switch {
 	case err != nil:
 		s.err = err
-	case e.After(s.event): // ignores heartbeats for the pending event
+	case e.After(s.event): // a heartbeat must not replace the pending event
 		s.event = e
 	}
 	s.mu.Unlock()
@@ -161,9 +161,10 @@ func (c *Client) watchFailure(ctx context.Context, err error) error {
 		return e
 	}
 	if st.Code() == codes.Unimplemented {
-		// A Quern node would have included a reason. This is either a different kind of server,
-		// which is not worth waiting for, or a proxy with a temporary problem. With this reason,
-		// only a watch that has already delivered an event is restarted.
+		// A Quern node would have included a reason. The peer is therefore either a different kind
+		// of server, which is not worth waiting for, or a proxy with a temporary problem. Return
+		// OUTCOME_UNKNOWN, so that the watch is restarted only if it has already delivered an
+		// event.
 		return failure.Wrap(err, failure.OutcomeUnknown, "no Quern node responds at %s: %s", c.addrs, st.Message())
 	}
 	return failure.Wrap(&unreachable{err: err}, failure.Unreachable, "the stream from %s broke: %s", c.addrs, st.Message())

@@ -13,8 +13,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// noWay imitates a proxy that has no upstream. It sends a watch one event and then an error
-// without a reason. On every second watch it sends only the error.
+// noWay imitates a proxy that has no upstream. It responds to a watch with one event, followed by
+// an error that has no Quern reason. For every other watch, it sends only the error.
 type noWay struct {
 	quernv1.UnimplementedCounterServiceServer
 	watches atomic.Int64
@@ -32,7 +32,7 @@ func (w *noWay) Watch(_ *quernv1.CounterServiceWatchRequest, out grpc.ServerStre
 }
 
 // TestWatchOutlivesAProxy checks that a proxy's errors do not end a watch that has already
-// delivered an event. A server that is not a node fails the watch immediately.
+// delivered an event. If the server is not a node, the watch must fail immediately.
 func TestWatchOutlivesAProxy(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
