@@ -12,11 +12,11 @@ import (
 // Timing of retries.
 const (
 	minPause = 20 * time.Millisecond
-	// maxPause is well below the 5 s in which a waiter must repeat its request to keep its queue
-	// position after the shard has moved.
+	// maxPause is the longest pause between attempts. It is well below 5 s, because after a shard
+	// moves, a waiter must repeat its request within 5 s to keep its position in the queue.
 	maxPause = time.Second
-	// cleanupTimeout bounds the time spent releasing a hold that an abandoned Acquire may have
-	// obtained.
+	// cleanupTimeout bounds the time spent releasing a lock that an abandoned Acquire call may
+	// have obtained.
 	cleanupTimeout = 5 * time.Second
 )
 
@@ -37,8 +37,8 @@ func (o LockOptions) withDefaults(to Invoker) LockOptions {
 	return o
 }
 
-// remainingWait returns how long a request that is sent now may wait, given that the caller
-// started waiting at began.
+// remainingWait returns how much longer the caller may wait for the lock. The argument began is
+// the time at which the wait started.
 func (o LockOptions) remainingWait(ctx context.Context, began time.Time) time.Duration {
 	if o.Wait < 0 {
 		return 0
@@ -67,9 +67,9 @@ func (l Lock) Try(ctx context.Context, o LockOptions) (*Lease, error) {
 // Acquire keeps waiting if a node fails, and usually keeps its position in the queue. It loses its
 // position if the connection breaks.
 //
-// If ctx is done or the outcome is unknown, Acquire releases in the background any hold that it
-// may have obtained. It does not do so if the options name an owner, because that owner may hold
-// the lock through another call.
+// If ctx is done or the outcome is unknown, Acquire may have obtained the lock without knowing it,
+// so it releases the lock in the background. It skips this release if the options name an owner,
+// because that owner may hold the lock through another call.
 func (l Lock) Acquire(ctx context.Context, o LockOptions) (*Lease, error) {
 	_, named := l.to.(handler)
 	named = named || o.Owner != ""
@@ -115,8 +115,8 @@ func (w *waiting) run(ctx context.Context) (*Lease, error) {
 	}
 }
 
-// shouldRetry reports whether the same request may soon have a different result. A retry is safe
-// because it names the same owner.
+// shouldRetry reports whether repeating the request soon may give a different result. A retry is
+// safe because it uses the same owner name.
 func shouldRetry(err error) bool {
 	e, ok := errors.AsType[*failure.Error](err)
 	return ok && (e.Retryable() || e.Reason == failure.OutcomeUnknown)
@@ -149,8 +149,9 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// releaseAbandoned releases the hold or queue position that an owner may have, and retries until
-// it gets a definite result. This is best effort: if it fails, the lease expires on its own.
+// releaseAbandoned releases the lock in case the owner holds it, or removes the owner from the
+// queue. It retries until it gets a definite result. This is best effort: if it fails, the lease
+// expires on its own.
 func (l Lock) releaseAbandoned(ctx context.Context, o LockOptions) {
 	ctx, cancel := context.WithTimeout(ctx, min(o.TTL, cleanupTimeout))
 	defer cancel()

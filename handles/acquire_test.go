@@ -14,8 +14,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestAcquire checks when Acquire retries, and when it releases the lock, if replies are late,
-// lost or errors.
+// TestAcquire gives Acquire late replies, lost replies and errors. It checks in which cases
+// Acquire retries, and in which it releases the lock.
 func TestAcquire(t *testing.T) {
 	t.Parallel()
 	held := func(a *quernv1.LockServiceAcquireResponse) error {
@@ -33,9 +33,9 @@ func TestAcquire(t *testing.T) {
 		// answer handles the nth attempt, starting at 1.
 		answer   func(ctx context.Context, n int, a *quernv1.LockServiceAcquireResponse) error
 		refused  failure.Reason
-		attempts int           // a negative value is an upper bound
+		attempts int           // expected number of attempts; -n means at most n
 		after    time.Duration // latest time at which Acquire may return
-		given    int           // expected number of releases by owner afterwards
+		given    int           // expected number of ReleaseOwner calls afterwards
 	}{
 		{
 			name: "at once", attempts: 1,

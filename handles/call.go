@@ -51,7 +51,7 @@ type pool[Q, R any, PQ message[Q], PR message[R]] struct {
 	calls  sync.Pool
 }
 
-// get returns a call to the given key, with an empty request and reply.
+// get returns a call for the given key, with an empty request and reply.
 func (p *pool[Q, R, PQ, PR]) get(key, once string) *call[Q, R] {
 	c, ok := p.calls.Get().(*call[Q, R])
 	if !ok {

@@ -14,6 +14,6 @@
 // call returns once its result is durable.
 //
 // [Lock.Acquire] starts a goroutine that renews the [Lease] until the lease ends. If Acquire is
-// abandoned, a goroutine spends up to 5 s releasing any hold that the call may have obtained.
+// abandoned, a goroutine spends up to 5 s releasing the lock, in case the call obtained it.
 // Nothing else in this package runs in the background.
 package handles

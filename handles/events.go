@@ -30,8 +30,8 @@ var (
 	}
 )
 
-// LockHolding is for the engine; programs do not need it. It is the method that holds a lock for
-// as long as its call lasts. Go programs use a [Lease] instead.
+// LockHolding is for the engine; programs do not need it. It is a streaming method that holds a
+// lock for as long as the stream stays open. Go programs use a [Lease] instead.
 var LockHolding = &WatchMethod{
 	Method:  lockMethod("Hold", true),
 	Request: func(key string) proto.Message { return &quernv1.LockServiceHoldRequest{Key: key} },
@@ -107,8 +107,8 @@ type LockHold struct {
 	Owner  string
 	Token  uint64
 	Shared bool
-	// TTL is the time that remained on the lease. A renewal extends the lease without producing an
-	// event.
+	// TTL is the time that remained on the lease when the event occurred. A renewal extends the
+	// lease without producing an event.
 	TTL time.Duration
 }
 

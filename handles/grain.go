@@ -6,18 +6,18 @@ import quernv1 "github.com/quern-io/quern/messages/quern/v1"
 // kind.
 const KindGrain = "grain"
 
-// KindMany is the kind that runs bulk operations from clients of earlier releases, which send
-// several keys of a shard under one sequence number.
+// KindMany is the kind that runs bulk operations for clients of earlier releases. Those clients
+// send several keys of a shard under one sequence number.
 const KindMany = "many"
 
-// GrainState is the built-in method of every user-defined kind that reads a grain's state.
+// GrainState is a built-in method that reads a grain's state. Every user-defined kind has it.
 const GrainState = "$state"
 
-// GrainDelete is the built-in method of every user-defined kind that deletes a grain whose state
-// cannot be read. It fails with CONDITION_FAILED for any other grain.
+// GrainDelete is a built-in method that deletes a grain whose state cannot be read. Every
+// user-defined kind has it. It fails with CONDITION_FAILED for any other grain.
 const GrainDelete = "$delete"
 
-// The built-in methods of every user-defined kind that manage a grain's pending messages.
+// These built-in methods manage a grain's pending messages. Every user-defined kind has them.
 // GrainMessages lists the messages; GrainRetry and GrainDrop take a message's id. Their requests
 // and replies are JSON.
 const (

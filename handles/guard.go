@@ -9,8 +9,9 @@ import (
 // token with which it has been written, and rejects a write that has a lower token with
 // FENCED_TOKEN. The key and the lock can be in different shards.
 //
-// A key remembers the tokens of up to 16 locks. To make room for another lock, it forgets one that
-// no write has used for 7 days. If there is no such lock, the write fails with OVERLOADED.
+// A key remembers the tokens of up to 16 locks. To make room for another lock, the key forgets a
+// lock that has not guarded any write for 7 days. If there is no such lock, the write fails with
+// OVERLOADED.
 type Guard struct {
 	// Lock is the lock's key.
 	Lock string

@@ -20,14 +20,14 @@ type Invoker interface {
 // Batcher is an [Invoker] that accepts many operations in one call.
 type Batcher interface {
 	Invoker
-	// InvokeAll runs ops concurrently, in no particular order. It returns once each operation has
-	// either its reply or, in Err, the error that Invoke would have returned. It does not retain
-	// ops after it returns.
+	// InvokeAll runs ops concurrently, in no particular order. It returns once every operation has
+	// completed. If an operation fails, its Err field holds the error that Invoke would have
+	// returned. It does not retain ops after it returns.
 	InvokeAll(ctx context.Context, ops []*Operation)
 }
 
-// InvokeAll runs ops concurrently. It makes a single call if to is a [Batcher], and otherwise
-// starts one goroutine per operation.
+// InvokeAll runs ops concurrently. It makes a single call if the Invoker is a [Batcher], and
+// otherwise starts one goroutine per operation.
 func InvokeAll(ctx context.Context, to Invoker, ops []*Operation) {
 	if b, ok := to.(Batcher); ok {
 		b.InvokeAll(ctx, ops)
@@ -60,17 +60,18 @@ type Method struct {
 
 // Operation is one call to one grain, in the form that an [Invoker] receives.
 type Operation struct {
-	// Method is the method to call. Invoke may replace it with one that suits the grain's kind
-	// better, such as GrainWriteSlow for GrainWrite.
+	// Method is the method to call. Invoke may replace it with the method that the grain's kind
+	// requires, for example GrainWrite with GrainWriteSlow.
 	Method *Method
 	Key    string
-	// IdempotencyKey makes a write safe to retry. If it is empty, a retry is applied again.
+	// IdempotencyKey makes a write safe to retry. If it is empty, a retry applies the write again.
 	IdempotencyKey string
 	// Request is the method's request message, with its key and idempotency key set.
 	Request proto.Message
 	// Reply is an empty reply message of the method, which Invoke fills in.
 	Reply proto.Message
-	// Origin is filled in by Invoke as far as it is known, even if the operation fails.
+	// Origin identifies the node that executed the operation. Invoke fills in the fields that it
+	// knows, even if the operation fails.
 	Origin Origin
 	// Placed indicates that Origin.Shard is already set to the key's shard, so it need not be
 	// computed again.
@@ -131,14 +132,15 @@ type Session struct {
 	// Waits indicates that the operation can block on other operations. Blocking operations are
 	// numbered in a separate sequence.
 	Waits bool
-	// SettledOther is the Settled value of the sequence that this operation does not belong to.
+	// SettledOther is like Settled, for the session's other sequence. A session has one sequence
+	// for blocking operations and one for the rest.
 	SettledOther uint64
 }
 
-// Memo is for the engine; programs do not need it. It lets a shard cache its lookup of a session
-// between operations that arrive on the same path. The zero value is ready to use. A Memo belongs
-// to the shard while one of those operations is in progress, and must be used for only one
-// session.
+// Memo is for the engine; programs do not need it. It caches a shard's lookup of a session, so
+// that later operations that carry the same Memo can skip the lookup. The zero value is ready to
+// use. A Memo belongs to the shard while one of those operations is in progress, and must be used
+// for only one session.
 type Memo struct {
 	// Found is private to the shard.
 	Found any

@@ -10,21 +10,22 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// maxLeaseMargin is the upper bound on how long before its expiry a lease is considered lost.
+// maxLeaseMargin limits the safety margin. A lease is considered lost at most this long before it
+// expires.
 const maxLeaseMargin = 500 * time.Millisecond
 
 // Lease represents a held lock. It renews itself until it is released or lost. Always call
 // Release, even if the lease was lost. A Lease is safe for concurrent use.
 //
 // Stop the work that the lock protects when the [Lease.Lost] channel is closed. A process that was
-// paused, for example by a debugger or with its virtual machine, notices the loss too late. Attach
-// [Lease.Guard] to any write that a former holder must not be able to make.
+// paused, for example by a debugger or because its virtual machine was suspended, notices the loss
+// too late. Attach [Lease.Guard] to any write that a former holder must not be able to make.
 //
 // # Validity
 //
 // A lease is valid for its TTL, measured from the start of the last successful renewal, minus a
-// safety margin. The margin is a tenth of the TTL, up to 500 ms. The node measures the TTL from
-// the later time at which it receives the request, so network delay does not affect safety. A
+// safety margin. The margin is a tenth of the TTL, up to 500 ms. The node starts measuring the TTL
+// only when it receives the request, which is later, so network delay does not affect safety. A
 // renewal is sent after a third of the TTL and times out after another third. The clocks of this
 // machine and the node must run at nearly the same rate.
 type Lease struct {
@@ -47,7 +48,8 @@ type Lease struct {
 	}
 }
 
-// newLease returns a lease for a grant that was requested at started, and starts renewing it.
+// newLease returns a lease for a grant and starts renewing it. The argument started is the time at
+// which the grant was requested.
 func newLease(ctx context.Context, lock Lock, g LockGrant, started time.Time) *Lease {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	l := &Lease{
@@ -71,8 +73,8 @@ func (l *Lease) TTL() time.Duration { return l.ttl }
 
 // Lost returns a channel that is closed when the lease ends, which happens if it could not be
 // renewed in time, the lock was taken away, or Release was called. The channel is closed before
-// another owner can acquire the lock. The exception is a forced release, which only the next
-// renewal detects.
+// another owner can acquire the lock. The exception is a forced release, which the holder detects
+// only at its next renewal.
 func (l *Lease) Lost() <-chan struct{} { return l.lost }
 
 // Until returns the time at which the lease ends unless it is renewed. Each renewal moves that
@@ -120,7 +122,7 @@ func (l *Lease) Leave(ctx context.Context, d time.Duration) error {
 	l.end(nil)
 	l.stop()
 	select {
-	case <-l.ended: // otherwise a renewal in flight could replace d with the TTL
+	case <-l.ended: // wait for any renewal in flight, which could reset the duration from d to the TTL
 	case <-ctx.Done():
 	}
 	return l.lock.Renew(ctx, l.token, d)
@@ -209,8 +211,8 @@ func (l *Lease) expiredError(last error) error {
 	return failure.Wrap(last, failure.OutcomeUnknown, "the lease (TTL %v) was not renewed in time; the last attempt failed: %v", l.ttl, last)
 }
 
-// trust records and returns the time until which the lease is valid, given that the last
-// successful grant or renewal was requested at started.
+// trust records and returns the time until which the lease is valid. Its argument is the time at
+// which the last successful grant or renewal was requested.
 func (l *Lease) trust(started time.Time) time.Time {
 	until := started.Add(l.ttl - min(l.ttl/10, maxLeaseMargin))
 	l.mu.Lock()

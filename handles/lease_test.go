@@ -15,7 +15,7 @@ import (
 
 const leaseTTL = 10 * time.Second
 
-// lockScript is a fake Invoker whose replies to lock calls the test provides.
+// lockScript is a fake Invoker. The test provides its replies to lock calls.
 type lockScript struct {
 	acquire func(ctx context.Context, q *quernv1.LockServiceAcquireRequest, a *quernv1.LockServiceAcquireResponse) error
 	renew   func(ctx context.Context) error
@@ -83,8 +83,8 @@ func hang(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// lostAfter waits until the lease is lost and returns the time since began. It fails the test if
-// the lease lasts for an hour.
+// lostAfter waits until the lease is lost and returns the time that has elapsed since the given
+// start. It fails the test if the lease lasts for an hour.
 func lostAfter(t *testing.T, l *handles.Lease, began time.Time) time.Duration {
 	t.Helper()
 	hour := time.NewTimer(time.Hour)
@@ -127,12 +127,12 @@ func TestLeaseIsRenewed(t *testing.T) {
 		if err := l.Release(t.Context()); err != nil || len(s.released()) != 1 || s.released()[0].GetToken() != 7 {
 			t.Errorf("again: %v; %v", err, s.released())
 		}
-	}) // the bubble ends only when all of its goroutines have exited
+	}) // the synctest bubble ends only when all of its goroutines have exited
 }
 
-// TestLeaseIsLostBeforeItsEnd checks that, however the renewals fail, Lost fires half a second
-// before another owner could get the lock. The time is measured from the start of the last
-// successful renewal.
+// TestLeaseIsLostBeforeItsEnd makes renewals fail in various ways. In each case, the Lost channel
+// must be closed half a second before another owner could get the lock. The time is measured from
+// the start of the last successful renewal.
 func TestLeaseIsLostBeforeItsEnd(t *testing.T) {
 	t.Parallel()
 	const trusted = leaseTTL - 500*time.Millisecond
@@ -141,8 +141,8 @@ func TestLeaseIsLostBeforeItsEnd(t *testing.T) {
 		name string
 		// renew handles the nth attempt, starting at 1.
 		renew func(ctx context.Context, n int) error
-		// after is the number of the last successful attempt (0 for Acquire), and lost is the time
-		// from the start of that attempt to the loss of the lease.
+		// The field after is the number of the last successful attempt (0 for Acquire). The field
+		// lost is the time from the start of that attempt to the loss of the lease.
 		after  int
 		lost   time.Duration
 		reason failure.Reason

@@ -35,8 +35,8 @@ var (
 // specify several permits or a shared hold. Waiters get the lock in first-in, first-out order.
 //
 // [Lock.Acquire] waits for the lock and returns a [Lease], which renews itself. [Lock.Try] does
-// not wait. The methods that take a fencing token are for holds that outlive the process that
-// acquired them.
+// not wait. Use the methods that take a fencing token if the lock must stay held after the process
+// that acquired it has exited.
 //
 // Node.Lock and Client.Lock return a Lock. Its methods return errors of type *failure.Error. Each
 // method documents the reasons that are specific to it, and package failure documents the reasons
@@ -69,14 +69,16 @@ type LockOptions struct {
 	// Wait is how long to wait for the lock. Zero means until the context is done, and a negative
 	// value means not at all.
 	Wait time.Duration
-	// Shared requests a hold that other shared owners can have at the same time, like a read lock.
+	// Shared requests the lock in shared mode, in which several owners can hold it at once, like a
+	// read lock.
 	Shared bool
 	// Permits is the number of exclusive owners that can hold the lock at once. The default is 1.
 	// All holders and waiters must use the same number.
 	Permits uint32
-	// Owner is the holder's name, 1 to 128 bytes long. By default each call uses a random name, or
-	// the handler's ID if a grain's handler makes the call. An owner that already holds the lock
-	// gets the same token again, and the first Release ends its hold.
+	// Owner is the holder's name, 1 to 128 bytes long. By default each call uses a random name,
+	// except that a call from a grain's handler uses the handler's ID. An owner that already holds
+	// the lock gets the same token again. Acquisitions are not counted, so a single Release ends
+	// the hold.
 	Owner string
 }
 
@@ -156,8 +158,8 @@ func (l Lock) release(ctx context.Context, token uint64, owner string) error {
 
 // ForceRelease takes the lock away from all holders, grants it to the next waiter, and returns the
 // number of holds that it ended. The former holders find out at their next renewal; until then,
-// only a [Guard] stops their writes. reason must be 1 to 512 bytes long. The node logs it if the
-// request arrives over HTTP or as a unary gRPC call, as requests from the quern command do.
+// only a [Guard] stops their writes. reason must be 1 to 512 bytes long. The node logs the reason
+// if the request arrives over HTTP or as a unary gRPC call, as requests from the quern command do.
 func (l Lock) ForceRelease(ctx context.Context, reason string) (int, error) {
 	k := lockForces.get(l.key, "")
 	k.request.Key, k.request.Guard, k.request.Reason = l.key, l.guard.message(), reason

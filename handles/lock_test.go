@@ -17,7 +17,7 @@ import (
 )
 
 // lockNode simulates one lock on a node that crashes, behind a network that delays and drops
-// messages. It stands in for the runtime by holding parked calls and running the lock's timers.
+// messages. It stands in for the runtime by holding blocked calls and running the lock's timers.
 type lockNode struct {
 	mu     sync.Mutex
 	faults bool
@@ -47,7 +47,7 @@ func (n *lockNode) turn(resumed bool) *actors.Turn {
 	}.Turn()
 }
 
-// after ends a turn by waking the parked calls that can proceed and setting the timer.
+// after ends a turn by waking the blocked calls that can proceed and setting the timer.
 func (n *lockNode) after() {
 	for _, owner := range n.woken {
 		for _, c := range n.parked[owner] {
@@ -217,8 +217,8 @@ func (c *section) leave(shared bool) {
 }
 
 // TestLockExcludes has many callers take turns holding a lock, with a lossy network and a crashing
-// node. A holder leaves the critical section when Lost fires. Only current holders may ever be
-// inside it.
+// node. A holder leaves the critical section when its Lost channel is closed. Only current holders
+// may ever be inside it.
 func TestLockExcludes(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

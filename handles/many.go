@@ -15,10 +15,10 @@ const MaxManyKeys = 10_000
 
 // AddMany adds deltas[i] to the counter keys[i], or adds 1 to each counter if deltas is nil. It
 // returns the new values in the order of the keys. It is much cheaper than calling [Counter.Add]
-// for each key. to is a node or a client.
+// for each key. The Invoker is a node or a client.
 //
-// The additions are independent. If some of them fail, AddMany returns a [*ManyError], and the
-// others have taken effect. Any other error is a *failure.Error that applies to the whole call.
+// The additions are independent. If some of them fail, the others still take effect, and AddMany
+// returns a [*ManyError]. Any other error is a *failure.Error that applies to the whole call.
 func AddMany(ctx context.Context, to Invoker, keys []string, deltas []int64) ([]int64, error) {
 	reply := &quernv1.CounterServiceAddManyResponse{}
 	op := &Operation{
@@ -58,7 +58,7 @@ func AddFailure(index int, err error) *quernv1.AddManyFailure {
 func AddFailed(f *quernv1.AddManyFailure) *failure.Error {
 	reason, known := failure.ParseReason(f.GetReason())
 	if !known && !f.GetUnknown() {
-		reason = failure.ConditionFailed // any reason with the outcome NotDone, which the node reported
+		reason = failure.ConditionFailed // substitute a known reason that also has the outcome NotDone
 	}
 	return &failure.Error{Reason: reason, Message: f.GetMessage()}
 }

@@ -32,9 +32,9 @@ var (
 	mapSwaps   = pool[quernv1.MapServiceCompareAndSwapRequest, quernv1.MapServiceCompareAndSwapResponse, *quernv1.MapServiceCompareAndSwapRequest, *quernv1.MapServiceCompareAndSwapResponse]{method: MapCompareAndSwap}
 )
 
-// MapEntry is a handle to an entry of the distributed map, which is a value of up to 64 KiB stored
-// under a key. Each change gives the entry a higher version, even if the entry is created again
-// after it was deleted or has expired. An entry that does not exist has version 0.
+// MapEntry is a handle to an entry of the distributed map. An entry is a value of up to 64 KiB
+// stored under a key. Each change gives the entry a higher version, even if the entry is created
+// again after it was deleted or has expired. An entry that does not exist has version 0.
 //
 // Node.Map and Client.Map return a MapEntry. Its methods return errors of type *failure.Error.
 // Each method documents the reasons that are specific to it, and package failure documents the
@@ -112,7 +112,7 @@ func (m MapEntry) Put(ctx context.Context, value []byte, o PutOptions) (version 
 	if err := k.invoke(ctx, m.to); err != nil {
 		return 0, err
 	}
-	version, k.request.Value = k.reply.GetVersion(), nil // do not let the pool keep the value alive
+	version, k.request.Value = k.reply.GetVersion(), nil // clear the value, so that the pooled call does not retain it
 	mapPuts.put(k)
 	return version, nil
 }

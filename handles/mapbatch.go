@@ -101,5 +101,5 @@ func (a MapAnswer) Value() (MapValue, error) {
 	return MapValue{Value: bytes.Clone(m.GetValue()), Version: version, TTL: m.GetTtl().AsDuration()}, nil
 }
 
-// Origin returns the node that executed the operation, as far as it is known.
+// Origin returns the node that executed the operation. Fields that are not known are zero.
 func (a MapAnswer) Origin() Origin { return a.op.Origin }

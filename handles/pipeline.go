@@ -41,7 +41,7 @@ type CounterAnswer struct{ op *Operation }
 // CounterResult is an alias for CounterAnswer.
 type CounterResult = CounterAnswer
 
-// errNotSent is the error of an operation until Do sends it.
+// errNotSent is the error that an operation reports until Do has sent it.
 var errNotSent = failure.New(failure.InvalidField, "the batch was not sent")
 
 // Each of these types bundles an operation with its request and reply.
@@ -179,7 +179,7 @@ func (a CounterAnswer) Value() (int64, error) {
 	}
 }
 
-// Origin returns the node that executed the operation, as far as it is known.
+// Origin returns the node that executed the operation. Fields that are not known are zero.
 func (a CounterAnswer) Origin() Origin { return a.op.Origin }
 
 // slots is a list of reusable objects.
@@ -196,8 +196,8 @@ func (s *slots[S]) next() *S {
 	return s.all[s.used-1]
 }
 
-// reset makes all slots available again. Objects for which reuse returns false are replaced with
-// new ones.
+// reset makes all slots available again. Objects for which the callback returns false are replaced
+// with new ones.
 func (s *slots[S]) reset(reuse func(*S) bool) {
 	for i, one := range s.all[:s.used] {
 		if !reuse(one) {

@@ -63,8 +63,8 @@ func (t *Txn) Once(id string) *Txn {
 }
 
 // IdempotencyKey sets the transaction's idempotency key; see [Counter.IdempotencyKey]. The
-// idempotency key is scoped to the key that was passed to NewTxn, so a retry must use the same
-// values for both.
+// idempotency key is scoped to the key that was passed to NewTxn, so a retry must use both the
+// same key and the same idempotency key.
 func (t *Txn) IdempotencyKey(id string) *Txn { return t.Once(id) }
 
 // Guarded attaches the guard g to all writes of the transaction.
@@ -186,7 +186,7 @@ func (t *Txn) MapDelete(key string) MapAnswer {
 	return MapAnswer{t.put(&quernv1.TransactionOperation{Operation: &quernv1.TransactionOperation_MapDelete{MapDelete: q}})}
 }
 
-// errNotCommitted is the error of an operation until Commit is called.
+// errNotCommitted is the error that an operation reports until Commit is called.
 var errNotCommitted = failure.New(failure.InvalidField, "the transaction was not committed")
 
 func (t *Txn) put(q *quernv1.TransactionOperation) *Operation {
@@ -198,8 +198,8 @@ func (t *Txn) put(q *quernv1.TransactionOperation) *Operation {
 
 // Commit executes the transaction. It fails with CONDITION_FAILED if a condition does not hold,
 // and with CROSS_SHARD if the keys are in different shards. If an operation is rejected, Commit
-// fails with that operation's reason, and the message begins with its index, such as
-// operations[2]. In all of these cases nothing is changed.
+// fails with that operation's reason, and the error message begins with the operation's index,
+// such as operations[2]. In all of these cases nothing is changed.
 func (t *Txn) Commit(ctx context.Context) error {
 	if t.sent {
 		return failure.New(failure.InvalidField, "Commit was already called on this transaction; create a new one")

@@ -21,8 +21,8 @@ const WatchHeartbeat = 10 * time.Second
 // Watcher is an [Invoker] that can watch keys. Nodes and clients implement it.
 type Watcher interface {
 	// Watch calls w.Each with the key's current state and then with its changes, until ctx is done
-	// or Each returns an error. It restarts the watch after a temporary interruption. It returns
-	// the error from Each unchanged; any other error is a *failure.Error.
+	// or w.Each returns an error. It restarts the watch after a temporary interruption. It returns
+	// the error from w.Each unchanged; any other error is a *failure.Error.
 	Watch(ctx context.Context, w *Watch) error
 }
 
@@ -39,12 +39,14 @@ type WatchMethod struct {
 type Watch struct {
 	Method *WatchMethod
 	Key    string
-	// Idle, if not 0, is the time without an event after which Each receives a heartbeat.
+	// Idle, if not 0, enables heartbeats: the Each callback receives one whenever there has been
+	// no event for this long.
 	Idle time.Duration
 	// Each receives the events one at a time, in ascending order of their [Place]. Changes that
-	// occur while it runs are coalesced, so its next call gets only the latest.
+	// occur while the callback runs are coalesced, so its next call gets only the latest change.
 	Each func(*Event) error
-	// Origin is filled in, as far as it is known, before Each is called.
+	// Origin identifies the node that serves the watch. Its known fields are filled in before Each
+	// is called.
 	Origin Origin
 	// Hops is the number of nodes that have forwarded the watch.
 	Hops uint32
@@ -135,10 +137,11 @@ const (
 	maxWatchPause = time.Second
 )
 
-// Rewatch is for implementations of [Watcher]. It calls once to run the watch, and calls it again
-// each time the watch is interrupted. It stops when ctx is done, w.Each returns an error, the
-// initial request is rejected, or final returns true for the error. w.Each receives only events
-// that are later than all it has seen, and no heartbeats.
+// Rewatch is for implementations of [Watcher]. It runs the watch by calling the function passed as
+// once, and calls that function again each time the watch is interrupted. Rewatch stops when ctx
+// is done, w.Each returns an error, the initial request is rejected, or the callback final
+// classifies the error as permanent. w.Each receives no heartbeats, and each event that it
+// receives is later than the previous one.
 func Rewatch(ctx context.Context, w *Watch, once func(context.Context, *Watch) error, final func(error) bool) error {
 	var last *Event
 	var eachErr error // the error that Each returned
@@ -170,8 +173,8 @@ func Rewatch(ctx context.Context, w *Watch, once func(context.Context, *Watch) e
 }
 
 // shouldRewatch reports whether to restart a watch that ended with err. If the watch has not
-// delivered any event yet, the error goes to the caller, unless waiting a moment or using another
-// node would resolve it.
+// delivered any event yet, it is restarted only for errors that a short wait or another node would
+// resolve.
 func shouldRewatch(err error, begun bool) bool {
 	e, ok := errors.AsType[*failure.Error](err)
 	if !ok {
@@ -187,8 +190,8 @@ func shouldRewatch(err error, begun bool) bool {
 	}
 }
 
-// backOff waits for pause or for the RetryAfter of err, whichever is longer, with jitter so that
-// watchers do not all reconnect at once. It returns false if ctx is done first.
+// backOff waits for the given pause or for err's RetryAfter, whichever is longer. It adds jitter,
+// so that watchers do not all reconnect at once. It returns false if ctx is done first.
 func backOff(ctx context.Context, pause time.Duration, err error) bool {
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		pause = max(pause, min(e.RetryAfter, maxWatchPause))
