@@ -7,8 +7,8 @@ type cause struct {
 }
 
 // NewCause is for the engine; programs do not need it. It returns a sentinel error with the given
-// text. The error's Reason method returns the reason to report to callers if the operation changed
-// nothing.
+// text. If an operation fails with this error and has changed nothing, callers are given the
+// reason that the error's Reason method returns.
 func NewCause(reason Reason, text string) error { return &cause{text, reason} }
 
 func (c *cause) Error() string { return c.text }

@@ -46,8 +46,8 @@ type Error struct {
 	Reason Reason
 	// Message is a human-readable description of what went wrong and what to do about it.
 	Message string
-	// RetryAfter is how long to wait before the next attempt. It is 0 if the caller may choose, or
-	// if a retry cannot help.
+	// RetryAfter is how long to wait before the next attempt. It is 0 if the caller may choose the
+	// delay, or if a retry cannot help.
 	RetryAfter time.Duration
 	// Owner is the node that owns the key's shard, if the responding node knows it. Otherwise it
 	// is nil.

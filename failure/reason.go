@@ -6,8 +6,8 @@ import "net/http"
 // failure.Overloaded) works.
 type Reason uint8
 
-// The reasons for which an operation can fail. Unless a reason says otherwise, the operation
-// changed nothing. Each reason has a name on the wire, such as CONDITION_FAILED.
+// The reasons for which an operation can fail. Unless a reason's documentation says otherwise, the
+// operation changed nothing. Each reason has a name on the wire, such as CONDITION_FAILED.
 const (
 	// Internal indicates a bug in Quern. The operation may have been applied. The node's log has
 	// the details.
