@@ -23,8 +23,8 @@ const (
 	// for a memory store that serves network clients.
 	DefaultShards = 256
 	// SingleNodeShards is the default number of shards for a store that belongs to a single node.
-	// A shard runs on one processor at a time, and with fewer shards more commands are sent and
-	// run in the same batch.
+	// A shard runs on one processor at a time, and with fewer shards each batch holds more
+	// operations.
 	SingleNodeShards = 64
 	// MaxShards is the maximum number of shards.
 	MaxShards = 1 << 16
@@ -80,8 +80,9 @@ func load(s string) uint64 {
 		uint64(s[4])<<32 | uint64(s[5])<<40 | uint64(s[6])<<48 | uint64(s[7])<<56
 }
 
-// Shard returns the shard of a key: the XXH64 hash of its tag, with seed 0, modulo shards, which
-// must be a power of two. The function never changes, because stored data depends on it.
+// Shard returns the shard of a key: the XXH64 hash of its tag, with seed 0, modulo the number of
+// shards. That number must be a power of two. The function never changes, because stored data
+// depends on it.
 func Shard(key string, shards uint32) uint32 {
 	return uint32(xxhash.Sum64String(Tag(key))) & (shards - 1)
 }
