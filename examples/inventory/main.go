@@ -54,7 +54,7 @@ func (a article) commit(ctx context.Context, order string, n int64) error {
 	return a.settle(ctx, order, n, "sold")
 }
 
-// cancel returns the items that an order has reserved to stock.
+// cancel puts an order's reserved items back in stock.
 func (a article) cancel(ctx context.Context, order string, n int64) error {
 	return a.settle(ctx, order, n, "stock")
 }
@@ -117,7 +117,7 @@ func run(ctx context.Context, out io.Writer) (err error) {
 	return err
 }
 
-// buy orders two items. If regrets is true, the customer then cancels the order.
+// buy orders two items. If the argument regrets is true, the customer then cancels the order.
 func (a article) buy(ctx context.Context, order string, regrets bool) error {
 	const n = 2
 	if err := a.reserve(ctx, order, n); err != nil {

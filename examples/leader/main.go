@@ -20,10 +20,10 @@ import (
 	"github.com/quern-io/quern/client"
 )
 
-// campaign calls lead each time it acquires the lock, until ctx is done. lead does the leader's
-// work and must return soon after its context is canceled. The token increases with every term.
-// Include it in everything that the leader writes, so that writes from a deposed leader can be
-// recognized.
+// campaign acquires the lock repeatedly until ctx is done, and calls the function lead each time.
+// That function does the leader's work and must return soon after its context is canceled. The
+// fencing token increases with every term of leadership. Include it in everything that the leader
+// writes, so that writes from a deposed leader can be recognized.
 func campaign(ctx context.Context, lock quern.Lock, ttl time.Duration, lead func(ctx context.Context, token uint64)) error {
 	for ctx.Err() == nil {
 		lease, err := lock.Acquire(ctx, quern.LockOptions{TTL: ttl})

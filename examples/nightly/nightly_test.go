@@ -49,7 +49,8 @@ func newFleet(t *testing.T) *fleet {
 	f := &fleet{dir: t.TempDir()}
 	f.program(t, "date", fakeDate)
 	f.program(t, "cannot-read", cannotRead)
-	// The token simulates a fleet that was itself started under another lock.
+	// QUERN_FENCING_TOKEN is set as if the machines' scripts were already running under an
+	// unrelated lock.
 	f.env = append(os.Environ(), "PATH="+f.dir+":"+os.Getenv("PATH"),
 		"QUERN="+binary, "REAL_QUERN="+binary, "QUERN_ADDR="+node.GRPC, "QUERN_FENCING_TOKEN=1")
 	return f

@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
-// Each day is invoiced once, despite a crash and an outage of the billing service.
-// The world runs every slow handler twice.
+// Each day is invoiced once, despite a crash and an outage of the billing service. The test world
+// runs every slow handler twice.
 func TestSubscription(t *testing.T) {
 	for commit := range 4 {
 		t.Run(fmt.Sprint("commit ", commit), func(t *testing.T) {

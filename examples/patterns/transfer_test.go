@@ -13,7 +13,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// newBank returns a world in which alice has 100 cents and bob has an empty account.
+// newBank returns a test world in which alice has 100 cents and bob has an empty account.
 func newBank(t *testing.T, kinds ...*grains.Kind) *grainstest.World {
 	t.Helper()
 	w := grainstest.New(t, kinds...)
@@ -79,7 +79,7 @@ func TestTransferRefusals(t *testing.T) {
 	expect(t, w, Balance, "bob", 0)
 }
 
-// invokerFunc lets a test put faults between a caller and a world.
+// invokerFunc lets a test inject faults between a caller and the test world.
 type invokerFunc func(context.Context, *handles.Operation) error
 
 func (f invokerFunc) Invoke(ctx context.Context, op *handles.Operation) error { return f(ctx, op) }
@@ -107,7 +107,8 @@ func TestTransferSurvivesTimeouts(t *testing.T) {
 	})
 }
 
-// A caller that gives up reports an unknown outcome, even if its last attempt was not done.
+// A caller that gives up reports an unknown outcome, even if its last attempt is known to have
+// changed nothing.
 func TestTransferGivesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -54,7 +54,7 @@ func TestCustomerVersions(t *testing.T) {
 			}
 		}
 	})
-	// After a rollback, only the grain that version 3 has written is out of reach.
+	// After a rollback, only the grain that version 3 has written is unavailable.
 	run(v2, func(node *quern.Node) {
 		write(t, node, AddContact, "work", "alice", work)
 		if _, err := AddContact.Call(ctx, node, "bob", work); !errors.Is(err, failure.StateTooNew) {
