@@ -49,8 +49,9 @@ func (s *Store) refuse(verdicts []storage.Verdict, err error) []storage.Verdict 
 	return verdicts
 }
 
-// commitSome commits as many leading batches as fit in one frame, and returns the number of
-// batches that got a verdict. An error means that the journal failed. s.write must be held.
+// commitSome commits as many batches from the start of the list as fit in one frame, and returns
+// the number of batches that got a verdict. An error means that the journal failed. s.write must
+// be held.
 func (s *Store) commitSome(g *generation, batches []storage.Batch, verdicts []storage.Verdict) (int, error) {
 	n, size := s.choose(batches, verdicts)
 	if size == 0 {
@@ -90,8 +91,9 @@ func notGrown(err error) error {
 	return asFull(err)
 }
 
-// choose selects leading batches until the frame is full, and sets the verdicts of those that
-// cannot be written. size is an upper bound on the encoded size of the others.
+// choose takes batches from the start of the list until the frame is full, and sets the verdicts
+// of those that cannot be written. It returns how many batches it took, and an upper bound on the
+// encoded size of the writable ones.
 func (s *Store) choose(batches []storage.Batch, verdicts []storage.Verdict) (n, size int) {
 	for n < len(batches) {
 		b := &batches[n]
@@ -123,8 +125,8 @@ func (s *Store) settle(verdicts []storage.Verdict, status storage.Status, err er
 	}
 }
 
-// append seals a frame that was built in active's memory, makes it durable, and applies it.
-// s.write must be held.
+// append seals a frame that was built in the active tail's memory, makes it durable, and applies
+// it. s.write must be held.
 func (s *Store) append(g *generation, active *states.Tail, frame []byte) error {
 	start := time.Now()
 	g.journal.Seal(frame)
@@ -172,8 +174,8 @@ func (s *Store) Raise(ctx context.Context, requests []storage.Raise) ([]storage.
 			return nil, fmt.Errorf("%w: shard %d, shard count %d", ErrShard, requests[i].Shard, s.info.Shards)
 		}
 	}
-	// Raises may grow the tail further than commits, because a shard must raise its epoch before
-	// it can be read again, even while checkpoints fail.
+	// Raises have a higher limit on the tail's size than commits do. They must succeed even while
+	// checkpoints fail, because a shard cannot be read again until its epoch has been raised.
 	g, err := s.lockWrite(ctx, 3*s.o.TailBytes)
 	if err != nil {
 		return nil, err

@@ -161,7 +161,7 @@ func TestBounds(t *testing.T) {
 	if _, err := s.Raise(t.Context(), []storage.Raise{{Shard: 1, Epoch: 1}}); err != nil {
 		t.Fatal(err)
 	}
-	const batch, rounds = 2 << 10, 4000 // 8 MB, 256 times the tail
+	const batch, rounds = 2 << 10, 4000 // 8 MB, 256 times the tail's size
 	most := int64(0)
 	for i := range rounds {
 		v := s.Commit(t.Context(), []storage.Batch{{Shard: 1, Epoch: 1, Records: []storage.Record{
@@ -174,7 +174,7 @@ func TestBounds(t *testing.T) {
 			most = max(most, dirSize(t, fs, "/data/journal"))
 		}
 	}
-	// Allow three files, each with twice the tail, one growth step and one commit.
+	// Allow three files, each as large as two tails plus one growth step and one commit.
 	if limit := int64(3 * (2*tail + 4096 + batch)); most > limit {
 		t.Errorf("the journal took %d bytes, want at most %d", most, limit)
 	}

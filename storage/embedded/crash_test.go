@@ -40,8 +40,8 @@ func (s shardState) equal(o shardState) bool {
 // history records the acknowledged and the pending operations.
 type history struct {
 	mu sync.Mutex
-	// acked is the state that the acknowledged operations produce. perhaps also includes the
-	// pending operation, or one that ended as Unclear.
+	// acked is the state that the acknowledged operations produce. The field perhaps is the state
+	// that also includes the pending operation, or one that ended as Unclear.
 	acked, perhaps [crashShards]shardState
 }
 
@@ -239,8 +239,8 @@ func stateOf(ctx context.Context, s *embedded.Store, shard uint32) (shardState, 
 	return state, nil
 }
 
-// cutter simulates a power failure just before the n-th file operation, by taking a crash copy of
-// the disk.
+// cutter simulates a power failure just before the n-th file operation, by copying the disk as a
+// crash would leave it.
 type cutter struct {
 	disk *vfs.MemFS
 	rng  *rand.Rand
@@ -289,9 +289,9 @@ func (c *cutter) happened() bool {
 
 var crashOptions = embedded.Options{Dir: "/data", Shards: crashShards, CacheBytes: 1 << 20, TailBytes: 1500, GrowBytes: 700}
 
-// crashRun writes to a store, cuts the power and checks what remains, three times on the same
-// disk. A cut can hit creation, a commit, a rotation, a checkpoint, or the recovery from the
-// previous cut.
+// crashRun writes to a store, cuts the power and checks what remains. It does so three times on
+// the same disk. A cut can hit creation, a commit, a rotation, a checkpoint, or the recovery from
+// the previous cut.
 func crashRun(ctx context.Context, seed uint64, hooks embedded.Hooks) error {
 	rng := rand.New(rand.NewPCG(seed, 7))
 	disk, hist := vfs.NewCrashableMem(), newHistory()

@@ -50,8 +50,8 @@ func read(t *testing.T, fs vfs.FS, path string) []byte {
 	return b
 }
 
-// openFails checks that Open fails with the error want, and that its message contains each of
-// words.
+// openFails checks that Open fails with the expected error, and that the message contains all of
+// the given words.
 func openFails(t *testing.T, o embedded.Options, want error, words ...string) {
 	t.Helper()
 	s, err := embedded.Open(t.Context(), o)

@@ -30,15 +30,15 @@
 // tails are read and checkpointed.
 //
 // Snapshots are taken by the goroutine that writes into Pebble. It waits until Pebble has
-// everything that was committed when the snapshot was requested. Before it writes anything newer,
-// it lets Pebble hard-link its tables into another directory.
+// everything that was committed when the snapshot was requested. Before it writes any later
+// commit, it has Pebble hard-link its tables into another directory.
 //
 // # Journal format
 //
 // Package storage/internal/journal defines the format of files and frames, and package
-// storage/internal/payload defines the contents of a frame. In this store, an end entry ('E')
-// marks the end of the rewritten part of a rewritten file. Damage that a torn append cannot
-// explain is reported as ErrCorrupt, with the file and offset, and the directory does not open.
+// storage/internal/payload defines the contents of a frame. When a recovery rewrites a file, an
+// end entry ('E') separates the recovered data from later commits. Any damage other than a torn
+// (partly written) last append makes Open fail with ErrCorrupt, which names the file and offset.
 // Files grow by GrowBytes at a time.
 //
 // # Store lifecycle
@@ -47,9 +47,9 @@
 //	  └──────────────Close──────────► closed ◄──Close──┘
 //
 // Each opening of the journal and Pebble is called a generation. A failure ends the generation and
-// raises its fence, after which none of its operations can modify a file. The batches of the
-// failed append are Unclear. While the store is broken, Read, Scan, Raise and Commit wait as long
-// as their context allows; Commit then returns Refused.
+// raises its fence, a switch that stops all of that generation's operations from modifying files.
+// The batches of the failed append are Unclear. While the store is broken, Read, Scan, Raise and
+// Commit wait as long as their context allows; Commit then returns Refused.
 //
 // A goroutine opens the next generation, and retries with backoff until it succeeds. It takes the
 // same steps as Open:
@@ -72,13 +72,13 @@
 //     again after 50 ms or 4 MiB, so writes resume automatically.
 //   - The journal cannot grow (ErrGrow), or its next file cannot be created: the write is
 //     refused, the store stays open, and a later write tries again.
-//   - Writing or syncing a frame fails, or publishing a file does: the verdict is Unclear and
-//     the store recovers. If a full disk is the cause, the store stays broken, even for reads,
-//     until there is space for the rewritten file. The reserve makes this rare.
-//   - A Pebble flush or compaction fails: Pebble retries it, at most every 50 ms. Commits
-//     continue until the active tail reaches twice TailBytes, and are then refused with
-//     ErrBehind. If less than an eighth of the reserve is free, Pebble may not create tables,
-//     so that space remains for its MANIFEST.
+//   - Writing or syncing a frame fails, or publishing a file fails: the verdict is Unclear and the
+//     store recovers. If a full disk is the cause, the store stays broken, even for reads, until
+//     there is space for the rewritten file. The reserve makes this rare.
+//   - A Pebble flush or compaction fails: Pebble retries it, at most every 50 ms. Commits continue
+//     until the active tail reaches twice TailBytes, and are then refused with ErrBehind. If less
+//     than an eighth of the reserve is free, Pebble is not allowed to create tables, so that space
+//     remains for its MANIFEST.
 //   - Pebble hits an error that would normally end the process: the store recovers. See
 //     package states.
 //   - A table is corrupt: reads that need it fail, and other reads succeed. Recovery does not
@@ -94,17 +94,17 @@
 // commit.
 //
 //   - A tail holds at most 2T+F bytes of frames, plus up to T bytes of raises. There are two
-//     tails, one active and one frozen. Their hash tables add 21 to 43 bytes per distinct key,
-//     and another 8 once the shard has been scanned. With the defaults, that is about 128 MiB
-//     at worst and typically 32 to 64 MiB.
+//     tails, one active and one frozen. Their hash tables add 21 to 43 bytes per distinct key, and
+//     another 8 bytes per key once the shard has been scanned. With the defaults, that is about
+//     128 MiB at worst and typically 32 to 64 MiB.
 //   - The journal consists of at most three files of that size, including the spare, plus one
 //     growth step. A recovery adds one more file.
-//   - A recovery reads at most two of these files and writes at most their distinct keys. With
-//     the defaults, that takes about a second on a 200 MB/s disk.
+//   - A recovery reads at most two of these files and writes at most one record for each distinct
+//     key in them. With the defaults, that takes about a second on a 200 MB/s disk.
 //   - An encoded batch is limited to MaxBatchBytes and a frame to MaxFrameBytes. Larger
 //     commits are split into several frames.
-//   - Pebble uses a block cache of CacheBytes, at most 1,000 open files, and memtables of 8
-//     MiB, of which a checkpoint fills about 2T/8 MiB.
+//   - Pebble uses a block cache of CacheBytes, at most 1,000 open files, and memtables of 8 MiB
+//     each. A checkpoint fills about 2T/(8 MiB) memtables.
 //   - The store does not limit the number of waiting callers; the runtime has only one
 //     committer.
 package embedded

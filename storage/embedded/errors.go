@@ -50,12 +50,13 @@ var (
 	// ErrGrow means that the journal file could not be extended. Nothing was written. If the disk
 	// is full, the error also matches ErrDiskFull. It is retryable.
 	ErrGrow = journal.ErrGrow
-	// ErrTooLarge means that the batch is larger than Options.MaxBatchBytes. It is terminal for
-	// this batch.
+	// ErrTooLarge means that the batch is larger than Options.MaxBatchBytes. A retry with the same
+	// batch cannot succeed.
 	ErrTooLarge = failure.NewCause(failure.Limit, "embedded: batch is too large")
 	// ErrShard means that the shard does not exist. It is terminal.
 	ErrShard = failure.NewCause(failure.Internal, "embedded: no such shard")
-	// ErrFenced means that the shard has a different epoch. It is terminal for the caller's epoch.
+	// ErrFenced means that the shard has a different epoch. A retry with the same epoch cannot
+	// succeed.
 	ErrFenced = errors.New("embedded: shard has a different epoch")
 )
 

@@ -116,8 +116,8 @@ func (r *rig) must(key, value string) {
 	}
 }
 
-// get returns the value of key. It checks that the twin key, which commit always writes with it,
-// has the same value.
+// get returns the value of key. The method commit always writes a second key with the same value,
+// and get checks that the two still match.
 func (r *rig) get(s *embedded.Store, key string) string {
 	r.Helper()
 	var got [2]string
@@ -176,7 +176,7 @@ func TestFailedAppend(t *testing.T) {
 			if v := r.commit("a", "2"); v.Status != storage.Unclear || !errors.Is(v.Err, embedded.ErrBroken) {
 				t.Errorf("commit: %+v", v)
 			}
-			// This waits for the recovery.
+			// The read blocks until the store has recovered.
 			r.wantValue("a", "1", "2")
 			after := r.get(r.store, "a")
 			r.raise(2)
@@ -192,8 +192,7 @@ func TestFailedAppend(t *testing.T) {
 }
 
 // lostPages makes a commit, loses the pages of the next append in a failed sync, and makes another
-// commit. It then cuts the power and returns the value that the last commit wrote, as found on the
-// disk.
+// commit. It then cuts the power and returns the value that is on disk for the last commit's key.
 func lostPages(t *testing.T, hooks embedded.Hooks) string {
 	t.Helper()
 	r := newRig(t, embedded.Options{}.WithHooks(hooks))
@@ -285,9 +284,9 @@ func TestCloseDuringHangingSync(t *testing.T) {
 	done.Wait()
 }
 
-// TestFullDisk checks the behavior below the reserve: commits are refused before the journal is
-// touched, reads continue, and commits resume automatically. The log and the metrics must report
-// it.
+// TestFullDisk checks the behavior when the free space is below the reserve: commits are refused
+// before the journal is touched, reads continue, and commits resume automatically. The log and the
+// metrics must report the full disk.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
@@ -310,7 +309,7 @@ func TestFullDisk(t *testing.T) {
 		}
 		return nil
 	})
-	// The last reading of the free space may be 50 ms old.
+	// The store may use a measurement of the free space that is up to 50 ms old.
 	for v := r.commit("b", "0"); v.Status == storage.Done; v = r.commit("b", "0") {
 		touched.Store(0)
 	}
@@ -347,8 +346,8 @@ func TestNoSpaceToGrow(t *testing.T) {
 	r.must("a", "1")
 	full := errors.New("unset")
 	r.fs.set(func(op, path string) error {
-		// Fail every write that needs new blocks. The file grows ahead of the frames, so only
-		// growth needs them.
+		// Fail every write that needs new blocks. The file is extended before frames are written,
+		// so only extending it needs new blocks.
 		if op == "write" && inJournal(path) {
 			return full
 		}

@@ -49,7 +49,7 @@ func (s *Store) create() error {
 }
 
 // firstJournal writes the first journal file of a data directory. The file is empty, and its first
-// frame will have the sequence number next.
+// frame will have the given sequence number.
 func firstJournal(in *journal.Directory, next uint64) error {
 	j, err := in.Begin(journal.Header{Number: 1, First: next}, -1)
 	if err != nil {

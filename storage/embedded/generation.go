@@ -19,7 +19,7 @@ type generation struct {
 
 	s         *Store
 	directory *journal.Directory
-	// The remaining fields belong to the holder of Store.write.
+	// The remaining fields are guarded by Store.write.
 	journal    *journal.Journal
 	nextFreeze time.Time
 	freezeErr  error
@@ -95,8 +95,9 @@ func (s *Store) openGeneration() (g *generation, err error) {
 	return g, nil
 }
 
-// rewrite writes the rows and the latest value of each key in old to a new journal file, makes the
-// file durable, and deletes the older files. It returns the tail that corresponds to the new file.
+// rewrite writes the rows and the latest value of each key in the old tail to a new journal file,
+// makes the file durable, and deletes the older files. It returns the tail that corresponds to the
+// new file.
 func (g *generation) rewrite(old *states.Tail, rows []payload.Row, position uint64, found *replayed) (_ *states.Tail, err error) {
 	s := g.s
 	if s.o.hooks.keepOldTail {
@@ -190,8 +191,8 @@ func (g *generation) closeFiles() error {
 }
 
 // freeze hands the active tail to the checkpointer and starts a new tail with a new journal file.
-// After a failure, it returns the same error for freezeRetry before it tries again. Store.write
-// must be held, and there must be no frozen tail.
+// After a failure, it keeps returning the same error until freezeRetry has elapsed, and only then
+// tries again. Store.write must be held, and there must be no frozen tail.
 func (g *generation) freeze() error {
 	if time.Now().Before(g.nextFreeze) {
 		return g.freezeErr

@@ -56,10 +56,11 @@ type Options struct {
 	// MaxBatchBytes limits the encoded size of one shard's batch. The default is 16 MiB.
 	MaxBatchBytes int
 	// MaxFrameBytes limits the size of a journal frame; a larger commit is split into several
-	// frames. It is raised to MaxBatchBytes if it is smaller. The default is 64 MiB.
+	// frames. A value below MaxBatchBytes is increased to MaxBatchBytes. The default is 64 MiB.
 	MaxFrameBytes int
-	// GrowBytes is the step in which a journal file is filled with zeros ahead of its frames,
-	// which makes syncs cheaper. The default is 1 MiB. A negative value disables this.
+	// GrowBytes is how much a journal file grows at a time. The new space is filled with zeros
+	// before frames are written to it, which makes syncs cheaper. The default is 1 MiB. A negative
+	// value disables the zero-filling.
 	GrowBytes int64
 	// CacheBytes is the size of Pebble's block cache. The default is 64 MiB, but at most 1/32 of
 	// the memory that this process may use.
@@ -73,7 +74,7 @@ type Options struct {
 
 // hooks inject bugs into the store. Tests set them to prove that they would catch such bugs.
 type hooks struct {
-	// skipSync acknowledges without a sync.
+	// skipSync makes the store acknowledge commits without syncing them.
 	skipSync bool
 	// showBeforeSync makes records visible before they are synced.
 	showBeforeSync bool

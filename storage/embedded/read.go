@@ -18,8 +18,8 @@ func (s *Store) Read(ctx context.Context, shard uint32, keys [][]byte, found fun
 }
 
 // reader returns a Reader that retries on the next generation if the current one fails during the
-// read. The retry is needed because the next generation deletes files that only the failed one
-// uses.
+// read. The retry is needed because the next generation deletes files that the failed generation
+// may still be reading.
 func (s *Store) reader(ctx context.Context) states.Reader {
 	return func(from func(d *states.DB) error) error {
 		for {

@@ -85,7 +85,7 @@ func (s *Store) install(g *generation) {
 	if recovered {
 		s.o.Logger.Info("store recovered")
 	}
-	// If g failed before it was installed, failed has ignored that failure.
+	// Store.failed ignores failures that occur before g is installed, so check for one now.
 	if err := g.Failure(); err != nil {
 		s.failed(g, err)
 	}

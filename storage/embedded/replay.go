@@ -61,8 +61,9 @@ func (r *replayer) run() (replayed, error) {
 	return found, nil
 }
 
-// needed omits the files that a rewritten file replaces and the files that the state database
-// fully includes. It checks that the remaining files continue where the state database ends.
+// needed returns the files that must be replayed. It omits files that a rewritten file replaces,
+// and files whose changes are all in the state database. It checks that the remaining files
+// continue where the state database ends.
 func (r *replayer) needed(all []journal.File) ([]journal.File, error) {
 	for i, f := range slices.Backward(all) {
 		if f.Rewritten {
@@ -86,9 +87,9 @@ func (r *replayer) needed(all []journal.File) ([]journal.File, error) {
 	return all, nil
 }
 
-// file applies the frames of one file. until is the first sequence number of the next file, or 0
-// for the last file. It returns the sequence number and the offset that follow the last intact
-// frame.
+// file applies the frames of one file. The argument until is the first sequence number of the next
+// file, or 0 if f is the last file. It returns the sequence number and the offset that follow the
+// last intact frame.
 func (r *replayer) file(f journal.File, until uint64) (uint64, int64, error) {
 	data, err := files.Read(r.directory.FS, f.Path, -1)
 	if err != nil {

@@ -83,7 +83,7 @@ func clearForRestore(o *Options, dir string) error {
 	for _, name := range names {
 		switch {
 		case datadir.IsAuxiliary(name) || began && name == restoreDir:
-		case began && (name == journalDir || name == statesDir): // the interrupted restore had already moved it here
+		case began && (name == journalDir || name == statesDir): // the interrupted restore had already moved this subdirectory into place
 			if err := o.FS.RemoveAll(o.FS.PathJoin(o.Dir, name)); err != nil {
 				return fmt.Errorf("embedded: restore: %w", err)
 			}

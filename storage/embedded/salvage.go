@@ -18,8 +18,8 @@ import (
 )
 
 // Salvage copies everything that can be read from a snapshot's tables into a store that no node
-// has used yet. It calls bad for each damaged part. Records that were stored in those parts may be
-// missing afterwards, or have an older value.
+// has used yet. It reports each damaged part to the callback bad. Records that were stored in
+// those parts may be missing afterwards, or have an older value.
 func Salvage(ctx context.Context, fsys vfs.FS, dir string, into storage.Store, bad func(error)) error {
 	dir = fsys.PathJoin(dir, statesDir)
 	names, err := fsys.List(dir)
@@ -52,7 +52,7 @@ func Salvage(ctx context.Context, fsys vfs.FS, dir string, into storage.Store, b
 	var last []byte
 	for len(all.heap) > 0 {
 		t := all.heap[0]
-		if !bytes.Equal(last, t.key) { // otherwise this is an older version of the same key
+		if !bytes.Equal(last, t.key) { // skip older versions of the previous key
 			last = append(last[:0], t.key...)
 			if !t.deleted {
 				if err := w.add(t.key, t.value); err != nil {

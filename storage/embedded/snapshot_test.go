@@ -51,7 +51,7 @@ func balance(t *testing.T, s *embedded.Store, shard uint32) (n int64) {
 
 // TestSnapshotIsOneCommit takes snapshots while commits move money between two shards and the
 // store fails occasionally. Each snapshot must have the same total, and must include every commit
-// acknowledged before it.
+// acknowledged before the snapshot was taken.
 func TestSnapshotIsOneCommit(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, embedded.Options{TailBytes: 16 << 10})

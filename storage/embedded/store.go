@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 
-// Store is a [storage.Store] in a local directory. All methods may be called concurrently, subject
-// to the rule for Commit in that interface.
+// Store is a [storage.Store] in a local directory. All methods may be called concurrently, except
+// that at most one Commit per shard may be in progress.
 type Store struct {
 	o       Options
 	info    storage.Info
@@ -33,8 +33,8 @@ type Store struct {
 
 	// broken holds at most one signal for the supervisor.
 	broken chan struct{}
-	// closing is closed by Close, supervised when the supervisor exits, and done when the shutdown
-	// is complete.
+	// These channels are closed, respectively, when Close is called, when the supervisor exits,
+	// and when the shutdown is complete.
 	closing, supervised, done chan struct{}
 	// retiring counts generations that are not closed yet.
 	retiring sync.WaitGroup
@@ -182,7 +182,7 @@ func (s *Store) closeRetired(g *generation) {
 	g.Fence().Raise()
 }
 
-// why returns the error for a wait that ctx ended.
+// why returns the error to report when ctx is done while a caller waits for the store.
 func (s *Store) why(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

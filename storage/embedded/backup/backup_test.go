@@ -112,7 +112,8 @@ func (r *rig) raise() {
 	}
 }
 
-// put writes value to n keys of each shard, padded to filler bytes.
+// put writes a value to n keys of each shard. The argument filler is the size to which each record
+// is padded.
 func (r *rig) put(value uint64, from, n, filler int) {
 	r.Helper()
 	for shard := range uint32(shards) {
@@ -156,7 +157,7 @@ func (r *rig) restore(from, to string) (*embedded.Store, error) {
 	return open(r.T, r.fs, to), nil
 }
 
-// value returns the value that all keys of a store must have in common.
+// value checks that all keys of a store have the same value, and returns that value.
 func value(t *testing.T, s *embedded.Store, want int) (value uint64) {
 	t.Helper()
 	n := 0
@@ -179,8 +180,8 @@ func value(t *testing.T, s *embedded.Store, want int) (value uint64) {
 	return value
 }
 
-// TestGenerations checks that each backup has the store's contents at its time, takes space only
-// for the changes, and is self-contained.
+// TestGenerations checks that each backup has the contents that the store had when the backup was
+// taken, takes space only for the changes, and is self-contained.
 func TestGenerations(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -215,8 +216,8 @@ func TestGenerations(t *testing.T) {
 	}
 }
 
-// TestOtherTables checks that tables are not confused by name. After a restore, new tables get the
-// same names as different tables in an earlier backup.
+// TestOtherTables checks that two different tables with the same name are not treated as one.
+// After a restore, new tables reuse the names of unrelated tables in an earlier backup.
 func TestOtherTables(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)

@@ -14,9 +14,9 @@ import (
 // chunk is the number of bytes read or written at a time.
 const chunk = 256 << 10
 
-// transfer reads the file from and returns the xxh64 of its content. If to is not empty, transfer
-// also copies the file there and syncs the copy. It calls each after every chunk; each may block
-// to slow the transfer down.
+// transfer reads the source file and returns the xxh64 of its content. If the destination path is
+// not empty, transfer also copies the file there and syncs the copy. After every chunk it calls
+// the callback, which may block to slow the transfer down.
 func transfer(ctx context.Context, fsys vfs.FS, from, to string, each func(n int64)) (sum uint64, err error) {
 	in, err := fsys.Open(from, vfs.SequentialReadsOption)
 	if err != nil {
@@ -66,7 +66,7 @@ func pathAt(fsys vfs.FS, dir, name string) string {
 }
 
 // clearSubdirs creates the subdirectories of a data directory and removes every file in them that
-// is not in kept.
+// the given map does not list.
 func clearSubdirs(fsys vfs.FS, dir string, kept map[string]bool) error {
 	for _, subdir := range subdirs {
 		path := fsys.PathJoin(dir, subdir)

@@ -41,8 +41,8 @@ func (b *Backup) Restore(ctx context.Context, dir string, progress func(Progress
 }
 
 // Salvage is like Restore, but for a damaged backup. It restores the data that can be read and
-// calls bad for each damaged part. Records that were stored in those parts are missing afterwards,
-// or have an older value.
+// reports each damaged part to the callback bad. Records that were stored in those parts are
+// missing afterwards, or have an older value.
 func (b *Backup) Salvage(ctx context.Context, dir string, bad func(error), prepare func(context.Context, storage.Store) error) error {
 	id, err := hex.DecodeString(b.list.Cluster)
 	if err != nil || len(id) != len(embedded.Options{}.ClusterID) {

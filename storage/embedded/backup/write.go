@@ -57,8 +57,8 @@ type writer struct {
 	// had holds the tables that earlier backups already contain.
 	had  map[table]storedFile
 	list listWriter
-	// size is the total number of bytes, done the number stored so far, and kept the number reused
-	// from earlier backups.
+	// These fields count bytes: the total, those stored so far, and those reused from earlier
+	// backups.
 	size, done, kept int64
 	// added is the number of bytes that the previous backup did not contain.
 	added int64
@@ -124,7 +124,7 @@ func (w *writer) findPrevious() error {
 		return err
 	}
 	if len(all) > 0 { // keep the names in order even if the clock was set back
-		last, _ := time.Parse(nameForm, all[len(all)-1]) // names has checked the layout
+		last, _ := time.Parse(nameForm, all[len(all)-1]) // cannot fail: the function names returns only valid names
 		if !w.header.MadeAt.After(last) {
 			w.header.MadeAt = last.Add(time.Second)
 		}
@@ -288,8 +288,8 @@ func (w *writer) fetch(ctx context.Context, e entry) error {
 	return w.list.add(e)
 }
 
-// rest throttles a gentle backup. It pauses three times as long as the writer has worked since the
-// last pause.
+// rest throttles a gentle backup. It sleeps for three times as long as the writer has worked since
+// the last pause.
 func (w *writer) rest(ctx context.Context) {
 	if !w.Gentle {
 		return
@@ -303,8 +303,8 @@ func (w *writer) rest(ctx context.Context) {
 	w.rested = time.Now()
 }
 
-// checkSpace returns ErrDiskFull if need bytes do not fit on the disk. On the store's own disk,
-// the store's reserve must remain free as well.
+// checkSpace returns ErrDiskFull if the given number of bytes does not fit on the disk. On the
+// store's own disk, the store's reserve must remain free as well.
 func (w *writer) checkSpace(need int64) error {
 	usage, err := w.FS.GetDiskUsage(w.dir)
 	if err != nil {
