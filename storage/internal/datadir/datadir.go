@@ -28,8 +28,8 @@ const (
 	MaxShards = 1 << 16
 
 	tempFile = "FORMAT.new"
-	// replacement, followed by the checksum of a new format file, names the directory that holds
-	// the data for that format file.
+	// replacement is the name prefix of the directory in which Replace builds the new data. The
+	// rest of the name is the checksum of the new format file.
 	replacement = "replacement."
 	lockFile    = "LOCK"
 	version     = 1
@@ -69,7 +69,7 @@ func New(store string, cluster [16]byte, shards uint32) *Format {
 
 // ClusterID returns the store's id.
 func (f *Format) ClusterID() (id [16]byte) {
-	_, _ = hex.Decode(id[:], []byte(f.Cluster)) // decode has validated it
+	_, _ = hex.Decode(id[:], []byte(f.Cluster)) // cannot fail: decode has validated f.Cluster
 	return id
 }
 
@@ -88,7 +88,8 @@ func (f *Format) Encode() ([]byte, error) {
 	return append(b, '\n'), err
 }
 
-// decode parses and validates a format file. An empty store matches any type of store.
+// decode parses and validates a format file. If the argument store is empty, any type of store is
+// accepted.
 func decode(path, store string, b []byte) (*Format, error) {
 	f := &Format{}
 	if err := json.Unmarshal(b, f); err != nil || f.Store == "" {
@@ -124,7 +125,7 @@ const (
 	Foreign
 )
 
-// IsAuxiliary reports whether name may appear in a data directory although it is not part of the
+// IsAuxiliary reports whether name may appear in a data directory without being part of the
 // store's data.
 func IsAuxiliary(name string) bool {
 	return name == "node.json" || name == "replica.json" || name == "replica.json.new" || name == "lost+found" || name == lockFile
@@ -168,8 +169,8 @@ func Lock(fsys vfs.FS, dir string) (io.Closer, error) {
 }
 
 // Make creates the directory if it is missing, and returns its path. On the operating system's
-// file system, the path is absolute and has no symbolic links, because a second lock within one
-// process is detected only by its path.
+// file system, the path is absolute and has no symbolic links, because a second attempt to lock
+// the directory within one process is detected only by comparing paths.
 func Make(fs vfs.FS, dir string) (string, error) {
 	if err := ensure(fs, dir); err != nil || fs != vfs.Default {
 		return dir, err
@@ -189,7 +190,7 @@ func ensure(fs vfs.FS, dir string) error {
 		return fmt.Errorf("%w: %s is a file: specify a directory", ErrForeign, dir)
 	}
 	if _, err := fs.Stat(fs.PathJoin(dir, FormatFile)); err == nil {
-		return nil // The path was made durable before that file was written.
+		return nil // The directory's path was made durable before its format file was written.
 	}
 	if err := files.MakeDir(fs, dir); err != nil {
 		return fmt.Errorf("%w: %s: %w", ErrUnwritable, dir, err)
@@ -241,8 +242,8 @@ func finish(fs vfs.FS, dir string) error {
 
 // Replace hands a data directory over to another store or another replica. It calls fill to build
 // the new subdirectories in a temporary directory, and then replaces the format file. The change
-// is atomic: before that step the old data is in effect, and after it Load moves the new
-// subdirectories into place. The caller must hold the lock.
+// is atomic. Until the format file is replaced, the old data is in effect. Afterwards, Load moves
+// the new subdirectories into place. The caller must hold the lock.
 func Replace(fs vfs.FS, dir string, f *Format, fill func(in string) error) error {
 	in := fs.PathJoin(dir, replacement+f.sum())
 	if err := errors.Join(fs.RemoveAll(in), fs.MkdirAll(in, 0o750)); err != nil {
@@ -257,8 +258,9 @@ func Replace(fs vfs.FS, dir string, f *Format, fill func(in string) error) error
 	return finish(fs, dir)
 }
 
-// Read reads the format file of a directory that belongs to the given type of store, or to any
-// store if store is empty. It returns ErrForeign, ErrNewer, ErrCorrupt or a file system error.
+// Read reads the format file of a directory, which must belong to the given type of store. An
+// empty type matches any store. It returns ErrForeign, ErrNewer, ErrCorrupt or a file system
+// error.
 func Read(fs vfs.FS, dir, store string) (*Format, error) {
 	path := fs.PathJoin(dir, FormatFile)
 	content, err := files.Read(fs, path, MaxFormat)

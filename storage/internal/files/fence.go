@@ -11,14 +11,15 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Fence guards the disk against one generation of a store. Once the fence is raised, every
-// operation of that generation that could modify a file fails, so that its leftover goroutines
-// cannot touch the files of the next generation.
+// Fence can revoke write access to the disk from one generation of a store, that is, from one
+// opening of its files. Once the fence is raised, every operation of that generation that could
+// modify a file fails, so that its leftover goroutines cannot touch the files of the next
+// generation.
 type Fence struct {
 	up atomic.Bool
 	// mu is read-locked by every operation that modifies the disk.
 	mu sync.RWMutex
-	// raised is closed when up is set.
+	// raised is closed when the fence is raised.
 	raised chan struct{}
 }
 
@@ -55,10 +56,11 @@ func (f *Fence) do(op func() error) error {
 	return op()
 }
 
-// errorPause delays the error that a failed operation returns to Pebble, and stoppedPause does so
-// once the fence is raised. Pebble retries a failed flush or compaction immediately and until it
-// is closed [source: pebble compaction.go, flush], so without a delay it would spin. Pebble holds
-// no lock during the file operations of flushes and compactions.
+// errorPause is how long a failed operation waits before it returns its error to Pebble. Once the
+// fence is raised, stoppedPause applies instead. Pebble retries a failed flush or compaction
+// immediately, and keeps retrying until it is closed [source: pebble compaction.go, flush], so
+// without a delay it would spin. Pebble holds no lock during the file operations of flushes and
+// compactions.
 const (
 	errorPause   = 50 * time.Millisecond
 	stoppedPause = 2 * time.Millisecond

@@ -45,9 +45,9 @@ func SyncDir(fs vfs.FS, dir string) error {
 	return d.Close()
 }
 
-// MakeDir creates dir if it is missing, and makes its whole path durable. Otherwise a power
-// failure could lose a new directory together with the synced files in it. MakeDir skips parents
-// that this process may not read or that cannot be synced.
+// MakeDir creates dir if it is missing, and makes its whole path durable. If the path were not
+// durable, a power failure could lose a new directory together with the synced files in it.
+// MakeDir skips parents that this process may not read or that cannot be synced.
 func MakeDir(fsys vfs.FS, dir string) error {
 	if err := fsys.MkdirAll(dir, 0o750); err != nil {
 		return err
@@ -93,7 +93,7 @@ func RemoveIfThere(fs vfs.FS, name string) error {
 	return nil
 }
 
-// Read returns the first limit bytes of a file, or the whole file if limit is -1.
+// Read returns the content of a file, up to limit bytes. A limit of -1 reads the whole file.
 func Read(fs vfs.FS, path string, limit int64) (b []byte, err error) {
 	f, err := fs.Open(path)
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
-// TestMakeDirSurvivesAPowerCut includes paths that something else has partly created without
-// syncing them.
+// TestMakeDirSurvivesAPowerCut checks that the directories that MakeDir creates survive a power
+// failure, even if another program created part of the path without syncing it.
 func TestMakeDirSurvivesAPowerCut(t *testing.T) {
 	t.Parallel()
 	const dir = "/var/lib/quern"

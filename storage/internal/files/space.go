@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// A reading of the free space expires after spaceAge, or when spaceBytes have been written to
-	// the journal since it was taken.
+	// The free space is measured again after spaceAge has elapsed, or after spaceBytes have been
+	// written to the journal.
 	spaceAge   = 50 * time.Millisecond
 	spaceBytes = 4 << 20
 )
@@ -35,8 +35,8 @@ type Space struct {
 // defaultMinFree is the reserve on a disk of at least 2 GiB.
 const defaultMinFree = 256 << 20
 
-// NewSpace returns a Space that keeps a reserve of want bytes free in dir. Zero means 256 MiB, but
-// at most an eighth of the disk. A negative value disables the check.
+// NewSpace returns a Space that keeps the given number of bytes free in dir as a reserve. Zero
+// means 256 MiB, but at most an eighth of the disk. A negative value disables the check.
 func NewSpace(fs vfs.FS, dir string, want int64, log *slog.Logger) *Space {
 	if want == 0 {
 		want = defaultMinFree
@@ -86,8 +86,8 @@ func (s *Space) Check(n int64, part uint64) error {
 }
 
 // logTransition logs when writes start to be refused and when space is available again. The second
-// message needs an eighth more than the reserve, because the free space fluctuates with each
-// checkpoint. s.mu must be held.
+// message is logged only once the free space exceeds the reserve by an eighth, because the free
+// space fluctuates with each checkpoint. s.mu must be held.
 func (s *Space) logTransition(refused bool) {
 	switch {
 	case refused && !s.full:

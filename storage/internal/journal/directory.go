@@ -17,8 +17,8 @@ const (
 	// tempName is the name of a file that has not been published yet.
 	tempName = "next.tmp"
 	// spareName is the name of an obsolete file that will be reused for the next one. Its blocks
-	// are already allocated, so syncs need not update metadata. Its old frames have a different
-	// salt.
+	// are already allocated, so syncs need not update metadata. Its old frames are ignored,
+	// because their checksums use a different salt.
 	spareName = "spare.tmp"
 )
 
@@ -126,12 +126,12 @@ func (f *Directory) header(path string, number uint64) (Header, error) {
 	return h, nil
 }
 
-// Frames calls frame for each intact frame in data, which must be the whole content of file. off
-// is the offset at which the frame starts. until is the first sequence number of the next file, or
-// 0 for the last file.
+// Frames calls the callback for each intact frame in data, which must be the whole content of the
+// file. The callback also receives the offset at which the frame starts. The argument until is the
+// first sequence number of the next file, or 0 for the last file.
 //
 // Frames returns the sequence number and the offset that follow the last intact frame. It fails
-// with the error from frame, or with ErrCorrupt for any damage that a power failure cannot
+// with the callback's error, or with ErrCorrupt for any damage that a power failure cannot
 // explain.
 func (f *Directory) Frames(file File, data []byte, until uint64, frame func(seq uint64, off int64, payload []byte) error) (uint64, int64, error) {
 	seq, off := file.First, int64(FirstFrame)
@@ -167,8 +167,8 @@ func (f *Directory) checkEnd(file File, data []byte, seq uint64, off int64, unti
 	return nil
 }
 
-// Drop deletes the files with numbers below number, but may keep one as the spare file. A file
-// that cannot be deleted now is deleted by a later call.
+// Drop deletes the files whose numbers are below the given one, but may keep one as the spare
+// file. A file that cannot be deleted now is deleted by a later call.
 func (f *Directory) Drop(number uint64) {
 	numbers, err := f.numbers()
 	if err != nil {

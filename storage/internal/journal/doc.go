@@ -28,15 +28,16 @@
 //
 // The journal has its own framing, rather than Pebble's record package, so that it can distinguish
 // a torn append from corruption. An append starts only after the previous one was synced. A bad
-// frame can therefore be a torn append only if it is in the last file and no header of a later
-// frame follows it. Frame headers have their own checksum, so they can be recognized without their
-// payload, and the checksum is salted, so a user's value cannot imitate one. Any other bad frame
-// is reported as ErrCorrupt, with the file and offset. Damage that affects only the last frame is
-// indistinguishable from a torn append.
+// frame can therefore be a torn append only if it is in the last file and is not followed by the
+// header of a later frame. Frame headers have their own checksum, so they can be recognized
+// without their payload, and the checksum is salted, so a user's value cannot imitate one. Any
+// other bad frame is reported as ErrCorrupt, with the file and offset. Damage that affects only
+// the last frame is indistinguishable from a torn append.
 //
-// Files are filled with zeros in steps, ahead of the frames. As a result, syncing a small frame
-// changes neither the file's size nor its extents, and a full disk is detected before a frame is
-// started. For the same reason, an obsolete file is reused for the next one; its old frames are
-// ignored because they have a different salt. Each file is written and synced before it is
-// published under its final name, so every published file has an intact header.
+// A file is extended with zeros, one step at a time, before frames are written to the new space.
+// As a result, syncing a small frame changes neither the file's size nor its extents, and a full
+// disk is detected before a frame is started. For the same reason, an obsolete file is reused for
+// the next one; its old frames are ignored because they have a different salt. Each file is
+// written and synced before it is published under its final name, so every published file has an
+// intact header.
 package journal

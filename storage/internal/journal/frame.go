@@ -123,8 +123,8 @@ func nextFrame(b []byte, seq, salt uint64) (payload []byte, ok bool) {
 }
 
 // laterFrame searches b for the header of a frame after seq, and returns its offset or -1. A frame
-// is appended only after the previous one was synced, so such a header proves that the bad frame
-// seq was once complete.
+// is appended only after the previous one was synced, so such a header proves that frame seq,
+// although damaged now, was once complete.
 func laterFrame(b []byte, seq, salt uint64) int {
 	var magic [4]byte
 	binary.LittleEndian.PutUint32(magic[:], frameMagic)

@@ -41,8 +41,8 @@ type Journal struct {
 }
 
 // Begin starts a new file. It fills in the cluster and the salt of h. The file keeps a temporary
-// name until Publish has synced its header, so every published file has one. The file is
-// zero-filled in steps of grow bytes, or not at all if grow is negative.
+// name until Publish has synced its header, so every published file has an intact header. The file
+// is zero-filled in steps of grow bytes, or not at all if grow is negative.
 func (f *Directory) Begin(h Header, grow int64) (*Journal, error) {
 	file, size, err := f.blank()
 	if err != nil {

@@ -73,7 +73,7 @@ func (d *DB) checkpoint(f *Frozen) error {
 	case <-d.stop:
 		return files.ErrStopped
 	}
-	if d.Failure() != nil { // pebbleFS hides failures from Pebble, so the flush proves nothing
+	if d.Failure() != nil { // pebbleFS hides failures from Pebble, so a finished flush may not be durable
 		return files.ErrStopped
 	}
 	d.at("states flushed")
@@ -97,8 +97,8 @@ func (d *DB) awaitCompactions() error {
 }
 
 // writeStates writes f into Pebble's memtables, ordered by shard and key. The last batch carries
-// the rows and the position. If a crash preserves only some of the batches, the old position
-// therefore remains, and the journal is replayed over them.
+// the rows and the position. So if only some of the batches survive a crash, Pebble still has the
+// old position, and the journal is replayed from there.
 func (d *DB) writeStates(f *Frozen) error {
 	w := stateWriter{d: d, batch: d.pebble.NewBatch()}
 	defer func() { _ = w.batch.Close() }()

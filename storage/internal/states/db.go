@@ -57,8 +57,8 @@ func (o *Options) chunkBytes() int {
 	return int(min(max(o.TailBytes, minChunkSize), ChunkSize))
 }
 
-// DB is one opening of the state database. A failure ends it and raises its fence, which stops it
-// from modifying files, so that a new DB can safely open the same directory.
+// DB is one opening of the state database. A failure ends the DB and raises its fence. The fence
+// stops the failed DB from modifying files, so that a new DB can safely open the same directory.
 type DB struct {
 	o      Options
 	fence  *files.Fence
@@ -68,7 +68,7 @@ type DB struct {
 	// snapshot is the pending request for the checkpointer to take a snapshot, or nil.
 	snapshot atomic.Pointer[snapshotRequest]
 
-	// kick wakes the checkpointer, and checkpointed is closed when it exits.
+	// kick wakes the checkpointer. The channel checkpointed is closed when the checkpointer exits.
 	kick         chan struct{}
 	checkpointed chan struct{}
 	// stop is closed when the DB fails or is halted.
@@ -90,8 +90,8 @@ type DB struct {
 	}
 }
 
-// tails holds the changes that are not in Pebble yet. Readers check active, then frozen, then
-// Pebble.
+// tails holds the changes that are not in Pebble yet. Readers check the active tail, then the
+// frozen tail, then Pebble.
 type tails struct {
 	active *Tail
 	// frozen is nil if no checkpoint is in progress.
@@ -143,9 +143,9 @@ func (d *DB) Start(t *Tail) {
 	go d.checkpointer()
 }
 
-// Resume is like Start, but takes over the tails of the failed DB old. Pebble contains none of
-// their changes, except possibly some from the frozen tail. There must be no concurrent writes to
-// old.
+// Resume is like Start, but takes over the tails of a failed DB. Pebble contains none of their
+// changes, except possibly some from the frozen tail. There must be no concurrent writes to the
+// failed DB.
 func (d *DB) Resume(old *DB) {
 	<-old.checkpointed
 	d.tails.Store(old.tails.Load())
@@ -238,7 +238,7 @@ func (d *DB) Release() {
 	}
 }
 
-// Retire arranges for idle to be called in a new goroutine once the last reader has released the
+// Retire arranges for the callback to run in a new goroutine once the last reader has released the
 // DB.
 func (d *DB) Retire(idle func()) {
 	d.mu.Lock()

@@ -9,8 +9,8 @@
 // When the active tail is large enough, the store freezes it, together with the shards' rows and
 // the current log position. A goroutine then performs a checkpoint. It writes the frozen tail into
 // Pebble in batches, ordered by shard and key, with the rows and the position in the last batch.
-// Once Pebble has flushed them, it drops the tail and notifies the store, which no longer needs
-// its log up to that position. Pebble's own write-ahead log is disabled.
+// Once Pebble has flushed the batches, the goroutine drops the tail and notifies the store, which
+// no longer needs its log up to that position. Pebble's own write-ahead log is disabled.
 //
 // # Failure modes
 //

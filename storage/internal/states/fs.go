@@ -28,21 +28,21 @@ type pebbleFS struct {
 	fence *files.Fence
 	// dir is Pebble's directory, and snapshots is the directory for snapshots.
 	dir, snapshots string
-	// failed is called with a failure before that failure is hidden from Pebble. It raises the
-	// fence.
+	// failed is a callback that raises the fence. It receives each error before the error is
+	// hidden from Pebble.
 	failed func(error)
 	// spare returns an error while the disk is too full for new tables.
 	spare func() error
 
-	// doomed holds the files whose deletion is deferred until release.
+	// doomed holds the files whose deletion is deferred until release is called.
 	mu       sync.Mutex
 	doomed   []string
 	released bool
 }
 
-// Remove defers the deletion of tables and MANIFESTs until release. When Pebble opens, it deletes
-// the files that are obsolete according to the MANIFEST it has read, but that MANIFEST may exist
-// only in the page cache.
+// Remove defers the deletion of tables and MANIFESTs until release is called. When Pebble opens,
+// it deletes the files that are obsolete according to the MANIFEST it has read, but that MANIFEST
+// may exist only in the page cache.
 func (f *pebbleFS) Remove(name string) error {
 	base := f.PathBase(name)
 	if strings.HasSuffix(base, ".sst") || strings.HasSuffix(base, ".blob") || strings.HasPrefix(base, "MANIFEST-") {
@@ -74,12 +74,12 @@ func (f *pebbleFS) vital(name string) bool {
 	return f.PathDir(name) == f.dir && (strings.HasPrefix(base, "MANIFEST-") || strings.HasPrefix(base, "marker."))
 }
 
-// Create refuses to create tables while spare reports too little space, so that the MANIFEST and
+// Create refuses to create tables while f.spare reports too little space, so that the MANIFEST and
 // the log do not run into a full disk.
 //
-// It also syncs the directory before creating a marker. Pebble uses one directory sync for both a
-// new MANIFEST and the marker that points to it, so a power failure could otherwise preserve the
-// marker without the MANIFEST.
+// It also syncs the directory before creating a marker. Pebble itself syncs the directory only
+// once for both a new MANIFEST and the marker that points to it. Without the extra sync, the
+// marker could survive a power failure while the MANIFEST is lost.
 func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	base := f.PathBase(name)
 	if strings.HasSuffix(base, ".sst") {
@@ -125,8 +125,8 @@ type nopCloser struct{}
 
 func (nopCloser) Close() error { return nil }
 
-// vitalFile is a MANIFEST, a marker or Pebble's directory. It passes errors to failed instead of
-// returning them.
+// vitalFile is a MANIFEST, a marker or Pebble's directory. It passes errors to the callback
+// pebbleFS.failed instead of returning them.
 type vitalFile struct {
 	vfs.File
 	name   string

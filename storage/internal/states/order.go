@@ -11,8 +11,8 @@ import (
 // key to that list, and the next scan merges the new keys in. The cost of a scan therefore depends
 // on the records that it returns and on the number of new keys, not on the size of the shard.
 
-// first appends the first records of a shard with from <= key < to to items, until items has the
-// length most.
+// first appends a shard's records in the key range [from, to) to items, in key order. It stops
+// when len(items) reaches the given maximum.
 func (t *Tail) first(items []Item, shard uint32, from, to []byte, most int) []Item {
 	s := &t.shards[shard]
 	s.mu.Lock()

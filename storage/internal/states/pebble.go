@@ -82,7 +82,8 @@ func (d *DB) Open() error {
 		MaxManifestFileSize: 4 << 20,
 		MemTableSize:        uint64(memTableChunks * d.o.chunkBytes()),
 		// Writes must never stall inside Pebble, because such a wait cannot be canceled. A
-		// checkpoint fills only a few memtables, and does its own waiting for level 0.
+		// checkpoint fills only a few memtables, and itself waits whenever level 0 has too many
+		// sublevels.
 		MemTableStopWritesThreshold: 1 << 10,
 		L0StopWritesThreshold:       1 << 20,
 		L0CompactionThreshold:       4,
@@ -101,9 +102,9 @@ func (d *DB) Open() error {
 	if err := removeLogs(o.FS, d.o.Dir); err != nil {
 		return err
 	}
-	// The default scheduler leaks a goroutine if Open fails. This one has no goroutine. It grants
-	// compactions whenever a flush or compaction ends, which is the only time there is anything to
-	// grant.
+	// The default scheduler leaks a goroutine if Open fails. This one has no goroutine. It starts
+	// compactions whenever a flush or compaction ends, which is the only time that a new one can
+	// become possible.
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	var err error
 	d.pebble, err = isolated(func() (*pebble.DB, error) { return pebble.Open(d.o.Dir, o) })
@@ -121,8 +122,8 @@ func damaged(err error) bool {
 		strings.Contains(err.Error(), "object size mismatch")
 }
 
-// removeLogs deletes Pebble's own write-ahead logs, which are empty. Otherwise Open would start a
-// flush for each of them and wait indefinitely for it to succeed [source: open.go].
+// removeLogs deletes Pebble's own write-ahead logs, which are empty. If they remained, Open would
+// start a flush for each of them and wait indefinitely for it to succeed [source: open.go].
 func removeLogs(fs vfs.FS, dir string) error {
 	names, err := fs.List(dir)
 	if err != nil && !files.IsNotExist(err) {
@@ -255,8 +256,8 @@ func (l *pebbleLogger) debug(format string, args []any) {
 
 // Fatalf ends the DB. File errors never lead here (see pebbleFS); only Pebble's internal
 // consistency checks do. Pebble does not expect Fatalf to return, so the calling goroutine exits.
-// Locks that Pebble does not release with defer stay locked, and its Close may block forever, in
-// which case the memory and goroutines of that instance are leaked.
+// Any lock that Pebble does not release with defer stays locked, so Pebble's Close may block
+// forever. In that case the memory and goroutines of that instance are leaked.
 func (l *pebbleLogger) Fatalf(format string, args ...any) {
 	l.d.Fail(fmt.Errorf("pebble: "+format, args...))
 	runtime.Goexit()

@@ -14,9 +14,9 @@ import (
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
-// TestOpenKeepsTables loses the pages of a MANIFEST in a failed sync. The next opening still reads
-// them from the page cache. It must not delete the tables that they make obsolete, because a power
-// failure would lose those pages.
+// TestOpenKeepsTables loses the pages of a MANIFEST in a failed sync. When the database is next
+// opened, it still reads those pages from the page cache. It must not delete the tables that those
+// pages mark as obsolete, because a power failure would lose those pages.
 func TestOpenKeepsTables(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewCrashableMem()
@@ -59,7 +59,7 @@ func TestOpenKeepsTables(t *testing.T) {
 	shut(d)
 	lose.Store(false)
 	shut(open(fs))
-	if err := files.SyncDir(mem, "/states"); err != nil { // as the next opening does
+	if err := files.SyncDir(mem, "/states"); err != nil { // opening the database again would also sync the directory
 		t.Fatal(err)
 	}
 

@@ -14,8 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Read looks up keys in the tails and then in Pebble. It returns the number of keys that it has
-// finished.
+// Read looks up keys in the tails and then in Pebble. It returns how many of the keys it has
+// looked up.
 func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) (done int, err error) {
 	// Load the tails before reading from Pebble. Any change that they no longer contain is then
 	// already in Pebble.
@@ -72,8 +72,8 @@ func (c cursor) get(key []byte, i int, found func(i int, value []byte)) error {
 	return err
 }
 
-// Reader calls from with the current DB. If that DB fails during the call, it calls from again
-// with the DB's replacement.
+// Reader passes the current DB to a callback. If that DB fails during the call, the Reader runs
+// the callback again with the DB's replacement.
 type Reader func(from func(d *DB) error) error
 
 // Read looks up all keys; see DB.Read.
@@ -168,11 +168,11 @@ type run struct {
 	shard uint32
 	to    []byte
 	part  []Item
-	items []Item // the unread rest of part
-	most  int    // the size of the next part; 0 if no records follow items
+	items []Item // the records of the current part that are still unread
+	most  int    // the size of the next part; 0 if the current part is the last
 }
 
-// runs pools finished runs to reuse their buffers.
+// runs is a pool of finished runs, whose buffers are reused.
 var runs = sync.Pool{New: func() any { return new(run) }}
 
 func newRun(t *Tail, shard uint32, from, to []byte) *run {
@@ -215,7 +215,7 @@ func (r *run) next() Item {
 }
 
 // merge yields the records of three sorted sources in key order. If a key is in several sources,
-// active takes precedence over frozen, and frozen over Pebble.
+// the active tail takes precedence over the frozen tail, and the frozen tail over Pebble.
 func merge(ctx context.Context, active, frozen *run, it *pebble.Iterator, yield func(key, value []byte) bool) error {
 	const prefix = 5
 	valid := it.First()

@@ -22,9 +22,9 @@ type Snapshot struct {
 	r *snapshotRequest
 }
 
-// Ask requests a snapshot of Pebble in dir, as of position. That must be the position of the
-// frozen tail, or Pebble's position if there is no frozen tail. Only one request may be pending at
-// a time.
+// Ask requests a snapshot of Pebble in dir, as of the given position. The position must be the
+// frozen tail's, or Pebble's if there is no frozen tail. Only one request may be pending at a
+// time.
 func (d *DB) Ask(dir string, position uint64) Snapshot {
 	return d.ask(position, func() error { return d.pebble.Checkpoint(dir) })
 }

@@ -89,7 +89,8 @@ func (t *Tail) addChunk(b []byte) {
 	t.chunks.Store(&chunks)
 }
 
-// Accept keeps the first n bytes of the slice that Room last returned, and returns their ref.
+// Accept keeps the first n bytes of the slice that Room last returned, and returns their location
+// in the tail, called a ref.
 func (t *Tail) Accept(n int) uint64 {
 	ref := uint64(len(*t.chunks.Load())-1)<<chunkShift | uint64(t.used)
 	t.used += n
@@ -190,8 +191,8 @@ func (s *shardTail) insert(e slot) uint32 {
 
 // Item is one record of a tail. Its memory never changes.
 type Item struct {
-	// prefix holds the first bytes of the key after the prefix common to all keys being sorted. It
-	// speeds up comparisons.
+	// prefix speeds up comparisons. It holds the first bytes of the key, skipping the bytes that
+	// all keys being sorted have in common.
 	prefix uint64
 
 	Key, Value []byte
@@ -261,9 +262,10 @@ func compareItems(a, b Item) int {
 	return bytes.Compare(a.Key, b.Key)
 }
 
-// Apply applies the entries of the payload content, which is stored at ref, to the tail and to
-// rows. Each shard's batch becomes visible atomically. Apply fails only if the payload is
-// malformed or inconsistent with rows. ended reports whether the payload contained an end entry.
+// Apply applies the entries of a payload to the tail and to rows. ref is the payload's location in
+// the tail. Each shard's batch becomes visible atomically. Apply fails only if the payload is
+// malformed or inconsistent with rows. The result ended reports whether the payload contained an
+// end entry.
 func (t *Tail) Apply(rows []payload.Row, content []byte, ref uint64) (ended bool, err error) {
 	a := &t.applier
 	*a = applier{shards: t.shards, rows: rows, ref: ref, chunks: *t.chunks.Load()}
