@@ -6,16 +6,16 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// Copy produces a copy of a shard for the shard's next owner. It works in parts while commits
-// continue; a record that changes after it was copied is sent again. A Copy is not safe for
-// concurrent use.
+// Copy produces a copy of a shard for the shard's next owner. It produces the copy part by part
+// while commits continue; a record that changes after it was copied is sent again. A Copy is not
+// safe for concurrent use.
 type Copy struct {
 	sh   *shard
 	part Part // the move and the number of the next part
 
 	// These fields are guarded by sh.mu. last is the last key that the ordered pass has copied,
-	// and walked is set when that pass is complete. changed holds the keys that were written after
-	// the pass went by them.
+	// and walked is set when that pass is complete. The set changed holds the keys that were
+	// written after the pass had copied or skipped them.
 	last    string
 	begun   bool
 	walked  bool
@@ -35,8 +35,8 @@ func (s *Store) Copy(shard uint32, move [16]byte) *Copy {
 }
 
 // Next returns the next part, of about size bytes, and the number of records known to remain. The
-// caller must not modify the part. frozen promises that there will be no more commits; in that
-// case, the part after which nothing remains is marked as the last one.
+// caller must not modify the part. By setting frozen, the caller promises that there will be no
+// more commits. In that case, the part that completes the copy is marked as the last one.
 func (c *Copy) Next(size int, frozen bool) (p Part, remaining int) {
 	c.sh.mu.Lock()
 	defer c.sh.mu.Unlock()
@@ -67,7 +67,7 @@ func (c *Copy) Walked() bool {
 	return c.walked
 }
 
-// add adds a record, or as much of it as fits, to p, and returns the remaining size.
+// add adds a record, or as much of it as fits, to p, and returns how many more bytes fit in p.
 func (c *Copy) add(p *Part, r storage.Record, size int) int {
 	c.rest = storage.Record{}
 	if len(r.Value) > size {

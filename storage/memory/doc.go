@@ -12,6 +12,6 @@
 //
 // When an owner hands a shard over, the next owner gets a copy. The old owner produces it in parts
 // with [Store.Copy] while commits continue, and the new owner collects the parts with
-// [Store.Receive]. They have no effect until [Store.Install] is called for the move that they were
-// made for.
+// [Store.Receive]. The parts have no effect until [Store.Install] is called with the id of the
+// same move.
 package memory

@@ -43,8 +43,8 @@ type shard struct {
 	// it after releasing mu.
 	records map[string]*[]byte
 	// order holds the sorted keys for Scan; it is nil until a scan needs it. Many shards are
-	// rarely scanned, so it is dropped when more than half of the keys were added since the last
-	// Scan.
+	// rarely scanned, so order is dropped when more than half of the keys were added since the
+	// last Scan.
 	order     *btreemap.BTreeMap[string, struct{}]
 	unscanned int // new keys since the last Scan
 	// copy is the copy being made for the shard's next owner. It is usually nil.
@@ -100,8 +100,8 @@ func (sh *shard) raise(r *storage.Raise) storage.Raised {
 	return storage.Raised{OK: granted, Epoch: sh.epoch, Time: sh.time}
 }
 
-// Read looks up keys of one shard. It returns ErrClosed, ErrShard or the
-// context's error. No lock is held while found runs.
+// Read looks up keys of one shard. It returns ErrClosed, ErrShard or the context's error. No lock
+// is held while the callback runs.
 func (s *Store) Read(
 	ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte),
 ) error {
@@ -135,7 +135,8 @@ func (s *Store) Scan(
 		return err
 	}
 	start := btreemap.GE(string(from))
-	// Most readers want a few records or all of them.
+	// Start with a small page and double it, because most callers want either a few records or all
+	// of them.
 	for size := 4; ; size = min(2*size, 1024) {
 		page := s.shards[shard].page(start, to, size)
 		for _, r := range page {
@@ -153,7 +154,7 @@ func (s *Store) Scan(
 	}
 }
 
-// page returns up to size records, beginning at start, whose keys are less than to.
+// page returns at most size records in the key range [start, to).
 func (sh *shard) page(start btreemap.LowerBound[string], to []byte, size int) []storage.Record {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
