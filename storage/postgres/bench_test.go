@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// BenchmarkCommit commits 40-byte records across 256 shards. The keys are drawn either from a
-// million keys or from only as many as one commit has.
+// BenchmarkCommit commits 40-byte records across 256 shards. It either writes the same keys in
+// every commit or draws them from a set of a million.
 func BenchmarkCommit(b *testing.B) {
 	server := testservice.Postgres(b, "shared_buffers=256MB", "max_wal_size=4GB")
 	for _, n := range []int{1, 100, 10_000} {

@@ -27,9 +27,9 @@ func (it *item) settle(status storage.Status, err error) {
 	*it.verdict, it.settled = storage.Verdict{Status: status, Err: err}, true
 }
 
-// Commit writes all batches in one transaction, which locks the rows of their shards from the
-// epoch check until it ends. It skips batches that are fenced, and batches whose rows another
-// transaction locks for longer than Options.LockTimeout.
+// Commit writes all batches in one transaction, which locks the rows of their shards before it
+// checks the epochs and holds the locks until it ends. Commit skips a batch if the batch is
+// fenced, or if another transaction keeps its row locked for longer than Options.LockTimeout.
 //
 // If the server rejects a record, Commit splits the batches into separate transactions until the
 // offending batch is alone; that batch is Refused with ErrRecord. If the server is unreachable,
@@ -213,7 +213,7 @@ func (s *Store) write(ctx context.Context, conn *pgx.Conn, items []*item) error 
 	}
 	for range b.Len() - 1 {
 		if _, err := results.Exec(); err != nil {
-			_ = results.Close() // would return the same error
+			_ = results.Close() // Close would return the same error as Exec
 			return s.unanswered(conn, items, err)
 		}
 	}
@@ -255,7 +255,8 @@ func (s *Store) unanswered(conn *pgx.Conn, items []*item, err error) error {
 }
 
 // notCommitted reports whether an error in reply to COMMIT proves that the transaction was rolled
-// back. On some engines, other errors do not guarantee that.
+// back. On some PostgreSQL-compatible databases, a transaction may have committed despite any
+// other error.
 func notCommitted(err error) bool {
 	code := sqlState(err)
 	return refused(err) && (code == codeSerialization || code == codeDeadlock) || blamesRecords(err)
@@ -314,7 +315,7 @@ func (s *Store) queueTimes(b *pgx.Batch, items []*item) {
 // blame returns an error that names the record that the server rejects. It uses a binary search
 // for the shortest prefix of the batch that fails; the last record of that prefix is the culprit.
 func (s *Store) blame(ctx context.Context, it *item, refusal error) error {
-	low, high := 0, len(it.sets) // the records before low are accepted; the culprit is at or before high
+	low, high := 0, len(it.sets) // the culprit's index is in the range [low, high]
 	for low < high {
 		middle := (low + high) / 2
 		err := s.try(ctx, &item{batch: it.batch, sets: it.sets[:middle+1]})

@@ -16,9 +16,10 @@ var _ storage.Witness = (*Store)(nil)
 var errWarned = errors.New("postgres: the server sent a warning during the commit")
 
 // Confirm implements [storage.Witness] in one round trip. It locks the rows FOR SHARE and commits.
-// A standby rejects that lock, and a primary that has lost its synchronous standbys does not
-// confirm that commit. Confirm waits for commits and raises in progress. If another transaction
-// locks a row for longer than Options.LockTimeout, only that shard is Refused.
+// A standby cannot take such a lock, and a primary that has lost its synchronous standbys cannot
+// complete the commit, so neither can confirm an epoch. Confirm waits for commits and raises in
+// progress. If another transaction locks a row for longer than Options.LockTimeout, only that
+// shard is Refused.
 func (s *Store) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
 	verdicts := make([]storage.Verdict, len(epochs))
 	err := s.do(ctx, func(ctx context.Context, conn *pgx.Conn) error {

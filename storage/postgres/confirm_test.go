@@ -17,8 +17,8 @@ func confirm(ctx context.Context, s *postgres.Store, epochs ...storage.ShardEpoc
 	return s.Confirm(ctx, epochs)
 }
 
-// TestConfirm checks that an owner is confirmed only while the store has exactly its epoch, and
-// that Confirm waits for a concurrent raise.
+// TestConfirm checks that an owner is confirmed only while its epoch equals the epoch in the
+// store, and that Confirm waits for a concurrent raise.
 func TestConfirm(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -19,15 +19,15 @@ type facts struct {
 	version            int
 	standby            bool
 	fsync, synchronous string
-	// process is the id of the server process for this session. Some engines have no such process
-	// and report 0 or -1.
+	// process is the id of the server process for this session. Some compatible databases have no
+	// such process and report 0 or -1.
 	process int64
 	// timeline identifies the history that the server is writing: its system identifier and its
-	// WAL timeline. It is empty for engines that have no timelines.
+	// WAL timeline. It is empty for compatible databases that have no timelines.
 	timeline string
 }
 
-// Some compatible engines lack these settings; the query then returns NULL for them.
+// Some compatible databases lack these settings; the query then returns NULL for them.
 const (
 	factsQuery = `SELECT current_setting('server_version_num'), pg_is_in_recovery(),
 	current_setting('fsync', true), current_setting('synchronous_commit', true), pg_backend_pid()`
@@ -50,7 +50,8 @@ func (f facts) check() error {
 	return nil
 }
 
-// Keys in a connection's custom data, for its timeline and for whether it goes through a pooler.
+// Under these keys, a connection's custom data records its timeline and whether it goes through a
+// pooler.
 const (
 	timelineKey = "quern line"
 	pooledKey   = "quern pooled"
@@ -63,7 +64,7 @@ func (s *Store) validate(ctx context.Context, conn *pgconn.PgConn) error {
 	}
 	f, err := readFacts(ctx, conn, factsQuery+timelineQuery)
 	if refusedFor(err, classBadStatement, classNotSupported, codeNotInThisState) {
-		f, err = readFacts(ctx, conn, factsQuery) // the engine has no timelines
+		f, err = readFacts(ctx, conn, factsQuery) // this database has no timelines
 	}
 	if err != nil {
 		return err
@@ -115,8 +116,8 @@ func timelineOf(conn *pgx.Conn) string {
 	return timeline
 }
 
-// afterConnect verifies that a new connection keeps its session and leads to the store that Open
-// found.
+// afterConnect verifies that a new connection has a server session to itself, even behind a
+// pooler, and that it leads to the store that Open found.
 func (s *Store) afterConnect(ctx context.Context, conn *pgx.Conn) error {
 	s.logins.accepted(ctx, conn.Config().Password)
 	if err := s.keeps(ctx, conn); err != nil {

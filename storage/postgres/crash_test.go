@@ -111,7 +111,8 @@ func (w *writer) reload(ctx context.Context, next int) error {
 	}
 }
 
-// expect reads the whole shard, and checks that all values are low or that all are high.
+// expect reads the whole shard, and checks that all records have the same value, which must be one
+// of the two given values.
 func (w *writer) expect(ctx context.Context, low, high int) error {
 	for {
 		values := map[string]int{}
@@ -135,7 +136,8 @@ func (w *writer) expect(ctx context.Context, low, high int) error {
 	}
 }
 
-// storm writes to every shard and verifies the results, while it calls fault repeatedly.
+// storm writes to every shard and verifies the results, while it repeatedly calls the given
+// function to inject a fault.
 func storm(t *testing.T, url string, rounds int, fault func()) {
 	t.Helper()
 	o := postgres.Options{URL: url, Patience: 200 * time.Millisecond, Timeout: 2 * time.Second}

@@ -47,7 +47,7 @@ var (
 	// lose acknowledged commits. Nothing was done.
 	ErrUnsafe = failure.NewCause(failure.StoreUnavailable, "postgres: server may lose acknowledged commits")
 	// ErrOtherCluster means that the schema's cluster id has changed since the store was opened.
-	// It is terminal until the store is reopened.
+	// Retries fail until the store is reopened.
 	ErrOtherCluster = failure.NewCause(failure.StoreUnavailable, "postgres: schema belongs to another cluster")
 )
 
@@ -63,15 +63,16 @@ var (
 	ErrRecord = failure.NewCause(failure.Limit, "postgres: record refused")
 	// ErrShard means that the shard does not exist. It is terminal.
 	ErrShard = failure.NewCause(failure.Internal, "postgres: no such shard")
-	// ErrFenced means that the shard has a different epoch. It is terminal for the caller's epoch.
+	// ErrFenced means that the shard has a different epoch. A retry with the same epoch cannot
+	// succeed.
 	ErrFenced = errors.New("postgres: shard has a different epoch")
 	// ErrBackwards means that the shard's stored epoch is lower than one that this process has
 	// raised. Either the database was restored from a backup, or a server that lacked commits took
-	// over. It is terminal until the shard is claimed again.
+	// over. Retries fail until the shard is claimed again.
 	ErrBackwards = failure.NewCause(failure.StoreUnavailable, "postgres: the store has reverted to an earlier state")
 	// ErrTimeline means that the server's timeline has changed since the shard's epoch was raised.
-	// A standby was promoted, and it may lack the latest commits. It is terminal until the shard
-	// is claimed again.
+	// A standby was promoted, and it may lack the latest commits. Retries fail until the shard is
+	// claimed again.
 	ErrTimeline = failure.NewCause(failure.StoreUnavailable, "postgres: the server is on another timeline")
 )
 
@@ -107,9 +108,9 @@ func sqlState(err error) string {
 }
 
 // refused reports whether the server rejected a statement, in which case neither the statement nor
-// its transaction had any effect. Any other error proves nothing, whatever its code: the server or
-// a pooler ends a connection with severity FATAL, possibly after the commit. The check uses the
-// untranslated severity, because the server may localize the other.
+// its transaction had any effect. Any other error, whatever its code, leaves the outcome unknown:
+// for example, the server or a pooler may end a connection with severity FATAL after the commit.
+// The check uses the untranslated severity field, because the ordinary field may be localized.
 func refused(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.SeverityUnlocalized == "ERROR" && !strings.HasPrefix(pg.Code, classConnection) && pg.Code != codeOutcomeUnknown

@@ -57,7 +57,7 @@ func get(t *testing.T, s storage.Store, shard uint32, key string) string {
 	return value
 }
 
-// eventually polls until so returns true.
+// eventually polls until the given condition is true.
 func eventually(t *testing.T, so func() bool) {
 	t.Helper()
 	poll.Within(t, 30*time.Second, "the condition holds", so)
@@ -217,8 +217,8 @@ func TestLockedRowHoldsUpItsShardOnly(t *testing.T) {
 	wantCommit(t, s, batch(1, 1, "k", "w"), storage.Done, nil)
 }
 
-// TestStoreThatWentBack checks that a row with a lower epoch than was raised stops the shard with
-// ErrBackwards, until the shard is claimed again.
+// TestStoreThatWentBack lowers the epoch in a shard's row after a raise. The shard's operations
+// must fail with ErrBackwards until the shard is claimed again.
 func TestStoreThatWentBack(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -231,8 +231,8 @@ func TestStoreThatWentBack(t *testing.T) {
 	wantCommit(t, s, batch(1, 8, "k", "v"), storage.Done, nil)
 }
 
-// TestOtherTimeline checks that a promoted server stops the shard with ErrTimeline, until the
-// shard is claimed again.
+// TestOtherTimeline checks that once the server is on a new timeline, as after a promotion, a
+// shard's operations fail with ErrTimeline until the shard is claimed again.
 func TestOtherTimeline(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -252,7 +252,8 @@ func TestOtherTimeline(t *testing.T) {
 	wantCommit(t, s, batch(1, 8, "k", "v"), storage.Done, nil)
 }
 
-// stopped checks that every operation on shard 1 under the given epoch fails with want.
+// stopped checks that every operation on shard 1 under the given epoch fails with the expected
+// error.
 func stopped(t *testing.T, s storage.Store, epoch uint64, want error) {
 	t.Helper()
 	wantCommit(t, s, batch(1, epoch, "k", "v"), storage.Fenced, want)

@@ -18,8 +18,8 @@ import (
 //
 // If the previous owner did not shut down cleanly, the next owner waits for takeoverDelay. By then
 // a running owner has noticed the loss, and a suspended owner's last proof has expired. A proof is
-// valid for trustTime from its start, which is a tenth shorter than takeoverDelay to allow for
-// clock drift.
+// valid for trustTime, measured from its start. trustTime is a tenth shorter than takeoverDelay,
+// to allow for clock drift.
 const (
 	proofEvery    = 500 * time.Millisecond
 	proofTimeout  = 2 * time.Second
@@ -40,7 +40,7 @@ type guard struct {
 
 	mu      sync.Mutex
 	held    chan struct{} // closed while the lock is held
-	lostErr error         // why the lock has not been held since it was lost
+	lostErr error         // why the lock was lost or could not be reacquired
 }
 
 func newGuard(s *Store) *guard {
@@ -123,9 +123,10 @@ const granted = `locktype = 'advisory' AND granted
 	AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 	AND classid::bigint = ($1::bigint >> 32) & 4294967295 AND objid::bigint = $1::bigint & 4294967295`
 
-// terminateLostSessions terminates the sessions that this guard has abandoned but the server still
-// keeps. The close of such a connection may be delayed for as long as the network was down, or may
-// have been absorbed by a proxy that keeps its own connection open.
+// terminateLostSessions terminates the sessions that this guard has abandoned but that are still
+// open on the server. After a network outage, the server may learn of a closed connection only
+// after a delay as long as the outage. It may never learn of it if a proxy keeps its own
+// connection open.
 //
 // The sessions are recognized by a shared advisory lock that, like the main lock, lasts as long as
 // the session. If the server does not let this role terminate sessions, the guard has to wait for
@@ -150,8 +151,8 @@ func (g *guard) terminateLostSessions(ctx context.Context, conn *pgx.Conn) error
 }
 
 // shared reports whether members of a cluster hold the lock. A single node must not queue behind
-// them, because the server grants locks in order, so it would block every member that connects
-// later.
+// them, because the server grants locks in order, and the waiting node would block every member
+// that connects later.
 func (g *guard) shared(ctx context.Context, conn *pgx.Conn, key int64) (has bool, err error) {
 	const query = `SELECT EXISTS (SELECT FROM pg_locks WHERE mode = 'ShareLock' AND ` + granted + `)`
 	err = conn.QueryRow(ctx, query, key).Scan(&has)
@@ -190,7 +191,7 @@ func (g *guard) holder(ctx context.Context, conn *pgx.Conn) string {
 	return who
 }
 
-// run proves the lock periodically, and reacquires it when it is lost.
+// run periodically verifies that the lock is still held, and reacquires the lock when it is lost.
 func (g *guard) run(ctx context.Context) {
 	defer g.release(ctx)
 	for g.due(ctx) {
@@ -216,7 +217,7 @@ func (g *guard) run(ctx context.Context) {
 		g.mu.Lock()
 		close(g.held)
 		g.mu.Unlock()
-		g.suspect() // the owner is waiting for a proof
+		g.suspect() // the node cannot serve until the next proof, so make one now
 	}
 }
 

@@ -14,15 +14,15 @@ import (
 
 // logins holds the credentials for new connections. Password and certificate files are read again
 // for each connection. An operator cannot change a password on the server and in the file at the
-// same instant, so in between, connections alternate between the password in the file and the last
-// one that the server accepted.
+// same instant, so while the two differ, connections alternate between the password in the file
+// and the last one that the server accepted.
 type logins struct {
 	options Options
 
 	mu           sync.Mutex
 	current      *pgx.ConnConfig // from the last successful read of the files
 	lastAccepted string          // the last password that the server accepted
-	refused      bool            // the server has rejected the password in current
+	refused      bool            // the server has rejected the password from the files
 	lastLogged   string          // the last warning that was logged
 }
 

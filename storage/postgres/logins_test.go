@@ -48,8 +48,8 @@ func (g *guarded) password(t *testing.T, password string) {
 	testcert.Replace(t, g.file("pass"), fmt.Appendf(nil, "%s:5432:*:app:%s\n", g.host, password))
 }
 
-// url returns a URL that takes all credentials from files. set lists pairs of parameter names and
-// values to override.
+// url returns a URL that takes all credentials from files. The arguments are pairs of parameter
+// names and values that override the defaults.
 func (g *guarded) url(set ...string) string {
 	with := url.Values{
 		"sslmode": {"verify-full"}, "sslrootcert": {g.file("root.crt")}, "sslcert": {g.file("app.crt")}, "sslkey": {g.file("app.key")},

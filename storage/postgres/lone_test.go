@@ -19,7 +19,8 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// TestSecondLoneNodeIsRefused checks that only one single node can use a schema at a time.
+// TestSecondLoneNodeIsRefused checks that two standalone nodes cannot use a schema at the same
+// time.
 func TestSecondLoneNodeIsRefused(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -72,8 +73,8 @@ func (b *lockedBuffer) String() string {
 }
 
 // TestLostLock terminates the session that holds the lock. The owner must be notified and must
-// reacquire the lock before it raises an epoch. It then finds its own epoch, because no other node
-// took over.
+// reacquire the lock before it raises an epoch. The shard then still has the owner's epoch,
+// because no other node took over.
 func TestLostLock(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -94,9 +95,9 @@ func TestLostLock(t *testing.T) {
 	}
 }
 
-// TestLockLostToAnother lets a second node take the lock that the first has lost. The second must
-// wait until the first has noticed. The first must raise nothing until the second has closed, and
-// must then find that its epoch is out of date.
+// TestLockLostToAnother lets a second node take the lock that the first has lost. The second node
+// must wait until the first has noticed the loss. The first must raise no epoch until the second
+// has closed, and must then find that its epoch is out of date.
 func TestLockLostToAnother(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -141,7 +142,8 @@ func TestLockLostToAnother(t *testing.T) {
 }
 
 // TestSuccessionThatIsCutOff loses the reply to the statement that records the new owner. The
-// previous owner, which did not shut down cleanly, must still get its full time to notice.
+// previous owner, which did not shut down cleanly, must still get the full takeover delay to
+// notice that it has lost the lock.
 func TestSuccessionThatIsCutOff(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -169,7 +171,7 @@ func TestSuccessionThatIsCutOff(t *testing.T) {
 
 // TestLockLostWithoutAWord interrupts the network, so that the server never learns that the store
 // has abandoned its sessions. The owner must terminate its own session that holds the lock.
-// TestLockLostToAnother shows that it leaves another node's session alone.
+// TestLockLostToAnother checks that the owner does not terminate another node's session.
 func TestLockLostWithoutAWord(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

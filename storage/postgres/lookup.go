@@ -16,8 +16,8 @@ const (
 	// meantime are batched into the next one. A node that takes over many shards reads hundreds of
 	// keys at once, and a round trip costs the server more than the keys in it.
 	maxReaders = 2
-	// A round trip that has taken slowTrip stops counting against maxReaders, so that others can
-	// overtake it. At most maxSlowReaders round trips are exempt in this way.
+	// A round trip that takes longer than slowTrip stops counting against maxReaders, so that
+	// others can overtake it. At most maxSlowReaders round trips are exempt in this way.
 	slowTrip       = 100 * time.Millisecond
 	maxSlowReaders = 6
 	// maxBatchRecords limits the number of records that the lookups of one round trip may request.
@@ -46,8 +46,8 @@ type lookup struct {
 	err    error
 	done   chan struct{}
 
-	// abandoned means that the caller has stopped waiting, and alone that the lookup must not
-	// share a round trip. Both are guarded by lookups.mu.
+	// abandoned is set if the caller has stopped waiting. The flag alone is set if the lookup must
+	// not share a round trip. Both flags are guarded by lookups.mu.
 	abandoned, alone bool
 }
 
@@ -158,8 +158,8 @@ func (s *Store) runLookups() {
 	}
 }
 
-// runBatch executes a batch of lookups and fills in their results. If the server rejects the batch
-// or it times out, each lookup is retried alone.
+// runBatch executes a batch of lookups and fills in their results. If the batch is rejected or
+// times out, each lookup is retried alone.
 func (s *Store) runBatch(group []*lookup) {
 	if s.options.hooks.reading != nil {
 		s.options.hooks.reading(len(group))
@@ -177,7 +177,8 @@ func (s *Store) runBatch(group []*lookup) {
 	}
 }
 
-// trip makes one round trip. If it is slow, trip lets other readers overtake it.
+// trip makes one round trip. If the round trip is slow, it stops counting against maxReaders, so
+// that other readers can start.
 func (s *Store) trip(group []*lookup) error {
 	var over, slow bool
 	all := &s.lookups

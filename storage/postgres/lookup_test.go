@@ -15,9 +15,9 @@ import (
 	"github.com/quern-io/quern/storage/storagetest"
 )
 
-// TestLookupsAreBatched checks that reads that arrive while two round trips are in flight share
-// the following ones. Each caller must get its own results, and a caller that gives up must not
-// delay the others.
+// TestLookupsAreBatched starts reads while two round trips are in flight, and checks that those
+// reads are batched into shared round trips. Each caller must get its own results, and a caller
+// that gives up must not delay the others.
 func TestLookupsAreBatched(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -66,7 +66,7 @@ func TestLookupsAreBatched(t *testing.T) {
 	}
 }
 
-// TestUnreadableRecord checks that a record that the server cannot read fails only the caller that
+// TestUnreadableRecord checks that an unreadable record causes an error only for the caller that
 // asked for it, even in a shared round trip.
 func TestUnreadableRecord(t *testing.T) {
 	t.Parallel()
@@ -110,7 +110,7 @@ func TestUnreadableRecord(t *testing.T) {
 }
 
 // TestSlowReads checks that a slow read blocks neither the reads that share its round trip nor
-// later ones, and costs only its own connection.
+// later ones, and that no connection other than its own is lost.
 func TestSlowReads(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

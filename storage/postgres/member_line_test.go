@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// refused checks that a member's raise is rejected with the error want.
+// refused checks that a member's raise is rejected with the expected error.
 func refused(t *testing.T, s storage.Store, r storage.Raise, want error) {
 	t.Helper()
 	r.Incarnation = self
@@ -20,7 +20,8 @@ func refused(t *testing.T, s storage.Store, r storage.Raise, want error) {
 }
 
 // TestMembersStopOnAnotherTimeline checks that claiming a shard, which members do automatically,
-// does not bypass the check for a promotion or a restore. Only a restart does.
+// does not bypass the check for a promotion or a restore. Only restarting the member resets the
+// check.
 func TestMembersStopOnAnotherTimeline(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

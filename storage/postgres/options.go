@@ -54,12 +54,13 @@ type Options struct {
 	// schema, or 256 for a new schema. Open returns ErrShards if the schema has a different
 	// number.
 	Shards uint32
-	// Lone reserves the store for this process as a single node, using an advisory lock that lasts
-	// as long as its connection. Any other single node is rejected with ErrTaken.
+	// Lone reserves the store for this process as a single node, that is, a node without a
+	// cluster. The reservation is an advisory lock that lasts as long as its connection. Any other
+	// process that sets Lone is rejected with ErrTaken.
 	Lone bool
 	// Cluster is the name of the cluster whose members share the store. It is recorded in a new
 	// schema; Open returns ErrCluster if the schema has a different name. Cluster members and a
-	// single node exclude each other with ErrTaken.
+	// single node cannot use the store at the same time; whichever comes second gets ErrTaken.
 	Cluster string
 	// BeforeCreate, if set, is called before the tables are created. If it returns an error, Open
 	// returns that error.
@@ -68,8 +69,9 @@ type Options struct {
 	// Anything read earlier may be stale from then on. OnLost must not block. Raise waits until
 	// the lock is held again.
 	OnLost func(err error)
-	// OnProof is called each time a single node has proved that it holds its lock. until is the
-	// time, on Clock, before which no other node can serve. OnProof must not block.
+	// OnProof is called each time a single node has proved that it holds its lock. Its argument is
+	// the time, as measured by Clock, before which no other node can serve. OnProof must not
+	// block.
 	OnProof func(until time.Duration)
 	// Clock must keep running while the process is suspended. Nil means CLOCK_BOOTTIME.
 	Clock func() time.Duration

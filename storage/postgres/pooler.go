@@ -46,9 +46,11 @@ func (s *Store) keeps(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// apart reports whether each of two sessions stays on its own server process. If a pooler hands
-// out the most recently used connection, the other session gets ours and holds it in its
-// transaction. If it hands connections out in rotation, the process ids change by themselves.
+// apart reports whether each of two sessions stays on its own server process. It detects both ways
+// in which a pooler can share connections. If the pooler hands out the most recently used
+// connection, the second session gets the first session's process and holds it in a transaction.
+// If the pooler hands out connections in rotation, the process ids change from one query to the
+// next.
 func apart(ctx context.Context, conn, other *pgx.Conn) (bool, error) {
 	var first [2]int
 	for round := range 4 {

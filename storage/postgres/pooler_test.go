@@ -52,8 +52,9 @@ func commitWithoutStandby(t *testing.T, server *pgproc.Server, s storage.Store, 
 	return verdict
 }
 
-// TestCommitLostBehindAPooler stops the server after it has committed, while it waits for a
-// standby and has not replied yet. PgBouncer reports that with its own error.
+// TestCommitLostBehindAPooler stops the server when it has committed locally but is still waiting
+// for a standby, and so has not replied. PgBouncer then reports the lost connection with an error
+// of its own.
 func TestCommitLostBehindAPooler(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -93,8 +93,8 @@ func uses(t *testing.T, o postgres.Options, want error, says string) {
 	}
 }
 
-// TestHostileRole checks that the settings that the store relies on override the defaults of its
-// role.
+// TestHostileRole gives the database role harmful default settings, and checks that the store
+// overrides them.
 func TestHostileRole(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

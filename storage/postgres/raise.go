@@ -63,8 +63,9 @@ func (r *row) raise(q *storage.Raise) storage.Raised {
 // from an earlier epoch lands either before the raise or not at all. If a single node has lost its
 // lock, Raise waits up to Options.Patience for it.
 //
-// If a shard was raised on another timeline or its epoch has decreased, Raise rejects a
-// compare-and-set, and any raise by a cluster member; Raised.Err gives the reason.
+// If the server's timeline has changed since a shard's last raise, or the shard's epoch has
+// decreased, commits may have been lost. Raise then rejects every compare-and-set and every raise
+// by a cluster member, and Raised.Err gives the reason.
 //
 // Raise returns ErrUnavailable, ErrShard, ErrClosed or the context's error. After an error, the
 // epochs may or may not have been raised.
@@ -117,10 +118,10 @@ func (s *Store) raise(ctx context.Context, conn *pgx.Conn, requests []storage.Ra
 	return raised, nil
 }
 
-// lineage returns an error if an epoch must not be raised on this server because it may have lost
-// commits. A single node's initial claim accepts the server in its current state. A cluster member
-// claims shards all the time, and such a claim must not bypass the check that would have stopped
-// the shard.
+// lineage returns an error if an epoch must not be raised because the server may have lost
+// commits. A single node's first raise of a shard skips this check. A cluster member never skips
+// it, because members take over shards automatically, and a takeover must not resume a shard that
+// the check has stopped.
 func (s *Store) lineage(q *storage.Raise, epoch uint64, timeline string) error {
 	if q.From == 0 && s.options.Cluster == "" {
 		return nil

@@ -6,7 +6,7 @@ import (
 
 // Read looks up keys in one shard. It returns ErrUnavailable, ErrShard, ErrClosed or the context's
 // error. If the server may have lost acknowledged commits of the shard, it returns ErrTimeline or
-// ErrBackwards. No connection is held while found runs.
+// ErrBackwards. No connection is held while the callback runs.
 func (s *Store) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
 	if err := s.check(shard); err != nil {
 		return err

@@ -39,9 +39,9 @@ func refusal(localized, severity, code, text string) answer {
 // can replace them.
 type relay struct {
 	to string
-	// each receives all of the server's messages up to the next ReadyForQuery, and returns the
-	// messages to send instead. If end is true, the connection is then closed. each is called from
-	// many goroutines.
+	// each is a callback that receives all of the server's messages up to the next ReadyForQuery,
+	// and returns the messages to send instead. If it returns true as well, the connection is then
+	// closed. The callback is called from many goroutines.
 	each    func(said []answer) (instead []answer, end bool)
 	running sync.WaitGroup
 }

@@ -21,8 +21,8 @@ const (
 
 // rowLock is the lock that a commit takes on the rows of its shards. It must conflict with itself
 // and with the lock of a raise. With FOR KEY SHARE, or no lock, an old owner could commit after
-// the new owner has loaded the state. FOR SHARE is too weak because the commit then updates the
-// rows' time, so two holders would deadlock.
+// the new owner has loaded the state. FOR SHARE is too weak because the commit goes on to update
+// the rows' time, so two transactions that shared the lock would deadlock.
 const rowLock = "FOR NO KEY UPDATE"
 
 // statements holds the store's SQL statements, with the schema name filled in.

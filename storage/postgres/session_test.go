@@ -62,7 +62,7 @@ func TestCloseWithoutTheServer(t *testing.T) {
 }
 
 // lateToEnd returns a URL through which the end of a session reaches the server only after the
-// delay late.
+// given delay.
 func lateToEnd(t *testing.T, server *pgproc.Server, late time.Duration) string {
 	t.Helper()
 	url, _ := pathTo(t, server, late)
@@ -86,13 +86,14 @@ func pathTo(t *testing.T, server *pgproc.Server, late time.Duration) (string, *l
 	return "postgres://" + pgproc.Role + "@" + lis.Addr().String() + "/" + pgproc.Role + "?sslmode=disable", p
 }
 
-// latePath is a proxy to a server that delays the client's Terminate message and close.
+// latePath is a proxy that delays the client's Terminate message and the closing of its
+// connection.
 type latePath struct {
 	to      string
 	late    time.Duration
 	stop    chan struct{}
 	running sync.WaitGroup
-	// lives counts the simulated outages. Connections opened before the latest one pass no more
+	// lives counts the simulated outages. Connections opened before the latest outage pass no more
 	// data to the server.
 	lives atomic.Int32
 }

@@ -13,8 +13,8 @@ import (
 // setting is a parameter that is set in every session, if the server has it.
 type setting struct {
 	name, value string
-	// needed means that the store relies on the setting. Without the others, the store is merely
-	// slower, or the server takes longer to notice a lost client.
+	// needed means that the store relies on the setting. If any other setting is missing, the
+	// store is merely slower, or the server takes longer to notice a lost client.
 	needed bool
 }
 
@@ -55,8 +55,9 @@ func (s *Store) settings() []setting {
 const keepSynchronous = `SELECT set_config('synchronous_commit', current_setting('synchronous_commit', true), false)
 	WHERE current_setting('synchronous_commit', true) IS NOT NULL`
 
-// set configures a session. It needs one round trip if the server accepts all the settings that it
-// has. The statement timeout is set first, so that the role's own timeout cannot abort the rest.
+// set configures a session. It needs one round trip unless the server rejects the value of a
+// setting. The statement timeout is set first, so that the role's own timeout cannot abort the
+// rest.
 func (s *Store) set(ctx context.Context, conn *pgconn.PgConn) error {
 	all := s.settings()
 	rows := make([]string, len(all))

@@ -108,7 +108,7 @@ func (s *Store) do(ctx context.Context, f func(ctx context.Context, conn *pgx.Co
 	return s.persist(ctx, f)
 }
 
-// persist is the retry loop of do, for a call that begin has already admitted.
+// persist is the retry loop of Store.do, for a call that Store.begin has already admitted.
 func (s *Store) persist(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
 	deadline := time.Now().Add(s.options.Patience)
 	for wait := retryPause; ; wait = min(2*wait, retryPauseMax) {
@@ -210,9 +210,9 @@ func (s *Store) check(shard uint32) error {
 }
 
 // Close waits for calls in progress as long as ctx allows, cancels the remaining ones, and closes
-// all connections. It then waits a few seconds at most for the server to end their sessions, so
-// that the next process to open the store finds it unlocked. It returns an error only if ctx ended
-// first.
+// all connections. It then waits a few seconds at most for the server to end the connections'
+// sessions, so that the next process to open the store finds it unlocked. It returns an error only
+// if ctx ended first.
 func (s *Store) Close(ctx context.Context) error {
 	if s.closed.Swap(true) {
 		return nil

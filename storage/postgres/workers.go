@@ -10,7 +10,7 @@ type workers struct {
 	mu     sync.Mutex
 	n      int
 	ending bool
-	idle   chan struct{} // closed when ending and n is 0
+	idle   chan struct{} // closed once wait has been called and n is 0
 }
 
 func (w *workers) init() { w.idle = make(chan struct{}) }
