@@ -53,8 +53,8 @@ func InspectIn(fs vfs.FS, dir string) (Folder, error) {
 // callers that keep their own files there before the replica exists.
 func MakeDir(fs vfs.FS, dir string) error { return files.MakeDir(fs, dir) }
 
-// Adopt converts a directory of the embedded store into the directory of a replica. That includes
-// directories written by an earlier release or by a restore. The store keeps its id and its
+// Adopt converts a directory of the embedded store into the directory of a replica. The directory
+// may have been written by an earlier release or by a restore. The store keeps its id and its
 // shards. The replica is the only member of its group; SetMembers adds others, which then receive
 // a copy of the data.
 //
@@ -146,8 +146,8 @@ func applyLog(ctx context.Context, d disk) error {
 	return nil
 }
 
-// refound hands the directory over to the founder of a one-member group, using the state database
-// in dir. The caller must hold the directory's lock.
+// refound converts the data directory into the directory of the only replica in a new group. That
+// replica starts with the state database in dir. The caller must hold the directory's lock.
 func (o dirOptions) refound(dir string, id identity) error {
 	after := entryID{1, 1}
 	return o.replace(id, func(in string) error {
@@ -163,7 +163,8 @@ func (o dirOptions) refound(dir string, id identity) error {
 	})
 }
 
-// replace hands the directory over to the replica id, with the contents that fill creates.
+// replace reassigns the directory to the replica with the given identity. The function fill
+// creates the new contents.
 func (o dirOptions) replace(id identity, fill func(in string) error) error {
 	f := datadir.New(storeName, id.cluster, id.shards)
 	f.Member = id.member

@@ -39,9 +39,9 @@ func everything(t *testing.T, shards uint32, in interface {
 	return all
 }
 
-// cutOffs cuts the power before the file operations with which a directory is handed over and
-// first opened. It calls look to find out whether the old or the new directory remains. Each run
-// tries every eighth operation, starting at a random one.
+// cutOffs converts a directory and opens it, cutting the power before one of the file operations.
+// The second callback then reports whether the old or the new directory remains. cutOffs repeats
+// this for every eighth operation, starting at a random one.
 func cutOffs(t *testing.T, before *vfs.MemFS, change func(fs vfs.FS) error, look func(fs vfs.FS) (changed bool)) {
 	t.Helper()
 	left := [2]int{}
@@ -207,7 +207,8 @@ func TestAdoptReleased(t *testing.T) {
 }
 
 // TestRecoverStore recovers a new store from one replica's directory. Even after a power failure,
-// the directory must hold either the old replica or the new one with everything in the log.
+// the directory must hold either the old replica or the new replica with all entries of the old
+// log applied.
 func TestRecoverStore(t *testing.T) {
 	t.Parallel()
 	id := identity{[16]byte{1}, 1, 4}

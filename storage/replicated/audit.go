@@ -29,8 +29,8 @@ type Audit struct {
 // Configuration lists the voters and the learners of a group. Each list is sorted.
 type Configuration struct {
 	Voters, Learners []uint64
-	// During a joint configuration, Outgoing lists the old voters, and Demoted lists those among
-	// them that become learners when it ends.
+	// During a joint configuration, Outgoing lists the old voters, and Demoted lists the old
+	// voters that become learners when the joint configuration ends.
 	Outgoing, Demoted []uint64
 }
 

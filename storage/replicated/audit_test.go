@@ -48,7 +48,7 @@ func (g *trio) audit(i int) Audit {
 }
 
 // TestAudit checks that replicas have equal audits regardless of their limits, even after one has
-// received a snapshot. It also checks that a record and an epoch each change the digest.
+// received a snapshot. It also checks that changing a record or an epoch changes the digest.
 func TestAudit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

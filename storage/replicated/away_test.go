@@ -52,7 +52,8 @@ func (g *trio) start(i int) {
 	g.stores[i] = g.network.open(g, g.disks[i], o)
 }
 
-// join starts another replica on an empty disk. As for the founders, its id is its index plus one.
+// join starts another replica on an empty disk. Like the founders, it has an id equal to its index
+// plus one.
 func (g *trio) join() {
 	i := len(g.stores)
 	g.disks = append(g.disks, newMemDisk(identity{[16]byte{1}, uint64(i) + 1, storagetest.Shards}))
@@ -247,8 +248,8 @@ func TestLastOne(t *testing.T) {
 	})
 }
 
-// TestFilled checks that a replica that has fallen behind the log gets a snapshot while commits
-// continue.
+// TestFilled checks that a replica that needs entries that the log has dropped gets a snapshot
+// while commits continue.
 func TestFilled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -454,7 +455,7 @@ func TestDisksFull(t *testing.T) {
 		want("two are full", storage.Refused)
 		set(leader, false)
 		want("one has room", storage.Done)
-		// Without the third replica, every commit would need the full disk.
+		// With the third replica stopped, a majority must include the replica whose disk is full.
 		if err := g.stores[3-leader-own].Close(t.Context()); err != nil {
 			t.Error(err)
 		}

@@ -7,8 +7,9 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// barrier is a wait until this replica has applied every entry that was committed when the wait
-// began, as confirmed by a majority. done is closed at that point.
+// barrier lets a caller wait until this replica has applied every entry that was committed when
+// the wait began. A majority must confirm which entries those are. The channel done is closed when
+// the wait is over.
 type barrier struct {
 	done      chan struct{}
 	abandoned atomic.Bool // the caller has stopped waiting
@@ -21,8 +22,8 @@ func newBarrier() *barrier { return &barrier{done: make(chan struct{})} }
 type barriers struct {
 	waiting []*barrier
 	asked   []*barrier
-	// question is the id of the request for the barriers in asked. It starts at a random value, so
-	// that responses meant for an earlier process are ignored.
+	// question is the id of the request in flight, which serves the barriers in the field asked.
+	// It starts at a random value, so that responses meant for an earlier process are ignored.
 	question   uint64
 	idleTicks  int // ticks since the request was sent
 	catchingUp []applyWait
@@ -69,7 +70,7 @@ func (bs *barriers) tick(raw *raft.RawNode) {
 	}
 }
 
-// answered handles a response to the request. applied is this replica's applied index.
+// answered handles a response to the request. The second argument is this replica's applied index.
 func (bs *barriers) answered(s raft.ReadState, applied uint64) {
 	if len(s.RequestCtx) != 8 || binary.LittleEndian.Uint64(s.RequestCtx) != bs.question || len(bs.asked) == 0 {
 		return
@@ -79,7 +80,7 @@ func (bs *barriers) answered(s raft.ReadState, applied uint64) {
 	bs.reached(applied)
 }
 
-// reached releases the barriers that wait for an index up to applied.
+// reached releases the barriers whose index is at most the given applied index.
 func (bs *barriers) reached(applied uint64) {
 	for len(bs.catchingUp) > 0 && bs.catchingUp[0].index <= applied {
 		for _, b := range bs.catchingUp[0].barriers {

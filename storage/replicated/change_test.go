@@ -29,9 +29,9 @@ func (g *trio) outrun(leader int) {
 }
 
 // TestGrowthBehindImage grows a group from three to five while one replica applies nothing. That
-// replica receives a snapshot while older membership changes are still waiting to be applied. They
-// must not override the snapshot's configuration, or both sides of a partition would have a
-// majority.
+// replica receives a snapshot while older membership changes are still waiting to be applied.
+// Those changes must not override the snapshot's configuration. If they did, both sides of a
+// partition would have a majority.
 func TestGrowthBehindImage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -72,8 +72,8 @@ func TestGrowthBehindImage(t *testing.T) {
 }
 
 // TestReplacementBehindImage replaces a disk while another replica applies nothing. When a
-// snapshot reaches that replica, the entry that ends the joint configuration is still waiting
-// there.
+// snapshot reaches that replica, the entry that ends the joint configuration is still waiting to
+// be applied.
 func TestReplacementBehindImage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -134,8 +134,8 @@ func TestVotesMeansSafe(t *testing.T) {
 }
 
 // TestVotesWaitsForOtherVoters checks that a new replica does not report that it votes while
-// another voter could forget the change in a crash. The other voters must report throughout that
-// they vote.
+// another voter could forget the change in a crash. The other voters must keep reporting that they
+// vote for the whole test.
 func TestVotesWaitsForOtherVoters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -159,7 +159,8 @@ func TestVotesWaitsForOtherVoters(t *testing.T) {
 }
 
 // TestJointEndsWhenIdle makes the leader drop the proposal that ends a joint configuration, as
-// raft does during a leadership transfer. No commit follows that would make raft propose it again.
+// raft does during a leadership transfer. The group then stays idle, so no commit prompts raft to
+// repeat the proposal.
 func TestJointEndsWhenIdle(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

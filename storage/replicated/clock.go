@@ -11,8 +11,8 @@ import (
 const clockTimeout = time.Second
 
 // Clock returns the median of the voters' clocks, as of the midpoint of the call. With an even
-// number of clocks, it uses the earlier of the middle two. Among three nodes, whichever one has a
-// wrong clock can therefore detect that. Clock returns ErrNoMajority, ErrClosed or the context's
+// number of clocks, it uses the earlier of the middle two. In a group of three, a node whose clock
+// is wrong can therefore detect the error. Clock returns ErrNoMajority, ErrClosed or the context's
 // error.
 func (s *Store) Clock(ctx context.Context) (time.Time, error) {
 	ctx, end, err := s.begin(ctx)

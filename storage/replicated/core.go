@@ -20,14 +20,14 @@ const (
 	// timeout, so it does not delay replicas that start together.
 	abstainTicks = electionTicks - 2
 	// When the leader's process has ended, its followers take turns to campaign. turnTicks is the
-	// delay between two followers, and turnsTicks the delay between two attempts by the same
-	// follower.
+	// delay between the campaigns of two followers, and turnsTicks the delay between two attempts
+	// by the same follower.
 	turnTicks, turnsTicks = 2, 5
 )
 
-// core is a replica's raft logic, without I/O, clocks or goroutines. Its single owner feeds it
-// events, calls flush, and then carries out the resulting work: saves and applies, each in order,
-// and messages, which may be lost.
+// core is a replica's raft logic, without I/O, clocks or goroutines. One goroutine feeds it
+// events, calls flush, and then carries out the resulting work. That goroutine must perform the
+// saves in order and apply the entries in order. It also sends the messages, which may be lost.
 type core struct {
 	raw  *raft.RawNode
 	self uint64
@@ -48,7 +48,7 @@ type core struct {
 	// image is a received snapshot that raft has not accepted yet.
 	image received
 	// changing is the index of the last membership change that raft has handed out to be applied.
-	// A snapshot that arrives before that change is applied waits in early.
+	// A snapshot that arrives before that change has been applied is held in c.early.
 	changing uint64
 	early    *arrival
 
@@ -64,18 +64,18 @@ type core struct {
 	owed map[uint64]uint64
 
 	disk     disk
-	rationed rationedLog // raft reads the disk through it
+	rationed rationedLog // raft reads the log through this wrapper
 	room     room
 	vacancy  vacancy
-	// heard holds the tick of each replica's last heartbeat response. since is the tick at which
-	// the leader or the term last changed.
+	// heard holds the tick of each replica's last heartbeat response. The field since is the tick
+	// at which the leader or the term last changed.
 	heard map[uint64]int
 	since int
 	// turn is the number of ticks until this replica campaigns, after the leader's process has
 	// ended.
 	turn int
-	// age counts the ticks since the start, and alone counts those since this replica was last in
-	// contact with a majority.
+	// age counts the ticks since the replica started. The field alone counts the ticks since this
+	// replica was last in contact with a majority.
 	age, alone int
 	// applyStalled is set while the state database accepts no entries. Appends are dropped
 	// meanwhile, because they would pile up in memory.
@@ -94,7 +94,7 @@ type arrival struct {
 type applying struct {
 	entries   []*raftpb.Entry
 	responses []*raftpb.Message
-	outcomes  []outcome // only those of this process's proposals
+	outcomes  []outcome // only for proposals that this process made
 }
 
 // newCore starts raft on a disk. origin must be a random number.
@@ -168,7 +168,7 @@ func (c *core) step(m *raftpb.Message) {
 		if now := c.raw.BasicStatus(); now.RaftState == raft.StateLeader && now.GetTerm() == m.GetTerm() {
 			c.lead(now.GetTerm(), c.self)
 			err = c.admissions.admit(m, c.raw)
-			c.owed[m.GetFrom()] = math.MaxUint64 // lowered once the indexes of the new entries are known
+			c.owed[m.GetFrom()] = math.MaxUint64 // addSave lowers this to the index of the last new entry
 		}
 	case raftpb.MsgReadIndex:
 		if c.knowsCommitted() {
@@ -184,8 +184,8 @@ func (c *core) step(m *raftpb.Message) {
 			err = c.raw.Step(m)
 		}
 	case raftpb.MsgHeartbeat:
-		// A heartbeat's commit index never exceeds what this replica has acknowledged, so a
-		// shorter log has lost entries.
+		// A heartbeat's commit index never exceeds the last index that this replica has
+		// acknowledged. If the log ends before the commit index, it has therefore lost entries.
 		var last uint64
 		if last, err = c.disk.LastIndex(); err == nil && m.GetCommit() > last {
 			c.old = true
@@ -199,8 +199,8 @@ func (c *core) step(m *raftpb.Message) {
 	case raftpb.MsgHeartbeatResp:
 		c.heard[m.GetFrom()], c.room.short[m.GetFrom()] = c.age, m.GetReject()
 		// If a replica lacks entries, raft responds with an append, which is empty if all entries
-		// were sent or the window is full. Only that append can reveal a lost message, so needless
-		// must not drop it.
+		// were sent or the window is full. Only that append can reveal a lost message, so the
+		// filter c.needless must not drop it.
 		if _, waits := c.owed[m.GetFrom()]; !waits {
 			c.owed[m.GetFrom()] = 0
 		}
@@ -213,8 +213,9 @@ func (c *core) step(m *raftpb.Message) {
 	}
 }
 
-// needless reports whether m only carries the commit index to a replica that is not waiting for
-// it. The next append or heartbeat will carry it anyway.
+// needless reports whether m can be dropped because it carries only the commit index, and its
+// recipient is not waiting for that index. The next append or heartbeat will carry the index
+// anyway.
 func (c *core) needless(m *raftpb.Message) bool {
 	if m.GetType() != raftpb.MsgApp {
 		return false
@@ -243,7 +244,7 @@ func (c *core) lost(member uint64) {
 
 // knowsCommitted reports whether this replica may answer ReadIndex requests or send them to its
 // leader. A new leader knows the commit index only after it has applied an entry of its own term
-// (Raft thesis 6.4). Package raft enforces that only if there are several voters.
+// (Raft thesis 6.4). Package raft enforces this rule only if there are several voters.
 func (c *core) knowsCommitted() bool { return c.leader != c.self || c.appliedTerm == c.term }
 
 // install passes a received snapshot, which m announces, to raft. It discards the snapshot if raft
@@ -277,7 +278,7 @@ func (c *core) propose(p *proposal) bool { return c.proposals.add(p) }
 // await queues a caller's barrier.
 func (c *core) await(b *barrier) { c.barriers.add(b) }
 
-// appliedAll is called when the entries of a have been applied.
+// appliedAll is called when a batch of entries has been applied.
 func (c *core) appliedAll(a *applying) {
 	for _, o := range a.outcomes {
 		c.proposals.applied(o)
@@ -343,8 +344,9 @@ func (c *core) take(ready raft.Ready) {
 			c.room.annotate(m, c.disk)
 			c.votes.annotate(m)
 			if m.GetType() == raftpb.MsgHeartbeat {
-				// Report how long the leader has been out of contact with a majority, or with this
-				// replica. Raft does not use RejectHint in heartbeats.
+				// Tell the recipient how long the leader has not heard from it or from a majority,
+				// whichever is longer. The value goes in RejectHint, which raft does not use in
+				// heartbeats.
 				m.RejectHint = new(uint64(max(c.alone, c.silence(m.GetTo()))))
 				c.vacancy.annotate(m)
 			}

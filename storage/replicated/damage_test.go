@@ -38,7 +38,7 @@ func flip(t *testing.T, fs vfs.FS, path string, at int64, bit int) {
 }
 
 // TestDamagedLog flips single bits in the log. An entry must be read either correctly or not at
-// all, and a log that lacks entries that the state database needs must not open.
+// all, and opening the log must fail if it lacks entries that the state database needs.
 func TestDamagedLog(t *testing.T) {
 	t.Parallel()
 	r, err := newLogRig(3, nil)
@@ -125,8 +125,8 @@ func (f *roomFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: f.free.Load(), TotalBytes: 1 << 40}, nil
 }
 
-// TestFullDirectory checks that a disk that fills up refuses commits first and entries later, but
-// never votes. Everything must resume when there is space again.
+// TestFullDirectory checks that as a disk fills up, it first refuses commits and later refuses log
+// entries, but always saves votes. Everything must resume when there is space again.
 func TestFullDirectory(t *testing.T) {
 	t.Parallel()
 	fs := &roomFS{FS: vfs.NewMem()}
@@ -149,7 +149,7 @@ func TestFullDirectory(t *testing.T) {
 		}
 		return err
 	}
-	// The last reading of the free space may be a little old.
+	// Poll, because the disk may use a slightly outdated measurement of the free space.
 	until := func(what string, do func() error, full bool) {
 		t.Helper()
 		for errors.Is(do(), files.ErrFull) != full {

@@ -96,25 +96,25 @@ type dirDisk struct {
 	space *files.Space
 	log   *entryLog
 
-	// applying must be held to modify the state or to replace db. installing is set while a
-	// snapshot is being installed, including between attempts.
+	// applying is the mutex that must be held to modify the state or to replace db. The flag
+	// installing is set while a snapshot is being installed, including between attempts.
 	applying   sync.Mutex
 	installing bool
-	// asking holds a value while a goroutine waits for an image or a backup snapshot. It is not a
-	// mutex because that wait lasts for a whole checkpoint, and a goroutine blocked on a mutex
-	// stops the clock of a simulation.
+	// asking is a semaphore that is held while a goroutine waits for an image or a backup
+	// snapshot. It is not a mutex because that wait lasts for a whole checkpoint, and a goroutine
+	// blocked on a mutex stops the clock of a simulation.
 	asking chan struct{}
-	// arriving is held while a snapshot is being received.
+	// arriving is a mutex that is held while a snapshot is being received.
 	arriving sync.Mutex
 
 	broken, closing, supervised chan struct{}
 	retiring                    sync.WaitGroup
 	damaged                     chan error // buffers the first error
 
-	// rows is guarded by applying. epochs mirrors the rows' epochs for other goroutines.
+	// rows is guarded by d.applying. epochs mirrors the rows' epochs for other goroutines.
 	rows   []payload.Row
 	epochs []atomic.Uint64
-	// frozen is the position of the last checkpoint that was started. It is guarded by applying.
+	// frozen is the position of the last checkpoint that was started. It is guarded by d.applying.
 	frozen uint64
 
 	mu      sync.RWMutex
@@ -150,7 +150,7 @@ func createDir(o dirOptions, id identity, voters ...uint64) (err error) {
 	return datadir.Create(o.fs, o.dir, f, []string{logDir, statesDir}, func() error { return o.fill(id, o.dir, voters...) })
 }
 
-// fill creates the log and the state database of a new replica in the directory in.
+// fill creates the log and the state database of a new replica in the given directory.
 func (o dirOptions) fill(id identity, in string, voters ...uint64) error {
 	after := entryID{}
 	if len(voters) > 0 {
@@ -297,7 +297,7 @@ func metadata(p entryID, members *raftpb.ConfState) *raftpb.SnapshotMetadata {
 }
 
 // Save implements disk. It refuses entries once half of the reserve is used, because Pebble needs
-// the rest. It still saves terms and votes.
+// the other half. It still saves terms and votes.
 func (d *dirDisk) Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 	size := int64(0)
 	for _, e := range entries {

@@ -26,7 +26,7 @@ type diskRig struct {
 	fail  atomic.Pointer[func(op, path string) error]
 	disk  *dirDisk
 	model *memDisk
-	// made holds the effects of each entry. An entry's data is its index in made.
+	// made holds the effects of each entry. An entry's data is its index in this slice.
 	made []*effects
 	term uint64
 }
@@ -106,7 +106,7 @@ func (r *diskRig) again(do func() error) error {
 	return err
 }
 
-// apply applies the saved entries up to last that have not been applied yet.
+// apply applies the saved entries that have not been applied yet, up to the given index.
 func (r *diskRig) apply(d disk, last uint64) error {
 	for index := d.Applied() + 1; index <= last; index++ {
 		found, err := d.Entries(index, index+1, 1)
@@ -178,8 +178,8 @@ func (r *diskRig) crash() (err error) {
 	return errors.Join(old.Close(), r.apply(r.disk, r.model.Applied()), r.same())
 }
 
-// diskRun runs a random workload on a directory and cuts the power, three times. fail, if not nil,
-// injects file errors.
+// diskRun runs a random workload on a directory and then cuts the power. It does so three times.
+// The callback, if not nil, injects file errors.
 func diskRun(seed uint64, fail func(op, path string) error) (err error) {
 	r, err := newDiskRig(seed, 7)
 	if err != nil {

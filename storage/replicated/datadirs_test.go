@@ -56,7 +56,7 @@ func TestAllDirectoriesKilled(t *testing.T) {
 }
 
 // TestDirectoriesFilled checks that two replicas catch up through snapshots while commits
-// continue: one that has fallen behind the log, and one that has lost its directory.
+// continue: one that needs entries that the log has dropped, and one that has lost its directory.
 func TestDirectoriesFilled(t *testing.T) {
 	t.Parallel()
 	n := newNetwork()

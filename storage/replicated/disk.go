@@ -15,21 +15,23 @@ import (
 // have produced.
 //
 // One goroutine calls Save and Install, another calls Apply, and a third calls the methods of
-// raft.Storage. They run concurrently with each other and with readers. Entries are never modified
-// after they have been passed in either direction.
+// raft.Storage. They run concurrently with each other and with readers. An entry is never modified
+// once it has been passed to the disk or returned by it.
 type disk interface {
 	// Identity identifies the replica that the disk belongs to. It does not change.
 	Identity() identity
 
-	// Storage is the log as raft reads it. InitialState returns the configuration as of Applied,
-	// and a commit index that is not below Applied. Snapshot returns only the metadata as of
-	// Applied, because the contents are streamed separately. A corrupt entry is reported as
-	// ErrCompacted, so that raft sends a snapshot instead.
+	// Storage is the log as raft reads it. InitialState returns the configuration as of the last
+	// applied entry, and a commit index that is not below that entry's index. Snapshot returns
+	// only the metadata as of the last applied entry, because the contents are streamed
+	// separately. A corrupt entry is reported as ErrCompacted, so that raft sends a snapshot
+	// instead.
 	raft.Storage
 
-	// Save writes raft's hard state and entries. If sync is set, they and all earlier saves are
-	// durable when it returns. Entries replace any with the same or higher indexes. A failed save
-	// may have been written; the caller repeats it until it succeeds.
+	// Save writes raft's hard state and entries. If sync is set, this save and all earlier saves
+	// are durable when Save returns. The new entries replace any existing entries with the same or
+	// higher indexes. A failed save may have been written; the caller repeats it until it
+	// succeeds.
 	Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync bool) error
 
 	// Apply makes the effects of a committed entry visible to reads, atomically for each shard,
@@ -51,8 +53,8 @@ type disk interface {
 	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 
 	// Room returns an error if this replica should accept no more commits, because its disk is
-	// nearly full or checkpoints are behind. Entries are still saved, using the reserve. Room is
-	// cheap.
+	// nearly full or checkpoints are behind. Entries are still saved, using the reserved disk
+	// space. Room is cheap.
 	Room() error
 
 	// Damaged returns a channel that receives an ErrCorrupt if the state database is found to be
@@ -70,7 +72,8 @@ type disk interface {
 	Hold(index uint64) (release func())
 	// Receive reads a snapshot from r and stores it next to the current state, which it does not
 	// modify. It returns when the snapshot is complete and durable. Install then atomically
-	// replaces the state and the log with it. A snapshot that is not installed must be closed.
+	// replaces the state and the log with the snapshot. A snapshot that is not installed must be
+	// closed.
 	Receive(ctx context.Context, meta *raftpb.SnapshotMetadata, r io.Reader) (received, error)
 	Install(image received) error
 

@@ -16,13 +16,14 @@
 //
 // The leader writes its own log in parallel with the followers (Raft thesis 10.2.1). Entries that
 // arrive while a disk is busy go into its next write, so each replica needs at most one sync per
-// commit. A replica that is waiting for an entry is told immediately when it is committed; the
-// others find out with the next append or heartbeat.
+// commit. A replica that is waiting for an entry is notified as soon as the entry is committed;
+// the others find out with the next append or heartbeat.
 //
 // Every replica checks the epochs when it applies an entry, in log order. The verdict depends only
-// on the preceding entries, so all replicas reach the same verdict, and the proposer takes it from
-// its own copy. By the time a raise returns, the local copy has every commit from earlier epochs,
-// so the new owner of a shard reads locally. Other reads wait for a barrier.
+// on the preceding entries, so all replicas reach the same verdict, and the proposing replica
+// returns the verdict that it computed itself. By the time a raise returns, the local copy has
+// every commit from earlier epochs, so the new owner of a shard reads locally. Other reads wait
+// for a barrier.
 //
 // # Each proposal is applied once
 //
@@ -41,57 +42,58 @@
 //
 // SetMembers declares which replicas belong to the cluster, and the leader changes the group to
 // match. All replicas hold a copy. Three of them vote, or five if there are at least five. A new
-// replica starts as a learner (Raft thesis 4.2.1) and may vote once it has all entries that were
-// committed a moment ago. Votes are reassigned together, in one joint change, and only to replicas
-// that have caught up. A replica loses its vote as soon as it leaves the cluster, or after it has
-// been unreachable for Options.LostAfter.
+// replica starts as a learner (Raft thesis 4.2.1) and may become a voter once it has all entries
+// that were committed when the leader last reviewed the membership. Votes are reassigned together,
+// in one joint change, and only to replicas that have caught up. A replica loses its vote as soon
+// as it leaves the cluster, or after it has been unreachable for Options.LostAfter.
 //
-// A change takes effect on a replica once the replica knows that it is committed and has that on
-// disk. Until all replicas do, losing a second disk may leave the old voters without a majority,
-// which stops the group. Members therefore reports a new voter only when all reachable voters have
-// the end of the change on disk, and AwaitsVote returns true until then. If the group does stop
-// permanently, Failing returns ErrVotersGone.
+// A change takes effect on a replica once the replica has recorded on disk that the change is
+// committed. Until all replicas have done so, losing a second disk may leave the old voters
+// without a majority, which stops the group. Members therefore reports a new voter only when all
+// reachable voters have recorded on disk that the change is complete, and AwaitsVote returns true
+// until then. If the group does stop permanently, Failing returns ErrVotersGone.
 //
 // A replica's id is random and is created with its directory. Only the voters of the latest
 // configuration are asked for votes, so a wiped directory, which has a new id, has no vote. Votes
 // and terms are synced before any other replica learns of them.
 //
 // A directory may also be an old copy of a replica's data. A live leader's heartbeats reveal that
-// the replica had acknowledged more, and the replica then stops with ErrOldFolder. After a start,
-// a replica refuses to vote until it has had time to receive such a heartbeat. If no leader with
-// that knowledge is left, an old copy cannot be detected. Renew hands such a directory over to a
-// new replica.
+// the replica had acknowledged more entries than the copy contains, and the replica then stops
+// with ErrOldFolder. After a start, a replica refuses to vote until it has had time to receive
+// such a heartbeat. If no remaining leader knows what the replica had acknowledged, an old copy
+// cannot be detected. Renew hands such a directory over to a new replica.
 //
 // # Creating a store
 //
 // Create makes the directories of a new store's founders, which start empty. Adopt takes over a
 // directory of the embedded store, and Recover takes over the directory of a replica whose group
 // has permanently lost its majority. Both create a group with one member, which then sends its
-// data to the others. That way, replicas without the data cannot elect each other.
+// data to the others. Starting with one member ensures that replicas without the data cannot elect
+// a leader among themselves.
 //
 // Snapshot produces backups, which have the format of the embedded store.
 //
 // # Barriers
 //
-// Confirm, and reads of a shard whose epoch this process did not raise last, first ask the leader
-// for its commit index (ReadIndex, Raft thesis 6.4). The leader responds once it has confirmed
-// that a majority still follows it and has applied an entry of its own term. The call then waits
-// until the local copy has reached that index. One request is in flight at a time, and it serves
-// all calls that arrived before it was sent.
+// Confirm always waits for a barrier. So does a read, unless this process was the last to raise
+// the shard's epoch. A barrier first asks the leader for its commit index (ReadIndex, Raft thesis
+// 6.4). The leader responds once it has confirmed that a majority still follows it and has applied
+// an entry of its own term. The call then waits until the local copy has reached that index. One
+// request is in flight at a time, and it serves all calls that arrived before it was sent.
 //
 // # Connections
 //
 // A replica opens connections with Options.Dial and passes incoming connections to Serve; wire.go
-// describes the protocol. One connection carries appends and proposals, in order. A second carries
-// the messages that must not wait behind those. Raft recovers from lost messages: a replica that
-// lacks entries gets an append for each heartbeat that it responds to. Reads of old entries are
-// rationed, so that they do not delay heartbeats.
+// describes the protocol. One connection carries appends and proposals, in order. A second
+// connection carries urgent messages, such as heartbeats, which must not wait behind appends. Raft
+// recovers from lost messages: a replica that lacks entries gets an append for each heartbeat that
+// it responds to. Reads of old entries are rationed, so that they do not delay heartbeats.
 //
 // A replica that needs entries that the log no longer has is sent a snapshot of the whole state
 // over a separate connection, while commits continue. It stores the snapshot next to its current
-// state. It passes the snapshot to raft once it is complete and all membership changes that raft
-// has handed out have been applied. The leader keeps the log entries after the snapshot for
-// another 30 s. After a failed transfer, the leader backs off for between 0.5 s and 16 s.
+// state. It passes the complete snapshot to raft only after it has applied all membership changes
+// that raft has handed out. The leader keeps the log entries after the snapshot for another 30 s.
+// After a failed transfer, the leader backs off for between 0.5 s and 16 s.
 //
 // When a leader's process ends, its connections close, and its followers immediately take turns to
 // campaign. A leader that merely goes silent is detected later, by the election timeout. That
@@ -105,7 +107,7 @@
 //     Refused and will never be written. Any other commit is Unclear. Raises, confirmations
 //     and reads that need a barrier fail with ErrNoMajority.
 //   - A write fails or hangs: it is retried until it succeeds. In the meantime, the replica
-//     acknowledges and applies nothing, and hands over the leadership if it has it. The same
+//     acknowledges and applies nothing, and transfers the leadership if it is the leader. The same
 //     happens after 4 s if the log can be written but the state database cannot.
 //   - Disks are full: while a majority of the voters have no space beyond the reserve, commits
 //     are Refused with ErrDiskFull. Raises and reads continue.

@@ -51,7 +51,7 @@ func cutHeader(b []byte) (h header, body []byte, err error) {
 	return h, b[headerSize:], nil
 }
 
-// appendRaise appends the shard (4 bytes), epoch (8), from (8) and incarnation (16).
+// appendRaise appends the fields Shard (4 bytes), Epoch (8), From (8) and Incarnation (16).
 func appendRaise(b []byte, r *storage.Raise) []byte {
 	b = binary.LittleEndian.AppendUint32(b, r.Shard)
 	b = binary.LittleEndian.AppendUint64(b, r.Epoch)

@@ -34,8 +34,8 @@ var (
 	// contradicts the other replicas. The error that wraps it gives the reason.
 	ErrStopped = failure.NewCause(failure.StoreUnavailable, "replicated: this replica has stopped")
 	// ErrOldFolder is the reason for ErrStopped if the directory is an old copy: the leader knows
-	// that the replica had acknowledged more. The replica must never vote again. It must be
-	// replaced by a new one, which gets its data from the others.
+	// that the replica had acknowledged more entries than the directory contains. The replica must
+	// never vote again. It must be replaced by a new one, which gets its data from the others.
 	ErrOldFolder = errors.New("replicated: the data directory is an old copy that lacks entries this replica has acknowledged")
 	// ErrCorrupt is the reason for ErrStopped if the data is corrupt. The message names the file.
 	ErrCorrupt = files.ErrCorrupt

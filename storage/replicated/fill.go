@@ -43,7 +43,7 @@ func (t *transport) fill(m *raftpb.Message) {
 			status = raft.SnapshotFailure
 			t.log.Info("sending snapshot failed", slog.Uint64("member", to), slog.Any("err", err))
 		}
-		t.group.sleep(t.nextFillPause(to, err)) // raft sends nothing more until it gets the report below
+		t.group.sleep(t.nextFillPause(to, err)) // this delays the next attempt, because raft waits for ReportSnapshot
 		t.mu.Lock()
 		delete(t.filling, to)
 		t.mu.Unlock()

@@ -12,7 +12,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// plantedDisk is a disk whose calls a test can count, delay or fail. All replicas share the hooks.
+// plantedDisk is a disk that lets a test count, delay or fail its calls. All replicas share the
+// hooks.
 type plantedDisk struct {
 	disk
 	*plants
@@ -20,7 +21,7 @@ type plantedDisk struct {
 
 type plants struct {
 	images atomic.Int64
-	// noRoom fails Receive, and installTime delays Install.
+	// noRoom makes Receive fail, and installTime delays Install.
 	noRoom      atomic.Bool
 	installTime atomic.Int64
 	// The replica with the id stuckMember cannot apply the entry stuckEntry.
@@ -53,7 +54,7 @@ func (d plantedDisk) Apply(index, term uint64, e *effects) error {
 	return d.disk.Apply(index, term, e)
 }
 
-// shortLog has limits at which each checkpoint drops as much of the log as it may.
+// shortLog has limits at which each checkpoint drops as much of the log as possible.
 var shortLog = Limits{TailBytes: 100, LogFileBytes: 1, LogKeepBytes: 1}
 
 // TestImageFails checks that a leader backs off between failed snapshot transfers, and that the

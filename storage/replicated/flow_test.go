@@ -106,8 +106,9 @@ func TestSlowElection(t *testing.T) {
 }
 
 // TestWaking lets a follower that has missed much of the log respond to many heartbeats at once,
-// as a process does after being suspended. Raft reads an append from the log for each response,
-// and the leader sends no heartbeats in the meantime, so the reads must be limited.
+// as a process does after being suspended. For each response, raft reads entries from the log to
+// build an append, and the leader sends no heartbeats in the meantime, so the reads must be
+// limited.
 func TestWaking(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -36,12 +36,12 @@ type group struct {
 	toSave, saved    chan *save
 	toApply, applied chan *applying
 	applying         bool
-	// stuck counts the ticks that the current save has taken. The replica is failing after
-	// failingTicks of them, or after that many ticks without a majority.
+	// stuck counts the ticks that the current save has taken. The replica counts as failing once a
+	// save has taken failingTicks ticks, or once it has had no majority for that long.
 	stuck, failingTicks int
-	// stalled counts the ticks for which entries have been waiting while the applied index stayed
-	// at stalledAt. Its limit is twice failingTicks, because a backup delays entries for one
-	// checkpoint.
+	// stalled counts the ticks during which entries were waiting to be applied but the applied
+	// index stayed at stalledAt. Its limit is twice failingTicks, because a backup normally delays
+	// entries for the duration of one checkpoint.
 	stalled   int
 	stalledAt uint64
 	failing   atomic.Pointer[error]
@@ -107,8 +107,8 @@ func (g *group) stop(err error) {
 	})
 }
 
-// guard calls run and stops the replica if it panics. Package raft panics when it finds that its
-// log is inconsistent.
+// guard calls the given function, and stops the replica if the function panics. Package raft
+// panics when it finds that its log is inconsistent.
 func (g *group) guard(run func()) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -154,8 +154,9 @@ func (g *group) run(tick time.Duration) {
 
 // next hands out pending work or handles one event. It returns false when the group stops.
 func (g *group) next(tick <-chan time.Time) bool {
-	// A nil channel is never ready. This limits the work in progress to one save and one apply,
-	// and keeps applies from overlapping with the installation of a snapshot.
+	// A nil channel is never ready. Leaving these channels nil limits the work in progress to one
+	// save and one batch of entries to apply. It also prevents entries from being applied while a
+	// snapshot is being installed.
 	var toSave chan *save
 	var s *save
 	if c := g.core; !c.saving && len(c.saves) > 0 {
@@ -305,7 +306,7 @@ func (g *group) apply(a *applying) bool {
 	return true
 }
 
-// persist calls do until it succeeds. It returns false if the group stops first.
+// persist retries the given function until it succeeds. It returns false if the group stops first.
 func (g *group) persist(what string, do func() error) bool {
 	for pause := minRetry; ; pause = min(2*pause, maxRetry) {
 		err := do()
@@ -333,7 +334,8 @@ func (g *group) sleep(d time.Duration) bool {
 	}
 }
 
-// resign hands over the leadership if this replica has it, and waits briefly for the transfer.
+// resign transfers the leadership if this replica is the leader, and waits briefly for the
+// transfer.
 func (g *group) resign(tick time.Duration) {
 	timer := time.NewTicker(tick)
 	defer timer.Stop()
@@ -345,14 +347,14 @@ func (g *group) resign(tick time.Duration) {
 	}
 }
 
-// changeMembers applies a configuration change to raft on behalf of the machine.
+// changeMembers applies a configuration change to raft on behalf of the state machine.
 func (g *group) changeMembers(change *raftpb.ConfChangeV2) *raftpb.ConfState {
 	members, _ := ask(g, func(c *core) *raftpb.ConfState { return c.raw.ApplyConfChange(change) })
 	return members
 }
 
-// ask runs call on the goroutine that owns the core, and returns its result. ok is false if the
-// group has stopped.
+// ask runs the given function on the goroutine that owns the core, and returns its result. ok is
+// false if the group has stopped.
 func ask[T any](g *group, call func(*core) T) (result T, ok bool) {
 	done := make(chan T, 1)
 	if !g.do(func(c *core) { done <- call(c) }) {
@@ -366,7 +368,8 @@ func ask[T any](g *group, call func(*core) T) (result T, ok bool) {
 	}
 }
 
-// do passes call to the goroutine that owns the core. It returns false if the group has stopped.
+// do passes a function to the goroutine that owns the core. It returns false if the group has
+// stopped.
 func (g *group) do(call func(*core)) bool { return hand(g, g.calls, call) }
 
 // hand sends v to one of the group's goroutines. It returns false if the group stops first.
@@ -379,7 +382,8 @@ func hand[T any](g *group, to chan<- T, v T) bool {
 	}
 }
 
-// wait calls handOver to submit work to the group, and then waits until done is closed.
+// wait calls handOver to submit work to the group, and then waits until the channel done is
+// closed.
 func (g *group) wait(ctx context.Context, handOver func() bool, done <-chan struct{}) error {
 	if handOver() {
 		select {

@@ -10,16 +10,17 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// TestFailing checks that a replica that cannot commit reports that after 2 s, and that the others
-// never do.
+// TestFailing checks that a replica that cannot commit reports a failure after 2 s, and that the
+// other replicas report none.
 func TestFailing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := startTrio(t, Options{})
 		leader := g.leader()
 		g.raise(leader, 1, 1)
-		// within checks that replica own, unless it is -1, starts failing with want after 2 to 3
-		// s, and that no other replica fails within 5 s.
+		// within checks that the given replica starts failing with the expected error after 2 to
+		// 3 s, and that no other replica fails within 5 s. An index of -1 means that no replica
+		// may fail.
 		within := func(when string, own int, want error) {
 			t.Helper()
 			for began := time.Now(); time.Since(began) < 5*time.Second; time.Sleep(100 * time.Millisecond) {

@@ -89,7 +89,7 @@ func TestImage(t *testing.T) {
 }
 
 // TestInstallCutOff cuts the power before each file operation of an installation. The disk must
-// have either its old state or the image's, and must not forget its vote.
+// have either its old state or the state in the image, and must not forget its vote.
 func TestInstallCutOff(t *testing.T) {
 	t.Parallel()
 	_, i, then := filled(t, 2, 40)

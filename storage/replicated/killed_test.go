@@ -91,7 +91,7 @@ func killAll(t *testing.T, machines []hardware, rounds int) {
 		}
 		callers.Wait()
 		for _, s := range l.stores {
-			_ = s.Close(t.Context()) // its disk has already been replaced by the crash copy
+			_ = s.Close(t.Context()) // the crash has already been simulated, so Close cannot save anything
 		}
 		n.serving.Wait()
 	}

@@ -11,8 +11,8 @@ import (
 // This file decides when a replica campaigns or resigns, and tracks the current leader.
 
 // tickElection advances raft's clock and the countdown to this replica's turn to campaign. While
-// there is no leader, both pause during a save. A vote counts only once it is synced, and a new
-// campaign would cancel the one that is waiting for the disk.
+// there is no leader, both stop advancing during a save. The reason is that a vote counts only
+// once it is synced, and a new campaign would cancel the campaign that is waiting for that sync.
 func (c *core) tickElection() {
 	if c.leader == raft.None && c.saving {
 		return
@@ -33,7 +33,7 @@ func (c *core) lead(term, leader uint64) {
 	}
 	if term != c.term {
 		c.admissions = admissions{}
-		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts the next
+		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts another one
 	}
 	c.heard, c.since = map[uint64]int{}, c.age
 	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}

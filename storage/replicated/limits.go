@@ -22,7 +22,8 @@ type Limits struct {
 	// AppendBytes limits the size of an append with more than one entry. The default is 1 MiB. It
 	// is capped at InflightBytes.
 	AppendBytes uint32
-	// ApplyBytes bounds the entries that are applied together, if there is more than one. The default is 16 MiB.
+	// ApplyBytes limits the total size of the entries that are applied together, unless a single
+	// entry is larger. The default is 16 MiB.
 	ApplyBytes uint32
 }
 

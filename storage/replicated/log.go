@@ -15,8 +15,8 @@ import (
 
 // logOptions are the size limits of a log.
 type logOptions struct {
-	// fileBytes is the size at which a new file is started. growBytes is the step in which files
-	// are zero-filled in advance.
+	// fileBytes is the size at which a new file is started. growBytes is how much zero-filled
+	// space is added to a file at a time.
 	fileBytes, growBytes int64
 	// keepBytes is how much of the log is kept for lagging replicas.
 	keepBytes int64
@@ -26,7 +26,8 @@ type logOptions struct {
 }
 
 const (
-	// frameBytes limits the entries in one frame, unless a single entry is larger.
+	// frameBytes limits the total size of the entries in one frame, unless a single entry is
+	// larger.
 	frameBytes = 16 << 20
 	// markBytes is the minimum distance between two marks in a file.
 	markBytes = 64 << 10
@@ -36,11 +37,11 @@ const (
 
 // entryLog is the raft log, stored in journal files. Each save is a frame, which is synced before
 // the next one is written. Recent and unapplied entries are kept in memory. Older entries are read
-// from the files, using marks to find the frame to start at.
+// from the files, using a sparse index of marks to find the frame to start at.
 //
 // After a failed write or sync, the next save first copies the last file. Reads of that file still
-// succeed from the page cache, but it is unknown how much of it is on disk. Every start makes the
-// same copy.
+// succeed from the page cache, but it is unknown how much of it is on disk. For the same reason,
+// the last file is also copied at every start.
 type entryLog struct {
 	o         logOptions
 	directory *journal.Directory
@@ -67,7 +68,8 @@ type entryLog struct {
 	held []uint64
 }
 
-// logFile is one file of the log. Its entries follow the entry last.
+// logFile is one file of the log. Its field last identifies the entry that precedes the file's
+// first entry.
 type logFile struct {
 	journal.File
 
@@ -147,7 +149,7 @@ func (l *entryLog) addFile(f journal.File, after entryID) *logFile {
 	return file
 }
 
-// truncate forgets the entries after last. l.mu must be held.
+// truncate forgets the entries after the given one. l.mu must be held.
 func (l *entryLog) truncate(last entryID) {
 	for n := len(l.terms); n > 0 && l.terms[n-1].index > last.index; n-- {
 		l.terms = l.terms[:n-1]
@@ -199,9 +201,9 @@ func termAmong(terms []entryID, base entryID, index uint64) uint64 {
 	return base.term
 }
 
-// forget drops applied entries from memory if the cache is too large. Because it copies the
-// remaining entries, it waits until a quarter of them have been applied; right after a start, none
-// are. l.mu must be held.
+// forget drops applied entries from memory if the cache is too large. Dropping requires copying
+// the remaining entries, so forget does nothing until a quarter of the cached entries have been
+// applied. This matters right after a start, when none have been applied. l.mu must be held.
 func (l *entryLog) forget() {
 	if l.recentSize <= l.o.recentBytes || l.recent[len(l.recent)/4].GetIndex() > l.applied {
 		return
@@ -226,7 +228,7 @@ func (l *entryLog) setApplied(index uint64) {
 }
 
 // save implements disk.Save. It writes no frame if only the commit index has changed, because raft
-// can recover that.
+// can learn the commit index again after a restart.
 func (l *entryLog) save(hard hardState, entries []*raftpb.Entry, sync bool) error {
 	l.mu.Lock()
 	last := l.last
@@ -385,16 +387,17 @@ func (l *entryLog) release(index uint64) {
 
 const heldPart = 4
 
-// drop deletes the oldest files until at most keep bytes remain. It deletes only files whose
-// entries are in the state database, which is durable up to the index flushed.
+// drop deletes the oldest files until the log's size is within the limit keep. It deletes only
+// files whose entries are durable in the state database. The argument flushed is the index of the
+// last such entry.
 func (l *entryLog) drop(flushed uint64, keep int64) {
 	if first := l.cut(flushed, keep); first > 0 {
 		l.directory.Drop(first)
 	}
 }
 
-// cut forgets the files that drop should delete. It returns the number of the first remaining
-// file, or 0 if there is nothing to delete.
+// cut forgets the files that entryLog.drop should delete. It returns the number of the first
+// remaining file, or 0 if there is nothing to delete.
 func (l *entryLog) cut(flushed uint64, keep int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

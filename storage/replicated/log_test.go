@@ -36,11 +36,11 @@ type logRig struct {
 	rng  *rand.Rand
 	disk *vfs.MemFS
 	log  *entryLog
-	// saved is the acknowledged log. perhaps is the log if a failed save was written, and partly
-	// is the log if that save only started a new file.
+	// These are three possible states of the log: as acknowledged, as it would be if a failed save
+	// was written after all, and as it would be if that save only started a new file.
 	saved, perhaps, partly modelLog
-	// flushed is the index up to which the state database is durable. Entries up to committed are
-	// never replaced.
+	// flushed is the index up to which the state database is durable. Entries up to the index
+	// r.committed are never replaced.
 	flushed, committed uint64
 	fail               func(op, path string) error
 }
@@ -268,8 +268,8 @@ func TestLongBacklog(t *testing.T) {
 }
 
 // TestCrashBehindANewFile models a follower that receives entries together with their commit
-// index, and crashes after starting a new file for them. That file must not make raft believe that
-// entries are committed that were never written.
+// index, and crashes after starting a new file for them. The commit index in that file must not
+// make raft treat unwritten entries as committed.
 func TestCrashBehindANewFile(t *testing.T) {
 	t.Parallel()
 	r, err := newLogRig(1, nil)

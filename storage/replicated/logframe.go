@@ -17,7 +17,8 @@ import (
 //	33  8  'F': term of that entry
 //
 // The entries fill the rest of the frame. Each has its type (1 byte), its term and data length as
-// uvarints, and its data. They replace any entries with the same or higher indexes.
+// uvarints, and its data. These entries replace any earlier entries with the same or higher
+// indexes.
 const (
 	frameSave = 'S'
 	frameFile = 'F'
@@ -98,7 +99,8 @@ func decodeEntries(b []byte, index uint64) (entries []*raftpb.Entry, err error) 
 // logFrame is a decoded frame. The entries' data aliases the encoded frame.
 type logFrame struct {
 	hard hardState
-	// begins means that the frame starts a file, whose entries follow the entry last.
+	// begins means that the frame starts a file. The field last then identifies the entry that
+	// precedes the file's first entry.
 	begins  bool
 	last    entryID
 	entries []*raftpb.Entry

@@ -13,8 +13,8 @@ import (
 // This file reads the log back from its files at startup.
 
 // openLog opens the log of a replica whose state database is at position. The entries after
-// position must be intact. Corruption before position discards the log up to that point, which
-// only lagging replicas would need.
+// position must be intact. If an earlier entry is corrupt, openLog discards the log up to the
+// corruption, because only lagging replicas would need that part.
 func openLog(directory *journal.Directory, o logOptions, log *slog.Logger, position uint64) (*entryLog, error) {
 	l, damage, err := readLog(directory, o, log, position)
 	if err != nil {
@@ -31,8 +31,8 @@ func openLog(directory *journal.Directory, o logOptions, log *slog.Logger, posit
 	return l, l.renew()
 }
 
-// readLog reads all log files. If it had to discard a corrupt file and the files before it, damage
-// gives the reason.
+// readLog reads all log files. If it had to discard a corrupt file and the files before it, the
+// result damage gives the reason.
 func readLog(directory *journal.Directory, o logOptions, log *slog.Logger, position uint64) (l *entryLog, damage, err error) {
 	l = &entryLog{o: o, directory: directory, log: log, applied: position}
 	directory.Clear(nil)
@@ -59,17 +59,17 @@ func readLog(directory *journal.Directory, o logOptions, log *slog.Logger, posit
 			return nil, nil, err
 		}
 	}
-	// A save may have been interrupted after a frame whose commit index covers entries in later
-	// frames.
+	// A save may have been interrupted between frames, so the stored commit index may refer to
+	// entries that were never written.
 	l.hard.commit = min(l.hard.commit, l.last.index)
-	for _, e := range l.recent { // otherwise the entries would keep whole files in memory
+	for _, e := range l.recent { // copy the data, so that the entries do not keep whole files in memory
 		e.Data = bytes.Clone(e.Data)
 	}
 	return l, damage, nil
 }
 
-// replay reads one file. until is the first sequence number of the next file, or 0 for the last
-// file.
+// replay reads one file. The argument until is the first sequence number of the next file, or 0
+// for the last file.
 func (l *entryLog) replay(f journal.File, until uint64) error {
 	data, err := files.Read(l.directory.FS, f.Path, -1)
 	if err != nil {

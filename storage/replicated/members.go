@@ -73,8 +73,8 @@ type standing struct {
 	id uint64
 	// member is set if the replica is in the group, even if it is still catching up.
 	member, voter bool
-	// wanted means that the replica belongs to the cluster, and lost that it has been unreachable
-	// for too long.
+	// wanted is set if the replica belongs to the cluster. The flag lost is set if it has been
+	// unreachable for too long.
 	wanted, lost bool
 	// filled means that the replica has nearly all committed entries.
 	filled bool
@@ -121,9 +121,9 @@ func (c *core) checkMembership() {
 	all := c.standings(&now)
 	ms.committed = now.GetCommit()
 	if len(now.Config.Voters[1]) > 0 {
-		// Raft proposes leaving a joint configuration only when it applies an entry, and may drop
-		// that proposal, so propose it again. Raft ignores the duplicate if the first is still
-		// pending.
+		// Raft proposes to leave a joint configuration only when it applies an entry, and that
+		// proposal may get dropped. Propose it again here. Raft ignores the duplicate if the first
+		// is still pending.
 		_ = c.raw.ProposeConfChange(&raftpb.ConfChangeV2{})
 		return
 	}
@@ -159,10 +159,10 @@ func (c *core) standings(now *raft.Status) []standing {
 	return all
 }
 
-// plan returns the next membership change. Every wanted replica gets a copy. Three replicas vote,
-// or five if there are at least five, provided that so many have caught up. Votes are reassigned
-// together, so that the number of voters stays odd, and no vote goes to a replica that has not
-// caught up. all must be sorted by id.
+// plan returns the next membership change. Every replica in the cluster gets a copy of the data.
+// Three replicas vote, or five if there are at least five, provided that enough replicas have
+// caught up. Votes are reassigned together, so that the number of voters stays odd, and no vote
+// goes to a replica that has not caught up. The standings must be sorted by id.
 func plan(leader uint64, all []standing) []*raftpb.ConfChangeSingle {
 	var changes []*raftpb.ConfChangeSingle
 	change := func(what raftpb.ConfChangeType, id uint64) {

@@ -16,9 +16,9 @@ import (
 	"github.com/quern-io/quern/storage/storagetest"
 )
 
-// TestPlan describes each replica with letters: v is a voter, l a learner and n a new replica.
-// Then f means caught up (filled), x lost, and - no longer in the cluster. The first replica is
-// the leader.
+// TestPlan describes each replica with letters: v is a voter, l a learner and n a new replica. A
+// suffix gives its state: "f" is caught up (filled), "x" is unreachable for too long, and "-" is
+// no longer in the cluster. The first replica is the leader.
 func TestPlan(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ members, want string }{
@@ -37,7 +37,8 @@ func TestPlan(t *testing.T) {
 		{"vf vf v- n", "l4"},
 		{"vf vf v- l", ""},
 		{"vf vf v- lf", "v4 r3"},
-		// A lost voter gives its vote to another replica and keeps its copy.
+		// A voter that is unreachable for too long loses its vote to another replica, but keeps
+		// its copy of the data.
 		{"vf vf vx", ""},
 		{"vf vf vx lf", "v4 l3"},
 		{"vf vf vx lx", ""},
@@ -124,7 +125,8 @@ func TestLostDirectory(t *testing.T) {
 }
 
 // TestDirectoriesLostInTurn cuts the power and loses one of three directories. As soon as the
-// replacement votes, it does so again with another directory. The group must survive each time.
+// replacement votes, the test does the same with another directory. The group must survive each
+// time.
 func TestDirectoriesLostInTurn(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

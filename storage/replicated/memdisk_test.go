@@ -33,8 +33,8 @@ type memDisk struct {
 	released uint64
 	// changed is the index of the last membership change since the start.
 	changed uint64
-	// fail, if not nil, is called before each Save and Apply. If set, hang blocks each Save and
-	// stall blocks each Apply.
+	// fail is an optional hook that is called before each Save and Apply. Setting the field hang
+	// blocks each Save, and setting the field stall blocks each Apply.
 	fail        func() error
 	hang, stall atomic.Pointer[chan struct{}]
 	full        atomic.Bool
@@ -101,7 +101,8 @@ func (d *memDisk) crash() *memDisk {
 // knows reports whether the latest membership change would survive a crash.
 func (d *memDisk) knows() bool { return d.changed <= max(d.kept.Index, d.synced.hard.GetCommit()) }
 
-// checkpoint makes the state durable and drops the applied log entries, except for the last keep.
+// checkpoint makes the state durable and drops the applied log entries, except for the given
+// number of most recent ones.
 func (d *memDisk) checkpoint(keep uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -17,8 +17,8 @@ type Options struct {
 	Dir string
 	// FS is the file system that holds Dir. Nil means the operating system's.
 	FS vfs.FS
-	// Dial opens a connection to another replica, which must pass its end to Serve. The store
-	// closes the connection. Dial may be nil for a group with one member.
+	// Dial opens a connection to another replica, which must pass its end of the connection to
+	// Serve. The store closes the connection. Dial may be nil for a group with one member.
 	Dial func(ctx context.Context, member uint64) (net.Conn, error)
 	// MinFreeBytes is the reserve on the disk, as in embedded.Options.
 	MinFreeBytes int64
@@ -35,8 +35,8 @@ type Options struct {
 	LostAfter time.Duration
 	// Limits are the sizes of buffers, files and windows.
 	Limits Limits
-	// Before, if set, is called before each step of work on the disk. No lock is held, so a simulation may wait
-	// in it to model a slow machine.
+	// Before is an optional hook that is called before each step of work on the disk. No lock is
+	// held, so a simulation may block in the hook to model a slow machine.
 	Before func(Step)
 
 	// now returns the time of day. Tests set it.

@@ -9,7 +9,8 @@ import (
 )
 
 // proposal is an entry that a caller is waiting for. The caller and the group agree on its fate
-// through the atomic state field, so either can give it up without waiting for the other.
+// through the atomic state field, so either side can abandon the proposal without waiting for the
+// other.
 type proposal struct {
 	number  uint64
 	data    []byte
@@ -145,8 +146,8 @@ func (ps *proposals) untake(taken []*proposal) {
 	ps.waiting = append(ps.unsend(taken), ps.waiting...)
 }
 
-// unsend returns the proposals in lost whose callers are still waiting, so that they can be sent
-// again.
+// unsend takes proposals that were lost, and returns those whose callers are still waiting, so
+// that they can be sent again.
 func (ps *proposals) unsend(lost []*proposal) []*proposal {
 	var again []*proposal
 	for _, p := range lost {
@@ -159,7 +160,7 @@ func (ps *proposals) unsend(lost []*proposal) []*proposal {
 	return again
 }
 
-// applied settles the proposal whose entry was applied, if it is one of this process's.
+// applied settles the proposal whose entry was applied, if this process made the proposal.
 func (ps *proposals) applied(o outcome) {
 	if o.origin != ps.origin {
 		return

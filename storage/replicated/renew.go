@@ -44,8 +44,8 @@ func (s *Store) Reopen(ctx context.Context) (*Store, error) {
 
 // Renew closes a replica whose data must no longer be used, and hands its directory over to a new
 // replica, which waits to receive the data from the others. This deletes everything in the
-// directory, so one of the others must first prove that they have a majority without this replica.
-// Otherwise Renew returns ErrNoMajority and may be called again.
+// directory, so another replica must first prove that the group has a majority without this one.
+// Without that proof, Renew returns ErrNoMajority and may be called again.
 func (s *Store) Renew(ctx context.Context, member uint64, others []uint64) (*Store, error) {
 	if err := s.Close(ctx); err != nil {
 		return nil, err

@@ -12,7 +12,7 @@ import (
 // heartbeat responses whether its disk is full, and the leader reports in its heartbeats whether
 // too many disks are full. Both use the Reject field, which raft does not use in those messages.
 type room struct {
-	// full is set while commits are refused. Callers read it.
+	// full is set while commits are refused. It is atomic because callers' goroutines read it.
 	full atomic.Bool
 	// short marks the replicas that have reported a full disk to the current leader.
 	short map[uint64]bool
@@ -25,8 +25,8 @@ func (r *room) annotate(m *raftpb.Message, d disk) {
 	}
 }
 
-// count decides on the leader whether the group must refuse commits. A silent voter counts as
-// having no space.
+// count runs on the leader and decides whether the group must refuse commits. If any voter's disk
+// is full, voters that do not respond also count as full.
 func (r *room) count(c *core) {
 	r.short[c.self] = c.disk.Room() != nil
 	voters, short, silent := 0, 0, 0

@@ -4,8 +4,9 @@ import "go.etcd.io/raft/v3/raftpb"
 
 // This file turns raft's writes into saves, and merges them so that they share a sync.
 
-// save is data that must be on disk before its responses are delivered. If it has a snapshot, that
-// is installed first, after all earlier entries have been applied.
+// save is data that must be on disk before its responses are delivered. If a save includes a
+// snapshot, the snapshot is installed before the rest is written, but only once all earlier
+// entries have been applied.
 type save struct {
 	image     received
 	hard      *raftpb.HardState
@@ -15,7 +16,8 @@ type save struct {
 }
 
 // addSave merges a write into the save that has not started yet, so that both need only one sync.
-// If only the commit index has changed, the responses wait only for earlier writes.
+// A write that changes only the commit index needs no sync, so its responses are delivered as soon
+// as the earlier writes are done.
 func (c *core) addSave(m *raftpb.Message) {
 	hard := c.hard
 	if m.Term != nil || m.Vote != nil || m.Commit != nil {
@@ -49,8 +51,8 @@ func (c *core) addSave(m *raftpb.Message) {
 }
 
 // keepCommitted makes the commit index durable. It is called for a membership change, because a
-// replica that forgot the change in a restart would ask the old voters, which may be gone
-// permanently.
+// replica that forgot the change in a restart would ask for votes from the old voters, which may
+// be gone permanently.
 func (c *core) keepCommitted() {
 	if len(c.saves) == 0 {
 		c.saves = append(c.saves, &save{})
@@ -60,7 +62,8 @@ func (c *core) keepCommitted() {
 	c.votes.keeping = last
 }
 
-// appendEntries appends more to all, replacing any entries with the same or higher indexes.
+// appendEntries appends the second list of entries to the first, replacing any entries with the
+// same or higher indexes.
 func appendEntries(all, more []*raftpb.Entry) []*raftpb.Entry {
 	kept := len(all)
 	for kept > 0 && all[kept-1].GetIndex() >= more[0].GetIndex() {

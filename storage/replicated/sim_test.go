@@ -163,9 +163,9 @@ func (s *sim) ids() []uint64 {
 	return ids
 }
 
-// replace wipes a replica's directory, but only if all others durably know that every replica
-// votes. Acknowledged data and the configuration are only guaranteed to be on a majority of the
-// disks, so only one disk may be lost at a time.
+// replace wipes a replica's directory, but only if all other replicas have recorded on disk that
+// every replica is a voter. Acknowledged data and the configuration are only guaranteed to be on a
+// majority of the disks, so only one disk may be lost at a time.
 func (s *sim) replace(lost *simMember) {
 	ids := slices.Sorted(slices.Values(s.ids()))
 	if len(ids) < 3 || slices.ContainsFunc(s.members, func(m *simMember) bool {
@@ -238,7 +238,7 @@ func (s *sim) deliver(loss int) {
 		i = s.rng.IntN(min(len(s.flying), 10))
 	}
 	f := s.flying[i]
-	if s.rng.IntN(50) > 0 { // otherwise the message arrives twice
+	if s.rng.IntN(50) > 0 { // one message in 50 stays in flight, so that it arrives twice
 		s.flying = slices.Delete(s.flying, i, i+1)
 	}
 	m := s.member(f.GetTo())
@@ -325,7 +325,7 @@ func (s *sim) save(m *simMember) {
 	}
 	m.core.saved(done)
 	s.flush(m)
-	if voted && s.rng.IntN(2) == 0 { // crash at the worst moment for this bug
+	if voted && s.rng.IntN(2) == 0 { // crash right after a vote, to expose the voteBeforeSync bug
 		s.crash(m)
 		s.start(m)
 	}

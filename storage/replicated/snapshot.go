@@ -7,10 +7,10 @@ import (
 	"github.com/quern-io/quern/storage/embedded"
 )
 
-// Snapshot takes a snapshot for a backup that includes every commit acknowledged by any replica.
-// It has the format of the embedded store, so a restored backup can be used by a single node or
-// passed to Adopt. Snapshot does not block commits. It returns embedded.ErrSnapshot,
-// ErrNoMajority, ErrClosed, the context's error or a file system error.
+// Snapshot takes a snapshot for a backup. The snapshot includes every commit that any replica has
+// acknowledged. It has the format of the embedded store, so a restored backup can be used by a
+// single node or passed to Adopt. Snapshot does not block commits. It returns
+// embedded.ErrSnapshot, ErrNoMajority, ErrClosed, the context's error or a file system error.
 func (s *Store) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 	bounded, end, err := s.begin(ctx)
 	if err != nil {

@@ -182,8 +182,8 @@ func (d *dirDisk) freeze() {
 	d.frozen = d.applied.index
 }
 
-// awaitCheckpoint releases d.applying until the current checkpoint finishes or fails, or the
-// database ends.
+// awaitCheckpoint unlocks d.applying and waits until the current checkpoint finishes or fails, or
+// the database ends.
 func (d *dirDisk) awaitCheckpoint() error {
 	db := d.db
 	wait, err := db.Room()
@@ -256,8 +256,8 @@ func (d *dirDisk) acquire() *states.DB {
 }
 
 // reader returns a Reader that retries on the next Pebble instance if the current one fails during
-// the read. The retry is needed because the next instance may delete files that only the failed
-// one uses.
+// the read. The retry is needed because the next instance may delete files that the failed
+// instance is still reading.
 func (d *dirDisk) reader(ctx context.Context) states.Reader {
 	return func(from func(db *states.DB) error) error {
 		for {

@@ -29,8 +29,8 @@ type Store struct {
 	group   *group
 	others  *transport
 
-	// raised holds, for each shard, the last epoch that this process raised it to. While the row
-	// still has that epoch, all of the shard's commits come from this process.
+	// raised holds, for each shard, the epoch that this process set with its last raise. While the
+	// row still has that epoch, all of the shard's commits come from this process.
 	raised []atomic.Uint64
 
 	snapshotting sync.Mutex // held while a Snapshot is open
@@ -55,9 +55,9 @@ type Founding struct {
 	Founders []uint64
 }
 
-// Create creates the directory of a new replica. The id member must be random and must never have
-// been used before. A store may be founded only once, so a caller that names founders must know
-// that none of them already has data of that store.
+// Create creates the directory of a new replica. The replica's id, member, must be random and must
+// never have been used before. A store may be founded only once, so a caller that sets f.Founders
+// must know that none of the founders already has data of that store.
 func Create(o Options, member uint64, f Founding) error {
 	if err := checkMember(member); err != nil {
 		return err
@@ -137,9 +137,9 @@ func (s *Store) Serve(conn net.Conn) error { return s.others.serve(conn) }
 func (s *Store) Member() uint64 { return s.others.id.member }
 
 // SetMembers tells the store which replicas belong to the cluster. The leader then changes the
-// group step by step. A new replica first catches up. It then becomes a voter if a vote is free,
-// or if a voter has left the cluster or has been unreachable for Options.LostAfter. SetMembers
-// must be called on every replica, and again whenever the list changes.
+// group step by step. A new replica first catches up. It then becomes a voter if the group needs
+// more voters, or if a voter has left the cluster or has been unreachable for Options.LostAfter.
+// SetMembers must be called on every replica, and again whenever the list changes.
 func (s *Store) SetMembers(ids []uint64) {
 	wanted := slices.Clone(ids)
 	s.group.do(func(c *core) { c.membership.wanted = wanted })
@@ -157,7 +157,8 @@ func (s *Store) Room() float64 {
 	return math.NaN()
 }
 
-// begin admits a call and limits it to Options.Patience. If it succeeds, the caller must call end.
+// begin admits a call and limits it to Options.Patience. If it succeeds, the caller must call the
+// returned function when it is done.
 func (s *Store) begin(ctx context.Context) (bounded context.Context, end func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -173,7 +174,7 @@ func (s *Store) begin(ctx context.Context) (bounded context.Context, end func(),
 }
 
 // propose adds an entry to the log and waits until it has been applied locally. After an error,
-// unclear reports whether the entry may have been applied or may still be.
+// the result unclear reports whether the entry may have been applied or may be applied later.
 func (s *Store) propose(ctx context.Context, p *proposal) (o outcome, unclear bool, err error) {
 	err = s.group.wait(ctx, func() bool { return handIn(ctx, s.group, s.group.proposals, p) }, p.done)
 	if err == nil {
@@ -373,8 +374,8 @@ func (s *Store) read(ctx context.Context, shard uint32, read func() error) error
 	return read()
 }
 
-// Close stops the replica. It waits for calls in progress as long as ctx allows, and hands over
-// the leadership if the replica has it. If ctx ends first, the remaining calls fail and the
+// Close stops the replica. It waits for calls in progress as long as ctx allows, and transfers the
+// leadership if the replica is the leader. If ctx ends first, the remaining calls fail and the
 // resources are released in the background.
 func (s *Store) Close(ctx context.Context) error {
 	s.mu.Lock()

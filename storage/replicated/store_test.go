@@ -169,7 +169,8 @@ func (n *network) sever(from, to uint64, severed bool) {
 	}
 }
 
-// members is a whole group in one process. Calls go to the embedded Store.
+// members is a whole group in one process. Its methods are those of the replica in its Store
+// field.
 type members struct {
 	*Store
 	all     []*Store

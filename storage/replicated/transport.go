@@ -27,8 +27,8 @@ const (
 	queueSize = 4 * maxInflightMessages
 )
 
-// transport sends a replica's messages to the other replicas, and delivers theirs to its group. It
-// reports lost connections to raft.
+// transport sends a replica's messages to the other replicas, and delivers incoming messages to
+// its group. It reports lost connections to raft.
 type transport struct {
 	id    identity
 	disk  disk

@@ -10,17 +10,17 @@ import (
 )
 
 // vacancy tracks whether a replica is still expected to become a voter. Only the leader knows
-// which replicas are reachable, so it tells each replica in the Vote field of its heartbeats,
-// which raft does not use there. A leader of an older release leaves the field unset, which counts
-// as no.
+// which replicas are reachable, so the leader tells each replica whether it will become a voter.
+// It uses the Vote field of its heartbeats, which raft leaves unused. A leader of an older release
+// does not set the field, which means that the replica will not become a voter.
 type vacancy struct {
-	// spare counts, for each learner, the ticks during which the leader has had no vote planned
-	// for it. The learner is told only after electionTicks, because the leader may not have heard
-	// yet from another replica that was just added.
+	// spare counts, for each learner, the ticks during which the leader has not planned to make it
+	// a voter. The leader tells the learner so only after electionTicks, because the leader may
+	// not have heard yet from another replica that was just added.
 	spare map[uint64]int
 	// decided is set once this replica is a voter or has been told that it will not become one. It
-	// stays set, so that a replica is not taken out of service when a vote becomes free later.
-	// Callers read it.
+	// stays set, so that a replica is not taken out of service when the group later needs another
+	// voter. It is atomic because callers' goroutines read it.
 	decided atomic.Bool
 }
 
@@ -60,8 +60,8 @@ func (v *vacancy) tick(c *core) {
 	})
 }
 
-// wouldVote reports whether the leader's plan would make a learner a voter, assuming that the
-// learner has caught up, along with all replicas that are reachable or have not been added yet.
+// wouldVote reports whether the leader's plan would make a learner a voter. It assumes that the
+// learner has caught up, and so has every replica that is reachable or has not been added yet.
 func (c *core) wouldVote(learner uint64) bool {
 	all := c.standings(new(c.raw.Status()))
 	for i := range all {

@@ -11,22 +11,23 @@ import (
 )
 
 // votes tracks which voters the group can rely on. A new voter makes up for a lost disk only after
-// the joint configuration has ended and the other voters have that on disk. Until then, they would
-// still ask the old voters.
+// the joint configuration has ended and the other voters have recorded its end on disk. Until
+// then, they would still ask the old voters for votes after a restart.
 //
-// In the Commit field of its heartbeat responses, each replica reports the index up to which it
-// has applied the log with all membership changes durable. In the Index field of its heartbeats,
-// the leader sends the lowest report among the reachable voters. Raft uses neither field in those
-// messages. A replica of an older release reports nothing, and the leader does not wait for it.
+// In the Commit field of its heartbeat responses, each replica reports an index: it has applied
+// the log up to that index, and all membership changes up to there are durable. In the Index field
+// of its heartbeats, the leader sends the lowest report among the reachable voters. Raft uses
+// neither field in those messages. A replica of an older release reports nothing, and the leader
+// does not wait for it.
 type votes struct {
 	// keeping is the pending save that makes the last membership change durable, or nil.
 	keeping *save
-	// known is this replica's report, reports holds the other replicas' reports, and agreed is the
-	// lowest of them.
+	// known is the index that this replica reports. The field reports holds the indexes that the
+	// other replicas have reported, and agreed is the lowest reported index.
 	known, agreed uint64
 	reports       map[uint64]uint64
-	// latest lists the voters as of the last applied entry. The list has not changed since the
-	// entry with the index since.
+	// latest lists the voters as of the last applied entry. The field since is the index at which
+	// that list was first seen.
 	latest []uint64
 	since  uint64
 	// reliable is the last list of voters that all reachable voters have on disk.

@@ -30,16 +30,16 @@ import (
 //	56  8  the sender's time of day, in Unix nanoseconds
 //
 // The peer replies with a greeting of the same form, which has its own cluster id and, at offset
-// 40, its own replica id. If it is not the intended replica, it closes the connection after
+// 40, its own replica id. If the peer is not the intended replica, it closes the connection after
 // replying.
 //
 // Frames follow. Each has a length (4 bytes) and a CRC-32C (4 bytes), both little endian, and then
 // its content.
 //
-//   - A message is one frame. It holds the length (4 bytes) of the raft message without its
-//     entries, that message, and the entries in the format of the log.
-//   - An image is its raft message, the frames of its content, and an empty frame. The peer
-//     replies with one byte when it has accepted the image.
+//   - A message is one frame. It has three parts: a length (4 bytes), the raft message of that
+//     length without its entries, and the entries in the format of the log.
+//   - An image consists of the raft message that announces it, frames with its content, and an
+//     empty frame. The peer replies with one byte when it has accepted the image.
 //   - A barrier has no frames. The peer replies with one byte when it has passed the barrier.
 const (
 	greetingMagic   = "\x89QRAFT\r\n"
@@ -133,8 +133,8 @@ type frames struct {
 	timeout time.Duration
 	out     []byte
 	parts   [][]byte
-	// process identifies the peer's process, and ahead is how far the peer's clock is ahead of the
-	// local one.
+	// process identifies the peer's process, and the field ahead is the peer's clock minus the
+	// local clock.
 	process uint64
 	ahead   time.Duration
 }
