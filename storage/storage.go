@@ -8,8 +8,8 @@ import "context"
 // value, both opaque bytes, and belongs to one shard. All methods may be called concurrently,
 // except that at most one Commit per shard may be in progress at a time.
 //
-// For each shard, a store keeps a row with the highest epoch ever raised, the incarnation that
-// raised it, and the shard's clock at its last commit.
+// For each shard, a store keeps a row with the highest epoch ever raised, the incarnation (the id
+// of the process) that raised it, and the shard's clock at its last commit.
 type Store interface {
 	// Info describes the store. The result does not change while the store is open.
 	Info() Info
@@ -20,18 +20,18 @@ type Store interface {
 	// error.
 	Raise(ctx context.Context, requests []Raise) ([]Raised, error)
 
-	// Read looks up keys in one shard. For each key that has a record, it calls found with the
-	// key's index in keys and the value, which is valid only during that call.
+	// Read looks up keys in one shard. For each key that has a record, it passes the key's index
+	// in keys and the record's value to the callback. The value is valid only during that call.
 	//
 	// Read sees every commit that was acknowledged before it began, and never sees data that no
-	// Commit acknowledged. If ctx ends the call, the store may go on using keys for a while, so
-	// the caller must not modify them.
+	// Commit acknowledged. If Read returns because ctx is done, the store may go on using the keys
+	// for a while, so the caller must not modify them.
 	Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error
 
 	// Scan calls yield for each record of one shard with from <= key < to, in key order, until
-	// yield returns false. An empty to means the end of the shard. The key and the value are valid
-	// only during the call to yield, which may call the store. A scan is not a snapshot: it may or
-	// may not see concurrent commits.
+	// yield returns false. If the upper bound is empty, the scan continues to the end of the
+	// shard. The key and the value are valid only during the call to yield, which may call the
+	// store. A scan is not a snapshot: it may or may not see concurrent commits.
 	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 
 	// Commit makes the records of many shards durable and returns one verdict per batch, in order.
@@ -48,11 +48,10 @@ type Store interface {
 type Witness interface {
 	Store
 
-	// Confirm returns one verdict per shard, in order. The verdict is Done if, at some moment during the call,
-	// the shard had exactly the given epoch in the store that accepts commits (not in a stale
-	// replica).
-	// It is Fenced if the shard had a different epoch, and Refused if the epoch could not be
-	// determined. Each shard may appear only once.
+	// Confirm returns one verdict per shard, in order. The verdict is Done if, at some moment
+	// during the call, the shard had exactly the given epoch in the authoritative copy of the
+	// store, as opposed to a stale replica. It is Fenced if the shard had a different epoch, and
+	// Refused if the epoch could not be determined. Each shard may appear only once.
 	Confirm(ctx context.Context, epochs []ShardEpoch) []Verdict
 }
 
@@ -81,10 +80,11 @@ type Raise struct {
 	// Epoch is the new epoch.
 	Epoch uint64
 	// From, if not zero, makes the request a compare-and-set: the shard's row must have this
-	// epoch. A row that already has Epoch and Incarnation counts as raised by this request, so a
-	// compare-and-set can be retried.
+	// epoch. The request is also granted if the row already holds this request's Epoch and
+	// Incarnation, so that a compare-and-set can be retried.
 	//
-	// If From is zero, the row's epoch must be below Epoch, even if this incarnation raised it.
+	// If From is zero, the row's epoch must be below Epoch, even if the same incarnation set the
+	// row's epoch.
 	From uint64
 	// Incarnation identifies the process that makes the request.
 	Incarnation [16]byte
@@ -96,10 +96,10 @@ type Raise struct {
 // retried compare-and-set, which is granted although the row is already up to
 // date.
 //
-// The store must keep the row locked from reading it until it is written.
+// The store must keep the row locked from the time it reads the row until it has written it.
 //
-// The results must stay the same across releases: replicas of different
-// versions apply the same raft log, and they would diverge otherwise.
+// The results must stay the same across releases: replicas of different versions apply the same
+// raft log, and would diverge if their results differed.
 func (r *Raise) Decide(epoch uint64, incarnation [16]byte) (granted, changed bool) {
 	if r.From != 0 && epoch == r.Epoch && incarnation == r.Incarnation {
 		return true, false
@@ -116,8 +116,8 @@ type Raised struct {
 	Epoch uint64
 	// Time is the shard's clock at its last commit, in Unix milliseconds.
 	Time int64
-	// Err is set if the epoch was not raised for a reason other than a conflicting epoch: the
-	// store may have lost acknowledged commits.
+	// Err is set if the request was rejected because the store may have lost acknowledged commits.
+	// It is nil for a conflicting epoch.
 	Err error
 }
 

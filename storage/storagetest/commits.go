@@ -237,7 +237,7 @@ func testReopen(f *fixture) {
 }
 
 // testConcurrent runs one committer and one reader per shard. A committer must read its own
-// writes, and a reader must never see a value go back.
+// writes, and a reader must never see an older value after a newer one.
 func testConcurrent(f *fixture) {
 	const rounds = 60
 	var committers, readers sync.WaitGroup

@@ -126,8 +126,8 @@ func testTime(f *fixture) {
 	}
 }
 
-// testConcurrentRaise raises one shard from many goroutines. Each epoch must have at most one
-// winner.
+// testConcurrentRaise raises one shard from many goroutines. For each epoch, at most one raise may
+// succeed.
 func testConcurrentRaise(f *fixture) {
 	const callers, epochs = 8, 20
 	var wins [epochs + 1]atomic.Int32

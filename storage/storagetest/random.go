@@ -57,7 +57,8 @@ type player struct {
 	clock int64
 }
 
-// testRandom runs random operations. It logs its seed, which Target.Seed can replay.
+// testRandom runs random operations. It logs its seed; set Target.Seed to that value to repeat the
+// run.
 func testRandom(f *fixture) {
 	seed := f.target.Seed
 	if seed == 0 {
