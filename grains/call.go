@@ -15,10 +15,11 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// If both the request type and the reply type are flat, an in-process call passes values instead
-// of bytes. The request and the reply are then encoded only if something inspects them as protobuf
-// messages, such as a stream to another node. All other calls are encoded immediately, so that the
-// caller and the grain share no memory.
+// A type is flat if it has only numbers, booleans and strings. If both the request type and the
+// reply type are flat, an in-process call passes values instead of bytes. The request and the
+// reply are then encoded only if something inspects them as protobuf messages, such as a stream to
+// another node. All other calls are encoded immediately, so that the caller and the grain share no
+// memory.
 
 // call bundles an operation with its request and reply, so that a call needs only one pooled
 // object.
@@ -34,7 +35,7 @@ type request[Q, A any] struct {
 
 	of      *method[Q, A]
 	in      Q
-	handed  bool   // true if the request is in the field in
+	handed  bool   // true if the request is held as a Go value rather than encoded
 	scratch []byte // buffer for the encoded request
 }
 
@@ -44,13 +45,13 @@ type reply[Q, A any] struct {
 
 	of     *method[Q, A]
 	out    A
-	handed bool // true if the reply is in the field out
+	handed bool // true if the reply is held as a Go value rather than encoded
 }
 
 // ProtoReflect implements proto.Message.
 func (r *request[Q, A]) ProtoReflect() protoreflect.Message {
 	if r.handed && r.Request == nil {
-		_ = r.encode(r.in) // hand has already validated the request
+		_ = r.encode(r.in) // pool.hand has already validated the request
 	}
 	return r.GrainCommand.ProtoReflect()
 }
@@ -92,7 +93,7 @@ func (r *reply[Q, A]) UnmarshalVT(b []byte) error {
 	}
 	out, wrong := r.of.reply.decode(r.Reply, own(r.of.reply.message != nil), false)
 	if wrong != nil {
-		r.Reply = bytes.Clone(r.Reply) // take will report the error
+		r.Reply = bytes.Clone(r.Reply) // reply.take will report the error
 	} else {
 		r.Reply, r.out, r.handed = nil, out, true
 	}
@@ -100,7 +101,7 @@ func (r *reply[Q, A]) UnmarshalVT(b []byte) error {
 }
 
 // Reset clears the reply. A reply that was passed as a value was never decoded and has no unknown
-// fields, so Reset skips GrainReply.Reset, which would cost a tenth of a turn.
+// fields, so Reset skips GrainReply.Reset, which would add about 10% to the time of a turn.
 func (r *reply[Q, A]) Reset() {
 	if !r.handed {
 		r.GrainReply.Reset()
@@ -122,7 +123,8 @@ func (r *reply[Q, A]) take() (out A, err error) {
 // pool recycles the calls of one method.
 type pool[Q, A any] struct {
 	of *method[Q, A]
-	// in and out describe the flat types behind Q and A. They are nil if calls are encoded.
+	// These fields describe the flat types of the request (Q) and the reply (A). They are nil if
+	// calls are encoded.
 	in, out *plan.Flat
 	free    sync.Pool
 	op      *handles.Method
@@ -197,9 +199,9 @@ func (p *pool[Q, A]) put(c *call[Q, A]) { p.free.Put(c) }
 
 // handOver runs a handler on a request that was passed as a value, and passes the reply back as a
 // value. It does nothing and returns false if the request was encoded, or if the caller and the
-// handler declared different types. keeps reports whether the state could retain a pointer into a
-// message. In that case the handler gets its own copy of the request, and the caller gets its own
-// copy of the reply.
+// handler declared different types. The argument keeps is true if the state could retain a pointer
+// into a message. In that case the handler gets its own copy of the request, and the caller gets
+// its own copy of the reply.
 func handOver[S, T, Q, A any](m *method[Q, A], run func(*S, T, Q) (A, error), s *S, t *Turn, face func(*Turn) T, command, answer proto.Message, keeps bool) (done bool, err error) {
 	q, ok := command.(*request[Q, A])
 	a, okay := answer.(*reply[Q, A])

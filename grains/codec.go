@@ -82,8 +82,8 @@ func newCoder[T any]() coder[T] {
 	return c
 }
 
-// own returns a kind's native encoding, which applies if no encoding is specified. messages
-// reports whether the kind uses protobuf messages.
+// own returns a kind's native encoding, which applies if no encoding is specified. The argument is
+// true if the kind uses protobuf messages.
 func own(messages bool) quernv1.Encoding {
 	if messages {
 		return asProto
@@ -110,7 +110,7 @@ func form(messages bool, asked quernv1.Encoding) (quernv1.Encoding, error) {
 
 func (c coder[T]) append(b []byte, v T, as quernv1.Encoding) ([]byte, error) {
 	if c.message == nil {
-		own := v // the copy escapes to the heap, so that v does not on the protobuf path
+		own := v // only this copy escapes to the heap, so v can stay on the stack on the protobuf path
 		b, err := c.plan.AppendJSON(b, unsafe.Pointer(&own))
 		return b, describeInvalid(err)
 	}

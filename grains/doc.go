@@ -62,10 +62,11 @@
 //
 // # States
 //
-// A state is either a Go struct, which is stored as JSON, or a protobuf message. The kind's
-// requests and replies must be of the same sort as its state. A state can be up to [MaxStateBytes]
-// in size, and an empty state takes no storage. From a service in a proto file, protoc-gen-quern
-// generates the methods, an interface for the handlers and a typed handle.
+// A state is either a Go struct, which is stored as JSON, or a protobuf message. If the state is a
+// protobuf message, the kind's requests and replies must be protobuf messages too. If it is not,
+// they must be plain Go types. A state can be up to [MaxStateBytes] in size, and an empty state
+// takes no storage. If you define a kind as a service in a proto file, protoc-gen-quern generates
+// the methods, an interface for the handlers and a typed handle.
 //
 // A write handler modifies the state in memory. The engine takes a snapshot first and restores it
 // if the handler fails. If the handler succeeds, the engine checks that the changed parts can be
@@ -75,9 +76,10 @@
 //
 // # Adding a field
 //
-// You can add a field to the state at any time. It has its zero value in states that were stored
-// earlier, and nodes that still run the older program preserve the fields that they do not know.
-// If you change the type or the meaning of a field, use [Upgrade] to convert the stored states.
+// You can add a field to the state at any time. The field has its zero value in states that were
+// stored earlier. Nodes that still run the older program preserve the fields that they do not
+// know. If you change the type or the meaning of a field, use [Upgrade] to convert the stored
+// states.
 //
 // The other subpackages of grains implement the built-in kinds.
 package grains

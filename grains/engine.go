@@ -52,8 +52,8 @@ func Engines(kinds []*Kind) ([]kind.Kind, error) {
 	return built, nil
 }
 
-// Wrap is for package grainstest; programs do not need it. It returns a copy of k whose runtime
-// form is passed through wrap.
+// Wrap is for package grainstest; programs do not need it. It returns a copy of k that applies the
+// given function to its runtime form; see [Engines].
 func Wrap(k *Kind, wrap func(kind.Kind) kind.Kind) *Kind {
 	wrapped := *k
 	wrapped.build = func(*Kind) (kind.Kind, error) {

@@ -56,8 +56,8 @@ func encodedAnswer(m proto.Message) *answer {
 	return a
 }
 
-// newHandler returns a handler without its direct, encoded and slow functions, which the caller
-// sets. handle is the user's function.
+// newHandler returns a handler whose fields direct, encoded and slow are left for the caller to
+// set. The argument handle is the user's function.
 func newHandler[S, Q, A any](m *method[Q, A], handle any, none bool) *handler[S] {
 	h := &handler[S]{declaration: &m.declaration, messages: m.request.message != nil, problems: slices.Clone(m.problems)}
 	h.losses = slices.Concat(m.request.plan.Losses(), m.reply.plan.Losses())
@@ -86,7 +86,8 @@ func newHandler[S, Q, A any](m *method[Q, A], handle any, none bool) *handler[S]
 	return h
 }
 
-// bind binds a handler to a method. face converts the Turn to the type T that the handler takes.
+// bind binds a handler to a method. The argument face converts the Turn to the type T that the
+// handler takes.
 func bind[S, T, Q, A any](m *method[Q, A], handle func(*S, T, Q) (A, error), face func(*Turn) T) *handler[S] {
 	h := newHandler[S](m, handle, handle == nil)
 	state := plan.Of(reflect.TypeFor[S]())
@@ -159,9 +160,9 @@ func (m *method[Q, A]) decode(q *command, t *Turn) (in Q, as encoding, err error
 	return in, as, nil
 }
 
-// checkMembers returns an error if a message appears to have been sent before a field of its
-// request was renamed. Decoding would leave that field zero, and a message has no caller who would
-// notice.
+// checkMembers returns an error if a field of the request type appears to have been renamed since
+// the message was sent. Decoding would leave that field zero, and nobody would notice, because no
+// caller waits for a message's reply.
 func (d *declaration) checkMembers(q *command) error {
 	if d.members == nil || q == nil {
 		return nil
@@ -206,7 +207,8 @@ const (
 
 // refused converts a handler's error into the error for its caller. It returns nil if the handler
 // returned a nil *failure.Error. Only a refusal is passed through. Any other reason, such as
-// NOT_OWNER from an inner call, would mislead the caller, who would apply it to the outer call.
+// NOT_OWNER from an inner call, would mislead the caller, who would take it as the reason why the
+// outer call failed.
 func refused(m fmt.Stringer, err error) error {
 	switch e := err.(type) { //nolint:errorlint // a wrapped refusal came from another grain
 	case failure.Refusal:
@@ -228,7 +230,7 @@ func refused(m fmt.Stringer, err error) error {
 	case foreign:
 		hint = ""
 	}
-	return failure.New(failure.HandlerFailed, "%s: %s%s", m, excerpt(err), hint) // no cause, to match the error over the network
+	return failure.New(failure.HandlerFailed, "%s: %s%s", m, excerpt(err), hint) // omit the cause, so that local and remote callers get the same error
 }
 
 // excerpt returns an error's text, truncated to maxErrorBytes.

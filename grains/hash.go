@@ -49,7 +49,7 @@ func (m *method[Q, A]) canonical(q *command) (released, exact []byte, err error)
 	if m.request.message != nil {
 		released, err = m.request.append(nil, in, asProto)
 	} else if exact, err = m.request.plan.AppendCanonical(nil, unsafe.Pointer(&in)); err == nil {
-		if released, err = pruned(in); err != nil { // only a pointer to the value can be encoded, which older releases did not support
+		if released, err = pruned(in); err != nil { // older releases could not encode this value, because its marshaler needs a pointer
 			released, err = exact, nil
 		}
 	}

@@ -50,8 +50,8 @@ func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err e
 }
 
 // unknownFieldOf returns a member of a record's JSON state for which S has no field, or nil if
-// there is none. It skips records of earlier versions, because their Upgrade decides which members
-// matter.
+// there is none. It skips records of earlier versions, because the Upgrade function for that
+// version decides which members matter.
 func (m *machine[S]) unknownFieldOf(record []byte) *quernv1.UnknownField {
 	var e storev1.GrainState
 	if m.form.message || proto.Unmarshal(record, &e) != nil || e.GetVersion() != m.version {

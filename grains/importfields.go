@@ -16,8 +16,9 @@ import (
 // An imported state may have JSON members for which its Go type has no field. That is normal if
 // the program has removed a field, but a misspelled member would silently leave its field zero.
 
-// unknownField describes a member of a JSON state that has a value but no field in t, preferring
-// one that looks like a typo. It returns nil if there is none.
+// unknownField describes a member of a JSON state that has a value, but for which the type t has
+// no field. If there are several, it prefers one that looks like a typo. It returns nil if there
+// is none.
 func unknownField(t reflect.Type, state []byte) *quernv1.UnknownField {
 	var value any
 	d := json.NewDecoder(bytes.NewReader(state))
@@ -96,8 +97,8 @@ func (s *fieldSearch) object(t reflect.Type, object map[string]any) {
 	}
 }
 
-// report records an unknown member. The member is suspect if a missing field has a similar name,
-// or if all fields of the struct are missing.
+// report records an unknown member. The member counts as a likely mistake if the JSON lacks a
+// field with a similar name, or lacks all fields of the struct.
 func (s *fieldSearch) report(name string, missing []namedField, allMissing bool) {
 	if s.found.GetSuspect() {
 		return

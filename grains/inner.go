@@ -28,9 +28,9 @@ func (t *SlowTurn) ID() string { return t.Turn.ID() }
 // Invoke implements [handles.Invoker], so that a slow handler can call other grains through t, as
 // in Deposit.Call(t, t, "bob", 5). It is safe for concurrent use.
 //
-// A write that has no idempotency key gets one derived from [SlowTurn.ID]. If the handler runs
-// again and makes the same writes to each grain in the same order, it therefore gets the original
-// results. A write whose request differs from the earlier run fails with ID_REUSED. If a write
+// A write that has no idempotency key gets one derived from [SlowTurn.ID]. So if the handler runs
+// again and makes the same writes to each grain in the same order, it gets the original results. A
+// write whose request differs from the one in the earlier run fails with ID_REUSED. If a write
 // fails without a definite result, the next identical write is treated as its retry.
 //
 // A write fails with DEADLOCK if it would have to wait for a handler that is itself waiting for
@@ -44,7 +44,7 @@ func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
 		err := to.Invoke(ctx, op)
 		t.run.NoteError(err)
 		return err
-	case op.Method.Kind == handles.KindLock: // the owner or token identifies the request, and leases expire on their own
+	case op.Method.Kind == handles.KindLock: // needs no idempotency key: the owner or token identifies the request, and leases expire on their own
 		err := t.invokeSigned(ctx, to, op, op.IdempotencyKey)
 		t.run.NoteError(err)
 		return err
@@ -91,7 +91,8 @@ func (t *SlowTurn) invokeSigned(ctx context.Context, to handles.Invoker, op *han
 	return err
 }
 
-// sign adds the chain of callers and the idempotency key to a write. undo restores the request.
+// sign adds the chain of callers and the idempotency key to a write. The returned function undo
+// restores the request.
 func (t *SlowTurn) sign(op *handles.Operation, idempotencyKey string) (undo func()) {
 	path := append(slices.Clip(t.callers), &quernv1.GrainCaller{Kind: t.of, Key: t.key, Id: t.ID()})
 	if q, ok := op.Request.(*quernv1.LockServiceAcquireRequest); ok {
@@ -142,8 +143,8 @@ type namedWrite struct {
 
 // nameWrite chooses the idempotency key of a write. The first write to a grain uses the handler's
 // ID, and later writes to that grain append a number. The order in which different grains are
-// called therefore does not matter. A retry keeps its key, because otherwise the numbers would
-// depend on which attempts happened to fail.
+// called therefore does not matter. A retried write keeps its key. If it got a new one, the
+// numbers would depend on which attempts happened to fail.
 func (t *SlowTurn) nameWrite(op *handles.Operation) namedWrite {
 	w := namedWrite{grain: op.Kind() + "/" + op.Key, message: proto.MessageName(op.Request), idempotencyKey: t.ID()}
 	w.request, _ = proto.MarshalOptions{Deterministic: true}.Marshal(op.Request) // the write itself reports any error
@@ -160,7 +161,7 @@ func (t *SlowTurn) nameWrite(op *handles.Operation) namedWrite {
 	}
 	t.writes[w.grain]++
 	if op.Method.Many {
-		w.idempotencyKey += "*" // distinct from single writes to the same keys
+		w.idempotencyKey += "*" // keeps a bulk write distinct from single writes to the same keys
 	}
 	if n := t.writes[w.grain]; n > 1 {
 		w.idempotencyKey += "-" + strconv.Itoa(n)

@@ -40,8 +40,9 @@ func New[S any](name Name, parts ...Part[S]) *Kind {
 	return &Kind{name: name, stored: name, site: caller(), build: func(k *Kind) (kind.Kind, error) { return build(k, parts) }}
 }
 
-// StoredAs declares that the kind was renamed, and that its grains are stored under the name old.
-// The grains stay under that name, and callers can use either name. StoredAs returns k.
+// StoredAs declares that the kind was renamed. The argument is the old name, under which its
+// grains are stored. The grains stay under that name, and callers can use either name. StoredAs
+// returns k.
 func (k *Kind) StoredAs(old Name) *Kind {
 	k.stored = old
 	return k
@@ -75,12 +76,12 @@ func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q
 	return Part[S]{handler: h, site: caller()}
 }
 
-// Upgrade converts states that were stored while the kind's state type was Old. from is the
-// version of those states. The kind's first state type is version 1, and each later type adds one.
-// A kind must keep an Upgrade from every earlier version directly to its current type.
+// Upgrade converts states that were stored while the kind's state type was Old. The first argument
+// is the version of those states. The kind's first state type is version 1, and each later type
+// adds one. A kind must keep an Upgrade from every earlier version directly to its current type.
 //
-// A converted state is stored with the grain's next change. convert has the same time limit as a
-// handler. It does not run for an empty state, because an empty state has no record.
+// A converted state is stored with the grain's next change. The convert function has the same time
+// limit as a handler. It does not run for an empty state, because an empty state has no record.
 func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[S] {
 	return Part[S]{upgrade: func() *upgrade[S] { return newUpgrade(from, convert) }, site: caller()}
 }
@@ -92,8 +93,8 @@ type handler[S any] struct {
 	messages bool     // requests and replies are protobuf messages
 	problems []string // validation errors for its types and its function
 	losses   []string // the fields of its types that JSON omits
-	// keeps reports whether the state could retain a pointer into a request or a reply, which
-	// therefore must not be reused.
+	// keeps is true if the state could retain a pointer into a request or a reply. Requests and
+	// replies must then not be reused.
 	keeps bool
 	// direct runs the handler on a request that was passed as a Go value; see handOver.
 	direct func(s *S, t *Turn, command, answer proto.Message) (done bool, err error)
@@ -119,7 +120,7 @@ type machine[S any] struct {
 	version      uint32
 	form         stateForm[S]
 	shared       sharedState[S] // used by states that have not had a turn yet
-	snapshots    sync.Pool      // of *plan.Snapshot; see sharedState
+	snapshots    sync.Pool      // holds *plan.Snapshot; see sharedState
 	// reportedUnknown is true once a state with unknown members has been logged.
 	reportedUnknown atomic.Bool
 }

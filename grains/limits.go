@@ -10,11 +10,13 @@ const MaxValueBytes = 64 << 10
 
 // The limits of a lock.
 const (
-	// MaxLease is the maximum TTL of a lease, and the maximum wait of one request.
+	// MaxLease is the maximum TTL of a lease, and also the longest time that one request may wait
+	// for the lock.
 	MaxLease = 24 * time.Hour
 	// MaxLockHolders and MaxLockWaiters are the maximum numbers of holders and waiters of one
-	// lock. The limits are lower if owner names are longer than 26 bytes. Beyond MaxLockHolders a
-	// shared request waits, and beyond MaxLockWaiters a request fails with OVERLOADED.
+	// lock. The limits are lower if owner names are longer than 26 bytes. If a lock has
+	// MaxLockHolders holders, a further request in shared mode waits. If it has MaxLockWaiters
+	// waiters, a further request fails with OVERLOADED.
 	MaxLockHolders = 100_000
 	MaxLockWaiters = 100_000
 )

@@ -33,14 +33,14 @@ type ReadMethod[Q, A any] struct {
 	to *method[Q, A]
 }
 
-// Write declares a method that may change its grain. name consists of letters, digits and
-// underscores.
+// Write declares a method that may change its grain. The method's name consists of letters, digits
+// and underscores.
 func Write[Q, A any](kind Name, name string) WriteMethod[Q, A] {
 	return WriteMethod[Q, A]{to: newMethod[Q, A](kind, name, true, caller())}
 }
 
-// Read declares a method that does not change its grain. name consists of letters, digits and
-// underscores.
+// Read declares a method that does not change its grain. The method's name consists of letters,
+// digits and underscores.
 func Read[Q, A any](kind Name, name string) ReadMethod[Q, A] {
 	return ReadMethod[Q, A]{to: newMethod[Q, A](kind, name, false, caller())}
 }
@@ -52,10 +52,10 @@ func (m WriteMethod[Q, A]) Once(id string) WriteMethod[Q, A] {
 }
 
 // IdempotencyKey returns a copy of m whose calls carry the idempotency key id, which makes them
-// safe to retry. id is 1 to 128 bytes long and identifies the call, as an order number does. If
-// the same call is repeated with the same id within 24 hours, the handler does not run again and
-// the call returns the original result, even if that was a refusal. A different call with the same
-// id fails with ID_REUSED.
+// safe to retry. The key is 1 to 128 bytes long and identifies the call; an order number is a
+// typical choice. If the same call is repeated with the same id within 24 hours, the handler does
+// not run again and the call returns the original result, even if that was a refusal. A different
+// call with the same id fails with ID_REUSED.
 func (m WriteMethod[Q, A]) IdempotencyKey(id string) WriteMethod[Q, A] { return m.Once(id) }
 
 // Guarded returns a copy of m whose calls carry the fencing token of a lock; see [handles.Guard].
@@ -64,15 +64,15 @@ func (m WriteMethod[Q, A]) Guarded(g handles.Guard) WriteMethod[Q, A] {
 	return m
 }
 
-// Call runs the method on the grain with the given key, and returns once its change is durable. to
-// is a node or a client. Errors have the type *failure.Error. Test for one of the kind's refusals
-// with errors.Is, as in errors.Is(err, bank.NoFunds).
+// Call runs the method on the grain with the given key, and returns once its change is durable.
+// The invoker is a node or a client. Errors have the type *failure.Error. Test for one of the
+// kind's refusals with errors.Is, as in errors.Is(err, bank.NoFunds).
 func (m WriteMethod[Q, A]) Call(ctx context.Context, to handles.Invoker, key string, in Q) (A, error) {
 	return m.to.call(ctx, to, key, m.once, m.guard, in)
 }
 
-// Call runs the method on the grain with the given key. to is a node or a client. Errors have the
-// type *failure.Error.
+// Call runs the method on the grain with the given key. The invoker is a node or a client. Errors
+// have the type *failure.Error.
 func (m ReadMethod[Q, A]) Call(ctx context.Context, to handles.Invoker, key string, in Q) (A, error) {
 	return m.to.call(ctx, to, key, "", nil, in)
 }

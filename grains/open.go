@@ -18,9 +18,9 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// Decode implements kind.State. It only seals the state, which means that it stores the record
-// without decoding it. Decoding can run user code that may panic or hang, so it is left to the
-// first turn that needs the value; see Open.
+// Decode implements kind.State. It only seals the state, which means that it keeps the record in
+// memory without decoding it. Decoding can run user code that may panic or hang, so it is left to
+// the first turn that needs the value; see Open.
 func (s *state[S]) Decode(record []byte) error {
 	if _, err := s.sharedState.envelope(record); isTooNew(err) {
 		return err
@@ -144,8 +144,8 @@ func (m *machine[S]) decode(record []byte) (s *state[S], err error) {
 	return s, err
 }
 
-// read decodes the state in a record into value, which must be zero. complete reports whether
-// every member of the record was used.
+// read decodes the state in a record into value, which must be zero. The result complete reports
+// whether every member of the record was used.
 func (f *stateForm[S]) read(value *S, e *storev1.GrainState) (complete bool, err error) {
 	if err := checkType(e.GetType(), f.typ, reflect.TypeFor[S]()); err != nil {
 		return false, err

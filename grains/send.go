@@ -36,15 +36,16 @@ type SendOption struct {
 //	Expire.Send(t, t.Key(), order, grains.After(15*time.Minute), grains.Named("expire"))
 func After(d time.Duration) SendOption { return SendOption{after: d, timed: true} }
 
-// At schedules a message for time t, or for right after the turn if t has passed. For periodic
-// work, each run of the handler schedules the next one, as in grains.At(turn.Due().Add(24 *
-// time.Hour)). The time is rounded up to the millisecond. A time after the year 9999 fails the
-// turn.
+// At schedules a message for time t. If t has already passed, the message is sent right after the
+// turn. For periodic work, each run of the handler schedules the next one, as in
+// grains.At(turn.Due().Add(24*time.Hour)). The time is rounded up to the millisecond. A time after
+// the year 9999 fails the turn.
 func At(t time.Time) SendOption { return SendOption{at: t, timed: true} }
 
 // Named gives a message a name of 1 to [MaxMessageName] bytes, with which [Turn.Cancel] can cancel
-// it. The message replaces any message with the same name that the grain has scheduled with
-// [After] or [At], unless that message has already been dispatched to another grain or applied.
+// it. If the grain has scheduled an earlier message with the same name, using [After] or [At], the
+// new message replaces it. The earlier message is not replaced if it has already been dispatched
+// to another grain or applied.
 func Named(name string) SendOption { return SendOption{name: name} }
 
 // due returns the option's due time in Unix milliseconds. It rounds up, so that no message is
@@ -72,9 +73,9 @@ func (o SendOption) due(t AnyTurn) (int64, error) {
 // moves and outages of any length, and arrives after the earlier messages from the same sender to
 // the same recipient. The method's reply is discarded.
 //
-// If the recipient refuses the message, the sender's [OnRefusal] handler runs. If there is no such
-// handler, or if the recipient's handler keeps failing, the message is retained and "quern grain
-// show" lists it.
+// If the recipient refuses the message, the sender's [OnRefusal] handler runs. If the sender has
+// no such handler, the message is retained and "quern grain show" lists it. The same happens if
+// the recipient's handler keeps failing.
 //
 // The turn fails if the message cannot be sent, for example because the key is invalid. It also
 // fails if the grain already has 1,000 pending messages, or 1 MiB of them.
@@ -185,9 +186,9 @@ type Refused[Q any] struct {
 	Why *failure.Error
 }
 
-// OnRefusal binds a handler that runs when a message that the grain sent with m is refused, for
-// example to refund a payment. handle runs in a turn of the sending grain. If it returns an error,
-// it is retried.
+// OnRefusal binds a handler that runs when the recipient refuses a message that the grain sent
+// with the method m. The handler can, for example, refund a payment. It runs in a turn of the
+// sending grain, and is retried if it returns an error.
 func OnRefusal[S, Q, A any](m WriteMethod[Q, A], handle func(state *S, t *Turn, r Refused[Q]) error) Part[S] {
 	return Part[S]{refusal: bindRefusal(m.to, handle), site: caller()}
 }

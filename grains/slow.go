@@ -16,9 +16,9 @@ import (
 const SlowLimit = kind.SlowLimit
 
 // SlowTurn is passed to a slow handler, which is a write handler that may block on I/O or on other
-// grains. SlowTurn implements context.Context. It is done when the caller's deadline passes, when
-// [SlowLimit] has elapsed, when the node loses the grain's shard, or when a closing node cannot
-// wait any longer.
+// grains. SlowTurn implements context.Context. The context is done when the caller's deadline
+// passes, when [SlowLimit] has elapsed, when the node loses the grain's shard, or when a closing
+// node cannot wait any longer.
 //
 // The handler works on a copy of the state, which replaces the grain's state if the handler
 // returns no error. Until the handler returns, other writes to the grain wait, and reads see the
@@ -61,7 +61,7 @@ type slowCall[S, Q, A any] struct { //nolint:errname // it is returned as an err
 	in      Q
 	as      encoding
 	out     A
-	effects effects // the effects of turn when the handler returned
+	effects effects // the turn's effects at the moment when the handler returned
 	err     error
 }
 
@@ -125,7 +125,7 @@ func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
 	c.out, c.err = c.handle(&c.state.value, &c.turn, c.in)
 	c.turn.lock()
 	defer c.turn.unlock()
-	c.effects, c.turn.sent = c.turn.effects, nil // goroutines that outlive the handler must not share them
+	c.effects, c.turn.sent = c.turn.effects, nil // goroutines that outlive the handler must not share the effects
 }
 
 // Failed reports whether the handler returned an error. It must be called after Run.

@@ -64,22 +64,23 @@ type more struct {
 	// size is the size of the encoded state when it was last encoded or decoded, plus an upper
 	// bound on its growth since then.
 	size int32
-	// checked is true if the whole value is known to encode and decode. A turn then checks only
-	// the parts that it changed.
+	// checked is true if it is known that the whole value can be encoded and decoded. A turn then
+	// checks only the parts that it changed.
 	checked bool
 	// large is true if the size exceeded largeState when it was last measured.
 	large bool
 }
 
-// rare holds the fields that few states need. It is replaced instead of modified, so that a turn
-// can be rolled back.
+// rare holds the fields that few states need. A turn replaces the struct instead of modifying it,
+// so that a turn can be rolled back.
 type rare struct {
 	// unknown holds the members of the record for which S has no field.
 	unknown *plan.Unknown
 	// record is set while the state is sealed, which means loaded but not yet decoded.
 	record []byte
-	// unreadable is the error from the last attempt to decode record. If record is nil, it means
-	// that the value was lost because a turn could not be rolled back.
+	// unreadable is the error from the last attempt to decode the record. If the field record is
+	// nil, the error instead means that the value was lost because a turn could not be rolled
+	// back.
 	unreadable error
 }
 
@@ -99,7 +100,8 @@ func message[S any](s *S) proto.Message {
 	return m
 }
 
-// Assign implements kind.State. It does nothing, because Undo rolls back turns.
+// Assign implements kind.State. It does nothing, because the shard rolls back these states with
+// Undo instead.
 func (s *state[S]) Assign(kind.State) {}
 
 // Due implements kind.State.
@@ -190,8 +192,8 @@ func (s *state[S]) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (cha
 	}
 }
 
-// deleteUnreadable deletes a grain whose state is unreadable, so that its handlers cannot run. Any
-// other grain can be deleted only by its own handlers.
+// deleteUnreadable deletes a grain whose state is unreadable, and whose handlers therefore cannot
+// run. Any other grain can be deleted only by its own handlers.
 func (s *state[S]) deleteUnreadable(t *kind.Turn, a *answer) (changed bool, err error) {
 	h := s.sharedState
 	if s.readable(t) {

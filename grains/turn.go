@@ -61,9 +61,10 @@ type effects struct {
 	due      int64
 	deleted  bool
 	sent     []kind.Message
-	bytes    int   // total size of sent
+	bytes    int   // total size of the sent messages
 	wrong    error // the first error from Send
-	// shared guards id and the fields after due if the turn is a SlowTurn. It is nil otherwise.
+	// If the turn is a SlowTurn, the mutex shared guards the field id and all fields below the
+	// field due. For an ordinary turn it is nil.
 	shared *sync.Mutex
 }
 
@@ -100,8 +101,9 @@ func (e *effects) Delete() {
 	e.deleted = true
 }
 
-// Cancel cancels the message that the grain has sent with [Named] and the given name, unless it
-// has already been dispatched to another grain or applied. An empty name matches no message.
+// Cancel cancels the message that the grain has sent under the given name (see [Named]), unless
+// the message has already been dispatched to another grain or applied. An empty name matches no
+// message.
 func (e *effects) Cancel(name string) {
 	e.lock()
 	defer e.unlock()

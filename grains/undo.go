@@ -20,17 +20,17 @@ import (
 type sharedState[S any] struct {
 	*machine[S]
 
-	// armed is true if snapshot, more and was hold the state from before the current turn.
+	// armed is true if the fields below hold the state as it was before the current turn.
 	armed bool
 	more  *more
-	was   more // a copy of *more
-	// snapshot points to own if S contains no references. Otherwise a snapshot grows as large as
-	// the largest state that it has held, so the shard only borrows one for each turn. A few
-	// snapshots then serve all shards and stay in the CPU caches.
+	was   more // a copy of the struct that the field more points to
+	// If S contains no references, snapshot points to the field own. For other types, the shard
+	// only borrows a snapshot for each turn, because a snapshot grows as large as the largest
+	// state that it has held. A few snapshots then serve all shards and stay in the CPU caches.
 	snapshot *plan.Snapshot
 	own      plan.Snapshot
-	root     S      // the storage for own
-	release  func() // returns a borrowed snapshot; nil if snapshot points to own
+	root     S      // the storage for the snapshot in the field own
+	release  func() // gives a borrowed snapshot back; nil if the snapshot is not borrowed
 }
 
 func newSharedState[S any](m *machine[S]) *sharedState[S] {
@@ -121,7 +121,7 @@ func (s *state[S]) loseIf(err error) {
 	}
 }
 
-// copy copies s to to, for use by a slow handler.
+// copy copies the state s into the first argument, for use by a slow handler.
 func (h *sharedState[S]) copy(to, s *state[S]) error {
 	to.sharedState = &h.shared
 	if err := h.remember(s); err != nil {
@@ -134,12 +134,12 @@ func (h *sharedState[S]) copy(to, s *state[S]) error {
 	return nil
 }
 
-// take moves the value of other into s. other must not be used afterwards.
+// take moves the value of another state into s. That other state must not be used afterwards.
 func (s *state[S]) take(other *state[S]) {
 	s.sharedState.form.plan.Move(unsafe.Pointer(&s.value), unsafe.Pointer(&other.value))
 }
 
-// replace replaces the whole state with one that is known to encode, and checks its size.
+// replace replaces the whole state with one that is known to be encodable, and checks its size.
 func (s *state[S]) replace(t *kind.Turn, other *state[S]) error {
 	if err := s.sharedState.remember(s); err != nil {
 		return err
@@ -152,9 +152,10 @@ func (s *state[S]) replace(t *kind.Turn, other *state[S]) error {
 	return s.grow(t, MaxStateBytes) // large enough to force an exact measurement
 }
 
-// checked reports whether the value was known to encode and decode before the current turn. The
-// zero value of a flat type always does. The zero value of another type might not, and decoding a
-// record may have left a field at its zero value.
+// checked reports whether it was known before the current turn that the value can be encoded and
+// decoded. That is always true for the zero value of a flat type. It may be false for the zero
+// value of another type, and so also for a decoded state, in which a field may have been left
+// zero.
 func (s *state[S]) checked() bool {
 	if s.more == nil {
 		return s.sharedState.form.flat != nil
@@ -189,8 +190,9 @@ func (h *sharedState[S]) check(s *state[S], t *kind.Turn) (changed bool, err err
 // fixed reports whether the type is flat and has no strings, so that all of its states are small.
 func (f *stateForm[S]) fixed() bool { return f.flat != nil && !f.flat.HasText() }
 
-// grow adds growth to the estimated size of a checked state. It encodes the state only if the size
-// may have crossed a limit, or to drop the unknown members of parts that no longer exist.
+// grow adds the given number of bytes to the estimated size of a checked state. It encodes the
+// state in only two cases: if the size may have crossed a limit, and if it must drop unknown JSON
+// members whose enclosing structs may no longer exist.
 func (s *state[S]) grow(t *kind.Turn, growth int) error {
 	if s.more == nil {
 		s.more = new(more)

@@ -64,7 +64,7 @@ func (c *counter) Apply(t *kind.Turn, command, reply proto.Message) (bool, error
 	}
 }
 
-// answer converts reply to its concrete type and calls method.
+// answer converts the reply to its concrete type, and calls the given method with it.
 func answer[Q any, A proto.Message](reply proto.Message, q Q, method func(Q, A) (bool, error)) (bool, error) {
 	a, ok := reply.(A)
 	if !ok {
@@ -114,9 +114,9 @@ func addInt64(a, b int64) (sum int64, fits bool) {
 	return sum, (a^sum)&(b^sum) >= 0
 }
 
-// saturate returns value+delta, clamped to the bound in the direction of delta. The result never
-// moves against delta or by more than delta. If no such move brings value within the bounds,
-// saturate returns value unchanged.
+// saturate returns value+delta, clamped to the bound in the direction of delta. It never changes
+// value in the opposite direction, or by more than delta. If value is outside the bounds and no
+// such change can bring it within them, saturate returns value unchanged.
 func saturate(value, delta, low, high int64) int64 {
 	sum, fits := addInt64(value, delta)
 	if delta > 0 {

@@ -66,8 +66,8 @@ func members(v any) map[string]any {
 	return found
 }
 
-// text formats a value for a Go programmer. It prints numeric strings without quotes, because
-// ProtoJSON encodes 64-bit integers as strings.
+// text formats a JSON value for a test failure message. It prints numeric strings without quotes,
+// because ProtoJSON encodes 64-bit integers as strings.
 func text(v any) string {
 	const most = 100
 	if s, ok := v.(string); ok {

@@ -5,7 +5,7 @@ import (
 	"reflect"
 )
 
-// overwritten replaces the strings in a request after its handler has returned.
+// overwritten is the text that replaces the strings in a request after its handler has returned.
 const overwritten = "overwritten after its call"
 
 // overwrite clobbers all memory that a copy of v would share with it, which is everything

@@ -62,10 +62,11 @@ type state struct {
 	grain
 
 	of *watched
-	// changed is the state as the last turn left it, before reload replaced it. It is nil if the
-	// state was not reloaded.
+	// changed is the state as the last turn left it, before state.reload replaced it. It is nil if
+	// the state was not reloaded.
 	changed grain
-	// before is the state's JSON before the current write, and call describes that write.
+	// The field before is the state's JSON from before the current write, and the field call
+	// describes that write.
 	before []byte
 	call   string
 }
@@ -108,7 +109,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	}
 	var decoded []any
 	t.Decoded = func(in any) { decoded = append(decoded, in) }
-	defer func() { // must not touch the turn, because the shard may have abandoned the handler
+	defer func() { // this must not touch t, because the shard may have abandoned the handler
 		for _, in := range decoded {
 			overwrite(reflect.ValueOf(in))
 		}

@@ -12,8 +12,8 @@
 //
 //   - After each call the state is encoded and decoded again, so any data that would not
 //     survive a restart is lost immediately.
-//   - Each request is overwritten after its call, which exposes a handler that keeps one of
-//     the request's slices or maps outside the state without copying it.
+//   - Each request is overwritten after its call, which exposes a handler that keeps a reference
+//     to one of the request's slices or maps somewhere outside the state.
 //   - A read that changes the state fails the test. So does a refused or failed write whose
 //     change is not rolled back, which can happen if a marshaler has hidden state.
 //   - Requests and replies are encoded, as they would be between two machines.
@@ -90,8 +90,8 @@ func (w *World) Invoke(ctx context.Context, op *handles.Operation) error {
 }
 
 // Advance moves the clock of all grains forward by d, and runs everything that becomes due in that
-// time, in order. It returns once no work is in progress. It fails the test if a chain of a
-// million messages runs without any delay between them.
+// time, in order. It returns once no work is in progress. It fails the test if a million messages
+// run in a chain, each sent without a delay by the handler of the previous one.
 func (w *World) Advance(d time.Duration) {
 	w.tb.Helper()
 	if d < 0 {

@@ -18,7 +18,7 @@ func (l *lock) Event(at handles.Place, now int64) handles.WatchMessage {
 	for e := l.holders.first; e != nil && len(seen.GetHolders()) < maxEventHolders; e = e.next {
 		remaining := e.due - now
 		if e.state == granted || l.reloaded {
-			remaining = e.ttl // the lease starts with the confirmation, or with the first turn after a reload
+			remaining = e.ttl // the lease has not started; it starts when the grant is confirmed, or with the first turn after a reload
 		}
 		seen.Holders = append(seen.Holders, e.describe(remaining, now))
 	}

@@ -33,8 +33,9 @@ func (l *lock) applyImport(t *kind.Turn, q *kind.Import) (bool, error) {
 	return true, nil
 }
 
-// follows reports whether l could be a later state of other: every holder and waiter of l is also
-// in other, either as a waiter or with the same token.
+// follows reports whether l could be a later state of the lock in the argument. That is so if each
+// holder and waiter of l also appears in that lock, either as a waiter or as a holder with the
+// same token.
 func (l *lock) follows(other *lock) bool {
 	for _, list := range [...]*entryList{&l.holders, &l.queue} {
 		for e := list.first; e != nil; e = e.next {

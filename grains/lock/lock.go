@@ -25,15 +25,15 @@ const (
 	maxReasonBytes = 512
 	// maxListed is the maximum number of holders, and of waiters, that a reply lists.
 	maxListed = 1_000
-	// gracePeriod is the longest time, in milliseconds, that a waiter has to reclaim its
-	// position after a reload or to confirm a grant.
+	// gracePeriod is the longest time, in milliseconds, that a waiter is given to reclaim its
+	// position after a reload, or to confirm a grant.
 	gracePeriod = int64(5 * time.Second / time.Millisecond)
 	// queueRetryAfter is how long a new waiter is asked to back off if the queue is full.
 	queueRetryAfter = time.Second
 )
 
-// Kind is the kind of locks. A lock is held either in exclusive mode, by at most as many owners as
-// it has permits, or in shared mode.
+// Kind is the kind of locks. A lock is held either in exclusive mode or in shared mode. In
+// exclusive mode, its number of permits limits the number of holders.
 //
 // # The states of an entry
 //
@@ -51,12 +51,12 @@ const (
 // A queued entry waits in the queue and has a parked call. Its deadline is the end of the wait.
 //
 // A granted entry has a token and excludes other owners, but its owner does not know that yet,
-// because the woken call has not run again. The grant is confirmed by that run, by another Acquire
-// from the same owner, or by a Renew with the token. If none of these happens within
-// min(ttl, 5 s), the lock revokes the grant and moves on to the next waiter.
+// because the woken call has not run again. The grant is confirmed when that call runs again, by
+// another Acquire from the same owner, or by a Renew with the token. If none of these happens
+// within min(ttl, 5 s), the lock revokes the grant and moves on to the next waiter.
 //
-// A held entry's deadline is the end of its lease, which starts in the turn whose reply reports
-// the hold.
+// A held entry's deadline is the end of its lease, which starts in the turn that tells the owner
+// that it holds the lock.
 //
 // A canceled call leaves the queue at once. If its entry was granted in the meantime, the grant is
 // revoked. The lock cannot detect that a reply was lost on its way to the owner, so a held entry
@@ -68,16 +68,17 @@ const (
 // The record stores durations rather than deadlines, except for the time of the lock's next turn.
 // A renewal with the same TTL therefore does not have to be stored.
 //
-// The first turn after a reload restarts these durations. A lease gets its full TTL again, so a
-// reload extends it by at most one TTL and never shortens it. A grant gets min(ttl, 5 s) again. A
-// waiter is marked as away, and is removed unless it calls again within its own min(ttl, 5 s).
-// Until then it keeps its position and can be granted the lock, but a grant does not extend its
-// deadline.
+// The first turn after a reload restarts the timers from these durations. A lease gets its full
+// TTL again, so a reload extends it by at most one TTL and never shortens it. A grant gets
+// min(ttl, 5 s) again. A waiter is marked as away, and is removed unless it calls again within its
+// own min(ttl, 5 s). Until then it keeps its position and can be granted the lock, but a grant
+// does not extend its deadline.
 //
-// The shard's timer table wakes a lock that receives no calls. The timer is set to Due, which may
-// be earlier than the next deadline so that a renewal does not have to move it. When the timer
-// fires, it is set to the next deadline. After a crash, the timer causes the first turn no later
-// than the old lease would have ended, so an abandoned lease also ends at most one TTL late.
+// The shard's timer table wakes a lock that receives no calls. The timer is set to the time that
+// Due returns, which may be earlier than the next deadline so that a renewal does not have to move
+// it. When the timer fires, it is set to the next deadline. After a crash, the timer still fires
+// by the time at which the old lease would have ended, and causes the first turn. So even a lease
+// that nobody calls about ends at most one TTL late.
 type Kind struct{}
 
 // Name implements kind.Kind.
@@ -354,8 +355,8 @@ func (l *lock) listHolders(now int64) (list []*quernv1.LockHolder) {
 	return list
 }
 
-// describe returns a holder as it appears in replies. remaining is the rest of its lease in
-// milliseconds.
+// describe returns a holder as it appears in replies. The argument remaining is the time left on
+// its lease, in milliseconds.
 func (e *lockEntry) describe(remaining, now int64) *quernv1.LockHolder {
 	h := &quernv1.LockHolder{
 		Owner: e.owner, Token: e.token, Shared: e.shared, Ttl: kind.Duration(max(0, remaining)), Unconfirmed: e.state == granted,

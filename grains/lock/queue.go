@@ -10,10 +10,11 @@ import (
 // lock is the state of one lock. The zero value is a free lock.
 //
 // These invariants hold after each turn:
-//   - The holders are either all shared, or all exclusive and at most permits in number.
+//   - The holders are either all shared, or all exclusive. The number of exclusive holders is at
+//     most the number of permits.
 //   - The first waiter in the queue cannot be admitted.
-//   - If there are no entries, permits and armed are 0.
-//   - Otherwise armed is not later than the deadline of any entry.
+//   - If there are no entries, the fields permits and armed are 0.
+//   - If there are entries, the time in armed is not later than the deadline of any entry.
 type lock struct {
 	lockCore
 	// deadlines and lookup are derived from the lists. lookup is nil while there are few entries,
@@ -239,7 +240,8 @@ func (l *lock) promote(t *kind.Turn) {
 }
 
 // expire removes the entries whose deadlines have passed. It handles them in order of their
-// deadlines, so a waiter gets the lock if the lease ahead of it ended before its own wait did.
+// deadlines, so a waiter still gets the lock if the holder's lease ended before the waiter's
+// timeout.
 func (l *lock) expire(t *kind.Turn) (changed bool) {
 	for len(l.deadlines) > 0 && l.deadlines[0].due <= t.Now() {
 		l.leave(t, l.deadlines[0])
@@ -271,8 +273,8 @@ func (l *lock) start(now int64) {
 	}
 }
 
-// arm restores the invariant of armed, and reports whether it changed armed. If the armed time has
-// passed, arm moves it to the next deadline.
+// arm updates l.armed so that its invariant holds, and reports whether the value changed. If the
+// time in l.armed has passed, arm moves it to the next deadline.
 func (l *lock) arm(now int64) (moved bool) {
 	next := int64(0)
 	if len(l.deadlines) > 0 {
@@ -289,8 +291,8 @@ func (l *lock) arm(now int64) (moved bool) {
 // Due implements kind.State.
 func (l *lock) Due() int64 { return l.armed }
 
-// Pinned implements kind.Pinner. A reload restarts the leases, so a lock that was evicted and
-// reloaded repeatedly would never expire.
+// Pinned implements kind.Pinner. A lock that is in use must stay in memory. A reload restarts the
+// leases, so a lock that was evicted and reloaded repeatedly would never expire.
 func (l *lock) Pinned() bool { return l.holders.n > 0 || l.queue.n > 0 }
 
 // dueHeap is a min-heap of all entries, ordered by deadline.

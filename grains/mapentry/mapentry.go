@@ -28,8 +28,8 @@ func (Kind) New() kind.State { return &entry{} }
 // entry is the state of one map entry. Its version is 0 if and only if the entry does not exist,
 // and then all other fields are zero too.
 type entry struct {
-	// value is replaced but never modified, because replies and the undo copy of the state share
-	// it.
+	// The slice value is replaced on each change and never modified in place, because replies and
+	// the undo copy of the state share it.
 	value   []byte
 	version uint64
 	expires int64 // in Unix milliseconds on the shard's clock; 0 means never
@@ -99,8 +99,8 @@ func checkValue(value []byte) error {
 	return nil
 }
 
-// expiry returns the time at which a TTL that starts now ends. It returns keep if ttl is nil, and
-// 0 if ttl is zero.
+// expiry returns the time at which a TTL that starts now ends. It returns the argument keep if ttl
+// is nil, and 0 if ttl is zero.
 func expiry(t *kind.Turn, ttl *durationpb.Duration, keep int64) (int64, error) {
 	if ttl == nil {
 		return keep, nil
@@ -154,12 +154,12 @@ func (e *entry) compareAndSwap(t *kind.Turn, q *quernv1.MapServiceCompareAndSwap
 	return true, nil
 }
 
-// firstVersion separates the versions that a node has assigned, which have an epoch in their high
-// 32 bits, from lower ones, which no node can have assigned.
+// firstVersion is the lowest version that a node can assign, because assigned versions have an
+// epoch in their high 32 bits.
 const firstVersion = 1 << 32
 
-// applyImport imports an entry. The entry keeps its version if a node assigned it and it is higher
-// than the key's current version. Otherwise it gets a new version.
+// applyImport imports an entry. The entry keeps its imported version if that version was assigned
+// by a node and is higher than the key's current version. Otherwise the entry gets a new version.
 func (e *entry) applyImport(t *kind.Turn, q *kind.Import) (bool, error) {
 	var next entry
 	if err := next.Decode(q.GetState()); err != nil {

@@ -12,9 +12,10 @@ import (
 // grains have no state; they only hold the results that are kept under idempotency keys.
 type Composer interface {
 	Kind
-	// Compose splits a command into steps and links the steps' empty replies into reply. It
-	// returns a *failure.Error if the command is malformed. It must not retain its arguments.
-	// It may be called concurrently, and again for the same command with an empty reply.
+	// Compose splits a command into steps and links each step's empty reply into the command's
+	// reply. It returns a *failure.Error if the command is malformed. It must not retain its
+	// arguments. It may be called concurrently. It may also be called again for the same command,
+	// with an empty reply.
 	Compose(command, reply proto.Message) ([]Step, error)
 }
 
@@ -58,8 +59,8 @@ type Checker interface {
 // Stateless is the empty State of a [Composer]'s grains.
 type Stateless struct{}
 
-// Apply implements State. It accepts only an import without a state, because the shard runs
-// the steps of every other command.
+// Apply implements State. The only command that it accepts is an import that has no state. Other
+// commands never reach it, because the shard runs their steps instead.
 func (Stateless) Apply(_ *Turn, command, _ proto.Message) (bool, error) {
 	if in, ok := command.(*Import); ok && len(in.GetState()) == 0 {
 		return in.Replaces(true, true), nil

@@ -21,7 +21,8 @@ type Import struct {
 }
 
 // Replaces sets Outcome and reports whether the imported state should replace the grain's state.
-// absent is true if the grain has no state, and same is true if its state equals the imported one.
+// The argument absent is true if the grain has no state, and the argument same is true if its
+// state equals the imported one.
 func (i *Import) Replaces(absent, same bool) bool {
 	switch {
 	case same:
@@ -38,7 +39,7 @@ func (i *Import) Replaces(absent, same bool) bool {
 	return false
 }
 
-// Over reports whether the expiry time end has passed, and if so sets Outcome. An end of 0 means
+// Over reports whether the given expiry time has passed, and if so sets Outcome. A time of 0 means
 // that the state never expires.
 func (i *Import) Over(t *Turn, end int64) bool {
 	if end == 0 || end > t.Now() {
@@ -49,7 +50,8 @@ func (i *Import) Over(t *Turn, end int64) bool {
 }
 
 // CheckNumber rejects an imported version or fencing token unless it is below the shard's next
-// number. Otherwise later versions and tokens would be lower than the imported one.
+// number. If such a number were accepted, later versions and tokens would be lower than the
+// imported one.
 func (i *Import) CheckNumber(t *Turn, number uint64) error {
 	if next := t.Next(); number >= next {
 		return failure.New(failure.InvalidField, "imported version or token %d is not below this cluster's next number %d: the epoch given for the import is too low", number, next)

@@ -67,24 +67,26 @@ type Sizer interface {
 // back.
 type Undoer interface {
 	State
-	// Begin starts a turn. log is a spare state of the same kind in which the receiver may record
-	// the turn's changes. It is valid only for this turn, because the shard uses the same log for
-	// all grains of the kind.
+	// Begin starts a turn. The argument is a spare state of the same kind in which the receiver
+	// may record the turn's changes. It is valid only for this turn, because the shard uses the
+	// same spare state for all grains of the kind.
 	Begin(log State)
 	// Undo reverts all changes since Begin.
 	Undo()
 }
 
-// Detacher is a State whose Apply runs a program's code, under [Turn.Outside].
+// Detacher is a State whose Apply runs a program's code, which [Turn.Outside] supervises.
 type Detacher interface {
 	Undoer
 	// Detach returns the state as it was before the running turn, so that the shard can continue
-	// without a handler that hangs. The running turn keeps the values that it was given.
+	// without a handler that hangs. The hanging handler keeps the values that it was given, which
+	// the returned state does not share.
 	Detach() State
 }
 
 // Opener is a State whose Decode only saves the record, because decoding it runs a program's code.
-// Apply decodes the record, under [Turn.Outside], when a command first needs it.
+// Apply decodes the record when a command first needs it, and [Turn.Outside] supervises the
+// decoding.
 type Opener interface {
 	// Open decodes the saved record now. Any error that it returns has the cause [ErrUnreadable].
 	Open(t *Turn) error
@@ -99,10 +101,10 @@ type Pinner interface {
 // Watchable is a State that clients can watch.
 type Watchable interface {
 	State
-	// Event returns the event that describes the state to its watchers. now is the shard's
-	// clock in Unix milliseconds. Event is called once per commit for all watchers of the
-	// grain. The message must not change afterwards, so it may share only immutable parts of
-	// the state.
+	// Event returns the event that describes the state to its watchers. The argument now is the
+	// shard's clock in Unix milliseconds. Event is called once per commit for all watchers of the
+	// grain. The message must not change afterwards, so it may share only immutable parts of the
+	// state.
 	Event(at handles.Place, now int64) handles.WatchMessage
 }
 

@@ -38,8 +38,8 @@ type Message struct {
 
 // Identity identifies a call. All retries of the call have the same Identity.
 type Identity struct {
-	// Of is the call's session or idempotency key, or the origin of its message. It is empty for a
-	// call that is never retried.
+	// The field Of is the call's session or idempotency key, or the origin of its message. It is
+	// empty for a call that is never retried.
 	Of     string
 	Number uint64
 	// Grain is true if the identity is unique only within one grain.
@@ -63,8 +63,8 @@ func (i Identity) ID(cluster [16]byte, kind, key string) string {
 // Returned describes a message that its recipient refused, for the turn in which the sender
 // handles the refusal.
 type Returned struct {
-	// To is the key of the grain that refused the message. The turn's command holds the message's
-	// kind, method and request.
+	// The field To is the key of the grain that refused the message. The turn's command holds the
+	// message's kind, method and request.
 	To   string
 	Name string
 	// Kinds lists all names of the recipient's kind, which may have been renamed since the message

@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/internal/duration"
 )
 
-// Run converts reply to its concrete type and calls run. It fails with UNKNOWN_METHOD if reply has
-// the wrong type.
+// Run converts the reply to its concrete type, and calls the given function with it. It fails with
+// UNKNOWN_METHOD if the reply has the wrong type.
 func Run[S, Q any, A proto.Message](s S, t *Turn, q Q, reply proto.Message,
 	run func(S, *Turn, Q, A) (bool, error),
 ) (bool, error) {
@@ -22,7 +22,7 @@ func Run[S, Q any, A proto.Message](s S, t *Turn, q Q, reply proto.Message,
 	return run(s, t, q, a)
 }
 
-// Millis checks that d is between least and most, and converts it to milliseconds. It rounds up,
+// Millis checks that d is within the given bounds, and converts it to milliseconds. It rounds up,
 // so that the result is never shorter than requested.
 func Millis(field string, d *durationpb.Duration, least, most time.Duration) (int64, error) {
 	if d != nil && !d.IsValid() {

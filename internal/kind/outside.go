@@ -7,12 +7,13 @@ import "sync/atomic"
 // call must then never touch the shard again.
 //
 // The calls of a shard are numbered. The goroutine that runs the shard uses Begin and End, and the
-// watchdog uses Running, Note and Take. If End and Take race, a single compare-and-swap on ended
-// decides which of them wins.
+// watchdog uses Running, Note and Take. If End and Take race, a single compare-and-swap on the
+// field ended decides which of them wins.
 type Outside struct {
-	// begun is the number of the latest call. Begin writes it without a memory barrier, which
-	// would add about 10% to a small turn. This is safe because the watchdog reads it seconds
-	// before it acts, and by then everything that the shard wrote before the call is visible.
+	// begun is the number of the latest call. Begin writes it without a memory barrier, because a
+	// barrier would add about 10% to the time of a small turn. This is safe because the watchdog
+	// reads it seconds before it acts, and by then everything that the shard wrote before the call
+	// is visible.
 	begun uint64
 	// ended is twice the number of the latest call that has ended. Its lowest bit is set if the
 	// watchdog has marked the following call as long.
@@ -53,16 +54,16 @@ func (o *Outside) endLong(call uint64) bool {
 }
 
 // Ended is called after a panic in a turn. It ends the interrupted call, if any, and reports
-// whether this goroutine still owns the shard. last is the result of Last from before the turn,
-// which may have made several calls.
+// whether this goroutine still owns the shard. The argument is the value that Last returned before
+// the turn. It is needed because a turn may make several calls.
 func (o *Outside) Ended(last uint64) bool {
 	call := atomic.LoadUint64(&o.begun)
-	if o.lost.Load() > last { // past this check, the shard had not been taken over when begun was read
+	if o.lost.Load() > last { // if this is false, the shard had not been taken over when o.begun was read
 		return false
 	}
 	ours := call == last || // the shard itself panicked, not a handler
 		o.ended.Load() == call<<1 || o.ended.CompareAndSwap((call-1)<<1, call<<1) || o.endLong(call)
-	return ours && o.lost.Load() <= last // Take writes lost before it makes ended look like a normal end
+	return ours && o.lost.Load() <= last // check again: Take sets o.lost before it gives o.ended the value of a normal end
 }
 
 // Running returns the number of the running call, or 0 if there is none.

@@ -13,7 +13,7 @@ import (
 // SlowLimit is the time within which a [Slow] must finish.
 const SlowLimit = 30 * time.Second
 
-// MethodWaits is a method of every kind that nodes call to find out what a grain's [Slow] is
+// MethodWaits is a method that every kind has. Nodes call it to find out what a grain's [Slow] is
 // waiting for. The runtime handles it; see [ErrMail].
 const MethodWaits = "$waits"
 
@@ -38,8 +38,8 @@ type SlowRun struct {
 	Message string
 
 	mu        sync.Mutex // guards the fields below
-	open      []Write    // in progress
-	unsettled []Write    // ended with an unknown outcome
+	open      []Write    // writes that are in progress
+	unsettled []Write    // writes that ended with an unknown outcome
 	wrote     bool
 	hindrance *failure.Error
 	closed    bool
@@ -79,7 +79,7 @@ func (r *SlowRun) EndWrite(w Write, err error) {
 	switch {
 	case failure.OutcomeOf(err) == failure.Unknown:
 		r.unsettled = append(r.unsettled, w)
-	case err == nil, errors.Is(err, failure.IDReused): // an earlier run used the idempotency key
+	case err == nil, errors.Is(err, failure.IDReused): // ID_REUSED means that an earlier run wrote with this idempotency key
 		r.wrote = true
 		fallthrough
 	case errors.Is(err, failure.Refused):
@@ -103,8 +103,8 @@ func (r *SlowRun) OpenWrites() []Write {
 	return slices.Clone(r.open)
 }
 
-// Close returns the traces of a run whose result is being discarded. If the run has written
-// nothing so far, BeginWrite rejects all further writes.
+// Close returns a summary of the outside effects of a run whose result is being discarded. If the
+// run has written nothing so far, BeginWrite rejects all further writes.
 func (r *SlowRun) Close() Traces {
 	r.mu.Lock()
 	defer r.mu.Unlock()

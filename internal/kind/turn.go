@@ -20,9 +20,9 @@ type Turn struct {
 	// Outside tracks calls into handlers that might never return. It is nil in tests that run a
 	// kind without a runtime.
 	Outside *Outside
-	// Decoded, if not nil, is called with each request that was decoded for a single handler call,
-	// before that call. Tests use it to overwrite the request after the turn, which exposes
-	// handlers that retain it.
+	// Decoded, if not nil, is called before a handler runs, with the request that was decoded for
+	// that run alone. Tests use it to overwrite the request after the turn, which exposes handlers
+	// that retain it.
 	Decoded func(request any)
 	// Identity identifies the call. Due is the time for which the call's message was scheduled, or
 	// 0.
@@ -38,7 +38,8 @@ type Turn struct {
 	// Sent receives the messages that the turn sends, if the handler succeeds.
 	Sent []Message
 	// Finished, if the kind sets it, is called once the turn can no longer be undone, so that the
-	// kind can free its undo data. If the turn is cut short, the call comes later or not at all.
+	// kind can free its undo data. If the turn is interrupted, Finished may be called later or not
+	// at all.
 	Finished func()
 
 	shard   Shard
@@ -85,7 +86,8 @@ func (t *Turn) Resume(resumed bool) { t.resumed = resumed }
 // node restarts or the shard moves.
 func (t *Turn) Now() int64 { return t.shard.Now() }
 
-// Seen is like Now, but is safe to call from a program's handler, which may have lost the shard.
+// Seen is like Now, but is safe to call from a program's handler, even after the shard has
+// abandoned that handler.
 func (t *Turn) Seen() int64 {
 	if t.shard.Seen == nil {
 		return t.Now()
@@ -122,8 +124,8 @@ func (t *Turn) Unnamed() (i Identity) {
 // Invoker returns the invoker that runs the calls of slow handlers, or nil if there is none.
 func (t *Turn) Invoker() handles.Invoker { return t.shard.Invoker }
 
-// Warn logs an action that a caller took on the grain, with the caller's reason. what must be a
-// constant.
+// Warn logs an action that a caller took on the grain, with the caller's reason. The first
+// argument is the log message, and must be a constant.
 func (t *Turn) Warn(what, reason string) {
 	t.Log().Warn(what, slog.String("key", t.key), slog.String("reason", reason)) //nolint:sloglint // kinds pass a constant
 }
@@ -190,8 +192,8 @@ func (o TestTurn) Turn() *Turn {
 	return t
 }
 
-// WithNext returns a copy of the turn that takes its numbers from next, for testing a kind that
-// wraps another.
+// WithNext returns a copy of the turn whose Next method calls the given function. It is for
+// testing a kind that wraps another.
 func (t *Turn) WithNext(next func() uint64) *Turn {
 	other := *t
 	other.shard.Next = next

@@ -1,8 +1,8 @@
 package plan
 
-// MayRetain reports whether a value of p's type could hold a pointer to a value of message's type,
-// or to one of its fields. message must be flat. MayRetain returns false only if p is flat, or is
-// a protobuf message whose field types rule out such a pointer.
+// MayRetain reports whether a value of p's type could hold a pointer to a value of the argument's
+// type, or to one of its fields. The argument's type must be flat. MayRetain returns false in only
+// two cases: p is flat, or p is a protobuf message whose field types rule out such a pointer.
 func (p *Plan) MayRetain(message *Plan) bool {
 	if p.flat != nil {
 		return false

@@ -12,7 +12,7 @@ import (
 // Upper bounds on the encoded size of the parts of a value, in both JSON and the protobuf wire
 // format.
 const (
-	delimiters  = 16 // around a field, an element or an entry: punctuation, or tags and lengths
+	delimiters  = 16 // the bytes around a field, an element or an entry: punctuation, or tags and lengths
 	numberBytes = 28
 	timeBytes   = 40
 	// escapedByte is the maximum encoded size of one byte of a string: \u0001, escaped again by
@@ -54,8 +54,8 @@ type checker struct {
 	comparing bool
 }
 
-// value checks the value at p. old is its shallow copy in the snapshot, whose blocks start at the
-// index ref, or nil if the value is new.
+// value checks the value at p. The argument old is its shallow copy in the snapshot, or nil if the
+// value is new. The blocks of that copy start at the index ref.
 func (c *checker) value(n *node, p, old unsafe.Pointer, ref int) error {
 	if old != nil && n.plain && n.same(p, old) {
 		return nil
@@ -150,8 +150,9 @@ func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
 	return nil
 }
 
-// guarded checks a field that may hold an invalid value while the encoding omits it. If any part
-// of the field has changed, the whole field must therefore be validated.
+// guarded checks a field that is allowed to hold an invalid value for as long as the encoding
+// omits the field. Its old value may be invalid, so if any part of the field has changed, the
+// whole field must be validated.
 func (c *checker) guarded(f *field, p, old unsafe.Pointer, ref int) error {
 	if old != nil && !c.differs(f.node, p, old, ref) {
 		return nil
@@ -216,7 +217,8 @@ func sameVariant(a, b *oneofHeader) bool {
 }
 
 // elements checks the elements of a slice or an array. It pairs each with at most one old element,
-// and follows insertions and removals, so that the elements that only moved are not checked again.
+// and detects insertions and removals, so that elements that have only moved are not checked
+// again.
 func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) error {
 	if c.depth++; c.depth > maxDepth {
 		return tooDeep()

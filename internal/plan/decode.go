@@ -17,8 +17,8 @@ import (
 var errNotUTF8 = errors.New("it has text that is not UTF-8")
 
 // DecodeJSON decodes b into a Go value, which must be zero. It does not retain b. Empty input
-// leaves the value zero. If strict is set, a member that the type does not have is an error.
-// complete is true only if b is known to have no such member.
+// leaves the value zero. If strict is set, a member that the type does not have is an error. The
+// result complete is true only if b is known to have no such member.
 func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete bool, err error) {
 	if b = bytes.TrimSpace(b); len(b) == 0 {
 		return true, nil
@@ -139,7 +139,7 @@ func (d *decoder) composite(n *node, p unsafe.Pointer) bool {
 	}
 }
 
-// list reads an array or an object, and calls item to read each element or member.
+// list reads an array or an object, and calls the given function to read each element or member.
 func (d *decoder) list(opening, closing byte, item func() bool) bool {
 	if !d.take(opening) {
 		return false

@@ -35,17 +35,17 @@
 // Check performs one whenever such a value has changed. The exception is time.Time, which needs
 // only a range check.
 //
-// A marshaler that has unexported references is opaque, which means that a snapshot holds its
-// encoding instead of a copy. A message is also opaque unless it uses the open API of
-// protoc-gen-go and proto3 semantics.
+// A type that has its own marshaler and also has unexported references is opaque, which means that
+// a snapshot holds its encoding instead of a copy. A message is also opaque unless it uses the
+// open API of protoc-gen-go and proto3 semantics.
 //
 // # JSON
 //
 // [Plan.AppendJSON] writes the same bytes as encoding/json without HTML escaping, with two
-// differences: it returns an error instead of losing data, and it calls a marshaler that has a
-// pointer receiver even for a map's values. [Plan.DecodeJSON] decodes common input itself and
-// passes everything else to encoding/json, which therefore decides what is valid and supplies the
-// error messages.
+// differences: it returns an error instead of losing data, and it calls pointer-receiver
+// marshalers even on map values, which encoding/json does not. [Plan.DecodeJSON] decodes common
+// input itself and passes everything else to encoding/json, which therefore decides what is valid
+// and supplies the error messages.
 //
 // # Protobuf
 //

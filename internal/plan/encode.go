@@ -26,7 +26,7 @@ func (p *Plan) AppendJSON(b []byte, value unsafe.Pointer) ([]byte, error) {
 // encoder holds the state of one walk through a value.
 type encoder struct {
 	plan    *Plan
-	scratch *Snapshot // see memory
+	scratch *Snapshot // see encoder.memory
 	depth   int
 	trail   trail
 	// canonical selects the form of [Plan.AppendCanonical].
@@ -269,7 +269,7 @@ func ordinary(s string) int {
 	data, i := unsafe.Slice(unsafe.StringData(s), len(s)), 0
 	for ; i+8 <= len(data); i += 8 {
 		// If all bytes are ASCII, a subtraction sets a high bit if and only if some byte is less
-		// than the byte subtracted from it.
+		// than the value that is subtracted from it.
 		w := binary.LittleEndian.Uint64(data[i:])
 		if (w|(w-ones*' ')|((w^ones*'"')-ones)|((w^ones*'\\')-ones))&highs != 0 {
 			break

@@ -11,7 +11,7 @@ import (
 type Flat struct {
 	root            *node
 	strings         []uintptr // offsets of the strings
-	floats, doubles []uintptr // offsets, for JSON only, because protobuf can encode every number
+	floats, doubles []uintptr // offsets of the floating-point numbers; only for JSON, because protobuf can encode every number
 	overhead        int       // maximum encoded size without the strings
 }
 
@@ -51,7 +51,7 @@ func (f *Flat) add(n *node, offset uintptr) bool {
 	return true
 }
 
-// Copy copies the value that from points to into the value that to points to.
+// Copy copies a value from the second pointer to the first.
 func (f *Flat) Copy(to, from unsafe.Pointer) { f.root.move(to, from) }
 
 // HasText reports whether the type has strings.

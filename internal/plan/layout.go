@@ -19,8 +19,8 @@ type layout struct {
 	// of the other words. They are separate because the garbage collector must see every pointer
 	// write. Both are nil unless wordwise is set.
 	pointers, scalars []uintptr
-	// wordwise is true if values are copied and compared word by word. Otherwise they are either
-	// large, or pointer-free and not word-aligned.
+	// wordwise is true if values are copied and compared word by word. It is false for large
+	// values, and for values that have no pointers and are not word-aligned.
 	wordwise, large bool
 }
 
@@ -34,7 +34,8 @@ func layoutOf(t reflect.Type) layout {
 	return l
 }
 
-// listWords fills in pointers and scalars with the offsets for which wanted returns true.
+// listWords fills in l.pointers and l.scalars with the offsets for which the given function
+// returns true.
 func (l *layout) listWords(wanted func(offset uintptr) bool) {
 	holdsPointer := make([]bool, l.size/wordSize)
 	l.pointers, l.scalars, l.large = nil, nil, false
@@ -110,8 +111,8 @@ func (l *layout) moveAll(to, from unsafe.Pointer, n int) {
 	}
 }
 
-// same reports whether two values have identical bits. Equal strings at different addresses do
-// not, so a result of false only means that the values need a deeper comparison.
+// same reports whether two values have identical bits. Equal strings at different addresses have
+// different bits, so a result of false only means that the values need a deeper comparison.
 func (l *layout) same(a, b unsafe.Pointer) bool {
 	if !l.wordwise {
 		return bits(a, l.size) == bits(b, l.size)
@@ -126,7 +127,7 @@ func (l *layout) same(a, b unsafe.Pointer) bool {
 	return differ == 0
 }
 
-// sameAll is like same, for n consecutive values.
+// sameAll is like layout.same, but compares n consecutive values.
 func (l *layout) sameAll(a, b unsafe.Pointer, n int) bool {
 	if n == 1 {
 		return l.same(a, b)

@@ -6,9 +6,9 @@ import (
 )
 
 // cursor iterates over a map and yields the addresses of its keys and values, which must not be
-// modified. Package reflect returns copies, which cost more than the iteration itself, so the
-// cursor reads the addresses from the runtime's iterator, as a range loop does. It finds the
-// iterator's two fields by name, and falls back to copies if a Go release no longer has them.
+// modified. Package reflect returns copies, and making them costs more than the iteration itself.
+// So the cursor reads the addresses from the runtime's iterator, as a range loop does. It finds
+// the iterator's two fields by name, and falls back to copies if a Go release no longer has them.
 type cursor struct {
 	iterator   reflect.MapIter
 	key, value unsafe.Pointer

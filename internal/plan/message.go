@@ -73,14 +73,14 @@ func (c *compiler) unknownBytes() *node {
 // wrapper struct.
 type oneofHeader struct{ itab, wrapper unsafe.Pointer }
 
-// variant returns the node of the wrapper in a oneof that is set.
+// variant returns the node of the wrapper struct that a oneof holds. The oneof must be set.
 func (p *Plan) variant(n *node, at unsafe.Pointer) *node {
 	t := n.value(at).Elem().Type().Elem()
 	cached, ok := p.variants.Load(t)
 	if !ok {
 		p.mu.Lock()
 		compiled := p.compiler.complete(t, inMessage)
-		if cached = compiled; compiled.wire == nil { // otherwise another goroutine has set it and may be reading it
+		if cached = compiled; compiled.wire == nil { // if wire is not nil, another goroutine has set it and may be reading it
 			compiled.wire = wireFields(compiled)
 		}
 		p.mu.Unlock()

@@ -17,7 +17,7 @@ import (
 type member struct {
 	name string
 	node *node
-	// path holds the indexes in node.fields that lead to it through embedded structs.
+	// path holds the indexes in node.fields that lead to the member through embedded structs.
 	path []int
 }
 
@@ -97,8 +97,8 @@ type claim struct {
 	named bool
 }
 
-// scanLevel returns the claims of the structs at one depth, and the structs at the next depth
-// that were not seen before.
+// scanLevel returns the claims of the structs at one depth, together with the structs at the next
+// depth that were not seen before.
 func scanLevel(level []*embedding, seen map[reflect.Type]bool) (claims map[string][]claim, next []*embedding) {
 	claims = make(map[string][]claim)
 	for _, e := range level {
@@ -128,8 +128,8 @@ func (c *compiler) compileObject(n *node) {
 	n.listMembers()
 }
 
-// compileInline fills in the node of an object's outermost struct or of an embedded struct. outer
-// lists the structs from the outermost one to this one.
+// compileInline fills in the node of an object's outermost struct or of an embedded struct. The
+// argument outer lists the structs from the outermost one to this one.
 func (c *compiler) compileInline(n *node, prefix string, visible map[string]bool, outer []reflect.Type) {
 	n.kind, n.plain, n.inline = kindStruct, true, prefix != ""
 	for f := range n.typ.Fields() {

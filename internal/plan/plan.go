@@ -16,15 +16,16 @@ type Plan struct {
 	// scratch pools empty snapshots, whose memory is used for sorting map entries.
 	scratch sync.Pool
 	// variants maps the wrapper types of oneofs to their nodes. A wrapper type is compiled when it
-	// first appears in a value, because only the message's descriptor lists these types, and
-	// descriptors are not available while their package is being initialized.
+	// first appears in a value. It cannot be compiled earlier, because only the message's
+	// descriptor lists these types, and descriptors are not available while their package is being
+	// initialized.
 	variants sync.Map
 
 	mu       sync.Mutex
 	compiler compiler // guarded by mu
 }
 
-var plans sync.Map // from reflect.Type to *Plan
+var plans sync.Map // maps reflect.Type to *Plan
 
 // Of returns the plan of a Go type, or of the struct type of a protobuf message.
 func Of(t reflect.Type) *Plan {
@@ -101,11 +102,11 @@ type node struct {
 	plain bool
 
 	elem, key *node
-	length    int // of an array
+	length    int // the length of an array
 
-	fields  []field     // of a struct, in the order of their declaration
-	members []member    // of a struct in JSON, including those of embedded structs
-	wire    []wireField // of a message or a oneof's wrapper, in the order of their encoding
+	fields  []field     // a struct's fields, in the order of their declaration
+	members []member    // a struct's JSON members, including those of embedded structs
+	wire    []wireField // the fields of a message or of a oneof's wrapper, in the order of their encoding
 	inline  bool        // an embedded struct whose members belong to the outer struct
 	// overhead is the maximum encoded size of a struct's names and delimiters.
 	overhead int
@@ -139,11 +140,12 @@ type field struct {
 	label string
 	// omit reports whether the encoding omits the value. It is nil if the field is never omitted.
 	omit func(unsafe.Pointer) bool
-	// guarded is true if the field may hold an unencodable value while it is omitted.
+	// guarded is true if the field is allowed to hold an unencodable value for as long as the
+	// encoding omits it.
 	guarded bool
 }
 
-// use identifies a node.
+// use identifies a node by its type and its mode.
 type use struct {
 	typ  reflect.Type
 	mode mode
@@ -153,8 +155,8 @@ type use struct {
 type compiler struct {
 	nodes map[use]*node
 	count int
-	// later holds deferred functions that compile the targets of references. For a recursive type,
-	// they must not run until the struct that holds the reference is complete.
+	// The field later holds deferred functions that compile the targets of references. For a
+	// recursive type, they must not run until the struct that holds the reference is complete.
 	later  []func()
 	losses []string
 }

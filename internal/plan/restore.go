@@ -5,8 +5,8 @@ import (
 	"unsafe"
 )
 
-// Restore returns the value at p, which must be the value that was saved, to the state in the
-// snapshot. It returns the same errors as [Snapshot.Clone].
+// Restore resets the value at p to the state in the snapshot. It must be the same value that was
+// saved. It returns the same errors as [Snapshot.Clone].
 func (s *Snapshot) Restore(p unsafe.Pointer) error {
 	if s.rebuild {
 		return s.Clone(p)
@@ -16,7 +16,7 @@ func (s *Snapshot) Restore(p unsafe.Pointer) error {
 }
 
 // restoreBlock writes a block back to its address. It does not write to memory that has not
-// changed, which other goroutines may be reading.
+// changed, because other goroutines may be reading that memory.
 func (s *Snapshot) restoreBlock(n *node, p unsafe.Pointer, b block) {
 	if b.count > 0 && !n.sameAll(p, b.values, b.count) {
 		n.moveAll(p, b.values, b.count)

@@ -47,7 +47,7 @@ func (s *Snapshot) allocate(n *node, count int) unsafe.Pointer {
 		s.slabs = append(s.slabs, make([]slab, n.id+1-len(s.slabs))...)
 	}
 	b := &s.slabs[n.id]
-	if b.used+count > b.size { // the blocks keep the old memory alive
+	if b.used+count > b.size { // allocate a new slab; existing blocks keep the old one alive
 		b.size, b.used = max(count, 2*b.size), 0
 		b.data = reflect.MakeSlice(reflect.SliceOf(n.typ), b.size, b.size).UnsafePointer()
 	}

@@ -12,9 +12,9 @@ import (
 // reference of the chain, and replaces it at growing distances.
 type trail struct {
 	length int
-	// next is the length at which mark is replaced. It does not simply double, because in a cycle
-	// of two or four references the mark would then always fall on the same one, which may be a
-	// random entry of a map.
+	// next is the chain length at which the remembered reference is replaced. It grows by half
+	// instead of doubling. With doubling, a cycle of two or four references would always be marked
+	// at the same position, and that position may be a map entry that is visited in random order.
 	next int
 	mark reference
 }
@@ -23,7 +23,7 @@ type trail struct {
 type reference struct {
 	node   *node
 	target unsafe.Pointer
-	count  int // of a slice's elements
+	count  int // the number of elements, for a slice
 }
 
 // referenceAt returns the reference that the value at p holds.
@@ -38,7 +38,8 @@ func referenceAt(n *node, p unsafe.Pointer) reference {
 	}
 }
 
-// follow extends the trail. The caller restores the earlier trail when it leaves the target.
+// follow adds a reference to the trail. The caller restores the earlier trail when it has finished
+// with the reference's target.
 func (t *trail) follow(r reference) error {
 	if t.length++; r == t.mark || t.length > maxReferences {
 		return tooDeep()
@@ -49,10 +50,10 @@ func (t *trail) follow(r reference) error {
 	return nil
 }
 
-// checkNesting looks for a cycle in a message that is not transparent. Package proto does not,
-// and would overflow the stack.
+// checkNesting looks for a cycle in a message that is not transparent. Package proto does not look
+// for cycles, and would overflow the stack.
 func checkNesting(t trail, m protoreflect.Message) (err error) {
-	r := reference{count: t.length + 1} // equals no other reference of the chain
+	r := reference{count: t.length + 1} // a placeholder that differs from every other reference of the chain
 	if v := reflect.ValueOf(m.Interface()); v.Kind() == reflect.Pointer && !v.IsNil() {
 		r = reference{target: v.UnsafePointer()}
 	}

@@ -20,8 +20,8 @@ type Unknown struct {
 	// children is indexed by the name of a member, or by the encoding of an element. Equal
 	// elements share an entry, in which they are listed in order.
 	children map[string][]*Unknown
-	// checkNames is true if the value has a marshaler, which may later write a member with one of
-	// these names.
+	// checkNames is true if the value has a marshaler, which may later write a member with the
+	// same name as an unknown member.
 	checkNames bool
 }
 
@@ -169,7 +169,7 @@ func (u *Unknown) Names() []string {
 }
 
 // Merge adds the unknown members to the JSON that [Plan.AppendJSON] has written at b[start:]. It
-// also returns the members that were added, without those whose struct no longer exists.
+// also returns the members that it added. Members whose struct no longer exists are dropped.
 func (u *Unknown) Merge(b []byte, start int) ([]byte, *Unknown) {
 	if u == nil {
 		return b, nil
@@ -223,9 +223,9 @@ func (u *Unknown) appendMerged(b, value []byte) ([]byte, *Unknown) {
 	}
 }
 
-// Renamed looks in valid JSON for a sign that a field has been renamed since the JSON was written:
-// an object that has a non-zero unknown member and lacks a member of its struct. It returns the
-// quoted names of those two members, or empty strings.
+// Renamed looks in valid JSON for a sign that a field has been renamed since the JSON was written.
+// The sign is an object that has a non-zero unknown member, and also lacks one of the members that
+// its struct declares. It returns the quoted names of those two members, or empty strings.
 func (p *Plan) Renamed(b []byte) (unknown, missing string) {
 	return p.renamed(p.root, bytes.TrimSpace(b), 0)
 }
@@ -278,8 +278,8 @@ func (p *Plan) renamed(n *node, b []byte, depth int) (unknown, missing string) {
 	return unknown, missing
 }
 
-// mismatch returns the names of a non-zero unknown member and of a wanted member that is absent,
-// if both exist.
+// mismatch returns the names of a non-zero unknown member and of an expected member that is
+// absent, if both exist.
 func mismatch(all, strangers []pair, wanted []member) (unknown, missing string) {
 	stranger := slices.IndexFunc(strangers, func(m pair) bool { return hasValue(m.value) })
 	absent := slices.IndexFunc(wanted, func(w member) bool {

@@ -29,12 +29,12 @@ func (p *Plan) AppendMessage(b []byte, message unsafe.Pointer) ([]byte, error) {
 type wireField struct {
 	index  int // index in the node's fields
 	number protowire.Number
-	typ    protowire.Type // of one value
+	typ    protowire.Type // the wire type of one value
 	zigzag bool
 	packed bool
 	// optional is true if the field is declared optional or belongs to a oneof.
 	optional   bool
-	key, value *wireField // of a map
+	key, value *wireField // the key and the value of a map
 }
 
 func parseWireTag(tag string) wireField {
@@ -120,7 +120,7 @@ func (e *encoder) wireField(b []byte, w *wireField, n *node, p unsafe.Pointer) (
 	case kindString:
 		present = *(*string)(p) != ""
 	default:
-		present = loadUint(p, n.size) != 0 // true for a negative zero
+		present = loadUint(p, n.size) != 0 // a negative zero counts as present
 	}
 	if !present {
 		return b, nil
@@ -171,7 +171,8 @@ func appendNumber(b []byte, w *wireField, n *node, p unsafe.Pointer) []byte {
 	}
 }
 
-// setLength replaces the placeholder byte at start with the length of everything after it.
+// setLength replaces the placeholder byte at the given index with the length of everything after
+// it.
 func setLength(b []byte, start int) []byte {
 	size := len(b) - start - 1
 	if size < 0x80 {
@@ -221,7 +222,7 @@ func (e *encoder) wireEntries(b []byte, w *wireField, n *node, p unsafe.Pointer)
 	return b, nil
 }
 
-// sortByValue is like sort, but orders numeric keys by their value instead of their text.
+// sortByValue is like encoder.sort, but orders numeric keys by their value instead of their text.
 func (e *encoder) sortByValue(key *node, b block) []entry {
 	s := e.memory()
 	start := len(s.sorted)
