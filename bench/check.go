@@ -12,8 +12,9 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// Retry timeouts for one key. Before the load, the run soon gives up on an unresponsive target.
-// After the load, it waits long enough for a restart.
+// These timeouts limit how long one key is retried. Before the load, the timeout is short, so that
+// the run soon gives up on an unresponsive target. After the load, it is long enough for the
+// target to restart.
 const (
 	retryTimeoutBefore = 3 * time.Second
 	retryTimeoutAfter  = 30 * time.Second

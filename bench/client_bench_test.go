@@ -19,7 +19,7 @@ import (
 
 // BenchmarkBesideClient compares the generator's CPU time per operation with that of a plain loop
 // that makes the same calls through the same client. The two alternate every half second, and the
-// node runs in a separate process. "ratio" is the median over all turns.
+// node runs in a separate process. The metric "ratio" is the median ratio over all alternations.
 func BenchmarkBesideClient(b *testing.B) {
 	binary, err := nodeproc.Build(b.Context(), b.TempDir(), false)
 	if err != nil {
@@ -64,7 +64,7 @@ func BenchmarkBesideClient(b *testing.B) {
 					i = (i + turn) & 1
 					costs[i] = costOf(runs[i])
 				}
-				if turn >= 0 { // the first turn warms up sessions and buffers
+				if turn >= 0 { // the first iteration only warms up sessions and buffers
 					plainCosts, checkedCosts, ratios = append(plainCosts, costs[0]), append(checkedCosts, costs[1]), append(ratios, costs[1]/costs[0])
 				}
 			}
@@ -84,7 +84,8 @@ func median(all []float64) float64 {
 	return all[len(all)/2]
 }
 
-// costOf returns the CPU nanoseconds that this process uses per operation of run.
+// costOf calls the given function, and returns the CPU nanoseconds that this process used per
+// operation.
 func costOf(run func() (operations int64)) float64 {
 	runtime.GC()
 	cpu := machine.CPUTime()

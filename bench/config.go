@@ -25,10 +25,10 @@ const (
 	MaxPipeline = handles.MaxManyKeys
 
 	maxConcurrency = 16_384
-	maxInFlight    = 1_000_000 // workers times pipeline
+	maxInFlight    = 1_000_000 // the limit for Concurrency times Pipeline
 	maxKeys        = 10_000_000
 	maxRate        = 100_000_000
-	maxPrefix      = 480 // a key is at most 512 bytes
+	maxPrefix      = 480 // leaves room for the key's number, since a key is at most 512 bytes
 	keyLifetime    = time.Hour
 )
 
@@ -59,11 +59,11 @@ type Config struct {
 	Duration time.Duration
 	// Concurrency is the number of workers, at most 16,384. The default is [DefaultConcurrency].
 	Concurrency int
-	// Pipeline is the number of operations in a round, which a worker sends at once and then waits
-	// for. It is at most 10,000, and the default is [DefaultPipeline]. A value above 1 requires a
-	// target that is a [handles.Batcher], except for counter-columns, for which Pipeline is the
-	// number of distinct keys per call. In an open loop, all operations of a round are scheduled
-	// for the same time.
+	// Pipeline is the number of operations in a round. A worker sends a whole round at once and
+	// then waits for the replies. Pipeline is at most 10,000, and the default is
+	// [DefaultPipeline]. A value above 1 requires a target that is a [handles.Batcher]. The
+	// exception is the counter-columns workload, in which Pipeline is the number of distinct keys
+	// per call. In an open loop, all operations of a round are scheduled for the same time.
 	Pipeline int
 	// Keys is the number of keys, at most 10,000,000. The default depends on the workload. The
 	// spawn workload ends early when it has created this many keys.
@@ -73,12 +73,13 @@ type Config struct {
 	Payload int
 	// Dist is the key distribution. The default is [Uniform].
 	Dist Dist
-	// Rate is the number of operations scheduled per second. Zero selects a closed loop.
+	// Rate is the number of operations scheduled per second. Zero selects a closed loop, in which
+	// each worker sends its next round as soon as the previous one is complete.
 	Rate float64
 	// Prefix is the prefix of all keys. The default is "bench:<run>:".
 	Prefix string
-	// Run identifies the run. The default is a random string of only eight characters, because it
-	// is part of every key.
+	// Run identifies the run. The default is a random string, which has only eight characters
+	// because it is part of every key.
 	Run string
 	// Seed seeds the choice of keys. Zero selects a random seed.
 	Seed uint64
@@ -97,7 +98,7 @@ type Progress struct {
 	Phase string
 	// Done is the completed fraction of the phase, from 0 to 1.
 	Done float64
-	// OpsPerSec is the throughput of one or two seconds ago, or 0 if it is not known yet.
+	// OpsPerSec is the throughput as measured one or two seconds ago, or 0 if it is not known yet.
 	OpsPerSec float64
 }
 

@@ -12,10 +12,10 @@
 // In a closed loop, a worker sends its next round as soon as the previous one is complete. With a
 // rate, the loop is open: round i is scheduled for start + i*pipeline/rate regardless of how the
 // target behaves, and the first free worker sends it. Latency is measured from the scheduled time,
-// so a target that stalls is charged for all the operations that it delayed. This avoids what Gil
-// Tene calls coordinated omission. There is no queue. The backlog is the difference between the
-// operations scheduled and those sent, and any backlog that remains at the end is reported instead
-// of sent.
+// so a stall in the target counts toward the latency of every operation that it delayed. This
+// avoids what Gil Tene calls coordinated omission. There is no queue. The backlog is the difference
+// between the operations scheduled and those sent, and any backlog that remains at the end is
+// reported instead of sent.
 //
 // Latency is recorded in nanoseconds, for successful operations and for those with an unknown
 // outcome. Each operation has the latency of its round. Refused operations (errors) are counted
@@ -28,19 +28,20 @@
 // shortfall counts as lost, and an excess as doubled, even if another client caused it.
 //
 // Replies are also checked during the load. A key that is not written must keep its value, a new
-// key must start at 0, and counter-hot must never return the same value twice. A counter that is
-// only added to must never return less than a value that was returned before the round was sent.
-// This last rule is checked in only one round of 16, to keep the generator's overhead low. A reply
-// that breaks a rule is a violation. [Result.OK] is false if anything was lost or doubled, if
-// there was a violation, or if a key could not be read back.
+// key must start at 0, and counter-hot must never return the same value twice. If a workload only
+// adds to a counter, the counter must never return a lower value than it returned before the round
+// was sent. This last rule is checked in only one round of 16, to keep the generator's overhead
+// low. A reply that breaks a rule is a violation. [Result.OK] is false if anything was lost or
+// doubled, if there was a violation, or if a key could not be read back.
 //
 // In map-put, each value identifies the worker and the put that wrote it. A put must return a
 // higher version than all versions that were returned for its key before it was sent; this is also
-// checked in one round of 16. After the load, a key must hold either the acknowledged put with the
-// highest version, at that version, or a put with an unknown outcome, at a higher version. Earlier
-// puts leave no trace, so the last put stands for all of them: a key that lacks its last put
-// counts as one lost operation, and a key with an unexplained value as one doubled operation. In
-// map-get, the version and value of every key must not change.
+// checked in one round of 16. After the load, a key must have the value and version of its last
+// acknowledged put, that is, the put that returned the highest version. Alternatively, it may have
+// a higher version and the value of a put with an unknown outcome. Earlier puts leave no trace, so
+// the last put stands for all of them. A key that lacks its last put counts as one lost operation,
+// and a key with an unexplained value as one doubled operation. In map-get, the version and value
+// of every key must not change.
 //
 // In lock-cycle and lock-contended, an operation acquires a lock and releases it. A worker
 // registers itself in the generator's memory when it is granted a lock, and unregisters before it
@@ -53,5 +54,5 @@
 // keys are checked in the same way as counters.
 //
 // Keys that had no value before the run expire an hour after it. Grains do not expire, so they are
-// deleted after the check, except for those that failed it.
+// deleted after the check, except for those that failed the check.
 package bench

@@ -18,12 +18,12 @@ import (
 // Sizes of map values, in bytes.
 const (
 	DefaultPayload = 100
-	// MinPayload has room for the identifiers of the run and the put.
+	// MinPayload is the smallest size that has room for the identifiers of the run and the put.
 	MinPayload = 16
 	// MaxPayload is the largest value that a node accepts.
 	MaxPayload = 64 << 10
 
-	maxPayloads = 1 << 30 // the limit for all values in flight
+	maxPayloads = 1 << 30 // limits the total size of all values in flight
 )
 
 // entryWork is the operation that a workload performs on map entries.
@@ -40,8 +40,8 @@ const (
 // no put.
 type stamp uint64
 
-// stampWorker is the bit offset of the worker's number in a stamp. A worker makes fewer than 2^48
-// puts, and there are fewer than 2^16 workers.
+// stampWorker is the bit offset of the worker's number in a stamp. Both parts fit, because a
+// worker makes fewer than 2^48 puts and there are fewer than 2^16 workers.
 const stampWorker = 48
 
 // payloads creates values and recognizes them. A value consists of a hash of the run, a stamp, and
@@ -81,7 +81,7 @@ type entries struct {
 	*entryLedger
 	payloads
 
-	last stamp // the worker's last put
+	last stamp // the stamp of the worker's last put
 }
 
 func (g *generator) newEntries(worker int) *entries {
@@ -104,8 +104,8 @@ func putEntry(w *worker) *flight {
 	return &flight{op: op, name: &q.Key, value: q.GetValue(), check: checkPut}
 }
 
-// checkPut checks that a put returned a higher version than any that was returned for the key
-// before the put was sent.
+// checkPut checks the version that a put returned. It must be higher than every version that was
+// returned for the key before the put was sent.
 func checkPut(w *worker, f *flight) {
 	a, _ := f.op.Reply.(*quernv1.MapServicePutResponse)
 	if a.GetVersion() <= f.version {
@@ -208,7 +208,7 @@ func (g *generator) expireEntry(ctx context.Context, k int) error {
 		return err
 	})
 	if refused, ok := errors.AsType[*failure.Error](err); ok && refused.Reason == failure.ConditionFailed {
-		return nil // the change may also be our own put, if its first reply was lost
+		return nil // the entry was changed, possibly by our own put if that was retried after a lost reply
 	}
 	return err
 }

@@ -42,7 +42,7 @@ func TestEntryCheckFindsWhatATargetDoes(t *testing.T) {
 				if n == 50 {
 					old = f.entries[op.Key]
 				}
-				if op.Method == handles.MapGet && n > 50 && old.Version != 0 { // a read of the final check
+				if op.Method == handles.MapGet && n > 50 && old.Version != 0 { // this read is part of the final check
 					f.set(op.Key, old.Value)
 					old.Version = 0
 				}
@@ -112,8 +112,8 @@ func TestEntryCheckFindsWhatATargetDoes(t *testing.T) {
 	}
 }
 
-// A put with an unknown outcome may or may not be applied, as long as the entry is not older than
-// the last acknowledged put.
+// The check accepts a put with an unknown outcome whether or not it was applied, as long as the
+// entry is not older than the last acknowledged put.
 func TestPutsOfUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	for _, m := range modes {
@@ -138,8 +138,8 @@ func TestPutsOfUnknownOutcome(t *testing.T) {
 	}
 }
 
-// Entries from before the run are accounted for and do not expire, and map-get does not change
-// them.
+// Entries that existed before the run pass the check and are not given an expiry time. The map-get
+// workload does not change them.
 func TestEntriesFromBeforeTheRun(t *testing.T) {
 	t.Parallel()
 	for _, m := range modes {

@@ -68,10 +68,10 @@ func (l *entryLedger) uncertain(k int, s stamp) {
 	l.unknown[k] = append(l.unknown[k], s)
 }
 
-// compare adds key k, whose entry was read back as found, to the tally. Only the last put of a key
-// is visible, so it stands for all earlier ones. If it is missing, one operation counts as lost.
-// If the entry holds a value that no put explains, one counts as doubled. compare must be called
-// only after the load has ended.
+// compare checks the entry that was read back for key k against the ledger, and adds the result to
+// the tally. Only the last put of a key is visible, so it stands for all earlier ones. If that put
+// is missing, one operation counts as lost. If the entry holds a value that no put explains, one
+// operation counts as doubled. compare must be called only after the load has ended.
 func (l *entryLedger) compare(t *tally, k int, found entryFound) {
 	a := &l.accounts[k]
 	t.acked += a.puts
@@ -99,8 +99,8 @@ type entryFound struct {
 	stamp   stamp // 0 if the value is not from this run
 }
 
-// holds reports whether the entry has the value of the account's last put or, if there was none,
-// the value from before the load.
+// holds reports whether the entry has the value of the last put recorded in the account. If there
+// was no put, it reports whether the entry still has its value from before the load.
 func (f entryFound) holds(a *entryAccount) bool {
 	if a.last == 0 {
 		return f.sum == a.sum

@@ -8,8 +8,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// TestEveryKeyIsChecked loses or doubles one write of each key, and checks that all of them are
-// counted.
+// TestEveryKeyIsChecked makes the target lose or double one write of each key, and checks that the
+// result counts every such write.
 func TestEveryKeyIsChecked(t *testing.T) {
 	t.Parallel()
 	const keys = 50
@@ -40,7 +40,7 @@ func TestEveryKeyIsChecked(t *testing.T) {
 					if workload == "map-put" {
 						f.after = nil
 						f.before = func(n int, op *handles.Operation) error {
-							if op.Method != handles.MapGet || n == 0 || !first(op) { // not a read of the final check
+							if op.Method != handles.MapGet || n == 0 || !first(op) { // only the reads of the final check are affected
 								return nil
 							}
 							f.mu.Lock()

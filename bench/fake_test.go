@@ -19,8 +19,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fake is an in-memory target. If before and after are set, they run around each operation and can
-// make it fail. Their argument n counts the adds and puts, starting at 1.
+// fake is an in-memory target. Its optional hooks, the fields before and after, run around each
+// operation and can make it fail. Their argument n counts the adds and puts, starting at 1.
 type fake struct {
 	mu      sync.Mutex
 	values  map[string]int64

@@ -9,15 +9,15 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// flight is one operation in a worker's round. The worker reuses it, with its request and reply,
-// until it fails.
+// flight is one operation in a worker's round. The worker reuses the flight, including its request
+// and reply, in every round until the operation fails.
 type flight struct {
 	op   handles.Operation
 	name *string // points to the key in the request
 	key  int
 	// floor and version are the highest counter value and map version that had been returned for
-	// the key before the operation was sent. In unchecked rounds they have the lowest possible
-	// value.
+	// the key before the operation was sent. In rounds that skip this check, both are set to the
+	// lowest possible value.
 	floor   int64
 	version uint64
 	// value is the value of a put, including its stamp. It is nil for other operations.
@@ -139,7 +139,7 @@ func (f *flight) read() int64 {
 
 func checkAdd(w *worker, f *flight) { w.added(f, f.sum()) }
 
-// added checks that an add returned more than any value that was seen before it was sent.
+// added checks that an add returned a higher value than any that was seen before the add was sent.
 func (w *worker) added(f *flight, v int64) {
 	if v <= f.floor {
 		w.broken.note("an add to %s returned %d after %d had been returned", f.op.Key, v, f.floor)
@@ -165,7 +165,7 @@ func checkFirst(w *worker, f *flight) {
 	w.observe(f, 1, v)
 }
 
-// checkGet checks a read of a counter that is only added to.
+// checkGet checks a read of a counter whose value can only increase.
 func checkGet(w *worker, f *flight) {
 	v := f.read()
 	if v < f.floor {

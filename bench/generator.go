@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// After a refusal, a worker in a closed loop waits for as long as the target asked, within these
-// bounds, so that it does not flood an overloaded target.
+// After a refusal, a worker in a closed loop waits so that it does not flood an overloaded target.
+// The wait is the delay that the target asked for, clamped to these bounds.
 const (
 	minPause = time.Millisecond
 	maxPause = time.Second
@@ -32,7 +32,7 @@ type generator struct {
 	broken   *violations
 	series   *series
 	workers  []*worker
-	// There is one recorder per processor. Worker i uses recorder i modulo their number.
+	// There is one recorder per processor. Worker i uses recorder i % len(recorders).
 	recorders []*recorder
 
 	picker   *picker
@@ -157,8 +157,8 @@ func (g *generator) now() int64 { return int64(time.Since(g.started)) }
 
 // round returns the function that a worker calls repeatedly. That function sends a round of
 // operations, waits for them, and checks the replies. It returns the number of successful
-// operations and leaves the errors of the others in w.failures. ok is false if there was nothing
-// left to send.
+// operations, and stores the errors of the failed ones in w.failures. ok is false if there was
+// nothing left to send.
 func (g *generator) round() func(context.Context, *worker) (done int64, ok bool) {
 	if g.cfg.workload.locks {
 		return g.cycle

@@ -75,7 +75,7 @@ func lacksKind(err error) error {
 }
 
 // dropGrain deletes a grain that this run created, because user-defined grains do not expire. It
-// keeps a grain whose sum the run cannot explain.
+// keeps the grain if the run's adds do not account for its sum.
 func (g *generator) dropGrain(ctx context.Context, k int) error {
 	_, acked, unknown := g.ledger.key(k)
 	sum, err := g.read(ctx, k, retryTimeoutBefore)

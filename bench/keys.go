@@ -13,7 +13,8 @@ import (
 type keyNames struct {
 	prefix string
 	// text is the concatenation of all names, or empty if names are built on demand. A name's
-	// offset is computed, because an index would use more CPU cache than the names.
+	// offset in text is computed, because a table of offsets would take more CPU cache than the
+	// names themselves.
 	text string
 	runs []nameRun // longest names first, because they are the most common
 }
@@ -63,7 +64,8 @@ type picker struct {
 	columns []aliased // nil if the distribution is uniform
 }
 
-// aliased is a column of the alias table. Both fields share a cache line.
+// aliased is a column of the alias table. Its two fields are stored together so that they share a
+// cache line.
 type aliased struct {
 	keep  uint32 // the probability of choosing the column's own key, in units of 1/2^32
 	alias uint32
@@ -155,9 +157,10 @@ func (s *keySet) add(k int) bool {
 	}
 }
 
-// redraws is how often draw tries another random key after a collision. It then takes the next
-// unused key, starting from a random position for each round. With a skewed distribution, waiting
-// for the rarest keys to come up would take too long.
+// redraws is how many times draw tries another random key when it picks one that is already in the
+// round. After that, draw scans for an unused key, from a position that is chosen at random for
+// each round. Without the scan, a skewed distribution would take too long to produce its rarest
+// keys.
 const redraws = 4
 
 // draw returns the next key of the round. The picker must have at least s.n keys.

@@ -127,7 +127,8 @@ func TestKeysOfARoundDiffer(t *testing.T) {
 	}
 }
 
-// Even without repeats, the first keys of a skewed distribution are drawn most often.
+// Even if a round may not repeat a key, a skewed distribution still draws its first keys most
+// often.
 func TestKeysOfARoundFollowTheDistribution(t *testing.T) {
 	t.Parallel()
 	for _, dist := range []Dist{Uniform, Zipf} {

@@ -21,8 +21,8 @@ type ledger struct {
 // account holds one key's number of acknowledged adds, and the highest value returned.
 type account struct{ adds, top int64 }
 
-// observation is a reply that has not been recorded in a ledger yet. Workers record them in
-// batches, because recording each one separately would stall on a cache miss for its key.
+// observation is a reply that has not been recorded in a ledger yet. Workers record observations
+// in batches, because recording them one at a time would stall on a cache miss for each key.
 type observation struct {
 	key, writes uint32 // writes is 0 for a read
 	value       int64  // a counter's value, or a map entry's version
@@ -43,7 +43,7 @@ func newLedger(keys int, once bool) *ledger {
 func (l *ledger) open(k int, value int64) { l.before[k], l.keys[k].top = value, value }
 
 // lookUp stores in each flight the highest value returned for its key so far. An add that starts
-// now must exceed that value, and a read must at least reach it.
+// now must return a higher value, and a read must return at least that value.
 func (l *ledger) lookUp(all []*flight) {
 	if l.once != nil {
 		return // every key is new
@@ -55,7 +55,7 @@ func (l *ledger) lookUp(all []*flight) {
 	}
 }
 
-// observe records acknowledged adds of 1, and reads.
+// observe records acknowledged reads and adds. Every add increases its counter by 1.
 func (l *ledger) observe(all []observation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -86,11 +86,12 @@ func (l *ledger) key(k int) (before, acked, unknown int64) {
 	return l.before[k], l.keys[k].adds, l.unknown[k]
 }
 
-// tally is the result of comparing keys with the ledger. Its sums saturate at the limits of int64,
-// which only writes from another client can reach.
+// tally is the result of comparing keys with the ledger. Its sums saturate at the limits of int64
+// instead of overflowing. They can get that large only if another client writes to the keys.
 type tally struct{ acked, applied, lost, doubled int64 }
 
-// compare adds one key, whose final value is after, to the tally.
+// compare checks one key and adds the result to the tally. The arguments before and after are the
+// key's values at the start and at the end of the load.
 func (t *tally) compare(before, acked, unknown, after int64) {
 	change := addSaturated(after, negate(before))
 	t.acked += acked

@@ -14,11 +14,11 @@ import (
 )
 
 const (
-	// lockTTL is the lease that a worker requests. It is much longer than a cycle, so that only an
-	// abandoned lock expires.
+	// lockTTL is the duration of the lease that a worker requests. It is much longer than one
+	// cycle of acquiring and releasing, so that only an abandoned lock expires.
 	lockTTL = 30 * time.Second
-	// lockWait is how long a worker waits for a lock, and how long it tries to release a lock that
-	// it may or may not hold.
+	// lockWait is how long a worker waits for a lock. It is also how long a worker keeps trying to
+	// release a lock after a failure has left it unsure whether it holds the lock.
 	lockWait = 20 * time.Second
 )
 
@@ -58,7 +58,7 @@ func (w *worker) enter(k int, token uint64) {
 // cycle runs a round of one operation, which acquires a lock and releases it.
 func (g *generator) cycle(ctx context.Context, w *worker) (done int64, ok bool) {
 	w.failures = w.failures[:0]
-	k, _ := g.pick(w) // cannot fail, because keys are reused
+	k, _ := g.pick(w) // never runs out of keys, because lock workloads reuse them
 	w.owner++
 	lock := handles.NewLock(w.target, w.keys.name(k))
 	o := handles.LockOptions{TTL: lockTTL, Wait: lockWait, Owner: w.ownerName()}
@@ -144,9 +144,9 @@ func (g *generator) prepareLocks(ctx context.Context) error {
 	})
 }
 
-// verifyLocks checks for holders and waiters that remain after the load. A hold from this run
-// whose release was acknowledged counts as lost. A holder or waiter that does not belong to the
-// run counts as doubled.
+// verifyLocks checks for holders and waiters that remain after the load. If this run still holds a
+// lock whose release was acknowledged, the release counts as lost. A holder or waiter that does
+// not belong to the run counts as doubled.
 func (g *generator) verifyLocks(ctx context.Context) (t tally, unread int, err error) {
 	found, read := make([]tally, g.cfg.Keys), make([]bool, g.cfg.Keys)
 	err = g.sweep(ctx, g.cfg.Keys, "check", func(ctx context.Context, k int) error {
@@ -175,7 +175,7 @@ func (l *lockLedger) compare(k int, info handles.LockInfo, own string) (t tally)
 	a := &l.accounts[k]
 	t.acked = a.cycles.Load()
 	t.applied = t.acked
-	allowed := a.unknown.Load() // these locks may legitimately still be held
+	allowed := a.unknown.Load() // a cycle with an unknown outcome may legitimately have left the lock held
 	for _, h := range info.Holders {
 		switch {
 		case !strings.HasPrefix(h.Owner, own):

@@ -14,14 +14,15 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// spoiler is a node whose replies a test can alter. Calling enough ends the load.
+// spoiler is a node whose replies a test can alter. Calling the function in the field enough ends
+// the load.
 type spoiler struct {
 	*quern.Node
 	enough           func()
 	grants, releases atomic.Int64
 
-	// granted alters the nth grant. released can intercept the nth release, which is otherwise
-	// sent to the node.
+	// The hook granted can alter the nth grant. The hook released can intercept the nth release. A
+	// release that it does not intercept is sent to the node.
 	granted  func(n int64, out *quernv1.LockServiceAcquireResponse)
 	released func(n int64) (answered bool, err error)
 }

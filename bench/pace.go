@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// In an idle Go program, a timer fires up to a millisecond late, which would show up as latency.
-// An operating system sleep is only about 80 µs late. A wait therefore starts with a timer,
-// continues with short sleeps, and ends by yielding in a loop.
+// In an idle Go program, a timer fires up to a millisecond late, which would show up as latency. A
+// sleep system call returns only about 80 µs late. A wait therefore starts with a timer, continues
+// with short sleeps, and ends by yielding in a loop.
 const (
 	timerSlack = 2 * time.Millisecond
 	sleepSlack = 100 * time.Microsecond

@@ -8,5 +8,5 @@ import (
 // sleep returns after about d, or earlier if a signal arrives.
 func sleep(d time.Duration) {
 	t := syscall.NsecToTimespec(int64(d))
-	_ = syscall.Nanosleep(&t, nil) // the caller checks the clock
+	_ = syscall.Nanosleep(&t, nil) // an early return is harmless, because the caller checks the clock
 }

@@ -16,7 +16,8 @@ type chart struct {
 	Curves []curve
 }
 
-// axis maps values to the pixel range from..to, with a tick at every step.
+// axis maps values to pixel positions, and has a tick at every step. The fields from and to are
+// the positions of its ends.
 type axis struct {
 	Name            string
 	low, high, step float64
@@ -108,12 +109,12 @@ func (r *Result) charts() []chart {
 	return charts
 }
 
-// latencyAxis is logarithmic. It starts at one second, or at the power of ten below the lowest
-// latency.
+// latencyAxis is logarithmic. newChart lowers its start from one second to the power of ten just
+// below the lowest latency.
 var latencyAxis = axis{Name: "latency (µs)", low: 6, step: 1, label: func(power float64) string { return short(math.Pow(10, power)) }}
 
-// percentileChart plots latency by percentile, on an axis that gives each additional nine the same
-// width.
+// percentileChart plots latency by percentile, on an axis on which 90 %, 99 %, 99.9 % and so on
+// are evenly spaced.
 func percentileChart(h *hdrhistogram.Histogram) chart {
 	latency := curve{}
 	for _, b := range h.CumulativeDistributionWithTicks(5) {

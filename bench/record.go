@@ -11,8 +11,9 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// Histograms record nanoseconds, and clamp latencies to ten minutes. The histograms of the run and
-// the recorders have three significant digits; those of intervals have two.
+// Histograms record nanoseconds, and clamp latencies to ten minutes. The histograms for the whole
+// run and for each recorder have three significant digits. The histogram for each interval has
+// two.
 const (
 	maxLatency     = int64(10 * time.Minute)
 	runDigits      = 3
@@ -31,8 +32,8 @@ const maxPoints = 600
 type Point struct {
 	// Start is the start of the interval, relative to the start of the load.
 	Start time.Duration
-	// Ops, Errors and Unknown count the operations that succeeded, were refused, and have an
-	// unknown outcome.
+	// Ops counts the operations that succeeded, Errors those that were refused, and Unknown those
+	// with an unknown outcome.
 	Ops, Errors, Unknown int64
 	// P50, P99 and Max are latencies in nanoseconds.
 	P50, P99, Max int64
@@ -46,7 +47,8 @@ type series struct {
 	latency  *hdrhistogram.Histogram // covers all intervals
 }
 
-// window holds the counts for one interval, either of one recorder or, in series, of all.
+// window holds the counts for one interval. A recorder's window covers only that recorder, and a
+// window in the series covers all recorders.
 type window struct {
 	ops, errors, unknown, max int64
 	latency                   *hdrhistogram.Histogram
@@ -107,7 +109,7 @@ func (s *series) summary() []Point {
 }
 
 // recorder records the latencies and outcomes of operations. Workers share a few recorders, so
-// that these stay in the CPU caches. mu guards all fields.
+// that the recorders stay in the CPU caches. mu guards all fields.
 type recorder struct {
 	mu      sync.Mutex
 	series  *series
@@ -126,8 +128,8 @@ func newRecorder(s *series) *recorder {
 	}
 }
 
-// record records a round that ended at now and took latency nanoseconds. It returns how long the
-// worker should back off, or 0 if no operation failed.
+// record records a round, given its end time and its latency in nanoseconds. It returns how long
+// the worker should back off, or 0 if no operation failed.
 func (r *recorder) record(now, latency, done int64, failed []error) (wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -154,7 +156,8 @@ func (r *recorder) record(now, latency, done int64, failed []error) (wait time.D
 	return wait
 }
 
-// roll merges the current interval into the series, and starts the interval that contains now.
+// roll merges the current interval into the series, and starts the interval that contains the
+// given time.
 func (r *recorder) roll(now int64) {
 	r.series.add(r.index, r.now)
 	r.now.latency.Reset()

@@ -1,6 +1,7 @@
 package bench
 
-// maxReplyBytes limits the memory for stored replies in a run. It holds about 100 million of them.
+// maxReplyBytes limits the memory for stored replies in a run. It is enough for about 100 million
+// replies.
 const maxReplyBytes = 128 << 20
 
 // replies is the increasing sequence of values that one worker received. It is stored as varint

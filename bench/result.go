@@ -56,7 +56,8 @@ type Result struct {
 	// the number that were scheduled but never sent.
 	Rate    float64 `json:"rate"`
 	Backlog int64   `json:"backlog"`
-	// ErrorsByReason counts Errors and Unknown by reason.
+	// ErrorsByReason breaks down the operations in Errors and Unknown by the reason of their
+	// error.
 	ErrorsByReason map[string]int64 `json:"errors_by_reason"`
 	// Violations is the number of incorrect replies. Examples describes the first ten.
 	Violations int64    `json:"violations"`
@@ -70,7 +71,8 @@ type Result struct {
 
 	// Started is when the load began.
 	Started time.Time `json:"started"`
-	// Series has one point per second. For long runs it has up to 600 longer intervals.
+	// Series has one point per second. A long run uses longer intervals, so that it has at most
+	// 600 points.
 	Series []Point `json:"-"`
 	// Histogram holds the latencies in nanoseconds.
 	Histogram *hdrhistogram.Histogram `json:"-"`

@@ -27,7 +27,7 @@ func timerOnly(d time.Duration, stop <-chan struct{}) {
 	}
 }
 
-// runInSynctest runs cfg against f in a bubble. Each operation takes the time took.
+// runInSynctest runs cfg against f in a synctest bubble. Each operation takes the given duration.
 func runInSynctest(t *testing.T, f *fake, took time.Duration, cfg Config) (r *Result) {
 	t.Helper()
 	return runTargetInSynctest(t, f, took, cfg)
@@ -70,7 +70,7 @@ var modes = []struct {
 func TestEveryWorkloadIsCleanOnAHonestTarget(t *testing.T) {
 	for _, name := range Workloads() {
 		if workloads[name].locks {
-			continue // these need a real node; see TestLockWorkloads
+			continue // lock workloads need a real node; see TestLockWorkloads
 		}
 		for _, rate := range []int64{0, 500} {
 			for _, m := range modes {
@@ -102,7 +102,7 @@ func TestEveryWorkloadIsCleanOnAHonestTarget(t *testing.T) {
 					if r.Histogram.TotalCount() != r.Ops || len(r.Series) < 2 || r.Series[0].Ops+r.Series[1].Ops < r.Ops*9/10 {
 						t.Errorf("%d latencies of %d operations, series %+v", r.Histogram.TotalCount(), r.Ops, r.Series)
 					}
-					if math.Abs(r.DurationS-2) > 0.01 { // allow for one round
+					if math.Abs(r.DurationS-2) > 0.01 { // the load may run for one round longer than requested
 						t.Errorf("duration_s = %v, want 2", r.DurationS)
 					}
 					for key := range f.values {
@@ -306,7 +306,8 @@ func TestSpawnEndsWithItsKeys(t *testing.T) {
 	}
 }
 
-// A target that stalls is charged for every operation that was scheduled during the stall.
+// If a target stalls, the delay counts toward the latency of every operation that was scheduled
+// during the stall.
 func TestOpenLoopCountsFromTheDueTime(t *testing.T) {
 	f := newFake()
 	f.before = func(n int, op *handles.Operation) error {

@@ -47,8 +47,8 @@ func (s *schedule) take(now func() int64) (due int64, ok bool) {
 	}
 }
 
-// claim takes the next operation if it is due at now, and sets late in that case. Otherwise it
-// returns the time at which the operation will be due, or sets over if the load has ended.
+// claim returns the due time of the next operation. If that time has been reached, claim also
+// takes the operation and returns late as true. If the load has ended, it returns over as true.
 func (s *schedule) claim(now int64) (due int64, late, over bool) {
 	for {
 		i := s.next.Load()

@@ -34,8 +34,9 @@ type worker struct {
 }
 
 const (
-	// One round in checkedRounds is checked against the replies that all workers received earlier.
-	// Looking those up in every round would dominate the generator's cost.
+	// Only one in every checkedRounds rounds is checked against the replies that all workers
+	// received earlier. Looking up those replies in every round would dominate the generator's
+	// cost.
 	checkedRounds = 16
 	// maxObserved is about how many observations a worker buffers before it records them in the
 	// ledger.
@@ -45,7 +46,8 @@ const (
 // replace makes f the i-th operation of the worker's rounds.
 func (w *worker) replace(i int, f *flight) { w.flights[i], w.ops[i] = f, &f.op }
 
-// lookUp asks the ledger for the value that each write must exceed, and each read must reach.
+// lookUp asks the ledger for the highest value returned so far for each flight's key. A write must
+// return a higher value, and a read at least that value.
 func (w *worker) lookUp(all []*flight) {
 	if w.entries != nil {
 		w.entries.lookUp(all)

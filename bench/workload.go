@@ -17,7 +17,7 @@ type workload struct {
 	oneKey bool
 	// fresh uses a new key for each operation.
 	fresh bool
-	// prefill initializes every key that has no value before the load.
+	// prefill gives a value to every empty key before the load starts.
 	prefill bool
 	// columns makes the keys of a round distinct.
 	columns bool

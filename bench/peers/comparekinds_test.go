@@ -118,9 +118,9 @@ func TestCompareKinds(t *testing.T) {
 	figures.publish(t)
 }
 
-// TestCompareIdleKinds measures the heap that an idle grain uses in addition to its key and its
-// state, which is a Go value. For Quern, it subtracts the size of the records, which the memory
-// store keeps even for evicted grains.
+// TestCompareIdleKinds measures the heap that an idle grain uses, not counting its key and the Go
+// value that holds its state. For Quern, the test also subtracts the size of the stored records,
+// because the memory store keeps them even for evicted grains.
 func TestCompareIdleKinds(t *testing.T) {
 	comparison(t)
 	const grown, ofPeer = 500_000, 50_000

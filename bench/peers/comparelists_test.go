@@ -108,8 +108,9 @@ func redisList(t *testing.T, keys []string) (name string, list func() int) {
 	}
 }
 
-// etcdList passes the last key of each page to etcd, although a real caller could not know it.
-// With a limit instead, etcd would count all remaining keys for every page.
+// etcdList requests each page as a key range, although a real caller could not know the page's
+// last key in advance. If it requested a number of keys instead, etcd would count all remaining
+// keys for every page.
 func etcdList(t *testing.T, keys []string) (name string, list func() int) {
 	t.Helper()
 	etcd, err := StartEtcd(t.Context())

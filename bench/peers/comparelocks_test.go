@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// These are the targets for a lock with 64 waiters, in handovers per second.
+// These are the performance goals for a lock with 64 waiters, in handovers per second.
 const (
 	handOverNetwork   = 5_000
 	handOverInProcess = 200_000
@@ -140,7 +140,7 @@ func addConsulLocks(t *testing.T, callers int, add func(name, how string, locks 
 }
 
 // TestCompareHandOver measures how many times per second a lock with 64 waiters passes to the next
-// waiter. It measures only Quern, and compares it with the targets.
+// waiter. It measures only Quern, and compares the results with the performance goals.
 func TestCompareHandOver(t *testing.T) {
 	rounds, d := comparison(t)
 	const waiters = 64

@@ -97,8 +97,8 @@ func TestPuts(t *testing.T) {
 	})
 }
 
-// loads runs a load briefly. If a busy machine completes no operation in that time, it retries
-// with longer durations.
+// loads runs a load briefly. If the machine is so busy that no operation completes in that time,
+// loads retries with longer durations.
 func loads(t *testing.T, load func(round time.Duration) (rate float64, err error)) {
 	t.Helper()
 	for round := 20 * time.Millisecond; ; round *= 2 {

@@ -12,7 +12,7 @@ import (
 type ConsulLocks struct {
 	kv       *api.KV
 	close    func()
-	sessions []string // by caller
+	sessions []string // indexed by caller
 }
 
 // NewConsulLocks opens a session for each caller. The agent must allow that many connections from
@@ -20,7 +20,7 @@ type ConsulLocks struct {
 func NewConsulLocks(ctx context.Context, addr string, callers int) (*ConsulLocks, error) {
 	conf := api.DefaultConfig()
 	conf.Address = addr
-	conf.Transport.MaxIdleConnsPerHost = callers // otherwise most calls would open a new connection
+	conf.Transport.MaxIdleConnsPerHost = callers // without enough idle connections, most calls would open a new one
 	client, err := api.NewClient(conf)
 	if err != nil {
 		return nil, fmt.Errorf("peers: consul: %w", err)

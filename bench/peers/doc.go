@@ -4,11 +4,11 @@
 // absolute figures vary between machines and over time.
 //
 // In process, Quern is compared with a map protected by sharded mutexes, which is the upper bound
-// for a single node. It is also compared with Proto.Actor, both as an actor that replies through a
-// Future and as a grain of its cluster package. User-defined kinds are compared with that grain
-// too. Over loopback, Quern is compared with Redis, whose load comes from redis-benchmark. Its
-// locks are compared with locks in Redis, etcd and Consul, for which this package has small
-// clients.
+// for a single node. It is also compared with two ways of using Proto.Actor: an actor that replies
+// through a Future, and a grain of Proto.Actor's cluster package. User-defined kinds are compared
+// with that grain too. Over loopback, Quern is compared with Redis, whose load comes from
+// redis-benchmark. Its locks are compared with locks in Redis, etcd and Consul, for which this
+// package has small clients.
 //
 // Each comparison produces one table of docs/benchmarks.md. "make bench-peers" writes a copy of
 // that page with all new tables to bench/results.

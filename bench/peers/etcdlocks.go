@@ -14,8 +14,8 @@ import (
 // gRPC connection.
 type EtcdLocks struct {
 	to        *Etcd
-	leases    []uint64 // by caller
-	revisions []uint64 // by caller; the revision at which its lock was created
+	leases    []uint64 // indexed by caller
+	revisions []uint64 // for each caller, the revision at which its lock was created
 }
 
 // Locks grants a lease to each caller, and returns the locks.
@@ -48,11 +48,11 @@ func (l *EtcdLocks) Give(ctx context.Context, caller int, key string) (bool, err
 	return done, err
 }
 
-// when runs one operation (an etcdserverpb.RequestOp) if the key's creation revision equals
-// created, which is 0 for a key that does not exist. It returns whether the operation ran, and the
-// store's revision.
+// when runs one operation (an etcdserverpb.RequestOp) on the condition that the key has the given
+// creation revision. A key that does not exist has the creation revision 0. The results are
+// whether the operation ran, and the store's revision.
 func (e *Etcd) when(ctx context.Context, key string, created uint64, operation []byte) (done bool, revision uint64, err error) {
-	const target = 1 // CREATE; the comparison is EQUAL, which is the default 0
+	const target = 1 // compare the creation revision (CREATE); the operator defaults to EQUAL
 	compare := appendNumber(nil, 2, target)
 	compare = appendText(compare, 3, key)
 	compare = appendNumber(compare, 5, created)

@@ -27,7 +27,8 @@ type Locks interface {
 	Give(ctx context.Context, caller int, key string) (bool, error)
 }
 
-// ErrLock means that a caller could not acquire, or has lost, a lock that no other caller uses.
+// ErrLock means that a caller failed to acquire a lock or lost it, although no other caller uses
+// that lock.
 var ErrLock = errors.New("peers: a caller's own lock was refused or lost")
 
 // LoadLocks runs a closed loop in which each caller acquires and releases a random lock from its
@@ -53,7 +54,7 @@ func LoadLocks(locks Locks, callers int, keys []string, d time.Duration) (float6
 // lease of 30 s. A second request releases it with the fencing token.
 type QuernLocks struct {
 	to     handles.Invoker
-	tokens []uint64 // by caller
+	tokens []uint64 // indexed by caller
 }
 
 // NewQuernLocks returns locks that are called through an invoker.
@@ -80,7 +81,7 @@ func (l *QuernLocks) Give(ctx context.Context, caller int, key string) (bool, er
 }
 
 // LoadHandOver makes callers wait for one lock, acquire it and release it, until d has passed. It
-// returns the handovers per second. A handover is a grant to a different caller from the previous
+// returns the handovers per second. A handover is a grant to any caller other than the previous
 // holder.
 func LoadHandOver(to handles.Invoker, waiters int, key string, d time.Duration) (float64, error) {
 	var seen witness

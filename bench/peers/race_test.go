@@ -2,6 +2,6 @@
 
 package peers
 
-// raced reports whether the tests run with the race detector. It finds races in the other systems
-// that this project cannot fix, and its overhead distorts every measurement.
+// raced reports whether the tests run with the race detector. The detector reports races in the
+// other systems' code, which this project cannot fix, and its overhead distorts every measurement.
 const raced = true

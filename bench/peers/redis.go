@@ -120,7 +120,8 @@ func (r *Redis) ping(ctx context.Context) error {
 }
 
 // Incr runs redis-benchmark with n INCR requests on random keys, and returns the requests per
-// second. Each connection has pipeline requests in flight, so 1 disables pipelining.
+// second. The argument pipeline is the number of requests in flight on each connection, so 1
+// disables pipelining.
 func (r *Redis) Incr(ctx context.Context, n, connections, keys, pipeline int) (float64, error) {
 	return r.benchmark(ctx, n, connections, keys, pipeline, "-t", "incr")
 }
@@ -169,8 +170,9 @@ func (r *Redis) HashIncrFor(connections, keys int) func(context.Context, time.Du
 	})
 }
 
-// sized turns a run of n operations into a run of a given duration. It estimates n from the
-// previous run's rate, but never goes below least.
+// sized takes a function that runs n operations, and returns a function that runs for about a
+// given duration. It estimates n from the previous run's rate. The argument least is the minimum
+// for n.
 func sized(least int, run func(ctx context.Context, n int) (float64, error)) func(context.Context, time.Duration) (float64, error) {
 	rate := 20_000.0
 	return func(ctx context.Context, d time.Duration) (float64, error) {

@@ -118,7 +118,7 @@ func Load(callers int, keys []string, d time.Duration, add func(key string, delt
 }
 
 // LoadBatches is like Load, but each caller sends a whole batch of operations before it waits for
-// the replies. The callers are spread evenly over the targets in to.
+// the replies. The callers are spread evenly over the given targets.
 func LoadBatches(to []handles.Batcher, callers, batch int, keys []string, d time.Duration) (float64, error) {
 	return loop(callers, d, func(chance *rand.Rand, caller int) func() (int, error) {
 		requests, ops := make([]quernv1.CounterServiceAddRequest, batch), make([]*handles.Operation, batch)
@@ -157,7 +157,8 @@ func LoadPuts(to []handles.Batcher, callers, batch int, keys []string, value []b
 	})
 }
 
-// LoadColumns is like Load, but each call is one bulk add of batch keys.
+// LoadColumns is like Load, but each call is one bulk add. The argument batch is the number of
+// keys per call.
 func LoadColumns(to []handles.Batcher, callers, batch int, keys []string, d time.Duration) (float64, error) {
 	return loop(callers, d, func(chance *rand.Rand, caller int) func() (int, error) {
 		names := make([]string, batch)

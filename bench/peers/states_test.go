@@ -57,7 +57,8 @@ type (
 	}
 )
 
-// clock is a grain's turn, or the wall clock in an actor.
+// clock provides the current time. A grain passes its turn as the clock, and a plain actor uses
+// the wall clock.
 type clock interface{ Now() time.Time }
 
 type wallClock struct{}
@@ -111,7 +112,7 @@ func writeBasket(s *statesv1.Basket, c clock, in request) int64 {
 }
 
 func (s *wall) write(c clock, in request) int64 {
-	for now := c.Now().UnixMilli(); len(s.Posts) <= wallPosts; now++ { // runs once, except in the first write
+	for now := c.Now().UnixMilli(); len(s.Posts) <= wallPosts; now++ { // the body runs once per write, except in the first write, which fills the list
 		s.Posts = append(s.Posts, post{in.Item, postText, now})
 	}
 	s.Posts = s.Posts[1:]
@@ -129,7 +130,7 @@ func writeWall(s *statesv1.Wall, c clock, in request) int64 {
 // writeFunc runs a workload's write on one key.
 type writeFunc func(key string, in request) (int64, error)
 
-// workload is a state in all its forms.
+// workload is one type of state, implemented in all three forms.
 type workload struct {
 	name             string
 	kinds            []*grains.Kind

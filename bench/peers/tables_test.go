@@ -13,7 +13,7 @@ import (
 // pageEnv names a copy of docs/benchmarks.md into which this run writes its tables.
 const pageEnv = "QUERN_BENCH_PEERS_PAGE"
 
-// ratioColumn is the heading in a table that has only one column of ratios.
+// ratioColumn is the column heading if a table has only one column of ratios.
 const ratioColumn = "throughput ratio"
 
 // table is a table in docs/benchmarks.md. It has a row for each load and peer, and a column for
