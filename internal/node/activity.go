@@ -27,8 +27,8 @@ const (
 	// pointsKept is how long data points are retained.
 	pointsKept = time.Hour
 	// listedKeys limits the length of each list in a response. shownLocks limits how many of the
-	// listed locks include their holders and waiters, and shownOwners limits how many of those are
-	// shown per lock.
+	// listed locks include their holders and waiters, and shownOwners limits how many holders and
+	// waiters are shown per lock.
 	listedKeys, shownLocks, shownOwners = 50, 20, 20
 	listedRanges                        = 100
 )
@@ -222,7 +222,8 @@ func rangesOf(numbers []uint32) string {
 	return strings.TrimPrefix(text.String(), " ")
 }
 
-// activityHere returns this node's activity, with only the data points that are newer than after.
+// activityHere returns this node's activity, with only the data points that are newer than the
+// given time.
 func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActivity {
 	out := n.runtime.Activity(ctx)
 	out.Node = n.cfg.Node

@@ -32,8 +32,8 @@ func faults() *grains.Kind {
 	)
 }
 
-// TestActivity checks that Activity reports hot keys, a lock's holder and waiters, and refused
-// messages until they are dropped.
+// TestActivity checks that Activity reports hot keys, and a lock's holder and waiters. It must
+// also report refused messages until they are dropped.
 func TestActivity(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, testActivity)

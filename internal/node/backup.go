@@ -138,9 +138,9 @@ func (n *Node) BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBac
 	return job.response()
 }
 
-// find returns the backup with the given ID. If id is empty, it starts a new backup in dir. A
-// backup that is already running there would miss the writes acknowledged since it started, so it
-// is canceled, and the new backup reuses its files.
+// find returns the backup with the given ID. If id is empty, it starts a new backup in dir. If a
+// backup is already running in dir, find cancels it, because it would miss the writes acknowledged
+// since it started. The new backup reuses the canceled backup's files.
 func (b *backups) find(id, dir string, begin func() *backupJob) (*backupJob, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -2,8 +2,8 @@ package node
 
 import "testing"
 
-// TestBackupBeginsAnew checks that a new request restarts a running backup, which would miss the
-// writes acknowledged since it started.
+// TestBackupBeginsAnew checks that a new request restarts a running backup. If the running backup
+// continued instead, it would miss the writes acknowledged since it started.
 func TestBackupBeginsAnew(t *testing.T) {
 	t.Parallel()
 	begin := func() *backupJob {

@@ -103,8 +103,9 @@ func (p *process) kill() {
 	_ = p.Close(ctx)
 }
 
-// TestRestartBesideRestoredProcess checks that a node starts immediately if it finds its dead
-// process listed at its own address, and that status and drain refer to the running process.
+// TestRestartBesideRestoredProcess restarts a node while Consul still lists its dead process at
+// the same address. The node must start immediately, and status and drain requests must refer to
+// the running process.
 func TestRestartBesideRestoredProcess(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreMemory, func(w *members) {
@@ -168,14 +169,15 @@ func TestReplicasRememberFeatures(t *testing.T) {
 		}
 
 		w.consul.Empty()
-		wantRefused() // because of its data directory
+		wantRefused() // rejected because its data directory records the feature
 		w.openAll(feeds, feeds)
 		w.disks[3] = vfs.NewMem()
-		wantRefused() // because of the cluster record
+		wantRefused() // rejected because the cluster record lists the feature
 	})
 }
 
-// TestFeatureIsRememberedAfterAFailedWrite checks that a node writes its replica file again if the disk was full.
+// TestFeatureIsRememberedAfterAFailedWrite checks that a node retries writing its replica file
+// after a write has failed because the disk was full.
 func TestFeatureIsRememberedAfterAFailedWrite(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreReplicated, func(w *members) {

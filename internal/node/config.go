@@ -20,7 +20,7 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// These are the values of Config.Store other than a PostgreSQL URL; see quern.Config.
+// Config.Store is either one of these values or a PostgreSQL URL; see quern.Config.
 const (
 	StoreMemory     = "memory"
 	StoreEmbedded   = "embedded"
@@ -193,9 +193,9 @@ func validNode(name string) bool {
 	return name != "" && len(name) <= 255
 }
 
-// residentDefault allows one resident grain per 2 KiB of memory. An idle counter with a short key
-// takes about 200 bytes, so such grains use a tenth of the memory, which leaves room for larger
-// states.
+// residentDefault returns the default limit on resident grains, which is one grain per 2 KiB of
+// memory. An idle counter with a short key takes about 200 bytes. At the limit, such counters use
+// a tenth of the memory, which leaves room for larger states.
 func residentDefault() int {
 	const perGrain, unknown = 2 << 10, 100_000
 	return cmp.Or(int(machine.FindMemory().Bytes/perGrain), unknown)

@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// partBytes is the approximate size of one part of a shard copy. Other calls between the same
-	// nodes wait behind at most one part.
+	// partBytes is the approximate size of one part of a shard copy. The parts are small so that
+	// other calls between the same nodes never have to wait for more than one part.
 	partBytes = 64 << 10
 	// partTimeout limits the call that sends a part.
 	partTimeout = 2 * time.Second
-	// fewRemaining is the number of changed records below which the rest of the copy is postponed
-	// until the shard is drained.
+	// fewRemaining is a threshold on the changed records that are left to copy. Below it, the
+	// remaining records are not sent until the shard is drained.
 	fewRemaining = 256
 )
 
@@ -62,7 +62,7 @@ type statesCopy struct {
 
 // Send implements controller.Copy.
 func (s *statesCopy) Send(ctx context.Context, frozen bool) error {
-	for pass, sent := 0, 0; ; { // pass counts the changed records at the start of this pass, and sent those sent since
+	for pass, sent := 0, 0; ; { // pass is the number of changed records when the current pass began, and sent is the number sent since then
 		p, remaining := s.Next(partBytes, frozen)
 		if err := s.send(ctx, &p); err != nil {
 			return err

@@ -25,7 +25,7 @@ const (
 // recentLog keeps the tail of the log in memory. Each call to Write must pass one line.
 type recentLog struct {
 	mu          sync.Mutex
-	text, older []byte // older is the previous buffer, which is full
+	text, older []byte // text is the buffer being written, and older is the previous one, which is full
 }
 
 // remember returns a logger that writes to both l and the given logger.

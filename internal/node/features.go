@@ -17,8 +17,8 @@ func releaseFeatures() cluster.Features { return cluster.NewFeatures() }
 // and is cheap enough to be called before each such write.
 //
 // It fails with STATE_TOO_NEW while any node lacks the feature, and with STORE_UNAVAILABLE until
-// the cluster has recorded the feature, which the first call initiates. Both errors are retryable.
-// A standalone node records nothing, and may use every feature that it has.
+// the cluster has recorded the feature. The first call starts that recording. Both errors are
+// retryable. A standalone node records nothing, and may use every feature that it has.
 func (n *Node) UseFeature(name string) error {
 	if !n.env.Features.Has(name) {
 		return failure.New(failure.StateTooNew, "node %s does not support feature %s: upgrade it", n.cfg.Node, name)

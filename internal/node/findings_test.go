@@ -7,8 +7,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestOnlyNodesThatAnswerDifferInAccess checks that the empty fields of a dead node do not cause a
-// finding.
+// TestOnlyNodesThatAnswerDifferInAccess checks that a dead node, whose status fields are empty, is
+// not reported as having a different access file.
 func TestOnlyNodesThatAnswerDifferInAccess(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {

@@ -67,7 +67,7 @@ func TestConsulAwayForAnHour(t *testing.T) {
 				t.Errorf("%v after Consul is back nobody has taken shard %d from the frozen node", w.clock()-back, shard)
 			}
 		}
-		for _, m := range movers { // these call the node before it learns that it has lost its shards
+		for _, m := range movers { // these clients call the node before it learns that it has lost its shards
 			before := m.count.Load()
 			all.Go(func() {
 				value, err := handles.NewCounter(invokerFunc(frozen.invoke), m.key).Get(ctx)

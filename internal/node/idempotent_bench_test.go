@@ -14,9 +14,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// BenchmarkIdempotentWrites measures adds with an idempotency key over a loopback
-// stream, with the node and the client in one process. The client never puts such writes
-// into batches, so they depend on the server grouping a frame's operations by shard.
+// BenchmarkIdempotentWrites measures adds with an idempotency key over a loopback stream, with the
+// node and the client in one process. The client never puts such writes into batches, so their
+// throughput depends on the server grouping a frame's operations by shard.
 func BenchmarkIdempotentWrites(b *testing.B) {
 	keys := make([]string, 10_000)
 	for i := range keys {
@@ -56,7 +56,8 @@ func dialMemoryNode(b *testing.B) *client.Client {
 	return c
 }
 
-// addIdempotently sends n adds, pipeline at a time, each with a new idempotency key.
+// addIdempotently sends n adds, each with a new idempotency key. The argument pipeline is the
+// number of adds that a caller sends at once.
 func addIdempotently(b *testing.B, c *client.Client, keys []string, caller, pipeline, n int) {
 	b.Helper()
 	ops := make([]*handles.Operation, pipeline)

@@ -59,7 +59,7 @@ func (n *Node) watchHere(ctx context.Context, w *handles.Watch) error {
 
 // operation converts op to the runtime's representation. The runtime does not retain the result.
 func operation(op *handles.Operation) actors.Operation {
-	if in, ok := op.Request.(*quernv1.CounterServiceAddManyRequest); ok && op.Key == "" { // any valid key of a bulk add identifies its shard
+	if in, ok := op.Request.(*quernv1.CounterServiceAddManyRequest); ok && op.Key == "" { // a bulk add in a session stays in one shard, which any of its valid keys identifies
 		for _, key := range in.GetKeys() {
 			if keyspace.Check(key) == nil {
 				op.Key = key
@@ -74,7 +74,8 @@ func operation(op *handles.Operation) actors.Operation {
 	}
 }
 
-// EndWaits implements server.Backend. Waiting operations keep their positions in lock queues.
+// EndWaits implements server.Backend. The operations whose waits it ends keep their positions in
+// lock queues.
 func (n *Node) EndWaits() { n.runtime.EndWaits() }
 
 // OpenSession implements server.Backend. It fails with OVERLOADED if the shard has too
@@ -88,8 +89,8 @@ func (n *Node) CloseSession(shard uint32, id string, done func(epoch uint64, err
 	n.runtime.CloseSession(shard, id, done)
 }
 
-// Submit implements op.Submitter for the shards of this node. It sets the operation's Origin
-// except for the epoch, which is passed to done.
+// Submit implements op.Submitter for the shards of this node. It fills in the operation's Origin,
+// except for the epoch, which the completer receives with the result.
 func (n *Node) Submit(o *handles.Operation, deadline time.Time, done op.Completer) {
 	if o.Method.Many && o.Session.ID == "" {
 		op.SubmitEach(o, n.Submit, deadline, done)
@@ -144,8 +145,8 @@ func (n *Node) SubmitList(first *op.Submission) {
 	n.runtime.SubmitBundle(shard, &list)
 }
 
-// errCutOff is the error for operations that were never started because the submitting goroutine
-// panicked or was exited by a handler.
+// errCutOff is the error for operations that were never started, because the submitting goroutine
+// panicked or a handler called runtime.Goexit on it.
 var errCutOff = failure.New(failure.Internal, "internal error; the operation was aborted before it started")
 
 // cutOff fails the operations of a list that have not been submitted.

@@ -17,7 +17,7 @@ const (
 	// MaxPage is the largest number of keys on a page.
 	MaxPage = 10_000
 	// maxGetBytes limits the size of a GetKeys response, which must fit in a client's receive
-	// limit. Keys are read getTogether at a time, which bounds the memory that an oversized
+	// limit. Keys are read in groups of getTogether, which bounds the memory that an oversized
 	// request can use.
 	maxGetBytes = 8 << 20
 	getTogether = 128
@@ -127,7 +127,7 @@ func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*
 	return out, nil
 }
 
-// list fills in one with a key and the value from reply.
+// list stores a key, and the value from reply, in the given ListedKey.
 func list(one *quernv1.ListedKey, key string, reply proto.Message) {
 	one.Key = key
 	switch value := reply.(type) {

@@ -14,9 +14,9 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// TestLoneNodeThatWasStopped covers a standalone node on a store that others can open. If the node
-// was suspended long enough for another to take over the store, it must not reply from memory
-// until it has confirmed that none did.
+// TestLoneNodeThatWasStopped covers a standalone node on a store that other nodes can also open.
+// The node is suspended for so long that another node could have taken over the store. After that,
+// it must not reply from memory until it has confirmed that it still owns the store.
 func TestLoneNodeThatWasStopped(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -31,9 +31,9 @@ import (
 const (
 	clusterFormat   = 1
 	clusterProtocol = 1
-	// accessProtocol is the protocol version of nodes with an access file. Access rules are
-	// enforced once the cluster has reached this version, because only then does every node check
-	// its callers.
+	// accessProtocol is the protocol version that a node announces if it has an access file.
+	// Access rules are enforced once the cluster has reached this version, because only then does
+	// every node check its callers.
 	accessProtocol = 2
 )
 
@@ -132,7 +132,7 @@ func (m *member) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if n.access != nil { // decide on enforcement before the first call can arrive
+	if n.access != nil { // decide whether to enforce the access policy before the first call can arrive
 		protocol, err := m.protocolNow(ctx)
 		if err != nil {
 			return err
@@ -209,9 +209,9 @@ func (m *member) skew() func(context.Context) (time.Duration, error) {
 	}
 }
 
-// protocolNow returns the cluster's protocol version. The version never decreases, so a replica
-// that has already recorded accessProtocol does not ask Consul. That lets it take part in the
-// store while Consul is down.
+// protocolNow returns the cluster's protocol version. The version never decreases, so a node whose
+// replica has already recorded accessProtocol does not ask Consul. The node can therefore take
+// part in the replicated store while Consul is down.
 func (m *member) protocolNow(ctx context.Context) (uint32, error) {
 	if m.replica != nil && m.replica.file.Protocol >= accessProtocol {
 		return m.replica.file.Protocol, nil
@@ -235,7 +235,8 @@ func (m *member) leave(ctx context.Context) error {
 	return nil
 }
 
-// end stops the parts that leave keeps running. It is called after the listeners have closed.
+// end stops the parts that are still running after the method leave has returned. It is called
+// after the listeners have closed.
 func (m *member) end(ctx context.Context) error {
 	var errs []error
 	m.replica.end()
@@ -267,8 +268,8 @@ func (m *member) seen() *controller.View {
 type view struct{ *controller.View }
 
 // Owner implements routing.View. A node that is incompatible with the cluster record forwards
-// nothing: it may lack an access file, and the owner assumes that forwarded calls have been
-// authorized.
+// nothing. Such a node may lack an access file, and so could forward unauthorized calls, which the
+// owner would not check again.
 func (v view) Owner(shard uint32) (routing.Owner, bool) {
 	if v.Err != nil {
 		return routing.Owner{}, false
@@ -415,7 +416,7 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 		if member.Incarnation == m.node.incarnation {
 			m.node.describeSelf(c)
 		} else {
-			c.AccessUnknown = member.Protocol >= accessProtocol // until the node has responded
+			c.AccessUnknown = member.Protocol >= accessProtocol // cleared when the node responds
 		}
 		if member.Passing {
 			out.ShardsOwned += c.GetShards()
@@ -427,8 +428,9 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 	return out
 }
 
-// shardsByNode sums the shard counts of controller.View.Members by node name. A running node is
-// not credited with the shards of its dead processes, which no node serves.
+// shardsByNode takes the shard count of each member in controller.View.Members, and sums the
+// counts by node name. The sum for a running node excludes the shards that its dead processes
+// still hold, because no node serves those shards.
 func shardsByNode(members []cluster.Member, owned []int) map[string]int {
 	shards := make(map[string]int, len(members))
 	for i := range members {

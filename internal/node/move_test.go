@@ -23,8 +23,8 @@ type mover struct {
 	count   atomic.Int64 // number of acknowledged adds
 	longest time.Duration
 	pause   time.Duration // maximum delay between two calls; 0 means 20 ms
-	// forgets is true if the count may restart when a node is lost. lost counts how often that
-	// happens.
+	// forgets is true if the count may restart from zero when a node is lost. The field lost
+	// counts those restarts.
 	forgets bool
 	lost    int
 }
@@ -33,7 +33,8 @@ func (m *mover) wait() {
 	time.Sleep(time.Duration(m.w.n(int(cmp.Or(m.pause, 20*time.Millisecond)))))
 }
 
-// until retries try until it succeeds or ctx ends, and returns the time that it took.
+// until calls the given function until it succeeds or ctx ends, and returns the total time that
+// this took.
 func (m *mover) until(ctx context.Context, try func() error) time.Duration {
 	began := m.w.clock()
 	for try() != nil && ctx.Err() == nil {
@@ -42,7 +43,8 @@ func (m *mover) until(ctx context.Context, try func() error) time.Duration {
 	return m.w.clock() - began
 }
 
-// add runs adds sequentially. Each must see exactly the adds before it.
+// add sends adds one after another. The reply to each add must count exactly that add and all
+// earlier ones.
 func (m *mover) add(ctx context.Context) {
 	for i, first := int64(1), int64(0); ctx.Err() == nil; i++ {
 		c := handles.NewCounter(m.w, m.key).Once(strconv.FormatInt(i, 10))
@@ -118,10 +120,11 @@ func (m *mover) lock(ctx context.Context) (release func()) {
 	}
 }
 
-// runMove joins a node to one that owns all shards. It returns the longest time for which a key
-// was unavailable, and the number of keys that lost their state. Unless step is empty, a node
-// crashes at that step: the joining node if joins is true, and otherwise the other one. If memory
-// is true, each node keeps its states in its own memory.
+// runMove adds a second node to a cluster in which one node owns all shards. It returns the
+// longest time for which a key was unavailable, and the number of keys that lost their state. If
+// step is not empty, a node crashes at that step of a move. The argument joins selects the node
+// that crashes: the new node if true, and the original node if false. If memory is true, each node
+// keeps its states in its own memory.
 func runMove(t *testing.T, step string, joins, memory bool) (longest time.Duration, lost int) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -141,7 +144,7 @@ func runMove(t *testing.T, step string, joins, memory bool) (longest time.Durati
 		for i := range 12 {
 			m := &mover{w: w, key: "key-" + strconv.Itoa(i), forgets: memory}
 			if testing.Short() {
-				m.pause = 100 * time.Millisecond // a fifth of the calls, which take most of the CPU time
+				m.pause = 100 * time.Millisecond // make a fifth as many calls, because the calls take most of the test's CPU time
 			}
 			m.until(ctx, func() error { _, err := handles.NewCounter(w, m.key).Get(ctx); return err })
 			movers = append(movers, m)
@@ -175,9 +178,9 @@ func runMove(t *testing.T, step string, joins, memory bool) (longest time.Durati
 	return longest, lost
 }
 
-// TestMoveCutOff joins a node, and crashes one of the two nodes at each step of the moves. No
-// write may be lost or applied twice, locks must stay with their holders, and all shards must soon
-// be served again.
+// TestMoveCutOff adds a second node to a cluster, and crashes one of the two nodes at each step of
+// the resulting shard moves. No write may be lost or applied twice, locks must stay with their
+// holders, and all shards must soon be served again.
 func TestMoveCutOff(t *testing.T) {
 	t.Parallel()
 	for _, step := range []string{

@@ -59,8 +59,8 @@ func (w *moveWorld) n(n int) int {
 	return w.rand.IntN(n)
 }
 
-// crashAt sets the node that crashes and the step at which it does. It returns the previous step
-// if that was never reached.
+// crashAt schedules a node to crash at the given step. If the previously scheduled step was never
+// reached, crashAt returns that step.
 func (w *moveWorld) crashAt(step string, victim *moveNode) (last string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -238,8 +238,8 @@ func (s moveStore) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []s
 	return verdicts
 }
 
-// moveAuthority, moveRaises, moveSteps and movePeers report to the world which step has been
-// reached.
+// moveAuthority, moveRaises, moveSteps and movePeers tell the moveWorld which step of a move has
+// been reached.
 type moveAuthority struct {
 	*clustertest.Client
 
@@ -292,7 +292,7 @@ func (s moveSteps) Resume(shard uint32, epoch uint64)           { s.Shards.Resum
 
 type movePeers struct{ *moveNode }
 
-// to returns the node for a member if it is reachable.
+// to returns the moveNode of a cluster member, or an error if that node is unreachable.
 func (p movePeers) to(ctx context.Context, m cluster.Member) (*moveNode, error) {
 	p.w.mu.Lock()
 	nodes := slices.Clone(p.w.nodes)

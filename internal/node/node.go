@@ -39,7 +39,7 @@ type Node struct {
 	store   storage.Store
 	info    storage.Info
 	runtime *actors.Runtime
-	running atomic.Pointer[actors.Runtime] // set to runtime once it has started
+	running atomic.Pointer[actors.Runtime] // the same as the field runtime, but nil until the runtime has started
 	server  *server.Server                 // nil if no listener is configured
 	member  *member                        // nil for a standalone node
 	access  *access.Control                // nil without an access file
@@ -115,8 +115,8 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 
 func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 	cfg := n.cfg
-	// Check the listeners before creating a store. Otherwise a failed start would leave a store
-	// behind, which would fix the number of shards for the next attempt.
+	// Check that the listeners can be opened before creating a store. If the start failed after
+	// the store was created, the next attempt could no longer choose the number of shards.
 	canListen := func() error {
 		return server.CanListen(ctx, server.Config{Listen: cfg.Listen, HTTP: cfg.HTTP, Bind: n.env.Bind})
 	}
@@ -136,8 +136,9 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 	if cfg.Store == StoreMemory {
 		defaultShards := uint32(keyspace.SingleNodeShards)
 		if cfg.Listen != "" {
-			// Remote clients outlive such a node, and reject its successor if the number of shards
-			// differs.
+			// Remote clients outlive a node with the memory store. They would reject the node that
+			// replaces it if the number of shards differed, so the default must be the same for
+			// all nodes that listen.
 			defaultShards = keyspace.DefaultShards
 		}
 		return memory.New(cmp.Or(cfg.Shards, defaultShards)), nil
@@ -224,8 +225,8 @@ func (n *Node) Close(ctx context.Context) error {
 	return n.err
 }
 
-// finishHandlers waits for running slow handlers. It reserves a fifth of the time until ctx's
-// deadline for the rest of the shutdown.
+// finishHandlers waits for running slow handlers. It waits for at most four fifths of the time
+// until ctx's deadline, to leave time for the rest of the shutdown.
 func (n *Node) finishHandlers(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc

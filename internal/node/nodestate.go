@@ -52,8 +52,9 @@ func (m *member) setNodeState(ctx context.Context, name string, state cluster.St
 }
 
 // awaitState waits until the cluster view shows the node in the given state, or until the node is
-// not running. A draining node keeps draining when it is cordoned. A drain applies only to the
-// process that was told to drain, so a restart also ends the wait.
+// not running. A wait for the cordoned state also ends if the node is draining, because cordoning
+// does not stop a drain. A wait for the draining state also ends if the node restarts, because a
+// drain applies only to the process that was told to drain.
 func (m *member) awaitState(ctx context.Context, target cluster.Member, name string, state cluster.State) error {
 	for {
 		v := m.seen()

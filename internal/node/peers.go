@@ -195,7 +195,7 @@ func (p peers) Serves(ctx context.Context, of cluster.Member) (bool, error) {
 func (p peers) Highest(ctx context.Context, of cluster.Member, asks cluster.Incarnation, shards []uint32) ([]uint64, error) {
 	in := &quernv1.PeerServiceHighestRequest{To: of.Incarnation[:], From: asks[:], Shards: shards}
 	epochs, err := p.router.Highest(ctx, of.Name, of.Addr, in)
-	if errors.Is(err, failure.NotOwner) { // the router has checked the name, so verifyTarget found another incarnation
+	if errors.Is(err, failure.NotOwner) { // the router has checked the node's name, so this error means that another incarnation of the node replied
 		return nil, fmt.Errorf("%w: %w", controller.ErrReplaced, err)
 	}
 	if err == nil && len(epochs) != len(shards) {

@@ -25,8 +25,8 @@ const (
 	// fillCheckInterval is how long a node waits for the store before it logs the reason and
 	// checks again.
 	fillCheckInterval = 5 * time.Second
-	// reopenProbation is how long a replica must run after it was reopened. If it stops sooner, it
-	// is rebuilt from the other replicas.
+	// reopenProbation is how long a reopened replica must keep running for the reopening to count
+	// as successful. If the replica stops sooner, it is rebuilt from the other replicas.
 	reopenProbation = 10 * time.Minute
 )
 
@@ -42,12 +42,14 @@ type replica struct {
 
 	following, serving sync.WaitGroup
 	unfollow           context.CancelFunc // nil until follow has started
-	// changed tells follow that file has changes to publish to Consul. It has capacity 1.
+	// changed tells the method follow that the field file has changes to publish to Consul. It has
+	// capacity 1.
 	changed chan struct{}
-	// reopened is when the replica was last reopened. It belongs to the goroutine that runs fill.
+	// reopened is when the replica was last reopened. Only the goroutine that runs the method fill
+	// accesses it.
 	reopened time.Time
-	// unsaved is true if the last write of file failed. It belongs to the goroutine that runs
-	// follow.
+	// unsaved is true if the last write of the replica file failed. Only the goroutine that runs
+	// the method follow accesses it.
 	unsaved bool
 
 	mu         sync.Mutex
@@ -59,7 +61,7 @@ type replica struct {
 }
 
 // openReplica opens this node's replica, creating it if necessary. If the store does not exist
-// yet, the node founds it together with the other nodes. canListen is called before anything is
+// yet, the node creates it together with the other nodes. canListen is called before anything is
 // written.
 func (m *member) openReplica(ctx context.Context, canListen func() error) (storage.Store, error) {
 	r := &replica{member: m, fs: m.node.env.FS, dir: m.node.cfg.DataDir, away: make(map[uint64]error), changed: make(chan struct{}, 1)}
@@ -81,7 +83,7 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (stora
 		return nil, err
 	}
 	r.peers.Store(new(r.file.Peers))
-	r.mu.Lock() // the store starts dialing immediately, which reads r.file
+	r.mu.Lock() // the store starts dialing immediately, and dialing reads r.file
 	defer r.mu.Unlock()
 	s, err := replicated.Open(r.options()) //nolint:contextcheck // it lasts until Close
 	if err != nil {
@@ -224,10 +226,11 @@ func (r *replica) refill(ctx context.Context) {
 	}
 }
 
-// revive replaces a replica that has stopped, or pauses if it cannot do so yet. It reopens the
-// directory, as a restart of the process would. If the directory is damaged or is an outdated
-// copy, or if reopening did not help, it starts from an empty directory instead, but only while
-// the other nodes form a majority.
+// revive replaces a replica that has stopped. Normally it reopens the directory, as a restart of
+// the process would. It rebuilds the replica from an empty directory instead if the directory is
+// damaged or is an outdated copy, or if a recent reopening did not help. A rebuild requires that
+// the other nodes form a majority. If revive cannot replace the replica yet, it pauses briefly and
+// returns.
 func (r *replica) revive(ctx context.Context, old *replicated.Store) {
 	why, log := old.Failing(), r.member.node.cfg.Logger
 	var (
@@ -263,8 +266,8 @@ func pauseReplica(ctx context.Context) bool {
 	}
 }
 
-// note makes s this node's replica, and tells follow to publish the change. ready is true if s has
-// caught up.
+// note makes s this node's replica, and tells the method follow to publish the change. ready is
+// true if s has caught up.
 func (r *replica) note(s *replicated.Store, ready bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -291,8 +294,8 @@ func advised(err error) error {
 	return err
 }
 
-// unready returns an error if this node must not count as available, either because it cannot
-// commit or because it is meant to be a voter and is not one yet. It does not block. r may be nil.
+// unready returns an error if this node must not count as available. That is the case if it cannot
+// commit, or if it is still waiting to become a voter. unready does not block. r may be nil.
 func (r *replica) unready() error {
 	if r == nil {
 		return nil

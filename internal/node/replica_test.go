@@ -42,8 +42,8 @@ type replicaNode struct {
 	fs *panickingFS
 }
 
-// panickingFS panics when it is asked for the free space, which the Raft goroutine does on every
-// tick.
+// panickingFS panics when it is asked for the free space. The Raft goroutine asks for it on every
+// tick, so that goroutine is the one that panics.
 type panickingFS struct {
 	vfs.FS
 
@@ -77,7 +77,7 @@ func newReplicas(t *testing.T) *replicas {
 	return w
 }
 
-// stop closes a node. Without a majority it cannot do so cleanly.
+// stop closes a node. The shutdown cannot be clean if the store has lost its majority.
 func (n *replicaNode) stop(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
@@ -125,7 +125,8 @@ func (w *replicas) close(name string) {
 	delete(w.nodes, name)
 }
 
-// until polls for a condition that has no signal.
+// until polls a condition until it is true. It is for conditions that the test cannot be notified
+// of.
 func (w *replicas) until(what string, holds func() bool) {
 	w.Helper()
 	poll.Within(w.T, replicasPatience, what, holds)
@@ -158,8 +159,9 @@ func (w *replicas) ready(name string) {
 }
 
 // TestReplicaReadiness checks that a node with a new disk is ready only once it is a voter, and
-// that a fourth node is ready without being one. It also checks that a node without a majority is
-// not ready, and says what to do if the majority is permanently lost.
+// that a fourth node is ready without being a voter. It also checks that a node without a majority
+// is not ready, and that this node tells the operator what to do if the majority is permanently
+// lost.
 func TestReplicaReadiness(t *testing.T) {
 	t.Parallel()
 	w := newReplicas(t)

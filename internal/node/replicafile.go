@@ -25,8 +25,8 @@ const (
 // replicaFile holds the information about replicas that a node needs while Consul is unavailable.
 type replicaFile struct {
 	ID replicaID `json:"id"`
-	// Made is true once the replica with this ID has been created. If the directory has no format
-	// file after that, the replica has been lost.
+	// Made is true once the replica with this ID has been created. If Made is true but the
+	// directory has no format file, the replica has been lost.
 	Made bool `json:"made,omitempty"`
 	// Filled has the same meaning as in cluster.Replica.
 	Filled bool `json:"filled,omitempty"`

@@ -11,8 +11,8 @@ import (
 type replicaNames struct {
 	slog.Handler
 
-	// peers is a snapshot of replicaFile.Peers. The Raft goroutine logs, and must not block on the
-	// lock that guards the file.
+	// peers is a snapshot of replicaFile.Peers. The handler uses a snapshot because it also runs
+	// on the Raft goroutine, which must not block on the lock that guards the file.
 	peers *atomic.Pointer[map[string]replicaPeer]
 }
 

@@ -35,7 +35,8 @@ func (r *replica) checkOwner(ctx context.Context, id replicaID) error {
 }
 
 // awaitEnd waits until Consul reports that the directory's previous owner is not running. It fails
-// if that node is still running after Consul would have noticed its death.
+// if Consul still lists that node as running after the time that Consul needs to detect a dead
+// node.
 func (r *replica) awaitEnd(ctx context.Context, owner string) error {
 	var seen time.Time
 	for {
@@ -58,8 +59,8 @@ func (r *replica) awaitEnd(ctx context.Context, owner string) error {
 	}
 }
 
-// runsElsewhere reports whether a node with the given name is running. A node registered with this
-// node's address must have exited, even if Consul has not noticed yet.
+// runsElsewhere reports whether a node with the given name is running. If that node is registered
+// with this node's own address, it must have exited, even if Consul has not noticed yet.
 func (r *replica) runsElsewhere(members []cluster.Member, name string) bool {
 	cfg := &r.member.node.cfg
 	addr := cmp.Or(r.member.node.advertised(), cfg.Listen)

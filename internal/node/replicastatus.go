@@ -80,7 +80,7 @@ func (r *replica) gauges() map[string]func() float64 {
 func (r *replica) register() {
 	set := r.member.node.cfg.Metrics
 	for name, value := range r.gauges() {
-		set.UnregisterMetric(name) // left over from an earlier node on this set
+		set.UnregisterMetric(name) // an earlier node that used this metrics set may have registered it
 		set.NewGauge(name, value)
 	}
 }
@@ -104,8 +104,8 @@ func (m *member) replicasAway() int {
 // reported as behind. Some entries are always in flight.
 const behindEntries = 1000
 
-// describe fills in this replica's state and, if it is the leader, the replicas that are behind. r
-// may be nil.
+// describe fills in this replica's state. If this replica is the leader, describe also lists the
+// replicas that are behind. r may be nil.
 func (r *replica) describe(to *quernv1.ClusterNode) {
 	if r == nil {
 		return

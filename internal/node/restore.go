@@ -67,8 +67,8 @@ func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o Restor
 	return found, err
 }
 
-// recoverReplica founds a new store from a single replica after the majority of replicas has been
-// lost. former is the ID of the old store.
+// recoverReplica creates a new store from a single replica after the majority of replicas has been
+// lost. The result former is the ID of the old store.
 func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former [16]byte, dryRun bool) (Backup, error) {
 	found := Backup{Path: from, MadeAt: time.Now(), Replica: true}
 	if !sameDir(from, data) {
@@ -100,7 +100,8 @@ func sameDir(a, b string) bool {
 	return a == b || errA == nil && errB == nil && os.SameFile(one, other)
 }
 
-// revive prepares a restored store for use, and returns when a node may open it.
+// revive prepares a restored store for use. It blocks until it is safe for a node to open the
+// store.
 func revive(ctx context.Context, s storage.Store) error {
 	if err := actors.Revive(ctx, s, clock.TimeOfDay(time.Now())); err != nil {
 		return err

@@ -82,7 +82,8 @@ func (s *Simulated) settle(ctx context.Context) (next time.Duration, err error) 
 }
 
 // CrashAt simulates a power failure after the n-th commit from now has reached the disk, but
-// before it is acknowledged. Each call replaces the previous one, and 0 cancels it.
+// before it is acknowledged. Each call replaces the failure that the previous call scheduled, and
+// CrashAt(0) cancels it.
 func (s *Simulated) CrashAt(n int) { s.disk.remaining.Store(int64(n)) }
 
 // Crash simulates a power failure. The node loses its in-memory state and continues from the data

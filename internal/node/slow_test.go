@@ -18,13 +18,13 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// tally is the state of the kind Tally, whose slow method work runs a function supplied by the
-// test.
+// tally is the state of the kind Tally. The kind has a slow method, work, which runs a function
+// supplied by the test.
 type tally struct{ N int }
 
 var (
 	work  = grains.Write[string, int]("Tally", "Work")
-	ask   = grains.Write[string, int]("Tally", "Ask") // sends work to its own grain
+	ask   = grains.Write[string, int]("Tally", "Ask") // sends its own grain a message that calls the method work
 	bump  = grains.Write[int, int]("Tally", "Bump")
 	total = grains.Read[struct{}, int]("Tally", "Total")
 )
@@ -104,8 +104,9 @@ func TestInnerWritesOfAMessageAcrossNodes(t *testing.T) {
 	})
 }
 
-// TestHandlersCallEachOther checks that exactly one call in a cycle fails, within a second, and
-// that a chain of waiting handlers is not affected.
+// TestHandlersCallEachOther makes slow handlers call each other in a cycle, and checks that
+// exactly one of the calls fails within a second. Handlers that wait for each other in a chain
+// without a cycle must not fail.
 func TestHandlersCallEachOther(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreMemory, func(w *members) {

@@ -21,8 +21,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// BenchmarkStreamNode measures the node's share of a pipelined add. It uses streams without a
-// network, and frames that were encoded in advance.
+// BenchmarkStreamNode measures the part of a pipelined add's cost that falls on the node. It uses
+// streams without a network, and frames that were encoded in advance.
 func BenchmarkStreamNode(b *testing.B) {
 	for _, tt := range []struct{ streams, batch, ahead int }{
 		{1, 1, 64}, {50, 16, 1}, {50, 128, 1}, {1, 128, 50}, {1, 3200, 2},
@@ -72,8 +72,9 @@ type loaded struct {
 	b      *testing.B
 	server *server.Server
 	names  []string
-	// These describe the sessions that all streams share: the encoded frame parts that select
-	// them, and the last and the settled sequence number for each shard.
+	// These fields describe the sessions that all streams share. They hold the encoded frame parts
+	// that select the sessions and, for each shard, the last sequence number used and the last one
+	// settled.
 	sessions         []byte
 	numbers, settled []uint64
 }
@@ -89,8 +90,8 @@ func startLoaded(b *testing.B) *loaded {
 	n := &loaded{Node: engine, b: b, names: make([]string, 1000), numbers: make([]uint64, engine.Shards())}
 	for i := range n.names {
 		n.names[i] = "key:" + strconv.Itoa(1_000_000_000+i)
-		// Activate each grain first, because an operation that needs a load is answered out of
-		// order.
+		// Activate each grain first, because an operation that has to load its grain is answered
+		// out of order.
 		if _, err := handles.NewCounter(n, n.names[i]).Add(b.Context(), 1); err != nil {
 			b.Fatal(err)
 		}
@@ -129,8 +130,8 @@ func (n *loaded) serve(s *loadStream) {
 // settle marks all sequence numbers as settled. No operation may be in flight.
 func (n *loaded) settle() { n.settled = append(n.settled[:0], n.numbers...) }
 
-// loadStream is a client's stream of adds. It keeps up to ahead frames in flight, each with batch
-// operations.
+// loadStream is a client's stream of adds. The field ahead limits the frames in flight, and the
+// field batch is the number of operations per frame.
 type loadStream struct {
 	node         *loaded
 	batch, ahead int

@@ -90,8 +90,8 @@ func (n *Node) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompa
 	return out, nil
 }
 
-// compareWhole compares keys. If the request is part of an upload, it keeps the part, and compares
-// the whole state when the last part arrives.
+// compareWhole compares keys. A large state is uploaded in several requests. In that case
+// compareWhole stores each part, and compares the whole state when the last part arrives.
 func (n *Node) compareWhole(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
 	if in.GetUploadId() == "" {
 		return n.runtime.CompareKeys(ctx, in)

@@ -50,8 +50,8 @@ func refusedGrains(node *quernv1.NodeActivity) uint64 {
 }
 
 // sumTroubles moves the message failures of all nodes into the cluster-wide response. Each node
-// also sends its own findings about them, which older releases rely on; sumTroubles replaces those
-// with findings for the whole cluster.
+// also sends its own findings about those failures, because older releases rely on them.
+// sumTroubles replaces the per-node findings with findings for the whole cluster.
 func sumTroubles(out *quernv1.MaintenanceServiceActivityResponse) {
 	out.Findings = slices.DeleteFunc(out.GetFindings(), func(f *quernv1.Finding) bool { return f.GetAlert() == alertMessages })
 	out.Findings = append(out.GetFindings(), troubleFindings(out.GetNodes()...)...)
