@@ -17,8 +17,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// badDays is the cluster c with one healthy node, n1. The test starts misconfigured nodes next to
-// it.
+// badDays is a cluster named "c" with one healthy node, n1. The test starts misconfigured nodes
+// next to that node.
 type badDays struct {
 	t       *testing.T
 	network clusterproc.Network
@@ -28,11 +28,12 @@ type badDays struct {
 	good    string // n1's address
 }
 
-// waits is used in place of an exit code if the program should keep waiting, and exit with 0 on
-// SIGTERM.
+// waits is used in place of an expected exit code. It means that the program should keep waiting,
+// and should exit with 0 on SIGTERM.
 const waits = -1
 
-// there is the number of counters on the healthy node. They are spread over many shards.
+// This is the number of counters on the healthy node. They are spread over many
+// shards.
 const there = uint32(64)
 
 // TestBadDays starts nodes that cannot work. Each must report the reason, and must not harm the
@@ -116,7 +117,7 @@ func denying(t *testing.T) string {
 	return testservice.Consul(t, consulproc.Options{Config: `acl { enabled = true default_policy = "deny" }`}).Addr()
 }
 
-// start starts a node of the cluster c with its own data directory.
+// start starts a node of the cluster "c" with its own data directory.
 func (b *badDays) start(t *testing.T, folder string, args ...string) *clusterproc.Process {
 	t.Helper()
 	return b.startAs(t, clockOff{}, binary, folder, args...)
@@ -164,7 +165,8 @@ func (b *badDays) expect(t *testing.T, code int, says string, args ...string) {
 	t.Log(said[0])
 }
 
-// until waits until done returns true, and fails the test if the process exits first.
+// until waits for the given function to return true, and fails the test if the process exits
+// first.
 func until(t *testing.T, p *clusterproc.Process, done func() bool) {
 	t.Helper()
 	for ctx := soon(t); !done(); hold(t, 10*time.Millisecond) {

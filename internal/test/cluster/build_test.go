@@ -85,7 +85,7 @@ func selected(test string) bool {
 	if skip := flag.Lookup("test.skip").Value.String(); skip != "" && matches(skip) {
 		return false
 	}
-	// An alternative after the slash may name another top-level test.
+	// In a pattern such as "A/b|C", an alternative after the slash names another top-level test.
 	run, subtests, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
 	return matches(run) || strings.Contains(subtests, "|")
 }

@@ -18,7 +18,7 @@ import (
 
 // clockOff is how far a machine's clocks are ahead of the correct time.
 type clockOff struct {
-	wall time.Duration // the wall clock; affects only the binary shifted
+	wall time.Duration // the wall clock; affects only the binary that was built with the tag shiftedclock
 	boot time.Duration // CLOCK_BOOTTIME, which measures leases
 }
 
@@ -64,8 +64,8 @@ func (b *badDays) clockOff(t *testing.T, off time.Duration) {
 }
 
 // TestClocksApart checks that no shard gets two owners if the nodes' clocks are an hour apart.
-// With the memory store, a node never compares its clock with another, and measures its leases
-// only on its own clock.
+// With the memory store, a node never compares its clock with any other clock, and measures its
+// leases only on its own.
 func TestClocksApart(t *testing.T) {
 	beside(t)
 	apart := []clockOff{{}, {wall: time.Hour}, {wall: -time.Hour}}

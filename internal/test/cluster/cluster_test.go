@@ -129,8 +129,9 @@ func (w *testCluster) startServers() {
 	w.t.Cleanup(w.servers.Kill)
 }
 
-// scratch returns a directory for logs and data, which is kept if the test fails. Its path
-// is logged first, so that the output of a failed test ends with the assertion.
+// scratch returns a directory for logs and data, which is kept if the test fails. The path is
+// logged at the start of the test, so that the output of a failed test ends with the failed
+// assertion.
 func scratch(t *testing.T) string {
 	t.Helper()
 	folder, err := os.MkdirTemp(os.Getenv(logsEnv), "quern-cluster-logs") //nolint:usetesting // the directory is kept if the test fails
@@ -275,20 +276,22 @@ func (w *testCluster) check(err error) {
 	}
 }
 
-// observed is filled in by an event, and tells run how to check the results.
+// observed is filled in by an event, and tells the method run how to check the results.
 type observed struct {
 	// from is the time from which pauses are measured. Zero means the start of the window.
 	from int64
-	// apart is a side whose clients could not reach a working node, or 0.
+	// apart is the number of a side whose clients could not reach a working node, or 0 if there is
+	// none.
 	apart int
-	// back is a node that must serve again, or 0. It has the duration within to do so, starting at
-	// the time since.
+	// back is the number of a node that must serve again, or 0 if there is none. Its deadline is
+	// the sum of the fields since and within.
 	back   int
 	since  int64
 	within time.Duration
-	// longer extends the event's bound.
+	// longer is added to the event's bound on how long a key may be unavailable.
 	longer time.Duration
-	// healing extends the bound further for operations after since.
+	// healing is also added to that bound, but only for operations after the time in the field
+	// since.
 	healing time.Duration
 	// spared, if not nil, reports whether a key's owner was unaffected by the event.
 	spared func(key uint32) bool
@@ -329,7 +332,8 @@ func (w *testCluster) run(t *testing.T, e event) {
 	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool { return int(op.Side) != o.apart })
 	bound := e.bound + o.longer
 	if o.healing > 0 {
-		// An operation that was due shortly before the heal may get its reply afterwards.
+		// An operation that was due shortly before the fault was healed may get its reply
+		// afterwards.
 		before := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool {
 			return int(op.Side) != o.apart && (op.End < o.since || op.Due < o.since-int64(bound))
 		})
@@ -386,7 +390,7 @@ func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
 }
 
 // history describes the operations on a key around a pause, and lists the shards whose operations
-// took about as long.
+// took about as long as the pause.
 func history(ops []clusterproc.Op, p clusterproc.Pause) string {
 	var b strings.Builder
 	first, others := begin(ops), make(map[uint32]int)
@@ -418,7 +422,7 @@ func begin(ops []clusterproc.Op) int64 {
 	return first
 }
 
-// await waits until a node has replied to an operation sent after since.
+// await waits until a node has replied to an operation that was sent after the given time.
 func (w *testCluster) await(node int, since int64) {
 	w.t.Helper()
 	for ctx := soon(w.t); ctx.Err() == nil && w.load.seen(node) <= since; {

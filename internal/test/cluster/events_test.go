@@ -17,7 +17,8 @@ const (
 	planned = time.Second
 	// unnoticed is the longest that a key may be unavailable if only Consul fails or returns.
 	unnoticed = time.Second
-	// election is longer than a Consul leader election takes with default settings.
+	// election is an upper bound on the time that a Consul leader election takes with default
+	// settings.
 	election = 20 * time.Second
 )
 
@@ -25,7 +26,7 @@ const (
 func TestShared(t *testing.T) {
 	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, consul: true, rate: 1500})
-	var old, before []byte // snapshots
+	var old, before []byte // Consul snapshots
 	w.all([]event{
 		{"SIGTERM of a node, which joins again", planned, func(w *testCluster, o *observed) {
 			terminate(w, o)
@@ -75,7 +76,7 @@ func TestMemory(t *testing.T) {
 func TestMemoryHandedOver(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
-	w.witness.Durable = true // no node is lost, so no write may be
+	w.witness.Durable = true // no node is lost, so no write may be lost either
 	w.all([]event{
 		{"drain and uncordon", planned, drain},
 		{"SIGTERM of a node, which joins again", planned, func(w *testCluster, o *observed) {
@@ -85,9 +86,9 @@ func TestMemoryHandedOver(t *testing.T) {
 	})
 }
 
-// TestThreeServers runs a Consul server next to each node, and partitions off the leading server
-// together with its node. The long version also does that to a follower, and kills the leading
-// server.
+// TestThreeServers runs a Consul server next to each node, and cuts the Consul leader and its node
+// off from the others. The long version also cuts off a follower in the same way, and kills the
+// Consul leader.
 func TestThreeServers(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, servers: true, rate: 1200})
@@ -224,7 +225,7 @@ func (w *testCluster) sameOwners(before map[string]string) {
 }
 
 // killWithoutConsul kills a node while Consul is down. The other nodes cannot take over until
-// Consul returns, so pauses are measured from then.
+// Consul returns, so pauses are measured from the time of its return.
 func killWithoutConsul(w *testCluster, o *observed) {
 	node := w.any()
 	o.apart = node

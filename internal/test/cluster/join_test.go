@@ -56,8 +56,8 @@ func TestJoinBesideAMillionCounters(t *testing.T) {
 	}
 }
 
-// slowest returns the p99 latency of the calls that were due between from and to. It ignores the
-// clients on the new node's side, which had no node to call before it started.
+// slowest returns the p99 latency of the calls that were due in the given time range. It ignores
+// the clients on the new node's side, which had no node to call before the new node started.
 func slowest(ops []clusterproc.Op, from, to int64) time.Duration {
 	var took []int64
 	for i := range ops {

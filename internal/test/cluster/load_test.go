@@ -32,8 +32,8 @@ type loaderProc struct {
 	answers chan string // closed when the process exits
 }
 
-// startLoad starts a loader on each side. During a window, the loaders together send rate
-// operations per second.
+// startLoad starts a loader on each side. The argument rate is the total number of operations per
+// second that the loaders send during a window of load.
 func startLoad(t *testing.T, network clusterproc.Network, sides, rate int, folder string, random *rand.Rand) *load {
 	t.Helper()
 	l := &load{t: t, folder: folder}

@@ -24,7 +24,8 @@ import (
 const (
 	keys  = 1000
 	locks = 50
-	// lockTTL is the lease duration of the locks, which loaders release immediately.
+	// lockTTL is the lease duration of the locks. Loaders release each lock immediately after
+	// acquiring it.
 	lockTTL = 3 * time.Second
 	// opTimeout is the timeout of an operation. grace is how long the operations in flight may
 	// continue after a window ends.
@@ -110,8 +111,8 @@ func (l *loader) follow() error {
 	return commands.Err()
 }
 
-// begin starts the load. stop ends it, waits for the operations in flight, and writes all
-// operations to file.
+// begin starts the load. The returned function ends the load, waits for the operations in flight,
+// and writes all operations to the given file.
 func (l *loader) begin(file string) (stop func() error) {
 	quit, ended := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -264,7 +265,7 @@ func (l *loader) note(op clusterproc.Op) {
 	l.ops = append(l.ops, op)
 }
 
-// saw records the send time of the latest operation to which op's node has replied.
+// saw records op's send time if op is the latest operation to which its node has replied.
 func (l *loader) saw(op clusterproc.Op) {
 	if int(op.Node) >= len(l.seen) {
 		return

@@ -16,8 +16,8 @@ import (
 const (
 	// roleEnv turns the test binary into a loader. Its value is the loader's configuration.
 	roleEnv = "QUERN_CLUSTERFAULT_LOADER"
-	// binaryEnv names a prebuilt binary to test, and shiftedEnv one that was built with the tag
-	// shiftedclock.
+	// binaryEnv names a prebuilt binary to test. shiftedEnv names a prebuilt binary that was built
+	// with the tag shiftedclock.
 	binaryEnv  = "QUERN_CLUSTERFAULT_BINARY"
 	shiftedEnv = "QUERN_CLUSTERFAULT_SHIFTED"
 	// builtEnv names the directory with the other programs that the tests start.
@@ -29,7 +29,7 @@ const (
 	// logsEnv is the directory for the logs of failed tests. The default is the temporary
 	// directory.
 	logsEnv = "QUERN_CLUSTERFAULT_LOGS"
-	// patience is the timeout of every wait. Nothing should take nearly as long.
+	// patience is the timeout of every wait. It is far longer than any wait should take.
 	patience = 2 * time.Minute
 )
 
@@ -116,7 +116,7 @@ func beside(t *testing.T) {
 	}
 }
 
-// soon returns a context with the timeout patience.
+// soon returns a context that has the tests' default timeout.
 func soon(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

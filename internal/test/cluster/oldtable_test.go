@@ -22,7 +22,7 @@ func TestOldTable(t *testing.T) {
 	w.check(err)
 	defer c.Close()
 	additions := int64(0)
-	for ctx := soon(t); c.Stats().Connects < uint64(w.nodes); { // until it has a stream to each owner
+	for ctx := soon(t); c.Stats().Connects < uint64(w.nodes); { // repeat until the client has a stream to each owner
 		w.check(ctx.Err())
 		additions++
 		addAll(t, c, additions)
@@ -79,8 +79,9 @@ func addAll(t *testing.T, c *client.Client, want int64) {
 	}
 }
 
-// path is a proxy between a client and a node. It always forwards the client's stream. It forwards
-// the unary calls with which the client fetches its routing table only until silence is called.
+// path is a proxy between a client and a node. It always forwards the client's stream. It also
+// forwards unary calls, which the client uses to fetch its routing table, but only until the
+// method silence is called.
 type path struct {
 	lis     net.Listener
 	to      string
@@ -89,7 +90,7 @@ type path struct {
 
 	mu     sync.Mutex // guards the fields below
 	silent bool
-	asked  int // the connections refused since then
+	asked  int // the number of connections refused since silence was called
 	calls  []net.Conn
 }
 

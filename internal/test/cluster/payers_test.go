@@ -21,8 +21,9 @@ import (
 )
 
 const (
-	// payers is the number of goroutines that make payments. Each payer owns accountsEach
-	// accounts, and each account pays the next payees accounts.
+	// payers is the number of goroutines that make payments, and accountsEach is the number of
+	// accounts that each of them owns. Every account pays the accounts that follow it, and payees
+	// is the number of those accounts.
 	payers, accountsEach, payees = 32, 4, 4
 	allAccounts                  = payers * accountsEach
 	bankShards                   = 64
@@ -74,7 +75,7 @@ func (b *bank) startPayers() {
 	b.stop, b.acked, b.epochs = make(chan struct{}), make(map[pair]int64), make(map[tenure]map[uint64]bool)
 	ctx := b.t.Context()
 	b.t.Cleanup(func() {
-		b.paying.Wait() // ctx has ended
+		b.paying.Wait() // the payers exit because ctx has ended
 		_ = b.client.Close()
 	})
 	for payer := range payers {
@@ -170,9 +171,10 @@ func (b *bank) returns() (all []tenure) {
 	return all
 }
 
-// excused returns the accounts whose payments may have been lost or repeated by the release's
-// known bug. That applies if the account's shard, or the shard of one of its payers, has returned
-// to a process that runs the release.
+// excused returns the accounts whose payments may have been lost or repeated because of the known
+// bug in the last release; see TestRollingUpgrade. The bug can strike when a shard returns to a
+// process that runs that release. An account is excused if this has happened to its own shard, or
+// to the shard of an account that pays it.
 func (b *bank) excused() map[string]bool {
 	excused := make(map[string]bool)
 	for _, t := range b.returns() {

@@ -25,7 +25,8 @@ func TestPayments(t *testing.T) {
 			for end := time.Now().Add(*paymentsFor); time.Now().Before(end) || kills == 0; {
 				b.awaitPayments(100)
 				// Every fourth fault is a kill. Drains are more frequent because they return
-				// shards to a process that has owned them before, and that may have stale state.
+				// shards to a process that has owned them before. Such a process may still have
+				// stale state for them.
 				if (drains+kills)%4 < 3 {
 					b.drainAndUncordon(b.any())
 					drains++
@@ -62,10 +63,10 @@ func (b *bank) crash(node int) {
 // With every mix of versions, each acknowledged payment must arrive once and in order.
 //
 // Release 0.2.0 (0fd7b4d) has a bug that can lose messages if a shard returns to a process that
-// owned it before. To avoid it, the nodes are restarted strictly in turn: a process hands shards
-// only to a node that has just started, and is replaced before that node stops again. If a shard
-// returns anyway, for example after a lost lease, the payments to and from its accounts are no
-// longer checked.
+// owned it before. To avoid the bug, the nodes are restarted strictly in turn. A process then hands
+// shards only to a node that has just started, and the process is replaced before that node could
+// hand them back. If a shard returns anyway, for example after a lost lease, the payments to and
+// from its accounts are no longer checked.
 func TestRollingUpgrade(t *testing.T) {
 	b := newBank(t, setting{replicated: true}, releasedBank)
 	b.awaitPayments(1000)

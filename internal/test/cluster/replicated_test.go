@@ -61,7 +61,7 @@ func killStoreLeader(w *testCluster, o *observed) {
 }
 
 // loseFolder kills a node and restarts it with an empty data directory. Once that node is a voter
-// again, it kills a second node.
+// again, loseFolder kills a second node.
 func loseFolder(w *testCluster, o *observed) {
 	node := w.any()
 	kill(w, o, node)

@@ -55,7 +55,8 @@ func (w *restartCluster) readWithin(bound time.Duration) {
 	}
 }
 
-// settleWithin fails the test unless all shards are served and balanced within bound after since.
+// settleWithin fails the test unless all shards are served and balanced in time. The deadline is
+// since.Add(bound).
 func (w *restartCluster) settleWithin(since time.Time, bound time.Duration) {
 	w.t.Helper()
 	w.settle()
@@ -71,7 +72,7 @@ func (w *restartCluster) settleWithin(since time.Time, bound time.Duration) {
 func TestRestartedNodeIsReachedWhileConsulIsFrozen(t *testing.T) {
 	w := newRestartCluster(t)
 	w.newPorts = true
-	for range 4 { // Several dead processes make a wrong choice more likely.
+	for range 4 { // Leave several dead processes in Consul, so that a node is more likely to choose the wrong address.
 		w.kill()
 		w.restart()
 	}
@@ -96,7 +97,7 @@ func TestRestartAfterConsulWasRestored(t *testing.T) {
 			w.kill()
 			w.newPorts, w.away = name == "new port", restarted
 			w.settle()
-			hold(t, 2*takeover) // A new agent corrects the catalog once after a few seconds, and then every minute.
+			hold(t, 2*takeover) // A newly started Consul agent corrects the catalog after a few seconds, and then once a minute.
 			w.check(w.consul.Restore(soon(t), snapshot))
 			restored := time.Now()
 			if name != "no restart" {

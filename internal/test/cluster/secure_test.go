@@ -28,8 +28,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// secured is a cluster that an operator secures while it is serving. The secrets of its nodes and
-// clients are all in one directory.
+// secured is a running cluster on which an operator enables TLS and access control. The secrets of
+// its nodes and clients are all in one directory.
 type secured struct {
 	t         *testing.T
 	folder    string
@@ -410,7 +410,8 @@ func (s *secured) replaceAuthority() {
 	s.newConnections()
 }
 
-// heard calls do, and waits until every node has logged words once more.
+// heard calls the given function, and then waits until every node has logged the given words one
+// more time.
 func (s *secured) heard(words string, do func()) {
 	s.t.Helper()
 	before := make([]int, len(s.nodes))

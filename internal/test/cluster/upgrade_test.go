@@ -105,7 +105,7 @@ const shopKeys = 24
 
 // bought records the results of one type of purchase for one key.
 type bought struct {
-	acked, newer int64 // acknowledged calls, and those handled by a version with the new field
+	acked, newer int64 // the number of acknowledged calls, and how many of them a version with the new field handled
 	unknown      int64
 	seen         added // the highest values in any reply
 }
@@ -169,7 +169,7 @@ func (c *customers) buy(p *purchase, key, id string) {
 	case !due && p.early != 0 && errors.Is(err, p.early) && failure.OutcomeOf(err) == failure.NotDone:
 		c.early[p.name]++
 	case !due && p.early != 0 && errors.Is(err, failure.OutcomeUnknown):
-		b.unknown++ // an attempt was lost with its node, and the next owner has no such method
+		b.unknown++ // one attempt was lost when its node died, and the retry reached an owner that lacks the method
 	default:
 		c.wrong[p.name+": "+err.Error()]++
 	}
@@ -255,9 +255,10 @@ func TestUpgradeOfKinds(t *testing.T) {
 	s.tooNew()
 }
 
-// tooNew stops the only node whose Upgrade stores carts with a higher state version. The other
-// nodes cannot read those carts. Calls to them must fail as not done and retryable, and must
-// succeed once the other nodes have been upgraded too.
+// tooNew stops the only node that has been upgraded to store carts with a higher state version.
+// The other nodes cannot read the carts that this node stored. Calls to those carts must fail with
+// a retryable error whose outcome is not done. They must succeed once the other nodes have been
+// upgraded too.
 func (s *shop) tooNew() {
 	t := s.t
 	t.Helper()

@@ -25,23 +25,24 @@ import (
 
 const module = "github.com/quern-io/quern"
 
-// promised lists the packages that programs import. The generated code in messages is omitted,
-// because the check of the protocol covers it.
+// promised lists the packages that programs import. The generated code in the directory messages
+// is omitted, because the compatibility check of the protocol already covers it.
 var promised = []string{".", "client", "handles", "failure", "keyspace"}
 
 // promisedLater lists the packages that the second release added for programs to import.
 var promisedLater = []string{"grains", "grains/grainstest", "serve"}
 
 // generated is the directory of the packages that protoc-gen-quern has written. A test of the
-// generator keeps them equal to its output, so their API represents all generated code.
+// generator ensures that these packages match its current output, so their API is representative
+// of all generated code.
 const (
 	generated       = "cmd/protoc-gen-quern/testdata"
 	generatedSuffix = "_quern.pb.go"
 )
 
 // faked lists the interfaces that programs implement as fakes. Programs also implement the
-// interfaces in generated code, as handlers. Adding a method to any of those would break them. All
-// other interfaces are implemented only by Quern, and may gain methods.
+// interfaces in generated code, as handlers. Adding a method to an interface of either group would
+// break those programs. All other interfaces are implemented only by Quern, and may gain methods.
 var faked = []string{"handles.Invoker", "handles.Batcher"}
 
 // unnamed matches an unexported name in a type's text.
@@ -178,7 +179,7 @@ func (a *api) instantiate(t types.Type, name string) (types.Type, string) {
 	for p := range a.generic.TypeParams() {
 		arguments, names = append(arguments, p), append(names, p.String())
 	}
-	t, _ = types.Instantiate(nil, t, arguments, false) // cannot fail without validation
+	t, _ = types.Instantiate(nil, t, arguments, false) // cannot fail, because validation is turned off
 	return t, name + "[" + strings.Join(names, ", ") + "]"
 }
 
@@ -191,7 +192,8 @@ func (a *api) object(o types.Object, name string) {
 		if o.Val().Kind() == constant.Float {
 			value = o.Val().String()
 		}
-		// If the value changes, the map has a duplicate key and does not compile.
+		// If the constant's value changes, the generated map has a duplicate key and does not
+		// compile.
 		fmt.Fprintf(&a.text, "var _ = map[bool]int{false: 0, %s == %s: 1}\n", name, value)
 	case *types.Var:
 		a.declare("*%s = &%s", o.Type(), name)
@@ -209,8 +211,8 @@ func (a *api) object(o types.Object, name string) {
 	}
 }
 
-// defined declares the fields and methods of a type. If the type is an interface, implemented
-// reports whether programs implement it.
+// defined writes declarations that use the fields and methods of a type. For an interface, the
+// argument implemented is true if programs implement the interface.
 func (a *api) defined(t types.Type, name string, implemented bool) {
 	switch under := t.Underlying().(type) {
 	case *types.Struct:

@@ -38,7 +38,7 @@ type pair struct {
 // members are the names of the nodes of the replicated store.
 var members = []string{"n1", "n2", "n3"}
 
-// TestEmbedded opens each of a release's data directories twice, so that it also checks the data
+// TestEmbedded opens each of a release's data directories twice. The second time checks the data
 // that the current code wrote the first time.
 func TestEmbedded(t *testing.T) {
 	eachRelease(t, releases(t), func(t *testing.T, r release) {
@@ -80,7 +80,7 @@ func TestReplicatedStore(t *testing.T) {
 		consul, data := r.consul(t, "replicated-consul.json"), r.unpack(t, "replicated.tar.gz")
 		nodes, errs := make([]*quern.Node, len(members)), make([]error, len(members))
 		var group sync.WaitGroup
-		for i, name := range members { // concurrently, because each member waits for a majority
+		for i, name := range members { // start them concurrently, because each member waits for a majority
 			group.Go(func() {
 				nodes[i], errs[i] = openNode(t, quern.Config{DataDir: filepath.Join(data, name), Node: name, Consul: consul, Cluster: cluster})
 			})
@@ -128,7 +128,7 @@ func TestExport(t *testing.T) {
 var timestamp = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z`)
 
 // madeNow shifts all times in an export by the same amount, so that the export appears to have
-// been made just now. The first time in the file is its creation time.
+// been made just now. The first timestamp in the file is the export's creation time.
 func madeNow(t *testing.T, export []byte) []byte {
 	t.Helper()
 	parse := func(text []byte) time.Time {
@@ -145,7 +145,7 @@ func madeNow(t *testing.T, export []byte) []byte {
 // withNode opens a node, calls each step with its address, and closes it.
 func withNode(t *testing.T, cfg quern.Config, steps ...func(t *testing.T, addr string)) {
 	t.Helper()
-	cfg.Node = "released" // with another name, the node would wait for the recorded one
+	cfg.Node = "released" // under any other name, the node would wait for the recorded node to stop
 	node, err := openNode(t, cfg)
 	must(t, err)
 	defer closeNode(t, node)

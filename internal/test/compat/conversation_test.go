@@ -21,10 +21,10 @@ import (
 // their replies.
 type conversation struct {
 	Sessions []session `json:"sessions"`
-	// Writes each have a number in a session or an idempotency key, so a retry gets the original
-	// reply.
+	// Writes holds the recorded writes. Each has either a sequence number in a session or an
+	// idempotency key, so a retry gets the original reply.
 	Writes []operation `json:"writes"`
-	// Reads were sent after all writes.
+	// Reads holds the recorded reads, which were sent after all writes.
 	Reads []operation `json:"reads"`
 	// Notebooks holds the grains of a user-defined kind, by key. The first release has none.
 	Notebooks map[string]shown `json:"notebooks,omitempty"`
@@ -49,7 +49,7 @@ type operation struct {
 }
 
 // newConversation returns an empty conversation in a release's protocol. Like that release's
-// clients, it ignores any fields that later versions add to a reply.
+// clients, the conversation ignores any fields that later versions add to a reply.
 func (r release) newConversation(t *testing.T) *conversation {
 	t.Helper()
 	return &conversation{protocol: r.protocol(t)}
@@ -205,8 +205,9 @@ func (c *conversation) check(t *testing.T, addr string) {
 }
 
 // same compares two messages of the same type. It ignores a lock's waiters, because a waiter that
-// does not reconnect loses its position. Remaining times may differ by up to an hour, because the
-// shard has run since the recording, and because leases start over after a restart.
+// does not reconnect loses its position. Fields that hold a remaining time may differ by up to an
+// hour, because the shard has run since the recording, and because leases start over after a
+// restart.
 func same(got, want protoreflect.Message) bool {
 	const most = 3600
 	ok := true

@@ -3,8 +3,8 @@
 // release's data, and give its clients the same replies.
 //
 // "make released" records a release, using programs that are built from its commit. It writes
-// api_RELEASE_test.go, which uses everything that programs can import or generate, and these files
-// in testdata/releases/RELEASE:
+// api_RELEASE_test.go, which uses everything that programs can import or generate. It also writes
+// these files in testdata/releases/RELEASE:
 //
 //	proto.binpb              the protocol, for "make breaking"
 //	generated/               the output of protoc-gen-quern, which "make breaking" compiles
@@ -30,6 +30,6 @@
 //
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the
-// tests run. The export was written with the correct time, and its test shifts its times to the
-// present.
+// tests run. The export is an exception: it was written with a correct clock, so the test that
+// imports it first shifts its timestamps to the present.
 package compat

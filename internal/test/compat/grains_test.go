@@ -18,7 +18,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// These are keys of notebooks. All messages come from sender.
+// These are keys of notebooks. The first of them sends all the messages.
 const sender, friend, stranger = "ann", "bob", "eve"
 
 // distant is the name of a reminder that is due in a year.
@@ -112,8 +112,9 @@ func showAll(t *testing.T, c *client.Client) map[string]shown {
 	return all
 }
 
-// repeatable makes calls with idempotency keys. The recording node executes them. Any later node
-// must return the stored results, which differ from the results that its handlers would give.
+// repeatable makes calls with idempotency keys. When the data is recorded, the node executes the
+// calls. A node that later opens the data must return the stored results instead. Running the
+// handlers again would give different results.
 func repeatable(t *testing.T, c *client.Client) {
 	t.Helper()
 	if got, err := notebook.Add.Once("add").Call(t.Context(), c, "meter", wrapperspb.Int64(7)); err != nil || got.GetValue() != 7 {
@@ -128,8 +129,8 @@ func repeatable(t *testing.T, c *client.Client) {
 	}
 }
 
-// checkGrains checks that the grains of user-defined kinds match the recording. They were recorded
-// while paused, so no message may have been delivered since.
+// checkGrains checks that the grains of user-defined kinds match the recording. The grains were
+// paused when they were recorded, so no message may have been delivered since then.
 func (c *conversation) checkGrains(t *testing.T, addr string) {
 	t.Helper()
 	node := dial(t, addr)

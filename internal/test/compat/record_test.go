@@ -36,13 +36,14 @@ const (
 	ahead = "438000h"
 )
 
-// scripts/released.sh sets these.
+// scripts/released.sh sets these environment variables.
 var (
-	// recorded is the release that is being recorded, and tree is the directory with its source.
+	// The variable recorded names the release that is being recorded, and tree is the directory
+	// with its source.
 	recorded, tree = release(os.Getenv("RELEASED_NAME")), os.Getenv("RELEASED_TREE")
-	// program is that release's quern binary. writer is a node built from that release, whose
-	// clock is offset by SHIFTED_CLOCK. It serves the kinds in package notebook if the release
-	// supports user-defined kinds.
+	// program is that release's quern binary. writer is a node binary built from that release,
+	// whose clock is offset by SHIFTED_CLOCK. The writer serves the kinds in package notebook if
+	// the release supports user-defined kinds.
 	program, writer = os.Getenv("RELEASED_QUERN"), os.Getenv("RELEASED_WRITER")
 )
 
@@ -119,8 +120,8 @@ func TestRecordReplicated(t *testing.T) {
 	pack(t, data, "replicated.tar.gz")
 }
 
-// TestRecordCluster writes postgres.json and postgres.sql with a single node, and consul.json with
-// a cluster member that takes over the store.
+// TestRecordCluster writes postgres.json and postgres.sql, using a single node. It then lets a
+// cluster member take over the store, and writes consul.json.
 func TestRecordCluster(t *testing.T) {
 	server := testservice.Postgres(t)
 	t.Setenv("SHIFTED_CLOCK", ahead)
@@ -224,8 +225,9 @@ func record(t *testing.T, addr, name string) {
 	save(t, name, c)
 }
 
-// recordGrains creates messages in every state: delivered, refused, failed, waiting for a missing
-// method, paused, and scheduled as reminders. It returns the notebooks as the node reports them.
+// recordGrains creates messages in every state: delivered, refused, failed, waiting for a method
+// that does not exist yet, paused, and scheduled as reminders. It returns the notebooks as the
+// node reports them.
 func recordGrains(t *testing.T, c *client.Client) map[string]shown {
 	t.Helper()
 	repeatable(t, c)
@@ -347,7 +349,7 @@ func writes(t *testing.T) []operation {
 	return all
 }
 
-// reads returns a read of every key that was written, and of one that was not.
+// reads returns a read of every key that was written, and of one key that was never written.
 func reads(t *testing.T, written []operation) []operation {
 	t.Helper()
 	all := []operation{

@@ -20,7 +20,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// patience is the timeout of every wait. Nothing should take nearly as long.
+// patience is the timeout of every wait. It is far longer than any wait should take.
 const patience = time.Minute
 
 // release is the name of a release, and of its directory in testdata/releases.
@@ -120,7 +120,7 @@ func run(t *testing.T, program string, args ...string) string {
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Stderr = &stderr
-	// The race detector otherwise waits for a second at each exit.
+	// Without this setting, the race detector waits for a second whenever a program exits.
 	cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
 	out, err := cmd.Output()
 	if err != nil {

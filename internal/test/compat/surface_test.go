@@ -37,7 +37,7 @@ func TestReleasedRoutes(t *testing.T) {
 	})
 }
 
-// contains checks that got has every line of a recorded file.
+// contains checks that every line of a recorded file is among the given lines.
 func (r release) contains(t *testing.T, name string, got []string) {
 	t.Helper()
 	for line := range strings.SplitSeq(strings.TrimSpace(string(r.read(t, name))), "\n") {
@@ -57,8 +57,9 @@ var (
 	variable     = regexp.MustCompile(`\b(?:QUERN_|CONSUL_|PG)[A-Z_]+\b`)
 )
 
-// commandLine returns a line for each command, flag and variable of a program. The commands and
-// flags come from its help. Variables without a flag come from the manual in its source tree.
+// commandLine returns a line for each command, flag and environment variable of a program. The
+// commands and flags come from the program's help. Variables without a flag come from the manual
+// in the program's source tree.
 func commandLine(t *testing.T, program, tree string) (lines []string) {
 	t.Helper()
 	manual, err := os.ReadFile(filepath.Join(tree, "docs", "configuration.md"))
@@ -76,7 +77,7 @@ func commandLine(t *testing.T, program, tree string) (lines []string) {
 		for _, m := range flagLine.FindAllStringSubmatch(help, -1) {
 			short, name, takesValue, description := m[1], m[2], m[3], m[4]
 			if commands[0] != "" && (name == "--help" || name == "--version") {
-				continue // every command inherits them
+				continue // every subcommand inherits these two flags
 			}
 			lines = append(lines, command+" "+name+takesValue)
 			for other := range strings.FieldsSeq(short + " " + flagVariable.FindString(description)) {
@@ -88,8 +89,9 @@ func commandLine(t *testing.T, program, tree string) (lines []string) {
 	return slices.Compact(lines)
 }
 
-// routes starts a program as a node, and sends an empty request to each method of the release's
-// protocol and to the other paths. It returns a line with the status of each response.
+// routes starts a program as a node. It sends an empty request to each method of the release's
+// protocol, and to the HTTP paths that are not methods. It returns a line with the status of each
+// response.
 func (r release) routes(t *testing.T, program string) (lines []string) {
 	t.Helper()
 	node := ready(t, start(t, program, t.TempDir(), "--shards", "2"))
@@ -145,7 +147,7 @@ func askHTTP(t *testing.T, method, addr, path string) string {
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+addr+path, strings.NewReader("{}"))
 	must(t, err)
 	req.Header.Set("Content-Type", "application/json")
-	resp, err := http.DefaultTransport.RoundTrip(req) // unlike a client, this does not follow redirects
+	resp, err := http.DefaultTransport.RoundTrip(req) // unlike http.Client, RoundTrip does not follow redirects
 	must(t, err)
 	defer resp.Body.Close()
 	return strings.TrimSpace(fmt.Sprintf("%s %s: %d %s", method, path, resp.StatusCode, resp.Header.Get("Quern-Reason")))

@@ -14,7 +14,8 @@ var pictures = flag.String("pictures", "", "folder for pictures of the console")
 
 const mostWork = 200 * time.Millisecond
 
-// audit runs the checks that apply to every view on the current one.
+// audit runs the checks that every view must pass. It checks the view that the browser currently
+// shows.
 func (b *browser) audit(view string) {
 	b.Helper()
 	if n := b.run(`() => document.querySelectorAll("main img, main script, main b").length`); n != "0" {
@@ -26,7 +27,8 @@ func (b *browser) audit(view string) {
 }
 
 // auditWork measures the CPU time to render the view from scratch. It takes the minimum of several
-// attempts, to exclude the handling of responses that arrive meanwhile.
+// attempts, because an attempt may also include the time to handle responses that happen to arrive
+// during it.
 func (b *browser) auditWork(view string) {
 	b.Helper()
 	least := time.Hour
@@ -41,8 +43,8 @@ func (b *browser) auditWork(view string) {
 	}
 }
 
-// auditTabs tabs through the first controls of the page. Each Tab must move to the next control,
-// which must show a focus outline.
+// auditTabs presses Tab to step through the first controls of the page. Each press must move the
+// focus to the next control, which must show a focus outline.
 func (b *browser) auditTabs(view string) {
 	b.Helper()
 	b.run(`() => {

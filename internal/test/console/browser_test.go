@@ -22,8 +22,8 @@ const patience = 2 * time.Minute
 
 type object = map[string]any
 
-// browser is one tab of a headless Chromium, which it controls with the DevTools protocol over a
-// pipe. It is not safe for concurrent use.
+// browser controls one tab of a headless Chromium, using the DevTools protocol over a pipe. It is
+// not safe for concurrent use.
 type browser struct {
 	*testing.T
 
@@ -46,7 +46,7 @@ func newBrowser(t *testing.T) *browser {
 	cmd := exec.Command(program, "--headless", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir(), "--disable-gpu", "--disable-quic",
 		"--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-proxy-server", "--hide-scrollbars")
 	if os.Geteuid() == 0 {
-		cmd.Args = append(cmd.Args, "--no-sandbox") // Chromium does not start as root without it
+		cmd.Args = append(cmd.Args, "--no-sandbox") // Chromium does not start as root without this flag
 	}
 	b := &browser{T: t}
 	cmd.ExtraFiles = make([]*os.File, 2)

@@ -36,7 +36,7 @@ func openNodes(t *testing.T, configs ...quern.Config) []*quern.Node {
 	must(t, errors.Join(errs...))
 	t.Cleanup(func() {
 		for _, n := range nodes {
-			all.Go(func() { _ = n.Close(context.Background()) }) // the last node fails for lack of a majority
+			all.Go(func() { _ = n.Close(context.Background()) }) // closing the last node fails, because no majority is left
 		}
 		all.Wait()
 	})
@@ -64,14 +64,14 @@ func traffic(t *testing.T, n *quern.Node) {
 			b.CounterGet("stock")
 			b.CounterAdd([]string{"page:home", "page:cart", "page:home", "page:search", "page:home", "page:cart", "orders"}[i%7], 1)
 		}
-		_ = b.Do(t.Context()) // the test checks the effect on the page
+		_ = b.Do(t.Context()) // ignore errors, because the test checks only what the page shows
 	})
 	acquire := func(owner string) error {
 		_, err := n.Lock("nightly").Acquire(t.Context(), quern.LockOptions{Owner: owner, TTL: 10 * time.Minute})
 		return err
 	}
 	err := acquire("billing-1")
-	for began := time.Now(); err != nil && time.Since(began) < patience; { // the lock's shard has no owner yet
+	for began := time.Now(); err != nil && time.Since(began) < patience; { // retry until the lock's shard has an owner
 		err = acquire("billing-1")
 	}
 	must(t, err)
@@ -120,7 +120,7 @@ func TestOverview(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	b.refusals = true
-	_ = nodes[0].Close(ended) // without draining
+	_ = nodes[0].Close(ended) // stop the node without draining it
 	b.shows("#away", "The node has not responded")
 }
 

@@ -30,7 +30,7 @@ const (
 
 func adderKey(i int) string { return "crash:" + strconv.Itoa(i) }
 
-// tally is one adder's record of one key.
+// tally is what one adder (a client process) has recorded about one key.
 type tally struct {
 	// Acked is the sum of the deltas that were acknowledged.
 	Acked int64 `json:"acked"`
@@ -41,12 +41,13 @@ type tally struct {
 	// Refused is the sum of the deltas that were reported as not done, by error message. It helps
 	// to explain a value that is too high.
 	Refused map[string]int64 `json:"refused,omitempty"`
-	// Spans holds the value before and after each acknowledged add. Not every role records them.
+	// Spans holds the value before and after each acknowledged add. Not every type of client
+	// process records them.
 	Spans []span `json:"spans,omitempty"`
 }
 
-// adding adds delta to a key and returns the new value. If id is not empty, it is the idempotency
-// key.
+// adding is a function that adds delta to a key and returns the new value. If id is not empty, it
+// is the idempotency key.
 type adding func(ctx context.Context, c *client.Client, key, id string, delta int64) (int64, error)
 
 func addToCounter(ctx context.Context, c *client.Client, key, id string, delta int64) (int64, error) {
@@ -105,8 +106,8 @@ func adderMain(to adding) int {
 	return 0
 }
 
-// work adds until the adder is stopped. One add in four has an idempotency key, and is retried
-// until it succeeds.
+// work sends adds until the adder is stopped. One add in four has an idempotency key, and is
+// retried until it succeeds.
 func (a *adder) work(chance *rand.Rand) {
 	for {
 		select {
@@ -203,7 +204,7 @@ type adders struct {
 type adderProc struct {
 	cmd    *exec.Cmd
 	stdin  io.Closer
-	stderr strings.Builder // read after done is closed
+	stderr strings.Builder // may be read only after done is closed
 	result map[string]tally
 	done   chan struct{}
 	err    error // valid when done is closed
@@ -215,7 +216,7 @@ func startAdders(t *testing.T, n int, addr string, chance *rand.Rand) *adders {
 	return startAs(t, adderRole, n, addr, chance)
 }
 
-// startAs starts n client processes in a role.
+// startAs starts n client processes in the given role; see roleEnv.
 func startAs(t *testing.T, role string, n int, addr string, chance *rand.Rand) *adders {
 	t.Helper()
 	all := &adders{t: t, changed: make(chan struct{}, 1)}

@@ -123,9 +123,9 @@ func startTraffic(t *testing.T, c *client.Client) *traffic {
 	return l
 }
 
-// TestRestoreBackup backs up a node under load, kills it, deletes its data directory and restores
-// it. Every write that was acknowledged before the last backup must be present, and no payment may
-// be debited without being credited.
+// TestRestoreBackup backs up a node under load, kills the node, deletes its data directory and
+// restores the backup. Every write that was acknowledged before the last backup must be present,
+// and no payment may be debited without being credited.
 func TestRestoreBackup(t *testing.T) {
 	t.Parallel()
 	data, backups := dataFolder(t), filepath.Join(t.TempDir(), "backups")
@@ -183,8 +183,8 @@ func TestRestoreBackup(t *testing.T) {
 }
 
 // TestOthersGoOn checks that the clients of a lost node can continue with the restored node, using
-// their old sessions and locks. No write is applied twice, and leases that are not in the backup
-// are rejected.
+// their old sessions and locks. No write may be applied twice, and leases that are not in the
+// backup must be rejected.
 func TestOthersGoOn(t *testing.T) {
 	t.Parallel()
 	data, backups := dataFolder(t), filepath.Join(t.TempDir(), "backups")
@@ -192,7 +192,7 @@ func TestOthersGoOn(t *testing.T) {
 	node := serve(t, data, args...)
 	ready(t, node)
 	ctx := t.Context()
-	old := dial(t, args[1]) // its session is in the backup
+	old := dial(t, args[1]) // this client's session is in the backup
 	count := func(c *client.Client, key string, times int) (last int64) {
 		t.Helper()
 		for range times {
@@ -239,7 +239,7 @@ func TestOthersGoOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	waiting := make(chan int64, 1)
-	go func() { // in flight while the node is down
+	go func() { // this call is in flight while the node is down
 		n, _ := old.Counter("visits").Add(ctx, 1)
 		waiting <- n
 	}()

@@ -27,8 +27,8 @@ const (
 )
 
 // TestNodeOnFullDisk fills the disk of a running node. The test runs itself again in a new mount
-// namespace, so that the disk disappears when the process exits for any reason. It does not need
-// root if user namespaces are allowed.
+// namespace, so that the disk disappears when the process exits for any reason. The test does not
+// need root if user namespaces are allowed.
 func TestNodeOnFullDisk(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(mountedEnv) != "" {
@@ -122,7 +122,7 @@ func fullDisk(t *testing.T) {
 		t.Errorf("the node changed: %v, was %v", again, first)
 	}
 
-	// Fill the disk again, and this time kill the node while it is full.
+	// Fill the disk again, and this time kill the node while the disk is full.
 	fill(t, filler)
 	adds.await(t, "refusals on a full disk", func(l *load) bool { return l.refusals > 100 })
 	node.Kill()
@@ -136,7 +136,7 @@ func fullDisk(t *testing.T) {
 	stop(t, node)
 }
 
-// checkReadsGoOn checks that both existing keys and a new key can be read.
+// checkReadsGoOn checks that the existing keys can still be read, and so can a new key.
 func checkReadsGoOn(t *testing.T, l *load) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -175,7 +175,8 @@ func fill(t *testing.T, path string) {
 	}
 }
 
-// load increments the adders' keys from this process, and continues after rejections.
+// load increments the same keys as the adders, but from this process. It keeps going when writes
+// are rejected.
 type load struct {
 	client  *client.Client
 	stop    chan struct{}
@@ -234,7 +235,7 @@ func (l *load) record(key string, value int64, err error) {
 	}
 }
 
-// await waits until enough returns true.
+// await waits until the given function returns true.
 func (l *load) await(t *testing.T, what string, enough func(*load) bool) {
 	t.Helper()
 	timeout := time.NewTimer(patience)

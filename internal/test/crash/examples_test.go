@@ -29,7 +29,7 @@ type game interface {
 
 	// start is called before the first kill.
 	start(ctx context.Context, t *testing.T, c *client.Client)
-	// play performs one operation. id is unique to that operation.
+	// play performs one operation. The argument id is unique to that operation.
 	play(ctx context.Context, t *testing.T, c *client.Client, id string, chance *rand.Rand)
 	// count returns the actual and the expected quantity. The actual one may be too low while
 	// messages are in flight.
@@ -97,7 +97,7 @@ func killExample(t *testing.T, name string, g game) {
 	}
 	close(over)
 	players.Wait()
-	for range 2 { // the second count must come from the disk
+	for range 2 { // count twice; the second count must come from the disk
 		awaitCount(ctx, t, c, g)
 		node.Kill()
 		node = begin()
@@ -131,7 +131,7 @@ func awaitCount(ctx context.Context, t *testing.T, c *client.Client, g game) {
 }
 
 // answered retries a call until its outcome is known. It returns nil or the handler's refusal, and
-// fails the test on any other final error.
+// fails the test on any other error that is not retryable.
 func answered(ctx context.Context, t *testing.T, call func(ctx context.Context) error) error {
 	t.Helper()
 	for {
@@ -171,7 +171,7 @@ func (b *banking) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (*banking) start(ctx context.Context, t *testing.T, c *client.Client) {
 	t.Helper()
-	_ = answered(ctx, t, func(ctx context.Context) error { // so that some transfers are refused and return
+	_ = answered(ctx, t, func(ctx context.Context) error { // so that some transfers are refused and return to their senders
 		_, err := bankv1.AccountAt(c, customer(0)).Close(ctx, &bankv1.CloseRequest{})
 		return err
 	})
@@ -238,7 +238,7 @@ const (
 func article(n int) string  { return fmt.Sprint("article-", n%articles) }
 func customer(n int) string { return fmt.Sprint("customer-", n%customers) }
 
-// shopping adds articles from the stock to carts, and buys some of the carts.
+// shopping moves articles from the stock into carts, and checks out some of the carts.
 type shopping struct {
 	http.Handler // never called
 
@@ -275,8 +275,8 @@ func (s *shopping) play(ctx context.Context, t *testing.T, c *client.Client, id 
 	}
 }
 
-// count reads the carts first, so that a piece that moves from the stock to a cart in the meantime
-// is not counted twice.
+// count reads the carts before the stock, so that an item that moves from the stock to a cart
+// between the two reads is not counted twice.
 func (s *shopping) count(ctx context.Context, t *testing.T, c *client.Client) (got, want int64) {
 	t.Helper()
 	got = s.bought.Load()

@@ -65,14 +65,14 @@ type brokenKind struct {
 	forgetful bool
 }
 
-// fromOne numbers each state's versions or tokens from 1, and starts over when the state is
-// reloaded.
+// fromOne is a bug that numbers each state's versions or tokens from 1, and starts over when the
+// state is reloaded.
 func fromOne(n *uint64) uint64 {
 	*n++
 	return *n
 }
 
-// twice returns each number twice.
+// twice is a bug that hands out each version or token twice.
 func twice(n *uint64) uint64 {
 	*n++
 	return *n / 2

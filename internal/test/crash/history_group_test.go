@@ -27,7 +27,7 @@ const groupSeedEnv = "QUERN_CRASHTEST_GROUP_SEED"
 const groupCount = 4
 
 // groups is a workload of transactions and single operations on the same keys. All keys of a group
-// share one history, which must have a valid order in which each transaction is atomic.
+// share one history. That history must be linearizable, with each transaction as one atomic step.
 type groups struct{ *histories }
 
 func groupKey(tag string, kind groupKind, i int) string {
@@ -70,8 +70,8 @@ func (h *groups) work(i int, r *rand.Rand) {
 // text returns a unique value.
 func (w *groupWorker) text() string { return fmt.Sprintf("%s.%d.%d", w.name, w.n, w.r.Uint32()) }
 
-// record adds a step to the history. A failed condition or an exceeded bound counts as a result,
-// which the model checks.
+// record adds a step to the history. If the step failed because of a condition or a bound, that
+// failure is recorded as its result, and the model checks it.
 func (w *groupWorker) record(tag string, call int64, s groupStep, err error) {
 	end := w.tick()
 	switch place := placeOf(err); {
@@ -100,8 +100,8 @@ func (s groupStep) writes() bool {
 	return false
 }
 
-// placeOf returns the 1-based position of the condition or operation that a transaction's error
-// names, or 0 if err is nil.
+// placeOf returns the 1-based position of the condition or operation that caused a transaction's
+// error, or 0 if err is nil.
 func placeOf(err error) int {
 	if err == nil {
 		return 0
@@ -166,8 +166,8 @@ func (w *groupWorker) entry(ctx context.Context, tag string) {
 	}
 }
 
-// lock tries to acquire a lock, runs a transaction under it, and releases it. It sometimes runs
-// another transaction with the stale token afterwards.
+// lock tries to acquire a lock, runs a transaction while holding the lock, and releases it.
+// Sometimes it then runs another transaction with the stale token.
 func (w *groupWorker) lock(ctx context.Context, tag string) {
 	lock, owner, call := w.client.Lock(groupKey(tag, ofLock, 0)), w.text(), w.tick()
 	g, err := lock.Grant(ctx, handles.LockOptions{Owner: owner, TTL: 24 * time.Hour, Wait: -1})
@@ -186,7 +186,8 @@ func (w *groupWorker) lock(ctx context.Context, tag string) {
 	}
 }
 
-// release releases a lock that owner holds or may hold, and retries until the outcome is known.
+// release releases a lock that the given owner may be holding, and retries until the outcome is
+// known.
 func (w *groupWorker) release(lock handles.Lock, tag, owner string, token uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), patient)
 	defer cancel()

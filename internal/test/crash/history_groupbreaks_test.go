@@ -52,7 +52,7 @@ func uncheck(steps []actors.Step) []actors.Step {
 }
 
 // loseHalf redirects the puts and sets in the second half of a transaction to keys that are never
-// read. Their results do not reveal that.
+// read. The results of these operations still look correct.
 func loseHalf(steps []actors.Step) []actors.Step {
 	for i := len(steps) / 2; i < len(steps); i++ {
 		switch steps[i].Command.(type) {
@@ -63,8 +63,9 @@ func loseHalf(steps []actors.Step) []actors.Step {
 	return steps
 }
 
-// apart splits a commit into the records of each group's first counter and entry, and the records
-// of its second ones. both reports whether some batch has records in both halves.
+// apart splits a commit into two halves. One half has the records of each group's second counter
+// and second map entry, and is returned as rest. The other half has all other records. The last
+// result is true if some batch has records in both halves.
 func apart(batches []storage.Batch) (first, rest []storage.Batch, both bool) {
 	first, rest = slices.Clone(batches), slices.Clone(batches)
 	for i, b := range batches {
@@ -81,7 +82,8 @@ func apart(batches []storage.Batch) (first, rest []storage.Batch, both bool) {
 	return first, rest, both
 }
 
-// splitting writes a commit in two halves, with enough time between them for a power cut.
+// splitting is a store that writes a commit in two halves, with enough time between them for a
+// power cut.
 type splitting struct{ storage.Store }
 
 func (s splitting) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
@@ -99,8 +101,8 @@ func (s splitting) Commit(ctx context.Context, batches []storage.Batch) []storag
 	return s.Store.Commit(ctx, rest)
 }
 
-// halving occasionally drops half of a commit and still reports success. The loss becomes visible
-// when the state is reloaded.
+// halving is a store that occasionally drops half of a commit and still reports success. The loss
+// becomes visible when the state is reloaded.
 type halving struct {
 	storage.Store
 
@@ -128,7 +130,7 @@ func TestGroupModel(t *testing.T) {
 		return groupOperation{kind: ofCounter, key: key, step: step{name: "set", value: value}}
 	}
 	one := func(o ...groupOperation) groupStep { return groupStep{operations: o} }
-	if0 := []groupCondition{{kind: ofCounter, key: 0, is: 1}} // counter 0 equals 0
+	if0 := []groupCondition{{kind: ofCounter, key: 0, is: 1}} // the condition that counter 0 equals 0
 	for name, row := range map[string]struct {
 		steps []groupStep
 		fits  bool

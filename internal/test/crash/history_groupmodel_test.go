@@ -24,8 +24,8 @@ const (
 )
 
 // groupStep is a transaction. A single operation is represented as a transaction without
-// conditions. If the transaction was rejected, condition or operation is the 1-based position of
-// the cause. Otherwise both are 0.
+// conditions. If the transaction was rejected, either the field condition or the field operation
+// holds the 1-based position of the cause. Otherwise both fields are 0.
 type groupStep struct {
 	unknown   bool
 	condition int
@@ -39,7 +39,7 @@ type groupOperation struct {
 	kind groupKind
 	key  int
 	step
-	bounded bool  // whether the add has the upper bound most
+	bounded bool  // whether the add has an upper bound, which is in the next field
 	most    int64 // the counter's maximum value after the add
 }
 
@@ -49,7 +49,7 @@ type groupCondition struct {
 	is      handles.Comparison // the comparison, for a counter
 	value   int64
 	number  uint64 // an entry's version, or a lock's token
-	present int    // for an entry: 1 if it must exist, -1 if it must not, 0 if its version must be number
+	present int    // for an entry: 1 if it must exist, -1 if it must not, 0 if its version must equal the field number
 }
 
 // groupModel applies a step atomically, and reports whether the step's result is valid.
@@ -64,7 +64,7 @@ func groupModel(g groupState, s groupStep) (groupState, bool) {
 	}
 	after := g
 	for i, o := range s.operations {
-		o.unknown = s.unknown || s.operation > 0 // its result is not reported
+		o.unknown = s.unknown || s.operation > 0 // a rejected transaction does not report the results of its operations
 		switch refused := after.refuses(o); {
 		case s.operation == i+1:
 			return g, refused
@@ -79,8 +79,8 @@ func groupModel(g groupState, s groupStep) (groupState, bool) {
 	return after, s.condition == 0 && s.operation == 0
 }
 
-// holds reports whether a condition holds. An unseen version never matches, because no client can
-// have asked for it.
+// holds reports whether a condition holds. A version that no client has seen never matches,
+// because no client can have put it in a condition.
 func (g groupState) holds(c groupCondition) bool {
 	switch {
 	case c.kind == ofLock:
@@ -139,7 +139,7 @@ func triedLockModel(l lockState, s step) (lockState, bool) {
 		ok := s.held && s.token > l.top
 		l.holder, l.token, l.top = s.owner, s.token, s.token
 		return l, ok
-	case "release": // by token, or by owner
+	case "release": // identifies the holder by owner and, optionally, by token
 		own := l.holder == s.owner && (s.token == 0 || s.token == l.token)
 		if own && (s.unknown || s.held) {
 			return l.free(), true

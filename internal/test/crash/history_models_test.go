@@ -8,8 +8,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// step is one operation in a history, with its request and its result. If unknown is true, the
-// operation may or may not have been applied, and the models ignore its result.
+// step is one operation in a history, with its request and its result. If the field unknown is
+// true, the operation may or may not have been applied, and the models ignore its result.
 type step struct {
 	name    string
 	unknown bool
@@ -57,8 +57,8 @@ func counterModel(v int64, s step) (int64, bool) {
 	}
 }
 
-// entryState is a map entry. Its version is 0 if the entry does not exist, and unseen if it was
-// written by a put with an unknown outcome.
+// entryState is a map entry. Its version is 0 if the entry does not exist. If a put with an
+// unknown outcome wrote the entry, the version is the constant unseen.
 type entryState struct {
 	top, version uint64
 	text         string
@@ -112,7 +112,8 @@ func entryModel(e entryState, s step) (entryState, bool) {
 	}
 }
 
-// lockState is a lock. Its token is unseen if the holder has not learned of the grant yet.
+// lockState is a lock. If the holder has not learned of the grant yet, the token is the constant
+// unseen.
 type lockState struct {
 	top, token    uint64
 	holder, queue string

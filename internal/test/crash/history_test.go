@@ -31,9 +31,9 @@ const (
 )
 
 // histories records the results that a simulation's clients receive, and uses porcupine to check
-// that they are linearizable (Herlihy and Wing). That means that some sequential order of the
-// operations explains all results. Its own workload uses locks with waiters, and the groups
-// workload covers the other operations.
+// that they are linearizable (Herlihy and Wing). Results are linearizable if some sequential order
+// of the operations explains all of them. histories is also the workload for locks with waiters.
+// The workload of type groups covers the other operations.
 type histories struct {
 	simulation *simulation
 	// strict is true if the network is reliable and the clients have long timeouts. No waiter then
@@ -55,8 +55,8 @@ func (h *histories) tick() int64 {
 	return h.now
 }
 
-// record adds a step that began at the time call. A step with an unknown outcome may take effect
-// at any later time. A step that was reported as not done is omitted.
+// record adds a step, with the argument call as its start time. A step with an unknown outcome may
+// take effect at any later time. A step that was reported as not done is omitted.
 func (h *histories) record(key string, call int64, s step, err error) {
 	end := h.tick()
 	switch {
@@ -157,15 +157,15 @@ func (h *histories) take(ctx context.Context, lock handles.Lock, key string, o h
 	return g.Token, g.Held && err == nil
 }
 
-// patienceIsOver reports whether ctx's deadline has been reached. It allows for the shard rounding
-// times to whole milliseconds.
+// patienceIsOver reports whether ctx's deadline has been reached. It allows a small margin,
+// because the shard rounds times to whole milliseconds.
 func patienceIsOver(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
 	return ok && time.Until(deadline) < time.Millisecond
 }
 
-// abandon gives up on an Acquire with an unknown outcome. The owner may be waiting for the lock or
-// holding it until it is released.
+// abandon gives up on an Acquire with an unknown outcome. Until the owner releases the lock, it
+// may be either waiting for the lock or holding it.
 func (h *histories) abandon(lock handles.Lock, key string, call int64, owner string) {
 	ctx, cancel := context.WithTimeout(context.Background(), patient)
 	defer cancel()
@@ -200,8 +200,8 @@ func (h *histories) look(ctx context.Context, lock handles.Lock, key string) {
 // because its timeout needs real time.
 func (h *histories) check() []string { return slices.Clone(h.odd) }
 
-// checkTime limits the linearizability check. In the rare case that it takes longer, the history
-// is left undecided.
+// checkTime limits the linearizability check. In the rare case that the check takes longer, the
+// history counts as neither valid nor invalid.
 const checkTime = 10 * time.Second
 
 // judge checks that the histories are linearizable.
@@ -260,7 +260,8 @@ func historyRun(t *testing.T, seed uint64, loud bool) {
 	}
 }
 
-// print logs the steps of the keys that are not linearizable, or of all keys if all is true.
+// print logs the steps of the keys whose histories are not linearizable. If its last argument is
+// true, it logs the steps of every key.
 func (h *histories) print(t *testing.T, all bool) {
 	t.Helper()
 	for key, steps := range h.steps {

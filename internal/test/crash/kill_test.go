@@ -81,7 +81,7 @@ func checkTallys(t *testing.T, c *client.Client, known map[string]tally) (acked,
 	return checkTallysBy(t, readCounter(c), known)
 }
 
-// reading returns the value of a key.
+// reading is a function that returns the value of a key.
 type reading func(ctx context.Context, key string) (int64, error)
 
 func readCounter(c *client.Client) reading {
@@ -145,8 +145,8 @@ func pause(ctx context.Context) {
 }
 
 // TestIdempotencyKeys sends each add from two clients at once with the same idempotency key, kills
-// the node meanwhile, and sends the add again afterwards. It must be applied once, and all callers
-// must get the same result.
+// the node meanwhile, and sends the add again afterwards. Each add must be applied once, and all
+// callers must get the same result.
 func TestIdempotencyKeys(t *testing.T) {
 	t.Parallel()
 	rounds, perRound := 8, 60

@@ -22,9 +22,9 @@ import (
 )
 
 const (
-	// payerRole is an adder that pays into purses and accounts.
+	// payerRole is the role of a client process that pays into purses and accounts.
 	payerRole = "payer"
-	// bankRole is a node that runs the kinds of this file.
+	// bankRole is the role of a node that runs the kinds in this file.
 	bankRole = "bank"
 )
 
@@ -62,7 +62,8 @@ func (p *purse) TakeOut(t *grains.Turn, cents int64) (int64, error) {
 
 func (p *purse) Look(*grains.View, struct{}) (purse, error) { return *p, nil }
 
-// accounts is a kind whose state is a protobuf message. Its other methods are never called.
+// accounts is a kind whose state is a protobuf message. The methods that it inherits from the
+// embedded interface are never called.
 type accounts struct{ bankv1.AccountGrain }
 
 func (accounts) Deposit(a *bankv1.AccountState, _ *grains.Turn, in *bankv1.DepositRequest) (*bankv1.Balance, error) {
@@ -149,7 +150,7 @@ func TestKillKinds(t *testing.T) {
 func killKinds(t *testing.T, store string) { //nolint:thelper // this is the body of the test
 	kills := 4
 	if store == "postgres" {
-		kills = 2 // each start first waits for any work that the killed node left behind
+		kills = 2 // fewer kills, because each start first waits for any work that the killed node left behind
 	}
 	if long {
 		kills *= 12

@@ -21,14 +21,14 @@ import (
 )
 
 const (
-	// roleEnv selects the role of a started test binary. If it is empty, the binary runs the
-	// tests.
+	// roleEnv makes the test binary act as a client or a node, depending on the variable's value.
+	// If the variable is empty, the binary runs the tests.
 	roleEnv = "QUERN_CRASHTEST_ROLE"
 	// binaryEnv names a prebuilt binary to test.
 	binaryEnv = "QUERN_CRASHTEST_BINARY"
 	// seedEnv reproduces a run. Set it to the seed that a test logged.
 	seedEnv = "QUERN_CRASHTEST_SEED"
-	// patience is the timeout of every wait. Nothing should take nearly as long.
+	// patience is the timeout of every wait. It is far longer than any wait should take.
 	patience = 3 * time.Minute
 )
 
@@ -176,9 +176,10 @@ func dialWith(t *testing.T, addr string, o client.Options) *client.Client {
 	return c
 }
 
-// addr returns an unused loopback address to which a server can return after a restart. The port
-// is below the ephemeral range, so no client takes it while the server is down. On Linux, the host
-// is a random one of the 16 million loopback addresses, so no other server takes it either.
+// addr returns an unused loopback address on which a server can listen again after a restart. The
+// port is below the ephemeral range, so no client takes it while the server is down. On Linux, the
+// host is chosen at random from the 16 million loopback addresses, so no other server takes the
+// address either.
 func addr(t *testing.T, chance *rand.Rand) string {
 	t.Helper()
 	low := 32768

@@ -12,8 +12,9 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// refused checks a node that must fail to start. The node must exit with code, and print each
-// string in says to stderr. It must not print a stack trace, write to stdout or leave a node.json.
+// refused checks a node that must fail to start. The node must exit with the given code, and print
+// each of the given strings to stderr. It must not print a stack trace, write to stdout or leave a
+// node.json.
 func refused(t *testing.T, p *nodeproc.Process, data string, code int, says ...string) {
 	t.Helper()
 	if got := exit(t, p); got != code {
@@ -93,8 +94,8 @@ func TestForeignFolder(t *testing.T) {
 	}
 }
 
-// TestNewerFormat checks that a node rejects a directory that a later version wrote, and names it
-// in the error.
+// TestNewerFormat checks that a node rejects a directory that a later version wrote, and names the
+// directory in the error.
 func TestNewerFormat(t *testing.T) {
 	t.Parallel()
 	data := dataFolder(t)

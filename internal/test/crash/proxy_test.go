@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// silence is how long a connection stays open after it has gone silent.
+// silence is how long a connection stays open after the proxy has started to discard its data.
 const silence = 4 * time.Second
 
 // proxy forwards connections from clients to a node and injects network faults. It delays

@@ -77,8 +77,8 @@ func (c *confidants) query(statement string) {
 	}
 }
 
-// environ returns an environment that provides every secret in a file. The variables in set
-// override it.
+// environ returns an environment that provides every secret in a file. The variables given as
+// arguments override those in the environment.
 func (c *confidants) environ(set ...string) []string {
 	return append(os.Environ(), append([]string{
 		"QUERN_STORE=postgres://app@" + c.host + "/quern", "PGSSLMODE=verify-full", "PGSSLROOTCERT=" + c.file("ca.crt"),
@@ -126,7 +126,7 @@ func (c *confidants) start(t *testing.T, environ []string, args ...string) *node
 	return p
 }
 
-// says waits until a node has logged words.
+// says waits until a node has logged the given words.
 func says(t *testing.T, p *nodeproc.Process, words string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -210,7 +210,8 @@ func (c *confidants) look(t *testing.T, p *nodeproc.Process, n nodeproc.Node) {
 		c.search(t, path, text)
 	}
 	const show = `tr '\0' ' ' </proc/$PPID/cmdline; tr '\0' ' ' </proc/$$/cmdline`
-	// Other tests kill nodes of this cluster meanwhile, so retry calls whose shards are moving.
+	// Other tests may kill nodes of this cluster at the same time, so retry calls whose shards are
+	// moving.
 	for _, args := range [][]string{
 		{"counter", "add", "a", "--timeout", "2m"},
 		{"cluster", "status", "--timeout", "2m"},

@@ -68,7 +68,7 @@ func (s *sickStore) Commit(ctx context.Context, batches []storage.Batch) []stora
 
 // The remaining types inject bugs, to check that the tests would detect them.
 
-// renumbering gives a retry a different number from its first attempt.
+// renumbering is a backend that gives a retry a different sequence number from its first attempt.
 type renumbering struct {
 	server.Backend
 
@@ -94,7 +94,7 @@ func (r *renumbering) Submit(op *handles.Operation, deadline time.Time, done op.
 	r.Backend.Submit(op, deadline, done)
 }
 
-// forgetting removes the session from each operation, so no result is stored.
+// forgetting is a backend that removes the session from each operation, so no result is stored.
 type forgetting struct{ server.Backend }
 
 func (f forgetting) Submit(op *handles.Operation, deadline time.Time, done op.Completer) {
@@ -102,7 +102,8 @@ func (f forgetting) Submit(op *handles.Operation, deadline time.Time, done op.Co
 	f.Backend.Submit(op, deadline, done)
 }
 
-// hasty occasionally settles one number too many.
+// hasty is a backend that occasionally marks a sequence number as settled before the client has
+// settled it.
 type hasty struct{ server.Backend }
 
 func (h hasty) Submit(op *handles.Operation, deadline time.Time, done op.Completer) {
@@ -112,8 +113,8 @@ func (h hasty) Submit(op *handles.Operation, deadline time.Time, done op.Complet
 	h.Backend.Submit(op, deadline, done)
 }
 
-// parting separates stored results from their states. In every other commit, it drops the results,
-// or delays them until the shard's next commit.
+// parting is a store that does not commit stored results together with their states. In every
+// second commit, it drops the results, or delays them until the shard's next commit.
 type parting struct {
 	storage.Store
 
@@ -161,7 +162,8 @@ func (p *parting) part(b storage.Batch) storage.Batch {
 // withoutBatches hides a backend's support for batches from the server.
 type withoutBatches struct{ server.Backend }
 
-// unsettled stores a session's results, but not which of its numbers are settled.
+// unsettled is a store that keeps a session's results, but forgets which of the session's sequence
+// numbers are settled.
 type unsettled struct{ storage.Store }
 
 func (u unsettled) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {

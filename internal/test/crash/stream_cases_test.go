@@ -20,7 +20,7 @@ import (
 )
 
 // withholding is a backend that can hold back replies. The operations still run, but their callers
-// do not learn of it.
+// do not get the results.
 type withholding struct {
 	server.Backend
 
@@ -121,7 +121,8 @@ func (s *singleClient) value(want int64) {
 }
 
 // loseReply starts an add, lets the node apply it, and then breaks the stream before the reply is
-// sent. It calls meanwhile, lets the client reconnect, and returns the result of the add.
+// sent. It then calls the given function, lets the client reconnect, and returns the result of the
+// add.
 func (s *singleClient) loseReply(meanwhile func()) (int64, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 24*time.Hour)
 	defer cancel()
@@ -182,8 +183,9 @@ func TestLostReply(t *testing.T) {
 	}
 }
 
-// TestLostSession checks operations whose session no longer exists. A retry gets an unknown
-// outcome and is not applied again. A first attempt transparently moves to a new session.
+// TestLostSession checks operations whose session no longer exists. If the operation is a retry,
+// it gets an unknown outcome and is not applied again. If it is a first attempt, the client
+// transparently sends it in a new session.
 func TestLostSession(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(*singleClient){

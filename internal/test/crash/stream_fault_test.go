@@ -62,8 +62,8 @@ func TestStreamFaultsAreNoticed(t *testing.T) {
 	})
 }
 
-// noticed injects each bug in ways, and checks that run reports a violation for one of the first
-// seeds.
+// noticed runs a subtest for each of the given bugs. It checks that, with the bug injected, the
+// given simulation reports a violation for at least one of the first 60 seeds.
 func noticed(t *testing.T, ways map[string]breaks, run func(t *testing.T, seed uint64, b breaks) (wrong []string)) {
 	t.Helper()
 	const enough = 60
@@ -87,8 +87,9 @@ func liveInBubble(t *testing.T, seed uint64, r trouble, b breaks) (wrong []strin
 	return wrong
 }
 
-// eachSeed runs a test in parallel for a number of seeds, which is all by default and short in
-// short mode. If the variable env names a seed, only that seed runs, with loud set.
+// eachSeed runs a test in parallel for several seeds. The argument all is the number of seeds by
+// default, and the argument short is the number with -short. If the environment variable named by
+// env holds a seed, only that seed runs, and the test's argument loud is true.
 func eachSeed(t *testing.T, env string, all, short uint64, run func(t *testing.T, seed uint64, loud bool)) {
 	t.Helper()
 	if testing.Short() {

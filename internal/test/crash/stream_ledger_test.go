@@ -54,7 +54,8 @@ func (l *ledger) floor(key string) int64 {
 	return l.entry(key).highest
 }
 
-// add records the result of an add. floor is the key's floor when the add started.
+// add records the result of an add. The argument floor is what the method floor returned when the
+// add started.
 func (l *ledger) add(key string, delta, floor, value int64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -76,7 +77,8 @@ func (l *ledger) add(key string, delta, floor, value int64, err error) {
 	}
 }
 
-// read records the result of a read. floor is the key's floor when the read started.
+// read records the result of a read. The argument floor is what the method floor returned when the
+// read started.
 func (l *ledger) read(key string, floor, value int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -120,7 +122,7 @@ func (l *ledger) close(values map[string]int64) []string {
 	return l.wrong
 }
 
-// overlaps describes the adds whose spans overlap, which is impossible if each add was applied
+// overlaps describes the adds whose spans overlap. Spans cannot overlap if each add was applied
 // once.
 func overlaps(spans []span) []string {
 	var all []string

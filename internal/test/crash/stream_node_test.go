@@ -188,8 +188,8 @@ func (b *faultBackend) CloseSession(shard uint32, id string, done func(uint64, e
 	b.runtime.CloseSession(shard, id, done)
 }
 
-// firstAnswers records the first reply for each session and number, across restarts of the node.
-// It reports any later reply that differs.
+// firstAnswers records the first reply for each session and sequence number, across restarts of
+// the node. It reports any later reply that differs.
 type firstAnswers struct {
 	mu      sync.Mutex // guards the fields below
 	first   map[handles.Session]string
@@ -208,7 +208,7 @@ func (f *firstAnswers) setDeaf(deaf bool) {
 	f.deaf = deaf
 }
 
-// recording records an operation's reply before passing it to the server.
+// recording is a completer that records an operation's reply before passing it to the server.
 type recording struct {
 	to    *firstAnswers
 	op    *handles.Operation
@@ -227,7 +227,7 @@ func (r *recording) Completed(epoch uint64, err error) {
 	r.done.Completed(epoch, err)
 }
 
-// note records the encoded reply for a session and number.
+// note records the encoded reply for a session and sequence number.
 func (f *firstAnswers) note(place handles.Session, b []byte) {
 	place.Settled, place.SettledOther = 0, 0
 	f.mu.Lock()

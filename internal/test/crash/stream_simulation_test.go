@@ -28,19 +28,19 @@ const (
 
 // trouble lists the faults that a simulation injects in addition to the network's.
 type trouble struct {
-	// These count the node's crashes and restarts, the times that it forgets sessions, and the
-	// clients that are closed while in use.
+	// These fields say how many times the node crashes, restarts and forgets a session, and how
+	// many clients are closed while in use.
 	crashes, restarts, forgets, closes int
 	// sick makes the store reject some commits and report unknown outcomes for others.
 	sick bool
-	// narrow makes the node reject more than a few concurrent operations.
+	// narrow makes the node admit only a few concurrent operations, and reject the rest.
 	narrow bool
 	// idles makes workers sometimes pause until their sessions have expired.
 	idles bool
 	// memory selects the memory store, on which operations run inline. The node must then never be
 	// stopped.
 	memory bool
-	// mixed makes the node reject batches after every other start, as an earlier version would.
+	// mixed makes the node reject batches, as an earlier version would, after every second start.
 	mixed bool
 }
 
@@ -136,7 +136,7 @@ func (w *simulation) crash() {
 	disk := w.disk.CrashClone(vfs.CrashCloneCfg{
 		UnsyncedDataPercent: w.rand.IntN(101), RNG: rand.New(rand.NewPCG(w.rand.Uint64(), 1)),
 	})
-	w.net.Serve(nil) // only after the copy, because a node cancels waiting calls when their streams end
+	w.net.Serve(nil) // End the streams only after copying the disk, because the node then cancels their waiting calls.
 	w.node.stop(w.t)
 	w.disk = disk
 }
@@ -247,7 +247,7 @@ func (w *simulation) close(i int) {
 	w.stats.Connects += c.Stats().Connects
 }
 
-// readAll reads all counters. The network must be calm.
+// readAll reads all counters. The network must have stopped injecting faults.
 func (w *simulation) readAll() map[string]int64 {
 	c := w.dial()
 	defer c.Close()

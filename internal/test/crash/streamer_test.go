@@ -21,8 +21,9 @@ const (
 )
 
 // TestKillThroughFaults repeatedly kills a node while client processes use it through a proxy that
-// breaks their connections. Every add must match the outcome that its caller got. A caller with a
-// long timeout must always learn the outcome, because sessions survive both kinds of faults.
+// breaks their connections. The effect of every add must match the outcome that its caller got. A
+// caller with a long timeout must always learn the outcome, because sessions survive both kills
+// and broken connections.
 func TestKillThroughFaults(t *testing.T) {
 	t.Parallel()
 	kills := 6

@@ -73,7 +73,8 @@ func startTransfers(c *client.Client, chance *rand.Rand) *transfers {
 	return w
 }
 
-// move debits one account, credits two others, and increments the bank's count of moves.
+// move makes one transfer. It debits one account, credits two others, and increments the bank's
+// count of transfers.
 func (w *transfers) move(ctx context.Context, bank int, chance *rand.Rand) {
 	from, amount := chance.IntN(transferAccounts), 2*chance.Int64N(50)
 	x := w.client.Txn("bank:" + strconv.Itoa(bank))
@@ -92,7 +93,8 @@ func (w *transfers) move(ctx context.Context, bank int, chance *rand.Rand) {
 	}
 }
 
-// look reads and checks a bank. It returns the number of moves, or -1 if the read failed.
+// look reads all accounts of a bank and checks them. It returns the number of transfers so far, or
+// -1 if the read failed.
 func (w *transfers) look(ctx context.Context, bank int) int64 {
 	acked := w.acked[bank].Load()
 	x := w.client.Txn("bank:" + strconv.Itoa(bank))

@@ -27,8 +27,8 @@ type printed struct {
 	Sequence uint64
 }
 
-// lastEvent waits until a watch's last line satisfies right, and returns that line. It also checks
-// that all lines are in order.
+// lastEvent waits until a watch's last line satisfies the given predicate, and returns that line.
+// It also checks that all lines are in order.
 func lastEvent(t *testing.T, p *nodeproc.Process, right func(printed) bool) printed {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -11,8 +11,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// BenchmarkAccess measures the cost of access control. 50 callers share one client and each
-// increment 16 counters per batch, with and without an access file.
+// BenchmarkAccess measures the cost of access control by running with and without an access file.
+// The load comes from 50 callers that share one client, and each batch increments 16 counters.
 func BenchmarkAccess(b *testing.B) {
 	path := filepath.Join(b.TempDir(), "access.yaml")
 	accessFile(b, path, []string{"one"}, "write counter page:*", "read map *", "write lock nightly")

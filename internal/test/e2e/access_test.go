@@ -194,9 +194,9 @@ func TestSecureLeavesNothingOpen(t *testing.T) {
 }
 
 // TestClusterEnforcesRights gives each node an access file in a rolling restart. The cluster must
-// enforce rights once the last node has one, and meanwhile no operation may fail or be applied
-// twice. Afterwards, a caller cannot bypass the rights by calling a node other than the owner, and
-// a node without an access file cannot join.
+// enforce rights once the last node has its file. During the restart, no operation may fail or be
+// applied twice. Afterwards, a caller cannot bypass the rights by calling a node other than the
+// owner, and a node without an access file cannot join.
 func TestClusterEnforcesRights(t *testing.T) {
 	t.Parallel()
 	consul := testservice.Consul(t, consulproc.Options{})
@@ -251,7 +251,8 @@ func TestClusterEnforcesRights(t *testing.T) {
 		}
 		return c
 	}
-	// refusedBy calls a node without a token, for keys on all nodes, and counts the rejections.
+	// refusedBy sends calls without a token to one node, and counts the rejections. The calls'
+	// keys are spread over all nodes.
 	refusedBy := func(n *quern.Node) (refused int) {
 		c := dial(n, "", true)
 		defer c.Close()
@@ -330,8 +331,8 @@ func TestClusterEnforcesRights(t *testing.T) {
 }
 
 // TestNoWayRoundByNodeWithoutFile covers a node without an access file that joins just as the
-// cluster starts to enforce rights. The node must not forward calls, because their owners would
-// assume that it had checked them.
+// cluster starts to enforce rights. The node must not forward calls, because the nodes that
+// receive them would assume that it had checked the caller's rights.
 func TestNoWayRoundByNodeWithoutFile(t *testing.T) {
 	t.Parallel()
 	consul := testservice.Consul(t, consulproc.Options{})

@@ -18,8 +18,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// reopen opens a restored store. It checks that the grains are paused, and that key's epoch has
-// advanced past before.
+// reopen opens a restored store. It checks that the grains are paused, and that the epoch of the
+// key's shard is higher than the given epoch.
 func reopen(t *testing.T, cfg quern.Config, key string, before uint64) *quern.Node {
 	t.Helper()
 	node, err := quern.Open(t.Context(), cfg)

@@ -272,7 +272,7 @@ func TestLeavingNode(t *testing.T) {
 }
 
 // TestNameTaken checks that a second node with the same name fails to start, and that its error
-// identifies the first.
+// identifies the first node.
 func TestNameTaken(t *testing.T) {
 	t.Parallel()
 	consul := testservice.Consul(t, consulproc.Options{})
@@ -298,7 +298,7 @@ func TestNameTaken(t *testing.T) {
 	}
 }
 
-// untilSaid is a log writer that calls end when a line contains said.
+// untilSaid is a log writer that calls a function when a line contains a given text.
 type untilSaid struct {
 	said string
 	end  func()

@@ -17,7 +17,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// allWays opens a node, and returns it with the in-process, stream and unary transports to it.
+// allWays opens a node. It returns the node and three ways to call it: in process, over a stream,
+// and with unary calls.
 func allWays(t *testing.T) (*quern.Node, map[string]handles.Batcher) {
 	t.Helper()
 	node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"})
@@ -58,7 +59,7 @@ func postJSON(t *testing.T, node *quern.Node, procedure, body string) (status in
 }
 
 // TestGuardsOnEveryWay checks, for every write method, that a fencing token seen on one transport
-// is enforced on all of them. The lock is in a different shard from the keys.
+// is enforced on all transports. The lock is in a different shard from the keys.
 func TestGuardsOnEveryWay(t *testing.T) {
 	t.Parallel()
 	node, ways := allWays(t)

@@ -31,7 +31,8 @@ func holder(t *testing.T, node *quern.Node) quernv1.LockServiceClient {
 	return quernv1.NewLockServiceClient(conn)
 }
 
-// TestHold checks that a lock is held until the Hold call ends, while a second call waits for it.
+// TestHold checks that a lock is held until the Hold call ends, and that a second call waits for
+// the lock in the meantime.
 func TestHold(t *testing.T) {
 	t.Parallel()
 	node, _ := lockNode(t, quern.Config{DataDir: t.TempDir()})

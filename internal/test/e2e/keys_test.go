@@ -33,8 +33,9 @@ func openNode(t *testing.T, config quern.Config) *quern.Node {
 	return n
 }
 
-// TestKeysAreListed lists the keys of three kinds and compares them with a map, on every store, in
-// process and through a client. Other keys are created and deleted meanwhile.
+// TestKeysAreListed lists the keys of three kinds and compares them with the expected keys, while
+// other keys are being created and deleted. It runs on every store, both in process and through a
+// client.
 func TestKeysAreListed(t *testing.T) {
 	t.Parallel()
 	for store, config := range map[string]quern.Config{
@@ -101,7 +102,8 @@ func TestKeysAreListed(t *testing.T) {
 	}
 }
 
-// listed checks that listing a prefix returns the keys in want that have it.
+// listed checks that listing a prefix returns exactly the expected keys that start with that
+// prefix.
 func listed(t *testing.T, store string, from handles.KeyLister, kind, prefix string, want map[string]int64, value func(*quernv1.ListedKey) string) {
 	t.Helper()
 	var wanted, got []string
@@ -159,7 +161,7 @@ func TestExpiredKeysAreNotListed(t *testing.T) {
 		}
 		return found
 	}
-	for count() > 25 && t.Context().Err() == nil { // until the keys with a TTL of 10 ms have expired
+	for count() > 25 && t.Context().Err() == nil { // wait until the keys with a TTL of 10 ms have expired
 		continue
 	}
 	if got := count(); got != 25 {

@@ -154,8 +154,8 @@ func useKinds(t *testing.T, to handles.Invoker, key string, round int64) {
 	want("look", told.GetValue(), 5*(round+1), err)
 }
 
-// postToKinds calls a struct kind over HTTP, as curl would. It expects the states that useKinds
-// left.
+// postToKinds calls a kind whose state is a Go struct over HTTP, as curl would. It expects the
+// grains to be in the states in which useKinds left them.
 func postToKinds(t *testing.T, addr string, balance int64) {
 	t.Helper()
 	for _, call := range []struct {

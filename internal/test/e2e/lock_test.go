@@ -27,7 +27,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// lockNode opens a node, and returns a function for each transport that creates lock handles.
+// lockNode opens a node. For each transport, it returns a function that creates lock handles.
 func lockNode(t *testing.T, cfg quern.Config) (*quern.Node, map[string]func(key string) quern.Lock) {
 	t.Helper()
 	cfg.Listen, cfg.HTTP = "127.0.0.1:0", "127.0.0.1:0"
@@ -148,8 +148,9 @@ func TestGivenUpWaitLeavesTheQueue(t *testing.T) {
 	}
 }
 
-// TestWaitersLeaveTheWindowAlone checks that waiters do not use up a stream's window. Even with
-// more waiters than the window allows, the holder can renew and release on the same stream.
+// TestWaitersLeaveTheWindowAlone checks that waiters do not count against a stream's window, which
+// limits its operations in flight. Even with more waiters than the window allows, the holder can
+// renew and release on the same stream.
 func TestWaitersLeaveTheWindowAlone(t *testing.T) {
 	t.Parallel()
 	const n = 6000
@@ -367,8 +368,9 @@ func TestLockRefusals(t *testing.T) {
 	}
 }
 
-// TestLongWaitHoldsUpNobody checks that a waiting call does not block its session. More acquires
-// than fit in the session's window complete meanwhile, and the waiter keeps its position.
+// TestLongWaitHoldsUpNobody checks that a waiting call does not block its session. While the call
+// waits, the test completes more acquires than fit in the session's window. The waiter must keep
+// its position.
 func TestLongWaitHoldsUpNobody(t *testing.T) {
 	t.Parallel()
 	node, _ := lockNode(t, quern.Config{Store: quern.StoreMemory})
@@ -410,8 +412,9 @@ func TestLongWaitHoldsUpNobody(t *testing.T) {
 	}
 }
 
-// TestWaitsUnderOneID checks that a stream is closed if several waiting calls use the same ID.
-// Otherwise only the last of them would be canceled when the stream ends.
+// TestWaitsUnderOneID checks that the node closes a stream on which several waiting calls use the
+// same ID. If the node allowed that, only the last of those calls would be canceled when the
+// stream ends.
 func TestWaitsUnderOneID(t *testing.T) {
 	t.Parallel()
 	node, _ := lockNode(t, quern.Config{Store: quern.StoreMemory})

@@ -31,7 +31,7 @@ func seenLock(t *testing.T, l quern.Lock) handles.LockInfo {
 }
 
 // TestLockGuardsOnEveryWay checks, for every write method of a lock, that a fencing token seen on
-// one transport is enforced on all of them. A rejected call must change nothing.
+// one transport is enforced on all transports. A rejected call must change nothing.
 func TestLockGuardsOnEveryWay(t *testing.T) {
 	t.Parallel()
 	node, ways := fronts(t)
@@ -91,8 +91,8 @@ func TestLockGuardsOnEveryWay(t *testing.T) {
 	}
 }
 
-// TestGuardedLease checks that a lease is lost as soon as its guard is fenced, and that it can
-// still release its lock.
+// TestGuardedLease checks that a lease is lost as soon as its guard is rejected as stale, and that
+// its holder can still release the lock.
 func TestGuardedLease(t *testing.T) {
 	t.Parallel()
 	node, ways := allWays(t)
@@ -108,7 +108,7 @@ func TestGuardedLease(t *testing.T) {
 			if _, err := outer(6).Grant(t.Context(), quern.LockOptions{Owner: "other", Wait: -1}); err != nil {
 				t.Fatal(err)
 			}
-			<-lease.Lost() // at the next renewal
+			<-lease.Lost() // the loss is noticed at the next renewal
 			if err := lease.Err(); !errors.Is(err, failure.FencedToken) {
 				t.Errorf("lost by %v", err)
 			}
@@ -125,8 +125,8 @@ func TestGuardedLease(t *testing.T) {
 	}
 }
 
-// TestGuardedHold checks that a Hold call with a stale guard fails with FENCED_TOKEN, both at its
-// start and later.
+// TestGuardedHold checks that a Hold call fails with FENCED_TOKEN if its guard is stale, whether
+// the guard was stale from the start or becomes stale later.
 func TestGuardedHold(t *testing.T) {
 	t.Parallel()
 	node, _ := lockNode(t, quern.Config{Store: quern.StoreMemory})

@@ -237,7 +237,8 @@ func TestMessagesBesideABrokenHandler(t *testing.T) {
 }
 
 // TestMessagesWaitForTheirHandler sends messages whose kind or method the recipient's node does
-// not serve, as happens during an upgrade. They must wait until a node serves it.
+// not serve, as happens during an upgrade. The messages must wait until a node serves that kind
+// and method.
 func TestMessagesWaitForTheirHandler(t *testing.T) {
 	t.Parallel()
 	sell, take := grains.Write[int64, int64]("Shop", "Sell"), grains.Write[int64, int64]("Till", "Take")
@@ -385,8 +386,9 @@ func TestHotReceiver(t *testing.T) {
 	all.Wait()
 }
 
-// TestMessagesWaitForTheirKind checks that a message to a kind that no node serves waits, and
-// arrives once a node serves it. That must also work if the kind is stored under a different name.
+// TestMessagesWaitForTheirKind sends messages to a kind that no node serves. The messages must
+// wait, and arrive once a node serves the kind. That must also work if the kind is stored under a
+// different name.
 func TestMessagesWaitForTheirKind(t *testing.T) {
 	t.Parallel()
 	type order struct{ Cents int64 }

@@ -133,8 +133,8 @@ func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 	}
 }
 
-// TestAddManyInASession checks that a bulk add uses one number in its session, and that its stored
-// result includes the failures of individual keys.
+// TestAddManyInASession checks that a bulk add uses one sequence number in its session, and that
+// its stored result includes the failures of individual keys.
 func TestAddManyInASession(t *testing.T) {
 	t.Parallel()
 	engine := openEngine(t)
@@ -154,7 +154,7 @@ func TestAddManyInASession(t *testing.T) {
 		if f := got.GetFailures(); len(f) != 2 || f[0].GetIndex() != 1 || f[0].GetReason() != "OVERFLOW" || f[1].GetIndex() != 2 || f[1].GetReason() != "INVALID_KEY" {
 			t.Errorf("failures %v", f)
 		}
-		if _, err := handles.NewCounter(engine, "{x}full").Set(t.Context(), 0); err != nil { // a retry must still get the stored failure
+		if _, err := handles.NewCounter(engine, "{x}full").Set(t.Context(), 0); err != nil { // remove the cause of the failure, which a retry must still report
 			t.Fatal(err)
 		}
 	}
@@ -171,7 +171,7 @@ func TestAddManyInASession(t *testing.T) {
 		"idempotency key": {handles.Session{ID: in.ID, Number: 2}, []string{"{x}a"}, "id", failure.InvalidField},
 	} {
 		if name == "settled" {
-			continue // tested last, because settling would affect the other cases
+			continue // this case runs last, because settling sequence numbers would affect the other cases
 		}
 		if _, err := addMany(engine, row.in, &quernv1.CounterServiceAddManyRequest{Keys: row.keys, IdempotencyKey: row.once}); !errors.Is(err, row.reason) {
 			t.Errorf("%s: %v", name, err)

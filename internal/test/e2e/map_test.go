@@ -18,7 +18,7 @@ import (
 )
 
 // TestMapOnEveryWay accesses one entry in process, over a stream, with unary calls and over HTTP.
-// All of them must see the same value, and versions must increase.
+// Every transport must see the same value, and versions must increase.
 func TestMapOnEveryWay(t *testing.T) {
 	t.Parallel()
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"})
@@ -171,8 +171,8 @@ func TestManyLargeValues(t *testing.T) {
 	}
 }
 
-// TestWindowFullOfReads checks that a client that stays within its window is not disconnected, no
-// matter how large the replies are.
+// TestWindowFullOfReads checks that a client is not disconnected as long as its operations in
+// flight fit in the stream's window, no matter how large the replies are.
 func TestWindowFullOfReads(t *testing.T) {
 	t.Parallel()
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Shards: 16})

@@ -179,8 +179,8 @@ func scrape(t *testing.T, addr string) metricsPage {
 	}
 }
 
-// histogram returns a histogram's upper bounds, of which the last is infinite, and its cumulative
-// counts.
+// histogram returns a histogram's upper bounds and its cumulative counts. The last bound is
+// infinite.
 func (p metricsPage) histogram(t *testing.T, name, labels string) (bounds, counts []float64) {
 	t.Helper()
 	buckets := make(map[float64]float64)
@@ -293,7 +293,7 @@ func TestMetricsOfMessages(t *testing.T) {
 			got := counts{
 				page["quern_shard_messages_total{}"], page["quern_shard_message_delay_seconds_count{}"],
 				page["quern_shard_messages_refused_total{}"], page["quern_shard_messages_kept_total{}"],
-				min(1, page["quern_shard_message_failures_total{}"]), page["quern_shard_messages_outgoing{}"], // the failures keep increasing
+				min(1, page["quern_shard_message_failures_total{}"]), page["quern_shard_messages_outgoing{}"], // capped at 1, because the count grows with every retry
 			}
 			if got != step.want && time.Since(began) > time.Minute {
 				t.Fatalf("after a message to %s: %+v, want %+v", step.to, got, step.want)

@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/internal/machine"
 )
 
-// passWays is a client that calls only the first of two nodes. The keys in direct belong to that
-// node, and calls for the keys in passed must be forwarded.
+// passWays is a client that calls only the first of two nodes. The field direct lists keys that
+// the first node owns. The field passed lists keys whose calls that node must forward.
 type passWays struct {
 	client         *client.Client
 	direct, passed []string
@@ -52,7 +52,8 @@ func passing(tb testing.TB) *passWays {
 	return w
 }
 
-// add makes n increments over keys, with the given number of callers and batch size.
+// add makes n increments, spread over the given keys, with the given number of callers and batch
+// size.
 func (w *passWays) add(ctx context.Context, keys []string, callers, batch, n int) error {
 	var all sync.WaitGroup
 	errs := make([]error, callers)
@@ -102,7 +103,8 @@ func BenchmarkPassedOn(b *testing.B) {
 	})
 }
 
-// compare alternates between direct and forwarded rounds, each with round adds.
+// compare alternates between rounds of direct and of forwarded adds. The argument round is the
+// number of adds in each round.
 func (w *passWays) compare(b *testing.B, round int, add func(keys []string, n int) error) {
 	b.Helper()
 	cost := func(keys []string) float64 {

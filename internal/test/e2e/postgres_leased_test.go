@@ -125,7 +125,7 @@ func TestOwnersOfOneShardOnPostgres(t *testing.T) {
 }
 
 // TestConfirmedReads checks that, with confirmed reads, a former owner does not reply even if its
-// clock has stopped. That can happen on a machine that was restored from a snapshot.
+// clock has stopped. A clock can appear to stop when a machine is restored from a snapshot.
 func TestConfirmedReads(t *testing.T) {
 	t.Parallel()
 	url := testservice.Postgres(t).URL("schema=confirmed", "pool_max_conns=4")

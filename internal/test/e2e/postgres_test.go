@@ -41,8 +41,8 @@ func TestPostgresNode(t *testing.T) {
 	}
 }
 
-// TestRefusedStartLeavesNoSchema checks that a start that fails on a busy port does not create the
-// schema, which would fix the number of shards.
+// TestRefusedStartLeavesNoSchema checks that a node does not create the schema if its start fails
+// because a port is in use. Once the schema exists, the number of shards can no longer be changed.
 func TestRefusedStartLeavesNoSchema(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -22,7 +22,7 @@ type keyed interface {
 	GetKey() string
 }
 
-// refusal is a request that must be rejected with reason.
+// refusal is a request that must be rejected, and the reason that is expected.
 type refusal struct {
 	method  *handles.Method
 	request keyed
@@ -52,9 +52,13 @@ const (
 	year = 365 * 24 * time.Hour
 )
 
-// lockRefusals returns invalid requests for three locks. "me" holds k with the token held, and
-// shares {k}shared with another owner with the token shared. The lock gone, whose token was gone,
-// has been released. The tokens held and shared differ because their locks are in the same shard.
+// lockRefusals returns invalid requests for three locks, whose fencing tokens are its arguments:
+//
+//   - held is the token with which the owner "me" holds the lock "k".
+//   - gone is the token of the lock "gone", which has been released.
+//   - shared is the token with which "me" shares the lock "{k}shared" with another owner.
+//
+// The first and the last token differ because their locks are in the same shard.
 func lockRefusals(held, gone, shared uint64) map[string]refusal {
 	ttl, long := durationpb.New(hour), strings.Repeat("x", 129)
 	return map[string]refusal{

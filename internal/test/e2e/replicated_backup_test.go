@@ -97,7 +97,7 @@ func TestDamagedReplica(t *testing.T) {
 		running bool
 	}{{"states/*.sst", true}, {"log/*.log", false}, {"states/*.sst", false}} {
 		before := owner()
-		if _, err := w.nodes["n3"].Backup(t.Context(), t.TempDir()); err != nil { // flushes all states to tables
+		if _, err := w.nodes["n3"].Backup(t.Context(), t.TempDir()); err != nil { // the backup flushes all states to table files
 			t.Fatal(err)
 		}
 		if !damage.running {

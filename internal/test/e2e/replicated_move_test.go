@@ -14,7 +14,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// until waits until the status that the node by reports satisfies wanted.
+// until polls the cluster status from the named node, and returns when the status satisfies the
+// given predicate.
 func (w *trio) until(ctx context.Context, by string, wanted func(*quernv1.ClusterServiceStatusResponse) bool) {
 	w.Helper()
 	look := time.NewTicker(20 * time.Millisecond)
@@ -86,8 +87,8 @@ func TestWatchAndHoldOverDrains(t *testing.T) {
 	}
 }
 
-// TestRemove checks that removing a stopped node makes a fourth node a voter, so that the cluster
-// survives the loss of another node.
+// TestRemove checks that, when a stopped voter is removed, a fourth node becomes a voter in its
+// place. The cluster can then survive the loss of another node.
 func TestRemove(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
@@ -101,7 +102,7 @@ func TestRemove(t *testing.T) {
 	}
 	w.addToAll(1)
 	w.close("n3")
-	for err := error(failure.ConditionFailed); err != nil; { // until the node that gets the request sees that n3 is gone
+	for err := error(failure.ConditionFailed); err != nil; { // retry until the node that gets the request sees that n3 is gone
 		if err = c.SetNodeState(ctx, "n3", "removed"); err != nil && !errors.Is(err, failure.ConditionFailed) {
 			t.Fatal(err)
 		}

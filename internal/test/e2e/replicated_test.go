@@ -102,8 +102,9 @@ func (w *trio) dial() *client.Client {
 }
 
 // TestReplicatedCluster starts three nodes with empty directories, which together form a durable
-// store. One node stops and returns, first with its data and then with an empty directory. It must
-// then be able to make up the majority when another node stops.
+// store. One node is stopped and restarted twice, first with its data and then with an empty
+// directory. When another node stops after that, the restarted node must be able to form a
+// majority with the remaining one.
 func TestReplicatedCluster(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
@@ -158,8 +159,8 @@ func TestReplicatedCluster(t *testing.T) {
 	count()
 }
 
-// TestReplicatedRefusals checks the errors of nodes that cannot join. If a node conflicts with the
-// cluster, its error must name the settings of both.
+// TestReplicatedRefusals checks the errors of nodes that cannot join. If a node's settings
+// conflict with the cluster's, the error must name both settings.
 func TestReplicatedRefusals(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
@@ -256,7 +257,7 @@ func TestSingleNodeBecomesCluster(t *testing.T) {
 
 // TestMajorityLost deletes the data of a majority of the nodes. The cluster must not recover by
 // itself, but the operator can start a new store from the remaining node's directory. If all
-// directories are empty, the error must say what to do.
+// directories are empty, the error must tell the operator what to do.
 func TestMajorityLost(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)

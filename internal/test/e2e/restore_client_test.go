@@ -30,7 +30,7 @@ func TestClientFollowsRecoveredStore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := w.nodes["n1"].Backup(ctx, t.TempDir()); err != nil { // ensures that n1 has applied that write
+	if _, err := w.nodes["n1"].Backup(ctx, t.TempDir()); err != nil { // the backup ensures that n1 has applied the write above
 		t.Fatal(err)
 	}
 	w.close("n2")

@@ -15,11 +15,11 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// TestSlowCallsBlockNoOthers checks that any number of slow calls do not block the same client's
-// other calls to the same shard.
+// TestSlowCallsBlockNoOthers checks that slow calls, no matter how many, do not block the same
+// client's other calls to the same shard.
 func TestSlowCallsBlockNoOthers(t *testing.T) {
 	t.Parallel()
-	const calls = 1100 // more than fit in a session's window
+	const calls = 1100 // more calls than fit in a session's window
 	hold, began := make(chan struct{}), make(chan struct{}, calls)
 	var runs atomic.Int32
 	charge := grains.Write[int64, int64]("Account", "Charge")
@@ -63,8 +63,9 @@ func TestSlowCallsBlockNoOthers(t *testing.T) {
 	}
 }
 
-// TestSlowCallsMove checks that slow calls move with their grains. A handler that its closing node
-// cancels restarts on the new owner with the same call ID, and is applied once.
+// TestSlowCallsMove checks that slow calls move with their grains. If a node cancels a handler
+// while closing, the call must restart on the new owner with the same call ID, and be applied
+// once.
 func TestSlowCallsMove(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -9,8 +9,9 @@ import (
 )
 
 // TestStreamAllocates checks that an add to a resident key allocates only once on its way from the
-// batch to the shard and back. That allocation is the optional delta, since keys are not copied
-// out of their frames. The test is skipped with the race detector, which makes pools drop items.
+// batch to the shard and back. The one allocation is for the request's optional field delta. Keys
+// need no allocation, because they are not copied out of their frames. The test is skipped with
+// the race detector, which makes sync.Pool drop items.
 func TestStreamAllocates(t *testing.T) {
 	if raced {
 		t.Skip("counts allocations; make test runs it")

@@ -50,7 +50,7 @@ func (f jsonFront) Invoke(_ context.Context, op *handles.Operation) error {
 	return nil
 }
 
-// ask invokes a method with the request q, taking the key and the idempotency key from it.
+// ask invokes a method with the request q. The key and the idempotency key come from q.
 func ask(ctx context.Context, to handles.Invoker, method *handles.Method, q interface {
 	proto.Message
 	GetKey() string

@@ -28,7 +28,7 @@ func TestAMillionWaiters(t *testing.T) {
 		each    = 62_500
 		most    = 100_000 // grains.MaxLockWaiters
 		rounds  = 2
-		bound   = 2048 // MiB, much of which is uncollected garbage
+		bound   = 2048 // the heap limit in MiB, which allows for much uncollected garbage
 	)
 	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
 	if err != nil {
@@ -98,8 +98,8 @@ func (c *crowd) come(t *testing.T, ctx context.Context, addr string, streams, ea
 	senders.Wait()
 }
 
-// alongside increments unrelated counters until stop is called, which returns the number of adds.
-// A failed add fails the test.
+// alongside increments unrelated counters in the background. The returned function stops it and
+// returns the number of adds. A failed add fails the test.
 func alongside(t *testing.T, c *client.Client) (stop func() int) {
 	t.Helper()
 	end, done := make(chan struct{}), make(chan int)
@@ -123,8 +123,8 @@ func alongside(t *testing.T, c *client.Client) (stop func() int) {
 	}
 }
 
-// fallsBack waits until the node's heap has shrunk to bound. That can take a while, because an
-// idle Go process collects garbage only every two minutes.
+// fallsBack waits until the node's heap has shrunk to the given size. That can take a while,
+// because an idle Go process collects garbage only every two minutes.
 func fallsBack(t *testing.T, addr string, bound int) {
 	t.Helper()
 	tick := time.NewTicker(time.Second)

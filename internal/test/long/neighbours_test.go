@@ -70,7 +70,7 @@ var neighbours = map[string]func(addr string) error{
 		})
 	},
 	"10,000 idle connections": func(addr string) error {
-		var all []net.Conn // keeps the garbage collector from closing them
+		var all []net.Conn // keeps the garbage collector from closing the connections
 		for range 10_000 {
 			conn, err := net.Dial("tcp", addr)
 			if err != nil {
@@ -149,9 +149,10 @@ func flood(addr string, next func(id uint64) *quernv1.GrainServiceStreamRequest)
 	}
 }
 
-// starved is the p99 latency above which the other clients count as starved. The test only logs
-// the slowdown that each neighbor causes, which docs/benchmarks.md reports. The node and all
-// clients share a few CPUs, so that factor mostly reflects the operating system's scheduling.
+// starved is the p99 latency above which the well-behaved clients count as starved. The slowdown
+// that each misbehaving client causes is only logged, for docs/benchmarks.md. The test sets no
+// limit on it, because the node and all clients share a few CPUs, so the slowdown mostly reflects
+// the operating system's scheduling.
 const starved = 50 * time.Millisecond
 
 // TestNeighbours runs each misbehaving client in its own process, at the lowest CPU priority.
@@ -201,7 +202,8 @@ func TestNeighbours(t *testing.T) {
 	}
 }
 
-// neighbour starts a misbehaving client, and waits until it is running. stop kills it.
+// neighbour starts a misbehaving client, and waits until it is running. The returned function
+// kills it.
 func neighbour(t *testing.T, kind, addr string) (stop func()) {
 	t.Helper()
 	program, err := os.Executable()

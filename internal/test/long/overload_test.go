@@ -20,9 +20,9 @@ import (
 )
 
 // TestTwiceTheSaturatingLoad runs twice as many callers as a node admits, for a minute. The node's
-// memory must stay flat, and it must reject the excess calls as not done. An add may cost it at
-// most 25% more CPU time than at peak throughput. The test does not check the throughput itself,
-// which depends mostly on how much of the machine the callers use.
+// memory must stay flat, and the node must reject the excess calls as not done. Its CPU time per
+// add may be at most 25% higher than at peak throughput. The test does not check the throughput
+// itself, which depends mostly on how much of the machine the callers use.
 func TestTwiceTheSaturatingLoad(t *testing.T) {
 	const (
 		admitted    = 16_384 // server.Config.MaxInFlight
@@ -154,8 +154,8 @@ func (l *load) add(ctx context.Context, to *client.Client) bool {
 	return false
 }
 
-// check compares every counter with its acknowledged adds. That would reveal an add that was
-// rejected but still applied.
+// check compares every counter with its acknowledged adds, to detect any add that was rejected but
+// still applied.
 func (l *load) check(t *testing.T) {
 	t.Helper()
 	for key := range l.keys {

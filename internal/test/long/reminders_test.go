@@ -55,7 +55,7 @@ func TestAMillionReminders(t *testing.T) {
 		all.Wait()
 	}
 	idle := func() time.Duration { // returns the CPU time used per second
-		debug.FreeOSMemory() // otherwise the runtime might do this during the measurement
+		debug.FreeOSMemory() // do this now, so that the Go runtime does not do it during the measurement
 		cpu := machine.CPUTime()
 		time.Sleep(2 * time.Second)
 		return (machine.CPUTime() - cpu) / 2

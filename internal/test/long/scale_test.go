@@ -74,7 +74,8 @@ func keyRates(t *testing.T, binary string, keys int) map[string]float64 {
 	return rates
 }
 
-// slowestBeside makes one add per millisecond while do runs, and returns their p99 latency.
+// slowestBeside makes one add per millisecond while the given function runs, and returns the p99
+// latency of those adds.
 func slowestBeside(t *testing.T, n *served, do func()) time.Duration {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())

@@ -22,10 +22,11 @@ import (
 )
 
 // TestTransferOfAMillionKeys exports keys under load, and imports them into a node on PostgreSQL
-// with a different number of shards. The first import is killed partway through, and the second
-// loses its node. After the third, both nodes must have the same keys.
+// with a different number of shards. The import runs three times. The test interrupts the first
+// import by killing the command, and the second by killing the receiving node. After the third
+// import, both nodes must have the same keys.
 func TestTransferOfAMillionKeys(t *testing.T) {
-	const counters, others = 850_000, 50_000 // others counts entries, locks, and counters with a stored result
+	const counters, others = 850_000, 50_000 // plain counters, and keys of each other sort: entries, locks, and counters with a stored result
 	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
 	if err != nil {
 		t.Fatal(err)
@@ -127,7 +128,7 @@ func serveNode(t *testing.T, binary, data string, args ...string) *served {
 	return &served{p, n, c}
 }
 
-// under writes to unrelated keys until the test ends.
+// under keeps the nodes under load by writing to unrelated keys until the test ends.
 func under(t *testing.T, all ...*client.Client) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())

@@ -115,8 +115,8 @@ func (c *crowd) read(ctx context.Context, stream grpc.ServerStreamingClient[quer
 }
 
 // waiting returns the number of waiters for a held lock. It reads the number from a failed attempt
-// to acquire the lock, which is cheaper than Get with its lists. It retries because a shard is
-// briefly overloaded while a crowd arrives or leaves.
+// to acquire the lock. That is cheaper than Get, which lists the waiters. It retries the attempt,
+// because a shard is briefly overloaded while many waiters arrive or leave.
 func waiting(t *testing.T, lock handles.Lock) int {
 	t.Helper()
 	for {
@@ -217,8 +217,8 @@ func TestMoreWaitersThanAStreamTakes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// An overloaded shard rejects some acquires before the limit is reached, so reaching it takes
-	// several attempts.
+	// An overloaded shard rejects some acquires before the stream's limit is reached, so it takes
+	// several attempts to reach the limit.
 	for n := 0; n < streamWaits; n = c.settled(t, lock) {
 		if err := stream.ask(asked - n); err != nil {
 			t.Fatal(err)
@@ -240,7 +240,8 @@ func TestMoreWaitersThanAStreamTakes(t *testing.T) {
 	}
 }
 
-// inUse returns the heap size after two garbage collections. Pooled objects survive the first.
+// inUse returns the heap size after two garbage collections. It needs two because objects in a
+// sync.Pool survive the first.
 func inUse() uint64 {
 	runtime.GC()
 	runtime.GC()

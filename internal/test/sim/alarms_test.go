@@ -12,15 +12,16 @@ import (
 )
 
 // alarms is the workload for reminders. It checks that a canceled or replaced reminder never runs,
-// even if it was already due. It also checks that a runaway chain of reminders does not starve its
-// shard, and that a reminder does not wait behind a failing message.
+// even if it was already due. It also checks that a runaway (an endless chain of reminders without
+// delay) does not starve its shard, and that a reminder does not wait behind a failing message.
 type alarms struct{ world *world }
 
 const (
 	alarmKeys = 4
-	// runawayChain is the chain length at which the nodes start to throttle a runaway. A runaway
-	// that gets starvingTurns turns within a millisecond is starving its shard, because the
-	// bubble's clock advances only when the shard is idle.
+	// runawayChain is the number of consecutive reminders at which the nodes start to throttle a
+	// runaway. starvingTurns is the number of turns within one millisecond at which a runaway
+	// counts as starving its shard. The bubble's clock advances only when the shard is idle, so
+	// that many turns mean that the shard is never idle.
 	runawayChain, starvingTurns = 100, 2000
 )
 
@@ -107,9 +108,10 @@ func (a *alarm) spin(t *grains.Turn, o alarmOrder) {
 	}
 }
 
-// try sends a step that fails until its timeout fires, and a second message that waits behind the
-// step. The second message overtakes the step after ten failures, which take much longer than the
-// timeout.
+// try sends three messages to its own grain. The first, called a step, keeps failing until it
+// times out. The second waits behind the step. The third is a reminder that signals the timeout.
+// Without the timeout, the second message would overtake the step after ten failures, but those
+// take much longer than the timeout.
 func (a *alarm) try(t *grains.Turn, o alarmOrder) {
 	a.Trying = append(a.Trying, o.ID)
 	tryStep.Send(t, t.Key(), o)

@@ -11,12 +11,13 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// clerks is the workload for slow handlers that fail and that call each other. It checks that an
-// inner write is applied once, or not at all if the caller's error says so. It also checks that
-// messages whose handlers deadlock are eventually applied.
+// clerks is the workload for slow handlers that fail and that call each other. It checks that a
+// write made by such a handler is applied exactly once, or not at all if the handler's caller was
+// told that the call was not done. It also checks that messages whose handlers deadlock are
+// eventually applied.
 type clerks struct {
 	world *world
-	keys  []string // new in each round, so that a restore does not affect them
+	keys  []string // each round uses new keys, so that a restore does not affect them
 	round int
 
 	mu    sync.Mutex     // guards calls
@@ -34,8 +35,8 @@ type clerk struct {
 	Done []int
 }
 
-// errand tells the clerk At to write a stamp to the clerk To. Until the time FailsUntil, the
-// handler fails after that write.
+// errand tells one clerk (the field At) to write a stamp to another clerk (the field To). Until
+// the time in FailsUntil, the handler fails after making that write.
 type errand struct {
 	ID         int
 	At, To     string

@@ -17,10 +17,11 @@ import (
 // randomly timed fault rarely hits one. A cue that is listed twice is chosen twice as often.
 var cues = []string{"changing replica role", "changing replica role", "leader", "sending snapshot to replica", "wrote a new placement", "node state changed"}
 
-// cuePatience is how long an event waits for its cue.
+// cuePatience is the maximum time that an event waits for its cue.
 const cuePatience = 8 * time.Second
 
-// prompter releases one waiting event each time that a node logs its cue.
+// prompter holds back events until their cues are logged. Each time that a node logs a cue, the
+// prompter releases one event that is waiting for it.
 type prompter struct {
 	mu      sync.Mutex
 	waiting map[string][]chan struct{} // by cue, in the order of arrival
@@ -57,8 +58,9 @@ func (p *prompter) hear(message string) {
 	}
 }
 
-// TestCuesAndDefectsAreLogged checks that the messages in cues and defects appear in the source.
-// Otherwise, rewording a log message would silently weaken the simulation.
+// TestCuesAndDefectsAreLogged checks that the log messages in the variables cues and defects
+// appear in the source. Without this test, rewording a log message would silently weaken the
+// simulation.
 func TestCuesAndDefectsAreLogged(t *testing.T) {
 	missing := slices.Concat(cues, defects)
 	for _, dir := range []string{"actors", "cluster", "storage", "internal/node"} {

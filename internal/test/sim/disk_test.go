@@ -39,7 +39,8 @@ type disk struct {
 type mount struct {
 	fs    vfs.FS
 	files *vfs.MemFS
-	// Each operation decrements fuse. trap is called before the operation that brings it to zero.
+	// fuse counts down the modifying operations. The function trap is called just before the
+	// operation that brings the count to zero.
 	fuse   atomic.Int64
 	trap   atomic.Pointer[func()]
 	failed atomic.Bool
@@ -91,7 +92,8 @@ func (d *disk) saveTime() time.Duration {
 	return d.syncTime/2 + time.Duration(d.dice.Int64N(int64(d.syncTime))+d.slowBy.Load())
 }
 
-// hiccup returns a random delay for the plan's slow step. The delay is usually zero.
+// hiccup returns a random delay for the store step that the plan has chosen to be slow. The delay
+// is usually zero.
 func (d *disk) hiccup() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -9,12 +9,12 @@
 //
 // A seed determines a plan, which consists of settings, often extreme ones, and a schedule of
 // faults. Each plan uses only a few kinds of faults, so that they overlap often (Groce et al.,
-// "Swarm Testing", ISSTA 2012). Half of the faults wait until a node logs the start of a
+// "Swarm Testing", ISSTA 2012). Half of the faults are held back until a node logs the start of a
 // transition, such as a Raft membership change.
 //
 // While the schedule runs, clients use counters, map entries, transactions, locks, watches and
-// reminders. They also call handlers that change their state and then refuse the call, and
-// accounts that pay each other with messages. In a third of the plans, the clients stop before the
+// reminders. They also call handlers that change a grain's state and then refuse the call, and they
+// make accounts pay each other with messages. In a third of the plans, the clients stop before the
 // faults do, because traffic can hide a bug by repairing its effects.
 //
 // After the last fault, everything must make progress again within a time limit. The run then

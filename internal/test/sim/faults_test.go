@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// fault is a kind of event. inject returns when the fault is over, and reports whether the fault
-// could be injected.
+// fault is a kind of event. Its function inject returns when the fault is over, and reports
+// whether the fault could be injected.
 type fault struct {
 	name   string
 	inject func(strike) bool
@@ -69,7 +69,7 @@ var families = [][]*fault{{
 // chance returns the event's ith random choice, which is true with probability 1/n.
 func (s strike) chance(i uint64, n int) bool { return newDice(uint64(s.variant), i).oneIn(n) }
 
-// until waits for the fault's duration, and then calls heals.
+// until waits for the fault's duration, and then calls the given functions to heal the fault.
 func (s strike) until(heals ...func()) bool {
 	pass(s.lasts)
 	for _, heal := range heals {
@@ -84,7 +84,8 @@ func (s strike) during(level *atomic.Int32) bool {
 	return s.until(func() { level.Add(-1) })
 }
 
-// down calls stop to end a machine's process, and starts a new process when the fault is over.
+// down ends a machine's process with the given function, and starts a new process when the fault
+// is over.
 func (s strike) down(m *machine, stop func(*process)) bool {
 	if !m.busy.try() {
 		return false
@@ -159,8 +160,8 @@ func (w *world) addresses(except ...string) []string {
 	return slices.DeleteFunc(all, func(ip string) bool { return slices.Contains(except, ip) })
 }
 
-// cutBetween cuts the links from one group to another. If both is true, it also cuts the reverse
-// links.
+// cutBetween cuts the links from one group of machines to another. If its last argument is true,
+// it also cuts the links in the reverse direction.
 func (s strike) cutBetween(from, to []string, both bool) (heals []func()) {
 	breaks := !s.chance(9, 4)
 	for _, a := range from {
@@ -174,7 +175,8 @@ func (s strike) cutBetween(from, to []string, both bool) (heals []func()) {
 	return heals
 }
 
-// oneWay chooses a direction between the victim and either one other machine or all of them.
+// oneWay chooses the senders and receivers for a one-way fault. One end is the machine that the
+// fault targets, and the other end is either one other machine or all other machines.
 func (s strike) oneWay() (from, to []string) {
 	from, to = []string{s.victim.ip}, []string{s.second.ip}
 	if s.chance(0, 2) {
@@ -191,8 +193,8 @@ func (s strike) cutOneWay() bool {
 	return s.until(s.cutBetween(from, to, false)...)
 }
 
-// rejectOneWay loses messages in one direction. A cut, in contrast, delays them or breaks both
-// directions.
+// rejectOneWay makes messages get lost in one direction only. A cut cannot do that, because it
+// either just delays messages or breaks both directions.
 func (s strike) rejectOneWay() bool {
 	var heals []func()
 	from, to := s.oneWay()

@@ -18,8 +18,8 @@ type ledger struct {
 	accounts, vaults, tellers []string
 
 	mu sync.Mutex // guards the fields below
-	// orders holds the results of calls to accounts, and forwards the results of calls to tellers,
-	// by ID.
+	// The map orders holds the results of calls to accounts, and the map forwards holds the
+	// results of calls to tellers. Both are keyed by ID.
 	orders, forwards map[int]result
 }
 
@@ -55,8 +55,8 @@ func (l *ledger) step(k *worker) {
 	switch k.IntN(12) {
 	case 0:
 		// A slow handler that fails may already have made its inner call, so the caller retries
-		// until it succeeds. The order carries no money, because the call would not be repeated
-		// after a restore.
+		// until the handler succeeds. The order carries no money, because the caller would not
+		// repeat its call after a restore.
 		key, o.Cents = o.Via, 0
 		l.record(l.forwards, o.ID, k.insist(fmt.Sprint("op-", o.ID), call(forward)))
 		return

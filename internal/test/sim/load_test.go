@@ -131,8 +131,8 @@ func (l *load) check() bool {
 	return true
 }
 
-// rewind prepares for restoring a backup taken at step. Writes that were acknowledged after that
-// step get an unknown outcome.
+// rewind prepares for restoring a backup that was taken at the given logical time; see
+// world.steps. Writes that were acknowledged after that time get an unknown outcome.
 func (l *load) rewind(step int64) { l.ledger.rewind(step) }
 
 // worker performs operations sequentially.
@@ -143,8 +143,8 @@ type worker struct {
 	client *client.Client
 }
 
-// result is a call's outcome as the worker observed it, with the steps at which the call started
-// and returned.
+// result is a call's outcome as the worker observed it, with the logical times at which the call
+// started and returned.
 type result struct {
 	outcome
 	called, returned int64
@@ -182,7 +182,7 @@ func (k *worker) attempt(call func(context.Context) error) result {
 }
 
 // write performs a write. Half of the writes get an idempotency key, and are retried until their
-// outcome is known. For the others, call gets an empty key.
+// outcome is known. For the other half, the given function receives an empty key.
 func (k *worker) write(call func(ctx context.Context, key string) error) result {
 	if k.oneIn(2) {
 		return k.attempt(func(ctx context.Context) error { return call(ctx, "") })
@@ -198,7 +198,8 @@ func (k *worker) write(call func(ctx context.Context, key string) error) result 
 }
 
 // insist retries a write with the same idempotency key until it succeeds or its handler refuses
-// it. Any other error from a retry says nothing about the earlier attempts.
+// it. No other error ends the retries, because such an error does not reveal whether an earlier
+// attempt was applied.
 func (k *worker) insist(key string, call func(ctx context.Context, key string) error) result {
 	for {
 		r := k.attempt(func(ctx context.Context) error { return call(ctx, key) })
@@ -218,7 +219,7 @@ func once[H interface{ IdempotencyKey(id string) H }](h H, key string) H {
 	return h.IdempotencyKey(key)
 }
 
-// keyOfEachShard returns atLeast keys or more, including one in each shard.
+// keyOfEachShard returns at least the given number of keys, including one in each shard.
 func keyOfEachShard(shards uint32, atLeast int) (keys []string) {
 	found := make(map[uint32]bool)
 	for i := 0; len(found) < int(shards) || len(keys) < atLeast; i++ {

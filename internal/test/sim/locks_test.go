@@ -53,7 +53,8 @@ func (l *locks) leave(lease *handles.Lease) {
 	}
 }
 
-// enter checks a new lease. before is the highest token at the time that the lease was requested.
+// enter checks a new lease. The argument before is the highest token that had been received when
+// the lease was requested.
 func (l *locks) enter(lease *handles.Lease, before uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -26,7 +26,7 @@ type machine struct {
 	world    *world
 	name, ip string
 	member   atomic.Bool // whether its node belongs to the cluster
-	// busy is held by the fault that stops or starts the machine's process.
+	// busy is held by whichever fault is currently stopping or starting the machine's process.
 	busy claim
 	// upgraded is true if the next process will run the newer program.
 	upgraded atomic.Bool
@@ -150,7 +150,8 @@ func (p *process) restart() {
 	}
 }
 
-// before delays a step of the replicated store, to simulate disk latency, disk faults and pauses.
+// before is the hook that runs ahead of each step of the replicated store. It delays the step to
+// simulate disk latency, disk faults and pauses.
 func (p *process) before(step replicated.Step) {
 	if step == replicated.StepSave {
 		pass(p.disk.saveTime())
@@ -229,8 +230,8 @@ type authority struct{ *clustertest.Client }
 func (authority) Watch(context.Context) {}
 func (authority) Close()                {}
 
-// watchedLog is a log handler that passes cues to the waiting events, and reports messages in
-// defects as violations. It discards the output of a crashed process.
+// watchedLog is a log handler that passes cues to the waiting events. It reports a violation if a
+// message is one of those in the variable defects. It discards the output of a crashed process.
 type watchedLog struct {
 	slog.Handler
 

@@ -30,8 +30,8 @@ var (
 // childSeed is the environment variable that makes the test binary run a single seed.
 const childSeed = "QUERN_SIM_SEED"
 
-// A seed is considered hung if the bubble's clock does not advance for stallLimit of real time, or
-// if it runs for more than runLimit of simulated time.
+// A seed is considered hung in two cases. stallLimit is the real time for which the bubble's clock
+// may stand still, and runLimit is the simulated time for which the seed may run.
 const (
 	stallLimit = time.Minute
 	runLimit   = time.Hour
@@ -77,7 +77,7 @@ func runHere(t *testing.T, seed uint64) {
 	var beats atomic.Int64
 	go watchClock(&beats)
 	synctest.Test(t, func(*testing.T) {
-		pass(time.Until(present)) // The engine measures time from the start of the process.
+		pass(time.Until(present)) // Skip ahead to the real time, because the engine measures time from the start of the process.
 		go func() {
 			for ; time.Since(present) < runLimit; pass(10 * time.Millisecond) {
 				beats.Add(1)

@@ -26,10 +26,11 @@ type operator struct {
 	backup *backup // nil until a backup has been taken
 }
 
-// backup is a copy of a backup that is stored outside the nodes.
+// backup is a node's backup after it has been copied off the node's disk.
 type backup struct {
 	files *vfs.MemFS
-	// step is when the backup began. The backup contains all operations that had returned by then.
+	// step is the logical time at which the backup began; see world.steps. The backup contains all
+	// operations that had returned by then.
 	step int64
 }
 
@@ -45,7 +46,8 @@ func (o *operator) ask(preferred *machine) *node.Node {
 	return nil
 }
 
-// order sets the state of the named node, preferably by calling the node on via.
+// order sets the state of the named node. It preferably sends the request to the node on the given
+// machine.
 func (o *operator) order(via *machine, name, state string) error {
 	n := o.ask(via)
 	if n == nil {
@@ -59,8 +61,8 @@ func (o *operator) order(via *machine, name, state string) error {
 }
 
 // settled succeeds if a node's status lists exactly the current members, with the right number of
-// voters. It removes nodes that have left permanently, because restoring Consul can bring them
-// back into the status.
+// voters. It also removes any listed node that has left permanently, because restoring Consul can
+// bring such nodes back into the status.
 func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterServiceStatusResponse, error) {
 	n := o.ask(via)
 	if n == nil {
@@ -98,8 +100,8 @@ func summary(status *quernv1.ClusterServiceStatusResponse) (text string) {
 	return text
 }
 
-// awaitSettled waits until the status shows that the cluster can lose a disk. It returns false on
-// a timeout.
+// awaitSettled waits until the status shows that the cluster can tolerate the loss of a disk. It
+// returns false on a timeout.
 func (o *operator) awaitSettled(via *machine) bool {
 	return poll(operatorPatience, 20*time.Millisecond, o.settledAt(via)) == nil
 }
@@ -135,7 +137,8 @@ func (o *operator) healthy(ctx context.Context) error {
 }
 
 // drain drains or cordons a node temporarily, so that its shards later return to the same process.
-// If forget is true or uncordoning fails, healthy uncordons the node later.
+// If the argument forget is true, or if uncordoning fails, the node stays cordoned until the
+// method healthy uncordons it.
 func (o *operator) drain(m, via *machine, lasts time.Duration, cordon, forget bool) bool {
 	state := "draining"
 	if cordon {

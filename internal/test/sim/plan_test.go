@@ -27,8 +27,8 @@ type plan struct {
 	// round, which runs only if a backup was taken.
 	schedule, afterRestore []event
 	// idleFrom, if not zero, is the time in the first round at which the clients stop. The cluster
-	// must then recover without their calls, which cause traffic between the nodes that could mask
-	// a bug.
+	// must then recover without any calls from them. Such calls cause traffic between the nodes,
+	// which could mask a bug.
 	idleFrom time.Duration
 }
 
@@ -54,11 +54,11 @@ type settings struct {
 type event struct {
 	at, lasts time.Duration
 	kind      *fault
-	// cue, if not empty, delays the event until a node logs this message, but by at most
+	// cue, if not empty, delays the event until a node logs this message. The delay is at most
 	// cuePatience.
 	cue string
-	// node and other select two different nodes among the members at the time of the event. If
-	// leader is true, the Raft leader is used instead of node.
+	// The fields node and other select two different nodes among the members at the time of the
+	// event. If the field leader is true, the first of the two is the Raft leader instead.
 	node, other int
 	leader      bool
 	// variant seeds the fault's remaining random choices.
@@ -74,7 +74,7 @@ func oneOf[T any](d dice, choices ...T) T { return choices[d.IntN(len(choices))]
 
 func (d dice) oneIn(n int) bool { return d.IntN(n) == 0 }
 
-// upTo returns a random duration between zero and most, in whole milliseconds.
+// upTo returns a random duration between zero and the given maximum, in whole milliseconds.
 func (d dice) upTo(most time.Duration) time.Duration {
 	return time.Duration(d.Int64N(most.Milliseconds()+1)) * time.Millisecond
 }
@@ -110,7 +110,7 @@ func drawSettings(d dice) settings {
 		},
 		replica: replicated.Limits{
 			TailBytes:        oneOf[uint32](d, 8<<10, 8<<10, 64<<10, 1<<20),
-			LogFileBytes:     oneOf[uint32](d, 4<<10, 32<<10), // An in-memory sync copies the whole file.
+			LogFileBytes:     oneOf[uint32](d, 4<<10, 32<<10), // Keep the files small, because an in-memory sync copies the whole file.
 			CacheBytes:       1 << 20,
 			LogKeepBytes:     oneOf[uint32](d, 1, 1, 32<<10, 8<<20),
 			InflightMessages: oneOf[uint32](d, 1, 4, 32, 0),
@@ -125,8 +125,8 @@ func drawSettings(d dice) settings {
 		accounts:   oneOf(d, 3, 8, 24),
 		processors: oneOf(d, 1, 1, 1, 2),
 	}
-	// A lagging replica catches up only if its replication window carries more than the load. With
-	// one small append per round trip, that requires short round trips.
+	// A lagging replica catches up only if replication is faster than the load writes. If only one
+	// small append is sent per round trip, the round trips must therefore be short.
 	if s.replica.InflightMessages == 1 && s.replica.AppendBytes != 0 {
 		s.latency, s.syncTime = min(s.latency, ms), min(s.syncTime, 2*ms)
 	}
@@ -141,7 +141,7 @@ func drawKinds(d dice) (kinds []*fault) {
 				kinds = append(kinds, oneOf(d, family...))
 			}
 		}
-		if operations := families[len(families)-1]; d.oneIn(2) { // Operator actions change the most, so they get a second chance.
+		if operations := families[len(families)-1]; d.oneIn(2) { // Operator actions change the cluster the most, so they get an extra chance to be chosen.
 			kinds = append(kinds, oneOf(d, operations...))
 		}
 	}

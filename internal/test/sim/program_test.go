@@ -28,8 +28,8 @@ type account struct {
 	Applied []int
 	// Sent and Seen count the numbered messages to and from each other grain.
 	Sent, Seen map[string]int
-	// Declining counts the payments that their recipients will refuse, and that have not returned
-	// yet.
+	// Declining counts the payments that this grain has sent and expects to be refused, and that
+	// have not returned yet.
 	Declining int
 	// Wired holds the IDs of the payments that this grain handed to a teller. Deposits holds the
 	// IDs of the payments that tellers delivered to it.
@@ -192,8 +192,8 @@ func (a *account) wire(t *grains.Turn, o order) (none, error) {
 	return none{}, nil
 }
 
-// forwardRefused refunds a wire transfer. A teller refuses messages if failing inner calls have
-// made its backlog too long.
+// forwardRefused refunds a wire transfer that a teller has refused. A teller refuses messages if
+// its backlog has grown too long because its inner calls keep failing.
 func (a *account) forwardRefused(t *grains.Turn, r grains.Refused[order]) error {
 	_, err := a.deposit(t, r.In)
 	return err

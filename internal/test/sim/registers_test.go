@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// maxUnknown is the number of writes with an unknown outcome after which a group is replaced. Each
-// such write may double the work of the linearizability check.
+// maxUnknown limits a group's writes with an unknown outcome. At the limit, the group is replaced
+// with a new one, because each such write may double the work of the linearizability check.
 const maxUnknown = 3
 
 // registers is the workload for counters, map entries and transactions. It checks that their
@@ -40,8 +40,9 @@ type values [3]int64
 
 const entry = 2
 
-// access is an operation on a group. It adds change to the counters, replaces the entry if its
-// change is not zero, and then reads the values that sees selects.
+// access is an operation on a group. The first two values in the field change are added to the
+// counters, and the third replaces the map entry unless it is zero. The operation then reads the
+// values that are selected in the field sees.
 type access struct {
 	change values
 	sees   [3]bool

@@ -131,7 +131,7 @@ func (l *shelves) step(k *worker) {
 	var r result
 	if in.Ends == endsWell || in.Ends == endsRefused {
 		r = k.write(call)
-	} else { // retries would fail forever
+	} else { // make only one attempt, because this write would fail on every retry
 		r = k.attempt(func(ctx context.Context) error { return call(ctx, "") })
 	}
 	switch {

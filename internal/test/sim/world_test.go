@@ -18,7 +18,7 @@ import (
 const (
 	clusterName = "sim"
 	// progressBound is the time within which everything must recover after the last fault. Most of
-	// it allows for the backoff between a message's retries.
+	// this time is needed for the backoff between a message's retries.
 	progressBound = 3 * time.Minute
 )
 
@@ -177,7 +177,8 @@ func (w *world) eventually(what string, check func(context.Context) error) bool 
 	return !w.failed()
 }
 
-// poll calls check until it succeeds or limit has passed, and returns its last result.
+// poll calls the given function until it succeeds or the time limit has passed, and returns the
+// function's last result.
 func poll(limit, every time.Duration, check func(context.Context) error) error {
 	for began := time.Now(); ; pass(max(every, time.Since(began)/20)) {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)

@@ -19,7 +19,8 @@ import (
 const root = "../../../.."
 
 // layers lists, for each top-level directory, the parts of this module that its non-test code may
-// import. A directory may always import its own packages, and the directories in everywhere.
+// import. A directory may always import its own packages, and those listed in the variable
+// everywhere.
 var layers = map[string][]string{
 	"docs":     {},
 	"failure":  {},
@@ -48,7 +49,7 @@ var layers = map[string][]string{
 	"internal/keyfile":  {"messages", "handles"},
 }
 
-// everywhere lists the directories that all code except messages may import.
+// everywhere lists the directories that any code may import, except the code in messages/.
 var everywhere = []string{"failure", "internal", "keyspace"}
 
 // confined lists packages that only certain directories may import. Each path includes its
@@ -265,8 +266,8 @@ func importsOf(t *testing.T, specs []*ast.ImportSpec, module string) []string {
 	return all
 }
 
-// reachable returns the packages that from imports, directly or through other packages of this
-// module. It maps each package to the chain of imports that leads to it.
+// reachable returns the packages that the given package imports, directly or through other
+// packages of this module. It maps each package to the chain of imports that leads to it.
 func reachable(imports map[string][]string, from string) map[string][]string {
 	chains := map[string][]string{from: {from}}
 	for queue := []string{from}; len(queue) > 0; queue = queue[1:] {
@@ -307,8 +308,9 @@ func modulePath(t *testing.T) string {
 	return ""
 }
 
-// ours reports whether imp is in this module. readImports has removed the module path, and no
-// external import starts with the name of one of our directories.
+// ours reports whether imp is in this module. readImports has removed the module path from imp, so
+// ours looks at the first path element. This works because no external import starts with the name
+// of one of our directories.
 func ours(imp string) bool {
 	_, ok := layers[top(imp)]
 	return ok

@@ -13,8 +13,9 @@ import (
 	"testing"
 )
 
-// TestParts enforces the rules for the parts of a shard, which the package comment of actors
-// states. It finds the parts in the code, so a new part is checked as soon as the shard has it.
+// TestParts enforces the rules for the parts of a shard. The package comment of actors states
+// those rules. The test finds the parts in the code, so a new part is checked as soon as it is
+// added to the shard.
 func TestParts(t *testing.T) {
 	t.Parallel()
 
@@ -49,8 +50,8 @@ func checkFields(t *testing.T, p *actorsPackage) {
 	}
 }
 
-// checkPosts checks that no part of an activation posts straight to the mailbox, from which a
-// late event would run in the next activation.
+// checkPosts checks that no part of an activation posts events directly to the shard's mailbox. An
+// event posted that way could arrive late, and would then run in the next activation.
 func checkPosts(t *testing.T, p *actorsPackage) {
 	t.Helper()
 	post, _, _ := types.LookupFieldOrMethod(p.pkg.Scope().Lookup("mailbox").Type(), true, p.pkg, "post")
@@ -103,7 +104,7 @@ func loadActors(t *testing.T) *actorsPackage {
 // only these keeps the test fast, even if the build cache is empty.
 var sourceImports = map[string]bool{"cmp": true, "iter": true, "maps": true, "slices": true, "sync/atomic": true}
 
-// fewImports imports sourceImports, and fails for all other packages.
+// fewImports is an importer that imports the packages in sourceImports, and fails for all others.
 type fewImports struct{ source types.Importer }
 
 func (f fewImports) Import(path string) (*types.Package, error) {

@@ -192,7 +192,8 @@ func TestAlertsFire(t *testing.T) {
 			return err
 		},
 	}
-	// The console must show every alert too, except the one for a single node that is down.
+	// The console must show every alert too, except QuernNodeDown, because a single node that is
+	// down has no console.
 	unshown, fired := maps.Clone(missing), map[string]bool{}
 	delete(unshown, "QuernNodeDown")
 	answers := map[string]error{}
@@ -229,7 +230,7 @@ func TestAlertsFire(t *testing.T) {
 		t.Fatal(err)
 	}
 	until()
-	checkDashboard(t, p) // while one store is unavailable
+	checkDashboard(t, p) // runs while one store is still unavailable
 }
 
 // findings returns the names of the alerts that a node's console shows, or nil if the node does

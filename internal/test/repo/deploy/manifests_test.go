@@ -30,7 +30,7 @@ func TestUnitRestartsAfterAPanic(t *testing.T) {
 }
 
 // TestStatefulSet checks the settings that a cluster needs for its first start and for rolling
-// updates, given that no node is ready until a majority is running.
+// updates. The settings must allow for the fact that no node is ready until a majority is running.
 func TestStatefulSet(t *testing.T) {
 	t.Parallel()
 	var set struct {

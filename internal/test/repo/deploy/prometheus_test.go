@@ -80,7 +80,7 @@ func start(t *testing.T, rules []byte, nodes ...string) *prometheus {
 			return false
 		}
 		p.url = "http://" + found[1]
-		return strings.Contains(said.String(), "Server is ready") // it listens before it is ready
+		return strings.Contains(said.String(), "Server is ready") // Prometheus listens before it is ready, so check its log
 	})
 	version, _ := exec.CommandContext(t.Context(), program, "--version").CombinedOutput()
 	first, _, _ := strings.Cut(string(version), "\n")
@@ -88,7 +88,7 @@ func start(t *testing.T, rules []byte, nodes ...string) *prometheus {
 	return p
 }
 
-// await polls ready until it returns true.
+// await polls the given function until it returns true.
 func (p *prometheus) await(t *testing.T, ready func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

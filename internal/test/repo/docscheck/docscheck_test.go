@@ -37,8 +37,8 @@ var (
 	target = regexp.MustCompile(`(?m)^([A-Za-z0-9_-]+):(?:[^=]|$)`)
 )
 
-// TestReferences checks that every Go file that a document mentions exists, and declares the name
-// that the document attributes to it.
+// TestReferences checks that every Go file mentioned in a document exists. If the document also
+// names an identifier in that file, the file must declare it.
 func TestReferences(t *testing.T) {
 	t.Parallel()
 	for _, doc := range documents(t) {
@@ -73,8 +73,8 @@ func checkReference(t *testing.T, doc, file, name, method string) {
 	t.Errorf("%s names %s in %s, which does not declare it", doc, name, file)
 }
 
-// locate returns the files that a reference in doc can mean. It tries file relative to the root,
-// then relative to the document, and then as a path suffix.
+// locate returns the files to which a path in a document can refer. It tries the path relative to
+// the root, then relative to the document, and then as a suffix of any path.
 func locate(t *testing.T, doc, file string) []string {
 	t.Helper()
 	for _, base := range []string{"", path.Dir(doc)} {
@@ -92,8 +92,8 @@ func locate(t *testing.T, doc, file string) []string {
 	return found
 }
 
-// declares reports whether a file declares name. If method is not empty, name is a type and the
-// file must declare that method or field of it.
+// declares reports whether a file declares the given name. If the argument method is not empty,
+// the name must be a type, and the file must declare that method or field for the type.
 func declares(t *testing.T, file, name, method string) bool {
 	t.Helper()
 	f, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, file), nil, parser.SkipObjectResolution)
@@ -215,8 +215,9 @@ func TestMakeHelp(t *testing.T) {
 	}
 }
 
-// TestLongTests checks that each name that the Makefile reserves for "make test-long" matches
-// exactly one test. Otherwise .ci/run would also skip a test of the same name in another package.
+// TestLongTests checks the test names that the Makefile reserves for "make test-long". Each name
+// must match exactly one test. .ci/run skips tests by name, so it would also skip a test with the
+// same name in another package.
 func TestLongTests(t *testing.T) {
 	t.Parallel()
 	declared, test := make(map[string][]string), regexp.MustCompile(`(?m)^func (Test\w+)\(`)

@@ -2,8 +2,9 @@
 // in an empty directory, and a listing's language determines how it is tested:
 //
 //   - sh is run by bash. A command that runs until Ctrl-C is interrupted at the end of its
-//     section. The sections of a page that do not start a node share one. make is stubbed out,
-//     and the test checks instead that .ci/run builds the target.
+//     section. If a section does not start its own node, it uses a node that is shared by the
+//     whole page. The make command is stubbed out, and the test checks instead that .ci/run
+//     builds the target.
 //   - console contains commands, which start with "$ ", and their expected output. An ellipsis
 //     in the output matches any text.
 //   - go is either an excerpt from an example, which is tested elsewhere, or a whole program,

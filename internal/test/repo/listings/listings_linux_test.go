@@ -31,8 +31,8 @@ const (
 	binaryEnv = "LISTINGS_BINARY"
 	aNode     = "bin/quern serve --data ./quern-data\n"
 	// prelude runs before each listing. It stubs out make, and makes curl fail on HTTP errors. It
-	// also makes go build from the module's root into the section's bin directory, so that "go
-	// run" can run the program in the section's directory.
+	// also wraps the go command, which then runs in the module's root but writes binaries to the
+	// section's bin directory. "go run" thus runs the program in the section's directory.
 	prelude = `PATH=$PWD/installed:$PWD/bin:$PWD/.tools/grpcurl/bin:$PATH
 make() { :; }
 curl() { command curl -sSf "$@"; }
@@ -58,7 +58,7 @@ func TestMain(m *testing.M) { os.Exit(enter(m)) }
 
 // enter runs the tests in their own network namespace if the machine allows it.
 func enter(m *testing.M) int {
-	_ = os.Unsetenv("QUERN_ADDR") // or the listings would wait for the developer's own node
+	_ = os.Unsetenv("QUERN_ADDR") // if it stayed set, the listings would wait for the developer's own node
 	if clusterproc.Entered() {
 		if err := clusterproc.Begin(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -141,8 +141,8 @@ func needNetwork(t *testing.T) {
 	}
 }
 
-// listingsIn returns the listings in text. Element 1 of each is its language, and element 2 its
-// content.
+// listingsIn returns the listings in text as regexp matches. In each match, element 1 is the
+// language and element 2 is the content.
 func listingsIn(t *testing.T, text string) [][]string {
 	t.Helper()
 	if rest := fence.ReplaceAllString(text, ""); unnamed.MatchString(rest) {
@@ -151,13 +151,13 @@ func listingsIn(t *testing.T, text string) [][]string {
 	return fence.FindAllStringSubmatch(text, -1)
 }
 
-// sharedNode is the node for the sections of a page that do not start their own.
+// sharedNode is the node that a page's sections use if they do not start their own node.
 type sharedNode struct {
 	t       *testing.T // the page's test
 	running *process
 }
 
-// run starts the node if wanted is true. Otherwise it stops the node to free its ports.
+// run starts the node if its argument is true. Otherwise it stops the node to free its ports.
 func (n *sharedNode) run(wanted bool) {
 	n.t.Helper()
 	switch {
@@ -295,8 +295,8 @@ func start(t *testing.T, folder, text string) *process {
 	return l
 }
 
-// end sends a signal to the listing unless by is 0, waits for it to exit, and kills any remaining
-// child processes.
+// end sends the given signal to the listing's processes, unless the signal is 0. It waits for the
+// listing to exit, and kills any remaining child processes.
 func (l *process) end(t *testing.T, by syscall.Signal) {
 	t.Helper()
 	group := -l.cmd.Process.Pid
@@ -358,8 +358,8 @@ func (s *section) program(t *testing.T, text string) {
 	start(t, s.folder, "./main\n").end(t, 0)
 }
 
-// configure checks an HCL listing. It starts a Consul agent with a configuration, and checks that
-// ACL rules appear in the tests of cluster/consul.
+// configure checks an HCL listing. If the listing is a configuration, a Consul agent must start
+// with it. If it contains ACL rules, they must appear in the tests of cluster/consul.
 func configure(t *testing.T, text string) {
 	t.Helper()
 	if !strings.Contains(text, "policy =") {

@@ -161,8 +161,9 @@ func flagText(f *kong.Flag) string {
 
 var inHelp = regexp.MustCompile(`^(.*) \(default:? (.*)\)\.$`)
 
-// defaultOf returns a flag's help text and its default. A default that is not a literal value is
-// described at the end of the help text, and is moved from there.
+// defaultOf returns a flag's help text and its default. If the default is not a literal value, the
+// help text ends with a description of it. defaultOf then removes that description from the help
+// text, and returns it as the default.
 func defaultOf(f *kong.Flag) (help, preset string) {
 	if m := inHelp.FindStringSubmatch(f.Help); m != nil {
 		return m[1] + ".", m[2]
@@ -170,8 +171,9 @@ func defaultOf(f *kong.Flag) (help, preset string) {
 	return f.Help, f.Default
 }
 
-// exitTable returns a generator for a table of the exit codes in a string constant of cmd/quern,
-// which --help also prints. Each line has the codes, at least two spaces, and their meaning.
+// exitTable returns a generator for a table of exit codes. The codes come from the named string
+// constant in cmd/quern, which --help also prints. Each line of the constant has the codes, at
+// least two spaces, and their meaning.
 func exitTable(name string) func(*source) (string, error) {
 	return func(s *source) (string, error) {
 		listed, err := s.constant("cmd/quern", name)

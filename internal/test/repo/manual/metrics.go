@@ -1,6 +1,7 @@
 package manual
 
-// former starts the description of a metric that has been renamed, but keeps its old name too.
+// former is the prefix of the description of a deprecated metric name. A renamed metric is still
+// exported under its old name too.
 const former = "deprecated alias of "
 
 // Metrics lists the metrics of nodes and clients.

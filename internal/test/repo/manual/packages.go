@@ -22,8 +22,8 @@ const (
 	TestSupport Group = "Test support"
 )
 
-// public lists the packages whose API is stable. The package table omits the generated
-// packages in messages, which are stable too.
+// public lists the packages whose API is stable. The generated packages in the directory messages
+// are stable too, but the package table omits them.
 var public = []string{".", "client", "failure", "grains", "grains/grainstest", "handles", "keyspace", "serve"}
 
 // A Package is a package of the module.
@@ -50,7 +50,7 @@ func (p Package) Group() Group {
 	}
 }
 
-// Packages returns the packages of the module in root, except those in messages.
+// Packages returns the packages of the module in root, except those in the directory messages.
 func Packages(root string) ([]Package, error) {
 	var all []Package
 	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {

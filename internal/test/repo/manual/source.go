@@ -78,7 +78,8 @@ func (s *source) Import(path string) (*types.Package, error) {
 	return p, nil
 }
 
-// find looks up a declaration in the package in folder, which is relative to the module's root.
+// find looks up a declaration in the package in the given directory, which is relative to the
+// module's root.
 func (s *source) find(folder, name string) (types.Object, error) {
 	p, err := s.Import(strings.TrimSuffix(module+"/"+folder, "/"))
 	if err != nil {

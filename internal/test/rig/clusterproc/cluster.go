@@ -19,8 +19,8 @@ type Config struct {
 	Network Network
 	// Nodes is the maximum number of nodes.
 	Nodes int
-	// Binary is the program to run. If Command is not nil, it is called instead to create the
-	// command for each process.
+	// Binary is the program to run. If Command is not nil, Binary is ignored, and Command is
+	// called to create the command for each process.
 	Binary  string
 	Command func(side int, args []string) *exec.Cmd
 	// Folder is the directory for the nodes' data directories and logs.

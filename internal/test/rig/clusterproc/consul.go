@@ -17,14 +17,14 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
-// Consul is a private single-server Consul that runs outside all sides. Its methods must not be
-// called concurrently.
+// Consul is a private single-server Consul. It runs outside the nodes' sides of the network. Its
+// methods must not be called concurrently.
 type Consul struct {
 	p      *consulproc.Process
 	folder string
 }
 
-// NewConsul wraps a running agent whose data directory is folder.
+// NewConsul wraps a running agent that has the given data directory.
 func NewConsul(p *consulproc.Process, folder string) *Consul { return &Consul{p, folder} }
 
 // Addr returns the address at which this process reaches the agent.

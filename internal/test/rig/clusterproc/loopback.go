@@ -64,7 +64,7 @@ func (n *loopback) Listen(side int) string { return n.sides[side-1].own }
 
 func (n *loopback) Advertise(side int) string { return n.sides[side-1].advertise }
 
-// between returns the gates between the side that opened conn and the side to.
+// between returns the gates between the side that opened conn and the given destination side.
 func (n *loopback) between(conn net.Conn, to int) []*gate {
 	gates := []*gate{n.sides[to-1].gates[Peers]}
 	for i, s := range n.sides {
@@ -88,7 +88,7 @@ func (n *loopback) Offer(side int, over Link, dial Dialer) (string, error) {
 	return lis.Addr().String(), nil
 }
 
-// Run just calls f. Processes are assigned to their sides by started.
+// Run just calls f. On this network, the method started assigns each process to its side.
 func (*loopback) Run(_ int, f func()) { f() }
 
 func (n *loopback) started(side, pid int) {

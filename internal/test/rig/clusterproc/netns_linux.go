@@ -137,8 +137,8 @@ func (n *namespaces) ifName(side int, l Link) string {
 	return fmt.Sprintf("q%d-%d-%d", n.number, side, l)
 }
 
-// addr returns the IP address of a link's near or far end. The links to the peers share one
-// subnet, and every other link has its own.
+// addr returns the IP address of a link's near or far end. All Peers links share one subnet, and
+// each of the remaining links has its own subnet.
 func (n *namespaces) addr(side int, l Link, far bool) netip.Addr {
 	third, last := 0, side
 	if l != Peers {

@@ -37,8 +37,8 @@ type Network interface {
 	Listen(side int) string
 	// Advertise returns the address at which other sides reach a side's node.
 	Advertise(side int) string
-	// Offer makes the service behind dial reachable from a side, over the side's Authority or
-	// Store link. It returns the address to use on that side.
+	// Offer makes a service reachable from a side, over the side's Authority or Store link. The
+	// function dial connects to the service. Offer returns the address to use on that side.
 	Offer(side int, over Link, dial Dialer) (addr string, err error)
 	// Run calls f on a side's thread. Processes and sockets that f creates belong to that side.
 	Run(side int, f func())

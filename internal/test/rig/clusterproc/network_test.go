@@ -61,7 +61,7 @@ func echo(lis net.Listener) {
 		}
 		go func() {
 			defer conn.Close()
-			_, _ = io.Copy(conn, conn) // until it is closed
+			_, _ = io.Copy(conn, conn) // echo until the connection is closed
 		}()
 	}
 }

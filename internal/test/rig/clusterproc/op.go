@@ -33,8 +33,8 @@ const (
 type Op struct {
 	Kind    Kind
 	Outcome Outcome
-	// Side is the client's side. Only is true if the client knows only the node on its own side,
-	// and false if it knows all nodes.
+	// Side is the client's side of the network. The field Only is true if the client knows just
+	// the node on its own side, and false if it knows all nodes.
 	Side uint8
 	Only bool
 	// Node is the number of the node that replied, or 0 if it is unknown.

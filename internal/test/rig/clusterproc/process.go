@@ -39,7 +39,8 @@ func Start(n Network, side int, cmd *exec.Cmd, log string) (*Process, error) {
 		l.started(side, cmd.Process.Pid)
 		return p, nil
 	}
-	// A side's thread runs until the network is closed, so the process is not killed early.
+	// The process is killed when the thread that started it exits. That does not happen early,
+	// because a side's thread runs until the network is closed.
 	n.Run(side, func() { err = cmd.Start() })
 	if err != nil {
 		return nil, fmt.Errorf("clusterproc: %w", err)

@@ -11,7 +11,7 @@ import (
 )
 
 // TestProcessOutlivesTheCaller checks that a process survives the exit of the thread that called
-// Start. Linux kills the process when the thread that forked it exits.
+// Start. This needs care, because Linux kills the process when the thread that forked it exits.
 func TestProcessOutlivesTheCaller(t *testing.T) {
 	t.Parallel()
 	n, err := Loopback(1)
@@ -20,7 +20,7 @@ func TestProcessOutlivesTheCaller(t *testing.T) {
 	}
 	t.Cleanup(n.Close)
 	folder := t.TempDir()
-	for i := range 3 { // one attempt may run on the main thread, which never exits
+	for i := range 3 { // try several times, because one attempt may run on the main thread, which never exits
 		started := make(chan *Process)
 		go func() {
 			runtime.LockOSThread() // never unlocked, so the thread exits with this goroutine

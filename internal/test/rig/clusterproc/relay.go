@@ -24,7 +24,7 @@ func DialTo(network, addr string) Dialer {
 // the blocked data is delivered once the gate opens.
 type gate struct {
 	mu   sync.Mutex
-	open chan struct{} // guarded by mu; closed while the gate is open
+	open chan struct{} // guarded by mu; a receive from this channel blocks only while the gate is shut
 }
 
 func newGate() *gate {

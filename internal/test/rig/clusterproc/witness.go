@@ -7,11 +7,13 @@ import (
 	"time"
 )
 
-// Witness checks the operations that clients observed, in consecutive time windows. No operation
-// may be in flight between two windows. A Witness is not safe for concurrent use.
+// Witness checks the operations that clients observed, in consecutive time windows. Every
+// operation must have finished before the next window begins. A Witness is not safe for concurrent
+// use.
 type Witness struct {
-	// Durable is true if acknowledged writes must survive the loss of their owner. Otherwise a new
-	// owner may start with empty state, which does not count as lost writes.
+	// Durable is true if acknowledged writes must survive the loss of the node that owns their
+	// shard. If it is false, a new owner may start with empty state, and the missing writes do not
+	// count as lost.
 	Durable bool
 	// TTL is the lease duration with which clients acquire locks.
 	TTL time.Duration
@@ -71,8 +73,8 @@ func (v *Verdict) add(kind, format string, args ...any) {
 // "two holders", "lost" or "doubled".
 func (v *Verdict) Broken(kind string) int { return v.wrong[kind] }
 
-// Judge checks the operations of one window, which may be in any order. after holds the counters'
-// values at the end of the window.
+// Judge checks the operations of one window, which may be in any order. The map after holds the
+// counters' values at the end of the window.
 func (w *Witness) Judge(ops []Op, after map[uint32]int64) Verdict {
 	if w.owners == nil {
 		w.owners, w.epochs, w.tokens = make(map[ownership]uint8), make(map[uint32]uint64), make(map[uint32]int64)
@@ -183,8 +185,9 @@ func (w *Witness) valueOf(op *Op) valueOf {
 	return valueOf{op.Key, op.Epoch}
 }
 
-// bounded checks that no reply exceeds the counter's previous value plus all adds that had started
-// by then and were not rejected.
+// bounded checks that no reply has a value that is too high. The limit is the counter's value
+// before the window, plus all adds that had started by the time of the reply and were not
+// rejected.
 func (w *Witness) bounded(ops []Op, v *Verdict) {
 	began := make(map[uint32][]int64)
 	for i := range ops {
@@ -281,9 +284,9 @@ type Pause struct {
 	Length time.Duration
 }
 
-// LongestPause returns the longest interval between an operation being due and the next successful
-// reply for its key. It considers only the counter operations for which of returns true. If an
-// operation was due before from, its interval starts at from.
+// LongestPause returns the longest interval between the time at which an operation was due and the
+// next successful reply for its key. It considers only the counter operations that the given
+// filter accepts. No interval starts earlier than the time in the argument from.
 func LongestPause(ops []Op, from int64, of func(*Op) bool) Pause {
 	type times struct{ due, answered []int64 }
 	keys := make(map[uint32]*times)
@@ -324,8 +327,8 @@ func LongestPause(ops []Op, from int64, of func(*Op) bool) Pause {
 	return longest
 }
 
-// FirstAnswer returns the time of a node's first successful reply to an operation sent at or after
-// since, or 0 if there is none.
+// FirstAnswer returns the time of a node's first successful reply, or 0 if there is none. It
+// ignores operations that were sent before the given time.
 func FirstAnswer(ops []Op, node uint8, since int64) int64 {
 	first := int64(0)
 	for i := range ops {

@@ -192,8 +192,8 @@ func (p *Process) run() (err error) {
 	return err
 }
 
-// ready waits until the agent serves a consistent read. A newly elected leader may return stale
-// data for other reads until it has applied its log.
+// ready waits until the agent serves a consistent read. A read in any other consistency mode would
+// not do, because a newly elected leader may return stale data until it has applied its log.
 func (p *Process) ready(ctx context.Context) error {
 	return p.Until(ctx, func() bool { return p.answers(ctx) })
 }

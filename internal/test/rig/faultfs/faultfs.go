@@ -25,9 +25,9 @@ var ErrShort = errors.New("short write")
 // sync of the file writes them.
 var ErrLost = errors.New("sync lost pages")
 
-// Wrap returns a file system that calls before ahead of every modifying operation. If before
-// returns an error, the operation fails with it. op is one of create, write, allocate, sync, link,
-// remove, rename and mkdir.
+// Wrap returns a file system that calls the given hook before every modifying operation. If the
+// hook returns an error, the operation fails with that error. The hook's argument op is one of
+// create, write, allocate, sync, link, remove, rename and mkdir.
 func Wrap(fs vfs.FS, before func(op, path string) error) vfs.FS {
 	return &tapFS{FS: fs, before: before, open: map[*tapFile]bool{}, lying: map[string]bool{}}
 }
@@ -48,7 +48,7 @@ func (f *tapFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 		return nil, err
 	}
 	file, err := f.FS.Create(name, c)
-	if err == nil { // The new file replaces any file that lost its pages.
+	if err == nil { // Syncs of the new file work, even if an earlier file with this name had lost its pages.
 		f.mu.Lock()
 		delete(f.lying, name)
 		f.mu.Unlock()

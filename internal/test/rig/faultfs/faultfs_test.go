@@ -9,7 +9,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
 )
 
-// A failed sync loses the pages of one file. Create replaces that file, so the new one can be synced.
+// A failed sync loses the pages of only one file. If Create replaces that file, the new file can
+// be synced.
 func TestFailedSyncEndsWithItsFile(t *testing.T) {
 	t.Parallel()
 	disk, failures := vfs.NewCrashableMem(), 1
@@ -26,7 +27,7 @@ func TestFailedSyncEndsWithItsFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = f.Write([]byte("text"))
-		_ = f.Sync() // It fails in the first attempt.
+		_ = f.Sync() // This sync fails in the first iteration.
 		dir, opened := disk.OpenDir("/")
 		if err = errors.Join(err, opened, f.Sync(), f.Close()); err != nil {
 			t.Fatal(err)

@@ -14,7 +14,7 @@ import (
 )
 
 // TestBatchComesAgain checks that a batch is replayed as single operations, that its writes keep
-// their numbers, and that rejected operations are omitted.
+// their sequence numbers, and that rejected operations are omitted.
 func TestBatchComesAgain(t *testing.T) {
 	t.Parallel()
 	r := newRecord()
@@ -37,7 +37,7 @@ func TestBatchComesAgain(t *testing.T) {
 	}
 	answer = wire.AppendBatchError(answer, 2, failure.New(failure.Overloaded, "not done"))
 	r.answered(wire.End(wire.AppendLater(answer, 4), reply))
-	for _, broken := range []bool{false, true} { // after a break, unanswered operations are replayed too
+	for _, broken := range []bool{false, true} { // if the stream has broken, unanswered operations are replayed too
 		want := []string{"a under 10", "b under 0", "d under 12"}
 		if broken {
 			want = append(want, "e under 13")

@@ -57,8 +57,8 @@ func (c serverEnd) Send(b []byte) error {
 	return c.down.send(mine, c.carry(false, mine))
 }
 
-// seize copies a frame and overwrites the original. Send takes ownership of its buffer, so this
-// exposes a sender that keeps using it.
+// seize copies a frame and overwrites the original. Send takes ownership of its buffer, so
+// overwriting the buffer exposes any sender that wrongly keeps using it.
 func seize(b []byte) []byte {
 	mine := append(make([]byte, 0, len(b)), b...)
 	for i := range b {

@@ -18,6 +18,6 @@
 // A client's frames may also be replayed, immediately or much later. Frames refer to methods and
 // sessions that were declared earlier on their stream. A replay therefore opens a new stream,
 // repeats those declarations, and then sends the frames. The server's replies are discarded.
-// Operations that the server rejected as not done are not replayed: repeating one would be a new
-// attempt, and the rejection promises nothing about new attempts.
+// Operations that the server rejected as not done are not replayed. The server would treat such a
+// replay as a new attempt, and may legitimately apply it.
 package faultstream

@@ -73,8 +73,9 @@ func TestFaults(t *testing.T) {
 	for name, test := range map[string]struct {
 		steps []step
 		tail  time.Duration
-		// got lists the replies that the client receives, and end describes how the stream ends.
-		// seen lists the operations that the server eventually receives.
+		// The field got lists the replies that the client receives, and the field end describes
+		// how the stream ends. The field seen lists the operations that the server eventually
+		// receives.
 		got, end, seen string
 	}{
 		"nothing":               {got: "1 2 3 4 5", end: "silence", seen: "[[1 2 3 4 5]]"},
@@ -109,8 +110,8 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// matches reports whether seen equals want. The word "again" in want matches any second stream
-// that repeats part of the first.
+// matches reports whether the operations that the server has seen are the expected ones. In the
+// expected string, the word "again" matches any second stream that repeats part of the first.
 func matches(seen, want string) bool {
 	first, again := strings.CutSuffix(want, " again]")
 	if !again {

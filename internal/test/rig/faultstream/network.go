@@ -18,7 +18,7 @@ var (
 	errClosed  = errors.New("faultstream: the network is closed")
 )
 
-// notes is the maximum number of lines in the schedule.
+// notes is the maximum number of lines in the log that Schedule returns.
 const notes = 4000
 
 // Network connects clients to one server. Its methods may be called concurrently.
@@ -212,7 +212,7 @@ func (n *Network) note(format string, args ...any) {
 	}
 }
 
-// Note adds a line to the schedule.
+// Note adds a line to the log that Schedule returns.
 func (n *Network) Note(format string, args ...any) { n.note(format, args...) }
 
 // Schedule returns a timestamped log of the network's events so far.

@@ -65,7 +65,7 @@ func (p *pipe) hold(d time.Duration) {
 }
 
 // release delays the packets in flight until d has passed, and then ends the pipe. Packets that
-// silence held back are delivered too.
+// were held back by the method silence are delivered too.
 func (p *pipe) release(d time.Duration) {
 	p.change(func() {
 		due := time.Now().Add(d)

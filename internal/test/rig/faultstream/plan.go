@@ -10,7 +10,8 @@ import (
 // Faults sets the probability of each fault per stream.
 type Faults struct {
 	Cut, Late, Mute, HalfClose, Stall, Replay float64
-	// Unopened is the probability that a stream is refused, opens slowly or is never greeted.
+	// Unopened is the probability that a stream is refused, opens slowly or never gets the
+	// server's greeting.
 	Unopened float64
 	// Delay is the maximum delay of a frame.
 	Delay time.Duration
@@ -41,7 +42,7 @@ const (
 // step is a fault that occurs after a number of frames in one direction.
 type step struct {
 	act   action
-	up    bool // count the client's frames; also the direction to mute or stall
+	up    bool // selects the client-to-server direction, both for counting frames and for a mute or stall
 	after int
 	lasts time.Duration
 }
@@ -58,8 +59,8 @@ func (s step) String() string {
 type plan struct {
 	steps []step
 	room  int
-	// open is how long the stream takes to open. A refused or ungreeted stream never becomes
-	// usable.
+	// open is how long the stream takes to open. A stream that is refused, or that gets no
+	// greeting from the server, never becomes usable.
 	open      time.Duration
 	refused   bool
 	ungreeted bool

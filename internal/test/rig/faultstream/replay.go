@@ -89,7 +89,8 @@ func (r *record) answered(b []byte) []Session {
 	return v.opened
 }
 
-// answers visits a frame from the server while the record's mutex is held.
+// answers is the visitor that processes a frame from the server. It runs while the record's mutex
+// is held.
 type answers struct {
 	record *record
 	opened []Session

@@ -22,7 +22,8 @@ const (
 	maxFailures = 100
 )
 
-// Ports returns n different port numbers that were just free for both TCP and UDP.
+// Ports returns n different port numbers that were free for both TCP and UDP at the time of the
+// call.
 func Ports(n int) ([]string, error) {
 	var ports []string
 	limit := firstEphemeral()
@@ -35,7 +36,7 @@ func Ports(n int) ([]string, error) {
 			}
 			continue
 		}
-		defer release() // only at the end, so that no port is chosen twice
+		defer release() // hold each port until the end, so that no port is chosen twice
 		ports = append(ports, port)
 	}
 	return ports, nil

@@ -14,7 +14,7 @@ type conn struct {
 	host   *Host
 	addr   *net.TCPAddr
 	peer   *conn
-	opened link          // the link from the machine that dialed
+	opened link          // the link from the machine that dialed to the machine that accepted
 	wake   chan struct{} // wakes the reader; has a buffer of one
 
 	// The network's mutex guards these fields.

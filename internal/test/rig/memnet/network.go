@@ -59,8 +59,9 @@ func (n *Network) change(f func()) {
 	}
 }
 
-// Cut holds back everything that one machine sends to another until heal is called. New connections
-// hang in both directions. If breaks is set, connections between the two break after [KeepAlive].
+// Cut holds back everything that one machine sends to another until heal is called. New
+// connections hang in both directions. If the argument breaks is true, existing connections
+// between the two machines break after [KeepAlive].
 func (n *Network) Cut(from, to string, breaks bool) (heal func()) {
 	l := link{from, to}
 	n.change(func() { n.cuts[l]++ })

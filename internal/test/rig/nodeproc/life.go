@@ -19,8 +19,8 @@ type Life struct {
 	code   int // valid when exited is closed
 }
 
-// Live tracks a command that has already been started. said returns the process's output so far,
-// which is included in errors.
+// Live tracks a command that has already been started. The given function must return the
+// process's output so far, which is included in errors.
 func Live(cmd *exec.Cmd, said func() string) *Life {
 	l := newLife(cmd, said)
 	go l.wait()

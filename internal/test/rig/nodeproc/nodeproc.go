@@ -23,9 +23,10 @@ const maxPause = 20 * time.Millisecond
 // same flags as the tests. If built is empty, each package builds its own binary.
 var built = os.Getenv("QUERN_TEST_BINARY")
 
-// Build builds the quern binary in folder and returns its path, or the path of a suitable prebuilt
-// binary. If race is true and the caller runs with the race detector, so does the binary. Build
-// runs the go command, so the working directory must be inside the module.
+// Build builds the quern binary in the given directory and returns its path. If a suitable
+// prebuilt binary exists, Build returns that path instead. The binary uses the race detector if
+// race is true and the caller itself was built with it. Build runs the go command, so the working
+// directory must be inside the module.
 func Build(ctx context.Context, folder string, race bool, tags ...string) (string, error) {
 	race = race && raced
 	if (race || !raced) && len(tags) == 0 && built != "" {

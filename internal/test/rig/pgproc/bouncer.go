@@ -36,7 +36,8 @@ func StartBouncer(ctx context.Context, server *Server, settings ...string) (*Bou
 		return nil, err
 	}
 	b := &Bouncer{server: server, libraries: "LD_LIBRARY_PATH="} // use the system's libraries
-	// Use the server's directory, because the server's user can access it and sweep removes it.
+	// Use the server's directory, because the user that runs the server can access it, and the
+	// function sweep cleans it up.
 	if b.home, err = os.MkdirTemp(server.home, "bouncer"); err != nil {
 		return nil, fmt.Errorf("pgproc: %w", err)
 	}
@@ -66,7 +67,7 @@ func StartBouncer(ctx context.Context, server *Server, settings ...string) (*Bou
 	return b, nil
 }
 
-// configure writes PgBouncer's configuration files. Role can connect without a password.
+// configure writes PgBouncer's configuration files. They let [Role] connect without a password.
 func (b *Bouncer) configure(settings []string) error {
 	text := fmt.Sprintf(`[databases]
 * = host=%s port=5432

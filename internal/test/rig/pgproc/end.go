@@ -213,7 +213,8 @@ func cpuTicks(pid int, children bool) int64 {
 		return 0
 	}
 	fields := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
-	// These indexes delimit the fields utime, stime, cutime and cstime. The state is field 0.
+	// The fields utime, stime, cutime and cstime have the indexes 11 to 14, counting the process
+	// state as field 0.
 	const first, own, all = 11, 13, 15
 	last := own
 	if children {

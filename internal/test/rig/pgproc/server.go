@@ -201,7 +201,7 @@ func (s *Server) URLAs(role, password, database string, parameters ...string) st
 	return urlOf(s.home, role, password, database, parameters)
 }
 
-// urlOf returns the URL of a database whose server has its Unix socket in folder.
+// urlOf returns the URL of a database whose server has its Unix socket in the given directory.
 func urlOf(folder, role, password, database string, parameters []string) string {
 	u := url.URL{Scheme: "postgres", User: url.User(role), Path: "/" + database}
 	if password != "" {
@@ -279,9 +279,9 @@ func (s *Server) Log() string {
 	return string(text)
 }
 
-// StartAs creates the file named signal in a stopped server's data directory, and starts the
-// server. standby.signal makes it a standby without a primary. recovery.signal starts a new
-// timeline, as a promotion does.
+// StartAs creates a signal file with the given name in a stopped server's data directory, and
+// starts the server. With standby.signal, the server becomes a standby without a primary. With
+// recovery.signal, it starts a new timeline, as it would after a promotion.
 func (s *Server) StartAs(ctx context.Context, signal string) error {
 	path := filepath.Join(s.data(), signal)
 	if err := os.WriteFile(path, nil, 0o600); err != nil {

@@ -19,8 +19,8 @@ func (s *Server) own() error {
 	return os.WriteFile(filepath.Join(s.home, ownerFile), []byte(strconv.Itoa(os.Getpid())), 0o600)
 }
 
-// sweep cleans up after servers whose owners were killed. The servers themselves exited with their
-// owners.
+// sweep removes the files of servers whose owning processes were killed. Those servers are no
+// longer running, because a server exits with its owner.
 func sweep() {
 	homes, _ := filepath.Glob(filepath.Join(os.TempDir(), prefix+"*")) // the pattern is well-formed
 	for _, home := range homes {

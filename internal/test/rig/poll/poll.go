@@ -9,8 +9,8 @@ import (
 
 const interval = 5 * time.Millisecond
 
-// Until calls done every few milliseconds until it returns true. If ctx ends first, Until returns
-// the context's error.
+// Until calls the given function every few milliseconds until it returns true. If ctx ends first,
+// Until returns the context's error.
 func Until(ctx context.Context, done func() bool) error {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
@@ -24,11 +24,12 @@ func Until(ctx context.Context, done func() bool) error {
 	return nil
 }
 
-// Within is like [Until], but fails the test if done has not returned true after timeout. The
-// failure message is "timed out waiting until" followed by condition.
+// Within is like [Until], but fails the test if the function has not returned true within timeout.
+// The failure message is "timed out waiting until" followed by condition.
 func Within(tb testing.TB, timeout time.Duration, condition string, done func() bool) {
 	tb.Helper()
-	// The test's own context has already ended when a cleanup function calls Within.
+	// Ignore the cancellation of the test's context, which has already ended if a cleanup function
+	// calls Within.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), timeout)
 	defer cancel()
 	if Until(ctx, done) != nil {

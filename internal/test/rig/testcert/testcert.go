@@ -78,7 +78,7 @@ func read(tb testing.TB, pair *certs.Pair) Pair {
 	return Pair{cert, key}
 }
 
-// Write writes folder/name.crt and then folder/name.key, and returns both paths.
+// Write writes NAME.crt and then NAME.key in the given directory, and returns both paths.
 func (p Pair) Write(tb testing.TB, folder, name string) (cert, key string) {
 	tb.Helper()
 	return Replace(tb, filepath.Join(folder, name+".crt"), p.Cert), Replace(tb, filepath.Join(folder, name+".key"), p.Key)

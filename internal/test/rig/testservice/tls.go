@@ -17,8 +17,9 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testcert"
 )
 
-// PostgresTLS starts a private PostgreSQL server that also listens on port 5432 of host. TCP
-// clients need TLS, a certificate signed by authority, and a password.
+// PostgresTLS starts a private PostgreSQL server that also listens on TCP port 5432, at the host
+// address that it returns. TCP clients need TLS, a certificate signed by the given authority, and
+// a password.
 func PostgresTLS(tb testing.TB, authority *testcert.Authority, settings ...string) (server *pgproc.Server, host string) {
 	tb.Helper()
 	// Give each server its own loopback address.
@@ -39,8 +40,8 @@ func PostgresTLS(tb testing.TB, authority *testcert.Authority, settings ...strin
 }
 
 // ConsulTLS starts a private Consul agent that requires ACL tokens. Its HTTPS interface also
-// requires client certificates signed by authority. The agent reads consul-ca.crt, consul.crt and
-// consul.key from folder, and reloads them on SIGHUP.
+// requires client certificates signed by the given authority. The agent reads consul-ca.crt,
+// consul.crt and consul.key from the given directory, and reloads them on SIGHUP.
 func ConsulTLS(tb testing.TB, authority *testcert.Authority, folder string) *consulproc.Process {
 	tb.Helper()
 	files := &consulproc.TLS{Clients: true, CA: testcert.Replace(tb, filepath.Join(folder, "consul-ca.crt"), authority.PEM)}

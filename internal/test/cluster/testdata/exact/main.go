@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	callers = 8 // for each type of write
+	callers = 8 // the number of callers for each type of write
 	tags    = 4 // callers with the same tag have keys in the same shard
 	keys    = 16
 )

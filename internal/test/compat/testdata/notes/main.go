@@ -11,6 +11,6 @@ import (
 )
 
 func main() {
-	os.Args = slices.Delete(os.Args, 1, 2) // drop "serve", because the tests start it like quern
+	os.Args = slices.Delete(os.Args, 1, 2) // the tests pass "serve" as they do to quern, but this program has no subcommands
 	serve.Main(notebook.Kinds(true)...)
 }

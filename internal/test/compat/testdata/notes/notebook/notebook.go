@@ -21,12 +21,13 @@ type Letter struct {
 	// Name, if not empty, makes the message a reminder that is due after the duration After.
 	Name  string
 	After time.Duration
-	// New sends the note to a method that the recording program does not have.
+	// New, if true, addresses the note to a method that does not exist in the program that records
+	// the data.
 	New bool
 }
 
-// In the recording program, the notebook Closed refuses all notes, and the handler of Broken
-// fails.
+// Closed and Broken are the keys of two special notebooks. In the program that records the data,
+// Closed refuses all notes, and the handler fails for Broken.
 const Closed, Broken = "closed", "broken"
 
 // ErrClosed is the refusal of the notebook Closed.
