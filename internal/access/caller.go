@@ -60,7 +60,7 @@ type identity struct {
 	under   *state
 	by      *Credential
 	user    *user
-	refusal *failure.Error // set if the credential is invalid; user then has no rights of its own
+	refusal *failure.Error // set if the credential is invalid, in which case the field user has no rights of its own
 }
 
 var errWrongToken = failure.New(failure.Unauthenticated, "the token does not belong to any user of this node")

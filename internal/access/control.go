@@ -21,8 +21,8 @@ const (
 	// pollEvery is how often the file is read. Two consecutive reads must return the same text, so
 	// that a partially written file is not loaded.
 	pollEvery = 250 * time.Millisecond
-	// Warnings about a user's expiry start warnBefore ahead of it, and are repeated every
-	// warnEvery.
+	// The first warning that a user will expire is logged warnBefore ahead of the expiry. The
+	// warning is repeated at intervals of warnEvery.
 	warnBefore, warnEvery = 30 * 24 * time.Hour, 24 * time.Hour
 )
 
@@ -40,7 +40,7 @@ type Control struct {
 	following sync.Mutex // guards file and warned, because Hold may be called while the file is polled
 	file      file
 	warned    time.Time
-	// waits, if set, reports whether the policy cannot be enforced yet.
+	// waits, if set, returns true as long as the policy must not be enforced; see HoldWhile.
 	waits atomic.Pointer[func() bool]
 
 	mu      sync.Mutex // guards the fields below
@@ -56,7 +56,7 @@ type state struct {
 }
 
 // Open reads an access file, and reloads it whenever it changes until Close is called. Its errors
-// name the file. If must is set, a file that is not enforced is an error.
+// name the file. If the argument must is true, Open rejects a file that turns enforcement off.
 func Open(path string, must bool, log *slog.Logger, set *metrics.Set) (*Control, error) {
 	c, err := load(path, must, log, set, time.Now())
 	if err != nil {
@@ -135,13 +135,13 @@ func (c *Control) poll(now time.Time) {
 // file tracks the contents of the access file.
 type file struct {
 	path        string
-	must        bool   // whether a file that is not enforced is an error
+	must        bool   // reject a file that turns enforcement off
 	taken, last string // the text that was last loaded or rejected, and the text from the last poll
 	missing     bool   // whether the file was unreadable at the last poll
 }
 
-// poll returns a new policy or an error once for each change to the file. Otherwise it returns
-// nil, nil.
+// poll returns the new policy, or an error, if the file has changed. It reports each change only
+// once, and returns nil, nil if there is nothing new.
 func (f *file) poll() (*Policy, error) {
 	text, err := textfile.ReadFile(f.path)
 	if err != nil {
@@ -225,8 +225,9 @@ func (c *Control) warn(now time.Time) {
 // Enforced reports whether requests that lack a right are rejected.
 func (c *Control) Enforced() bool { return c != nil && c.state.Load().enforce }
 
-// Hold suspends or resumes enforcement of the policy. It is used while some members of the cluster
-// cannot enforce one. During that time, requests that would be rejected are allowed and logged.
+// Hold suspends or resumes enforcement of the policy. Enforcement is suspended while some members
+// of the cluster cannot enforce a policy. During that time, requests that would be rejected are
+// allowed and logged.
 func (c *Control) Hold(on bool) {
 	c.following.Lock()
 	defer c.following.Unlock()
@@ -244,12 +245,13 @@ func (c *Control) hold(on bool) {
 	}
 }
 
-// HoldWhile arranges for Hold to be called with the result of waits, several times per second from
-// now on.
+// HoldWhile makes the Control call the given function several times per second from now on, and
+// pass each result to Hold.
 func (c *Control) HoldWhile(waits func() bool) { c.waits.Store(&waits) }
 
 // Check returns nil if a caller may make a request, and otherwise the error to send to the caller.
-// n is the need of the request's method. request may be nil if n does not inspect it.
+// n describes the rights that the request's method requires. request may be nil if those rights do
+// not depend on its contents.
 func (c *Control) Check(who *Caller, n *Need, request proto.Message) *failure.Error {
 	if c == nil {
 		return nil
@@ -308,7 +310,7 @@ func (c *Control) refuse(who *identity, r right, refusal *failure.Error) *failur
 const maxKind = 255
 
 // lacking returns an error that names a right that the user does not have. If the key or the kind
-// is invalid, it returns the error for that instead.
+// is invalid, the error reports that problem instead.
 func lacking(u *user, r right) *failure.Error {
 	if r.verb == read || r.verb == write {
 		if e, wrong := errors.AsType[*failure.Error](keyspace.Check(r.key)); wrong && !r.all {

@@ -20,7 +20,7 @@ import (
 
 var start = time.Date(2027, 12, 1, 12, 0, 0, 0, time.UTC)
 
-// later makes the control poll its file for one second, starting at now.
+// later makes the Control poll its file for one simulated second, starting at the given time.
 func later(c *Control, now time.Time) {
 	for at := time.Duration(0); at < time.Second; at += pollEvery {
 		c.poll(now.Add(at))
@@ -164,7 +164,8 @@ func TestZeroSecret(t *testing.T) {
 	}
 }
 
-// TestInvalidFileStaysReported checks that only a valid file resets the gauge behind the alert.
+// TestInvalidFileStaysReported checks that the gauge that reports an invalid file stays set until
+// a valid file is loaded.
 func TestInvalidFileStaysReported(t *testing.T) {
 	t.Parallel()
 	c, path, _ := opened(t, good)
@@ -185,8 +186,8 @@ func TestInvalidFileStaysReported(t *testing.T) {
 	expect("with a valid file", 0)
 }
 
-// TestFileIsFollowed checks that a changed file is reloaded, also through a symbolic link, and
-// that an invalid file changes nothing.
+// TestFileIsFollowed checks that a changed file is reloaded, even if it is behind a symbolic link,
+// and that an invalid file changes nothing.
 func TestFileIsFollowed(t *testing.T) {
 	t.Parallel()
 	for name, through := range map[string]func(*testing.T, string, string){
@@ -240,7 +241,8 @@ func TestFileIsFollowed(t *testing.T) {
 	}
 }
 
-// TestSecureFileStaysEnforced checks that a secure node rejects a file that is not enforced.
+// TestSecureFileStaysEnforced checks that a secure node rejects an access file that turns
+// enforcement off.
 func TestSecureFileStaysEnforced(t *testing.T) {
 	t.Parallel()
 	c, path, _ := opened(t, good)

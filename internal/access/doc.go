@@ -7,8 +7,8 @@
 // # Rights
 //
 // A right is a line with a verb, a kind and a key, such as "write counter page:7". A line in the
-// file that ends with an asterisk grants all rights with that prefix. The message of a refusal is
-// the line that would have allowed the request.
+// file that ends with an asterisk grants all rights with that prefix. When a request is refused,
+// the error message contains the line that would have allowed it.
 //
 // # Decisions
 //

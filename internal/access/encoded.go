@@ -8,16 +8,17 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// The tags of the request fields that affect rights. A test checks them against the protocol.
+// These are the protobuf tags of the request fields that determine the required rights. A test
+// checks them against the protocol.
 const (
 	keyTag   = 1<<3 | byte(protowire.BytesType)
 	guardTag = 3<<3 | byte(protowire.BytesType)
 )
 
-// CheckEncoded is like Check for an encoded request whose key alone determines the required right.
-// For any other request, checked is false, and the caller must decode the request and call Check.
-// Batches consist of such requests, and decoding each one twice would cost a tenth of their
-// throughput.
+// CheckEncoded is like Check, but takes an encoded request. It handles only requests whose key
+// alone determines the required right. For any other request, checked is false, and the caller
+// must decode the request and call Check. CheckEncoded exists for batches, which would lose a
+// tenth of their throughput if each of their requests were decoded twice.
 func (c *Control) CheckEncoded(who *Caller, n *Need, request []byte) (refused *failure.Error, checked bool) {
 	if n == nil || n.built == 0 {
 		return nil, false

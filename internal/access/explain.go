@@ -56,7 +56,7 @@ func (p *Policy) May(name, line string) (by string, err error) {
 		}
 		for _, given := range u.lines {
 			var alone user
-			if err := alone.parseRight(&yaml.Node{Value: given}); err == nil && alone.has(&r) { // a single pattern needs no sorting
+			if err := alone.parseRight(&yaml.Node{Value: given}); err == nil && alone.has(&r) { // with a single pattern, has works without compiling the rights first
 				return given, nil
 			}
 		}

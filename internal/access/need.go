@@ -7,8 +7,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Need describes the rights that a method requires from its caller. A nil Need is denied to
-// everyone.
+// Need describes the rights that a method requires from its caller. A method whose Need is nil is
+// denied to everyone.
 type Need struct {
 	verb verb
 	// kind is the kind of the request's keys. It is empty if the request names the kind itself, or
@@ -21,7 +21,7 @@ type Need struct {
 	parts func(request proto.Message, i int) (r right, more bool)
 }
 
-// The needs of most methods.
+// Most methods use one of these Need values.
 var (
 	readCounter  = &Need{verb: read, kind: handles.KindCounter, built: 1}
 	writeCounter = &Need{verb: write, kind: handles.KindCounter, built: 1}
@@ -34,7 +34,7 @@ var (
 // builtIn lists Quern's built-in kinds.
 var builtIn = [...]string{handles.KindCounter, handles.KindMap, handles.KindLock}
 
-// Needs of requests that are not methods of the protocol.
+// These Need values are for requests that are not methods of the protocol.
 var (
 	// Metrics is required to read the metrics.
 	Metrics = &Need{verb: measure}
@@ -43,8 +43,8 @@ var (
 	Known = &Need{verb: known}
 )
 
-// needs has an entry for each method of the protocol, keyed by its full name. PeerService and
-// forwarded requests are restricted to nodes, which package server checks.
+// needs has an entry for each method of the protocol, keyed by the method's full name. Only nodes
+// may call PeerService or forward requests, but package server enforces that restriction.
 var needs = map[string]*Need{
 	quernv1.CounterService_Add_FullMethodName:           writeCounter,
 	quernv1.CounterService_AddMany_FullMethodName:       {verb: write, kind: handles.KindCounter, parts: addManyPart},
@@ -104,7 +104,7 @@ var needs = map[string]*Need{
 	quernv1.PeerService_PauseShards_FullMethodName: {verb: anything},
 }
 
-// NeedOf returns the need of a method of the protocol, or nil if none is declared.
+// NeedOf returns the Need of a method of the protocol, or nil if none is declared.
 func NeedOf(procedure string) *Need { return needs[procedure] }
 
 // at returns the right that the i-th part of a request requires, and whether that part exists. A
@@ -139,8 +139,8 @@ func keyPart(n *Need, request proto.Message) right {
 	return r
 }
 
-// guardPart returns the right that a request's guard requires. Only a user who may acquire the
-// lock can be its holder.
+// guardPart returns the right that a request's guard requires, which is the right to acquire the
+// guard's lock. A user without that right cannot be the lock's holder.
 func guardPart(request proto.Message) right {
 	if q, ok := request.(interface{ GetGuard() *quernv1.Guard }); ok {
 		if g := q.GetGuard(); g != nil {
@@ -191,13 +191,15 @@ func getPart(request proto.Message, i int) (right, bool) {
 	return right{verb: read, kind: q.GetKind(), key: q.GetKeys()[i]}, true
 }
 
-// PutMany is the need for putting many map entries at once, which older clients send in columns.
+// PutMany is the Need for putting many map entries at once. Older clients send such a request as
+// columns of keys and values.
 var PutMany = &Need{verb: write, kind: handles.KindMap, parts: func(request proto.Message, i int) (right, bool) {
 	return manyPart(request, i, handles.KindMap)
 }}
 
-// transactionPart returns the rights for a transaction, in this order: any right at all, the
-// guard, each condition, and then each operation and its own guard.
+// transactionPart returns the i-th right that a transaction requires. The first is satisfied by
+// any right. It is followed by the rights for the guard, for each condition, and then for each
+// operation and that operation's own guard.
 func transactionPart(request proto.Message, i int) (right, bool) {
 	q, ok := request.(*quernv1.TransactionServiceCommitRequest)
 	if !ok {
@@ -239,7 +241,7 @@ func conditionPart(c *quernv1.TransactionCondition) right {
 	}
 }
 
-// operationOf returns the need of an operation's method, and the operation's request.
+// operationOf returns the Need of an operation's method, and the operation's request.
 func operationOf(o *quernv1.TransactionOperation) (*Need, proto.Message) {
 	switch o := o.GetOperation().(type) {
 	case *quernv1.TransactionOperation_CounterAdd:

@@ -35,8 +35,8 @@ func TestEveryMethodSaysWhatItNeeds(t *testing.T) {
 	}
 }
 
-// TestEveryKeyIsLookedAt fills each request field that holds a key or names a lock, one at a time,
-// and checks that the request then requires a right for it.
+// TestEveryKeyIsLookedAt sets each request field that holds a key or names a lock, one at a time.
+// It checks that the request then requires a right for that key or lock.
 func TestEveryKeyIsLookedAt(t *testing.T) {
 	t.Parallel()
 	for procedure, n := range needs {

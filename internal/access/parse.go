@@ -96,12 +96,12 @@ func document(text []byte) (*yaml.Node, error) {
 	}
 }
 
-// errorAt returns an error that is prefixed with the line number of at.
+// errorAt returns an error that is prefixed with the line number of the given YAML node.
 func errorAt(at *yaml.Node, format string, args ...any) error {
 	return fmt.Errorf("line %d: "+format, append([]any{at.Line}, args...)...)
 }
 
-// entries calls each for every entry of a mapping, in order.
+// entries calls the given function for every entry of a YAML mapping, in order.
 func entries(n *yaml.Node, what string, each func(name, value *yaml.Node) error) error {
 	n = resolved(n)
 	if n.Kind != yaml.MappingNode {
@@ -131,7 +131,8 @@ func resolved(n *yaml.Node) *yaml.Node {
 	return n
 }
 
-// fields calls the matching function in known for each field of a mapping.
+// fields parses each field of a YAML mapping with the function that the map known has for the
+// field's name.
 func fields(n *yaml.Node, what string, known map[string]func(*yaml.Node) error) error {
 	return entries(n, what, func(name, value *yaml.Node) error {
 		take, ok := known[name.Value]
@@ -272,7 +273,7 @@ func (u *user) parseRight(v *yaml.Node) error {
 	return nil
 }
 
-// check rejects patterns that would match nothing, or probably not what was intended.
+// check rejects a pattern that would match nothing, or that is probably a mistake.
 func (p pattern) check(v *yaml.Node) error {
 	kind, key, whole := strings.Cut(p.text, " ")
 	own := strings.Contains(kind, ".") || strings.ToLower(kind) != kind // the rule that package grains uses for the names of user-defined kinds

@@ -39,7 +39,7 @@ type user struct {
 	secrets      []digest
 	certificates []string
 	until        time.Time // the first instant at which the user has expired; zero means never
-	reads        patterns  // granted by both read and write rights
+	reads        patterns  // the keys that may be read, which include those that may be written
 	writes       patterns
 	operate      bool
 	measure      bool
@@ -71,7 +71,7 @@ func (u *user) has(r *right) bool {
 func (u *user) ended(now time.Time) bool { return !u.until.IsZero() && !now.Before(u.until) }
 
 // bySecret returns the user that has a secret, or nil. The zero digest stands for a malformed
-// token, and matches nobody even if a file uses it as a placeholder.
+// token. It matches no user, even if the file contains an all-zero secret as a placeholder.
 func (p *Policy) bySecret(d *digest) (found *user) {
 	if *d == (digest{}) {
 		return nil

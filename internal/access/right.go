@@ -23,12 +23,12 @@ const (
 
 var verbs = map[string]verb{"read": read, "write": write, "operate": operate, "metrics": measure}
 
-// right is the permission that one part of a request requires. Only read and write have a kind and
-// a key.
+// right is the permission that one part of a request requires. Only rights with the verb read or
+// write have a kind and a key.
 type right struct {
 	verb      verb
 	kind, key string
-	all       bool // covers all keys that have key as a prefix
+	all       bool // the field key is a prefix, and the right covers all keys that start with it
 }
 
 // String returns the right as a line of the access file, quoted if YAML requires it.
@@ -60,8 +60,8 @@ func (r right) String() string {
 	}
 }
 
-// plain reports whether a word certainly needs no quotes in YAML. It avoids the YAML encoder, so
-// that a flood of refusals stays cheap.
+// plain reports whether a word certainly needs no quotes in YAML. Such words can skip the YAML
+// encoder, which keeps a flood of refusals cheap.
 func plain(word string) bool {
 	for i, c := range []byte(word) {
 		switch {
@@ -89,7 +89,7 @@ func compile(all patterns) patterns {
 		if c := cmp.Compare(a.text, b.text); c != 0 || a.prefix == b.prefix {
 			return c
 		}
-		if a.prefix { // the prefix covers the exact pattern
+		if a.prefix { // sort a prefix pattern before the exact pattern with the same text, which it covers
 			return -1
 		}
 		return 1
@@ -104,8 +104,8 @@ func compile(all patterns) patterns {
 	return slices.Clip(out)
 }
 
-// within returns the patterns that apply to one kind, with the kind's name removed. Matching them
-// with an empty kind gives the same result as matching p with the kind.
+// within returns the patterns that apply to one kind, with the kind's name removed. Calling cover
+// on the result with an empty kind is equivalent to calling it on p with that kind.
 func (p patterns) within(kind string) patterns {
 	var out patterns
 	for _, one := range p {
@@ -119,11 +119,13 @@ func (p patterns) within(kind string) patterns {
 	return out
 }
 
-// cover reports whether one of the patterns covers a key or, if all is set, all keys with that
-// prefix. Only the last pattern that does not sort after the key can match, because no other
-// pattern sorts between a prefix pattern and the strings that it covers.
+// cover reports whether one of the patterns covers a key. If the argument all is true, the key is
+// a prefix, and the pattern must cover every key that starts with it.
+//
+// Only one pattern can match: the last one that sorts at or before the key. This is because no
+// other pattern sorts between a prefix pattern and the strings that it covers.
 func (p patterns) cover(kind, key string, all bool) bool {
-	if len(p) <= 4 { // a binary search would be slower
+	if len(p) <= 4 { // for so few patterns, a binary search would be slower
 		for i := range p {
 			if one := &p[i]; one.prefix && beginsLine(one.text, kind, key) ||
 				!one.prefix && !all && len(one.text) == len(kind)+1+len(key) && beginsLine(one.text, kind, key) {

@@ -7,7 +7,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// anyKind stands for all kinds. Only a right to everything covers it.
+// anyKind stands for all kinds. Only a right for all keys of all kinds covers it.
 const anyKind = "*"
 
 // exportPart returns the right to read all keys with the request's prefix, of one kind or of all
@@ -59,8 +59,8 @@ func importPart(request proto.Message, i int) (right, bool) {
 	return all, true
 }
 
-// withWrite widens r so that it also covers writing another key. The result covers all keys with
-// the common prefix.
+// withWrite widens r so that it also covers writing another key. The result covers all keys that
+// start with the common prefix of the two keys.
 func (r right) withWrite(kind, key string) right {
 	switch {
 	case r.verb == anything:

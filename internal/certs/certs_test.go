@@ -57,8 +57,8 @@ func load(t *testing.T, f certs.Files) *certs.Source {
 	return s
 }
 
-// connect connects a client that uses one source to a server that uses another, and reads one byte
-// from the server.
+// connect opens a TLS connection between a client and a server, each with its own Source, and
+// reads one byte from the server.
 func connect(t *testing.T, server, client *certs.Source, host string) (*tls.Conn, error) {
 	t.Helper()
 	here, there := net.Pipe()
@@ -244,7 +244,7 @@ func TestWhatEndsIsAnnounced(t *testing.T) {
 			set := metrics.NewSet()
 			s, log := open(t, f, set)
 			pass(time.Millisecond)
-			s.Close() // otherwise it would poll its files for every second of the next case
+			s.Close() // if it stayed open, it would poll its files once per simulated second of the next case
 			if text := log.take(); (text == "") != (tt.says == "") || !strings.Contains(text, tt.says) || strings.Contains(text, "file=authority") {
 				t.Errorf("%v before the end: %q", tt.remaining, text)
 			}
@@ -258,8 +258,8 @@ func TestWhatEndsIsAnnounced(t *testing.T) {
 	})
 }
 
-// TestShortCertificateIsAnnounced checks that the first warning does not wait for the daily
-// repetition.
+// TestShortCertificateIsAnnounced checks that the first expiry warning is logged as soon as it
+// applies, although later warnings are logged only once a day.
 func TestShortCertificateIsAnnounced(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -268,15 +268,15 @@ func TestShortCertificateIsAnnounced(t *testing.T) {
 		if text := log.take(); text != "" {
 			t.Errorf("a new certificate: %q", text)
 		}
-		pass(time.Hour) // it is backdated by a day, so the last quarter begins after 45 minutes
+		pass(time.Hour) // the certificate is backdated by a day, so the last quarter of its lifetime begins after 45 minutes
 		if text := log.take(); strings.Count(text, "expires soon") != 1 {
 			t.Errorf("in its last quarter: %q", text)
 		}
 	})
 }
 
-// TestNodeNameMustBeExact checks that a wildcard certificate is rejected, because TLS would match
-// it but peers would not accept it as a node's.
+// TestNodeNameMustBeExact checks that a node rejects a wildcard certificate. TLS would match the
+// wildcard to the node's name, but other nodes require the exact name.
 func TestNodeNameMustBeExact(t *testing.T) {
 	t.Parallel()
 	f := write(t, t.TempDir(), authority(t, year), year, "*.bar.quern.internal")
@@ -324,8 +324,8 @@ func TestHandshakesSayWhatIsWrong(t *testing.T) {
 
 func TestEarlyCertificate(t *testing.T) {
 	t.Parallel()
-	f := write(t, t.TempDir(), authority(t, 10*year), year) // issued by the real clock
-	synctest.Test(t, func(t *testing.T) {                   // decades earlier
+	f := write(t, t.TempDir(), authority(t, 10*year), year) // valid from the real current time
+	synctest.Test(t, func(t *testing.T) {                   // the bubble's clock is decades behind the real one
 		s, log := open(t, f, metrics.NewSet())
 		pass(time.Second)
 		if text := log.take(); !strings.Contains(text, "check the clock") {

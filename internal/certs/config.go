@@ -37,13 +37,14 @@ func (s *Source) Server(protocols ...string) *tls.Config {
 	}}
 }
 
-// Client returns the TLS configuration for a client. Use it with [Handshake], or in another way in
-// which ServerName is a DNS name. Each connection uses the current contents of the files.
+// Client returns the TLS configuration for a client. Pass it to [Handshake]. If it is used in any
+// other way, ServerName must be a DNS name. Each connection uses the current contents of the
+// files.
 func (s *Source) Client() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12, DynamicRecordSizingDisabled: true,
-		// RootCAs cannot be changed later, so verify does the verification that package tls would
-		// do.
+		// RootCAs cannot be changed when the files are reloaded. So the verification in package
+		// tls is turned off, and s.verify does the same checks instead.
 		InsecureSkipVerify: true, VerifyConnection: s.verify, //nolint:gosec // verify checks the certificate
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			if cert := s.current().cert; cert != nil {
@@ -58,7 +59,7 @@ var errNoName = errors.New("certs: no server name to verify the certificate agai
 
 // verify checks that the peer's certificate is valid for cs.ServerName.
 func (s *Source) verify(cs tls.ConnectionState) error {
-	if cs.ServerName == "" { // Verify would accept any name
+	if cs.ServerName == "" { // with an empty name, Verify would accept a certificate for any name
 		return errNoName
 	}
 	o := x509.VerifyOptions{Roots: s.current().pool, DNSName: cs.ServerName, Intermediates: poolOf(cs.PeerCertificates[1:])}
@@ -67,9 +68,9 @@ func (s *Source) verify(cs tls.ConnectionState) error {
 }
 
 // Handshake runs the client side of a TLS handshake on conn, offering the given protocols. It
-// verifies the certificate for config.ServerName, or for host if that is empty. VerifyConnection
-// receives that name in its argument, even if it is an IP address. If the handshake fails, the
-// connection is closed and the error explains the cause.
+// verifies the certificate for config.ServerName, or for host if ServerName is empty.
+// VerifyConnection receives that name in its argument, even if the name is an IP address. If the
+// handshake fails, the connection is closed and the error explains the cause.
 func Handshake(ctx context.Context, conn net.Conn, config *tls.Config, host string, protocols ...string) (*tls.Conn, error) {
 	config = config.Clone()
 	if config.ServerName == "" {

@@ -2,8 +2,8 @@
 //
 // A [Source] provides the current contents of its files. It rereads them on demand, at most once
 // per second. So it does not matter whether a file was overwritten, renamed or, as in Kubernetes,
-// swapped behind a symbolic link. A new certificate is used as soon as it matches the key. Until
-// then, and while a file is missing or invalid, the last valid contents stay in use.
+// swapped behind a symbolic link. A new certificate is used as soon as it matches the key. As long
+// as the two do not match, or a file is missing or invalid, the last valid contents stay in use.
 //
 // A node proves that it belongs to a cluster with a certificate for the cluster's [NodeName],
 // regardless of its address.

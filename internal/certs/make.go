@@ -72,8 +72,8 @@ func (p *Pair) Client(name string, valid time.Duration) (*Pair, error) {
 	}, valid, p)
 }
 
-// newPair creates a key and a certificate that is signed by the given authority. If by is nil, the
-// certificate is self-signed.
+// newPair creates a key and a certificate that is signed by the given authority. If the authority
+// is nil, the certificate is self-signed.
 func newPair(t *x509.Certificate, valid time.Duration, by *Pair) (*Pair, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -46,7 +46,7 @@ type material struct {
 // Source provides the current contents of Files. It is safe for concurrent use.
 type Source struct {
 	now   atomic.Pointer[material]
-	due   atomic.Int64 // when to poll next, in nanoseconds since began
+	due   atomic.Int64 // when to poll next, in nanoseconds after the time in the field began
 	began time.Time
 	node  string // see Open
 	end   func() // stops the goroutine that Open started
@@ -61,10 +61,10 @@ type Source struct {
 // set.
 func Load(f Files) (*Source, error) { return load(f, "") }
 
-// Open is like Load, but for a node. It reports on the certificates through log and set until
-// Close is called. If node is not empty, the certificate must be acceptable to other nodes under
-// that name. A certificate that they would reject is rejected here, and does not replace the
-// current one.
+// Open is like Load, but for a node. Until Close is called, it logs certificate changes and
+// problems, and exports metrics about the certificates. If the argument node is not empty, it is
+// the name for which other nodes will verify the certificate. A certificate that would fail their
+// verification is rejected here, and does not replace the current one.
 func Open(f Files, node string, log *slog.Logger, set *metrics.Set) (*Source, error) {
 	s, err := load(f, node)
 	if err != nil {
@@ -137,9 +137,9 @@ func (s *Source) poll() error {
 	return errors.Join(s.pair.err, s.ca.err, s.rejected)
 }
 
-// checkNodeName returns an error if other nodes with the same certificate authorities would reject
-// the certificate for name. An empty name is not checked. The validity period is ignored, because
-// this machine's clock may be wrong.
+// checkNodeName returns an error if other nodes would reject the certificate for the given name,
+// assuming that they trust the same certificate authorities. An empty name is not checked. The
+// validity period is ignored, because this machine's clock may be wrong.
 func (m *material) checkNodeName(name string) error {
 	if name == "" || m.cert == nil {
 		return nil

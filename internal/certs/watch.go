@@ -11,16 +11,16 @@ import (
 )
 
 const (
-	// Warnings about a certificate's expiry start at most warnBefore ahead of it, and are repeated
-	// every warnEvery.
+	// The first warning that a certificate will expire is logged at most warnBefore ahead of the
+	// expiry. The warning is repeated at intervals of warnEvery.
 	warnBefore = 30 * 24 * time.Hour
 	warnEvery  = 24 * time.Hour
 )
 
-// EndsSoon reports whether a certificate with the given remaining time deserves a warning, because
-// it expires within the given time and is in the last quarter of its lifetime. Automatic renewal
-// usually happens when a third of the lifetime remains, so short-lived certificates cause no
-// warning as long as renewal works.
+// EndsSoon reports whether a certificate deserves a warning about its expiry. It does if its
+// remaining time is less than both the argument within and a quarter of its lifetime. Automatic
+// renewal usually happens when a third of the lifetime remains, so short-lived certificates cause
+// no warning as long as renewal works.
 func EndsSoon(remaining, lifetime, within time.Duration) bool {
 	return remaining < min(within, lifetime/4)
 }
@@ -96,7 +96,8 @@ func validityAt(c *x509.Certificate, now time.Time) validity {
 	}
 }
 
-// changedValidity reports whether any certificate has a different validity at the two times.
+// changedValidity reports whether any certificate entered another stage of its lifetime between
+// the two times.
 func (m *material) changedValidity(before, now time.Time) bool {
 	return slices.ContainsFunc(append(m.leaf(), m.authorities...), func(c *x509.Certificate) bool {
 		return validityAt(c, before) != validityAt(c, now)
@@ -127,7 +128,7 @@ func (m *material) warn(ctx context.Context, log *slog.Logger, now time.Time) {
 // certificate authority that expires first.
 func (s *Source) register(set *metrics.Set) {
 	gauge := func(name string, value func() time.Duration) {
-		set.UnregisterMetric(name) // left over from an earlier node on this set
+		set.UnregisterMetric(name) // an earlier node that used this metrics set may have registered it
 		set.NewGauge(name, func() float64 { return value().Seconds() })
 	}
 	describe := func(labels string, get func() *x509.Certificate) {

@@ -12,9 +12,9 @@ import (
 // tag local:"".
 func IsPath(v *kong.Value) bool { return v.Tag.Has("local") }
 
-// ResolvePaths applies [localpath.Resolve] to the flags and arguments of a command that are paths.
-// It cannot be a kong mapper, because the parser also runs the mappers for the environment
-// variables of all other commands.
+// ResolvePaths applies [localpath.Resolve] to those flags and arguments of a command that are
+// paths. This cannot be done in a kong mapper, because kong also runs mappers on the environment
+// variables of commands that were not selected.
 func ResolvePaths(command *kong.Node) error {
 	values := slices.Clone(command.Positional)
 	for _, f := range command.Flags {

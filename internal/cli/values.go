@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/internal/secret"
 )
 
-// Argument returns the next value byte for byte. The parser's own mappers pass text through JSON,
-// which alters invalid UTF-8.
+// Argument returns the next command-line value byte for byte. The parser's own mappers pass text
+// through JSON, which alters invalid UTF-8.
 func Argument(ctx *kong.DecodeContext) (string, error) {
 	t, err := ctx.Scan.PopValue("string")
 	if err != nil {
@@ -24,7 +24,7 @@ func Argument(ctx *kong.DecodeContext) (string, error) {
 	return fmt.Sprint(t.Value), nil
 }
 
-// SetText sets a string to the next value.
+// SetText is a kong mapper that stores the next command-line value in a string.
 func SetText(ctx *kong.DecodeContext, target reflect.Value) error {
 	text, err := Argument(ctx)
 	if err != nil {
@@ -34,8 +34,9 @@ func SetText(ctx *kong.DecodeContext, target reflect.Value) error {
 	return nil
 }
 
-// SetName is like SetText for keys, owners and IDs, which the protocol requires to be UTF-8. Their
-// fields have the tag type:"name". Rejecting an empty key is left to the node.
+// SetName is like SetText, but for keys, owners and IDs, which the protocol requires to be UTF-8.
+// Their fields have the tag type:"name". SetName accepts an empty key, and leaves it to the node
+// to reject it.
 func SetName(ctx *kong.DecodeContext, target reflect.Value) error {
 	if err := SetText(ctx, target); err != nil {
 		return err
@@ -43,7 +44,8 @@ func SetName(ctx *kong.DecodeContext, target reflect.Value) error {
 	return CheckName(reflect.Indirect(target).String())
 }
 
-// setDuration sets a duration to the next value, which may include days.
+// setDuration is a kong mapper that parses the next command-line value as a duration, which may
+// include days.
 func setDuration(ctx *kong.DecodeContext, target reflect.Value) error {
 	text, err := Argument(ctx)
 	if err != nil {

@@ -7,12 +7,13 @@
 // reach.
 //
 // If this process is in the foreground of the terminal on its standard input, and is not part of a
-// pipeline, the group becomes the foreground group. It then reads the terminal and receives the
-// terminal's signals, and this process does not receive them a second time. When the program is
-// stopped, the caller is notified so that it can stop too, as the shell that waits for it expects.
+// pipeline, the group becomes the foreground group. The group then reads the terminal and receives
+// the terminal's signals instead of this process. When the program is stopped, for example by
+// Ctrl-Z, the caller is notified so that it can stop this process too. The shell that started this
+// process expects that.
 //
 // In all other cases the terminal would stop this process but not the group. The stop signal is
-// therefore caught and reported to the caller, which stops the group first.
+// therefore caught and reported to the caller, which can then stop the group before this process.
 //
 // On Linux the program is killed when this process dies for any reason, but its descendants are
 // not. This process reaps the orphans of the group.

@@ -4,7 +4,7 @@ package job
 
 import "syscall"
 
-// guarded returns a unchanged, because this system has no parent-death signal.
+// guarded returns its argument unchanged, because this system has no parent-death signal.
 func guarded(a *syscall.SysProcAttr) *syscall.SysProcAttr { return a }
 
 // adopt leaves orphans to init.

@@ -59,12 +59,12 @@ func (j *Job) run(path string, args, env []string, started chan<- error) {
 		started <- err
 		return
 	}
-	// A background process that writes to the terminal or takes it over may get SIGTTOU. The
-	// signal must be ignored, because catching it would retry the write forever. The program has
-	// already started, so it does not inherit this setting.
+	// A background process may get SIGTTOU when it writes to the terminal or takes control of it.
+	// The signal must be ignored, because if it were caught, the write would be retried forever.
+	// The program has already started, so it does not inherit this setting.
 	signal.Ignore(syscall.SIGTTOU)
 	j.group = cmd.Process.Pid
-	_ = cmd.Process.Release() // reap waits for it instead, and also sees when it stops
+	_ = cmd.Process.Release() // reap waits for the process instead, because reap also notices when it is stopped
 	started <- nil
 	j.code = j.reap()
 	j.awaitGroup()
@@ -157,14 +157,16 @@ func (j *Job) Terminate() { j.Pass(syscall.SIGTERM) }
 // Kill sends SIGKILL to the whole group.
 func (j *Job) Kill() { j.Pass(syscall.SIGKILL) }
 
-// Asked returns a channel that receives the signals that would have stopped this process. They are
-// caught, because the program would keep running unsupervised.
+// Asked returns a channel that receives the signals that would have stopped this process. The
+// signals are caught, because otherwise the program would keep running unsupervised while this
+// process is stopped.
 func (j *Job) Asked() <-chan os.Signal { return j.asked }
 
-// Stop stops the whole group. If the group owns the terminal, Stop returns false, and the caller
-// learns of the stop through Stopped as usual. Otherwise Stop also stops this process and returns
-// true once it is continued; the caller must then continue or kill the group. If this process is a
-// session leader, Stop does nothing and returns false.
+// Stop suspends the whole group with SIGSTOP. If the group owns the terminal, Stop returns false,
+// and the caller is notified through the Stopped channel as usual. If the group does not own the
+// terminal, Stop also suspends this process, and returns true once this process is continued. The
+// caller must then continue or kill the group. If this process is a session leader, Stop does
+// nothing and returns false.
 func (j *Job) Stop() bool {
 	if leads() {
 		return false
@@ -187,8 +189,8 @@ func stop(whom int) {
 	<-continued
 }
 
-// leads reports whether this process is a session leader, in which case no shell could continue
-// it.
+// leads reports whether this process is a session leader. A session leader must not be stopped,
+// because no shell could continue it.
 func leads() bool {
 	session, err := getsid()
 	return err != nil || session == os.Getpid()
@@ -197,8 +199,8 @@ func leads() bool {
 // Continue continues the whole group.
 func (j *Job) Continue() { j.resume() }
 
-// Suspend stops this process too if it shares a terminal with the program, and returns when it is
-// continued.
+// Suspend stops this process as well, if it shares a terminal with the stopped program. It returns
+// when this process is continued.
 func (j *Job) Suspend() {
 	if !j.terminal || leads() {
 		return
@@ -219,8 +221,8 @@ func (j *Job) Resume() {
 	j.resume()
 }
 
-// Signals returns the signals to forward. It omits signals that this process was started to
-// ignore, as under nohup, so that the program ignores them too.
+// Signals returns the signals to forward. It omits signals that were already ignored when this
+// process started, as SIGHUP is under nohup, so that the program ignores them too.
 func Signals() []os.Signal {
 	var all []os.Signal
 	for _, s := range []os.Signal{
@@ -234,8 +236,8 @@ func Signals() []os.Signal {
 	return all
 }
 
-// catchStops relays the signals that would stop this process to asked. Ignored signals stay
-// ignored.
+// catchStops catches the signals that would stop this process, and sends them on the given
+// channel. Ignored signals stay ignored.
 func catchStops(asked chan<- os.Signal) {
 	for _, s := range []os.Signal{syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU} {
 		if !signal.Ignored(s) {

@@ -11,9 +11,10 @@ import (
 // request to stop. A terminal and a supervisor may each send one.
 const sameRequest = 500 * time.Millisecond
 
-// OnStop calls first when this process receives SIGINT or SIGTERM, and calls again if another such
-// signal arrives at least half a second later. Each function is called at most once, from a
-// separate goroutine. The caller must call release exactly once to stop listening.
+// OnStop takes two callbacks. It calls the first when this process receives SIGINT or SIGTERM, and
+// the second if another such signal arrives at least half a second later. Each callback is called
+// at most once, from a separate goroutine. The caller must call release exactly once to stop
+// listening.
 func OnStop(first, again func()) (release func()) {
 	signals, quit := make(chan os.Signal, 1), make(chan struct{})
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)

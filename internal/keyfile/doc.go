@@ -9,8 +9,8 @@
 // The first line holds the format version and the highest epoch of the shards that the keys come
 // from. The last line marks the file as complete. In between, each key has one line with its state
 // and all related records. Later versions of this package can read files from earlier ones. The
-// store's ID is nested under "state" because earlier readers reject unknown members, but ignore
-// that member in a first line.
+// store's ID is nested under "state" for the sake of earlier readers: they would reject a new
+// member, but they ignore "state" in the first line.
 //
 // Numbers that can exceed 2^53 are quoted, since many programs would round them. The reader
 // accepts any number with or without quotes, members in any order, any white space and line breaks

@@ -38,7 +38,7 @@ func seed(t *testing.T) *rand.Rand {
 // pick returns a random one of the values.
 func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }
 
-// text returns a string such as users choose for keys, owners and values.
+// text returns a random string of the sort that users choose for keys, owners and values.
 func text(r *rand.Rand) string {
 	return pick(r, "a", "page:42", "=1+1", "Müller", "two\nlines", "two\r\nlines", "\u2028", "\ufeffx", `say "no"`, `c:\temp\`, "\x00\x7f\u0085",
 		"😀", "{user42}:cart", "a,b;c\td", "[]", " ", "null", "1e3", strings.Repeat("long ", r.IntN(90)+1)) + fmt.Sprint(r.IntN(1000))
@@ -117,8 +117,8 @@ func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 	return k
 }
 
-// TestEveryKeyComesBack writes random keys and reads them back, both unchanged and after the
-// changes that other programs make to a file.
+// TestEveryKeyComesBack writes random keys to a file and reads them back. It also reads them after
+// rewriting the file in the ways that other programs do.
 func TestEveryKeyComesBack(t *testing.T) {
 	t.Parallel()
 	r := seed(t)

@@ -51,7 +51,7 @@ type messageLine struct {
 	From   string `json:"from"`
 	To     string `json:"to"`
 	Method string `json:"method"`
-	// Request holds a JSON request, and RequestBase64 holds any other.
+	// Request holds the request if it is JSON. Otherwise RequestBase64 holds it.
 	Request       json.RawMessage `json:"request,omitempty"`
 	RequestBase64 []byte          `json:"request_base64,omitempty"`
 	Encoding      number          `json:"encoding,omitempty"`
@@ -82,7 +82,8 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			Encoding: number(m.GetEncoding()), Name: m.GetName(), SentAt: timestamp(m.GetSentAtMs()), DueAt: timestamp(m.GetDueAtMs()),
 			NextAt: timestamp(m.GetNextAtMs()), Failures: number(m.GetFailures()), Failure: m.GetFailure(), Refusal: lineOf(m.GetRefusal()),
 		}
-		// A protobuf message can look like JSON, but not like an object or an array.
+		// An encoded protobuf message can happen to be valid JSON, but never a JSON object or
+		// array.
 		if q := m.GetRequest(); len(q) > 0 && (q[0] == '{' || q[0] == '[') && json.Valid(q) && utf8.Valid(q) {
 			one.Request = appendCompact(nil, q)
 		} else {

@@ -48,14 +48,15 @@ const (
 type Reader struct {
 	// Header holds the highest epoch read so far, and its time.
 	Header Header
-	// Keys is the number of keys read, and Told is the number that the file declares.
+	// Keys is the number of keys read, and Told is the number of keys that the file's last line
+	// declares.
 	Keys, Told int
 
 	in          io.Reader
 	buffer      []byte // buffer[at:] has not been parsed yet
 	at          int
 	line        int
-	inside, end bool // between a first and a last line; at the end of the input
+	inside, end bool // inside is true between a first and a last line, and end is true at the end of the input
 	begun       bool // a first line has been read
 	members     members
 	kind        string // the kind of the previous key
@@ -142,7 +143,7 @@ func (r *Reader) object() (line int, err error) {
 			return r.line, fmt.Errorf("the line is too long: limit %d MiB", maxObject>>20)
 		}
 		if n == len(rest) && bytes.HasSuffix(rest, []byte("\r")) {
-			n-- // it may be the first half of CRLF
+			n-- // a trailing CR may be the first half of CRLF
 		}
 		r.skip(n)
 		if err := r.fill(); err != nil {
@@ -162,8 +163,8 @@ func (r *Reader) skip(n int) {
 	r.at += n
 }
 
-// fill reads more input. It first moves the unparsed bytes to the start of the buffer, and grows
-// the buffer, up to maxObject, if they take more than half of it.
+// fill reads more input. It first moves the unparsed bytes to the start of the buffer. If they
+// take more than half of the buffer, it also grows the buffer, up to maxObject.
 func (r *Reader) fill() error {
 	rest := r.buffer[r.at:]
 	if 2*len(rest) > cap(r.buffer) && cap(r.buffer) < maxObject {
@@ -187,7 +188,8 @@ func (r *Reader) fill() error {
 	return nil
 }
 
-// mark handles a first or a last line.
+// mark handles the first or the last line of an export. These two lines hold metadata instead of a
+// key.
 func (r *Reader) mark() error {
 	m := &r.members
 	epoch, err := parseUint(m.epoch)
@@ -285,7 +287,7 @@ func (r *Reader) record(to *quernv1.KeyRecord) (err error) {
 	return more.fill(to)
 }
 
-// checkKind rejects an empty name, and a name that is a near miss for a built-in kind.
+// checkKind rejects an empty name, and a name that looks like a misspelling of a built-in kind.
 func checkKind(name string) error {
 	if name == "" {
 		return errors.New("missing kind, such as counter")
@@ -297,7 +299,8 @@ func checkKind(name string) error {
 	return nil
 }
 
-// only returns an error if one of the given members, which the current kind does not use, is set.
+// only returns an error if any of the given JSON members is set. Callers pass the members that the
+// current kind does not use.
 func (r *Reader) only(others ...[]byte) error {
 	for _, other := range others {
 		if !isNull(other) {

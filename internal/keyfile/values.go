@@ -9,12 +9,12 @@ import (
 	"strings"
 )
 
-// maxElements limits the length of each list in a line, because a short element takes much more
-// memory than its text. The longest lists that a node writes are the holders and the queue of a
-// lock.
+// maxElements limits the length of each list in a line, because a decoded element can take much
+// more memory than its text. The longest lists that a node writes are the holders and the queue of
+// a lock.
 const maxElements = 200_000
 
-// parseList decodes the member called name, which is a list of objects. It rejects unknown members
+// parseList decodes the named JSON member, which is a list of objects. It rejects unknown members
 // in those objects.
 func parseList[T any](name string, value []byte) ([]T, error) {
 	if isNull(value) {
@@ -43,7 +43,7 @@ func parseList[T any](name string, value []byte) ([]T, error) {
 	return list, nil
 }
 
-// parseUint32 parses the member called name, which must fit in 32 bits.
+// parseUint32 parses the named JSON member, which must fit in 32 bits.
 func parseUint32(name string, value []byte) (uint32, error) {
 	n, err := parseInt(value)
 	if err != nil || n < 0 || n > math.MaxUint32 {
@@ -52,11 +52,11 @@ func parseUint32(name string, value []byte) (uint32, error) {
 	return uint32(n), nil
 }
 
-// parseExpiry is like parseTime for a key's expiry time. It rejects numbers that are evidently in
-// another unit, because a key whose expiry is given in seconds would be dropped as expired.
+// parseExpiry is like parseTime for a key's expiry time. It rejects numbers that are evidently not
+// in milliseconds, because a key whose expiry is given in seconds would be dropped as expired.
 func parseExpiry(value []byte) (int64, error) {
 	ms, err := parseTime(value)
-	inSeconds := ms >= 1e9 && ms < 1e10 && !bytes.ContainsRune(value, ':') // the years 2001 to 2286
+	inSeconds := ms >= 1e9 && ms < 1e10 && !bytes.ContainsRune(value, ':') // as Unix seconds, these are the years 2001 to 2286
 	if ms < 0 || ms >= year10000 || inSeconds {
 		return 0, fmt.Errorf("expires_at: %s is neither a time such as 2026-12-24T18:00:00Z nor Unix milliseconds", excerpt(value))
 	}
@@ -66,7 +66,8 @@ func parseExpiry(value []byte) (int64, error) {
 // grouped matches a quoted number in which the period may be a thousands separator.
 var grouped = regexp.MustCompile(`^"\s*[-+]?[1-9]\d{0,2}\.\d{3}\s*"$`)
 
-// escapes matches a surrogate pair, an unpaired surrogate, which it captures, or any other escape.
+// escapes matches one JSON escape, and treats a surrogate pair as one escape. It captures the
+// escape only if it is an unpaired surrogate.
 var escapes = regexp.MustCompile(`\\u[dD][89abAB]..\\u[dD][c-fC-F]..|(\\u[dD][89a-fA-F]..)|\\.`)
 
 // checkSurrogates rejects a JSON string with an unpaired surrogate, which a decoder would silently

@@ -23,8 +23,8 @@ const Version = 1
 
 // Header holds the data from the first and last lines of a file.
 type Header struct {
-	// Epoch is the highest epoch of the shards that the keys come from, and Time is when they had
-	// it.
+	// Epoch is the highest epoch of the shards that the keys come from, and Time is when that
+	// epoch was observed.
 	Epoch uint64
 	Time  time.Time
 	// Store is the ID of the store that the keys come from, in hexadecimal. It is empty if the
@@ -204,8 +204,8 @@ func appendUint(b []byte, n uint64) []byte {
 // year10000 is the first time that RFC 3339 cannot express, in Unix milliseconds.
 const year10000 = 253_402_300_800_000
 
-// appendTime appends a time in RFC 3339 format, or as Unix milliseconds if the reader would reject
-// that format.
+// appendTime appends a time in RFC 3339 format. If the time is outside the range that the reader
+// accepts in that format, it appends Unix milliseconds instead.
 func appendTime(b []byte, ms int64) []byte {
 	if ms <= 0 || ms >= year10000 {
 		return append(strconv.AppendInt(append(b, '"'), ms, 10), '"')

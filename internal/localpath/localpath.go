@@ -22,8 +22,8 @@ func Check(path string) error {
 }
 
 // Resolve replaces a leading ~ with the home directory, as a shell does, and rejects the paths
-// that [Check] rejects. A path that exists is returned unchanged, so that data that was once
-// written under such a name is still found.
+// that [Check] rejects. As an exception, a path that exists is returned unchanged, so that data
+// already stored under that literal name is still found.
 func Resolve(path string) (string, error) {
 	first, _, more := strings.Cut(path, "/")
 	tilde := first == "~" || more && strings.HasPrefix(first, "~")

@@ -6,17 +6,18 @@ import (
 )
 
 // gcPercent lets the heap grow to five times the live data. Every unary gRPC call leaves about 10
-// KB of garbage while little data is live, so Go's default would start a hundred collections per
-// second. This setting saves a tenth of the CPU time per call.
+// KB of garbage. When little data is live, Go's default would therefore start a hundred
+// collections per second. This setting saves a tenth of the CPU time per call.
 const gcPercent = 400
 
-// TuneGC applies gcPercent, and sets a memory limit near which collections become frequent again.
-// GOGC and GOMEMLIMIT override the respective setting unless they are empty.
+// TuneGC applies gcPercent and sets a memory limit, so that collections become frequent only when
+// the heap approaches that limit. If GOGC or GOMEMLIMIT is set and not empty, it overrides the
+// corresponding setting.
 func TuneGC() {
 	if os.Getenv("GOMEMLIMIT") == "" {
 		memory := FindMemory().Bytes
 		if memory == 0 {
-			return // without a limit, Go's default is safer
+			return // if no memory limit is known, Go's default GC percentage is safer
 		}
 		debug.SetMemoryLimit(int64(memory / HeapShare))
 	}

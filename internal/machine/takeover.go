@@ -13,9 +13,9 @@ const (
 	exitPoll = 10 * time.Millisecond
 )
 
-// TakeOver calls take and returns its result. It retries for up to 2 s while take fails with one
-// of the inUse errors, so that a program can start right after its predecessor was killed with
-// SIGKILL.
+// TakeOver calls the given function and returns its result. As long as the function fails with one
+// of the inUse errors, TakeOver retries it for up to 2 s. This lets a program start right after
+// its predecessor was killed with SIGKILL.
 func TakeOver[T any](take func() (T, error), inUse ...error) (T, error) {
 	again := time.NewTicker(exitPoll)
 	defer again.Stop()

@@ -13,8 +13,9 @@ import (
 // retryTimeout is how long a page is retried while it is temporarily unavailable.
 const retryTimeout = 30 * time.Second
 
-// Pages yields all pages in order, and stops after an error. read returns the page after a cursor,
-// and the next cursor, which is empty after the last page. Temporary failures of read are retried.
+// Pages yields all pages in order, and stops after an error. The function read takes a cursor, and
+// returns the page that follows it together with the next cursor. After the last page, the next
+// cursor is empty. If read fails temporarily, it is retried.
 //
 // From the third page on, each page is prefetched while the caller uses the previous one. The
 // second page is not prefetched, because many callers want only the first.

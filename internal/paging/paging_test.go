@@ -12,7 +12,8 @@ import (
 	"github.com/quern-io/quern/internal/paging"
 )
 
-// book has pages whose content is their number. If fails is set, every other call returns it.
+// book is a source of pages, each of which contains its own number. If the field fails is set,
+// every second call returns that error.
 type book struct {
 	pages, calls int
 	fails        error

@@ -6,8 +6,9 @@ import (
 	"regexp"
 )
 
-// passwords matches the passwords in URLs, even mistyped ones, and in parameters. A password in a
-// PostgreSQL URL may contain any character, including those that a URL does not allow there.
+// passwords matches the passwords in parameters and in URLs, even if the URL is mistyped. A
+// password in a PostgreSQL URL may contain any character, including characters that URL syntax
+// does not allow in a password.
 var passwords = regexp.MustCompile(`(postgres(?:ql)?://[^\s:@/]*:)\S*(@)|(://[^\s:@/]*:)[^\s@/]*(@)|((?i:password)=)[^\s&"'` + "`" + `]+`)
 
 // Hide returns text with xxxxx in place of passwords.
@@ -16,8 +17,8 @@ func Hide(text string) string { return passwords.ReplaceAllString(text, "$1$3${5
 // hiding is an io.Writer that applies Hide.
 type hiding struct{ io.Writer }
 
-// Writer returns a writer that hides passwords. A password must not be split across calls to
-// Write, which holds for log lines.
+// Writer returns a writer that hides passwords. A password is hidden only if it is not split
+// across calls to Write. Log lines meet that condition.
 func Writer(w io.Writer) io.Writer { return hiding{w} }
 
 // Write implements io.Writer.

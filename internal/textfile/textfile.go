@@ -16,9 +16,9 @@ import (
 	"golang.org/x/text/encoding/unicode/utf32"
 )
 
-// encodings lists the supported encodings. They are detected from the start of a text, which is
-// either a byte-order mark or, as in YAML and JSON, an ASCII character (YAML 1.2.2 §5.2, RFC 4627
-// §3). The first match wins.
+// encodings lists the supported encodings. The encoding is detected from the start of a text. As
+// in YAML and JSON, the text must start with either a byte-order mark or an ASCII character (YAML
+// 1.2.2 §5.2, RFC 4627 §3). The first match wins.
 var encodings = []struct {
 	name   string
 	mark   string
@@ -57,7 +57,8 @@ func decodeExactly(name string, e encoding.Encoding, text []byte) ([]byte, error
 	if err != nil {
 		return nil, fmt.Errorf("the text is not %s: %w", name, err)
 	}
-	// The decoder replaces invalid input with U+FFFD, which a round trip detects.
+	// The decoder silently replaces invalid input with U+FFFD. Detect that by encoding the result
+	// again and comparing it with the input.
 	if back, err := e.NewEncoder().Bytes(decoded); err != nil || !bytes.Equal(back, text) {
 		return nil, fmt.Errorf("the text starts as %s, but contains invalid sequences", name)
 	}
