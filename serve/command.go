@@ -39,23 +39,23 @@ type Command struct {
 
 	Listen        string        `default:"127.0.0.1:7411" env:"QUERN_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on for gRPC. Port 0 picks a free port."`
 	HTTP          string        `name:"http" default:"127.0.0.1:7412" env:"QUERN_HTTP" placeholder:"HOST:PORT" help:"Address to listen on for HTTP: the JSON API, metrics and health checks."`
-	Advertise     string        `env:"QUERN_ADVERTISE" placeholder:"HOST:PORT" help:"Address at which clients and other nodes reach --listen (default: the listener's address)."`
+	Advertise     string        `env:"QUERN_ADVERTISE" placeholder:"HOST:PORT" help:"Address at which clients and other nodes can reach this node's gRPC listener (default: the listener's address)."`
 	Data          string        `env:"QUERN_DATA" placeholder:"DIR" local:"" help:"Data directory on a local disk. It must be empty or have been created by Quern (default ./quern-data; none with --store memory)."`
 	Store         string        `env:"QUERN_STORE" placeholder:"STORE" help:"Where to store states: embedded (in the data directory), replicated (in the data directories of all nodes), a postgres://… URL, or memory (default embedded; replicated with --consul)."`
-	Reads         string        `default:"leased" enum:"leased,confirmed" env:"QUERN_READS" placeholder:"HOW" help:"How a node verifies that it owns a shard before it replies: by its lease (leased), or by asking the store each time (confirmed). Use confirmed on machines that may be suspended or restored from a snapshot."`
+	Reads         string        `default:"leased" enum:"leased,confirmed" env:"QUERN_READS" placeholder:"HOW" help:"How a node verifies that it owns a shard before it replies: 'leased' relies on the shard's lease, and 'confirmed' asks the store each time. Use 'confirmed' on machines that may be suspended or restored from a snapshot."`
 	Consul        string        `env:"QUERN_CONSUL" placeholder:"HOST:PORT" help:"Address of one Consul agent, preferably the local one. Do not use a load balancer in front of several agents."`
 	Cluster       string        `env:"QUERN_CLUSTER" placeholder:"NAME" help:"Name of the cluster to join."`
 	Node          string        `env:"QUERN_NODE" placeholder:"NAME" help:"Name of this node (default: the host name)."`
 	Access        string        `env:"QUERN_ACCESS" placeholder:"FILE" local:"" help:"Access file that defines each user's rights. It is reloaded when it changes."`
-	Secure        bool          `env:"QUERN_SECURE" help:"Refuse to start unless the node is secured: requires --access with enforce: true, and --tls-cert without --allow-plaintext."`
+	Secure        bool          `env:"QUERN_SECURE" help:"Refuse to start unless the node is secured. The node then needs --tls-cert and an --access file that has 'enforce: true', and must not use --allow-plaintext."`
 	TLSCert       string        `name:"tls-cert" env:"QUERN_TLS_CERT" placeholder:"FILE" local:"" help:"TLS certificate of this node. Enables TLS on both listeners. The TLS files are reloaded when they change."`
 	TLSKey        string        `name:"tls-key" env:"QUERN_TLS_KEY" placeholder:"FILE" local:"" help:"Private key for --tls-cert."`
 	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Certificate authorities for verifying clients and other nodes."`
 	AllowPlain    bool          `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Accept plain-text connections as well as TLS on the same ports."`
 	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards in a new store, a power of two (default: the existing store's number; for a new store 256, or 64 if it is embedded)."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains to keep in memory (default: one per 2 KiB of memory)."`
-	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"" help:"Directory in which quern backup stores backups (default: none, which disables backups of the running node)."`
-	Paused        bool          `env:"QUERN_PAUSED" help:"Pause the delivery of messages and reminders in the shards that this node acquires, until you run quern grain resume."`
+	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"" help:"Directory in which the command 'quern backup' stores backups (default: none, which disables backups of the running node)."`
+	Paused        bool          `env:"QUERN_PAUSED" help:"Pause the delivery of messages and reminders in the shards that this node acquires, until you run 'quern grain resume'."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
 	LogFormat     string        `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json."`
 	LogLevel      slog.Level    `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" help:"Minimum level to log: debug, info, warn or error."`
@@ -108,7 +108,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	n, err := k.open(ctx, log)
 	if err != nil {
 		if ctx.Err() != nil && errors.Is(err, context.Canceled) {
-			return nil // stopped during startup
+			return nil // the node was told to stop during startup
 		}
 		return startError(err)
 	}
@@ -134,11 +134,11 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	return nil
 }
 
-// ignoreClientCA lets a node without a certificate start even if QUERN_TLS_CA is set. The commands
-// that call a node read the same variable, so it may be meant for them.
+// ignoreClientCA lets a node without a certificate start even if QUERN_TLS_CA is set. The client
+// commands read the same variable, so it may have been set for them and not for the node.
 func (k *Command) ignoreClientCA(ctx context.Context, log *slog.Logger, parsed *kong.Context) {
-	// The path includes flags from the command line and the settings file, but not from the
-	// environment.
+	// parsed.Path includes the flags that were set on the command line or in the settings file,
+	// but not those that were set by environment variables.
 	named := slices.ContainsFunc(parsed.Path, func(at *kong.Path) bool { return at.Flag != nil && at.Flag.Name == "tls-ca" })
 	if k.TLSCA == "" || k.TLSCert != "" || named {
 		return
@@ -157,7 +157,7 @@ func notify(ctx context.Context, log *slog.Logger, state string) {
 // open starts the node. If that fails, it leaves no new directory behind.
 func (k *Command) open(ctx context.Context, log *slog.Logger) (node, error) {
 	undo := func() {}
-	if dir := k.dataDir(); dir != "" && k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated { // those stores create the directory themselves
+	if dir := k.dataDir(); dir != "" && k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated { // the embedded and replicated stores create the directory themselves
 		var err error
 		if undo, err = claimDir(dir); err != nil {
 			return nil, err
@@ -175,7 +175,8 @@ func (k *Command) open(ctx context.Context, log *slog.Logger) (node, error) {
 	return n, nil
 }
 
-// drain closes the node within the drain timeout. It gives up immediately if again is closed.
+// drain closes the node within the drain timeout. It gives up immediately if the given channel is
+// closed, which means that a second signal has arrived.
 func (k *Command) drain(ctx context.Context, n node, again <-chan struct{}) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.DrainTimeout)
 	defer cancel()
@@ -309,8 +310,8 @@ func logMemory(ctx context.Context, log *slog.Logger) {
 		slog.Int64("heap_limit_bytes", debug.SetMemoryLimit(-1)))
 }
 
-// startError wraps a startup error, and adds which flags to change if the node's own error does
-// not say so.
+// startError wraps a startup error. If the node's own error does not say which flags to change,
+// startError adds that advice.
 func startError(err error) error {
 	if errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.EADDRNOTAVAIL) {
 		err = fmt.Errorf("%w: the address or directory is not available to this user on this machine; choose another with --listen, --http or --data", err)

@@ -13,7 +13,7 @@ import (
 
 // fake is a node that is told to stop as soon as it has started.
 type fake struct {
-	cfg   quern.Config // the configuration that was opened
+	cfg   quern.Config // the configuration with which the node was opened
 	drain func(ctx context.Context) error
 }
 

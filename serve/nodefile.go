@@ -58,9 +58,9 @@ func (f nodeFile) remove(dir string) error {
 	return nil
 }
 
-// claimDir creates the data directory of a node that stores only node.json there. It rejects a
-// directory that contains anything else. undo removes the directories that were created, if they
-// are still empty.
+// claimDir creates the data directory for a node that stores only node.json there. It rejects a
+// directory that contains anything else. The returned function removes the directories that were
+// created, if they are still empty.
 func claimDir(dir string) (undo func(), err error) {
 	var made []string
 	for at := filepath.Clean(dir); ; at = filepath.Dir(at) {

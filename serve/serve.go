@@ -43,7 +43,7 @@ func run(ctx context.Context, command *Command, args []string, stdout, stderr io
 	err := func() error {
 		parser, err := kong.New(command, append(cli.Options(stdout, stderr),
 			kong.Name(program), kong.Description(describe(command.Kinds)),
-			kong.Exit(func(int) { helped = true }), // kong calls it after it has printed help
+			kong.Exit(func(int) { helped = true }), // kong calls this function after it has printed help
 			kong.BindTo(ctx, (*context.Context)(nil)),
 		)...)
 		if err != nil {

@@ -122,8 +122,8 @@ func (s *settings) entry(key, value *yaml.Node, serve *kong.Node) error {
 }
 
 // literalValue returns a value exactly as it is written in the file, whatever type YAML gives it,
-// so that a node can be named 007. Only for a numeric flag is the value interpreted as a YAML
-// number, such as 1e6.
+// so that a node can be named 007. The exception is a numeric flag, whose value is interpreted as
+// a YAML number, such as 1e6.
 func literalValue(flag *kong.Flag, value *yaml.Node) string {
 	switch flag.Target.Interface().(type) {
 	case int, *uint32:

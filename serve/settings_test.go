@@ -95,7 +95,8 @@ func TestVariablesAreTidied(t *testing.T) {
 	}
 }
 
-// The client libraries for Consul and PostgreSQL read their own variables.
+// The client libraries for Consul and PostgreSQL read their own environment variables, so serve
+// must clean up those variables too.
 func TestVariablesOfLibrariesAreTidied(t *testing.T) {
 	clearEnv(t)
 	t.Setenv("CONSUL_HTTP_TOKEN", "secret\r")
@@ -138,7 +139,8 @@ func TestPathsInSettings(t *testing.T) {
 	if got := f.try(t); got.code != 0 || f.cfg.DataDir != home+"/qd" || f.cfg.Access != home+"/access.yaml" {
 		t.Errorf("%+v %v", f.cfg, got)
 	}
-	// A node whose data is in a directory named ~ must not start on an empty store.
+	// If a directory that is literally named ~ exists, the node must use it. Otherwise a node that
+	// has its data there would start on an empty store.
 	if err := os.MkdirAll("~/qd", 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +155,8 @@ func TestPathsInSettings(t *testing.T) {
 	}
 }
 
-// Client commands also read QUERN_TLS_CA, so a shell may have it set for another cluster.
+// Client commands also read QUERN_TLS_CA, so a shell may have it set for another cluster. A node
+// without a certificate must start anyway.
 func TestAuthoritiesOfCommandsDoNotConcernAPlainNode(t *testing.T) {
 	clearEnv(t)
 	t.Setenv("QUERN_TLS_CA", "ca.crt")

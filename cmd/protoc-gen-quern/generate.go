@@ -164,7 +164,7 @@ func turn(m *protogen.Method) string {
 	return pick(m, "View", "Turn")
 }
 
-// pick returns read if the rpc has no side effects, and write otherwise.
+// pick returns its read argument if the rpc has no side effects, and its write argument otherwise.
 func pick(m *protogen.Method, read, write string) string {
 	if reads(m) {
 		return read

@@ -17,7 +17,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what the generator makes into the files that it is compared with")
 
-// TestGolden compares the generator's output with the packages in testdata, which TestKinds runs.
+// TestGolden compares the generator's output with the packages in testdata. TestKinds runs the
+// code in those packages.
 func TestGolden(t *testing.T) {
 	t.Parallel()
 

@@ -16,7 +16,7 @@ type grain struct {
 	state protogen.GoIdent
 }
 
-// source is the input from protoc, and the list of services to skip.
+// source holds the input from protoc and the list of services to skip.
 type source struct {
 	*protogen.Plugin
 	skip []string
@@ -87,7 +87,8 @@ func checkMethods(service *protogen.Service) []error {
 }
 
 // checkNames rejects a grain whose generated names already exist in its Go package. The generator
-// does not pick other names, because those could change whenever a message is added.
+// does not fall back to other names, because its choice could then change whenever a message is
+// added.
 func checkNames(service *protogen.Service, owners map[string]protoreflect.FullName) []error {
 	var wrong []error
 	for _, name := range declared(service) {

@@ -22,7 +22,7 @@ type accessCheckCommand struct {
 }
 
 // Run prints the users in the file. If a right is given, Run instead reports whether the user has
-// it, and exits with 1 if not.
+// that right, and exits with 1 if the user does not.
 func (k *accessCheckCommand) Run(a *app) error {
 	text, err := textfile.ReadFile(k.File)
 	if err != nil {

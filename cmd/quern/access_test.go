@@ -80,8 +80,8 @@ ops, identified by certificate ops.example, expired after 2001-01-01
 	}
 }
 
-// TestStatusShowsAccessFiles checks the status output for access files, especially if they differ
-// between nodes.
+// TestStatusShowsAccessFiles checks what "cluster status" prints about access files, especially if
+// the files differ between nodes.
 func TestStatusShowsAccessFiles(t *testing.T) {
 	t.Parallel()
 	for want, nodes := range map[string][]statusNode{
@@ -117,8 +117,8 @@ func TestStatusIgnoresDeadNodes(t *testing.T) {
 	}
 }
 
-// TestCommandsShowWhoCalls passes a token, from a variable and from a file, to a node that
-// enforces rights.
+// TestCommandsShowWhoCalls checks that commands send their token to a node that enforces rights,
+// whether the token comes from a variable or from a file.
 func TestCommandsShowWhoCalls(t *testing.T) {
 	clearEnv(t)
 	n, err := quern.Open(t.Context(), quern.Config{

@@ -10,12 +10,12 @@ import (
 )
 
 // arrange reorders a command line into the order that the parser expects: commands, flags, "--",
-// arguments. This allows flags to appear anywhere, and keeps the parser from taking a negative
-// number for a flag. No flag is named by a digit, so a hyphen followed by a digit is always an
-// argument or a flag's value.
+// arguments. This allows flags to appear anywhere, and keeps the parser from mistaking a negative
+// number for a flag. No flag name starts with a digit, so a hyphen followed by a digit is always
+// an argument or a flag's value.
 //
-// Everything after the user's own "--" is an argument. named is the number of arguments before
-// that "--", or noDashes if the command line has none.
+// Everything after the user's own "--" is an argument. The second result is the number of
+// arguments before that "--", or noDashes if the command line has no "--".
 func arrange(root *kong.Node, args []string) (out []string, named int) {
 	var flags, rest []string
 	takes, named := valueFlags(root), noDashes
@@ -63,8 +63,8 @@ func isFlag(arg string) bool {
 	return digits == "" || digits[0] < '0' || digits[0] > '9'
 }
 
-// valueFlags returns the flags of all commands that take a value, with their leading dashes. A
-// given flag name takes a value either in all commands or in none; a test enforces this.
+// valueFlags returns the names of all flags that take a value, in any command, with their leading
+// dashes. A given flag name takes a value either in all commands or in none; a test enforces this.
 func valueFlags(node *kong.Node) map[string]bool {
 	takes := make(map[string]bool)
 	var walk func(*kong.Node)
@@ -110,9 +110,9 @@ func wantsJSON(args []string) bool {
 
 var errEmpty = errors.New("must not be empty; check for an unset shell variable")
 
-// checkFlags rejects a flag with an empty value in an arranged command line, because the command
-// would silently behave as if the flag were absent. "serve" is exempt, since it is often started
-// from templates that list every flag.
+// checkFlags returns an error if a flag has an empty value, because the command would silently
+// behave as if the flag were absent. args must be the output of arrange. "serve" is exempt, since
+// it is often started from templates that list every flag.
 func checkFlags(args []string) error {
 	if len(args) > 0 && args[0] == "serve" {
 		return nil

@@ -28,19 +28,19 @@ type benchCommands struct {
 const embeddedTarget = bench.Embedded
 
 type benchRunCommand struct {
-	Target      string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"ADDR|embedded" help:"Address of the node to measure, or embedded to run a node in this process."`
-	Store       string        `placeholder:"STORE" help:"Store of an embedded target: memory, or embedded, which uses a temporary directory (default memory)."`
+	Target      string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"ADDR|embedded" help:"Address of the node to measure. The special value 'embedded' runs a node in this process."`
+	Store       string        `placeholder:"STORE" help:"Store to use with --target embedded: 'memory', or 'embedded' for a store in a temporary directory (default memory)."`
 	Workload    string        `default:"counter-add" placeholder:"NAME" help:"Workload to run: counter-add, counter-get, counter-mixed, counter-hot, counter-columns, grain, lock-cycle, lock-contended, map-put, map-get or spawn."`
 	Duration    time.Duration `default:"10s" placeholder:"D" help:"How long to generate load."`
 	Concurrency int           `default:"64" placeholder:"N" help:"Number of workers. Each one waits for its replies before it sends again."`
-	Pipeline    *int          `placeholder:"N" help:"Number of operations that a worker sends at once, or of keys per call for counter-columns (default 1; 1000 for counter-columns)."`
+	Pipeline    *int          `placeholder:"N" help:"Number of operations that a worker sends at once. For the workload counter-columns, it is the number of keys per call (default 1; 1000 for counter-columns)."`
 	Connections int           `default:"1" placeholder:"N" help:"Number of connections to the target."`
-	Processes   int           `default:"1" placeholder:"N" help:"Multiplier for --connections. The load always comes from one process."`
+	Processes   int           `default:"1" placeholder:"N" help:"Multiply --connections by N. Despite its name, this flag starts no processes."`
 	Keys        *int          `placeholder:"N" help:"Number of keys (default 10000; 1 for counter-hot; 1000000 for spawn)."`
 	Payload     *int          `placeholder:"BYTES" help:"Value size for map-put and map-get (default 100)."`
 	Dist        string        `default:"uniform" enum:"uniform,zipf" placeholder:"NAME" help:"Key distribution: uniform, or zipf with exponent 0.99."`
 	Rate        *float64      `placeholder:"OPS" help:"Target rate in operations per second. Latency is measured from each operation's scheduled time (default: send as fast as replies arrive)."`
-	Prefix      string        `type:"name" placeholder:"P" help:"Key prefix, to which a number is appended (default bench:RUN:)."`
+	Prefix      string        `type:"name" placeholder:"P" help:"Prefix of the generated keys. Each key is the prefix followed by a number (default bench:RUN:)."`
 	Out         string        `placeholder:"DIR" local:"" help:"Directory in which to write result.json, the latency histogram, the time series and report.html."`
 	Timeout     time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
 	JSON        bool          `name:"json" help:"Print the result as one line of JSON."`
@@ -156,7 +156,7 @@ func (k *benchRunCommand) open(ctx context.Context, a *app) (to handles.Invoker,
 		return nil, "", nil, err
 	}
 	s, err := c.Status(ctx)
-	if err != nil && !errors.Is(err, failure.Denied) { // a user with rights to only some keys can still benchmark them
+	if err != nil && !errors.Is(err, failure.Denied) { // ignore Denied, so that a user with rights to only some keys can still benchmark them
 		return nil, "", nil, errors.Join(err, c.Close())
 	}
 	return c, cmp.Or(s.GetStore(), "unknown"), c.Close, nil
@@ -238,8 +238,8 @@ func (k *benchRunCommand) command() []string {
 	return out
 }
 
-// summary prints the result in human-readable form. Scripts parse its last line, which must not
-// change.
+// summary prints the result in human-readable form. Scripts parse the last line, so its format
+// must not change.
 func (k *benchRunCommand) summary(w io.Writer, r *bench.Result) {
 	loop := "closed loop"
 	if r.Rate > 0 {

@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/client"
 )
 
-// TestBenchOfGrains checks that the grain workload runs on an embedded node, which has the
-// benchmark's kind, and fails on a node that lacks it.
+// TestBenchOfGrains checks that the grain workload runs on an embedded node, which serves the kind
+// that the workload calls. On a node that lacks that kind, the workload must fail.
 func TestBenchOfGrains(t *testing.T) {
 	clearEnv(t)
 	_, file := startNode(t, "--store", "memory")

@@ -13,7 +13,7 @@ import (
 )
 
 type certCommands struct {
-	CA     certCACommand     `cmd:"" name:"ca" help:"Create a certificate authority: ca.crt, for all nodes and clients, and its signing key, ca.key."`
+	CA     certCACommand     `cmd:"" name:"ca" help:"Create a certificate authority: the certificate ca.crt, which all nodes and clients need, and the signing key ca.key."`
 	Node   certNodeCommand   `cmd:"" help:"Create node.crt and node.key, signed with ca.key from the same directory."`
 	Client certClientCommand `cmd:"" help:"Create NAME.crt and NAME.key for a client, signed with ca.key from the same directory."`
 }
@@ -27,8 +27,8 @@ type newCert struct {
 // caName is the base name of the certificate authority's files.
 const caName = "ca"
 
-// write saves a certificate and its key, and prints their paths. If err is not nil, write only
-// returns it.
+// write saves a certificate and its key, and prints their paths. If the argument err is not nil,
+// write saves nothing and returns that error.
 func (k *newCert) write(a *app, name string, pair *certs.Pair, err error) error {
 	if err == nil {
 		err = pair.Write(k.Dir, name, k.Replace)
@@ -78,7 +78,7 @@ func (k *certCACommand) Run(a *app) error {
 
 type certNodeCommand struct {
 	newCert
-	Cluster string   `placeholder:"NAME" help:"Name of the node's cluster (default: a standalone node)."`
+	Cluster string   `placeholder:"NAME" help:"Name of the node's cluster (default: none, for a standalone node)."`
 	Host    []string `placeholder:"HOST" help:"Host name or IP address at which clients reach the node, in addition to localhost. May be repeated."`
 	Days    int      `default:"365" placeholder:"N" help:"Number of days for which the certificate is valid."`
 }

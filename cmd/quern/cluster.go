@@ -58,9 +58,10 @@ type statusNode struct {
 type statusMove struct {
 	Shard uint32 `json:"shard"`
 	To    string `json:"to,omitempty"`
-	// Why is "drain" or "balance".
+	// Why is the reason for the move, either "drain" or "balance".
 	Why string `json:"why"`
-	// TakenBack counts how often the move was rolled back, and Setback is the latest reason.
+	// TakenBack counts how often the move was rolled back, and Setback is the reason for the
+	// latest rollback.
 	TakenBack uint32 `json:"taken_back,omitempty"`
 	Setback   string `json:"setback,omitempty"`
 }
@@ -179,8 +180,8 @@ func (a *app) printMoves(nodes []statusNode) {
 	}
 }
 
-// printAccess prints the versions of the access file on the reachable nodes, which should all be
-// the same.
+// printAccess prints which version of the access file each reachable node has. All nodes should
+// have the same version.
 func (a *app) printAccess(nodes []statusNode) {
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n statusNode) bool { return n.State == "unreachable" || n.AccessUnknown })
 	by, order := make(map[string][]string), []string(nil)

@@ -21,7 +21,7 @@ type counterCommands struct {
 	Reset  resetCommand        `cmd:"" help:"Remove a counter."`
 	Expire expireCommand       `cmd:"" help:"Set a counter to expire after a duration."`
 	List   counterListCommand  `cmd:"" help:"List counters in key order."`
-	Clear  counterClearCommand `cmd:"" help:"Remove all counters with a key prefix, and print how many were removed."`
+	Clear  counterClearCommand `cmd:"" help:"Remove all counters whose keys have a given prefix, and print how many were removed."`
 	Watch  counterWatchCommand `cmd:"" help:"Print a counter's value and every change to it, until interrupted."`
 }
 
@@ -60,7 +60,7 @@ func (k *writeKey) handle(c connection) handles.Counter {
 	return counter
 }
 
-// print prints result with --json, and otherwise only the value.
+// print prints result as JSON if --json is set. Otherwise it prints only the value.
 func (k *counterKey) print(a *app, value int64, result any) {
 	if k.JSON {
 		a.printJSON(result)
@@ -219,8 +219,8 @@ type expireCommand struct {
 	After time.Duration `arg:"" name:"d" help:"The time until the counter expires, such as 90s or 1h30m; 0 removes the expiry."`
 }
 
-// Run sets the counter's expiry. It invokes the method directly, because the handle does not
-// return the value.
+// Run sets the counter's expiry. It invokes the method directly instead of through package
+// handles, whose API does not return the counter's value.
 func (k *expireCommand) Run(ctx context.Context, a *app) error {
 	if k.After < 0 {
 		return cli.Usagef("<d> %v: must not be negative", duration.Format(k.After))

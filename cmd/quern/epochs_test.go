@@ -20,7 +20,7 @@ func exportFile(t *testing.T, n *quern.Node) string {
 	return file
 }
 
-// emptyExport returns a file without keys from a store with the given epoch.
+// emptyExport returns the name of an export file that has the given epoch and contains no keys.
 func emptyExport(t *testing.T, epoch int64) string {
 	t.Helper()
 	head := keyfile.Header{Epoch: uint64(epoch), Time: time.Now()}
@@ -86,8 +86,8 @@ func TestImportsBetweenStores(t *testing.T) {
 	}
 }
 
-// TestImportRefusesEpochs checks that a file with an impossible epoch changes nothing, whether the
-// epoch is on its first or last line.
+// TestImportRefusesEpochs checks that importing a file with an impossible epoch changes nothing,
+// whether the epoch is on the file's first or last line.
 func TestImportRefusesEpochs(t *testing.T) {
 	clearEnv(t)
 	n := openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: 2})
@@ -130,8 +130,8 @@ func TestTokensRiseOverRestores(t *testing.T) {
 		if next <= last {
 			t.Errorf("token %d follows %d", next, last)
 		}
-		// The restored copy has the original's ID, but its export must not count as the original's
-		// own.
+		// The restored store has the same ID as the original store. Even so, the original must not
+		// mistake an export of the restored store for its own export.
 		command(t, 0, n, "import", exportFile(t, restored))
 		if last = newToken(t, n); last <= next {
 			t.Errorf("after an import from the copy, token %d follows %d", last, next)

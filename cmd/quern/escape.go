@@ -9,8 +9,9 @@ import (
 )
 
 // Keys, owners and values can contain arbitrary text from any user, including control characters
-// that a terminal would execute. A standalone field is therefore quoted as $'…', which shells and
-// "quern txn" read back as the same bytes. All other terminal output goes through escapeControls.
+// that a terminal would execute. If such text is printed as a field of its own, it is therefore
+// quoted as $'…', which shells and "quern txn" read back as the same bytes. All other terminal
+// output goes through escapeControls.
 
 const quoteStart = "$'"
 
@@ -77,9 +78,9 @@ func quoted(text string) string {
 	return string(b) + "'"
 }
 
-// cutQuoted unquotes a leading word in the syntax of [quoted], if there is one, and also returns
-// the rest of text. A word without a backslash is not treated as such a word, but as a dollar sign
-// followed by ordinary quotes.
+// cutQuoted unquotes the first word of text if that word is in the syntax of [quoted], and also
+// returns the rest of text. A word such as $'abc', which contains no backslash, is left alone: it
+// counts as a dollar sign followed by an ordinary quoted string.
 func cutQuoted(text string) (word, rest string, err error) {
 	rest, found := strings.CutPrefix(text, quoteStart)
 	if at := strings.IndexAny(rest, `\'`); !found || at < 0 || rest[at] == '\'' {

@@ -93,7 +93,7 @@ func text(err error, r report) string {
 	return oneLine(r.Message)
 }
 
-// oneLine prepares a message for a single line that already has the "quern:" prefix. It removes
+// oneLine formats a message to be printed on a single line, after the prefix "quern:". It removes
 // the line breaks that errors.Join and some libraries put between errors.
 func oneLine(message string) string {
 	return escapeControls(secret.Hide(lineEnds.Replace(strings.TrimPrefix(message, "quern: "))))

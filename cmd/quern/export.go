@@ -23,7 +23,7 @@ import (
 
 // transfer holds the flags that export and import share.
 type transfer struct {
-	Addr    string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call. Given a comma-separated list, the next node is tried if one is unreachable."`
+	Addr    string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call, or a comma-separated list of addresses. If a node is unreachable, the next one is tried."`
 	Timeout time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
 	Prefix  string        `type:"name" placeholder:"P" help:"Include only keys with the prefix P."`
 	Kind    []string      `placeholder:"KIND" help:"Include only keys of this kind, such as counter or Account. May be repeated."`
@@ -103,7 +103,7 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 	var traffic messageTraffic
 	kinds := k.Kind
 	if len(kinds) == 0 {
-		kinds = []string{""} // all kinds
+		kinds = []string{""} // the empty name selects all kinds
 	}
 	for _, kind := range kinds {
 		of, total := "", int64(0)
@@ -149,16 +149,16 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 }
 
 // messageTraffic determines from the pages of an export whether messages were sent or delivered
-// while it ran. All times are Unix milliseconds on the node's clock.
+// while the export ran. All times are Unix milliseconds on the node's clock.
 type messageTraffic struct {
 	began, ended int64
 	// lastSent is when the newest message was sent, and firstDue is when the next message is due.
-	// Both are 0 if there is no such message. Messages of paused grains are ignored.
+	// Each is 0 if there is no such message. Messages are ignored if their delivery is paused.
 	lastSent, firstDue int64
 }
 
 func (m *messageTraffic) add(page *quernv1.TransferServiceExportResponse) {
-	now := time.Now().UnixMilli() // nodes of earlier releases do not report their time
+	now := time.Now().UnixMilli() // a fallback, because nodes of earlier releases do not report their time
 	m.began, m.ended = cmp.Or(m.began, page.GetBeganAtMs(), now), cmp.Or(page.GetEndedAtMs(), now)
 	if !page.GetDelivering() {
 		return

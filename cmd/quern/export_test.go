@@ -35,7 +35,8 @@ func (p *paged) ExportKeys(context.Context, *quernv1.TransferServiceExportReques
 	return page, nil
 }
 
-// TestExportWarnsIfMessagesMoved runs an export that lasts from 1000 to 2000 on the node's clock.
+// TestExportWarnsIfMessagesMoved checks when an export warns about messages. The export starts at
+// time 1000 and ends at time 2000 on the node's clock.
 func TestExportWarnsIfMessagesMoved(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {

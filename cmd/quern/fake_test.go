@@ -20,7 +20,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// fake is both a node and a connection to it. If err is set, every call returns it.
+// fake acts both as a node and as a connection to that node. If err is set, every call returns
+// that error.
 type fake struct {
 	mu       sync.Mutex
 	values   map[string]int64
@@ -28,7 +29,7 @@ type fake struct {
 	err      error
 	told     []string     // the calls to SetNodeState, as "node state"
 	addr     string       // the address that was dialed
-	cfg      quern.Config // the configuration that was opened
+	cfg      quern.Config // the configuration with which the node was opened
 	drain    func(ctx context.Context) error
 	activity *quernv1.MaintenanceServiceActivityResponse
 }
@@ -119,13 +120,14 @@ func (f *fake) Where(_ context.Context, key string) (*quernv1.ClusterServiceWher
 	return &quernv1.ClusterServiceWhereResponse{Key: key, Shard: 7, Node: "n1", Addr: "127.0.0.1:7411", Epoch: 1 << 60}, f.err
 }
 
-// These types add the methods in which a connection and a node differ.
+// These types extend fake with the methods that differ between a connection and a node.
 type (
 	fakeConnection struct{ *fake }
 	fakeNode       struct{ *fake }
 )
 
-// Watch sends the key's current state, then its removal, and then fails.
+// Watch sends an event with the key's current state and an event for the key's removal, and then
+// returns an error.
 func (fakeConnection) Watch(_ context.Context, w *handles.Watch) error {
 	all := map[*handles.WatchMethod][]handles.WatchMessage{
 		handles.CounterWatch: {

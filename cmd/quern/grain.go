@@ -58,8 +58,8 @@ type grainCallCommand struct {
 	Request string      `arg:"" optional:"" help:"The request as JSON (default: an empty request)."`
 }
 
-// Run calls the method. It always sends a write, because only the node that owns the grain knows
-// whether the method is a read.
+// Run calls the method. It always sends the call as a write, because only the node that owns the
+// grain knows whether the method is a read.
 func (k *grainCallCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		reply, err := invokeGrain(ctx, c, handles.GrainWrite, &quernv1.GrainCommand{
@@ -92,7 +92,7 @@ func (k *grainShowCommand) Run(ctx context.Context, a *app) error {
 			return err
 		}
 		list, err := invokeGrain(ctx, c, handles.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: handles.GrainMessages})
-		if err != nil && !errors.Is(err, failure.UnknownMethod) { // the node may not support messages
+		if err != nil && !errors.Is(err, failure.UnknownMethod) { // a node without support for messages returns UnknownMethod
 			return err
 		}
 		if k.JSON {
@@ -158,7 +158,7 @@ func shorten(s string) string {
 type messageArguments struct {
 	Kind    string `arg:"" type:"name" help:"The kind, such as Account."`
 	Key     string `arg:"" type:"name" help:"The grain's key."`
-	Message string `arg:"" type:"name" help:"The message's ID, as printed by grain show."`
+	Message string `arg:"" type:"name" help:"The message's ID, as printed by 'quern grain show'."`
 }
 
 func (k *messageArguments) run(ctx context.Context, a *app, r *remote, method string) error {

@@ -14,7 +14,7 @@ import (
 
 type account struct{ Balance int64 }
 
-// TestGrainCommands calls a kind that the quern binary does not know.
+// TestGrainCommands calls grains of a kind that is not compiled into the quern command.
 func TestGrainCommands(t *testing.T) {
 	clearEnv(t)
 	deposit := grains.Write[struct{ Cents int64 }, int64]("Account", "Deposit")

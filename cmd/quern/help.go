@@ -22,7 +22,7 @@ var topics = []string{
 // exitCodes documents the exit codes of all commands except "lock run".
 const exitCodes = `
     0      success
-    1      refused or failed; also "map get" of an absent entry, and "lock acquire" without getting the lock
+    1      refused or failed; this includes "map get" if the entry does not exist, and "lock acquire" if it does not get the lock
     2      usage error
     3      outcome unknown: the command may have been applied, or it succeeded but its result could not be written
     4      no node could be reached
@@ -48,7 +48,7 @@ func printHelp(options kong.HelpOptions, parsed *kong.Context) error {
 }
 
 type helpCommand struct {
-	Topic []string `arg:"" optional:"" help:"A page of the manual, such as operations, or a command, such as lock run. If omitted, all pages and commands are listed."`
+	Topic []string `arg:"" optional:"" help:"A page of the manual, such as 'operations', or a command, such as 'lock run'. If omitted, all pages and commands are listed."`
 }
 
 // Run prints a page of the manual, or the --help output of a command.
@@ -62,7 +62,7 @@ func (k *helpCommand) Run(ctx context.Context, a *app) error {
 	return a.execute(ctx, append(k.Topic, "--help"))
 }
 
-// widthOf returns the line width for w. That is the width of the terminal, clamped to a readable
+// widthOf returns the line width to use for w: the width of the terminal, clamped to a readable
 // range.
 func widthOf(w io.Writer) int {
 	const least, most = 60, 110

@@ -14,7 +14,8 @@ import (
 	"github.com/quern-io/quern"
 )
 
-// gzipped returns a gzip file that contains head, the given number of MiB of filler, and tail.
+// gzipped returns a gzip file that contains head, then filler repeated up to the given number of
+// MiB, and then tail.
 func gzipped(t *testing.T, head, filler string, mebibytes int, tail string) string {
 	t.Helper()
 	member := func(text string) string {
@@ -41,7 +42,7 @@ func TestHugeFilesAreRefused(t *testing.T) {
 	addr := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1}).GRPCAddr()
 	script := `ulimit -d 524288 && exec "$@"`
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		script = `exec "$@"` // the race detector maps more memory than the cap allows
+		script = `exec "$@"` // no ulimit, because the race detector maps more than 512 MiB
 	}
 	const serve = "serve --store memory --listen 127.0.0.1:0 --http 127.0.0.1:0 "
 	const member = serve + "--consul 127.0.0.1:1 --cluster c"

@@ -16,7 +16,7 @@ const tokenVariable = "QUERN_TOKEN" //nolint:gosec // the name of a variable, no
 
 // identity holds the flags with which a command and a node authenticate each other.
 type identity struct {
-	TLSCA          string `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Connect with TLS, and verify the node against the certificate authorities in FILE. The value system selects this machine's trust store."`
+	TLSCA          string `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Connect with TLS, and verify the node against the certificate authorities in FILE. Pass 'system' instead of a file to use this machine's trust store."`
 	ClientCert     string `env:"QUERN_CLIENT_CERT" placeholder:"FILE" local:"" help:"TLS client certificate that identifies the caller."`
 	ClientKey      string `env:"QUERN_CLIENT_KEY" placeholder:"FILE" local:"" help:"Private key for --client-cert."`
 	TokenFile      string `env:"QUERN_TOKEN_FILE" placeholder:"FILE" local:"" help:"File that contains the caller's access token (default: read the token from the variable QUERN_TOKEN)."`
@@ -40,7 +40,7 @@ func (i *identity) apply(o client.Options) (client.Options, error) {
 	return o, nil
 }
 
-// hint extends an authentication error if the command sent no token.
+// hint adds advice to an authentication error if the command sent no token.
 func (a *app) hint(err error) error {
 	f, ok := errors.AsType[*failure.Error](err)
 	if !ok || f.Reason != failure.Unauthenticated || !a.anonymous {

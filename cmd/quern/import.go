@@ -20,8 +20,8 @@ type importCommand struct {
 	JSON      bool   `name:"json" help:"Print the result as one line of JSON."`
 	DryRun    bool   `help:"Count the keys that would be written, without writing them."`
 	Overwrite bool   `help:"Replace existing keys that have different contents."`
-	Cut       bool   `help:"Import a truncated file up to the point where it ends."`
-	Unknown   bool   `name:"allow-unknown-fields" help:"Accept states with fields that their kind does not have, even if the fields look misspelled."`
+	Cut       bool   `help:"Accept a truncated file, and import the keys that it contains."`
+	Unknown   bool   `name:"allow-unknown-fields" help:"Accept states that contain fields unknown to their kind, even if the field names look misspelled."`
 	File      string `arg:"" optional:"" default:"-" local:"" help:"The file to read, or - for stdin. It may be compressed with gzip."`
 }
 
@@ -37,8 +37,8 @@ Before grains of your own kinds are imported, message delivery is paused. Run "q
 // importRetryTimeout is how long an import waits for a shard that has no owner.
 const importRetryTimeout = time.Minute
 
-// Run imports the file in two passes: the first validates and compares it, and the second writes
-// it.
+// Run imports the file in two passes. The first pass validates the file and compares it with the
+// existing keys, and the second pass writes the keys.
 func (k *importCommand) Run(ctx context.Context, a *app) error {
 	in, err := k.open(a)
 	if err != nil {
@@ -66,7 +66,7 @@ func (k *importCommand) Run(ctx context.Context, a *app) error {
 	return i.print(&i.written)
 }
 
-// prefixed puts text, which describes the progress so far, in front of an error's message. An
+// prefixed prepends text to the message of err. The text describes how far the import got. An
 // error from a node keeps its failure reason.
 func prefixed(text string, err error) error {
 	if f, ok := errors.AsType[*failure.Error](err); ok {

@@ -26,8 +26,8 @@ func noteLine(key, field string, size int) string {
 	return fmt.Sprintf(`{"kind":"Note","key":%q,"state":{%q:%q}}`, key, field, strings.Repeat("x", size))
 }
 
-// TestImportWritesAllOrNothing puts each invalid line after a valid one, which must not be
-// written.
+// TestImportWritesAllOrNothing imports files in which an invalid line follows a valid line, and
+// checks that the valid line is not written either.
 func TestImportWritesAllOrNothing(t *testing.T) {
 	clearEnv(t)
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 2})
@@ -69,15 +69,16 @@ func TestImportOfRepeatedKeys(t *testing.T) {
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
 	old := exportOf(counterLine("a", 1), noteLine("n", "Text", 1))
 	command(t, 0, n, "import", writeFile(t, "file", old+old))
-	// With --overwrite the last line wins, even if it is so large that it is written separately.
+	// With --overwrite, the last line for a key wins, even if that line is so large that it is
+	// written in a separate request.
 	command(t, 0, n, "import", "--overwrite", writeFile(t, "file", old+exportOf(noteLine("n", "Text", 600<<10), counterLine("a", 2))))
 	if keys := keysOf(t, n, ""); len(keys) != 2 || len(keys[0]) < 600<<10 || keys[1] != counterLine("a", 2) {
 		t.Errorf("got %.100q", keys)
 	}
 }
 
-// TestImportOfUnknownFields checks that the export of a program that has removed or renamed a
-// field can still be imported.
+// TestImportOfUnknownFields checks that an export can still be imported after the program has
+// removed or renamed a field.
 func TestImportOfUnknownFields(t *testing.T) {
 	clearEnv(t)
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
@@ -125,7 +126,8 @@ func TestImportFromANamedPipe(t *testing.T) {
 	}
 }
 
-// TestImportOfALargeStateByAnOlderNode uses a node that ignores the fields of an upload.
+// TestImportOfALargeStateByAnOlderNode imports a state that must be uploaded in parts. Like an
+// earlier release, the node ignores the request fields that describe such an upload.
 func TestImportOfALargeStateByAnOlderNode(t *testing.T) {
 	clearEnv(t)
 	got := newFake().try(t, "import", "--dry-run", writeFile(t, "file", exportOf(noteLine("n", "Text", 1<<20))))

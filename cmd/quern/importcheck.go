@@ -43,7 +43,7 @@ func (i *importer) compare(ctx context.Context) error {
 	return i.compareEpoch(ctx)
 }
 
-// compareKeys asks the node to try the import of each key without writing it.
+// compareKeys asks the node to check whether each key could be imported. Nothing is written.
 func (i *importer) compareKeys(ctx context.Context) error {
 	batch := new(importBatch)
 	flush := func(next string) error {
@@ -74,8 +74,9 @@ func (i *importer) compareKeys(ctx context.Context) error {
 	return errors.Join(err, i.awaitAsync())
 }
 
-// comparedOf returns the parts of a record that the node needs to check it: the state, and the
-// other keys for which the import needs rights.
+// comparedOf returns the parts of a record that the node needs for its checks. These are the
+// state, and the keys of the record's guards and message recipients, for which the importing user
+// also needs rights.
 func comparedOf(kind string, record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Answers == nil && record.Messages == nil {
 		return record
@@ -112,10 +113,11 @@ func checkRest(record *quernv1.KeyRecord) error {
 	return nil
 }
 
-// compareEpoch asks the node to check the file's highest epoch, which may be on the last line, and
-// decides whether the store's epochs must be raised. They can stay only if the file is the store's
-// own export. Another store's export may change no key, yet that store may have issued fencing
-// tokens for locks that are now free.
+// compareEpoch asks the node to check the file's highest epoch, which may be on the last line. It
+// also decides whether the store's epochs must be raised. They can stay unchanged only if the file
+// was exported from this same store. An export from another store requires higher epochs even if
+// it changes no key, because that store may have issued fencing tokens for locks that are now
+// free.
 func (i *importer) compareEpoch(ctx context.Context) error {
 	a, err := i.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: handles.KindLock, Epoch: i.head.Epoch})
 	if err != nil {
@@ -135,7 +137,7 @@ func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
 	}
 	a, err := compare(ctx, q)
 	if errors.Is(err, errNoUpload) {
-		i.found.Added++ // The write reports whether the key existed.
+		i.found.Added++ // a guess; the write pass finds out whether the key existed
 		i.unchecked.add(b, 0, err.Error())
 		return nil
 	}
@@ -182,7 +184,8 @@ func (i *importer) compareInParts(ctx context.Context, q *quernv1.TransferServic
 	return a, nil
 }
 
-// warning is a message that may apply to many keys. It is printed only for the first one.
+// warning is a message that may apply to many keys. It is printed only once, for the first such
+// key.
 type warning struct {
 	first string
 	keys  int

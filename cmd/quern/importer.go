@@ -67,13 +67,13 @@ func (n *imported) count(kind string, o quernv1.KeyOutcome) {
 		} else {
 			n.Kept++
 		}
-	case quernv1.KeyOutcome_KEY_OUTCOME_UNSPECIFIED: // the key failed
+	case quernv1.KeyOutcome_KEY_OUTCOME_UNSPECIFIED: // the import of this key failed
 	}
 }
 
 // importer holds the state of a running import.
 type importer struct {
-	declared, read int // the number of keys that the file declares, and that it contains
+	declared, read int // the number of keys that the file says it has, and the number that were read
 	*importCommand
 	connection
 
@@ -86,8 +86,8 @@ type importer struct {
 	order          keyOrder
 	found, written imported
 	differ         []string // examples of keys that exist with different contents
-	// unknown warns about states with a field that their kind lacks. unchecked warns about states
-	// that the node could not compare.
+	// unknown is the warning about states with a field that their kind lacks. unchecked is the
+	// warning about states that the node could not compare.
 	unknown, unchecked warning
 }
 
@@ -95,7 +95,8 @@ const (
 	// batchKeys and batchBytes limit the size of a request.
 	batchKeys  = 10_000
 	batchBytes = 512 << 10
-	// partBytes is the largest part of a record that still leaves room for the rest of a request.
+	// partBytes is the size limit for one part of a record. It leaves room in a request for the
+	// request's other fields.
 	partBytes = 1<<20 - 1<<10
 	// maxKeysInFlight and maxBytesInFlight limit the total size of concurrent requests.
 	maxKeysInFlight  = 32 << 10
@@ -140,7 +141,8 @@ func (b *importBatch) lineError(index uint32, reason failure.Reason, message str
 	return &keyfile.LineError{Line: b.lines[index], Err: failure.New(reason, "%s %.512q: %s", b.kind, b.keys[index].GetKey(), message)}
 }
 
-// each reads the file from the start and calls take for every key that matches the filters.
+// each reads the file from the start, and calls the function take for every key that matches the
+// filters.
 func (i *importer) each(ctx context.Context, what string, take func(kind string, line int, record *quernv1.KeyRecord) error) error {
 	i.head = keyfile.Header{}
 	if _, err := i.in.Seek(0, io.SeekStart); err != nil {
@@ -189,8 +191,8 @@ func (i *importer) each(ctx context.Context, what string, take func(kind string,
 	}
 }
 
-// startAsync waits for the previous background call and, if that succeeded, runs do in the
-// background.
+// startAsync waits for the previous background call to finish. If that call succeeded, startAsync
+// runs the given function in the background.
 func (i *importer) startAsync(do func() error) error {
 	if err := i.awaitAsync(); err != nil {
 		return err
@@ -244,8 +246,8 @@ func (i *importer) write(ctx context.Context) error {
 			kind = of
 		}
 		size, shard := sizeOf(record), keyspace.Shard(record.GetKey(), shards)
-		// Batches are written concurrently, so a key that may be a duplicate must wait for the
-		// earlier ones.
+		// Batches are written concurrently. If the file may contain a key twice, the earlier
+		// batches must be written first, so that the last line for the key wins.
 		if i.order.broken && (size >= batchBytes || batches[shard] != nil && batches[shard].full()) {
 			if err := flush(); err != nil {
 				return err
@@ -270,7 +272,7 @@ func (i *importer) write(ctx context.Context) error {
 	return errors.Join(err, i.awaitAsync())
 }
 
-// operation returns the operation that imports a batch into the shard of key.
+// operation returns the operation that imports a batch. The key argument selects the shard.
 func (i *importer) operation(b *importBatch, key string) *handles.Operation {
 	q := &quernv1.TransferServiceImportRequest{Key: key, Kind: b.kind, Keys: b.keys, Overwrite: i.Overwrite}
 	if b.head.Epoch > 0 && !i.keepEpochs {
@@ -300,7 +302,8 @@ func (i *importer) writeBatches(ctx context.Context, all []*importBatch) error {
 	return failed
 }
 
-// writeLarge writes a record that is too large for one request. Its state is sent last.
+// writeLarge writes a record that is too large for one request, by sending it in parts. The
+// record's state is sent last.
 func (i *importer) writeLarge(ctx context.Context, kind string, line int, record *quernv1.KeyRecord) error {
 	if err := i.awaitAsync(); err != nil {
 		return err
@@ -363,9 +366,10 @@ func (i *importer) pause(ctx context.Context) error {
 }
 
 // raiseEpochs raises the epochs of all shards above the file's epoch. That includes shards that
-// receive no key, because the source may have issued fencing tokens for locks that are now free.
-// Each shard is addressed by a key that starts like the file's first key, so that a caller whose
-// rights cover only a prefix may send it.
+// receive no key, because the exporting store may have issued fencing tokens for locks that are
+// now free. To address each shard, raiseEpochs makes up a key by appending a number to the file's
+// first key. A caller whose rights cover only a key prefix is then still allowed to send the
+// request.
 func (i *importer) raiseEpochs(ctx context.Context) error {
 	if i.head.Epoch == 0 || i.keepEpochs {
 		return nil
@@ -374,7 +378,7 @@ func (i *importer) raiseEpochs(ctx context.Context) error {
 	if i.order.kinds != nil {
 		like.kind = i.order.kinds[0]
 	}
-	prefix, _, _ := strings.Cut(i.order.first, "{") // a tag in braces would determine the shard
+	prefix, _, _ := strings.Cut(i.order.first, "{") // cut off any tag, which would put all these keys in one shard
 	prefix = strings.ToValidUTF8(prefix[:min(len(prefix), keyspace.MaxKeyBytes-10)], "")
 	shards := i.Shards()
 	ops, found := make([]*handles.Operation, shards), uint32(0)

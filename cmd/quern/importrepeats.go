@@ -11,9 +11,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// keyOrder detects whether a file may contain a key twice. An export cannot, because it lists one
-// kind after another, each in key order. Only files in another order need the duplicate check,
-// which uses memory for every key.
+// keyOrder detects whether a file may contain a key twice. An unedited export contains no
+// duplicates, because it lists one kind after another, each in key order. Only files in another
+// order need the duplicate check, which uses memory for every key.
 type keyOrder struct {
 	kinds   []string // in order of first appearance
 	first   string   // the first key
@@ -52,7 +52,7 @@ func (i *importer) checkRepeats(ctx context.Context) error {
 		return err
 	}
 	slices.SortFunc(all, func(a, b hashes) int { return cmp.Compare(a.key, b.key) })
-	const enough = 8 // more than one, in case the hashes of two keys collide
+	const enough = 8 // keep several candidates, in case the hashes of two keys collide
 	var suspects []uint64
 	for n := 1; n < len(all) && len(suspects) < enough; n++ {
 		if all[n].key == all[n-1].key && all[n].state != all[n-1].state {
@@ -65,8 +65,8 @@ func (i *importer) checkRepeats(ctx context.Context) error {
 	return i.findRepeat(ctx, func(name kindAndKey) bool { return slices.Contains(suspects, maphash.Comparable(seed, name)) })
 }
 
-// findRepeat returns an error for the first line of a suspect key that contradicts an earlier
-// line.
+// findRepeat returns an error for the first line that contradicts an earlier line with the same
+// key. It checks only the keys for which suspect returns true.
 func (i *importer) findRepeat(ctx context.Context, suspect func(kindAndKey) bool) error {
 	type occurrence struct {
 		line  int

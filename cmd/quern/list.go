@@ -16,7 +16,7 @@ import (
 
 // lister holds the flags of the commands that list keys.
 type lister struct {
-	Addr     string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call. Given a comma-separated list, the next node is tried if one is unreachable."`
+	Addr     string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call, or a comma-separated list of addresses. If a node is unreachable, the next one is tried."`
 	Timeout  time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
 	JSON     bool          `name:"json" help:"Print the result as one line of JSON."`
 	Prefix   string        `type:"name" placeholder:"P" help:"List only keys with the prefix P."`
@@ -83,8 +83,8 @@ func (k *grainListCommand) Run(ctx context.Context, a *app) error {
 	})
 }
 
-// list prints one line for each key. show returns the key's value both as text and as a value for
-// --json.
+// list prints one line for each key. The function show formats a key's value, both as text and as
+// a value for --json.
 func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quernv1.ListedKey) (string, any)) error {
 	dialing, cancel := context.WithTimeout(ctx, k.Timeout)
 	defer cancel()

@@ -19,10 +19,10 @@ type lockCommands struct {
 	Run          lockRunCommand     `cmd:"" help:"Run a program while holding a lock."`
 	Acquire      lockAcquireCommand `cmd:"" help:"Acquire a lock for an owner and print its fencing token; exit with 1 if another owner holds it."`
 	Renew        lockRenewCommand   `cmd:"" help:"Renew the lease of a lock."`
-	Release      lockReleaseCommand `cmd:"" help:"Release a lock, or leave its queue."`
+	Release      lockReleaseCommand `cmd:"" help:"Release a lock, or stop waiting for it."`
 	Get          lockGetCommand     `cmd:"" help:"Print a lock's holders and waiters."`
 	List         lockListCommand    `cmd:"" help:"List locks in key order, with their holders."`
-	ForceRelease lockForceCommand   `cmd:"" help:"Release a lock from all of its holders."`
+	ForceRelease lockForceCommand   `cmd:"" help:"Take a lock away from all of its holders."`
 	Watch        lockWatchCommand   `cmd:"" help:"Print a lock's holder and every change to it, until interrupted."`
 }
 
@@ -34,7 +34,8 @@ type lockState struct {
 	Held  bool   `json:"held"`
 	Owner string `json:"owner"`
 	Token uint64 `json:"token,string"` // a string, because it exceeds 2^53
-	// TTLMillis is the duration of the lease, or its remaining time.
+	// TTLMillis is the duration of the lease or, in commands that inspect a lock, the time that
+	// remains of the lease.
 	TTLMillis int64 `json:"ttl_ms"`
 	Waiters   int   `json:"waiters"`
 }
@@ -76,7 +77,7 @@ type lockWrite struct {
 	ID string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID within 24 hours is applied only once."`
 }
 
-// print prints result with --json, and text otherwise.
+// print prints result as JSON if --json is set. Otherwise it prints text.
 func (k *lockKey) print(a *app, text string, result any) {
 	if k.JSON {
 		a.printJSON(result)
@@ -112,7 +113,7 @@ type lockAcquireCommand struct {
 	guarded
 	lockTerms
 	Owner string        `required:"" type:"name" placeholder:"ID" help:"Name of the owner, 1 to 128 bytes. An owner that already holds the lock gets the same token again."`
-	Wait  time.Duration `default:"0s" placeholder:"D" help:"How long to wait for the lock, in addition to --timeout."`
+	Wait  time.Duration `default:"0s" placeholder:"D" help:"How long to wait for the lock. This time does not count toward --timeout."`
 }
 
 // Run acquires the lock and leaves it held when the command exits. The lease belongs to the owner
@@ -149,8 +150,8 @@ type lockRenewCommand struct {
 	TTL   time.Duration `name:"ttl" default:"30s" placeholder:"D" help:"New lease duration, measured from now; at most 24h."`
 }
 
-// Run renews the lease. It invokes the method directly, because the handle does not return the
-// holder.
+// Run renews the lease. It invokes the method directly instead of through package handles, whose
+// API does not return the holder.
 func (k *lockRenewCommand) Run(ctx context.Context, a *app) error {
 	if k.TTL <= 0 {
 		return cli.Usagef("--ttl %v: must be greater than 0", k.TTL)
@@ -180,8 +181,8 @@ type lockReleaseCommand struct {
 	Owner *string `xor:"whose" required:"" type:"name" placeholder:"ID" help:"Owner that holds the lock or waits for it."`
 }
 
-// Run releases the lock. It invokes the method directly, because the handle does not return the
-// former holder.
+// Run releases the lock. It invokes the method directly instead of through package handles, whose
+// API does not return the former holder.
 func (k *lockReleaseCommand) Run(ctx context.Context, a *app) error {
 	q := &quernv1.LockServiceReleaseRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message()}
 	if k.Token != nil {
@@ -210,8 +211,8 @@ type lockForceCommand struct {
 	Reason string `required:"" type:"name" placeholder:"TEXT" help:"Reason to record in the node's log, 1 to 512 bytes."`
 }
 
-// Run releases the lock from all holders. It invokes the method directly, because the handle does
-// not return the former holders.
+// Run takes the lock away from all holders. It invokes the method directly instead of through
+// package handles, whose API does not return the former holders.
 func (k *lockForceCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		var reply quernv1.LockServiceForceReleaseResponse

@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// The commands run in order against the same node. In the expected output, N is a token higher
-// than the last one, LAST is the last token, and TTL is a lease that has just started.
+// The commands run in order against the same node. The expected output uses placeholders: N for a
+// token higher than the last one, LAST for the last token, and TTL for the remaining time of a
+// lease that has just started.
 func TestLockCommands(t *testing.T) {
 	clearEnv(t)
 	try, last := onNode(t), "0"

@@ -6,8 +6,8 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// cause is a reason why "lock run" did not run its program or terminated it. It holds the exit
-// code for --exit-codes and the prefix of the last line on stderr.
+// cause is a reason why "lock run" either did not start its program or had to terminate it. It
+// holds the exit code for --exit-codes and the prefix of the last line on stderr.
 type cause struct {
 	code   int
 	prefix string
@@ -21,7 +21,8 @@ var (
 )
 
 // causeOf classifies the error of a failed acquisition. It returns notInTime only if another owner
-// holds the lock, because a caller may then leave the work to that owner.
+// holds the lock, because a script that sees this exit code may assume that the other owner is
+// doing the work.
 func causeOf(err error) cause {
 	f, _ := errors.AsType[*failure.Error](err)
 	switch {

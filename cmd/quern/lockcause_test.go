@@ -8,8 +8,8 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// Only a lock that another owner holds may yield notInTime, because a caller then leaves the work
-// to that owner.
+// causeOf may return notInTime only if another owner holds the lock, because a script that sees
+// this exit code assumes that the other owner is doing the work.
 func TestCauseOf(t *testing.T) {
 	for err, want := range map[error]cause{
 		failure.New(failure.ConditionFailed, "held"):         notInTime,

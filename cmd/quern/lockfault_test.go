@@ -15,8 +15,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// wire forwards connections to a node until it is cut. The connections then stay open, but no data
-// passes.
+// wire is a proxy that forwards connections to a node until the test cuts the wire. The
+// connections then stay open, but no data passes.
 type wire struct {
 	listener net.Listener
 	cut      chan struct{}
@@ -78,7 +78,7 @@ func (w *wire) carry(from io.Reader, to io.Writer) {
 	}
 }
 
-// stamped returns the last time that stamp wrote to a file.
+// stamped returns the last timestamp that the function stamp wrote to a file.
 func stamped(t *testing.T, file string) time.Time {
 	t.Helper()
 	text, err := os.ReadFile(file)
@@ -92,9 +92,9 @@ func stamped(t *testing.T, file string) time.Time {
 	return time.Unix(0, n)
 }
 
-// The network between lock run and the node goes silent. The program and its child ignore SIGTERM,
-// but must still write their last timestamp before another owner acquires the lock. All times come
-// from the same clock.
+// The network between "lock run" and the node stops passing data. The program and its child ignore
+// SIGTERM and keep writing timestamps. Their last timestamps must be earlier than the time at
+// which another owner acquires the lock. All times come from the same clock.
 func TestLockRunCutOff(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -202,8 +202,8 @@ func TestLockRunForcedOut(t *testing.T) {
 	}
 }
 
-// The revocation is noticed only after the program has exited. The program may not have run
-// exclusively, so lock run must fail even though the program succeeded.
+// The lock is revoked, but "lock run" notices that only after the program has exited. Another
+// owner may have run at the same time, so "lock run" must fail even though the program succeeded.
 func TestLockRunForcedOutUnnoticed(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -222,7 +222,7 @@ func TestLockRunForcedOutUnnoticed(t *testing.T) {
 	u.exit(t, exitNotLocked)
 }
 
-// One reachable address is enough.
+// "lock run" works as long as one of its addresses is reachable.
 func TestLockRunFailsOver(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -230,7 +230,7 @@ func TestLockRunFailsOver(t *testing.T) {
 	u.begin(t).exit(t, 0)
 }
 
-// A waiting lock acquire survives a restart of the node.
+// A "lock acquire" command that is waiting for the lock survives a restart of the node.
 func TestLockAcquireOutlivesTheNode(t *testing.T) {
 	clearEnv(t)
 	dir := t.TempDir()

@@ -40,8 +40,8 @@ type lockInfo struct {
 	Queue   []string     `json:"queue"`
 }
 
-// Run prints the lock's holders and waiters. It invokes the method directly, because the handle
-// returns empty lists as nil.
+// Run prints the lock's holders and waiters. It invokes the method directly instead of through
+// package handles, whose API returns empty lists as nil.
 func (k *lockGetCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		var reply quernv1.LockServiceGetResponse

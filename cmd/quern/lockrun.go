@@ -33,8 +33,8 @@ const (
 const tokenEnv = "QUERN_FENCING_TOKEN" //nolint:gosec // the name of a variable, not a secret
 
 const (
-	// maxGrace limits the default of --grace, which is how long before the end of the lease the
-	// program receives SIGTERM.
+	// maxGrace is the upper limit for the default value of --grace. That flag sets how long before
+	// the end of the lease the program receives SIGTERM.
 	maxGrace = 5 * time.Second
 	// maxRevokeGrace limits how long a program may take to exit after its lock has been revoked.
 	maxRevokeGrace = 500 * time.Millisecond
@@ -48,10 +48,10 @@ type lockRunCommand struct {
 	lockTerms
 	guarded
 	identity
-	Addr        string         `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call. Given a comma-separated list, the next node is tried if one is unreachable."`
-	Timeout     time.Duration  `default:"10s" placeholder:"D" help:"How long to wait for the node to respond, in addition to --wait."`
+	Addr        string         `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call, or a comma-separated list of addresses. If a node is unreachable, the next one is tried."`
+	Timeout     time.Duration  `default:"10s" placeholder:"D" help:"How long to wait for the node to respond. The time set by --wait does not count toward this timeout."`
 	Wait        time.Duration  `default:"10s" placeholder:"D" help:"How long to wait for the lock."`
-	HoldAtLeast time.Duration  `placeholder:"D" help:"Keep the lock until D after it was acquired, even if CMD exits sooner, so that a machine with a slow clock does not run the job again."`
+	HoldAtLeast time.Duration  `placeholder:"D" help:"Hold the lock for at least D, even if CMD exits sooner. This keeps a machine with a slow clock from running a scheduled job again."`
 	ExitCodes   bool           `help:"Use a separate exit code for each reason why the lock was not acquired or was lost."`
 	Grace       *time.Duration `placeholder:"D" help:"Time between SIGTERM and SIGKILL when the lock is lost, at most half of --ttl (default: a sixth of --ttl, at most 5s)."`
 	Key         string         `arg:"" type:"name" help:"The lock's key, 1 to 512 bytes of UTF-8."`
@@ -81,8 +81,8 @@ Exit codes (those in parentheses apply with --exit-codes):
 The last line on stderr names the cause.`
 }
 
-// Run runs a program while holding a lock. Its own failures have distinct exit codes, so that
-// callers can tell them from the program's.
+// Run runs a program while holding a lock. Failures of "lock run" itself have distinct exit codes,
+// so that callers can distinguish them from failures of the program.
 func (k *lockRunCommand) Run(ctx context.Context, a *app) error {
 	o, err := k.options(newOwner(), k.Wait)
 	if err != nil {
@@ -91,7 +91,7 @@ func (k *lockRunCommand) Run(ctx context.Context, a *app) error {
 	switch {
 	case a.named == noDashes:
 		return cli.Usagef("put -- before the program: quern lock run KEY -- CMD")
-	case a.named == 0 && len(k.Command) > 1 && k.Command[0] == "--": // -- KEY -- CMD
+	case a.named == 0 && len(k.Command) > 1 && k.Command[0] == "--": // the command line has the form: lock run -- KEY -- CMD
 		k.Command = k.Command[1:]
 	case a.named == 0:
 		return cli.Usagef("missing <key> before --; check for an unset shell variable")
@@ -115,8 +115,9 @@ func (k *lockRunCommand) Run(ctx context.Context, a *app) error {
 	if err != nil && !errors.Is(err, exec.ErrDot) { // like a shell, allow a relative directory in PATH
 		return notRun(err)
 	}
-	signals := make(chan os.Signal, 16) // a larger burst is dropped, as the kernel would do
-	// Never stop the notification, so that a late signal cannot replace the exit code.
+	signals := make(chan os.Signal, 16) // further signals in a burst are dropped, as the kernel would drop them
+	// signal.Stop is never called. Otherwise a late signal could kill this process and replace its
+	// exit code.
 	signal.Notify(signals, job.Signals()...)
 	return k.runLocked(ctx, a, path, o, signals)
 }
@@ -140,7 +141,8 @@ func notRun(err error) error {
 
 // runLocked connects, acquires the lock and runs the program.
 func (k *lockRunCommand) runLocked(ctx context.Context, a *app, path string, o handles.LockOptions, signals <-chan os.Signal) error {
-	// Reserve the end of the timeout for releasing a lock that may have been granted.
+	// Reserve the last part of the timeout for cleanup: if the request times out, the lock may
+	// have been granted anyway and must be released.
 	asking, cancel := context.WithTimeout(ctx, k.Wait+k.Timeout-k.cleanup())
 	defer cancel()
 	var c connection
@@ -218,8 +220,8 @@ func (k *lockRunCommand) acquire(ctx context.Context, a *app, lock handles.Lock,
 	return nil, k.failed(causeOf(err), a.explain(err))
 }
 
-// interruptible runs f. If a terminating signal arrives, it cancels f's context, waits for f to
-// return, and returns the signal.
+// interruptible runs f. If a terminating signal arrives, interruptible cancels f's context, waits
+// for f to return, and returns the signal.
 func interruptible(ctx context.Context, signals <-chan os.Signal, f func(context.Context)) (ended os.Signal) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -244,7 +246,8 @@ func interruptible(ctx context.Context, signals <-chan os.Signal, f func(context
 // cleanup returns the timeout for releasing a lock that may or may not be held.
 func (k *lockRunCommand) cleanup() time.Duration { return min(k.Timeout/5, maxCleanup) }
 
-// releaseOwner releases any hold or place in the queue that owner may have.
+// releaseOwner releases the lock if owner holds it, and removes owner from the queue if it is
+// waiting.
 func (k *lockRunCommand) releaseOwner(ctx context.Context, lock handles.Lock, owner string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.cleanup())
 	defer cancel()

@@ -23,8 +23,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// If the variable asChild is set, the test binary acts as a program that runs under a lock. The
-// value selects its role.
+// If the environment variable named by asChild is set, the test binary acts as a program that runs
+// under a lock. The variable's value selects what that program does.
 const asChild = "QUERN_TEST_CHILD"
 
 func childMain(role string) int {
@@ -58,8 +58,9 @@ func tellSignals(more ...os.Signal) int {
 	return 7
 }
 
-// stamp ignores signals and keeps writing the time to a file, like a stubborn program that uses
-// the resource that a lock protects. It starts another such process for each further file.
+// stamp ignores signals and keeps writing the current time to the first file. It simulates a
+// program that refuses to stop using the resource that a lock protects. For each further file, it
+// starts another such process.
 func stamp(files []string) int {
 	signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
 	f, err := os.Create(files[0])
@@ -92,11 +93,12 @@ func stamp(files []string) int {
 	return 0
 }
 
-// under is a "lock run" process whose program is the test binary in one of its roles.
+// under is a "lock run" process. The program that it runs under the lock is the test binary, in
+// one of the roles that asChild selects.
 type under struct {
 	*process
 	out *bufio.Scanner
-	far *os.File // the write end of out, if exec did not create the pipe
+	far *os.File // the write end of out; nil if package exec created the pipe
 }
 
 func lockRun(t *testing.T, addr, role string, flags string, args ...string) *under {
@@ -117,7 +119,7 @@ func (u *under) begin(t *testing.T) *under {
 	if err := u.Start(); err != nil {
 		t.Fatal(err)
 	}
-	_ = u.far.Close() // so that the reader sees EOF; far may be nil
+	_ = u.far.Close() // close the write end, if any, so that the reader sees EOF
 	u.line(t, "ready")
 	return u
 }
@@ -182,8 +184,9 @@ func awaitLock(t *testing.T, l quern.Lock, wanted func(handles.LockInfo) bool) {
 
 func free(i handles.LockInfo) bool { return i.Holds == 0 && i.Waiters == 0 }
 
-// Eight processes each append a begin line and an end line under the lock. The pairs must not
-// interleave, and the tokens must increase.
+// Each of eight processes appends two lines to a file while it holds the lock: one when it begins
+// and one when it ends. The lines of different processes must not interleave, and the tokens must
+// increase.
 func TestLockRunExcludes(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -332,7 +335,7 @@ func TestLockRunWaitsForTheGroup(t *testing.T) {
 		t.Fatal(err)
 	}
 	var shell int
-	for range 2 { // in either order
+	for range 2 { // the two lines can arrive in either order
 		u.out.Scan()
 		_, _ = fmt.Sscan(u.out.Text(), &shell)
 	}
@@ -352,7 +355,7 @@ func TestLockRunWaitsForTheGroup(t *testing.T) {
 	}
 }
 
-// A signal ends the wait and leaves nothing in the queue.
+// A signal ends the wait for the lock, and leaves no waiter in the queue.
 func TestLockRunEndedWhileItWaits(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -367,7 +370,7 @@ func TestLockRunEndedWhileItWaits(t *testing.T) {
 	}
 	awaitLock(t, l, func(i handles.LockInfo) bool { return i.Waiters == 1 })
 	u.signal(t, syscall.SIGTERM)
-	_ = u.Process.Signal(syscall.SIGTERM) // a terminal and a supervisor may both send one
+	_ = u.Process.Signal(syscall.SIGTERM) // a second signal, as when both a terminal and a supervisor send one
 	u.exit(t, 128+int(syscall.SIGTERM))
 	if i := infoOf(t, l); i.Waiters != 0 {
 		t.Errorf("%+v", i)

@@ -9,8 +9,8 @@ import (
 	"github.com/quern-io/quern"
 )
 
-// ctrlZ sends a stop signal to the group of u, as a terminal would, and waits until u has stopped.
-// The program of u does not own a terminal.
+// ctrlZ sends a stop signal to the process group of "lock run", as a terminal would, and waits
+// until "lock run" has stopped. The program under the lock does not own a terminal.
 func (u *under) ctrlZ(t *testing.T, s syscall.Signal) {
 	t.Helper()
 	if err := syscall.Kill(-u.Process.Pid, s); err != nil {
@@ -31,8 +31,8 @@ func (u *under) ctrlZ(t *testing.T, s syscall.Signal) {
 	}
 }
 
-// In a pipeline, the terminal stops only quern. Quern must then stop the program and its children,
-// and must not continue them after the lease has expired.
+// In a pipeline, the terminal's stop signal reaches only quern. Quern must then stop the program
+// and its children, and must not resume them after the lease has expired.
 func TestLockRunStoppedInAPipe(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -62,7 +62,7 @@ func TestLockRunStoppedInAPipe(t *testing.T) {
 	}
 }
 
-// If quern is continued within the lease, the program continues too.
+// If quern is resumed before the lease expires, the program is resumed too.
 func TestLockRunContinuedInAPipe(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -76,7 +76,7 @@ func TestLockRunContinuedInAPipe(t *testing.T) {
 	}
 	u.signal(t, syscall.SIGQUIT)
 	for u.out.Scan() && u.out.Text() != syscall.SIGQUIT.String() {
-		t.Log(u.out.Text()) // a terminating signal is followed by SIGCONT
+		t.Log(u.out.Text()) // quern sends SIGCONT after a terminating signal, so the program may report that first
 	}
 	u.exit(t, 7)
 }

@@ -35,7 +35,8 @@ func newTerminal(t *testing.T) (person, programs *os.File) {
 	return person, programs
 }
 
-// socket gives u a stdout that is not a pipe, like that of a program on a terminal.
+// socket makes the stdout of u a socket. Like a terminal, a socket is not a pipe, so "lock run"
+// does not assume that it is in a pipeline.
 func (u *under) socket(t *testing.T) {
 	t.Helper()
 	ends, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
@@ -69,7 +70,7 @@ func TestLockRunAtATerminal(t *testing.T) {
 }
 
 // Ctrl-Z stops both the program and quern, so that the shell gets the terminal back. When quern is
-// continued, so is the program.
+// resumed, the program is resumed too.
 func TestLockRunIsStoppedByItsTerminal(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")

@@ -17,12 +17,12 @@ import (
 //	│                                        │  grace   │  margin  │
 //	0                                   Until−grace   Until       ttl
 //
-// The program receives SIGTERM when only grace remains until the lease stops being trusted, and
-// SIGKILL at the latest at that time. The lease stops being trusted a margin before it expires,
-// which gives the kernel time to kill the processes.
+// The lease is trusted up to the time that Lease.Until returns. The program receives SIGTERM one
+// grace period before that time, and SIGKILL no later than that time. The lease itself expires
+// slightly later, and this margin gives the kernel time to kill the processes.
 //
-// If the node reports that the lock was revoked, there is no safe period. The program then
-// receives SIGTERM immediately, and SIGKILL after revokeGrace.
+// If the node reports that the lock was revoked, another owner may already hold it. The program
+// then receives SIGTERM immediately, and SIGKILL after revokeGrace.
 type watched struct {
 	job                *job.Job
 	lease              *handles.Lease
@@ -35,9 +35,9 @@ type watched struct {
 
 var errOutOfTime = errors.New("the lease could not be renewed in time")
 
-// run waits until all processes of the job have exited. If the lock was lost before that, it
-// returns the reason, and otherwise nil. It prints nothing, because a blocked stderr must not
-// delay the kill.
+// run waits until all processes of the job have exited. If the lock was lost before that, run
+// returns the reason; otherwise it returns nil. It prints nothing, because a blocked stderr must
+// not delay killing the job.
 func (w *watched) run(signals <-chan os.Signal) error {
 	low := time.NewTimer(w.remaining())
 	defer low.Stop()
@@ -52,7 +52,7 @@ func (w *watched) run(signals <-chan os.Signal) error {
 			w.job.Suspend()
 			w.resumeIfHeld(w.job.Resume)
 		case <-w.job.Asked():
-			// A job that is being terminated must not be stopped.
+			// A job that is being terminated must not be suspended.
 			if !w.ending && w.job.Stop() {
 				w.resumeIfHeld(w.job.Continue)
 			}
@@ -89,8 +89,8 @@ func (w *watched) lost() {
 	}
 }
 
-// end sends SIGTERM to the job, and SIGKILL after the given delay. Without a delay it sends only
-// SIGKILL, so that a stopped job is not continued first.
+// end sends SIGTERM to the job, and SIGKILL after the given delay. If there is no delay, end sends
+// only SIGKILL, because sending SIGTERM would also resume a suspended job.
 func (w *watched) end(why error, after time.Duration) {
 	if w.ending {
 		return
@@ -103,14 +103,14 @@ func (w *watched) end(why error, after time.Duration) {
 	}
 }
 
-// resumeIfHeld is called after this process may have been stopped, during which nothing renewed
-// the lease. It resumes the program if the lease is still trusted. Otherwise it kills the program,
-// whether or not another owner has acquired the lock.
+// resumeIfHeld is called when this process continues after a possible suspension. Nothing renews
+// the lease during a suspension, so resumeIfHeld resumes the program only if the lease is still
+// trusted. Otherwise it kills the program, whether or not another owner has acquired the lock.
 func (w *watched) resumeIfHeld(resume func()) {
 	if time.Now().Before(w.lease.Until()) {
 		resume()
 		return
 	}
 	w.end(errOutOfTime, 0)
-	w.job.Kill() // end does nothing if it was called before
+	w.job.Kill() // needed because w.end does nothing on a second call
 }

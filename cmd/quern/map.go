@@ -23,14 +23,14 @@ type mapCommands struct {
 	Get    mapGetCommand    `cmd:"" help:"Print an entry's value; exit with 1 if the entry does not exist."`
 	Delete mapDeleteCommand `cmd:"" help:"Delete an entry and print its last version."`
 	List   mapListCommand   `cmd:"" help:"List entries in key order."`
-	Clear  mapClearCommand  `cmd:"" help:"Delete all entries with a key prefix, and print how many were deleted."`
+	Clear  mapClearCommand  `cmd:"" help:"Delete all entries whose keys have a given prefix, and print how many were deleted."`
 	Watch  mapWatchCommand  `cmd:"" help:"Print an entry's value and every change to it, until interrupted."`
 }
 
 // entry is the --json output of all map commands.
 type entry struct {
 	Key string `json:"key"`
-	// Value is null if the value is not UTF-8. ValueBase64 then holds it instead.
+	// Value is null if the entry's bytes are not valid UTF-8. ValueBase64 then holds them instead.
 	Value       *string `json:"value"`
 	ValueBase64 []byte  `json:"value_base64,omitempty"`
 	Version     uint64  `json:"version,string"` // a string, because it exceeds 2^53
@@ -86,7 +86,7 @@ type entryWrite struct {
 	ID        string   `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID within 24 hours is applied only once."`
 }
 
-// print prints result with --json, and text otherwise.
+// print prints result as JSON if --json is set. Otherwise it prints text.
 func (k *entryKey) print(a *app, text string, result any) {
 	if k.JSON {
 		a.printJSON(result)
@@ -102,8 +102,8 @@ type mapPutCommand struct {
 	TTL      time.Duration `name:"ttl" placeholder:"D" help:"Expire the entry after this duration, such as 90s or 1h30m (default: never)."`
 }
 
-// Run sets the value. It invokes the method directly, because the handle does not return whether
-// the entry existed.
+// Run sets the value. It invokes the method directly instead of through package handles, whose API
+// does not report whether the entry existed.
 func (k *mapPutCommand) Run(ctx context.Context, a *app) error {
 	if k.IfAbsent && k.IfVersion != nil && *k.IfVersion != 0 {
 		return cli.Usagef("--if-absent: cannot be combined with --if-version %d", *k.IfVersion)
@@ -192,8 +192,8 @@ func (k *mapGetCommand) Run(ctx context.Context, a *app) error {
 
 type mapDeleteCommand struct{ entryWrite }
 
-// Run deletes the entry. It invokes the method directly, because the handle does not return the
-// version.
+// Run deletes the entry. It invokes the method directly instead of through package handles, whose
+// API does not return the version.
 func (k *mapDeleteCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		var reply quernv1.MapServiceDeleteResponse

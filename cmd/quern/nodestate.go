@@ -16,7 +16,7 @@ type (
 	drainCommand struct {
 		remote
 		Node string           `arg:"" help:"The node's name."`
-		Wait optionalDuration `placeholder:"[D]" help:"Wait until the node has no shards, for at most D (default 1h), and print the progress."`
+		Wait optionalDuration `placeholder:"[D]" help:"Wait until the node has no shards, and print the progress. Give up after D, or after 1h if D is omitted."`
 	}
 	cordonCommand struct {
 		remote
@@ -33,8 +33,8 @@ type (
 )
 
 const (
-	// defaultDrainWait is the timeout of --wait without a value, and drainPoll is the interval at
-	// which the cluster is polled meanwhile.
+	// defaultDrainWait is the timeout if --wait is given without a value. drainPoll is the
+	// interval at which the command polls the cluster while it waits.
 	defaultDrainWait = optionalDuration(time.Hour)
 	drainPoll        = 200 * time.Millisecond
 )
@@ -77,8 +77,8 @@ func (k *drainCommand) Run(ctx context.Context, a *app) error {
 	})
 }
 
-// awaitDrained waits until a node has no shards, and prints the remaining number to stderr
-// whenever it changes.
+// awaitDrained waits until a node has no shards. It prints the number of remaining shards to
+// stderr whenever that number changes.
 func (a *app) awaitDrained(ctx context.Context, c connection, name string) error {
 	again := time.NewTicker(drainPoll)
 	defer again.Stop()

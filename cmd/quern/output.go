@@ -17,7 +17,7 @@ type output struct {
 	io.Writer
 
 	terminal bool
-	partial  string // the start of a character that the next write completes
+	partial  string // the first bytes of a multi-byte character, which the next write completes
 	err      error
 }
 
@@ -55,9 +55,9 @@ func (o *output) writeRaw(p []byte) (int, error) {
 	return n, err
 }
 
-// outputFailed returns the exit code of a command whose output could not be written, given the
-// code that it would otherwise have had. If the reader closed the pipe, it wanted no more output,
-// so the command exits silently as if it had received SIGPIPE.
+// outputFailed returns the exit code of a command whose output could not be written. The argument
+// is the code that the command would otherwise have had. A reader that closed the pipe wants no
+// more output, so in that case the command exits silently, as if it had received SIGPIPE.
 func (a *app) outputFailed(code int) int {
 	if errors.Is(a.out.err, syscall.EPIPE) {
 		return exitSignal + int(syscall.SIGPIPE)

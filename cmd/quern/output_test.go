@@ -72,8 +72,8 @@ func TestMapGetRaw(t *testing.T) {
 	}
 }
 
-// TestTerminalGetsWholeCharacters writes one byte at a time, because a buffer may split a
-// character.
+// TestTerminalGetsWholeCharacters writes one byte at a time, because a buffered writer may split a
+// multi-byte character across two writes.
 func TestTerminalGetsWholeCharacters(t *testing.T) {
 	t.Parallel()
 	var shown strings.Builder

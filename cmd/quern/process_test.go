@@ -19,13 +19,13 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// If the variable asProgram is set, the test binary acts as quern. This gives the tests a real
-// process without building one.
+// If the environment variable named by asProgram is set, the test binary acts as the quern
+// command. This lets the tests run a real process without building a separate binary.
 const asProgram = "QUERN_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(asProgram) != "" {
-		_ = os.Unsetenv(asProgram) // serve would warn about it
+		_ = os.Unsetenv(asProgram) // serve would warn about an unknown QUERN_ variable
 		main()
 	}
 	if role := os.Getenv(asChild); role != "" {
@@ -35,8 +35,9 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// hearHangups makes child processes receive SIGHUP even if this process ignores it, as under
-// nohup. They would otherwise inherit the setting, which lock run preserves on purpose.
+// hearHangups makes child processes receive SIGHUP even if this process ignores the signal, as it
+// does under nohup. Without this, the children would ignore SIGHUP too, because they inherit that
+// setting and "lock run" preserves it on purpose.
 func hearHangups() {
 	if signal.Ignored(syscall.SIGHUP) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
@@ -120,7 +121,8 @@ func addrFlag(args string) string {
 	return "--addr"
 }
 
-// A request that never completes blocks the drain, but a second signal stops the node immediately.
+// A request that never completes keeps the node from shutting down gracefully, but a second signal
+// stops the node immediately.
 func TestSecondSignalEndsAtOnce(t *testing.T) {
 	clearEnv(t)
 	p, file := startNode(t, "--store", "memory", "--drain-timeout", "1h")
@@ -145,7 +147,7 @@ func TestSecondSignalEndsAtOnce(t *testing.T) {
 	}
 	ended := make(chan struct{})
 	defer close(ended)
-	go func() { // repeat until a signal is late enough to count as a second request
+	go func() { // keep signaling, because the node ignores a signal that follows the first too closely
 		again := time.NewTicker(100 * time.Millisecond)
 		defer again.Stop()
 		for {
@@ -200,7 +202,8 @@ func TestProcessSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// A failed start must not leave settings behind that constrain the next one.
+// A failed start must not leave a data directory behind, whose stored settings would constrain the
+// next start.
 func TestRefusedStartLeavesNoDirectory(t *testing.T) {
 	clearEnv(t)
 	var lc net.ListenConfig

@@ -57,11 +57,11 @@ func (p *progress) draw(text string, done float64) {
 
 func (p *progress) clear() {
 	if p.bar != nil {
-		_ = p.bar.Clear() // as above
+		_ = p.bar.Clear() // a failure to clear the bar is harmless
 	}
 }
 
-// drawEvery is the minimum interval between two redraws by amount.
+// drawEvery is the minimum interval at which the method amount redraws the bar.
 const drawEvery = 100 * time.Millisecond
 
 // amount shows how much is done, the rate, and the estimated remaining time. A total of 0 means
@@ -99,8 +99,9 @@ func amountText(what string, done, total int64, unit string, passed time.Duratio
 	return text
 }
 
-// quantity formats n and returns its unit. Bytes are scaled to suit the larger of n and beside, so
-// that both can be shown in the same unit.
+// quantity formats n, and also returns the unit to print after it. For bytes, the unit (kB, MB and
+// so on) is chosen for the larger of the two numeric arguments, so that both numbers can be shown
+// in the same unit.
 func quantity(n, beside float64, unit string) (text, of string) {
 	if unit != "B" {
 		return fmt.Sprintf("%.0f", n), unit

@@ -70,8 +70,9 @@ func cellsOf(row string) []string {
 	return cells
 }
 
-// writeTable writes a table whose second row is the rule below the header. It narrows the widest
-// columns until the table fits in width, or until every column is as narrow as its longest word.
+// writeTable writes a table. The second row of the input is the separator line below the header.
+// writeTable narrows the widest columns until the table fits in width, or until every column is as
+// narrow as its longest word.
 func writeTable(out *strings.Builder, rows [][]string, width int) {
 	if len(rows) < 2 {
 		return

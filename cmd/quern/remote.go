@@ -18,19 +18,20 @@ import (
 
 // remote holds the flags of the commands that call a node.
 type remote struct {
-	Addr    string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call. Given a comma-separated list, the next node is tried if one is unreachable."`
+	Addr    string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"HOST:PORT" help:"Address of the node to call, or a comma-separated list of addresses. If a node is unreachable, the next one is tried."`
 	Timeout time.Duration `default:"10s" placeholder:"D" help:"Timeout for the call."`
 	JSON    bool          `name:"json" help:"Print the result as one line of JSON."`
 	identity
 }
 
-// call connects and runs f, both within the timeout.
+// call connects to the node and runs f. The timeout covers both steps together.
 func (r *remote) call(ctx context.Context, a *app, f func(context.Context, connection) error) error {
 	// A session is not worth opening for a single operation.
 	return r.within(ctx, a, 0, client.Options{Unary: true}, f)
 }
 
-// within is like call, but extends the timeout by wait and uses the given client options.
+// within is like the method call, but adds the duration wait to the timeout, and uses the given
+// client options.
 func (r *remote) within(ctx context.Context, a *app, wait time.Duration, o client.Options, f func(context.Context, connection) error) error {
 	if r.Timeout <= 0 {
 		return cli.Usagef("--timeout %v: must be greater than 0", r.Timeout)
@@ -45,8 +46,8 @@ func (r *remote) within(ctx context.Context, a *app, wait time.Duration, o clien
 	return a.explain(f(ctx, writeTracker{c, &a.writes}))
 }
 
-// explain adds the error of the previous attempt to a timeout error, because that often shows the
-// real cause, such as an unavailable store.
+// explain adds the error of the previous attempt to a timeout error, because the earlier error
+// often shows the real cause, such as an unavailable store.
 func (a *app) explain(err error) error {
 	f, _ := errors.AsType[*failure.Error](err)
 	before := a.retried.Load()
@@ -56,8 +57,8 @@ func (a *app) explain(err error) error {
 	return failure.Wrap(err, f.Reason, "%s; the previous attempt failed: %s", f.Message, oneLine((*before).Error()))
 }
 
-// writeTracker is a connection that records whether a write was sent. Only then can a failed
-// command have changed anything.
+// writeTracker is a connection that records whether a write was sent. A failed command can have
+// changed something only if it sent a write.
 type writeTracker struct {
 	connection
 

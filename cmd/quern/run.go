@@ -48,7 +48,7 @@ type app struct {
 	stdout, stderr io.Writer
 	dial           func(ctx context.Context, addr string, o client.Options) (connection, error)
 	open           func(ctx context.Context, cfg quern.Config) (node, error)
-	txn            connection // if set, the command is a line of a transaction and calls this instead of a node
+	txn            connection // if set, the command is part of a transaction and uses this connection instead of dialing
 	named          int        // the number of arguments before "--", or noDashes
 	writes         bool       // the command has sent a write to a node
 	anonymous      bool       // the command has called a node without a token
@@ -143,7 +143,7 @@ func (a *app) newParser(ctx context.Context, grammar any) (_ *parser, err error)
 		kong.Name("quern"),
 		kong.Description("Quern is a durable virtual-actor runtime. It stores a state for each key, applies one call to it at a time, and replies once the change is durable."),
 		kong.Help(printHelp),
-		kong.Exit(func(int) { p.helped = true }), // kong calls it after it has printed help
+		kong.Exit(func(int) { p.helped = true }), // kong calls this function after it has printed help
 		kong.BindTo(ctx, (*context.Context)(nil)),
 		kong.Bind(a),
 	)...)
@@ -177,8 +177,8 @@ func (p *parser) execute(args []string) error {
 	return parsed.Run()
 }
 
-// reset clears the state of the previous line. Kong resets the values, but not its record of which
-// ones were set.
+// reset clears the state that the previous command line has left in the parser. Kong resets the
+// values itself, but not its record of which values were set.
 func (p *parser) reset() {
 	p.helped = false
 	_ = kong.Visit(p.kong.Model.Node, func(visited kong.Visitable, next kong.Next) error { // the visitor cannot fail

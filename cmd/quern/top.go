@@ -24,7 +24,7 @@ type topCommand struct {
 	Every  time.Duration `default:"2s" placeholder:"D" help:"Refresh interval if the output is a terminal."`
 	Lines  int           `default:"10" placeholder:"N" help:"Maximum number of rows in each table."`
 	Writes bool          `help:"Rank hot keys by writes instead of by all calls."`
-	Check  bool          `help:"Print once, and exit with 1 if there are any problems."`
+	Check  bool          `help:"Print the report once instead of refreshing it, and exit with 1 if there are any problems."`
 }
 
 // topResult is the --json output of top.
@@ -173,7 +173,7 @@ func (k *topCommand) follow(ctx context.Context, a *app, screen *os.File) error 
 				k.resultOf(activity).write(&text, k.Lines)
 			case !shown || ctx.Err() != nil:
 				return err
-			default: // the node may come back
+			default: // show the error and keep polling, because the node may come back
 				fmt.Fprintf(&text, "%s: %s\n", time.Now().Format(time.TimeOnly), oneLine(err.Error()))
 			}
 			repaint(a.out, screen, escapeControls(text.String()))

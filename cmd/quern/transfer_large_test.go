@@ -13,7 +13,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestTransferOfLargeGrains transfers grains that are too large to share a request.
+// TestTransferOfLargeGrains exports and imports grains that are so large that no two fit in one
+// request.
 func TestTransferOfLargeGrains(t *testing.T) {
 	t.Parallel()
 	from, to := openPurses(t, quern.Config{Store: quern.StoreMemory}), openPurses(t, quern.Config{Store: quern.StoreMemory})
@@ -28,8 +29,9 @@ func TestTransferOfLargeGrains(t *testing.T) {
 	equalKeys(t, keysOf(t, to, "t/"), keysOf(t, from, "t/"))
 }
 
-// TestPagesOfAnExport checks that a page holds many keys even if they are large, and only keys of
-// the requested kind, because rights are checked for that kind.
+// TestPagesOfAnExport checks that a page holds many keys even if they are large. It also checks
+// that a page holds only keys of the requested kind, because the caller's rights are checked only
+// for that kind.
 func TestPagesOfAnExport(t *testing.T) {
 	t.Parallel()
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 256})

@@ -122,7 +122,8 @@ func equalKeys(t *testing.T, got, want []string) {
 	}
 }
 
-// busy keeps changing keys other than the compared ones until the test ends.
+// busy generates background writes until the test ends. It does not touch the keys that the test
+// compares.
 func busy(t *testing.T, nodes ...*quern.Node) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -147,8 +148,8 @@ func busy(t *testing.T, nodes ...*quern.Node) {
 	})
 }
 
-// makeKeys creates keys with every type of related record. Their names contain characters that are
-// easy to mishandle.
+// makeKeys creates keys that together have every type of record that an export includes. The keys
+// contain characters that are easy to mishandle.
 func makeKeys(t *testing.T, n *quern.Node) {
 	t.Helper()
 	must := func(_ any, err error) {
@@ -205,8 +206,9 @@ func cents(t *testing.T, n *quern.Node) (sum, payments int64) {
 	return sum, payments
 }
 
-// TestTransfer moves keys to a node with a different store and number of shards. Every key must be
-// identical there, and must behave as it would have on the source.
+// TestTransfer exports keys and imports them into a node with a different store and number of
+// shards. Every key must be identical on that node, and must behave as it would have on the
+// original node.
 func TestTransfer(t *testing.T) {
 	clearEnv(t)
 	from := openPurses(t, quern.Config{Store: quern.StoreEmbedded, DataDir: t.TempDir()})
@@ -237,8 +239,8 @@ func TestTransfer(t *testing.T) {
 	}
 }
 
-// goesOn checks that after an import nothing is applied twice and no version or token goes
-// backward.
+// goesOn keeps using the keys after an import, and checks that nothing is applied twice and that
+// no version or token decreases.
 func goesOn(t *testing.T, n *quern.Node) {
 	t.Helper()
 	if v, err := n.Counter("t/once").IdempotencyKey("b").Add(t.Context(), -1); v != 0 || err != nil {

@@ -57,8 +57,9 @@ type txnCommands struct {
 	Map     mapCommands     `cmd:""`
 }
 
-// Run commits all lines as one transaction. Each command runs twice: first against a connection
-// that records its operations, and after the commit against one that replays their results.
+// Run commits all lines as one transaction. Each command runs twice. The first run uses a
+// connection that only records the command's operations. The second run, after the commit, uses a
+// connection that replays their results, so that the command prints its normal output.
 func (k *txnCommand) Run(ctx context.Context, a *app) error {
 	lines, err := k.read(a)
 	if err != nil {
@@ -93,14 +94,14 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 		if k.JSON {
 			l.words = append(l.words[:2:2], append([]string{"--json"}, l.words[2:]...)...)
 		}
-		_ = l.run(p, &replayer{results: results[:l.operations]}) // an absent entry does not fail the transaction
+		_ = l.run(p, &replayer{results: results[:l.operations]}) // ignore errors, such as "map get" of an absent entry, because the commit succeeded
 		results = results[l.operations:]
 	}
 	return nil
 }
 
-// compose builds the transaction that the lines describe, and also returns the lines that are
-// commands. It stops with an error at the first line that exceeds a limit.
+// compose builds the transaction that the lines describe. It also returns the lines that are
+// commands rather than conditions. It stops with an error at the first line that exceeds a limit.
 func compose(p *parser, lines []txnLine) (q *quernv1.TransactionServiceCommitRequest, commands []txnLine, err error) {
 	q = new(quernv1.TransactionServiceCommitRequest)
 	for _, l := range lines {
@@ -217,8 +218,9 @@ func (l txnLine) run(p *parser, to connection) error {
 	return p.execute(l.words)
 }
 
-// narrow hides all commands of a grammar except the one that words select, until restore is
-// called. The cost of parsing a line grows with the size of the grammar.
+// narrow hides all commands of a grammar except the one that the given words select, until the
+// returned function is called. This makes parsing faster, because the cost of parsing a line grows
+// with the size of the grammar.
 func narrow(node *kong.Node, words []string) (restore func()) {
 	if len(words) == 0 || child(node, words[0]) == nil {
 		return func() {}
@@ -252,7 +254,7 @@ type recorder struct {
 func (n *recorder) Invoke(_ context.Context, op *handles.Operation) error {
 	if q, ok := op.Request.(*quernv1.TransactionServiceCommitRequest); ok {
 		if add := q.GetOperations()[0].GetCounterAdd(); add != nil {
-			add.Guard = q.GetGuard() // the command's own transaction is unwrapped, so keep its guard
+			add.Guard = q.GetGuard() // the enclosing request is discarded, so move its guard to the operation
 		}
 		n.operations = append(n.operations, q.GetOperations()...)
 		return nil

@@ -113,7 +113,8 @@ func TestInvalidTransactions(t *testing.T) {
 	}
 }
 
-// TestSplitTakesWhatWasQuoted checks that split recovers random words in every style of quoting.
+// TestSplitTakesWhatWasQuoted quotes random words in every supported style, and checks that split
+// returns the original words.
 func TestSplitTakesWhatWasQuoted(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -166,8 +167,9 @@ func TestTransactionLinesAreIndependent(t *testing.T) {
 	}
 }
 
-// TestTransactionCostsLittlePerLine counts allocations, which unlike time do not depend on the
-// load of the machine. Building the grammar takes tens of thousands of them.
+// TestTransactionCostsLittlePerLine checks that the grammar is not rebuilt for each line, which
+// would take tens of thousands of allocations. It counts allocations instead of measuring time,
+// because the count does not depend on the load of the machine.
 func TestTransactionCostsLittlePerLine(t *testing.T) {
 	clearEnv(t)
 	try := onNode(t)

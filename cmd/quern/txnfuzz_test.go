@@ -12,8 +12,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// FuzzTransaction checks that any input is either rejected or yields a request that can be sent,
-// and that it does not affect how later lines are parsed.
+// FuzzTransaction checks that any input is either rejected or yields a request that can be sent.
+// It also checks that the input does not affect how later lines are parsed.
 func FuzzTransaction(f *testing.F) {
 	for _, text := range []string{
 		order, "if map a absent\r\nif lock l 5\r\n", `map put $'a\x1b\'' "b\"" --ttl 1d`, "counter cas -- -1 2 3", "counter add a --ttl 1h --guard l:1 --min -5",
@@ -54,7 +54,8 @@ func FuzzTransaction(f *testing.F) {
 	})
 }
 
-// FuzzQuoted checks that quoted text is harmless, and that a transaction reads it back.
+// FuzzQuoted checks that the output of quoted is harmless on a terminal, and that a transaction
+// parses it back into the original text.
 func FuzzQuoted(f *testing.F) {
 	for _, text := range []string{"\x1b[2J", "it's\n\\", "\xff\x00\u202e", "$'a'", "\ufffd\u00a0"} {
 		f.Add(text)

@@ -37,8 +37,9 @@ func TestLockRunPassesBytes(t *testing.T) {
 	}
 }
 
-// A value that must be UTF-8 is rejected, not altered, and the error names the argument. An empty
-// flag, such as an unset shell variable produces, must not change what a command does.
+// If an argument must be UTF-8 but is not, the command rejects it instead of altering it, and the
+// error names the argument. A flag with an empty value, as produced by an unset shell variable,
+// must not silently change what a command does.
 func TestWhatCannotNameAnything(t *testing.T) {
 	clearEnv(t)
 	for args, name := range map[string]string{
@@ -76,7 +77,7 @@ func TestWhatCannotNameAnything(t *testing.T) {
 func TestEmptyArguments(t *testing.T) {
 	clearEnv(t)
 	for _, tt := range []struct {
-		args, says string // _ stands for an empty argument
+		args, says string // in args, an underscore stands for an empty argument
 		code       int
 	}{
 		{"counter add -1", "missing <key> before -1", exitUsage},

@@ -16,7 +16,8 @@ import (
 	"github.com/quern-io/quern/internal/cli"
 )
 
-// watchPosition is the position of an event, which --json adds to each line.
+// watchPosition is the epoch and sequence number of an event. With --json, each line includes
+// them.
 type watchPosition struct {
 	Epoch    uint64 `json:"epoch,string"` // a string, because it exceeds 2^53
 	Sequence uint64 `json:"sequence"`
@@ -27,7 +28,8 @@ type watchPosition struct {
 // restarts.
 //
 // A watch receives an event whenever it is re-established, even if nothing has changed. To
-// suppress such duplicates, state returns a comparable summary of an event.
+// suppress such duplicates, watchEvents compares the summaries that the function state returns for
+// consecutive events.
 func watchEvents[E any](ctx context.Context, r *remote, a *app, events func(context.Context, connection) iter.Seq2[E, error], state func(E) any, show func(E)) error {
 	ctx, release := untilSignal(ctx)
 	defer release()
@@ -55,8 +57,8 @@ func watchEvents[E any](ctx context.Context, r *remote, a *app, events func(cont
 	return err
 }
 
-// untilInterrupted is like call for a command that runs until it is interrupted. The timeout
-// applies only until f calls begun.
+// untilInterrupted is like the method call, but for a command that runs until it is interrupted.
+// The timeout applies only until f calls the function that it is passed.
 func (r *remote) untilInterrupted(ctx context.Context, a *app, f func(ctx context.Context, begun func(), c connection) error) error {
 	if r.Timeout <= 0 {
 		return cli.Usagef("--timeout %v: must be greater than 0", r.Timeout)
@@ -130,9 +132,9 @@ func (k *mapWatchCommand) Run(ctx context.Context, a *app) error {
 		})
 }
 
-// watchedText formats a value on one line, because the next line is another event. It quotes any
-// value that is not a single line of plain text, with shell syntax on a terminal and Go syntax
-// otherwise.
+// watchedText formats a value on one line, because each line of the output is one event. If the
+// value is not a single line of plain text, it is quoted, with shell syntax on a terminal and with
+// Go syntax otherwise.
 func watchedText(v handles.MapValue, terminal bool) string {
 	switch text := string(v.Value); {
 	case !v.Found():

@@ -34,12 +34,12 @@ func (w told) Watch(_ context.Context, watch *handles.Watch) error {
 	return failure.New(failure.Stopping, "no more")
 }
 
-// A watch that is re-established, after a broken connection or in a new epoch, starts with an
-// event that may repeat the known state.
+// A watch is re-established after a broken connection or in a new epoch. Its first event may then
+// repeat the state that was last printed, and such a repeat must not be printed.
 func TestWatchLeavesOutWhatIsKnown(t *testing.T) {
 	clearEnv(t)
 	_, release := untilSignal(t.Context())
-	release() // the first call starts a goroutine that must be outside the bubble
+	release() // the first use of os/signal starts a goroutine, which must be outside the synctest bubble
 	sequence := uint64(0)
 	counter := func(epoch uint64, value, ttl int64) handles.WatchMessage {
 		sequence++
