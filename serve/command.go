@@ -157,7 +157,8 @@ func notify(ctx context.Context, log *slog.Logger, state string) {
 // open starts the node. If that fails, it leaves no new directory behind.
 func (k *Command) open(ctx context.Context, log *slog.Logger) (node, error) {
 	undo := func() {}
-	if dir := k.dataDir(); dir != "" && k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated { // the embedded and replicated stores create the directory themselves
+	// The embedded and replicated stores create the directory themselves.
+	if dir := k.dataDir(); dir != "" && k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated {
 		var err error
 		if undo, err = claimDir(dir); err != nil {
 			return nil, err
