@@ -55,7 +55,8 @@ func batchAdder(inline bool) func(t *testing.T, r *rig) func(keys []string) erro
 }
 
 // TestHotKeys checks that a frequently called key is found among many, even if its calls follow a
-// regular pattern, and that none of the evenly called keys stands out.
+// regular pattern, and that none of the other keys, which are all called equally often, is
+// reported as hot.
 func TestHotKeys(t *testing.T) {
 	t.Parallel()
 	const rounds, size, cold = 20_000, 8, 3000
@@ -184,7 +185,7 @@ func TestHistory(t *testing.T) {
 }
 
 // BenchmarkActivity compares operations with and without sampling. Even without sampling, each
-// call still draws its number.
+// call still draws its pseudorandom number.
 func BenchmarkActivity(b *testing.B) {
 	for _, samples := range []bool{false, true} {
 		b.Run(fmt.Sprint("samples=", samples), func(b *testing.B) {

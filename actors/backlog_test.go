@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// endTogether acquires n locks whose leases all expire one second from now. format generates their
-// keys.
+// endTogether acquires n locks whose leases all expire one second from now. Their keys are
+// generated from the given format string.
 func (r *rig) endTogether(t *testing.T, n int, format string) {
 	t.Helper()
 	var group sync.WaitGroup
@@ -31,8 +31,8 @@ func (r *rig) endTogether(t *testing.T, n int, format string) {
 }
 
 // TestBacklogsTakeTurns gives every shard more due timers than fit in the first page. It checks
-// that the shards take turns reading the rest, which leaves room for the reads of calls, and that
-// no timer remains at the end.
+// that the shards read the remaining pages alternately, so that calls can still read from the
+// store. It also checks that no timer remains at the end.
 func TestBacklogsTakeTurns(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -89,8 +89,8 @@ func TestLockPassesOnAheadOfABacklog(t *testing.T) {
 	})
 }
 
-// badPages is a store that fails scans that start past the beginning of a table, until left is
-// used up.
+// badPages is a store that fails scans that start past the beginning of a table. The field left is
+// the number of such scans that will still fail.
 type badPages struct {
 	storage.Store
 
@@ -104,8 +104,8 @@ func (b *badPages) Scan(ctx context.Context, shard uint32, from, to []byte, yiel
 	return b.Store.Scan(ctx, shard, from, to, yield)
 }
 
-// TestBacklogThatCannotBeRead checks that an unreadable backlog is retried at the pace of the
-// sweeps, and runs once it can be read.
+// TestBacklogThatCannotBeRead checks that an unreadable backlog is retried only as often as the
+// sweeper runs, and that its timers run once it can be read.
 func TestBacklogThatCannotBeRead(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -28,7 +28,7 @@ type command struct {
 	request, reply proto.Message
 	number         uint64 // its number in the session, for retries
 	err            error
-	left           bool // the batch left it to the caller
+	left           bool // the batch did not run it, so the caller must submit it separately
 }
 
 func commandAdd(key string, delta int64) *command {
@@ -62,7 +62,7 @@ func valuesOf(all []*command) (values []int64) {
 type batcher struct {
 	*rig
 	inline *actors.Inline // nil if batches are submitted rather than run inline
-	memo   *handles.Memo  // the memo of the one session that the batcher uses
+	memo   *handles.Memo  // caches the lookup of the only session that the batcher uses
 }
 
 // batch encodes commands as a batch.
@@ -123,8 +123,9 @@ func take(c *op.Commands, all []*command, err error) error {
 	return nil
 }
 
-// run runs a batch, and then runs the commands that it left as single operations. The writes are
-// numbered consecutively from in.Number. run returns the error of the batch as a whole.
+// run runs a batch, and then runs as single operations the commands that the batch did not run.
+// The writes are numbered consecutively from in.Number. run returns the error of the batch as a
+// whole.
 func (b *batcher) run(in handles.Session, all ...*command) error {
 	for _, one := range all {
 		proto.Reset(one.reply)
@@ -195,8 +196,8 @@ func reasonOf(err error) failure.Reason {
 	return 0
 }
 
-// rogue is a kind that accepts the requests of counters, and misbehaves for special values of
-// delta.
+// rogue is a kind that accepts the requests of counters, and misbehaves if the delta has certain
+// special values.
 type rogue struct{}
 
 const (

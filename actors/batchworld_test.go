@@ -18,8 +18,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// batchWorld is a client with one session at a shard that moves between two nodes, together with a
-// model of the results that the client must get.
+// batchWorld simulates a client that has one session at a shard, while the shard moves between two
+// nodes. It includes a model of the results that the client must get.
 type batchWorld struct {
 	t       *testing.T
 	random  *rand.Rand
@@ -27,7 +27,7 @@ type batchWorld struct {
 	nodes   [2]*batcher
 	at      int // index of the node that owns the shard
 	epoch   uint64
-	session handles.Session // Number is the last number that was assigned
+	session handles.Session // its field Number is the last number that was assigned
 	sent    []*command      // commands that are not settled yet
 
 	sums     map[string]int64
@@ -65,7 +65,7 @@ func (w *batchWorld) command() *command {
 }
 
 // want returns the result that a command must get now. If its number has been used before, that is
-// the first result.
+// the result that the number got the first time.
 func (w *batchWorld) want(c *command) string {
 	if first, known := w.answers[c.number]; known {
 		return first
@@ -163,8 +163,8 @@ func (w *batchWorld) sendWell(what string, all []*command) {
 	}
 }
 
-// sendBadly sends commands while every commit is refused or unclear. The commands may or may not
-// be applied.
+// sendBadly sends commands while the store either refuses every commit or leaves its outcome
+// unknown. The commands may or may not be applied.
 func (w *batchWorld) sendBadly(store *faultStore, all []*command) {
 	status, landed := storage.Refused, false
 	if w.random.IntN(3) > 0 {
@@ -306,8 +306,8 @@ func (w *batchWorld) run() {
 	}
 }
 
-// TestRecordOfBatches checks that batches store their results in a session record with the format
-// and the limits that every release can read.
+// TestRecordOfBatches checks that batches store their results in a session record whose format and
+// size every release can handle.
 func TestRecordOfBatches(t *testing.T) {
 	t.Parallel()
 	if actors.SessionWindow != 1024 || actors.SessionBytes != 256<<10 {

@@ -62,8 +62,8 @@ func (s *blobState) Decode(b []byte) error {
 
 func withBlob(c *actors.Config) { c.Kinds = append(c.Kinds, blob{}) }
 
-// swap stores a value in a blob and returns the previous value. The operation is numbered if in
-// has a session ID.
+// swap stores a value in a blob and returns the previous value. The operation is numbered if the
+// session argument has an ID.
 func (r *rig) swap(key, value string, in handles.Session) (string, error) {
 	var reply wrapperspb.StringValue
 	_, err := r.Runtime.Invoke(context.Background(), r.shardOf(key), &actors.Operation{
@@ -75,8 +75,8 @@ func (r *rig) swap(key, value string, in handles.Session) (string, error) {
 	return reply.GetValue(), nil
 }
 
-// TestStateThatDoesNotEncode checks that the results that depend on such a state are removed from
-// their session, and that other results stay.
+// TestStateThatDoesNotEncode checks that if a state cannot be encoded, the results that depend on
+// it are removed from their session, and other results stay.
 func TestStateThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -129,8 +129,8 @@ func TestStateThatDoesNotEncode(t *testing.T) {
 	}
 }
 
-// TestReplyThatDoesNotEncode checks that such a reply undoes its turn, and that the operation's
-// number stays free.
+// TestReplyThatDoesNotEncode checks that a turn is undone if its reply cannot be encoded, and that
+// the operation's number can then be used again.
 func TestReplyThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withBlob)
@@ -225,8 +225,8 @@ func TestCommitsAreBounded(t *testing.T) {
 	}
 }
 
-// TestStalledCallsOfAnActivationThatEnds checks that stalled calls get their turn in the next
-// activation.
+// TestStalledCallsOfAnActivationThatEnds checks that calls that are waiting for room in the next
+// commit get their turn in the next activation.
 func TestStalledCallsOfAnActivationThatEnds(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

@@ -30,8 +30,8 @@ func (r *rig) gather(key string, n int, deadline time.Time) *together {
 	return t
 }
 
-// TestBundleKeepsItsOrder checks the order of a bundle's operations on an idle shard, behind
-// another queued bundle, and with more calls than one runner handles.
+// TestBundleKeepsItsOrder checks that a bundle's operations run in order. It covers an idle shard,
+// a bundle that is queued behind another, and a bundle with more calls than one runner handles.
 func TestBundleKeepsItsOrder(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 2, 3, 700} {
@@ -116,8 +116,8 @@ func TestBundleRefusesAtOnce(t *testing.T) {
 	}
 }
 
-// TestMemoOfAnEarlierLife checks that the shard reuses the session in a memo, but not after the
-// shard has reloaded or the session has been closed.
+// TestMemoOfAnEarlierLife checks that the shard reuses the session that a handles.Memo has cached,
+// but not after the shard has reloaded or the session has been closed.
 func TestMemoOfAnEarlierLife(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

@@ -9,7 +9,8 @@ import (
 )
 
 // TestEpochsRiseInAnySequence runs random sequences of backups, restores, imports and restarts on
-// three stores, some of which an earlier release has left ahead of the clock.
+// three stores. Some of the stores start with an epoch far ahead of the clock, as an earlier
+// release could leave it.
 func TestEpochsRiseInAnySequence(t *testing.T) {
 	t.Parallel()
 	type copied struct {
@@ -55,8 +56,8 @@ func TestEpochsRiseInAnySequence(t *testing.T) {
 	}
 }
 
-// TestEpochAboveTheCeiling repeatedly restores a backup that an earlier release has left above the
-// ceiling.
+// TestEpochAboveTheCeiling repeatedly restores a backup whose epoch is above the ceiling, as an
+// earlier release could leave it.
 func TestEpochAboveTheCeiling(t *testing.T) {
 	t.Parallel()
 	made := time.Unix(1_800_000_000, 0)

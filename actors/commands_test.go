@@ -61,8 +61,9 @@ func TestCommandThatFails(t *testing.T) {
 	})
 }
 
-// TestStateOfACommandThatDoesNotEncode checks that all commands that changed or read such a state
-// fail, that their numbers become free again, and that the other commands succeed.
+// TestStateOfACommandThatDoesNotEncode checks that if a state cannot be encoded, all commands that
+// changed or read it fail. It also checks that their numbers become free again, and that the other
+// commands succeed.
 func TestStateOfACommandThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
 	b := &batcher{rig: newRig(t, newFaultStore(), withRogue), memo: new(handles.Memo)}
@@ -111,8 +112,8 @@ func TestCommandsOfNoSession(t *testing.T) {
 	})
 }
 
-// TestCommandsThatAreLeft checks that commands that have to wait, or need further checks, are left
-// to the caller, while the other commands get their results.
+// TestCommandsThatAreLeft checks that a batch skips the commands that have to wait or need further
+// checks, so that the caller submits them separately. The other commands get their results.
 func TestCommandsThatAreLeft(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, start starter) {
@@ -192,8 +193,9 @@ func TestCommandsThatAreLeft(t *testing.T) {
 	})
 }
 
-// TestGoexitInACommand checks that the outcome of the batch is unknown, that a retry applies each
-// command once, and that the node keeps running.
+// TestGoexitInACommand calls runtime.Goexit in the handler of a batched command. It checks that
+// the outcome of the batch is unknown, that a retry applies each command once, and that the node
+// keeps running.
 func TestGoexitInACommand(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, start starter) {
@@ -233,8 +235,8 @@ func TestGoexitInACommand(t *testing.T) {
 }
 
 // TestCommandsWaitForTheirCommit checks that no reply is sent before the commit. If the commit
-// fails, the writes get the reason, the reads see the stored state, and a retry applies each write
-// once.
+// fails, the writes fail with the store's reason, the reads see the stored state, and a retry
+// applies each write once.
 func TestCommandsWaitForTheirCommit(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {
@@ -385,9 +387,9 @@ func TestCommandsOfManyClients(t *testing.T) {
 	})
 }
 
-// TestCommandsUnderALease checks that the replies of an inline batch may be sent only if a later
-// reading of the clock finds the lease valid, or if the shard has since been drained and handed
-// over.
+// TestCommandsUnderALease checks when the replies of an inline batch may be sent. Either the lease
+// must still be valid when the clock is read after the batch, or the shard must have been drained
+// and handed over since the batch.
 func TestCommandsUnderALease(t *testing.T) {
 	t.Parallel()
 	r := newLeased(t, newMemory())

@@ -23,7 +23,7 @@ type witnessStore struct {
 
 	mu    sync.Mutex
 	began chan int      // if not nil, receives the number of shards in each check
-	hold  chan struct{} // if not nil, each check waits for a value from it
+	hold  chan struct{} // if not nil, each check blocks until it receives from this channel
 	away  bool
 }
 
@@ -64,8 +64,8 @@ func newConfirmed(tb testing.TB, change ...func(*actors.Config)) (leased, *witne
 	return newLeased(tb, store, append(change, func(c *actors.Config) { c.Witness = store })...), store
 }
 
-// TestServesOnWithoutALease checks that a shard that loses its lease and then gets a new one keeps
-// everything in memory: states, watches and waiting calls.
+// TestServesOnWithoutALease lets a shard lose its lease and then gives it a new one. It checks
+// that the shard keeps everything in memory: states, watches and waiting calls.
 func TestServesOnWithoutALease(t *testing.T) {
 	t.Parallel()
 	r, store := newConfirmed(t)
@@ -115,7 +115,7 @@ func TestServesOnWithoutALease(t *testing.T) {
 }
 
 // TestLosesWithoutALease checks that the shard stops serving once another owner has raised the
-// epoch, and that waiting calls and watches fail without a new call to trigger that.
+// epoch, and that waiting calls and watches then fail even if no new call arrives.
 func TestLosesWithoutALease(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(r leased, shard uint32){
@@ -150,7 +150,7 @@ func TestLosesWithoutALease(t *testing.T) {
 }
 
 // TestLookBeginsAfterTheTurn checks that a read is not confirmed by a check that was already in
-// progress during its turn. It waits for the next check, which confirms all waiting reads.
+// progress during its turn. The read waits for the next check, which confirms all waiting reads.
 func TestLookBeginsAfterTheTurn(t *testing.T) {
 	t.Parallel()
 	r, store := newConfirmed(t, func(c *actors.Config) { c.ConfirmAll = true }, actors.SweepSeldom)
@@ -193,8 +193,8 @@ func TestLookBeginsAfterTheTurn(t *testing.T) {
 	store.rule(nil, nil, false)
 }
 
-// TestWitnessAway checks that the shard is not given up just because the store cannot confirm its
-// epoch.
+// TestWitnessAway checks that the node does not give up a shard just because the store cannot
+// confirm its epoch.
 func TestWitnessAway(t *testing.T) {
 	t.Parallel()
 	r, store := newConfirmed(t)
@@ -244,8 +244,8 @@ func TestDrainWithoutALease(t *testing.T) {
 }
 
 // TestFencedTurnLeavesNoReply submits an operation again with the same request and reply messages,
-// as a router does. Nothing that the fenced turn wrote into the reply may remain; here it would
-// suggest a second holder of the lock.
+// as a router does. The first attempt is fenced, and nothing that its turn wrote into the reply
+// may remain. In this test, such a leftover would suggest that the lock has a second holder.
 func TestFencedTurnLeavesNoReply(t *testing.T) {
 	t.Parallel()
 	r, store := newConfirmed(t)

@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/actors/internal/session"
 )
 
-// SweepSeldom slows down the sweeper for tests that wait for days, which would take too long with
-// a sweep every 100 ms.
+// SweepSeldom slows down the sweeper for tests that simulate days of waiting, which would take too
+// long with a sweep every 100 ms.
 func SweepSeldom(cfg *Config) { cfg.sweepEvery = 10 * time.Second }
 
 // Barrier returns when all calls that were previously submitted to a shard have had their turn.
@@ -172,9 +172,9 @@ func (r *Runtime) Withheld() uint64 {
 	return withheld
 }
 
-// GroupsOf queues the given number of delivery batches, each of the given size, for one shard
-// whose worker is behind. It returns the size in bytes of each group that the dispatcher forms
-// from them.
+// GroupsOf queues the given number of delivery batches, each of the given size, for one shard,
+// faster than they are dispatched. It returns the size in bytes of each group that the dispatcher
+// forms from them.
 func (r *Runtime) GroupsOf(deliveries, bytes int) (groups []int) {
 	k := dispatcher{rt: r, workers: 1}
 	for range deliveries {
@@ -222,9 +222,10 @@ func (r *Runtime) LocalDeliveries() (deliveries [][]uint64) {
 	return deliveries
 }
 
-// SenderWaits queues the given number of messages for a shard, which then rejects them with
-// answer, or accepts them if answer is nil. It reports whether the sender of the last message gets
-// its reply immediately, and whether it gets it once the shard has responded.
+// SenderWaits queues the given number of messages for a shard. The shard then rejects them with
+// the given error, or accepts them if the error is nil. The first result is true if the sender of
+// the last message gets its reply immediately. The second is true if that sender has its reply
+// once the shard has responded.
 func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
 	k := dispatcher{rt: r, workers: runtime.GOMAXPROCS(0)}
 	c := r.calls.get()
@@ -245,8 +246,8 @@ func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
 	return atOnce, c.state.Load() == slotAnswered
 }
 
-// LocalQueuesFull reports whether the local queues are full while a message of the given size is
-// in transit, and after it has arrived.
+// LocalQueuesFull sends a message of the given size, and reports whether the local queues are full
+// at two moments: while the message is in transit, and after it has arrived.
 func (r *Runtime) LocalQueuesFull(bytes int) (before, after bool) {
 	k := dispatcher{rt: r, workers: 1}
 	k.sendLocal(0, &message{bytes: bytes})
@@ -275,7 +276,8 @@ func (r *Runtime) KeptWorkers() int {
 }
 
 // StartAsync starts one piece of work through each asynchronous mechanism of a shard's current
-// activation. The work takes d. The channel receives the name of each mechanism whose result runs.
+// activation. Each piece takes the duration d. The returned channel receives the name of each
+// mechanism whose result is delivered to the shard.
 func (r *Runtime) StartAsync(shard uint32, d time.Duration) <-chan string {
 	ran := make(chan string, 4)
 	event := func(name string) func() { return func() { ran <- name } }

@@ -16,7 +16,7 @@ type faultStore struct {
 	storage.Store
 
 	mu      sync.Mutex
-	hold    chan struct{}                            // commits block until it is closed
+	hold    chan struct{}                            // commits block until this channel is closed
 	verdict func(storage.Batch) storage.Status       // nil means Done
 	land    func(storage.Batch, storage.Status) bool // reports whether a batch that is not Done is written anyway
 	read    func(shard uint32) error

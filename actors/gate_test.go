@@ -26,7 +26,7 @@ func begin(op func() (int64, error)) <-chan answer {
 	got := make(chan answer, 1)
 	go func() {
 		a := answer{0, errGone}
-		// A turn that runs on this goroutine may end it.
+		// A turn that runs on this goroutine may call runtime.Goexit.
 		defer func() { got <- a }()
 		a.value, a.err = op()
 	}()
@@ -108,7 +108,7 @@ func TestCommitTakesAllChangesBeforeIt(t *testing.T) {
 }
 
 // TestNothingLeavesBeforeTheCommit blocks a commit, and checks that writes, reads and refusals
-// that reveal its state wait for it, while reads of other keys do not.
+// wait for it if they would reveal the state that it writes, while reads of other keys do not.
 func TestNothingLeavesBeforeTheCommit(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -237,7 +237,7 @@ func TestUnclearCommitReloads(t *testing.T) {
 			})
 			first := begin(add(r, "a"))
 			<-store.began
-			later := begin(add(r, "a")) // runs on a state whose commit is in doubt
+			later := begin(add(r, "a")) // runs on a state whose commit has an unknown outcome
 			await(r, "a", 2)
 			before := r.epoch("a")
 			store.set(func(f *faultStore) { f.verdict, f.hold = nil, nil })

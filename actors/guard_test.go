@@ -113,8 +113,8 @@ func TestGuardOfARepeat(t *testing.T) {
 	}
 }
 
-// TestGuardAtTheGate checks that a refusal only reveals a token that is durable, and that a
-// rejected commit leaves no token behind.
+// TestGuardAtTheGate checks that a write is not refused because of a higher token until that token
+// is durable, and that a rejected commit leaves no token behind.
 func TestGuardAtTheGate(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

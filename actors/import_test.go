@@ -64,8 +64,9 @@ func TestEpochRisesForAnImport(t *testing.T) {
 	}
 }
 
-// TestExportedKeyIsOfOneMoment changes a key between any two reads of an export, and checks that
-// the exported key is still consistent: its value equals the number of its kept results.
+// TestExportedKeyIsOfOneMoment changes a key between every two reads that an export makes, and
+// checks that the exported key is still consistent: its value equals the number of its kept
+// results.
 func TestExportedKeyIsOfOneMoment(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

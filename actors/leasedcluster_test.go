@@ -63,7 +63,8 @@ func (s *clusterStore) Commit(ctx context.Context, batches []storage.Batch) []st
 	return verdicts
 }
 
-// land writes a batch whose outcome was reported as unknown, after a delay if late is set.
+// land writes a batch whose outcome was reported as unknown, after a delay if the argument late is
+// true.
 func (w *leasedCluster) land(store storage.Store, b storage.Batch, late bool) {
 	if !late {
 		store.Commit(context.Background(), []storage.Batch{b})
@@ -122,7 +123,7 @@ type rules struct {
 	unasked  bool // the store confirms any epoch
 	nodes    int
 
-	// These fields turn off checks that only a disabled safeguard could satisfy.
+	// These fields turn off checks that are expected to fail if a safeguard is disabled.
 	lenient   bool // do not check which node replies
 	uncounted bool // do not check which writes are applied
 }
@@ -183,7 +184,8 @@ func (w *leasedCluster) fail(format string, args ...any) {
 	}
 }
 
-// clock is the lease clock of the nodes. It occasionally pauses the node just before the reading.
+// clock is the lease clock of the nodes. It occasionally pauses the node just before it reads the
+// time.
 func (w *leasedCluster) clock() time.Duration {
 	if w.n(20) == 0 {
 		w.dawdle(300 * time.Millisecond)
@@ -287,8 +289,8 @@ func (w *leasedCluster) drain(ctx context.Context, r *rig, shard uint32, epoch u
 	_ = r.Drain(ctx, shard, epoch) // after an error, the shard keeps serving
 }
 
-// replied checks that a node was allowed to send a reply. begun is the highest epoch that had been
-// seen for the shard when the operation started.
+// replied checks that a node was allowed to send a reply. The argument begun is the highest epoch
+// that had been seen for the shard when the operation started.
 func (w *leasedCluster) replied(node int, shard uint32, epoch, begun uint64) {
 	if !w.rules.lenient && !w.rules.confirms && !w.granted(shard, node, epoch) {
 		w.fail("node %d answered for shard %d under epoch %d without a lease", node, shard, epoch)
@@ -307,8 +309,9 @@ func (w *leasedCluster) heard(shard uint32) uint64 {
 	return w.highest[shard]
 }
 
-// clusterEnd checks a reply at the moment when it leaves the shard. A caller that runs the turns
-// of other callers might receive it much later.
+// clusterEnd checks a reply at the moment when it leaves the shard. Checking it in the caller
+// would be too late, because a caller that is running other callers' turns may receive its own
+// reply much later.
 type clusterEnd struct {
 	w     *leasedCluster
 	node  int
@@ -358,8 +361,8 @@ func (w *leasedCluster) op(key, once string) (value int64, err error) {
 	return value, nil
 }
 
-// atOnce runs reads and adds inline, as a stream does: their replies are sent together, some time
-// after a single reading of the clock. It skips the commands that cannot run inline.
+// atOnce runs reads and adds inline, as a stream does. It reads the clock once for all of them,
+// and sends their replies together some time later. It skips the commands that cannot run inline.
 func (w *leasedCluster) atOnce(all []*batcher) {
 	node := w.n(len(w.nodes))
 	b := all[node]

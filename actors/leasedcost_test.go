@@ -10,7 +10,8 @@ import (
 )
 
 // TestOneLookPerBatch checks that the operations of a bundle share their readings of the lease
-// clock: one for every 64 turns, or one for the commit that releases their replies.
+// clock. The clock is read once for every 64 turns, or once for the commit that releases their
+// replies.
 func TestOneLookPerBatch(t *testing.T) {
 	t.Parallel()
 	bothStores(t, func(t *testing.T, store storage.Store) {

@@ -20,9 +20,12 @@ import (
 
 const forLong = time.Hour
 
-// begun is a leased shard with every type of work in progress: a blocked commit with a write, a
-// read and a new session waiting behind it, a call that waits for a lock, a call that waits for a
-// load, and a watch.
+// begun is a leased shard with every type of work in progress:
+//
+//   - a blocked commit, behind which a write, a read and a new session are waiting;
+//   - a call that waits for a lock;
+//   - a call that waits for a load;
+//   - a watch.
 type begun struct {
 	leased
 
@@ -164,8 +167,8 @@ func TestDrain(t *testing.T) {
 	}
 }
 
-// TestDrainTakenBack checks that a shard keeps serving, with its watches and waiting calls, if its
-// drain times out, or if it is drained but not handed over.
+// TestDrainTakenBack checks that a shard keeps serving and keeps its watches and waiting calls in
+// two cases: its drain times out, or it is drained but not handed over.
 func TestDrainTakenBack(t *testing.T) {
 	t.Parallel()
 	for _, inTime := range []bool{false, true} {
@@ -467,8 +470,8 @@ func TestCrashInALease(t *testing.T) {
 	})
 }
 
-// TestServeOutOfTurn checks that Serve has no effect if its epoch has been served before, or if
-// the lease is revoked before the shard handles it.
+// TestServeOutOfTurn checks that Serve has no effect if the shard has already served under that
+// epoch, or if the lease is revoked before the shard has acted on Serve.
 func TestServeOutOfTurn(t *testing.T) {
 	t.Parallel()
 	r := newLeased(t, newFaultStore())
@@ -581,8 +584,8 @@ func TestHeartbeatAfterTheLease(t *testing.T) {
 	}
 }
 
-// TestTimersOutlastALapse checks that timers that become due while the lease is expired run once
-// the lease is extended within the same term.
+// TestTimersOutlastALapse lets timers become due while the lease is expired. It checks that they
+// run when the lease is extended within the same term.
 func TestTimersOutlastALapse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -25,7 +25,7 @@ import (
 
 func withMany(c *actors.Config) { c.Kinds = append(c.Kinds, many.Kind{}) }
 
-// some is a request that adds to many keys under one number, and its reply.
+// some holds a request that adds to many keys under one session number, together with its reply.
 type some struct {
 	request quernv1.CounterServiceAddManyRequest
 	reply   quernv1.CounterServiceAddManyResponse
@@ -164,7 +164,7 @@ func TestManyCountOnce(t *testing.T) {
 	if err := errors.Join(<-ends[0], <-ends[1]); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.counter("{x}full").Set(t.Context(), 0); err != nil { // the stored refusal must outlast its cause
+	if _, err := r.counter("{x}full").Set(t.Context(), 0); err != nil { // remove the cause of the refusal; a retry must still get the stored refusal
 		t.Fatal(err)
 	}
 	for i := range 2 {
@@ -241,8 +241,9 @@ func TestManyWithoutMemory(t *testing.T) {
 	}
 }
 
-// TestManyOfWhichSomeFail checks that a panic or a refusal fails only its own add. If a state does
-// not encode, or the outcome is unknown, the whole request fails, and a retry applies it once.
+// TestManyOfWhichSomeFail checks that a panic or a refusal fails only its own add. If a state
+// cannot be encoded, or the outcome is unknown, the whole request fails, and a retry applies it
+// once.
 func TestManyOfWhichSomeFail(t *testing.T) {
 	t.Parallel()
 	keys := []string{"{x}a", "{x}b", "{x}c", "{x}b"}
@@ -274,7 +275,7 @@ func TestManyOfWhichSomeFail(t *testing.T) {
 	}
 }
 
-// TestManyOfABadStore checks that a record that does not decode fails only its own add. If the
+// TestManyOfABadStore checks that a record that cannot be decoded fails only its own add. If the
 // store cannot be read, the whole request fails and nothing is applied.
 func TestManyOfABadStore(t *testing.T) {
 	t.Parallel()

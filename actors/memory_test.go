@@ -47,8 +47,8 @@ func heapInUse() uint64 {
 	return m.HeapAlloc
 }
 
-// TestWorkersOfABurstEnd checks that the workers of a burst exit with the next sweep. Nothing else
-// limits the number of idle workers.
+// TestWorkersOfABurstEnd checks that the worker goroutines that a burst of work has started exit
+// at the next sweep. Nothing else limits the number of idle workers.
 func TestWorkersOfABurstEnd(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

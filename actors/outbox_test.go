@@ -26,7 +26,7 @@ type inbox struct{ Got []int }
 type numbers struct {
 	To          string
 	First, Last int
-	// New sends the numbers to the method that only the new program has.
+	// If New is set, the numbers are sent to a method that only the new program has.
 	New bool
 }
 
@@ -55,8 +55,8 @@ func (b *inbox) take(_ *grains.Turn, n int) (none struct{}, err error) {
 
 func (b *inbox) got(*grains.View, struct{}) ([]int, error) { return b.Got, nil }
 
-// withInboxes makes a runtime serve the kind Inbox, with the methods of the old program and the
-// parts in more.
+// withInboxes makes a runtime serve the kind Inbox, with the methods of the old program and any
+// additional parts that are given.
 func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) {
 	t.Helper()
 	kinds, err := grains.Engines([]*grains.Kind{grains.New("Inbox", append(more,
@@ -73,7 +73,7 @@ func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) 
 var processStarted = time.Now()
 
 // skipToPresent moves a synctest bubble's clock past the start of the process. The outbox measures
-// its retry times from that start, and they must be positive.
+// its retry times from the start of the process, and those times must be positive.
 func skipToPresent() { pass(time.Until(processStarted) + time.Second) }
 
 // pass lets virtual time pass.
@@ -141,9 +141,9 @@ func TestShardReturnsToItsFormerOwner(t *testing.T) {
 	})
 }
 
-// TestMessagesWaitForAMissingMethod checks that a message to a method that the owner's program
-// lacks is neither overtaken nor returned, however long it waits and however many messages wait
-// behind it.
+// TestMessagesWaitForAMissingMethod sends a message to a method that the program on the owning
+// node lacks. The message must be neither overtaken nor returned, however long it waits and
+// however many messages wait behind it.
 func TestMessagesWaitForAMissingMethod(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -179,8 +179,9 @@ func TestMessagesWaitForAMissingMethod(t *testing.T) {
 	}
 }
 
-// TestRefusedCommitKeepsMessagesUnderAnotherName checks that messages that a node stored under a
-// kind's new name survive a refused commit while they are being moved to the grain's inbox.
+// TestRefusedCommitKeepsMessagesUnderAnotherName starts with messages that a node has stored under
+// a kind's new name. It checks that they are not lost if the store refuses a commit while they are
+// being moved to the grain's inbox.
 func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -243,7 +244,7 @@ func TestBacklogWaitsAfterARefusedCommit(t *testing.T) {
 		var refused atomic.Int32
 		store.set(func(f *faultStore) {
 			f.verdict = func(storage.Batch) storage.Status {
-				if refused.Add(1) > 300 { // This ends a loop in which the bubble's clock would stand still.
+				if refused.Add(1) > 300 { // Stop refusing, because a tight loop would keep the bubble's clock from advancing and hang the test.
 					return storage.Done
 				}
 				return storage.Refused

@@ -210,7 +210,8 @@ func TestWaitersKeepTheirOrderOverAReload(t *testing.T) {
 	}
 }
 
-// TestWaitersOfANodeThatStops checks that waiting calls get STOPPING, and that later calls do too.
+// TestWaitersOfANodeThatStops checks that waiting calls get STOPPING when the node stops, and that
+// later calls do too.
 func TestWaitersOfANodeThatStops(t *testing.T) {
 	t.Parallel()
 	for name, stop := range map[string]func(*rig) error{
@@ -350,8 +351,8 @@ func TestLeaseThatEndsPassesTheLockOn(t *testing.T) {
 	})
 }
 
-// TestManyLeasesThatEndTogether checks that 10,000 locks of one shard that expire in the same
-// second are all removed, while the shard keeps serving other calls.
+// TestManyLeasesThatEndTogether lets 10,000 locks of one shard expire in the same second. It
+// checks that they are all removed while the shard keeps serving other calls.
 func TestManyLeasesThatEndTogether(t *testing.T) {
 	t.Parallel()
 	const n = 10_000

@@ -97,8 +97,8 @@ func (s *oddState) Decode(b []byte) error {
 
 func withOdd(c *actors.Config) { c.Kinds = append(c.Kinds, script{}, odd{}) }
 
-// odd submits an operation on an odd grain, or the steps of a script if text contains a space. It
-// uses a new goroutine, because the turn may end that goroutine.
+// odd submits an operation on an odd grain, or submits the steps of a script if the text contains
+// a space. It uses a new goroutine, because the turn may end that goroutine.
 func (r *rig) odd(key, text string) (end, *actors.Ticket, *wrapperspb.StringValue) {
 	done, reply, kind := make(end, 4), &wrapperspb.StringValue{}, "odd"
 	if strings.Contains(text, " ") {
@@ -114,8 +114,8 @@ func (r *rig) odd(key, text string) (end, *actors.Ticket, *wrapperspb.StringValu
 	return done, <-ticket, reply
 }
 
-// torn starts a commit that hangs, and then creates a state that does not encode. Calling let
-// allows the commit to continue.
+// torn starts a commit that hangs, and then creates a state that cannot be encoded. The returned
+// function lets the commit continue.
 func (r *rig) torn(t *testing.T, store *faultStore) (let func()) {
 	t.Helper()
 	a, _, _ := r.odd("{x}c", "good")
@@ -141,8 +141,8 @@ func (r *rig) torn(t *testing.T, store *faultStore) (let func()) {
 	}
 }
 
-// TestTransactionThatSawAnUndoneState checks that a transaction that read a state that was then
-// rolled back runs again on the durable state, even if the commit contains nothing else.
+// TestTransactionThatSawAnUndoneState lets a transaction read a state that is then rolled back.
+// The transaction must run again on the durable state, even if the commit contains nothing else.
 func TestTransactionThatSawAnUndoneState(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]error{"odd {x}c get": nil, "odd {x}c get; odd {x}c refuse": failure.ConditionFailed} {
@@ -186,8 +186,8 @@ func TestGoexitInCancel(t *testing.T) {
 	}
 }
 
-// TestGoexitInTheDueTurnOfAGivenUpWait checks that if the expiry that precedes a cancellation
-// calls runtime.Goexit, only the canceled wait ends.
+// TestGoexitInTheDueTurnOfAGivenUpWait cancels a wait on a grain whose state is due to expire. The
+// expiry runs first and calls runtime.Goexit. Only the canceled wait may end as a result.
 func TestGoexitInTheDueTurnOfAGivenUpWait(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withOdd)
@@ -288,8 +288,8 @@ func (r *rig) passesOn(t *testing.T, key string, token uint64, to <-chan grant) 
 	}
 }
 
-// TestWaitThatItsSessionEnds checks that a waiter whose session is closed does not keep the lock
-// from the next waiter.
+// TestWaitThatItsSessionEnds checks that a waiter whose session is closed does not prevent the
+// next waiter from getting the lock.
 func TestWaitThatItsSessionEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -311,7 +311,7 @@ func TestWaitThatItsSessionEnds(t *testing.T) {
 }
 
 // TestSessionLivesWhileItsCallWaits checks that a session does not expire while one of its calls
-// is parked, even for longer than sessions are kept.
+// is parked, even if the wait is longer than a session's lifetime.
 func TestSessionLivesWhileItsCallWaits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -356,8 +356,8 @@ func TestIDReusedWhileTheFirstWaits(t *testing.T) {
 	}
 }
 
-// TestCopyOfAGivenUpWait checks that a duplicate of a canceled wait does not get the lock, whether
-// it was already waiting or arrives later, and even if the session had to be reloaded.
+// TestCopyOfAGivenUpWait checks that a duplicate of a canceled request does not get the lock. The
+// duplicate may already be waiting or arrive later, and the session may have to be reloaded.
 func TestCopyOfAGivenUpWait(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

@@ -19,8 +19,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// TestResidentLimitUnderLoad checks that many callers that use only new keys do not push the
-// number of resident grains beyond the limit plus the calls in flight.
+// TestResidentLimitUnderLoad runs many callers that use only new keys. The number of resident
+// grains must not exceed the limit by more than the number of calls in flight.
 func TestResidentLimitUnderLoad(t *testing.T) {
 	t.Parallel()
 	const limit, callers, each = 64 * 10, 512, 40
@@ -131,8 +131,8 @@ func TestManyKeptAnswersRunOut(t *testing.T) {
 }
 
 // TestGoexitBetweenParkedCalls checks that the calls queued behind a handler that calls
-// runtime.Goexit still complete, and that loads keep working after more such exits than there are
-// workers.
+// runtime.Goexit still complete. It also checks that loads keep working, even after more
+// goroutines have exited in this way than the loader has workers.
 func TestGoexitBetweenParkedCalls(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -170,7 +170,7 @@ func TestGoexitBetweenParkedCalls(t *testing.T) {
 	}
 }
 
-// badTime is a kind whose due turn panics.
+// badTime is a kind that panics in the turn that runs when its state is due.
 type badTime struct{}
 
 func (badTime) Name() string      { return "badtime" }
@@ -201,7 +201,8 @@ func (s *badTimeState) Decode(b []byte) (err error) {
 	return err
 }
 
-// TestPanickingDueTurn checks that a due turn that panics fails only the calls on its own grain.
+// TestPanickingDueTurn checks that a panic in the turn that expires a state fails only the calls
+// on that grain.
 func TestPanickingDueTurn(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -19,7 +19,7 @@ func TestEpochBeyond(t *testing.T) {
 	start := time.Unix(1_800_000_000, 0)
 	for _, test := range []struct {
 		name string
-		// ahead is how far the epoch is ahead of the clock at the time of the backup.
+		// The field ahead is the epoch's lead over the clock at the time of the backup.
 		ahead, lived time.Duration
 	}{
 		{"a store that was started once", 0, time.Hour},

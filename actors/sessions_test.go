@@ -53,7 +53,7 @@ func (r *rig) shut(key, id string) (err error) {
 	return err
 }
 
-// numbered adds to a counter, with a number of a session.
+// numbered adds to a counter, as a numbered operation in a session.
 func (r *rig) numbered(key string, in handles.Session, request *quernv1.CounterServiceAddRequest) (int64, error) {
 	var reply quernv1.CounterServiceAddResponse
 	_, err := r.Runtime.Invoke(context.Background(), r.shardOf(key), &actors.Operation{
@@ -393,7 +393,7 @@ func TestSessionsOfAShardAreBounded(t *testing.T) {
 		}
 		full(second)
 	}
-	// A session whose close is rolled back counts again.
+	// If closing a session is rolled back, the session counts toward the limit again.
 	store.set(func(f *faultStore) { f.verdict = func(storage.Batch) storage.Status { return storage.Refused } })
 	if err := second.shut(key, ids[2]); !errors.Is(err, failure.Overloaded) {
 		t.Errorf("a close that is refused: %v", err)
@@ -403,7 +403,7 @@ func TestSessionsOfAShardAreBounded(t *testing.T) {
 }
 
 // TestSessionClosedWhileTheyAreCounted checks that a session that is closed while the shard counts
-// its sessions is not included.
+// its sessions is not included in the count.
 func TestSessionClosedWhileTheyAreCounted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) { // virtual time keeps timer sweeps from interfering
@@ -436,8 +436,8 @@ func TestSessionClosedWhileTheyAreCounted(t *testing.T) {
 	})
 }
 
-// TestSessionsWithoutMemory checks that operations that need two grains, a session and a counter,
-// finish and are applied once, even if a shard has room for only one grain.
+// TestSessionsWithoutMemory runs operations that each need two grains: a session and a counter.
+// They must finish and be applied once, even if a shard has room for only one grain.
 func TestSessionsWithoutMemory(t *testing.T) {
 	t.Parallel()
 	const clients, numbers = 16, 60

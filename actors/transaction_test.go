@@ -429,7 +429,7 @@ func TestTransactionGuards(t *testing.T) {
 }
 
 // script is a Composer whose command is a list of steps of the form "kind key command", separated
-// by semicolons. If the command begins with "!", its reply does not encode.
+// by semicolons. If the command begins with "!", its reply cannot be encoded.
 type script struct{ stateless }
 
 func (script) Name() string        { return "script" }
@@ -464,8 +464,8 @@ func (stateless) Due() int64                                                    
 func (stateless) Append(b []byte) ([]byte, error)                                { return b, nil }
 func (stateless) Decode([]byte) error                                            { return nil }
 
-// TestTransactionOfBadKinds checks that however a kind misbehaves, its transaction is undone as a
-// whole, and nothing else is undone.
+// TestTransactionOfBadKinds checks that no matter how a kind misbehaves, its transaction is undone
+// as a whole, and nothing else is undone.
 func TestTransactionOfBadKinds(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

@@ -16,7 +16,7 @@ import (
 )
 
 // An import brings keys from another store, with one command for many keys of a shard. Each key is
-// an independent step. The existing state's handler decides whether the imported state replaces it
+// an independent step. The kind decides whether the imported state replaces the existing one
 // ([kind.Import]). All data of the key is added in the same turn, so that no commit contains only
 // a part of it. Acknowledged data is kept: idempotency results, guards and messages are merged
 // with the ones that the grain already has. Repeating an import therefore changes nothing.

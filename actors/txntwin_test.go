@@ -42,7 +42,8 @@ type twinOp struct {
 	value int64
 }
 
-// twinLimit is the maximum for adds, so that some of them are refused.
+// twinLimit is the upper bound that adds place on a counter's value, so that some of them are
+// refused.
 const twinLimit = 12
 
 // run applies one operation and returns its result.
@@ -263,8 +264,8 @@ func againstTwin(t *testing.T, seed uint64, steps int, kinds func(*actors.Config
 	return nil
 }
 
-// noted is a committed transaction, with its position in the order that the counter {x}order
-// defines.
+// noted is a committed transaction, with its position in the serial order. The value of the
+// counter {x}order gives that position.
 type noted struct {
 	order      int64
 	reads      int // 1 if it is a read-only snapshot

@@ -287,8 +287,8 @@ func TestWatchEnds(t *testing.T) {
 	}
 }
 
-// TestWatchAtTheGateWhenItsShardEnds checks that a watch that has had no event yet gets NOT_OWNER,
-// which tells it to start again, rather than OUTCOME_UNKNOWN.
+// TestWatchAtTheGateWhenItsShardEnds ends a shard's activation before a watch has had its first
+// event. The watch must get NOT_OWNER, which tells it to start again, rather than OUTCOME_UNKNOWN.
 func TestWatchAtTheGateWhenItsShardEnds(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

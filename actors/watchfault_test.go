@@ -23,9 +23,9 @@ import (
 	"github.com/quern-io/quern/storage/embedded"
 )
 
-// TestWatchersSeeNothingUndone gives commits random verdicts, and unclear commits are written or
-// lost at random. No value is set twice. Watchers must see only values that a commit has already
-// written, and eventually the last one.
+// TestWatchersSeeNothingUndone gives commits random verdicts. A commit whose outcome is unknown is
+// either written or lost, at random. No value is set twice. Watchers must see only values that a
+// commit has already written, and eventually the last one.
 func TestWatchersSeeNothingUndone(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(20) {
@@ -38,8 +38,8 @@ func TestWatchersSeeNothingUndone(t *testing.T) {
 	}
 }
 
-// TestEventsThatPassTheGateAreNoticed checks that the tests for events of undone changes fail on a
-// runtime that does send such events.
+// TestEventsThatPassTheGateAreNoticed breaks the runtime so that it sends events for changes that
+// are not durable, and checks that the other tests in this file detect that.
 func TestEventsThatPassTheGateAreNoticed(t *testing.T) {
 	t.Parallel()
 	for name, run := range map[string]func(seed uint64) error{

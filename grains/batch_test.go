@@ -37,7 +37,7 @@ func (b *batched) one(number uint64, c *quernv1.GrainCommand) (string, error) {
 	return b.numbered(handles.Session{ID: b.id, Number: number}, c)
 }
 
-// waiting is like one, for a blocking command.
+// waiting is like batched.one, but for a command that may block.
 func (b *batched) waiting(number uint64, c *quernv1.GrainCommand) (string, error) {
 	return b.numbered(handles.Session{ID: b.id, Number: number, Waits: true}, c)
 }
@@ -51,7 +51,7 @@ func (b *batched) numbered(as handles.Session, c *quernv1.GrainCommand) (string,
 	return string(a.GetReply()), err
 }
 
-// together runs commands in one batch, with sequence numbers starting at number.
+// together runs commands in one batch, with sequence numbers starting at the given one.
 func (b *batched) together(number uint64, all ...*quernv1.GrainCommand) (*op.Commands, error) {
 	ended := make(submitted, 1)
 	c := &op.Commands{Session: handles.Session{ID: b.id, Number: number}, Memo: &b.memo, Methods: []*handles.Method{handles.GrainWrite}, Done: ended}
@@ -104,7 +104,7 @@ func TestBatch(t *testing.T) {
 					}
 				}
 				c, err := b.together(4, command("alice", "Give", "2"), row.bad, command("carol", "Give", "3"))
-				if err == nil && row.left != nil { // a write that has run must not be reported as deferred
+				if err == nil && row.left != nil { // a write that has already run must not be left for the caller to run again
 					if first := c.Failed[0]; first.Place != 0 || first.Err.Outcome() != failure.Unknown {
 						t.Fatalf("failed %v", c.Failed)
 					}
@@ -113,7 +113,7 @@ func TestBatch(t *testing.T) {
 				if err != nil || len(c.Failed) != 1 || c.Failed[0].Place != 1 || c.Failed[0].Err.Reason != row.want || !slices.Equal(c.Left, row.left) {
 					t.Fatalf("%v, failed %v, left %v", err, c.Failed, c.Left)
 				}
-				for range 2 { // the second round is a retry, even if nothing was deferred
+				for range 2 { // the second round is always a retry, even if the batch left no command to the caller
 					for number, want := range map[uint64]string{4: "3", 6: "4"} {
 						again := map[uint64]*quernv1.GrainCommand{4: command("alice", "Give", "2"), 6: command("carol", "Give", "3")}[number]
 						if got, err := b.one(number, again); got != want || err != nil {

@@ -205,7 +205,7 @@ func TestUpgrade(t *testing.T) {
 	wantFailure(t, err, failure.Internal, "Account/alice was stored by version 1 of the kind, and there is no Upgrade from that version")
 }
 
-// TestTomorrowIsLoggedOnce checks that a state of a later version is logged only once, although
+// TestTomorrowIsLoggedOnce checks that a state of a later version is logged only once, even though
 // callers retry until the node is upgraded.
 func TestTomorrowIsLoggedOnce(t *testing.T) {
 	t.Parallel()

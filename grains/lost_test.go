@@ -55,8 +55,8 @@ func waits(hold <-chan struct{}, more ...grains.Part[waiting]) *grains.Kind {
 		}))...)
 }
 
-// TestHandlersThatDoNotEnd checks that the shard abandons such handlers and continues with the
-// previous states.
+// TestHandlersThatDoNotEnd checks that the shard abandons handlers that never return, and
+// continues with the previous states.
 func TestHandlersThatDoNotEnd(t *testing.T) {
 	t.Parallel()
 	for name, call := range map[string]func(context.Context, *rig) (string, error){
@@ -127,8 +127,8 @@ type submitted chan error
 
 func (s submitted) Completed(_ uint64, err error) { s <- err }
 
-// TestLostHandlersHoldUpNobodyElse checks that a stuck handler blocks neither the goroutine that
-// submits a call nor one that runs other callers' turns.
+// TestLostHandlersHoldUpNobodyElse checks that a stuck handler does not block the goroutine that
+// submitted its call, or a goroutine that is running other callers' turns.
 func TestLostHandlersHoldUpNobodyElse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// storeWith returns a store in which a box's grain has the given JSON state.
+// storeWith returns a store in which the grain of the kind Box has the given JSON state.
 func storeWith(t *testing.T, state string) storage.Store {
 	t.Helper()
 	b := newBox[json.RawMessage](t, newStore())
@@ -41,7 +41,7 @@ func TestUnknownMembersAreKeptAndLogged(t *testing.T) {
 		s.Owner.Name, s.Lines["x"].N, s.Log = "b", 2, append(s.Log[1:], line{3})
 		delete(s.Lines, "y")
 	})
-	b.write(func(s *state) { s.Lines["y"] = &line{9} }) // a different entry from the deleted one
+	b.write(func(s *state) { s.Lines["y"] = &line{9} }) // a new entry, which must not inherit the unknown members of the deleted one
 	b.restart()
 	b.wantJSON(`{"Owner":{"Name":"b","Zip":1},"Lines":{"x":{"N":2,"Off":2},"y":{"N":9}},"Log":[{"N":2,"By":5},{"N":3}],"Cents":5}`)
 	if log := b.log.String(); strings.Count(log, "level=WARN") != 1 || !strings.Contains(log, `key=k members="[By Cents Off Zip]"`) {
@@ -74,8 +74,8 @@ func TestUnknownMembersOfAnUnmarshaler(t *testing.T) {
 	b.wantJSON(`{"Used":8,"Owner":"ann"}`)
 }
 
-// TestUndoneDeleteKeepsUnknownMembers rolls back a turn that deletes its grain and then sends too
-// much, and checks that unknown members survive.
+// TestUndoneDeleteKeepsUnknownMembers rolls back a turn that deletes its grain and then exceeds
+// the limit on sent messages, and checks that unknown members survive.
 func TestUndoneDeleteKeepsUnknownMembers(t *testing.T) {
 	t.Parallel()
 	b := newBox[struct{ N int }](t, storeWith(t, `{"N":1,"Owner":"ann"}`))
@@ -97,8 +97,9 @@ func TestUndoneDeleteKeepsUnknownMembers(t *testing.T) {
 	b.wantJSON(`{"N":1,"Owner":"ann"}`)
 }
 
-// TestRenamedFieldOfAWaitingMessage checks that such a message fails and is retained, and is
-// applied once the old field name is restored.
+// TestRenamedFieldOfAWaitingMessage renames a field of a request type while a message of that type
+// is waiting. The message must fail and be retained, and be applied once the old field name is
+// restored.
 func TestRenamedFieldOfAWaitingMessage(t *testing.T) {
 	t.Parallel()
 	type (

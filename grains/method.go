@@ -65,14 +65,14 @@ func (m WriteMethod[Q, A]) Guarded(g handles.Guard) WriteMethod[Q, A] {
 }
 
 // Call runs the method on the grain with the given key, and returns once its change is durable.
-// The invoker is a node or a client. Errors have the type *failure.Error. Test for one of the
-// kind's refusals with errors.Is, as in errors.Is(err, bank.NoFunds).
+// Pass a node or a client as the [handles.Invoker]. Errors have the type *failure.Error. Test for
+// one of the kind's refusals with errors.Is, as in errors.Is(err, bank.NoFunds).
 func (m WriteMethod[Q, A]) Call(ctx context.Context, to handles.Invoker, key string, in Q) (A, error) {
 	return m.to.call(ctx, to, key, m.once, m.guard, in)
 }
 
-// Call runs the method on the grain with the given key. The invoker is a node or a client. Errors
-// have the type *failure.Error.
+// Call runs the method on the grain with the given key. Pass a node or a client as the
+// [handles.Invoker]. Errors have the type *failure.Error.
 func (m ReadMethod[Q, A]) Call(ctx context.Context, to handles.Invoker, key string, in Q) (A, error) {
 	return m.to.call(ctx, to, key, "", nil, in)
 }

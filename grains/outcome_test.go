@@ -16,7 +16,7 @@ import (
 
 const errNoSeats = failure.Refusal("NO_SEATS")
 
-// script is a slow handler of the kind Scripted, whose method is play.
+// script is a slow handler for the method play of the kind Scripted.
 type script func(t *grains.SlowTurn) (string, error)
 
 var play = grains.Write[string, string]("Scripted", "Play")
@@ -25,7 +25,8 @@ var play = grains.Write[string, string]("Scripted", "Play")
 type detour struct {
 	*rig
 
-	// instead, if not nil, is called for each inner call with a function that performs it.
+	// If the function instead is not nil, it is called for each inner call. It receives a function
+	// that performs that call.
 	instead func(op *handles.Operation, invoke func() error) error
 }
 
@@ -228,7 +229,8 @@ func TestHandlerRetriesAnInnerWrite(t *testing.T) {
 	}
 }
 
-// TestChangedInnerRequest checks that the error names the cause if a second run writes something else.
+// TestChangedInnerRequest checks that the error names the cause if a handler's second run makes a
+// different write than its first.
 func TestChangedInnerRequest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -57,8 +57,8 @@ func TestStartPaused(t *testing.T) {
 	}
 }
 
-// TestOverdueMessagesAreLogged checks that a start logs a bounded number of overdue messages for
-// each method, and none that fall due later.
+// TestOverdueMessagesAreLogged checks that a node logs a bounded number of overdue messages for
+// each method when it starts, and does not log messages that become due later.
 func TestOverdueMessagesAreLogged(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

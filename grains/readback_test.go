@@ -108,7 +108,7 @@ func (b *box[S]) wantJSON(want string) {
 	}
 }
 
-// level encodes its zero value as text that it cannot decode.
+// level is a type that encodes its zero value as text that it cannot decode.
 type level int
 
 var levels = []string{"none", "silver", "gold"}
@@ -128,7 +128,7 @@ type member struct {
 }
 
 // TestStateThatDoesNotReadBack checks that a write fails if the state cannot be decoded, even if
-// it did not touch the bad field.
+// the write did not touch the bad field.
 func TestStateThatDoesNotReadBack(t *testing.T) {
 	t.Parallel()
 	b := newBox[member](t, newStore())
@@ -144,8 +144,8 @@ func TestStateThatDoesNotReadBack(t *testing.T) {
 	}
 }
 
-// TestAddedFieldThatDoesNotReadBack checks that neither a write nor a stored refusal corrupts a
-// valid record.
+// TestAddedFieldThatDoesNotReadBack adds a field whose zero value cannot be decoded, and checks
+// that neither a write nor a stored refusal corrupts a valid record.
 func TestAddedFieldThatDoesNotReadBack(t *testing.T) {
 	t.Parallel()
 	old := newBox[struct{ Cents int }](t, newStore())
@@ -175,8 +175,8 @@ func TestMarshalerInMap(t *testing.T) {
 	b.wantJSON(`{"Of":{"a":500}}`)
 }
 
-// TestValuesThatCannotBeStored checks that such values fail the turn, in both ordinary and slow
-// handlers.
+// TestValuesThatCannotBeStored checks that a value that cannot be stored fails the turn, in both
+// ordinary and slow handlers.
 func TestValuesThatCannotBeStored(t *testing.T) {
 	t.Parallel()
 	type state struct {
@@ -266,7 +266,8 @@ func TestWhatARefusalRestores(t *testing.T) {
 	})
 }
 
-// brittle is copied through its marshaler, and its unmarshaler can be made to fail.
+// brittle is a type that snapshots must copy by encoding it, and its unmarshaler can be made to
+// fail.
 type brittle struct{ text *string }
 
 var brittleFails bool
@@ -312,8 +313,8 @@ type (
 	}
 )
 
-// TestFieldsThatJSONLoses checks that such a kind starts with a warning, and that a turn fails if
-// it would lose a value.
+// TestFieldsThatJSONLoses declares a kind with fields that JSON omits. The node must start with a
+// warning, and a turn must fail if it would lose a value.
 func TestFieldsThatJSONLoses(t *testing.T) {
 	t.Parallel()
 	offer := grains.Write[deal, show]("Box", "Offer")

@@ -85,8 +85,8 @@ func guards() *grains.Kind {
 	}))
 }
 
-// everything calls a grain of each sort. Its result does not depend on the current state, because
-// all calls have idempotency keys.
+// The function everything calls one grain for each sort of state. Its result does not depend on
+// the current state, because all calls have idempotency keys.
 func everything(ctx context.Context, to handles.Invoker) string {
 	var b strings.Builder
 	say := func(answer any, err error) { fmt.Fprintf(&b, "%v, %v\n", answer, err) }
@@ -115,7 +115,7 @@ func TestRecordsStayAsTheyAre(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	synctest.Test(t, func(t *testing.T) { // a bubble always starts at the same time
+	synctest.Test(t, func(t *testing.T) { // a synctest bubble always starts at the same time
 		store := newStore()
 		r := newRig(t, store, accounts(), carts(), places(), guards())
 		answers := everything(t.Context(), r)
@@ -141,8 +141,8 @@ func TestRecordsStayAsTheyAre(t *testing.T) {
 	})
 }
 
-// withoutExactHashes removes from a dump the exact_hash field of stored results, which older
-// releases ignore.
+// withoutExactHashes removes the field exact_hash from the stored results in a dump. Older
+// releases ignore that field.
 func withoutExactHashes(t *testing.T, lines string) (rest, hashes string) {
 	t.Helper()
 	for line := range strings.Lines(lines) {

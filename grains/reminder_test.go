@@ -38,8 +38,8 @@ func TestReminderOnABadDay(t *testing.T) {
 		ring = grains.Write[string, int]("Alarm", "Ring")
 	)
 	for name, row := range map[string]struct {
-		// Each step is a request to Do, the duration of a pause, "wait" to run a blocking handler,
-		// or "unread" to fail the next read.
+		// Each step is one of the following: a request for the method Do; a duration to let pass;
+		// "wait", which runs a blocking handler; or "unread", which makes the next read fail.
 		steps []string
 		rings int64
 	}{
@@ -101,7 +101,7 @@ func TestReminderOnABadDay(t *testing.T) {
 					} else if step == "unread" {
 						store.fails.Store(true)
 					} else if step == "wait" {
-						_, _ = wait.Call(t.Context(), r, "k", 3*time.Second) // fails
+						_, _ = wait.Call(t.Context(), r, "k", 3*time.Second) // expected to fail
 					} else if _, err := do.Call(t.Context(), r, "k", step); err != nil && step != "hang" {
 						t.Fatal(err)
 					}

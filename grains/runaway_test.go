@@ -37,7 +37,7 @@ func (l *mailLog) String() string {
 
 func (l *mailLog) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
 
-// gatedStore is an in-memory store for which replies wait for commits.
+// gatedStore is an in-memory store that claims to be durable, so that replies wait for commits.
 type gatedStore struct{ storage.Store }
 
 func (s gatedStore) Info() storage.Info {
@@ -47,7 +47,8 @@ func (s gatedStore) Info() storage.Info {
 }
 
 // TestRunawayTakesTurns checks that calls, commits and a pause still make progress during an
-// endless chain of messages, even after a restart, and that the grain is reported.
+// endless chain of messages, even after a restart. It also checks that the grain is reported as a
+// runaway.
 func TestRunawayTakesTurns(t *testing.T) {
 	t.Parallel()
 	const enough = 50_000 // number of turns after which the shard counts as starved

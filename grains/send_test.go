@@ -124,7 +124,7 @@ func pass(d time.Duration) {
 	synctest.Wait()
 }
 
-// inBubble runs a parallel subtest in a bubble.
+// inBubble runs a parallel subtest in a synctest bubble.
 func inBubble(t *testing.T, name string, test func(t *testing.T)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
@@ -186,8 +186,9 @@ func TestDueReminderIsCancelled(t *testing.T) {
 	}
 }
 
-// TestMessageWithoutTime checks that Cancel removes a named, unscheduled message that is waiting
-// at its sender, but that Delete and a second message with the same name do not.
+// TestMessageWithoutTime sends a named message without a due time, which then waits at its sender.
+// Cancel must remove the message. Delete must not, and neither must a second message with the same
+// name.
 func TestMessageWithoutTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -208,7 +209,7 @@ func TestMessageWithoutTime(t *testing.T) {
 }
 
 // TestRefusalAfterRename checks that OnRefusal runs if the recipient's kind has been renamed by
-// the time it refuses, in either direction of a rolling upgrade.
+// the time it refuses. It covers both a rolling upgrade and a rollback.
 func TestRefusalAfterRename(t *testing.T) {
 	t.Parallel()
 	program := func(name grains.Name, refusals *int) []*grains.Kind {

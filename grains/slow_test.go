@@ -217,8 +217,8 @@ func TestSlowHandlerOfANodeThatCloses(t *testing.T) {
 	}
 }
 
-// TestSlowHandlerPanics checks that only the handler's own call fails if it panics or exits its
-// goroutine.
+// TestSlowHandlerPanics checks that if a slow handler panics or exits its goroutine, only its own
+// call fails.
 func TestSlowHandlerPanics(t *testing.T) {
 	t.Parallel()
 	explode := grains.Write[string, string]("Waiting", "Explode")
@@ -341,7 +341,7 @@ func TestSlowHandlerSeesWhatIsDurable(t *testing.T) {
 			if n := <-ended; n != want {
 				t.Errorf("%d, want %d", n, want)
 			}
-			close(commits) // Done is the zero value
+			close(commits) // a closed channel yields the zero value, which is Done
 		})
 	}
 }

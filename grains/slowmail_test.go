@@ -23,7 +23,7 @@ type diary struct{ Entries []string }
 var (
 	muse    = grains.Write[string, int]("Diary", "Muse") // has a slow handler
 	jot     = grains.Write[string, int]("Diary", "Jot")
-	prompt  = grains.Write[string, int]("Diary", "Prompt") // sends muse to alice
+	prompt  = grains.Write[string, int]("Diary", "Prompt") // sends the message Muse to the grain alice
 	entries = grains.Read[string, []string]("Diary", "Entries")
 )
 
@@ -102,8 +102,8 @@ func TestCallGetsPastASlowTick(t *testing.T) {
 	})
 }
 
-// TestInterruptionsAreNoFailures checks that a message keeps its position, however often its
-// handler is interrupted.
+// TestInterruptionsAreNoFailures checks that a message keeps its position in the inbox, no matter
+// how often its handler is interrupted.
 func TestInterruptionsAreNoFailures(t *testing.T) {
 	t.Parallel()
 	for _, by := range []string{"stop", "crash", "inner call"} {
@@ -191,8 +191,9 @@ func TestSlowTurnIsSafeForConcurrentUse(t *testing.T) {
 	})
 }
 
-// TestAnswersOfAMessageOutlastOthers checks that a full idempotency table retains the results of a
-// pending message's writes, and drops them once the message is done.
+// TestAnswersOfAMessageOutlastOthers checks that a full idempotency table keeps the results of the
+// writes that a message's handler has made, for as long as the message is pending. The results are
+// dropped once the message has been applied.
 func TestAnswersOfAMessageOutlastOthers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

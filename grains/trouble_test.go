@@ -38,7 +38,7 @@ type flakyStore struct {
 	gatedStore
 
 	refuses, fails atomic.Bool
-	hold           chan struct{} // if not nil, a scan waits on it after reading
+	hold           chan struct{} // if not nil, each scan blocks after reading until it receives from this channel
 }
 
 func (s *flakyStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
@@ -60,7 +60,7 @@ func (s *flakyStore) Scan(ctx context.Context, shard uint32, from, to []byte, vi
 }
 
 // TestTroublesComeFromTheStore checks that the count of grains with refused or failing messages
-// survives restarts, until the messages succeed or are dropped.
+// survives restarts, and falls only when the messages succeed or are dropped.
 func TestTroublesComeFromTheStore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

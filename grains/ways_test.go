@@ -139,7 +139,7 @@ var (
 
 var errNoMoney = errors.New("no money")
 
-// end makes a handler succeed or fail in the way that how names.
+// end makes a handler succeed or fail, in the way that its argument names.
 func end(how string) (string, error) {
 	switch how {
 	case "panic":
@@ -247,7 +247,7 @@ func TestFailuresLeaveNothing(t *testing.T) {
 	wantNumber(t, "balance", n, 666, err)
 }
 
-// shown returns the states of the grains that the function everything calls.
+// shown returns the states of the grains that are called by the function named everything.
 func shown(t *testing.T, r *rig) string {
 	t.Helper()
 	var b strings.Builder
@@ -298,7 +298,7 @@ func TestLargeStates(t *testing.T) {
 }
 
 // TestBoundsAreOfWhatIsEncoded checks that size limits apply to the encoded form, including JSON
-// escapes, however the call is made.
+// escapes, no matter how the call is made.
 func TestBoundsAreOfWhatIsEncoded(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

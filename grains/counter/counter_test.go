@@ -145,7 +145,8 @@ func TestAddAgainstBigInts(t *testing.T) {
 	}
 }
 
-// between reports whether got lies between from and sum, inclusive.
+// between reports whether the result of an add lies between the old value and the exact sum,
+// inclusive.
 func between(from, got int64, sum *big.Int) bool {
 	a, b := big.NewInt(from), sum
 	if a.Cmp(b) > 0 {

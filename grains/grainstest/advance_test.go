@@ -72,7 +72,8 @@ func TestAdvance(t *testing.T) {
 }
 
 // TestAdvanceEndsLeases checks that a waiter gets a lock at the time when the holder's lease
-// expires, and not at the end of Advance, by which time its own lease has expired too.
+// expires, and not only at the end of Advance. By the end of Advance, the waiter's own lease must
+// therefore have expired too.
 func TestAdvanceEndsLeases(t *testing.T) {
 	t.Parallel()
 	ctx, w := t.Context(), grainstest.New(t)

@@ -17,8 +17,9 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// TestCrash cuts the power at each commit in turn. Acknowledged writes must survive, and a write
-// that is retried with its idempotency key must be applied once.
+// TestCrash cuts the power at the first commit, then repeats with the second, and so on.
+// Acknowledged writes must survive, and a write that is retried with its idempotency key must be
+// applied once.
 func TestCrash(t *testing.T) {
 	t.Parallel()
 	ctx, w := t.Context(), grainstest.New(t, accounts(new([]string)))
@@ -94,8 +95,8 @@ func TestCrashUnderLoad(t *testing.T) {
 	}
 }
 
-// TestCrashWhileTimePasses checks that timers fire at the right time, whichever commit the power
-// fails at.
+// TestCrashWhileTimePasses checks that timers fire at the right time, no matter at which commit
+// the power fails.
 func TestCrashWhileTimePasses(t *testing.T) {
 	t.Parallel()
 	const counters = 20

@@ -13,8 +13,9 @@ import (
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
-// TestPaymentsUnderLoad repeatedly cuts the power while purses pay each other with immediate,
-// delayed and refused messages, and from slow handlers. No money may be lost or duplicated.
+// TestPaymentsUnderLoad repeatedly cuts the power while purses pay each other. The payments use
+// immediate, delayed and refused messages, and calls from slow handlers. No money may be lost or
+// duplicated.
 func TestPaymentsUnderLoad(t *testing.T) {
 	t.Parallel()
 	const callers, payments, keys = 4, 60, 5

@@ -87,8 +87,8 @@ func lookAt(t *testing.T, w *grainstest.World, key string) purse {
 	return p
 }
 
-// TestPaymentsSurviveEachCrash cuts the power at each commit in turn. Each payment must arrive
-// once, and a refused payment must be refunded.
+// TestPaymentsSurviveEachCrash cuts the power at the first commit, then repeats with the second,
+// and so on. Each payment must arrive once, and a refused payment must be refunded.
 func TestPaymentsSurviveEachCrash(t *testing.T) {
 	t.Parallel()
 	for commit := range 15 {
@@ -315,8 +315,9 @@ func TestLargeMessages(t *testing.T) {
 	}
 }
 
-// TestMessagesWaitForRoom checks that a message whose handler sends another message is handled
-// soon after its grain is allowed to send again.
+// TestMessagesWaitForRoom has a message whose handler must send another message, but cannot
+// because of a limit. The first message must be handled soon after its grain is allowed to send
+// again.
 func TestMessagesWaitForRoom(t *testing.T) {
 	t.Parallel()
 	commission := grains.Write[payment, int64]("Purse", "Commission")

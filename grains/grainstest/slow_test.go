@@ -50,8 +50,8 @@ func TestSlowHandlersRunTwice(t *testing.T) {
 	}
 }
 
-// TestInnerWritesOfAMessageCountOnce checks that the writes of a message's handler, and of a
-// handler that it calls, are applied once even if the handler keeps failing for days.
+// TestInnerWritesOfAMessageCountOnce lets a message's handler keep failing for days. Its writes to
+// other grains must be applied only once, and so must the writes of a handler that it calls.
 func TestInnerWritesOfAMessageCountOnce(t *testing.T) {
 	t.Parallel()
 	var (
@@ -93,8 +93,8 @@ func TestInnerWritesOfAMessageCountOnce(t *testing.T) {
 	}
 }
 
-// TestMessagesWhoseHandlersCallEachOther checks that both messages are applied, although their
-// first runs deadlock.
+// TestMessagesWhoseHandlersCallEachOther sends two messages whose handlers call each other's
+// grains. Both must be applied, although their first runs deadlock.
 func TestMessagesWhoseHandlersCallEachOther(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -44,7 +44,7 @@ func (a *account) deposit(_ *grains.Turn, cents int64) (int64, error) {
 	return a.Balance + 1000*int64(a.seen), nil
 }
 
-// get is a read handler that wrongly changes the part of the state that the request names.
+// get is a read handler that wrongly changes the state. The request says which part to change.
 func (a *account) get(_ *grains.View, change string) (int64, error) {
 	switch change {
 	case "balance":
@@ -121,7 +121,7 @@ func TestWorld(t *testing.T) {
 	var kept []string
 	ctx, noted := t.Context(), &recorder{TB: t}
 	w := grainstest.New(noted, accounts(&kept))
-	for want := int64(1005); want < 1020; want += 5 { // the 1000 would grow if seen survived between calls
+	for want := int64(1005); want < 1020; want += 5 { // the reply adds 1000 times the field seen, which must be reset between calls
 		if n, err := deposit.Call(ctx, w, "alice", 5); n != want || err != nil {
 			t.Errorf("deposit: %d, %v; want %d", n, err, want)
 		}
@@ -184,7 +184,7 @@ func TestWorldOfMessages(t *testing.T) {
 	}
 }
 
-// percent decodes to a hundredth of the value that was encoded.
+// A percent decodes to a hundredth of the value that was encoded.
 type percent float64
 
 func (p percent) MarshalText() ([]byte, error) { return fmt.Append(nil, float64(p)), nil }
@@ -211,7 +211,7 @@ func TestStatesThatChangeOnTheWay(t *testing.T) {
 	}
 }
 
-// label is an index into labels, so a rollback cannot restore its text.
+// label is an index into the global slice labels, so a rollback cannot restore its text.
 type label int
 
 var labels = []string{"", "first"}

@@ -58,7 +58,7 @@ func TestLockRefusesFieldsByName(t *testing.T) {
 	}
 }
 
-// fill returns a lock with n waiters behind an owner that holds it for a day. It bypasses the
+// fill returns a lock that one owner holds for a day, and that has n waiters. It bypasses the
 // simulation's checks, which would encode the whole record in every turn.
 func fill(tb testing.TB, n int) *lockSim {
 	tb.Helper()
@@ -142,8 +142,9 @@ func TestLockDueTurnKeepsTheTimer(t *testing.T) {
 	}
 }
 
-// TestRefusalsDoNotProlongLeases checks that undoing a refused call does not undo the start of the
-// leases after a reload.
+// TestRefusalsDoNotProlongLeases checks that refused calls do not extend leases. The first turn
+// after a reload restarts the leases, and undoing that turn must not make the next one restart
+// them again.
 func TestRefusalsDoNotProlongLeases(t *testing.T) {
 	t.Parallel()
 	s := newLockSim(t)

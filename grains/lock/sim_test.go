@@ -30,7 +30,7 @@ type lockSim struct {
 	now   int64
 	token uint64
 	// parked holds the waiting calls in the order in which they parked, and woken holds the owners
-	// whose calls run next. The calls of deaf owners are never resumed.
+	// whose calls run next. The calls of the owners that are marked as deaf are never resumed.
 	parked []*quernv1.LockServiceAcquireRequest
 	woken  []string
 	deaf   map[string]bool
@@ -187,7 +187,7 @@ func (s *lockSim) cancel(owner string) (changed bool) {
 	return changed
 }
 
-// reload simulates a crash or a move of the shard, which only the record survives.
+// reload simulates a crash or a move of the shard, after which only the stored record remains.
 func (s *lockSim) reload() {
 	s.tb.Helper()
 	due := s.lock.Due()

@@ -95,8 +95,8 @@ func (w *twinLock) promote() {
 	}
 }
 
-// advance advances the clock and handles the deadlines in order. If deadlines are equal, holds end
-// before waits.
+// advance advances the clock and handles the deadlines in order. If deadlines are equal, the
+// holders' leases end before the waiters time out.
 func (w *twinLock) advance(until int64) {
 	for {
 		var first *twinEntry

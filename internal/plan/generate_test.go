@@ -25,7 +25,8 @@ var (
 	seeds     = flag.Uint64("seeds", 500, "the number of generated types")
 )
 
-// eachSeed tests a property with 1/divisor of the seeds, and stops at the first failure.
+// eachSeed tests a property with a fraction (1/divisor) of the seeds, and stops at the first
+// failure.
 func eachSeed(t *testing.T, divisor uint64, property func(r *rand.Rand) error) {
 	t.Helper()
 	for seed := *firstSeed; seed < *firstSeed+max(1, *seeds/divisor); seed++ {
@@ -37,7 +38,7 @@ func eachSeed(t *testing.T, divisor uint64, property func(r *rand.Rand) error) {
 
 func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }
 
-// grade cannot decode its own zero value.
+// grade is a type that cannot decode its own zero value.
 type grade uint8
 
 func (g grade) MarshalText() ([]byte, error) { return fmt.Appendf(nil, "g%d", g), nil }
@@ -49,7 +50,7 @@ func (g *grade) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// shout decodes to a different value than the one that was encoded.
+// shout is a type that decodes to a different value than the one that was encoded.
 type shout string
 
 func (s *shout) UnmarshalText(b []byte) error {
@@ -171,7 +172,7 @@ type mutator struct {
 
 func newMutator(seed uint64, wild bool) mutator { return mutator{rand.New(rand.NewPCG(seed, 1)), wild} }
 
-// rarely returns one of the good values, or occasionally bad, which cannot be stored.
+// rarely returns one of the good values, or occasionally the bad value, which cannot be stored.
 func rarely[T any](m mutator, bad T, good ...T) T {
 	if m.IntN(40) == 0 {
 		return bad
@@ -273,7 +274,7 @@ func (m mutator) changeMap(v reflect.Value, depth int) {
 	}
 	for range m.IntN(4) {
 		key, value := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
-		if m.change(key, 1); key.Type() == timeType { // keys with equal zones at different addresses would differ
+		if m.change(key, 1); key.Type() == timeType { // use UTC, because times whose zones are equal but at different addresses are different map keys
 			at, _ := reflect.TypeAssert[time.Time](key)
 			key.Set(reflect.ValueOf(at.UTC()))
 		}

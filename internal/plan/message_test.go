@@ -133,7 +133,8 @@ func TestTurnsOfMessages(t *testing.T) {
 	})
 }
 
-// TestNilMessages covers the nil pointers that a handler can store, but package protoreflect cannot.
+// TestNilMessages covers the nil pointers that a handler can put into a message directly, but that
+// cannot be set through package protoreflect.
 func TestNilMessages(t *testing.T) {
 	t.Parallel()
 	for _, m := range []proto.Message{

@@ -66,14 +66,16 @@ func survives(v reflect.Value, encoded []byte) error {
 	return nil
 }
 
-// losesPointer reports whether a value was rejected because of a lost field and does change in a
-// round trip. A pointer to an empty value has no contents, but still counts as data.
+// losesPointer reports whether a value was rightly rejected for having data in a field that JSON
+// omits, by checking that a round trip changes the value. This covers a pointer to an empty value,
+// which has no contents but still counts as data.
 func losesPointer(v reflect.Value, encoded []byte, rejection error) bool {
 	back := reflect.New(v.Type().Elem()).Interface()
 	return strings.Contains(rejection.Error(), "would lose") && json.Unmarshal(encoded, back) == nil && !reflect.DeepEqual(v.Interface(), back)
 }
 
-// bigInMap reports whether a type may have the one marshaler that encoding/json fails to call.
+// bigInMap reports whether a type may have a big.Int as a map value. That is the only case in
+// these tests in which encoding/json does not call a marshaler.
 func bigInMap(t reflect.Type) bool {
 	_, after, _ := strings.Cut(t.String(), "map[")
 	return strings.Contains(strings.ReplaceAll(after, "*big.Int", ""), "big.Int")
@@ -131,7 +133,8 @@ func (h *history) turn(seed uint64, refused bool) (outcome string, err error) {
 	return "stored", cmp.Or(survives(h.value, encoded), decodesAlike(h.value.Type().Elem(), encoded))
 }
 
-// equalsTwin compares a value with the twin. An undo turns an empty slice in a lost field into nil.
+// equalsTwin compares a value with the twin. It allows for the fact that an undo replaces an empty
+// slice with nil in a field that JSON omits.
 func (h *history) equalsTwin(v reflect.Value) bool {
 	return reflect.DeepEqual(v.Interface(), h.twin.Interface()) || h.plan.Losses() != nil && contents(v) == contents(h.twin)
 }
@@ -187,7 +190,7 @@ func decodesAlike(of reflect.Type, text []byte) error {
 	p, ours, theirs := plan.Of(of), reflect.New(of), reflect.New(of)
 	input := bytes.Clone(text)
 	complete, err := p.DecodeJSON(input, ours.UnsafePointer(), false)
-	clear(input) // the value must not point into it
+	clear(input) // the decoded value must not point into the input
 	want := json.Unmarshal(text, theirs.Interface())
 	switch {
 	case len(bytes.TrimSpace(text)) != len(text) || len(text) == 0 || !bytes.Equal(text, bytes.ToValidUTF8(text, nil)):

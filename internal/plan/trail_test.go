@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/internal/plan"
 )
 
-// visits counts how often it is encoded.
+// visits is a type that counts how often it is encoded.
 type visits struct{ count *int }
 
 func (v visits) MarshalText() ([]byte, error) {
@@ -28,8 +28,8 @@ type tree struct {
 	Row      []tree
 }
 
-// TestCyclesAreFoundEarly checks that a walk does not go round a cycle until it reaches the depth
-// limit, which would cost thousands of times the size of the value.
+// TestCyclesAreFoundEarly checks that a walk detects a cycle long before it reaches the depth
+// limit. Following the cycle up to that limit would cost thousands of times the size of the value.
 func TestCyclesAreFoundEarly(t *testing.T) {
 	t.Parallel()
 	p := plan.Of(reflect.TypeFor[tree]())

@@ -64,7 +64,8 @@ func newScanner(records *table) *scan.Scanner {
 	}}
 }
 
-// TestListPages puts half of the keys in one shard, so that its part ends pages early.
+// TestListPages puts half of the keys in one shard. Pages then end early, when the records that
+// were read from that shard run out.
 func TestListPages(t *testing.T) {
 	t.Parallel()
 	var records table
