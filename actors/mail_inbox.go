@@ -16,6 +16,9 @@ type inbox struct {
 
 	resting bool  // the inbox is listed in mail.resting
 	timer   int64 // its due time in the timer table; 0 if none is known
+	// timerUnsure is set if only a sweep has reported the timer. A commit may have deleted the
+	// timer since the sweep read it.
+	timerUnsure bool
 }
 
 func (g *grain) inbox() *inbox {

@@ -132,7 +132,12 @@ func (ml *mail) encodeInbox(f *pendingCommit, g *grain, ib *inbox) error {
 	ib.gone = ib.gone[:0]
 	// As with idempotency results, a timer that fires too early is harmless, so it need not be
 	// rescheduled.
-	if due := ib.due(); ib.timer == 0 || due == 0 || due < ib.timer || ib.timer <= s.now() {
+	due := ib.due()
+	if ib.timerUnsure && ib.timer == due {
+		ib.timer = 0 // Write the timer again.
+	}
+	ib.timerUnsure = false
+	if ib.timer == 0 || due == 0 || due < ib.timer || ib.timer <= s.now() {
 		s.timers.encode(f, g, record.TableMail, &ib.timer, due)
 	}
 	return nil

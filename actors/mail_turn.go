@@ -27,7 +27,7 @@ func (ml *mail) turn(g *grain, c *call) {
 		if ib.timer != 0 {
 			s.gate.deleteRecord(record.AppendTimerKey(nil, c.due, record.TableMail, g.kind.kind.Name(), g.key))
 		} else {
-			ib.timer = c.due
+			ib.timer, ib.timerUnsure = c.due, true
 		}
 	}
 	if s.ownership.stopping() && !c.finished { // the messages stay stored for the next start

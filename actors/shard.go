@@ -110,6 +110,7 @@ func (s *shard) run() {
 	n := uint64(0)
 	for range batchCalls {
 		if s.gate.mustCommit() {
+			s.needsFlush = true // The growth of a grain that was already dirty does not set it.
 			break
 		}
 		c := s.box.pop()

@@ -1,0 +1,110 @@
+package grains_test
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/storage"
+)
+
+// barrier blocks the goroutines that pass it while it is closed.
+type barrier struct{ opened atomic.Pointer[chan struct{}] }
+
+// close blocks later calls of pass until the returned function is called.
+func (b *barrier) close() (open func()) {
+	opened := make(chan struct{})
+	b.opened.Store(&opened)
+	return func() { close(opened) }
+}
+
+func (b *barrier) pass() {
+	if opened := b.opened.Load(); opened != nil {
+		<-*opened
+	}
+}
+
+// lateStore can delay commits, and the results of reads of the timer table.
+type lateStore struct {
+	gatedStore
+
+	commits, timers barrier
+}
+
+func (s *lateStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	s.commits.pass()
+	return s.Store.Commit(ctx, batches)
+}
+
+func (s *lateStore) Scan(ctx context.Context, shard uint32, from, to []byte, visit func(key, value []byte) bool) error {
+	err := s.Store.Scan(ctx, shard, from, to, visit)
+	if string(from) == "t" {
+		s.timers.pass()
+	}
+	return err
+}
+
+// TestTimerDeletedDuringSweep checks that a message gets a stored timer even if a sweep reports a
+// timer with the same due time, which a commit has deleted since the sweep read it. Without that
+// timer, the message would not run after a crash.
+func TestTimerDeletedDuringSweep(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		due := time.Now().Add(time.Second)
+		var crashed atomic.Bool
+		remind := grains.Write[bool, int]("Diary", "Remind")
+		kind := grains.New("Diary",
+			grains.OnWrite(remind, func(_ *diary, t *grains.Turn, set bool) (int, error) {
+				if set {
+					muse.Send(t, t.Key(), "reminded", grains.At(due), grains.Named("reminder"))
+				} else {
+					t.Cancel("reminder")
+				}
+				return 0, nil
+			}),
+			grains.OnWrite(muse, func(d *diary, t *grains.SlowTurn, entry string) (int, error) {
+				if !crashed.Load() {
+					<-t.Done()
+					return 0, t.Err()
+				}
+				d.Entries = append(d.Entries, entry)
+				return 0, nil
+			}),
+			grains.OnRead(entries, func(d *diary, _ *grains.View, _ string) ([]string, error) { return d.Entries, nil }))
+		store := &lateStore{gatedStore: gatedStore{newStore()}}
+		r := newRig(t, store, kind)
+		call := func(key string, set bool) {
+			if _, err := remind.Call(t.Context(), r, key, set); err != nil {
+				t.Error(err)
+			}
+		}
+
+		call("alice", true)
+		pass(500 * time.Millisecond) // The activation's first sweep finds nothing.
+		deliverTimers := store.timers.close()
+		pass(time.Second)    // A sweep reads the timer.
+		call("alice", false) // A commit deletes it.
+
+		// Bob's commit is in flight, so the sweep's result and the new reminder share the next one.
+		commit := store.commits.close()
+		var calls sync.WaitGroup
+		calls.Go(func() { call("bob", false) })
+		synctest.Wait()
+		deliverTimers()
+		synctest.Wait()
+		calls.Go(func() { call("alice", true) })
+		synctest.Wait()
+		commit()
+		calls.Wait()
+		synctest.Wait()
+
+		crashed.Store(true)
+		r.rt.LosePower()
+		pass(time.Minute)
+		r.wantEntries("reminded")
+	})
+}
