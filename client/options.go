@@ -65,7 +65,7 @@ type Options struct {
 	// Metrics is the set in which the client registers its quern_client_* metrics. By default they
 	// are not registered. The counts of clients that share a set are added up.
 	Metrics *metrics.Set
-	// Hooks are called when the client connects, disconnects or retries.
+	// Hooks holds the functions that the client calls when it connects, disconnects or retries.
 	Hooks Hooks
 }
 

@@ -70,9 +70,9 @@ func (m MapEntry) IdempotencyKey(id string) MapEntry { return m.Once(id) }
 // PutOptions set the conditions and expiry for [MapEntry.Put]. The zero value writes the entry
 // unconditionally and without an expiry.
 type PutOptions struct {
-	// ExpectedVersion, if not nil, is the version that the entry must have. 0 requires that the
-	// entry does not exist. Pass the version that Get returned to avoid overwriting a concurrent
-	// change:
+	// ExpectedVersion points to the version that the entry must have, or is nil for no such
+	// condition. Version 0 requires that the entry does not exist. Pass the version that Get
+	// returned to avoid overwriting a concurrent change:
 	//
 	//	v, err := entry.Get(ctx)
 	//	…
