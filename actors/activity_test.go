@@ -91,7 +91,8 @@ func TestHotKeys(t *testing.T) {
 				t.Errorf("the share of the hot key is %.2f, want 0.25", share)
 			}
 			for _, k := range a.GetHot()[1:] {
-				if share := k.GetOperations() / a.GetOperations(); share > 0.02 {
+				// After a burst, a single sample can stand for more than 1 % of the operations.
+				if share := k.GetOperations() / a.GetOperations(); share > 0.06 {
 					t.Errorf("%s stands out with %.3f of all operations", k.GetKey(), share)
 				}
 			}

@@ -19,7 +19,7 @@ func (s *shard) startCommit() {
 	}
 	f := s.gate.newCommit()
 	if err := s.encode(f); err != nil {
-		s.rollback(failure.Wrap(err, failure.HandlerFailed, "cannot encode another state of the same commit; the change was undone"))
+		s.rollback(failure.Wrap(err, failure.HandlerFailed, "the change was undone because another grain's state in the same commit cannot be encoded"))
 		s.gate.commitEnded()
 		return
 	}
