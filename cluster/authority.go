@@ -22,11 +22,11 @@ var (
 	// the entry again before retrying.
 	ErrIndexMoved = errors.New("cluster: entry changed since it was read")
 	// ErrSeveralAgents means that several agents respond at the authority's address, and each
-	// knows only part of the state. It is always returned together with ErrUnreachable. The
+	// agent knows only part of the state. It is always returned together with ErrUnreachable. The
 	// operator must configure the address of a single agent.
 	ErrSeveralAgents = errors.New("cluster: several agents respond at the authority's address; use the address of a single agent, not a load balancer")
-	// ErrRecord means that the cluster's record is incompatible with this node or cannot be
-	// decoded. Nothing was written. Retrying does not help: an operator has to intervene.
+	// ErrRecord means that the cluster record is incompatible with this node or cannot be decoded.
+	// Nothing was written. Retrying does not help: an operator has to intervene.
 	ErrRecord = errors.New("cluster: incompatible cluster record")
 )
 
@@ -51,8 +51,8 @@ const (
 //
 // Each call is bounded by its context, or by the authority's own timeout if the context has no
 // deadline. A failed call returns an error that wraps one of the errors above, or
-// context.Canceled. Reads are never stale: according to the authority's leader, their result was
-// true at some point during the call.
+// context.Canceled. Reads are never stale: according to the authority's leader, the result of a
+// read was true at some point during the call.
 type Authority interface {
 	Membership
 	Registry
@@ -62,59 +62,59 @@ type Authority interface {
 // Membership registers and lists members.
 type Membership interface {
 	// Join registers this process as a member whose health check is passing, and opens a session
-	// for its locks. The session ends when the health check stops passing. A lock that is freed
-	// because the session ended, rather than by Release, cannot be acquired for lockDelay. A
-	// process that has lost its session joins again with the same incarnation. It gets a new
-	// session, and must not assume that it still holds any lock.
+	// for the member's locks. The session ends when the health check stops passing. A lock that is
+	// freed because the session ended, rather than by Release, cannot be acquired until lockDelay
+	// has passed. A process that has lost its session joins again with the same incarnation. The
+	// process then gets a new session, and must not assume that it still holds any lock.
 	Join(ctx context.Context, m Member, lockDelay time.Duration) (Session, error)
 	// KeepAlive marks the member's health check as passing, and renews the session if a renewal is
-	// due. Call it three times per check TTL. Success does not imply that any lock is still held.
-	// After ErrSessionLost, join again.
+	// due. Call KeepAlive three times per check TTL. Success does not imply that any lock is still
+	// held. After ErrSessionLost, join again.
 	KeepAlive(ctx context.Context, s Session) error
-	// Announce changes the state that other members see for this member. Like KeepAlive, it marks
-	// the health check as passing. The session and its locks are not affected. After
+	// Announce changes the state that other members see for this member. Like KeepAlive, Announce
+	// marks the health check as passing. The session and its locks are not affected. After
 	// ErrSessionLost, join again.
 	Announce(ctx context.Context, s Session, state State) error
 	// Leave ends the session and deregisters the member. The caller should release its shard locks
-	// first. Leave gives up leadership, so that another member can acquire it immediately. It is
-	// not an error if the session or the member is already gone.
+	// first. Leave gives up the leader's lock, so that another member can become the leader
+	// immediately. It is not an error if the session or the member is already gone.
 	Leave(ctx context.Context, s Session) error
 	// Members waits for a change as specified by w, and returns all members.
 	Members(ctx context.Context, w Watch) (Members, error)
 	// Sessions returns the set of members that currently have a session. Even a member whose
-	// health check is passing may have no session: it may have lost the session while its check
-	// was failing, and not have noticed yet.
+	// health check is passing may have no session: the member may have lost its session while the
+	// check was failing, and not have noticed yet.
 	Sessions(ctx context.Context) (map[Incarnation]bool, error)
 }
 
-// Registry stores the cluster's record, placement and leader.
+// Registry stores the cluster record, the placement and the leader's lock.
 type Registry interface {
-	// Establish returns the cluster's record. If no record exists, Establish creates one from the
-	// argument want. Zero fields of want match any value in an existing record, and get their
-	// defaults in a new one. Establish returns ErrRecord if the existing record is incompatible
-	// with want; see Record.Fit.
+	// Establish returns the cluster record. If no record exists, Establish creates one from the
+	// argument want. A field that is zero in that argument matches any value in an existing
+	// record, and gets its default in a new record. Establish returns ErrRecord if the existing
+	// record is incompatible with the argument; see Record.Fit.
 	Establish(ctx context.Context, want Record) (Record, error)
-	// Table waits for a change as specified by w, and returns a consistent snapshot of the record,
-	// the placement and all locks.
+	// Table waits for a change as specified by w, and returns a consistent snapshot of the cluster
+	// record, the placement and all locks.
 	Table(ctx context.Context, w Watch) (Table, error)
 	// Lead tries to make this session the leader, and reports whether the session is now the
 	// leader. The leader is responsible for writing the placement. A session that is already the
 	// leader may call Lead again.
 	Lead(ctx context.Context, s Session) (bool, error)
-	// PutRecord replaces the record that was read at r.Index. It returns ErrIndexMoved if the
-	// record has changed, or if s is not the leader's session. Any member may call it by passing
-	// Table.Leader as the session.
+	// PutRecord replaces the cluster record that was read at r.Index. It returns ErrIndexMoved if
+	// the record has changed, or if s is not the leader's session. Any member may call PutRecord
+	// by passing Table.Leader as the session.
 	PutRecord(ctx context.Context, s Session, r Record) error
 	// PutPlacement replaces the placement that was read at the given index, and returns the new
 	// index. Pass an index of zero if there was no placement. PutPlacement returns ErrIndexMoved
 	// if the placement has changed, or if s is not the leader's session. If the response is lost,
-	// read the placement to find out whether it was written.
+	// read the placement to find out whether the write was applied.
 	PutPlacement(ctx context.Context, s Session, index uint64, value []byte) (uint64, error)
 	// PutOrder replaces the operator's order for the named node, such as an order to drain. The
 	// zero Order clears the stored order. Any member may call PutOrder, whether or not the named
 	// node is running.
 	PutOrder(ctx context.Context, node string, o Order) error
-	// PutReplica replaces the entry for a node's replica. The zero Replica clears it.
+	// PutReplica replaces the entry for a node's replica. The zero Replica clears the entry.
 	PutReplica(ctx context.Context, node string, r Replica) error
 	// Stand registers a node as a candidate to bootstrap the replicated store. If s is empty,
 	// Stand adds the candidate to the table and returns a new session, which keeps the candidate
@@ -127,9 +127,9 @@ type Registry interface {
 	Withdraw(ctx context.Context, s Session) error
 }
 
-// Locks manages the shard locks. Each method accepts any number of distinct shards. It returns one
-// Result per shard, in request order, even if it also returns an error. The verdict Unknown occurs
-// only together with an error.
+// Locks manages the shard locks. Each method accepts any number of distinct shards. A method
+// returns one Result per shard, in request order, even if the method also returns an error. The
+// verdict Unknown occurs only together with an error.
 type Locks interface {
 	// Create creates free locks with the given values. A lock that already exists is left
 	// unchanged and gets the verdict Moved. LockWrite.Index is ignored.
@@ -185,10 +185,10 @@ type Result struct {
 // Verdict is the outcome for one lock.
 type Verdict uint8
 
-// The verdicts. All except Unknown and Done mean that nothing was or will be written.
+// The verdicts. All verdicts except Unknown and Done mean that nothing was or will be written.
 const (
-	// Unknown means that the write may have been applied. Read the table to find out, once the
-	// authority responds again.
+	// Unknown means that the write may have been applied. Once the authority responds again, read
+	// the table to find out whether the write was applied.
 	Unknown Verdict = iota
 	// Done means that the lock was written or, for CheckHeld, that it is held.
 	Done
@@ -196,8 +196,8 @@ const (
 	Moved
 	// Held means that another session holds the lock.
 	Held
-	// Delayed means that the lock cannot be acquired yet, because its last holder lost its session
-	// and the lock-delay has not passed.
+	// Delayed means that the lock cannot be acquired yet, because the lock's last holder lost its
+	// session and the lock-delay has not passed.
 	Delayed
 	// Gone means that the session does not hold the lock, or that the lock does not exist.
 	Gone

@@ -11,7 +11,7 @@ import (
 // are comparable; the zero value is empty.
 type Features string
 
-// NewFeatures returns the set of these names, which must not contain commas.
+// NewFeatures returns the set of the given names, which must not contain commas.
 func NewFeatures(names ...string) Features {
 	names = slices.DeleteFunc(slices.Sorted(slices.Values(names)), func(name string) bool { return name == "" })
 	return Features(strings.Join(slices.Compact(names), ","))
@@ -40,7 +40,7 @@ func (f Features) With(other Features) Features {
 	return NewFeatures(append(f.Names(), other.Names()...)...)
 }
 
-// Without returns the features of f that other lacks.
+// Without returns the features of f that are not in the argument.
 func (f Features) Without(other Features) Features {
 	return NewFeatures(slices.DeleteFunc(f.Names(), other.Has)...)
 }

@@ -19,13 +19,14 @@ type Replica struct {
 	Filled bool
 }
 
-// Candidate is a node that is waiting for other nodes to bootstrap a replicated store with it.
+// Candidate is a node that is waiting for other nodes to bootstrap a replicated store together
+// with that node.
 type Candidate struct {
 	Node string
 	// ID is the ID that the node's replica will have.
 	ID uint64
-	// ClusterID and Shards describe the data in the node's data directory. They are zero if it has
-	// no data.
+	// ClusterID and Shards describe the data in the node's data directory. Both fields are zero if
+	// the directory has no data.
 	ClusterID [16]byte
 	Shards    uint32
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
-// Incarnation identifies one run of a node. It is chosen at random when the process starts.
+// Incarnation identifies one run of a node. The value is chosen at random when the process starts.
 type Incarnation [16]byte
 
 // NewIncarnation returns a random incarnation.
@@ -29,14 +29,14 @@ func ParseIncarnation(text string) (Incarnation, error) {
 // String returns the incarnation in the canonical UUID form.
 func (i Incarnation) String() string { return uuid.UUID(i).String() }
 
-// HandoffID identifies one planned move of one shard. The shard's owner chooses it at random.
+// HandoffID identifies one planned move of one shard. The shard's owner chooses the ID at random.
 type HandoffID [16]byte
 
 // Member is a process that is, or recently was, part of the cluster.
 type Member struct {
 	// Name is the node's name: 1 to 255 printable ASCII characters without spaces.
 	Name string
-	// Incarnation distinguishes the process from others with the same name.
+	// Incarnation distinguishes the process from other processes with the same name.
 	Incarnation Incarnation
 	// Addr and HTTP are the HOST:PORT addresses at which others reach the member. HTTP is empty if
 	// the member has no HTTP listener.
@@ -49,25 +49,27 @@ type Member struct {
 	Features Features
 	// State is the state that the member announces. Empty means Ready.
 	State State
-	// Passing reports whether the member's health check passed within its TTL. It is set by
+	// Passing reports whether the member's health check passed within its TTL. The field is set by
 	// Members and ignored by Join.
 	Passing bool
 }
 
 // Members is a snapshot of all members, sorted by name. Processes with the same name are in the
-// order in which they first joined. It is not modified after it has been returned.
+// order in which they first joined. The snapshot is not modified after it has been returned.
 type Members struct {
 	// Index is the value to pass in the next Watch.
 	Index uint64
-	// IndexReset reports whether Index is lower than the index in the Watch. That happens if the
-	// authority was restored or wiped, or has discarded the tombstones of deleted entries.
+	// IndexReset reports whether Index is lower than the index in the Watch. The index can
+	// decrease if the authority was restored or wiped, or has discarded the tombstones of deleted
+	// entries.
 	IndexReset bool
 	List       []Member
 }
 
 // LockValue is the value of a shard's lock.
 type LockValue struct {
-	// Epoch is the highest epoch under which the shard was acquired, or zero if it never was.
+	// Epoch is the highest epoch under which the shard was acquired, or zero if the shard was
+	// never acquired.
 	Epoch uint64
 	// Owner is the incarnation that wrote this value.
 	Owner Incarnation
@@ -88,11 +90,11 @@ type ShardLock struct {
 	// Holder is the session that holds the lock, or zero if the lock is free.
 	Holder Session
 	Value  LockValue
-	// Damaged reports whether the value was written by something other than Quern, or by a version
-	// that this one cannot read. If so, Value is zero.
+	// Damaged reports whether the value was written by something other than Quern, or by a release
+	// whose format this release cannot read. If Damaged is true, Value is zero.
 	Damaged bool
-	// Index changes whenever the lock changes, and is never zero. It may decrease if the authority
-	// was restored or wiped.
+	// Index changes whenever the lock changes, and is never zero. The index may decrease if the
+	// authority was restored or wiped.
 	Index uint64
 }
 
@@ -100,13 +102,13 @@ type ShardLock struct {
 type Record struct {
 	// ClusterID is the ID of the cluster's store.
 	ClusterID [16]byte
-	// Store names the type of store that all nodes use. It is empty in records that predate this
-	// field, and such a record matches every store.
+	// Store names the type of store that all nodes use. Store is empty in records that predate
+	// this field, and such a record matches every store.
 	Store string
 	// Shards is the number of shards; see keyspace.ValidShards.
 	Shards uint32
-	// LockDelay is how long nobody may acquire a lock after it has become free. It is between
-	// MinLockDelay and MaxLockDelay, in whole milliseconds.
+	// LockDelay is how long nobody may acquire a lock after the lock has become free. The delay is
+	// between MinLockDelay and MaxLockDelay, in whole milliseconds.
 	LockDelay time.Duration
 	// Base is lower than every epoch that is issued under this record.
 	Base uint64
@@ -117,11 +119,12 @@ type Record struct {
 	// zero.
 	Founders [MaxFounders]uint64
 	// Protocol is the version of the protocol between nodes, starting at 1. In a node's own
-	// record, it is the highest version that the node supports. The leader raises the cluster's
-	// version once all members support a higher one. From version 2 on, all nodes check their
-	// callers' rights.
+	// record, Protocol is the highest version that the node supports. The leader raises the
+	// cluster's version once all members support a higher version. From version 2 on, all nodes
+	// check their callers' rights.
 	Protocol uint32
-	// Features are the features that the cluster has used. Every node must have them; see Admit.
+	// Features are the features that the cluster has used. Every node must support these features;
+	// see Admit.
 	Features Features
 	// Index changes whenever the record is rewritten.
 	Index uint64
@@ -133,10 +136,10 @@ func BaseEpoch(now time.Time, highest uint64) uint64 {
 	return max(highest, uint64(max(0, now.Unix())))
 }
 
-// Fit checks the cluster's record r against the node's own record, which is the argument. If they
-// are incompatible, Fit returns an error that wraps ErrRecord and names the first difference. Zero
-// fields of the node's record match any value. LockDelay, Base and Features are not compared,
-// because the cluster's values always apply.
+// Fit checks the cluster record r against the node's own record, which is the argument. If the two
+// records are incompatible, Fit returns an error that wraps ErrRecord and names the first
+// difference. Zero fields of the node's record match any value. LockDelay, Base and Features are
+// not compared, because the cluster's values always apply.
 func (r Record) Fit(own Record) error {
 	differ := func(what string, cluster, own any) error {
 		return fmt.Errorf("%w: %s is %v, this node has %v", ErrRecord, what, cluster, own)
@@ -164,8 +167,8 @@ func (r Record) Fit(own Record) error {
 }
 
 // Complete fills zero fields with the defaults for a new record: a random ID, 256 shards, a
-// lock-delay of 2 s, and format and protocol 1. It returns ErrRecord if a field of the result is
-// out of range.
+// lock-delay of 2 s, and format and protocol 1. Complete returns ErrRecord if a field of the
+// result is out of range.
 func (r Record) Complete() (Record, error) {
 	if r.ClusterID == [16]byte{} {
 		r.ClusterID = uuid.New()
@@ -189,7 +192,8 @@ func (r Record) validate() error {
 	}
 }
 
-// Placement is the encoded assignment of shards to nodes. The authority does not interpret it.
+// Placement is the encoded assignment of shards to nodes. The authority does not interpret the
+// encoding.
 type Placement struct {
 	Value []byte
 	// Index is zero if there is no placement.
@@ -200,8 +204,9 @@ type Placement struct {
 type Table struct {
 	// Index is the value to pass in the next Watch.
 	Index uint64
-	// IndexReset reports whether Index is lower than the index in the Watch. That happens if the
-	// authority was restored or wiped, or has discarded the tombstones of deleted entries.
+	// IndexReset reports whether Index is lower than the index in the Watch. The index can
+	// decrease if the authority was restored or wiped, or has discarded the tombstones of deleted
+	// entries.
 	IndexReset bool
 	// Record is nil if the authority was wiped or the cluster was never established.
 	Record    *Record
@@ -233,8 +238,8 @@ func (t *Table) AddOrder(node string, o Order) {
 type Order struct {
 	// Cordoned means that the node accepts no new shards, even after a restart.
 	Cordoned bool
-	// Drains identifies the process that must hand over its shards and accept no new ones. It does
-	// not apply to later processes of the node. Zero means that no process is drained.
+	// Drains identifies the process that must hand over its shards and accept no new ones. The
+	// drain does not apply to later processes of the node. Zero means that no process is drained.
 	Drains Incarnation
 }
 

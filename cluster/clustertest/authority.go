@@ -389,8 +389,9 @@ func noSession(what string) error {
 }
 
 // each calls the function do for each lock, and groups the locks into transactions. The argument
-// together is the maximum number of locks in a transaction. If one lock is refused, its whole
-// transaction is refused. If check is not nil, it runs first and can refuse the transaction.
+// together is the maximum number of locks in a transaction. If one lock is refused, the whole
+// transaction that contains the lock is refused. If the function check is not nil, it runs first
+// and can refuse the transaction.
 func (c *Client) each(
 	ctx context.Context, what string, locks []cluster.LockWrite, together int,
 	do func(key, cluster.LockWrite, time.Time) (cluster.Verdict, uint64), check func() error,
@@ -430,8 +431,8 @@ func (c *Client) each(
 		case errors.Is(err, cluster.ErrSessionLost), errors.Is(err, cluster.ErrDenied):
 			return results, err
 		default:
-			// The request may still run later and modify the variable got, so its outcome is
-			// unknown.
+			// The request may still run later and modify the variable got, so the request's
+			// outcome is unknown.
 			for i := range chunk {
 				results[from+i].Verdict = cluster.Unknown
 			}

@@ -117,8 +117,9 @@ func fault(what string, err error) error {
 	return fmt.Errorf("clustertest: %s: %w: %w", what, cluster.ErrUnreachable, err)
 }
 
-// write sends one request that modifies the state. carryOut runs with the FakeConsul's mutex held,
-// possibly long after write has failed, so read its results only if write succeeds.
+// write sends one request that modifies the state. The function carryOut runs with the
+// FakeConsul's mutex held, possibly long after write has failed, so read the results of carryOut
+// only if write succeeds.
 func (c *Client) write(ctx context.Context, what string, carryOut func(now time.Time) error) error {
 	var err error
 	sent := func() { err = carryOut(time.Now()) }
@@ -181,7 +182,7 @@ func (c *Client) send(ctx context.Context, a sendOptions, carryOut func()) error
 	return nil
 }
 
-// watch waits until the index exceeds w.Index, and then calls read.
+// watch waits until the index exceeds w.Index, and then calls the function read.
 func (c *Client) watch(ctx context.Context, what string, w cluster.Watch, index func() uint64, read func()) (uint64, bool, error) {
 	wait := min(max(w.Wait, 0), cluster.MaxWait)
 	ctx, cancel := context.WithTimeout(ctx, wait+timeout)

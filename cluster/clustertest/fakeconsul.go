@@ -18,8 +18,8 @@ const (
 	forget = time.Minute
 	// catalogSync is how often an agent syncs all its members with the servers' catalog.
 	catalogSync = time.Minute
-	// firstIndex is the index of a new server. Consul uses some indexes itself before the first
-	// cluster connects.
+	// firstIndex is the index of a new server. It is above zero because Consul uses some indexes
+	// itself before the first cluster connects.
 	firstIndex = 10
 	// maxOps is the maximum number of operations in a transaction.
 	maxOps = 64
@@ -75,8 +75,8 @@ type key struct {
 	node    string // the node of an order or a replica, or the session of a candidate
 }
 
-// entry is the value of a key. It is comparable: a LockValue, a Record, an Order, a Replica,
-// a Candidate or a string.
+// entry is the value of a key. The value is always of a comparable type: a LockValue, a Record, an
+// Order, a Replica, a Candidate or a string.
 type entry struct {
 	value  any
 	holder cluster.Session
@@ -100,7 +100,8 @@ type member struct {
 	// joined is the index at which the member was first registered.
 	joined uint64
 	ttl    time.Duration
-	// due is when the member stops passing or, if it is already failing, when it is removed.
+	// due is when the member's health check expires or, if the check is already failing, when the
+	// member is removed.
 	due time.Time
 }
 
@@ -152,8 +153,8 @@ func (fc *FakeConsul) remove(k key) {
 	fc.changed()
 }
 
-// setMember writes a member and advances the index of its cluster's members. The caller must hold
-// mu.
+// setMember writes a member and advances the index of the cluster's member list. The caller must
+// hold mu.
 func (fc *FakeConsul) setMember(k memberKey, m member) {
 	fc.state.members[k] = m
 	fc.memberChanged(k.cluster)
@@ -165,7 +166,7 @@ func (fc *FakeConsul) memberChanged(name string) {
 	fc.changed()
 }
 
-// removeMember removes a member and ends its sessions. The caller must hold mu.
+// removeMember removes a member and ends the member's sessions. The caller must hold mu.
 func (fc *FakeConsul) removeMember(k memberKey, at time.Time) {
 	if _, found := fc.state.members[k]; !found {
 		return

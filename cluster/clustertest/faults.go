@@ -45,7 +45,7 @@ func (fc *FakeConsul) Stop() {
 }
 
 // Start restarts the server after Stop. Lock-delays are lost, sessions get a full TTL again, and
-// members whose check expired in the meantime stop passing.
+// health checks that expired in the meantime start to fail.
 func (fc *FakeConsul) Start() {
 	fc.mu.Lock()
 	defer fc.mu.Unlock()
@@ -65,7 +65,7 @@ func (fc *FakeConsul) Start() {
 	fc.advance(now)
 }
 
-// restartTimers gives each session a full TTL, as a new leader does.
+// restartTimers gives each session a full TTL, as a new Consul leader does.
 func (fc *FakeConsul) restartTimers(now time.Time) {
 	for id, s := range fc.state.sessions {
 		s.ends = now.Add(sessionGrace * cluster.SessionTTL)
@@ -85,8 +85,9 @@ func (fc *FakeConsul) Snapshot() Snapshot {
 }
 
 // Restore replaces the state with a snapshot. Entries get their old indexes back, sessions that
-// had ended hold their locks again, and lock-delays are lost. The next write gets a higher index
-// than all earlier ones. The current members remain, because they are registered at the agent.
+// ended after the snapshot hold their locks again, and lock-delays are lost. The next write gets a
+// higher index than all earlier ones. The current members remain, because they are registered at
+// the agent.
 func (fc *FakeConsul) Restore(s Snapshot) {
 	fc.mu.Lock()
 	defer fc.mu.Unlock()
@@ -113,8 +114,8 @@ func (fc *FakeConsul) RestoreWithMembers(s Snapshot) {
 	}
 }
 
-// Empty replaces the server and the agent with new ones. They have no entries, sessions or
-// members, and their indexes start over.
+// Empty replaces the server and the agent with new ones. The new server and agent have no entries,
+// sessions or members, and their indexes start over.
 func (fc *FakeConsul) Empty() {
 	fc.mu.Lock()
 	defer fc.mu.Unlock()
@@ -129,7 +130,7 @@ func (fc *FakeConsul) replaced(now time.Time) {
 	fc.changed()
 }
 
-// DeleteLock deletes a lock as an operator would, regardless of who holds it. No lock-delay
+// DeleteLock deletes a lock as an operator would, regardless of who holds the lock. No lock-delay
 // applies afterwards.
 func (fc *FakeConsul) DeleteLock(name string, shard uint32) {
 	fc.mu.Lock()

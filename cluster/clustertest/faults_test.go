@@ -45,7 +45,7 @@ func (r *rig) join(c *clustertest.Client, name string) cluster.Session {
 	return s
 }
 
-// lock reads lock 1 through a new client, so that the members' faults do not affect it.
+// lock reads lock 1 through a new client, so that the members' faults do not affect the read.
 func (r *rig) lock() cluster.ShardLock {
 	r.Helper()
 	table, err := r.consul.Connect("c", 0).Table(r.Context(), cluster.Watch{})
@@ -56,7 +56,8 @@ func (r *rig) lock() cluster.ShardLock {
 	return lock
 }
 
-// acquire acquires lock 1 at its current index. It ignores the error, which the verdict reflects.
+// acquire acquires lock 1 at its current index. It ignores the error, because the verdict also
+// shows whether the call failed.
 func (r *rig) acquire(c *clustertest.Client, s cluster.Session) cluster.Verdict {
 	r.Helper()
 	results, _ := c.Acquire(r.Context(), s, []cluster.LockWrite{{Shard: 1, Index: r.lock().Index}})
@@ -88,7 +89,7 @@ func sleep(d time.Duration) {
 }
 
 // TestLateWrite checks that a write that was abandoned while the server hung is executed when the
-// server resumes, and that its index guard still applies.
+// server resumes, and that the write's index guard still applies.
 func TestLateWrite(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(r *rig) {
@@ -108,7 +109,7 @@ func TestLateWrite(t *testing.T) {
 		}
 		r.consul.Stall()
 		late(5)
-		late(6) // expects the same index as the first write, so it must be rejected
+		late(6) // this write expects the same index as the first write, so it must be rejected
 		r.consul.Resume()
 		if after := r.lock(); after.Value.Epoch != 5 || after.Index <= before.Index {
 			r.Errorf("after the late writes: %+v, before %+v", after, before)
@@ -232,7 +233,7 @@ func TestEmpty(t *testing.T) {
 }
 
 // TestSessionWithoutRenewal checks that a session that is not renewed ends after two TTLs, even
-// though its check passes.
+// though its member's health check passes.
 func TestSessionWithoutRenewal(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(r *rig) {
@@ -249,8 +250,8 @@ func TestSessionWithoutRenewal(t *testing.T) {
 	})
 }
 
-// TestRequestsAreCounted checks that requests are counted, and that each takes the configured
-// latency.
+// TestRequestsAreCounted checks that requests are counted, and that each request takes the
+// configured latency.
 func TestRequestsAreCounted(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(r *rig) {

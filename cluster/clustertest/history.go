@@ -15,16 +15,16 @@ import (
 const (
 	historyNodes  = 3
 	historyShards = 6
-	// historyDelay is the lock-delay in a history. It is longer than the history takes to run, so
-	// that the result does not depend on the server's speed.
+	// historyDelay is the lock-delay in a history. The delay is longer than the history takes to
+	// run, so that the result does not depend on the server's speed.
 	historyDelay = time.Minute
 )
 
-// History makes a few nodes issue random calls, chosen by the seed, based on both current and
-// outdated reads of the locks. Meanwhile, an operator ends sessions, deletes keys, and saves and
-// restores snapshots. History returns a description of each step and of the table after it. The
-// descriptions do not depend on the server's own IDs and indexes, so two servers that behave alike
-// produce the same history.
+// History makes a few nodes issue random calls, which the seed determines. Some calls are based on
+// a current read of the locks, and others on an outdated read. Meanwhile, an operator ends
+// sessions, deletes keys, and saves and restores snapshots. History returns a description of each
+// step and of the table after that step. The descriptions do not depend on the server's own IDs
+// and indexes, so two servers that behave alike produce the same history.
 func History(tb testing.TB, server Server, seed uint64, steps int) []string {
 	tb.Helper()
 	h := &history{
@@ -146,7 +146,7 @@ func (h *history) sighting() cluster.Table {
 	return h.tables[len(h.tables)-1-back]
 }
 
-// writes returns random lock writes. Sometimes they write the value that the lock already has.
+// writes returns random lock writes. Some of the writes store the value that the lock already has.
 func (h *history) writes(n *historian) []cluster.LockWrite {
 	table, same := h.sighting(), h.draw.IntN(4) == 0
 	var locks []cluster.LockWrite

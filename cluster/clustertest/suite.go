@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// Server is an authority under test, along with the actions that an operator can take on it. Its
-// methods report failures to t.
+// Server is an authority under test, along with the actions that an operator can take on the
+// authority. The methods report failures to t.
 type Server interface {
 	// Connect returns a new process's connection to a cluster. A checkTTL of zero means
 	// cluster.DefaultCheckTTL.
@@ -32,13 +32,13 @@ type Server interface {
 type Target struct {
 	// Start returns an empty server that stops when the test ends.
 	Start func(t testing.TB) Server
-	// Virtual runs each test in a testing/synctest bubble with its own server. Otherwise most
-	// tests share one server, and each uses its own cluster.
+	// Virtual runs each test in a testing/synctest bubble with its own server. If Virtual is
+	// false, most tests share one server, and each test uses its own cluster.
 	Virtual bool
 }
 
-// tests is the suite. A test whose field alone is set affects the whole server, so it runs on a
-// separate server.
+// tests is the suite. A test in which the field named "alone" is set affects the whole server, so
+// it runs on a separate server.
 var tests = []struct {
 	name  string
 	alone bool
@@ -117,7 +117,7 @@ const (
 	pollEvery = 20 * time.Millisecond
 )
 
-// fixture is one test's cluster, with helpers that fail the test.
+// fixture is one test's cluster, with helpers that fail the test on an error.
 type fixture struct {
 	*testing.T
 
@@ -232,7 +232,7 @@ func (n *node) checkHeld(want cluster.Verdict, shards ...uint32) {
 	n.f.want("check", results, err, shards, want)
 }
 
-// holds creates and acquires locks.
+// holds creates the locks of the given shards and acquires them for the node.
 func (n *node) holds(shards ...uint32) {
 	n.f.Helper()
 	n.create(shards...)

@@ -54,8 +54,8 @@ func testAnnounce(f *fixture) {
 	}
 }
 
-// watchPassing watches a member until stop is closed. It then sends to the channel gaps whether
-// the member's health check was ever failing.
+// watchPassing watches a member until the channel stop is closed. It then reports whether the
+// member's health check was ever failing, by sending on the channel named gaps.
 func (f *fixture) watchPassing(a cluster.Authority, name string, stop <-chan struct{}, gaps chan<- bool) {
 	ctx := f.ctx()
 	go func() {

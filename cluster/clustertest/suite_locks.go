@@ -84,8 +84,8 @@ func testLockValues(f *fixture) {
 	}
 }
 
-// testAcquireIsGuarded requests a mix of available and unavailable locks. Each gets its own
-// verdict, and none prevents another from being acquired.
+// testAcquireIsGuarded requests a mix of available and unavailable locks. Each lock gets its own
+// verdict, and an unavailable lock does not prevent the other locks from being acquired.
 func testAcquireIsGuarded(f *fixture) {
 	a, b := f.join("a"), f.join("b")
 	shards := shardRange(0, 70)
@@ -334,8 +334,8 @@ func testPlacement(f *fixture) {
 	}
 }
 
-// testRecord checks that the record can be replaced only with the leader's session and the current
-// index.
+// testRecord checks that the cluster record can be replaced only with the leader's session and the
+// current index.
 func testRecord(f *fixture) {
 	a, b := f.join("a"), f.join("b")
 	r, err := a.Establish(f.ctx(), cluster.Record{Shards: 64})
@@ -401,7 +401,8 @@ func testContexts(f *fixture) {
 	a.acquire(cluster.Done, 1)
 }
 
-// testOrders checks that an order stays under the node's name until it is cleared.
+// testOrders checks that an operator's order stays stored under the node's name until the order is
+// cleared.
 func testOrders(f *fixture) {
 	a, b := f.join("a"), f.join("b")
 	if _, err := a.Establish(f.ctx(), cluster.Record{Shards: 64}); err != nil {

@@ -9,7 +9,8 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// testEstablish checks that the first record is kept, whatever later nodes ask for.
+// testEstablish checks that the first cluster record is kept, whatever settings later nodes ask
+// for.
 func testEstablish(f *fixture) {
 	a := f.connect()
 	if table := f.table(a); table.Record != nil {
@@ -189,8 +190,8 @@ func testMemberNames(f *fixture) {
 	f.eventually("all have left", func() bool { return len(f.passing(f.connect())) == 0 })
 }
 
-// testCheckEnds lets a member's check expire. Its locks become free and can be acquired again
-// after the lock-delay, and its old session is no longer usable.
+// testCheckEnds lets a member's check expire. The member's locks become free and can be acquired
+// again after the lock-delay, and the member's old session is no longer usable.
 func testCheckEnds(f *fixture) {
 	silent, other := f.joinWith("silent", shortCheck, delay), f.join("other")
 	silent.holds(1, 2)

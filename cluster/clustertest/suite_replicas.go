@@ -7,8 +7,8 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// testReplicas checks that a replica's entry stays under its node's name, whichever connection
-// wrote it.
+// testReplicas checks that a replica's entry stays stored under the name of the replica's node,
+// whichever connection wrote the entry.
 func testReplicas(f *fixture) {
 	a, b := f.connect(), f.connect()
 	founders := [cluster.MaxFounders]uint64{1 << 63, 2}

@@ -41,7 +41,7 @@ func testWatch(f *fixture) {
 	if got.err != nil || len(got.table.Locks) != 1 || got.took > suiteTimeout/2 {
 		f.Errorf("without a wait: %+v", got)
 	}
-	// A change ends the wait, whether it happens before or during the watch.
+	// A change ends the wait, whether the change happens before or during the watch.
 	waiting := f.watch(f.ctx(), b, cluster.Watch{Index: table.Index, Wait: cluster.MaxWait})
 	a.acquire(cluster.Done, 1)
 	got = <-waiting
@@ -102,8 +102,8 @@ func testWatchMembers(f *fixture) {
 }
 
 // testRestoreBringsBack checks that restoring a snapshot lowers the indexes and returns a lock to
-// a session that had lost it. So even if two reads of a lock find the same session and value,
-// another session may have held the lock between the reads.
+// a session that had lost the lock. So even if two reads of a lock find the same session and
+// value, another session may have held the lock between the reads.
 func testRestoreBringsBack(f *fixture) {
 	a, b := f.join("a"), f.join("b")
 	a.holds(1)
@@ -158,7 +158,7 @@ func testRestoreDropsDelay(f *fixture) {
 }
 
 // testEmptied checks that all data is gone after the authority is wiped, and that the cluster can
-// be established again with a new record.
+// be established again with a new cluster record.
 func testEmptied(f *fixture) {
 	restore := f.server.Save(f)
 	a := f.join("a")

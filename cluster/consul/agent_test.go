@@ -44,7 +44,7 @@ func lockWrites(n, index uint64) []cluster.LockWrite {
 }
 
 // TestRequests counts the requests that each call sends to a real Consul. FakeConsul counts in the
-// same way, so it can be used to measure the load of whole nodes.
+// same way, so FakeConsul can be used to measure the load of whole nodes.
 func TestRequests(t *testing.T) {
 	t.Parallel()
 	server := startAgent(t)
@@ -87,8 +87,8 @@ func TestRequests(t *testing.T) {
 	t.Logf("create 256: %v, acquire 256: %v, check 86: %v", create, acquire, check)
 }
 
-// TestSession checks the settings of a session: which health checks end it, and what happens to
-// its locks when it ends.
+// TestSession checks the settings of a session: which health checks end the session, and what then
+// happens to the session's locks.
 func TestSession(t *testing.T) {
 	t.Parallel()
 	server := startAgent(t)
@@ -116,8 +116,8 @@ func TestSession(t *testing.T) {
 	}
 }
 
-// expire makes a member's check expire while its agent is down. The agent stores each check's last
-// status and expiry time in its data directory.
+// expire makes a member's check expire while the member's agent is down. The agent stores each
+// check's last status and expiry time in the agent's data directory.
 func expire(t *testing.T, dir, name string) {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(dir, "checks", "state", "*"))
@@ -279,7 +279,7 @@ func TestHandsInTheData(t *testing.T) {
 		t.Errorf("members are %+v, %v", members, err)
 	}
 
-	// Make the agent forget the member, as if it had lost its data.
+	// Make the agent forget the member, as if the agent had lost its data.
 	for id := range services(t, server) {
 		if err := server.api.Agent().ServiceDeregister(id); err != nil {
 			t.Fatal(err)
@@ -399,7 +399,8 @@ func TestRights(t *testing.T) {
 		t.Error(err)
 	}
 
-	// One unreadable lock fails the whole check, because Consul evaluates none of the operations.
+	// One unreadable lock fails the whole CheckHeld transaction, because Consul evaluates none of
+	// the operations.
 	part := with(keys, `key "quern/c/shards/00001" { policy = "deny" }`)
 	results, err = part.CheckHeld(t.Context(), session, upTo(3))
 	denied("check", err, "key_prefix")

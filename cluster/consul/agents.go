@@ -11,7 +11,7 @@ import (
 )
 
 // A member and its session belong to one agent. If a load balancer spreads requests over several
-// agents, each of them knows only part of the state, and a live session appears to be lost.
+// agents, each agent knows only part of the state, and a live session appears to be lost.
 
 // severalAgents returns the error for an address that leads to several agents.
 func severalAgents(names []string) error {
@@ -42,8 +42,9 @@ func (a *Authority) agentsOf(ctx context.Context, id string) []string {
 // wrongAgent is called when the agent does not know a member. It returns an error if the reason is
 // that the member is registered at another agent. The other possible reason is that the agent has
 // lost its data, in which case the servers still list the member under this agent's name for a
-// while. Telling the two cases apart requires the agent:read permission. Without that permission,
-// the misconfiguration is detected only after the member has joined at two agents.
+// while. Telling a wrong agent from an agent that lost its data requires the agent:read
+// permission. Without that permission, the misconfiguration is detected only after the member has
+// joined at two agents.
 func (a *Authority) wrongAgent(ctx context.Context, id string) error {
 	names := a.agentsOf(ctx, id)
 	switch len(names) {

@@ -117,8 +117,8 @@ func TestAnswersThatProveNothing(t *testing.T) {
 }
 
 // TestLostReplies checks the verdicts if the reply to one of a call's transactions is lost.
-// Earlier transactions are Done, the one whose reply was lost is Unknown, and those that were
-// never sent are Refused.
+// Earlier transactions are Done, the transaction whose reply was lost is Unknown, and the
+// transactions that were never sent are Refused.
 func TestLostReplies(t *testing.T) {
 	t.Parallel()
 	requests := 0
@@ -151,7 +151,7 @@ func TestLostReplies(t *testing.T) {
 }
 
 // TestCheckInParts checks that one failed transaction of a CheckHeld call does not affect the
-// others.
+// call's other transactions.
 func TestCheckInParts(t *testing.T) {
 	t.Parallel()
 	authority := scripted(t, func(r *http.Request) (*http.Response, error) {
@@ -286,7 +286,8 @@ func TestTLS(t *testing.T) {
 	}
 }
 
-// TestFiltered checks that a list that was filtered by ACLs is an error.
+// TestFiltered checks that the authority returns an error if Consul's ACLs have removed entries
+// from a list.
 func TestFiltered(t *testing.T) {
 	t.Parallel()
 	authority := scripted(t, func(*http.Request) (*http.Response, error) {
@@ -344,9 +345,9 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// TestAgentThatDoesNotSync simulates an agent that accepts registrations but cannot sync them,
-// because its servers reject it. That happens after restoring a snapshot in which the agent's name
-// has another ID.
+// TestAgentThatDoesNotSync simulates an agent that accepts registrations but cannot sync them to
+// the servers, because the servers reject the agent. Such a rejection happens after restoring a
+// snapshot in which the agent's name has another ID.
 func TestAgentThatDoesNotSync(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 
 // Values are JSON, so that an operator can read them with "consul kv get". Epochs are encoded as
 // strings, because other programs round numbers above 2^53. Unknown fields are ignored, because a
-// newer node may have written them.
+// newer node may have written those fields.
 
 // keys is the prefix of a cluster's keys, including the trailing slash.
 type keys string
@@ -222,16 +222,16 @@ func encodeRecord(r cluster.Record) ([]byte, error) {
 const maxDelayMS = int64(cluster.MaxLockDelay / time.Millisecond)
 
 const (
-	// recordFormat is the highest cluster.Record.Format that this version knows.
+	// recordFormat is the highest cluster.Record.Format that this release knows.
 	recordFormat = 1
-	// featuresFormat is stored instead of recordFormat if the record has features. Releases that
-	// predate features would silently ignore the list of features, so this format makes them
-	// reject the record.
+	// featuresFormat is stored instead of recordFormat if the cluster record lists features.
+	// Releases that predate features would silently ignore the list of features, so this format
+	// makes those releases reject the record.
 	featuresFormat = 2
 )
 
-// decodeRecord decodes a record. Its errors wrap cluster.ErrRecord. A record in a newer format is
-// decoded as far as possible, so that Record.Fit can name the format in its error.
+// decodeRecord decodes a cluster record. All errors wrap cluster.ErrRecord. A record in a newer
+// format is decoded as far as possible, so that Record.Fit can name the format in its error.
 func decodeRecord(value []byte) (cluster.Record, error) {
 	var in recordJSON
 	if err := json.Unmarshal(value, &in); err != nil {

@@ -91,8 +91,8 @@ func TestRecordValue(t *testing.T) {
 	}
 }
 
-// TestRecordWithFeatures checks that a record with features is stored in a format that releases
-// without features reject.
+// TestRecordWithFeatures checks that a cluster record with features is stored in a format that is
+// rejected by releases that predate features.
 func TestRecordWithFeatures(t *testing.T) {
 	t.Parallel()
 	record := cluster.Record{ClusterID: [16]byte{1}, Shards: 64, LockDelay: time.Second, Format: 1, Protocol: 1, Features: "feeds,tasks"}

@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// defaultTimeout bounds a call whose context has no deadline. Without it, a Consul agent would
-	// hold a request for up to 7 s while there is no leader.
+	// defaultTimeout bounds a call whose context has no deadline. Without this timeout, a Consul
+	// agent would hold a request for up to 7 s while there is no leader.
 	defaultTimeout = 5 * time.Second
 	// idleConns is the number of connections to keep open: enough for two watches and a few
 	// concurrent calls.
@@ -32,27 +32,27 @@ const (
 
 // Config names the cluster and specifies how to reach Consul.
 type Config struct {
-	// Cluster is the cluster's name. It becomes part of DNS names, so it must be 1 to 40
+	// Cluster is the cluster's name. The name becomes part of DNS names, so it must be 1 to 40
 	// lower-case letters, digits and inner hyphens.
 	Cluster string
-	// Address is the address of a Consul agent, as HOST:PORT or a URL. If it is empty, the address
-	// comes from the API field, then from the environment, and defaults to localhost:8500. Use the
-	// agent on the local machine, because the member's health check is registered at the agent and
-	// fails if the agent fails.
+	// Address is the address of a Consul agent, as HOST:PORT or a URL. If Address is empty, the
+	// address comes from the API field or else from the environment, and the default is
+	// localhost:8500. Use the agent on the local machine, because the member's health check is
+	// registered at the agent and fails if the agent fails.
 	Address string
 	// API holds the remaining consul/api settings: token, TLS, namespace, partition and
 	// datacenter. The library fills empty fields from the environment (CONSUL_HTTP_TOKEN,
 	// CONSUL_CACERT, CONSUL_NAMESPACE and so on). If API is nil, all settings come from the
 	// environment. API is not modified. Token and certificate files may be replaced at any time.
 	API *api.Config
-	// Logger receives messages about changed tokens and certificates. If it is nil, nothing is
+	// Logger receives messages about changed tokens and certificates. If Logger is nil, nothing is
 	// logged.
 	Logger *slog.Logger
 	// CheckTTL is how long the member's health check keeps passing after KeepAlive. Zero means
 	// cluster.DefaultCheckTTL.
 	CheckTTL time.Duration
-	// Timeout bounds calls whose context has no deadline. It is also how long a watch may take
-	// beyond its wait time. Zero means 5 s.
+	// Timeout bounds calls whose context has no deadline. Timeout is also how long a watch may
+	// take beyond its wait time. Zero means 5 s.
 	Timeout time.Duration
 }
 
@@ -97,7 +97,7 @@ type Authority struct {
 }
 
 // scope is the namespace and partition of the keys, in the Consul editions that support them.
-// Every operation in a transaction must specify them.
+// Every operation in a transaction must specify the namespace and the partition.
 type scope struct{ namespace, partition string }
 
 var _ cluster.Authority = (*Authority)(nil)
@@ -112,7 +112,7 @@ func New(cfg Config) (*Authority, error) {
 	pooled := conf.Transport
 	if cfg.API != nil {
 		// The library fills a caller's configuration from the environment, except for HTTP basic
-		// authentication, which it sets only in its default configuration.
+		// authentication, which the library sets only in its own default configuration.
 		auth := conf.HttpAuth
 		given := *cfg.API
 		conf = &given
@@ -138,7 +138,7 @@ func New(cfg Config) (*Authority, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster/consul: %w", err)
 	}
-	idle := func() {} // the caller owns the connections of a client that it supplied
+	idle := func() {} // if the caller supplied the HTTP client, the caller owns the connections
 	if made {
 		idle = conf.HttpClient.CloseIdleConnections
 	}
@@ -173,7 +173,7 @@ func newClient(conf *api.Config) (*api.Client, error) {
 }
 
 // Secured reports whether the agent at the given address is on this machine or is reached over
-// TLS. If address is empty, it uses the address from the environment.
+// TLS. If the argument is empty, Secured uses the address from the environment.
 func Secured(address string) bool {
 	conf := api.DefaultConfig()
 	conf.Address = cmp.Or(address, conf.Address)
@@ -185,7 +185,7 @@ func Secured(address string) bool {
 }
 
 // takeUser moves the user name and password from the address to conf.HttpAuth, because error
-// messages include the address.
+// messages include the address and must not reveal the password.
 func takeUser(conf *api.Config) {
 	u, err := url.Parse(conf.Address)
 	if err != nil || u.Host == "" || u.User == nil {
@@ -212,13 +212,13 @@ func (a *Authority) bounded(ctx context.Context) (context.Context, context.Cance
 // returns the index of the response, and whether that index is lower than w.Index.
 //
 // The query uses consistent mode, so that a newly elected leader responds only after it has caught
-// up. Otherwise its response could be stale or even empty.
+// up. In the default mode, the new leader's response could be stale or even empty.
 //
 // When Consul's state is replaced, Consul wakes all blocked queries but answers them from the old
 // state. Another query with the same index would block and miss the replacement. So if a response
-// arrives early and contains nothing new, watch repeats the query without an index. It also does
-// so if the response did not come from the leader, because agents always forward a query without
-// an index to the servers.
+// arrives early and contains nothing new, watch repeats the query without an index. The query is
+// also repeated in this way if the response did not come from the leader, because agents always
+// forward a query without an index to the servers.
 func (a *Authority) watch(ctx context.Context, w cluster.Watch, read func(*api.QueryOptions) (*api.QueryMeta, error)) (index uint64, fell bool, err error) {
 	q := &api.QueryOptions{RequireConsistent: true}
 	if w.Index > 0 && w.Wait > 0 {

@@ -11,9 +11,9 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// Fragments of Consul's error messages, which are the same in Consul 1.8.7 and 1.22.3. They are
-// long enough to distinguish Consul's errors from those of a proxy, which uses the same status
-// codes.
+// Fragments of Consul's error messages, which are the same in Consul 1.8.7 and 1.22.3. The
+// fragments are long enough to distinguish Consul's errors from the errors of a proxy, which uses
+// the same status codes.
 const (
 	msgDenied        = "Permission denied"
 	msgNoSuchToken   = "ACL not found" //nolint:gosec // not a credential
@@ -84,7 +84,7 @@ func classify(what, needs string, err error) error {
 }
 
 // denied reports whether err means that a permission is missing. It checks Consul's message rather
-// than the status code, because a proxy may return the same code after it has forwarded the
+// than the status code, because a proxy may return the same code even after forwarding the
 // request.
 func denied(err error) bool { return errors.Is(err, errHidden) || isDenial(err.Error()) }
 
@@ -114,7 +114,7 @@ var hints = []struct{ words, advice string }{
 	{"remote error: tls: ", "Consul requires an unexpired client certificate from a certificate authority that it trusts: set CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY"},
 }
 
-// advise adds the matching hint to err, if there is one.
+// advise adds the matching hint to err, if a hint matches.
 func advise(err error) error {
 	for _, a := range hints {
 		if contains(err, a.words) {

@@ -83,7 +83,7 @@ func TestAnswersOfOthers(t *testing.T) {
 }
 
 // TestSessionIsKept checks that a session counts as lost only if Consul says so. An error from a
-// proxy that has no route to Consul must not count.
+// proxy that has no route to Consul must not count as the loss of the session.
 func TestSessionIsKept(t *testing.T) {
 	t.Parallel()
 	const empty = "[]"

@@ -14,8 +14,8 @@ import (
 const (
 	// maxOps is the maximum number of operations in one Consul transaction.
 	maxOps = 64
-	// checksAtOnce limits the concurrent transactions of one CheckHeld call. They run concurrently
-	// so that a slow one does not delay the others.
+	// checksAtOnce limits the concurrent transactions of one CheckHeld call. The transactions run
+	// concurrently so that a slow transaction does not delay the others.
 	checksAtOnce = 4
 )
 
@@ -26,7 +26,7 @@ func (a *Authority) op(op api.KVTxnOp) *api.TxnOp {
 }
 
 // txn runs one transaction. It returns either the keys that were written or read, or the reasons
-// why operations were rejected, in which case nothing was written. If it returns an error, the
+// why operations were rejected, in which case nothing was written. If txn returns an error, the
 // outcome is unknown.
 func (a *Authority) txn(ctx context.Context, q *api.QueryOptions, ops api.TxnOps) (map[string]*api.KVPair, api.TxnErrors, error) {
 	ok, response, _, err := a.api.Txn().Txn(ops, q.WithContext(ctx))
@@ -93,7 +93,7 @@ func (a *Authority) writeUnchanged(ctx context.Context, what string, verb api.KV
 type makeOps func(key string, l cluster.LockWrite, value []byte) api.TxnOps
 
 // write writes the locks in a sequence of transactions. If one transaction fails as a whole, the
-// remaining ones are not sent.
+// remaining transactions are not sent.
 func (a *Authority) write(ctx context.Context, what string, locks []cluster.LockWrite, w makeOps) ([]cluster.Result, error) {
 	ctx, cancel := a.bounded(ctx)
 	defer cancel()
@@ -141,7 +141,8 @@ func setVerdicts(units []lockOps, v cluster.Verdict) {
 	}
 }
 
-// writeBatch writes locks in one transaction. If some locks are rejected, it retries without them.
+// writeBatch writes locks in one transaction. If some locks are rejected, writeBatch retries
+// without those locks.
 func (a *Authority) writeBatch(ctx context.Context, units []lockOps) error {
 	pending := slices.Clone(units)
 	for len(pending) > 0 {
@@ -172,8 +173,8 @@ func opsOf(units []lockOps) api.TxnOps {
 }
 
 // setRefused assigns a verdict to each rejected lock. The transaction must have rejected at least
-// one. If a lock was rejected for two reasons, the more specific reason determines the verdict.
-// setRefused returns an error if a reason does not concern a single lock.
+// one lock. If a lock was rejected for two reasons, the more specific reason determines the
+// verdict. setRefused returns an error if a reason does not concern a single lock.
 func setRefused(units []lockOps, refusals api.TxnErrors) error {
 	verdicts := make([]cluster.Verdict, len(units))
 	each := len(units[0].ops)

@@ -17,21 +17,21 @@ import (
 )
 
 const (
-	// deregisterAfter is how long Consul keeps listing a member whose check is failing. It is the
-	// minimum that Consul accepts.
+	// deregisterAfter is how long Consul keeps listing a member whose check is failing. The value
+	// is the minimum that Consul accepts.
 	deregisterAfter = time.Minute
 	// agentCheck is the health check of the machine's agent, and fails if the whole machine is
-	// gone. The member's own check cannot detect that failure, because it is run by the agent on
-	// the same machine.
+	// gone. The member's own check cannot detect that failure, because that check is run by the
+	// agent, which is gone along with the machine.
 	agentCheck = "serfHealth"
 	// An agent syncs a new check to the servers asynchronously, so Join retries with a backoff
 	// that grows from joinFirst to joinLast.
 	joinFirst, joinLast = 10 * time.Millisecond, 250 * time.Millisecond
 	// nearAgent makes Consul sort members by their distance from the agent. The order is
-	// irrelevant, but only the servers can compute it, so asking for it forces the agent to
-	// forward the query to the servers. Without this option, an agent of Consul 1.10 or later
-	// serves a blocking query from its local view (use_streaming_backend), however stale that view
-	// is and whatever consistency mode was requested.
+	// irrelevant, but only the servers can compute the distances, so asking for this order forces
+	// the agent to forward the query to the servers. Without this option, an agent of Consul 1.10
+	// or later serves a blocking query from its local view (use_streaming_backend), however stale
+	// that view is and whatever consistency mode was requested.
 	nearAgent = "_agent"
 )
 
@@ -56,8 +56,8 @@ const (
 func (a *Authority) service() string { return "quern-" + a.cluster }
 
 // instance returns the ID of a member's service instance. The ID of the instance's check is this
-// ID with a prefix. The ID is used in URL paths, so special characters are replaced. It stays
-// unique because it contains the incarnation.
+// ID with a prefix. The ID is used in URL paths, so special characters are replaced. The ID
+// remains unique after the replacement, because it contains the incarnation.
 func (a *Authority) instance(m cluster.Member) string {
 	name := strings.Map(func(r rune) rune {
 		if r < 0x80 && (r == '-' || r == '.' || r == '_' || '0' <= r && r <= '9' || 'a' <= r|0x20 && r|0x20 <= 'z') {
@@ -73,8 +73,8 @@ func (a *Authority) Join(ctx context.Context, m cluster.Member, lockDelay time.D
 	ctx, cancel := a.bounded(ctx)
 	defer cancel()
 	id := a.instance(m)
-	// Set the ID before the call, because Leave must undo the registration even if its outcome is
-	// unknown.
+	// Set the ID before the call, because Leave must undo the registration even if the outcome of
+	// the call is unknown.
 	a.mu.Lock()
 	a.id = id
 	a.mu.Unlock()
@@ -144,7 +144,8 @@ func (a *Authority) Announce(ctx context.Context, s cluster.Session, state clust
 	return a.register(ctx, what, func(self *cluster.Member) { self.State = state })
 }
 
-// register applies change to the member as it was last registered, and registers the result.
+// register applies the function change to the member as it was last registered, and registers the
+// result.
 func (a *Authority) register(ctx context.Context, what string, change func(self *cluster.Member)) error {
 	a.registering.Lock()
 	defer a.registering.Unlock()
@@ -189,8 +190,8 @@ func (a *Authority) renewRegistration(ctx context.Context) error {
 
 func checkID(instance string) string { return "check-" + instance }
 
-// openSession opens a session, retrying until the servers know the member's check and see it
-// passing.
+// openSession opens a session, retrying until the servers know the member's check and see that the
+// check is passing.
 func (a *Authority) openSession(ctx context.Context, id string, lockDelay time.Duration) (cluster.Session, error) {
 	entry := &api.SessionEntry{
 		Name: id, TTL: cluster.SessionTTL.String(), LockDelay: lockDelay, Behavior: api.SessionBehaviorRelease,
@@ -211,8 +212,8 @@ func (a *Authority) openSession(ctx context.Context, id string, lockDelay time.D
 		if ended := sleep(ctx, wait); ended != nil {
 			return "", classify("open a session", needsSessions, fmt.Errorf("%w: %w", ended, err))
 		}
-		// Marking the check as passing makes the agent sync it to the servers, and keeps it from
-		// expiring between attempts.
+		// Marking the check as passing makes the agent sync the check to the servers, and keeps
+		// the check from expiring between attempts.
 		if err := a.passCheck(ctx, id); err != nil {
 			return "", err
 		}
@@ -233,11 +234,12 @@ func (a *Authority) KeepAlive(ctx context.Context, s cluster.Session) error {
 	if id == "" || s == "" {
 		return fmt.Errorf("cluster/consul: keep alive: %w: never joined", cluster.ErrSessionLost)
 	}
-	// Mark the check as passing first. The agent handles this request by itself, so it may succeed
-	// even if the servers are down.
+	// Mark the check as passing first. The agent handles this request by itself, so the request
+	// may succeed even if the servers are down.
 	err := a.passCheck(ctx, id)
 	if errors.Is(err, cluster.ErrSeveralAgents) {
-		// Only the servers know whether the session has ended as a result, so ask them.
+		// Only the servers know whether the session has ended because requests went to the wrong
+		// agent, so ask the servers.
 		if renewed := a.renew(ctx, s); errors.Is(renewed, cluster.ErrSessionLost) {
 			return fmt.Errorf("%w: %w", renewed, err)
 		}
@@ -288,7 +290,7 @@ func (a *Authority) noteRenewal(s cluster.Session) {
 }
 
 // passCheck marks the member's check as passing. The check's note is always empty, because
-// changing it would cause a write on all servers.
+// changing the note would cause a write on all servers.
 func (a *Authority) passCheck(ctx context.Context, id string) error {
 	const what = "pass the member's check"
 	q := (&api.QueryOptions{}).WithContext(ctx)
@@ -304,7 +306,8 @@ func (a *Authority) passCheck(ctx context.Context, id string) error {
 	a.mu.Unlock()
 	if session != "" && a.exists(ctx, session) {
 		// An agent knows no checks while it reloads its configuration. If the agent has really
-		// lost its data, it reports the missing check to the servers, and they end the session.
+		// lost its data, it reports the missing check to the servers, and the servers end the
+		// session.
 		return fmt.Errorf("cluster/consul: %s: %w: the member is temporarily unknown to the agent: %w", what, cluster.ErrUnreachable, err)
 	}
 	return fmt.Errorf("cluster/consul: %s: %w: the agent has forgotten the member: %w", what, cluster.ErrSessionLost, err)
@@ -330,8 +333,8 @@ func (a *Authority) Leave(ctx context.Context, s cluster.Session) error {
 	if id != "" {
 		q := (&api.QueryOptions{}).WithContext(ctx)
 		err := a.api.Agent().ServiceDeregisterOpts(id, q)
-		// It is fine if the service is already gone. Consul reports that with a 404 or, in older
-		// versions, only with this message.
+		// It is fine if the service is already gone. Consul reports a missing service with a 404
+		// or, in older versions, only with this message.
 		if err != nil && !contains(err, "Unknown service") {
 			errs = append(errs, classify("deregister the member", needsService, err))
 		}
@@ -382,7 +385,7 @@ func membersOf(entries []*api.ServiceEntry) (list []cluster.Member) {
 		case !ok:
 		case !known:
 			positions[m.Incarnation], list = len(list), append(list, m)
-		case m.Passing: // A member that is registered at several agents counts as passing if its check is passing at any of them.
+		case m.Passing: // A member that is registered at several agents counts as passing if its check is passing at any of those agents.
 			list[at] = m
 		}
 	}

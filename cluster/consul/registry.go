@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// establishAttempts limits the attempts of Establish, in case the record disappears right after it
-// is written.
+// establishAttempts limits the attempts of Establish, in case the cluster record disappears right
+// after being written.
 const establishAttempts = 3
 
 // Establish implements cluster.Registry.
@@ -59,8 +59,8 @@ func (a *Authority) fit(found *api.KVPair, want cluster.Record) (cluster.Record,
 	return record, nil
 }
 
-// readRecord reads only the record's key. If the token may not read that key, Consul returns an
-// error, whereas a query that lists keys would just return nothing.
+// readRecord reads only the key of the cluster record. If the token may not read that key, Consul
+// returns an error, whereas a query that lists keys would just return nothing.
 func (a *Authority) readRecord(ctx context.Context) (*api.KVPair, error) {
 	pair, meta, err := a.api.KV().Get(a.keys.record(), query(ctx))
 	if err == nil {
@@ -90,8 +90,8 @@ func (a *Authority) Table(ctx context.Context, w cluster.Watch) (cluster.Table, 
 	if table.Record != nil {
 		return table, nil
 	}
-	// Either there is no record, or the token may not read it: old versions of Consul silently
-	// omit forbidden keys from a list.
+	// Either there is no cluster record, or the token may not read the record: old versions of
+	// Consul silently omit forbidden keys from a list.
 	ctx, cancel := a.bounded(ctx)
 	defer cancel()
 	if _, err := a.readRecord(ctx); err != nil {
@@ -124,7 +124,8 @@ func (a *Authority) fill(table *cluster.Table, pairs api.KVPairs) error {
 			}
 		}
 	}
-	// Consul lists keys in order, which is also shard order, but it does not guarantee that.
+	// Consul lists keys in order, which is also shard order, but Consul does not guarantee this
+	// order.
 	slices.SortFunc(table.Locks, func(x, y cluster.ShardLock) int { return int(x.Shard) - int(y.Shard) })
 	table.SortCandidates()
 	return nil
@@ -191,8 +192,8 @@ func (a *Authority) PutOrder(ctx context.Context, node string, o cluster.Order) 
 	return a.set(ctx, "write a node's order", a.keys.order(node), value, err)
 }
 
-// set writes a value, unless err reports that encoding it failed. It uses a transaction, because
-// transactions accept any key without escaping.
+// set writes a value, unless the argument err reports that the value could not be encoded. The
+// write is a transaction, because transactions accept any key without escaping.
 func (a *Authority) set(ctx context.Context, what, key string, value []byte, err error) error {
 	if err != nil {
 		return fmt.Errorf("cluster/consul: %s: %w", what, err)
@@ -207,7 +208,7 @@ func (a *Authority) set(ctx context.Context, what, key string, value []byte, err
 }
 
 // PutPlacement implements cluster.Registry. Consul accepts values of up to 512 KiB, and a larger
-// one fails with cluster.ErrDenied.
+// value fails with cluster.ErrDenied.
 func (a *Authority) PutPlacement(ctx context.Context, s cluster.Session, index uint64, value []byte) (uint64, error) {
 	const what = "write the placement"
 	if s == "" {

@@ -28,7 +28,8 @@ func (a *Authority) PutReplica(ctx context.Context, node string, r cluster.Repli
 	return a.set(ctx, "write a replica's entry", a.keys.replica(node), value, err)
 }
 
-// Stand implements cluster.Registry. Consul deletes the candidate's key when its session ends.
+// Stand implements cluster.Registry. Consul deletes the candidate's key when the candidate's
+// session ends.
 func (a *Authority) Stand(ctx context.Context, s cluster.Session, c cluster.Candidate) (cluster.Session, error) {
 	const what = "register as a candidate"
 	ctx, cancel := a.bounded(ctx)

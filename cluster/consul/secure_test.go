@@ -228,7 +228,7 @@ func TestEndUnderANewToken(t *testing.T) {
 }
 
 // TestVariables checks that the authority reads the same environment variables as Consul's own
-// tools, and that each of them has an effect.
+// tools, and that each variable has an effect.
 func TestVariables(t *testing.T) {
 	g := newGuarded(t)
 	other := testcert.New(t, "other")

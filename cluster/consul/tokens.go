@@ -16,12 +16,12 @@ import (
 
 // The token file is read for every request, about six times per second, so a request that is sent
 // after the file was replaced uses the new token. If the new token cannot be used, the previous
-// one stays in effect and the problem is logged once.
+// token stays in effect and the problem is logged once.
 
 const tokenHeader = "X-Consul-Token" //nolint:gosec // not a credential
 
 // tokens is an http.RoundTripper that sends each request with the token from a file. If Consul
-// rejects that token, the request is resent with the last token that Consul accepted. That is
+// rejects that token, the request is resent with the last token that Consul accepted. Resending is
 // safe, because a rejected request has no effect.
 type tokens struct {
 	next http.RoundTripper
@@ -126,7 +126,7 @@ func (t *tokens) CloseIdleConnections() {
 }
 
 // read returns the token in the file or, if the file is unreadable or empty, the last token that
-// it contained.
+// the file contained.
 func (t *tokens) read() string {
 	text, err := textfile.ReadFile(t.path)
 	token := strings.TrimSpace(string(text))
@@ -148,7 +148,7 @@ func (t *tokens) read() string {
 }
 
 // isNew reports whether Consul has accepted the current token, and that token differs from the
-// given one.
+// argument.
 func (t *tokens) isNew(token string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -175,7 +175,7 @@ func (t *tokens) warn(message string, err error) {
 const refusalBytes = 16 << 10
 
 // refusesToken reports whether a response says that the request was rejected for lack of
-// permission. It reads the body and then restores it.
+// permission. It reads the body and then restores the body, so that the caller can read it again.
 func refusesToken(resp *http.Response) bool {
 	if resp.StatusCode != http.StatusForbidden && resp.StatusCode != http.StatusConflict { // transactions fail with 409
 		return false

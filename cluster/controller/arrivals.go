@@ -26,7 +26,7 @@ const arriveTogether = 5 * time.Second
 // Arrival is a group of shards that moved to this node together.
 type Arrival struct {
 	Shards []uint32
-	// From is the name of their previous owner, or "" if they had none.
+	// From is the name of the shards' previous owner, or "" if the shards had no owner.
 	From string
 	Why  Cause
 	At   time.Time
@@ -41,7 +41,7 @@ type arrivals struct {
 
 type shardPast struct {
 	// name is the name of the last member, other than this node, that was seen to own the shard.
-	// It is cleared when the shard arrives.
+	// The name is cleared when the shard moves to this node.
 	name     string
 	draining bool
 	arrival  *Arrival

@@ -77,7 +77,7 @@ func (m *moving) CheckHeld(ctx context.Context, s cluster.Session, shards []uint
 }
 
 // TestLostWatches checks that nodes see changes promptly after the authority elects a new leader,
-// although their blocking reads hang on the former one.
+// although their blocking reads hang on the former leader.
 func TestLostWatches(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 64, true, func(w *testCluster) {
@@ -105,8 +105,8 @@ func TestLostWatches(t *testing.T) {
 	})
 }
 
-// TestSilent checks that a node that cannot reach the authority rejects offers, because it would
-// be unable to acquire the released locks.
+// TestSilent checks that a node that cannot reach the authority rejects offers of shards, because
+// the node would be unable to acquire the locks that the previous owner releases.
 func TestSilent(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {

@@ -13,8 +13,8 @@ import (
 const (
 	never = time.Duration(math.MaxInt64)
 	// lockBatch is the number of locks that one call writes, and renewBatch is the number that one
-	// call renews. Each is the most that fits in one transaction of the authority. raiseBatch is
-	// the number of epochs that one call raises in the store.
+	// call renews. Each number is the most that fits in one transaction of the authority.
+	// raiseBatch is the number of epochs that one call raises in the store.
 	lockBatch  = 32
 	renewBatch = 64
 	raiseBatch = 128
@@ -43,8 +43,8 @@ const (
 // most one request per shard and kind is waiting.
 var callLimits = [callKinds]int{creating: 2, acquiring: 4, releasing: 4, raising: 4, renewing: 64}
 
-// write is a request to write one lock. Its answer function passes the result to the lease
-// machine.
+// write is a request to write one lock. The function in its answer field passes the result to the
+// lease machine.
 type write struct {
 	session cluster.Session
 	lock    cluster.LockWrite
@@ -73,7 +73,7 @@ func (w *pendingCalls) add(c *core, d lease.Decision) {
 			answer: func(c *core, o lease.Outcome, index uint64) { c.do(c.m.Acquired(c.now(), d, o, index)) },
 		})
 	case lease.Rewrite:
-		// To rewrite a lock that the session holds, acquire it again.
+		// To rewrite a lock that the session holds, acquire the lock again.
 		w.writes[acquiring] = append(w.writes[acquiring], write{
 			session: cluster.Session(d.Session), lock: lockWrite(d.Shard, d.Index, d.Value),
 			answer: func(c *core, o lease.Outcome, index uint64) { c.do(c.m.Rewritten(c.now(), d, o, index)) },
@@ -113,8 +113,8 @@ func (c *core) send(ctx context.Context) {
 	c.pending.renewals = nil
 }
 
-// call runs the function ask in a goroutine with a timeout. ask returns another function, which
-// the loop then runs to handle the result.
+// call runs the function ask in a goroutine with a timeout. That function returns a second
+// function, which the controller's loop then runs to handle the result.
 func (c *core) call(ctx context.Context, k callKind, timeout time.Duration, ask func(context.Context) func(*core)) {
 	ctl := c.ctl
 	c.pending.inFlight[k]++
@@ -244,8 +244,9 @@ func (c *core) renewalDone(p lease.Renew, results []cluster.Result) {
 		c.rereadTable()
 	}
 	// If no lock is held any more, the session has probably ended, and renewing the session might
-	// not reveal its end for several seconds. A new session is cheap, so open one now. The
-	// exception is if this node itself released its last locks while the renewal was in flight.
+	// not reveal its end for several seconds. A new session is cheap, so open one now. Do not
+	// replace the session if this node itself released its last locks while the renewal was in
+	// flight.
 	session := cluster.Session(p.Session)
 	if held > 1 && len(missing) == len(locks) && len(missing) > 1 && session == c.session && c.m.Holding() == 0 {
 		c.sessionFoundLost(session)

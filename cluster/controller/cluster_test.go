@@ -27,23 +27,23 @@ type testCluster struct {
 	began  time.Time
 	shards uint32
 	shared bool
-	// confirms makes nodes keep serving without leases, checking the store before each reply.
+	// confirms makes nodes keep serving without leases, and check the store before each reply.
 	confirms bool
 	// filling gives the nodes that boot from now on an empty replica of the store.
 	filling bool
-	// The field earlier makes nodes behave like release 0.1.0, which does not report whether it is
-	// serving.
+	// The field earlier makes nodes behave like release 0.1.0, whose nodes do not report whether
+	// they are serving shards.
 	earlier bool
 	// protocol is the protocol version of the nodes that boot from now on.
 	protocol uint32
 	// These two fields apply to nodes that boot from now on. They are the features that such a
-	// node supports, and the features that it remembers from the cluster's record.
+	// node supports, and the features that the node remembers from the cluster record.
 	features, recorded cluster.Features
 	store              *rows
 	witness            *witness
 	log                *slog.Logger
-	// lookEvery is how often the witness checks the nodes. It also checks whenever a node starts
-	// serving a shard.
+	// lookEvery is how often the witness checks the nodes. The witness also checks them whenever a
+	// node starts serving a shard.
 	lookEvery time.Duration
 	// authority, if set, wraps each node's authority.
 	authority func(cluster.Authority) cluster.Authority
@@ -126,7 +126,7 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	return n
 }
 
-// start boots and starts a node, and returns once it has joined.
+// start boots and starts a node, and returns once the node has joined.
 func (w *testCluster) start(name string) *node {
 	w.Helper()
 	n := w.boot(name)
@@ -136,7 +136,7 @@ func (w *testCluster) start(name string) *node {
 	return n
 }
 
-// clock returns the time. While the node is paused, it blocks its callers.
+// clock returns the time. While the node is paused, calls to clock block.
 func (n *node) clock() time.Duration {
 	for {
 		n.mu.Lock()
@@ -269,13 +269,13 @@ func (p peers) Serves(ctx context.Context, of cluster.Member) (bool, error) {
 	return other.count() > 0, nil
 }
 
-// rows is a fake store, which is either shared by all nodes or belongs to one.
+// rows is a fake store, which is either shared by all nodes or belongs to a single node.
 type rows struct {
 	mu     sync.Mutex
 	epochs map[uint32]uint64
 	by     map[uint32]cluster.Incarnation
-	// written records, for each shard, which node last served the states in this store. received
-	// holds the copies that arrived for a move.
+	// The field written records, for each shard, which node last served the states in this store.
+	// The field received holds the copies that arrived for a move.
 	written  map[uint32]lastServed
 	received map[uint32]received
 	// installed counts the copies that were installed in this store.
@@ -314,8 +314,8 @@ func (r *rows) raise(requests []controller.EpochRaise) []controller.EpochRaised 
 	return raised
 }
 
-// cas increments a shard's epoch if it has the expected value, as the runtime does after a commit
-// with an unknown outcome.
+// cas increments a shard's epoch if the epoch has the expected value, as the runtime does after a
+// commit with an unknown outcome.
 func (r *rows) cas(shard uint32, from uint64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -326,7 +326,7 @@ func (r *rows) cas(shard uint32, from uint64) bool {
 	return true
 }
 
-// has reports whether a shard still has the given epoch, or a higher one that the given
+// has reports whether a shard still has the given epoch, or a higher epoch that the given
 // incarnation has written.
 func (r *rows) has(shard uint32, epoch uint64, by cluster.Incarnation) bool {
 	r.mu.Lock()
@@ -346,8 +346,8 @@ func (r *rows) Empty(shard uint32) {
 	delete(r.written, shard)
 }
 
-// copies implements controller.Copies. It copies no real states, only the record of which node
-// last wrote them.
+// copies implements controller.Copies. It copies no real states, only the information about which
+// node last wrote the states.
 type copies struct{ n *node }
 
 type statesCopy struct {
@@ -401,8 +401,8 @@ type fakeShards struct {
 	last   map[uint32]uint64
 	// confirmed holds the shards that are served without a lease.
 	confirmed map[uint32]bool
-	// drains is how long a drain takes. It does not apply to the shards in the field done. frozen
-	// holds the shards that are draining or drained.
+	// The field drains is how long a drain takes, except for the shards in the field done. The
+	// field frozen holds the shards that are draining or drained.
 	drains time.Duration
 	done   map[uint32]bool
 	frozen map[uint32]bool
@@ -526,14 +526,14 @@ type witness struct {
 	mu   sync.Mutex
 	all  []uint32
 	last []lastServed
-	// silent holds the last time at which each shard was served. longest is the longest time that
-	// a shard was unserved since the last call to gap.
+	// The field silent holds the last time at which each shard was served. The field longest is
+	// the longest time that a shard was unserved since the last call to gap.
 	silent  []time.Duration
 	longest time.Duration
 	wrong   string
 	served  int
-	// kept counts how often a shard started with its latest states. lost counts how often a shard
-	// started without any states.
+	// The field kept counts how often a shard started with its latest states. The field lost
+	// counts how often a shard started without any states.
 	kept, lost int
 	// forgets disables the check that epochs increase.
 	forgets bool
@@ -590,8 +590,8 @@ func (v *witness) serves(n *node, s controller.Serving) {
 	n.store.mu.Lock()
 	defer n.store.mu.Unlock()
 	if !n.w.shared {
-		// The store must hold the shard's latest states, unless no node that this node can reach
-		// knows of them.
+		// The store must hold the shard's latest states. Older states are acceptable only if no
+		// reachable node knows that newer states exist.
 		switch written := n.store.written[s.Shard]; {
 		case written.epoch == 0 && was.epoch != 0:
 			v.lost++
@@ -673,8 +673,8 @@ func (w *testCluster) run(d time.Duration) {
 	}
 }
 
-// fence tells a node when another node has taken over a shard that it is still serving without a
-// lease.
+// fence tells a node that is still serving a shard without a lease when another node has taken
+// over that shard.
 func (w *testCluster) fence() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -696,7 +696,7 @@ func (f *fakeShards) fence() {
 	}
 }
 
-// gap returns the longest time that a shard was unserved since the last call.
+// gap returns the longest time that a shard was unserved since the last call to gap.
 func (w *testCluster) gap() time.Duration {
 	v := w.witness
 	v.mu.Lock()

@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/internal/clock"
 )
 
-// MaxSkew is the maximum difference between a node's clock and the clock of the store or its
-// peers. A node that exceeds this limit accepts no shards.
+// MaxSkew is the maximum difference between a node's clock and the clock of the store or of the
+// node's peers. A node that exceeds this limit accepts no shards.
 const MaxSkew = 5 * time.Second
 
 // Errors returned by Start, Offered and Leave, in addition to those of package cluster.
@@ -28,31 +28,31 @@ var (
 	ErrNoAuthority = errors.New("controller: this node cannot reach the authority")
 	// ErrClosed means that the controller has been closed or has left the cluster.
 	ErrClosed = errors.New("controller: closed")
-	// ErrNotHandedOver means that Leave released some shards without handing them over. Their next
-	// owners must wait for the lock-delay.
+	// ErrNotHandedOver means that Leave released some shards without handing them over. The next
+	// owners of those shards must wait for the lock-delay.
 	ErrNotHandedOver = errors.New("controller: not all shards were handed over")
 )
 
 // ErrReplaced is returned by Peers.Highest if another process of the same node responds at the
-// member's address. The member must have exited, because two processes cannot listen on one
-// address.
+// member's address. The member's own process must then have exited, because two processes cannot
+// listen on one address.
 var ErrReplaced = errors.New("controller: another process of the node is listening at its address")
 
 // Config configures a Controller.
 type Config struct {
 	// Authority stores the members, the locks and the placement.
 	Authority cluster.Authority
-	// Member is this node. Its State is ignored.
+	// Member is this node. The State field is ignored.
 	Member cluster.Member
 	// Record holds this node's settings. Zero fields match any value; see cluster.Record.Fit.
-	// LockDelay is used only if this node creates the record. Features lists the features that
-	// this node saw in the cluster's record during an earlier run.
+	// LockDelay is used only if this node creates the cluster record. Features lists the features
+	// that this node saw in the cluster record during an earlier run.
 	Record cluster.Record
 	// Store raises epochs.
 	Store Store
 	// Shards is the runtime, which serves this node's shards.
 	Shards Shards
-	// Peers reaches the other members. If it is nil, the next owner of a shard always waits for
+	// Peers reaches the other members. If Peers is nil, the next owner of a shard always waits for
 	// the lock-delay, and no peer is asked for epochs.
 	Peers Peers
 	// Shared indicates that all members use the same store. Witness indicates that this store can
@@ -65,13 +65,13 @@ type Config struct {
 	// accepts no shards until Filled is called.
 	Filling bool
 	// Failing returns an error if this node's store has been unable to commit for a while, and nil
-	// if the store can commit. A node with a failing store releases its shards to other nodes. The
-	// field is nil if the store cannot report such failures.
+	// if the store can commit. A node with a failing store releases its shards to other nodes.
+	// Failing itself is nil if the store cannot report such failures.
 	Failing func() error
-	// Skew returns how far this node's clock is ahead of the clock of the store or the peers. The
-	// field is nil if the skew cannot be measured.
+	// Skew returns how far this node's clock is ahead of the clock of the store or the peers. Skew
+	// itself is nil if the skew cannot be measured.
 	Skew func(context.Context) (time.Duration, error)
-	// Clock reads CLOCK_BOOTTIME. If it is nil, the machine's clock is used.
+	// Clock reads CLOCK_BOOTTIME. If Clock is nil, the machine's clock is used.
 	Clock func() time.Duration
 	// CheckTTL is the authority's check TTL. Zero means cluster.DefaultCheckTTL.
 	CheckTTL time.Duration
@@ -88,10 +88,10 @@ type Store interface {
 	// outcome of every request is unknown.
 	Raise(ctx context.Context, requests []EpochRaise) ([]EpochRaised, error)
 	// Written returns the epoch under which the shard's states in this store were written, or 0 if
-	// there are none. It is not called for a shared store.
+	// the store has no states of the shard. Written is not called for a shared store.
 	Written(shard uint32) uint64
-	// Empty discards the states of a shard that is not being served. It is not called for a shared
-	// store.
+	// Empty discards the states of a shard that is not being served. Empty is not called for a
+	// shared store.
 	Empty(shard uint32)
 }
 
@@ -108,8 +108,8 @@ type EpochRaise struct {
 // EpochRaised is the result of one EpochRaise.
 type EpochRaised struct {
 	OK bool
-	// Epoch is the store's epoch. If OK is false, the request may have failed because it conflicts
-	// with this epoch.
+	// Epoch is the store's epoch. If OK is false, the request may have failed because the
+	// requested epoch conflicts with the store's epoch.
 	Epoch uint64
 	// Time is the shard's clock at its last commit, in Unix milliseconds.
 	Time int64
@@ -118,19 +118,20 @@ type EpochRaised struct {
 }
 
 // Shards serves the shards of this node. All methods except Drain are called from the controller's
-// loop, so they must return quickly, and must not wait for anything that in turn waits for the
-// controller.
+// loop, so those methods must return quickly, and must not wait for anything that in turn waits
+// for the controller.
 type Shards interface {
 	// Serve starts serving a shard.
 	Serve(s Serving)
 	// Extend extends the leases of served shards.
 	Extend(shards []uint32, until time.Duration)
-	// Confirm ends the lease of a shard but keeps serving it, with each reply confirmed by the
-	// store. A later Serve, under an epoch that was raised in the meantime, gives the shard a
-	// lease again. Confirm is called only if Config.Witness is set.
+	// Confirm ends the lease of a shard but keeps serving the shard. Before each reply, the
+	// runtime then checks the shard's epoch in the store. A later Serve, under an epoch that was
+	// raised in the meantime, gives the shard a lease again. Confirm is called only if
+	// Config.Witness is set.
 	Confirm(shard uint32, epoch uint64)
-	// Stop stops a shard immediately. It does nothing if the shard is not being served under this
-	// epoch.
+	// Stop stops a shard immediately. It does nothing if the shard is not being served under the
+	// given epoch.
 	Stop(shard uint32, epoch uint64)
 	// Drain stops starting new operations, and returns once the operations in progress have been
 	// committed and replied to. The shard keeps all its state until Stop or Resume is called. If
@@ -153,31 +154,31 @@ type Serving struct {
 
 // Peers sends requests to the other members. Implementations must be safe for concurrent use.
 type Peers interface {
-	// Offer announces to a member that shards will be released to it.
+	// Offer announces to a member that shards will be released to that member.
 	Offer(ctx context.Context, to cluster.Member, from cluster.Incarnation, offers []Offer) error
 	// Highest calls Controller.Highest on a member. Only the process with the member's incarnation
 	// may respond; see ErrReplaced.
 	Highest(ctx context.Context, of cluster.Member, asks cluster.Incarnation, shards []uint32) ([]uint64, error)
-	// Serves asks a member whether it is serving any shards. It is called only if Config.Witness
-	// is set.
+	// Serves asks a member whether that member is serving any shards. Serves is called only if
+	// Config.Witness is set.
 	Serves(ctx context.Context, of cluster.Member) (bool, error)
 }
 
-// Offer announces that a shard's owner will release it. It also reports the later steps of the
-// move.
+// Offer announces that a shard's owner will release the shard. An Offer is also sent to report the
+// later steps of the move.
 type Offer struct {
 	Shard uint32
 	// Epoch is the owner's epoch.
 	Epoch   uint64
 	Handoff cluster.HandoffID
-	// GivenUp and LockIndex report the owner's progress when it sends the offer again. GivenUp
-	// means that the owner has stopped serving the shard. A non-zero LockIndex means that the
-	// owner has released the lock, and is the lock's new index.
+	// GivenUp and LockIndex report the owner's progress when the owner sends the offer again.
+	// GivenUp means that the owner has stopped serving the shard. A non-zero LockIndex means that
+	// the owner has released the lock, and is the lock's new index.
 	GivenUp   bool
 	LockIndex uint64
-	// Served means that this is not an offer from the owner but a notice from the receiver, which
-	// is now serving the shard under Epoch. The notice is for the nodes that forward calls to the
-	// shard.
+	// Served means that the message is not an offer from the owner but a notice from the receiver,
+	// which is now serving the shard under Epoch. The notice is for the nodes that forward calls
+	// to the shard.
 	Served bool
 }
 

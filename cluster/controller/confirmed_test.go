@@ -70,8 +70,8 @@ func (n *node) leased() int {
 }
 
 // TestServesOnAlone checks that a node that cannot reach the authority after an outage keeps its
-// shards for as long as it serves them. Once the node is gone, the other nodes take over its
-// shards.
+// shards for as long as it keeps serving those shards. Once the node is gone, the other nodes take
+// over the shards.
 func TestServesOnAlone(t *testing.T) {
 	t.Parallel()
 	for which, whose := range []string{"who led", "who did not lead"} {

@@ -26,8 +26,8 @@ type Controller struct {
 
 	// record is set by Start before anything reads it.
 	record cluster.Record
-	// state is the state that the node announces. lastAnswer is the time of the authority's last
-	// response, on Config.Clock.
+	// The field state is the state that the node announces. lastAnswer is the time of the
+	// authority's last response, on Config.Clock.
 	state      atomic.Value // cluster.State
 	lastAnswer atomic.Int64
 	// tableWait is how long the next read of the table may wait for a change. rereadTableNow and
@@ -84,11 +84,11 @@ func (ctl *Controller) Highest(asks cluster.Incarnation, shards []uint32) []uint
 	return ctl.epochs.highestBut(asks, shards)
 }
 
-// Offered handles a peer's announcement that it will release shards to this node, or a report of
-// the peer's progress. It returns ErrNoAuthority if this node is currently unable to acquire the
-// locks, and another error if this node is not accepting shards. The peer stops serving the shards
-// once Offered returns, so Offered waits briefly until this node has seen the placement that
-// assigns the shards to this node.
+// Offered handles a peer's announcement that the peer will release shards to this node, or a
+// report of the peer's progress. Offered returns ErrNoAuthority if this node is currently unable
+// to acquire the locks, and another error if this node is not accepting shards. The peer stops
+// serving the shards once Offered returns, so Offered waits briefly until this node has seen the
+// placement that assigns the shards to this node.
 func (ctl *Controller) Offered(from cluster.Incarnation, offers []Offer) error {
 	if ctl.unanswered.Load() || !ctl.View().Fresh {
 		return ErrNoAuthority
@@ -118,7 +118,7 @@ func (ctl *Controller) Offered(from cluster.Incarnation, offers []Offer) error {
 }
 
 // EpochBumped tells the controller that the runtime has raised the store's epoch for a shard that
-// it is serving.
+// the runtime is serving.
 func (ctl *Controller) EpochBumped(shard uint32, epoch uint64) {
 	ctl.events.post(func(c *core) { c.epochBumped(shard, epoch) })
 }
@@ -150,9 +150,9 @@ func (ctl *Controller) Announce(ctx context.Context, state cluster.State) error 
 }
 
 // Leave hands over all shards and leaves the cluster. It announces that the node is draining, and
-// then offers, drains and releases each shard. If there is no other member, it only drains and
-// releases them. If ctx is done first, it releases the remaining shards immediately and returns
-// ErrNotHandedOver. The controller is closed when Leave returns.
+// then offers, drains and releases each shard. If there is no other member, Leave only drains and
+// releases the shards. If ctx is done first, Leave releases the remaining shards immediately and
+// returns ErrNotHandedOver. The controller is closed when Leave returns.
 func (ctl *Controller) Leave(ctx context.Context) error {
 	ctl.mu.Lock()
 	joined := ctl.session != ""
@@ -201,7 +201,7 @@ func (ctl *Controller) handOverAll(ctx context.Context) error {
 
 // Close stops all goroutines. It stops the shards but does not release their locks, which the
 // authority frees when the member's check fails. Use Leave for a graceful shutdown. Close waits
-// for the goroutines even if its context is done.
+// for the goroutines even if the given context is done.
 func (ctl *Controller) Close(context.Context) error {
 	ctl.stop()
 	return nil
@@ -221,7 +221,7 @@ func (ctl *Controller) stop() {
 	ctl.stats.unregister(ctl.cfg.Metrics)
 }
 
-// noteCall counts a call to the authority and records whether it got a response.
+// noteCall counts a call to the authority and records whether the call got a response.
 func (ctl *Controller) noteCall(call string, err error) {
 	ctl.stats.call(call, err)
 	if err == nil || !errors.Is(err, cluster.ErrUnreachable) && !errors.Is(err, context.Canceled) &&

@@ -69,8 +69,8 @@ func TestIdle(t *testing.T) {
 		if each > 6.2 {
 			t.Errorf("an idle node asks %.2f times a second", each)
 		}
-		// If even one lock stays free because no node can acquire it, the watches keep using short
-		// waits and so send more requests.
+		// If even one lock stays free because no node can acquire that lock, the watches keep
+		// using short waits and so send more requests.
 		w.consul.Restore(w.consul.Snapshot())
 		nodes[0].setSkew(time.Hour)
 		nodes[1].setSkew(time.Hour)
@@ -88,8 +88,8 @@ func TestIdle(t *testing.T) {
 	})
 }
 
-// TestSkew checks that a node with too much clock skew reports it, keeps its shards, gets no new
-// ones, and recovers once its clock is corrected.
+// TestSkew checks that a node with too much clock skew reports the skew, keeps its shards, gets no
+// new shards, and recovers once its clock is corrected.
 func TestSkew(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -124,9 +124,9 @@ func TestSkew(t *testing.T) {
 	})
 }
 
-// TestNames checks that a second process with the same name waits for the first to disappear, and
-// is rejected if the first keeps running. If several processes start at the same time, exactly one
-// gets the name.
+// TestNames checks that a second process with the same name waits for the first process to
+// disappear, and is rejected if the first process keeps running. If several processes start at the
+// same time, exactly one gets the name.
 func TestNames(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -157,8 +157,8 @@ func TestNames(t *testing.T) {
 	})
 }
 
-// TestAddresses checks that a node cannot advertise another node's address, whatever its name,
-// until the other node has disappeared.
+// TestAddresses checks that a node cannot advertise another node's address, until that other node
+// has disappeared, whatever names the two nodes have.
 func TestAddresses(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -190,7 +190,7 @@ func TestAddresses(t *testing.T) {
 }
 
 // TestStart checks that Start waits for an unavailable authority, returns when its context is
-// done, and rejects an incompatible record.
+// done, and rejects an incompatible cluster record.
 func TestStart(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -215,7 +215,7 @@ func TestStart(t *testing.T) {
 		pass(5 * time.Second)
 		n.client.Heal()
 		w.settle(10*time.Second, n)
-		// Stop a controller twice before it was started.
+		// Stop a controller that was never started, and then stop it again.
 		idle := w.boot("c")
 		if err := errors.Join(idle.controller.Leave(w.Context()), idle.controller.Close(w.Context())); err != nil {
 			t.Error(err)
@@ -229,8 +229,8 @@ func TestStart(t *testing.T) {
 	})
 }
 
-// TestOtherRecord checks that a node owns no shards under an incompatible record and reports why,
-// and that it resumes when the old record is back.
+// TestOtherRecord checks that a node owns no shards under an incompatible cluster record and
+// reports why, and that the node resumes when the old record is back.
 func TestOtherRecord(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -254,9 +254,9 @@ func TestOtherRecord(t *testing.T) {
 	})
 }
 
-// TestHigherProtocol checks that the record has the highest protocol version that all members
-// support, and keeps out nodes that do not support it. Raising the version does not disturb the
-// running nodes.
+// TestHigherProtocol checks that the cluster record has the highest protocol version that all
+// members support, and keeps out nodes that do not support that version. Raising the version does
+// not disturb the running nodes.
 func TestHigherProtocol(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -290,7 +290,7 @@ func TestHigherProtocol(t *testing.T) {
 	})
 }
 
-// recordNow reads the cluster's record.
+// recordNow reads the cluster record.
 func (w *testCluster) recordNow() cluster.Record {
 	w.Helper()
 	r, err := w.consul.Connect(clusterName, 0).Establish(w.Context(), cluster.Record{})
@@ -301,7 +301,7 @@ func (w *testCluster) recordNow() cluster.Record {
 }
 
 // TestLeaveThatCannot checks that Leave releases the remaining shards and returns an error when
-// its context is done, and that another node then serves those shards.
+// the context is done, and that another node then serves those shards.
 func TestLeaveThatCannot(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {

@@ -13,7 +13,7 @@ import (
 )
 
 // maxCopies limits the number of shards that are copied concurrently. Another copy starts whenever
-// one finishes, so a large shard delays few others.
+// a copy finishes, so a large shard delays few other shards.
 const maxCopies = 4
 
 // Copies transfers the states of shards between nodes that each have their own store.
@@ -22,18 +22,19 @@ type Copies interface {
 	// Begin starts a copy of a shard that this node serves, for a move to the given member.
 	Begin(to cluster.Member, from cluster.Incarnation, o Offer) Copy
 	// Install replaces the states of a shard that is not being served with the copy that was made
-	// for a move to this node. It returns the shard's clock in Unix milliseconds. ok is false if
-	// there is no such copy.
+	// for a move to this node. Install returns the shard's clock in Unix milliseconds. ok is false
+	// if there is no such copy.
 	Install(shard uint32, handoff cluster.HandoffID) (clock int64, ok bool)
 }
 
-// Copy is a copy of a shard's states on its next owner. It is not safe for concurrent use.
+// Copy is a copy of a shard's states on the shard's next owner. A Copy is not safe for concurrent
+// use.
 type Copy interface {
 	// Send sends the states that the copy is missing. While the shard is being served, the copy
-	// may remain incomplete. If frozen is set, the shard has been drained, and Send completes the
-	// copy. After an error the copy is unusable. An error that wraps errors.ErrUnsupported means
-	// that the member does not accept copies. Send returns promptly if the member does not
-	// respond.
+	// may remain incomplete. If the argument frozen is true, the shard has been drained, and Send
+	// completes the copy. After an error the copy is unusable. An error that wraps
+	// errors.ErrUnsupported means that the member does not accept copies. Send returns promptly if
+	// the member does not respond.
 	Send(ctx context.Context, frozen bool) error
 	// Close releases the copy's resources on this node. The member keeps the copy for the move.
 	Close()
@@ -45,12 +46,13 @@ type copying struct {
 	handoff cluster.HandoffID
 	copy    Copy // nil if the member does not accept copies
 	ready   bool
-	again   time.Duration // when to retry after a failure; 0 if it has not failed
+	again   time.Duration // when to retry after a failure; 0 if the copy has not failed
 	cancel  context.CancelFunc
 }
 
 // copied reports whether a member has a copy of a shard's states, apart from recent changes. If
-// the member has none, copied starts copying the states, unless other copies have to finish first.
+// the member has no copy, copied starts copying the states, unless other copies have to finish
+// first.
 func (c *core) copied(ctx context.Context, shard uint32, epoch uint64, to cluster.Member) bool {
 	m, ctl := &c.moves, c.ctl
 	if ctl.cfg.Copies == nil || to.Incarnation == (cluster.Incarnation{}) || m.leaving != nil && m.failures >= maxOfferFailures {
@@ -87,7 +89,7 @@ func (m *moves) copiesTo(to cluster.Incarnation) bool {
 }
 
 // copyDone handles the end of a copy, and allows the move to start if the copy succeeded. If the
-// member runs an earlier release that does not support copies, the move starts without one.
+// member runs an earlier release that does not support copies, the move starts without a copy.
 func (c *core) copyDone(shard uint32, k *copying, to string, err error) {
 	k.cancel()
 	c.moves.copying--
@@ -124,8 +126,8 @@ func (c *core) takeCopy(m moving) moving {
 	return m
 }
 
-// endCopy discards the copy of a shard. It is called when the shard is no longer moving, or is
-// moving to a different member than the one that has the copy.
+// endCopy discards the copy of a shard. endCopy is called when the shard is no longer moving, or
+// is moving to a different member than the one that has the copy.
 func (c *core) endCopy(shard uint32) {
 	k := c.moves.copies[shard]
 	if k == nil {
@@ -146,8 +148,8 @@ func closeCopies(batch []moving) {
 	}
 }
 
-// drain drains a shard and sends its remaining states to the next owner. If either step fails,
-// this node continues to serve the shard.
+// drain drains a shard and sends the shard's remaining states to the next owner. If either step
+// fails, this node continues to serve the shard.
 func (ctl *Controller) drain(ctx context.Context, m moving) error {
 	err := ctl.cfg.Shards.Drain(ctx, m.shard, m.epoch)
 	if m.copy == nil {

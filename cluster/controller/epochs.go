@@ -8,14 +8,14 @@ import (
 )
 
 // epochTable holds the highest epochs that this node has seen for each shard, along with the
-// incarnations that wrote them. It is safe for concurrent use.
+// incarnations that wrote those epochs. The table is safe for concurrent use.
 type epochTable struct {
 	mu     sync.Mutex
 	shards []shardEpochs
 }
 
-// shardEpochs holds a shard's highest epoch and the incarnation that wrote it, and also the
-// highest epoch that any other incarnation wrote.
+// shardEpochs holds a shard's highest epoch and the incarnation that wrote that epoch, and also
+// the highest epoch that any other incarnation wrote.
 type shardEpochs struct {
 	highest      uint64
 	writer       cluster.Incarnation
@@ -23,12 +23,12 @@ type shardEpochs struct {
 }
 
 // note records an epoch. It ignores epochs above lease.MaxEpoch, because every later epoch would
-// have to exceed them.
+// have to be higher still.
 func (e *shardEpochs) note(epoch uint64, by cluster.Incarnation) {
 	switch {
 	case epoch > lease.MaxEpoch:
 	case epoch == e.highest && e.writer == (cluster.Incarnation{}):
-		e.writer = by // a peer reported this epoch earlier, but did not name its writer
+		e.writer = by // a peer reported this epoch earlier, but did not name the incarnation that wrote it
 	case by == e.writer:
 		e.highest = max(e.highest, epoch)
 	case epoch > e.highest:

@@ -11,10 +11,10 @@ import (
 	"github.com/quern-io/quern/internal/clock"
 )
 
-// Establish waits until the authority is available and returns the cluster's record. If no record
+// Establish waits until the authority is available and returns the cluster record. If no record
 // exists, Establish creates one from the argument want. A node that needs the record to open its
 // store calls Establish before New. The error wraps cluster.ErrRecord if the existing record is
-// incompatible with want. Any other error wraps the context's error.
+// incompatible with that argument. Any other error wraps the context's error.
 func Establish(ctx context.Context, a cluster.Authority, want cluster.Record, log *slog.Logger) (cluster.Record, error) {
 	return establish(ctx, a, want, log, func(error) {})
 }

@@ -8,12 +8,12 @@ const maxOffers = 4096
 
 // eventQueue holds the events that the loop has not handled yet. Posting never blocks, because the
 // runtime may post while the loop is waiting for the runtime. The queue is still bounded: results
-// are limited by the requests in flight, the runtime's epoch events by the number of shards, and
-// offers by maxOffers.
+// are limited by the requests in flight, the runtime's epoch events are limited by the number of
+// shards, and offers are limited by maxOffers.
 type eventQueue struct {
 	mu     sync.Mutex
 	events []func(*core)
-	// ready is signaled whenever events is not empty.
+	// The channel ready is signaled whenever the field events is not empty.
 	ready chan struct{}
 }
 

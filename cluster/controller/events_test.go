@@ -168,7 +168,7 @@ func (w *testCluster) cutPeers(name string, cut bool) {
 	w.parts[name] = cut
 }
 
-// session returns a node's session, as shown by its locks.
+// session returns a node's session, as shown by the node's locks.
 func (w *testCluster) session(n *node) cluster.Session {
 	table, err := n.client.Table(w.Context(), cluster.Watch{})
 	if err != nil {
@@ -185,8 +185,8 @@ func (w *testCluster) session(n *node) cluster.Session {
 
 // TestEvents checks after each event that no shard is ever served by two nodes, that epochs
 // increase, that each shard is served again within the bound, and that the shards end up evenly
-// distributed. It does so with a shared store and with one store per node. If no node is lost, no
-// states may be lost.
+// distributed. The test runs both with a shared store and with one store per node. If no node is
+// lost, no states may be lost.
 func TestEvents(t *testing.T) {
 	t.Parallel()
 	for _, event := range events {

@@ -26,8 +26,8 @@ type chaos struct {
 	saved []clustertest.Snapshot
 	// log records what happened.
 	log []string
-	// keeps is true if the authority never loses data. With one store per node, epochs are
-	// guaranteed to increase only if keeps is true, because every node that knew the last epoch
+	// The field keeps is true if the authority never loses data. With one store per node, epochs
+	// are guaranteed to increase only in that case, because every node that knew the last epoch
 	// may be gone.
 	keeps bool
 }
@@ -208,8 +208,8 @@ func (w *testCluster) looksRight(n *node) {
 }
 
 // TestFaults checks that, whatever faults occur, no shard is ever served by two nodes and epochs
-// increase. After the faults, the shards must be evenly distributed, and every node must know
-// their owners.
+// increase. After the faults, the shards must be evenly distributed, and every node must know the
+// shards' owners.
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {

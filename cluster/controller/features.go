@@ -12,20 +12,20 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// Errors returned by UseFeature. The caller may retry after either of them.
+// Errors returned by UseFeature. The caller may retry after either error.
 var (
 	// ErrFeatureLacking means that a node lacks the feature, or may lack it. The error names the node.
 	ErrFeatureLacking = errors.New("controller: not all nodes have the feature")
-	// ErrFeaturePending means that the feature is not in the cluster's record yet.
+	// ErrFeaturePending means that the feature is not in the cluster record yet.
 	ErrFeaturePending = errors.New("controller: the feature is being recorded")
 )
 
 // UseFeature returns nil if the cluster has recorded a feature, which means that the feature's
-// stored forms may be written. It never blocks, and does not allocate when it returns nil.
+// stored forms may be written. UseFeature never blocks, and does not allocate when it returns nil.
 //
-// If the feature is not recorded yet and all nodes have it, UseFeature starts one attempt to
-// record it and returns ErrFeaturePending. If a node lacks the feature, UseFeature returns
-// ErrFeatureLacking, and the call does not cause the feature to be recorded later.
+// If the feature is not recorded yet and all nodes support it, UseFeature starts one attempt to
+// record the feature and returns ErrFeaturePending. If a node lacks the feature, UseFeature
+// returns ErrFeatureLacking, and the call does not cause the feature to be recorded later.
 func (ctl *Controller) UseFeature(name string) error {
 	v := ctl.View()
 	switch {
@@ -45,8 +45,8 @@ func (ctl *Controller) UseFeature(name string) error {
 	return fmt.Errorf("%w: %s", ErrFeaturePending, name)
 }
 
-// allHave returns nil if every node in the view has the features. It also checks nodes whose
-// health check is failing, because they may be about to come back.
+// allHave returns nil if every node in the view supports the given features. It also checks nodes
+// whose health check is failing, because those nodes may be about to come back.
 func (v *View) allHave(features cluster.Features) error {
 	nodes := v.Nodes()
 	if err := allHave(nodes, features); err != nil {
@@ -58,8 +58,8 @@ func (v *View) allHave(features cluster.Features) error {
 		}
 	}
 	for shard := range v.Shards {
-		// After the authority was wiped, it does not list all nodes immediately, and the unlisted
-		// ones keep serving in the meantime.
+		// After the authority was wiped, the authority does not list all nodes immediately, and
+		// the unlisted nodes keep serving in the meantime.
 		if v.owners[shard] < 0 {
 			return fmt.Errorf("%w: %s: waiting until the owner of shard %d is known", ErrFeaturePending, features, shard)
 		}
@@ -77,7 +77,7 @@ func allHave(nodes []cluster.Member, features cluster.Features) error {
 }
 
 // featureState tracks this node's writes of features. The features that are known to be recorded
-// are in core.record, and are never removed from it.
+// are in core.record, and are never removed from there.
 type featureState struct {
 	// wanted holds the features that UseFeature has requested since the last round.
 	wanted  cluster.Features
@@ -93,9 +93,9 @@ func (c *core) learnFeatures(recorded cluster.Features) {
 	}
 }
 
-// recordFeatures adds the features that UseFeature has requested to the authority's record. It
-// also adds features that the authority has lost. The authority can lose features if it is
-// restored, or if it is wiped and another node then writes a new record.
+// recordFeatures adds the features that UseFeature has requested to the cluster record. It also
+// adds features that the authority has lost. The authority can lose features if it is restored, or
+// if the authority is wiped and another node then writes a new record.
 func (c *core) recordFeatures(ctx context.Context) {
 	f, ctl, read := &c.features, c.ctl, c.table.Record
 	wanted := f.wanted
@@ -123,9 +123,9 @@ func (c *core) recordFeatures(ctx context.Context) {
 	})
 }
 
-// putFeatures writes the record. If it adds features, it first checks the members again, because
-// the view may be stale. The write is a compare-and-set on the record's index, so any node may
-// make it on the leader's behalf.
+// putFeatures writes the cluster record. If the write adds features, putFeatures first checks the
+// members again, because the view may be stale. The write is a compare-and-set on the record's
+// index, so any node may perform the write on the leader's behalf.
 func (ctl *Controller) putFeatures(ctx context.Context, leader cluster.Session, next cluster.Record, added cluster.Features) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()

@@ -13,7 +13,7 @@ import (
 
 const feeds = "feeds"
 
-// startWith starts a node of a release that has these features.
+// startWith starts a node of a release that has the given features.
 func (w *testCluster) startWith(name string, features cluster.Features) *node {
 	w.Helper()
 	w.features, w.lookEvery = features, 20*time.Millisecond
@@ -74,7 +74,7 @@ func TestFeatureInRollingUpgrade(t *testing.T) {
 				w.wantLacking(old, "c")
 				old.kill()
 				w.settle(10*time.Second, a, b)
-				w.wantLacking(b, "c") // Node c still blocks the feature, because it may come back without being upgraded.
+				w.wantLacking(b, "c") // Node c still blocks the feature, because c may come back without being upgraded.
 
 				// Neither the upgrade nor the failed calls to UseFeature record anything, so a
 				// downgrade still works.
@@ -105,8 +105,8 @@ func TestFeatureInRollingUpgrade(t *testing.T) {
 	}
 }
 
-// TestFeatureWaitsForReplicas checks that a node that has a replica blocks a feature, even if it
-// is not listed as a member.
+// TestFeatureWaitsForReplicas checks that a node that has a replica prevents a feature from being
+// recorded, even if the node is not listed as a member.
 func TestFeatureWaitsForReplicas(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {
@@ -125,8 +125,8 @@ func TestFeatureWaitsForReplicas(t *testing.T) {
 	})
 }
 
-// TestFeatureWaitsForUnlistedOwner checks that an older node blocks a feature while it serves
-// shards, even if the authority has forgotten it.
+// TestFeatureWaitsForUnlistedOwner checks that an older node that serves shards prevents a feature
+// from being recorded, even if the authority has forgotten that node.
 func TestFeatureWaitsForUnlistedOwner(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {
@@ -142,7 +142,8 @@ func TestFeatureWaitsForUnlistedOwner(t *testing.T) {
 	})
 }
 
-// TestFeatureIsNotForgotten checks that nodes record a feature again when the authority has lost it.
+// TestFeatureIsNotForgotten checks that nodes record a feature again when the authority has lost
+// the feature.
 func TestFeatureIsNotForgotten(t *testing.T) {
 	t.Parallel()
 	for _, how := range []string{"emptied", "restored", "restored while all were down"} {
@@ -179,7 +180,7 @@ func TestFeatureIsNotForgotten(t *testing.T) {
 	}
 }
 
-// slowRecord delays writes of the record until its channel is closed.
+// slowRecord delays writes of the cluster record until the slowRecord's channel is closed.
 type slowRecord struct {
 	cluster.Authority
 
@@ -192,8 +193,8 @@ func (a slowRecord) PutRecord(ctx context.Context, s cluster.Session, r cluster.
 }
 
 // TestOlderNodeJoinsWhileFeatureIsRecorded lets a node that lacks a feature join after the members
-// were checked and before the record is written. That node must stop serving, and the others must
-// take its shards.
+// were checked and before the cluster record is written. That node must stop serving, and the
+// other nodes must take its shards.
 func TestOlderNodeJoinsWhileFeatureIsRecorded(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {
@@ -227,7 +228,7 @@ func TestOlderNodeJoinsWhileFeatureIsRecorded(t *testing.T) {
 }
 
 // TestMemberWithoutFeatureGetsNoShards covers nodes of older releases, which remain members
-// although they cannot read the record.
+// although they cannot read the cluster record.
 func TestMemberWithoutFeatureGetsNoShards(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {

@@ -20,20 +20,21 @@ const standEvery = cluster.SessionTTL / 3
 // histories of one store.
 var ErrTwoStores = errors.New("controller: a cluster can have only one store")
 
-// Found returns the record of a cluster that uses the replicated store. While there is no record,
-// the node registers as a candidate to bootstrap the store. Three candidates bootstrap it, and the
-// record names their replicas. If one candidate already has data, it bootstraps the store alone,
-// and the others catch up from it.
+// Found returns the cluster record of a cluster that uses the replicated store. While there is no
+// cluster record, the node registers as a candidate to bootstrap the store. Once three candidates
+// have registered, those three bootstrap the store together, and the new cluster record names
+// their replicas. If one of the candidates already has data, that candidate bootstraps the store
+// alone, and the other nodes copy its data.
 //
-// The error wraps cluster.ErrRecord if the record is incompatible with the argument want. Any
-// other error wraps ErrTwoStores or the context's error. Whenever the reason for waiting changes,
-// Found passes the reason to the function waits, on the caller's goroutine.
+// The error wraps cluster.ErrRecord if the cluster record is incompatible with the argument want.
+// Any other error wraps ErrTwoStores or the context's error. Whenever the reason for waiting
+// changes, Found passes the reason to the callback named waits, on the caller's goroutine.
 func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self cluster.Candidate, log *slog.Logger, waits func(why string)) (cluster.Record, error) {
 	f := founding{a: a, want: want, self: self, log: log, waits: waits}
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 		defer cancel()
-		_ = a.Withdraw(ctx, f.session) // if this fails, the registration expires by itself
+		_ = a.Withdraw(ctx, f.session) // if the withdrawal fails, the registration expires by itself
 	}()
 	for again := (backoff{}); ; {
 		there, err := f.step(ctx)
@@ -69,7 +70,7 @@ type founding struct {
 	reason  string
 }
 
-// noteReason records the reason for waiting, and reports whether it has changed.
+// noteReason records the reason for waiting, and reports whether the reason has changed.
 func (f *founding) noteReason(why string) bool {
 	if f.reason == why {
 		return false
@@ -79,7 +80,7 @@ func (f *founding) noteReason(why string) bool {
 	return true
 }
 
-// step waits for the table to change, and reports whether the record exists.
+// step waits for the table to change, and reports whether the cluster record exists.
 func (f *founding) step(ctx context.Context) (there bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, standEvery+attemptTimeout)
 	defer cancel()
@@ -106,7 +107,7 @@ func (f *founding) step(ctx context.Context) (there bool, err error) {
 	return false, nil
 }
 
-// write writes the record, unless another candidate has already done so.
+// write writes the cluster record, unless another candidate has already done so.
 func (f *founding) write(ctx context.Context, first []cluster.Candidate) (there bool, err error) {
 	want := f.want
 	for i, c := range first {
@@ -119,7 +120,8 @@ func (f *founding) write(ctx context.Context, first []cluster.Candidate) (there 
 	return err == nil || errors.Is(err, cluster.ErrRecord), err
 }
 
-// join returns the existing record, and an error if this node is incompatible with it.
+// join returns the existing cluster record. It also returns an error if this node is incompatible
+// with the record.
 func (f *founding) join(ctx context.Context) (cluster.Record, error) {
 	r, err := Establish(ctx, f.a, f.want, f.log)
 	switch id := f.self.ClusterID; {

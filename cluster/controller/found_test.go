@@ -36,7 +36,7 @@ func (w *candidates) Write(line []byte) (int, error) {
 }
 
 // stand starts a node that calls Found. It returns the node's connection, so that the test can cut
-// it.
+// the connection.
 func (w *candidates) stand(ctx context.Context, c cluster.Candidate) *clustertest.Client {
 	client := w.consul.Connect("c", 0)
 	want := cluster.Record{Store: "replicated", Format: 1, Protocol: 1}

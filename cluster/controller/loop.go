@@ -17,19 +17,20 @@ type core struct {
 	ctl *Controller
 	m   *lease.Machine
 
-	// record is the cluster's record, or the last known one if the authority has lost it.
+	// record is the cluster record, or the last known cluster record if the authority has lost its
+	// data.
 	record    cluster.Record
 	session   cluster.Session
 	table     cluster.Table
 	members   cluster.Members
 	haveTable bool // whether a table has been read
-	// recordErr is the reason why this node cannot serve under the cluster's record, or nil.
+	// recordErr is the reason why this node cannot serve under the cluster record, or nil.
 	recordErr error
 
 	// These slices are indexed by shard. They hold whether the shard is assigned to this node
-	// (want), the epoch under which it is served (serving), the end of its lease if it has one
-	// (leaseUntil), its clock in the store (clocks), the epoch of its states in this node's store
-	// (storedEpoch), and its owner (routes).
+	// (want), the epoch under which the shard is served (serving), the end of its lease if it has
+	// one (leaseUntil), its clock in the store (clocks), the epoch of its states in this node's
+	// store (storedEpoch), and its owner (routes).
 	want        []bool
 	serving     []uint64
 	confirmed   []bool   // whether the shard is served without a lease
@@ -263,8 +264,8 @@ func (c *core) setRoute(shard uint32, r Route) {
 func (c *core) epochBumped(shard uint32, epoch uint64) {
 	c.ctl.epochs.note(shard, epoch, c.ctl.cfg.Member.Incarnation)
 	if int(shard) < len(c.firstEpoch) && c.serving[shard] == epoch && c.firstEpoch[shard] == epoch {
-		// The runtime had already used this epoch when the controller told it to serve under the
-		// epoch. It never serves under an epoch twice, so it is not serving the shard.
+		// The runtime had already used this epoch when the controller called Serve with the same
+		// epoch. The runtime never serves under an epoch twice, so it is not serving the shard.
 		c.do(c.m.Fenced(c.now(), shard, epoch, epoch))
 		return
 	}
@@ -273,8 +274,8 @@ func (c *core) epochBumped(shard uint32, epoch uint64) {
 		return
 	}
 	if c.serving[shard] == 0 {
-		// The runtime was told to stop the shard under its previous epoch, and ignored that call.
-		// Repeat the call with the new epoch.
+		// The runtime was told to stop the shard under the previous epoch, and ignored that call
+		// because the epoch had changed. Repeat the call with the new epoch.
 		c.ctl.cfg.Shards.Stop(shard, epoch)
 		return
 	}
@@ -298,7 +299,8 @@ func (c *core) staleAt() time.Duration {
 }
 
 // checkFresh tracks whether the authority is responding. After an outage, members may be missing
-// only because of the outage. That is true even if this node's own session has survived.
+// only because of the outage. Members may be missing for that reason even if this node's own
+// session has survived.
 func (c *core) checkFresh() {
 	answers := c.now() <= time.Duration(c.ctl.lastAnswer.Load())+c.delay()
 	fresh := c.session != "" && c.haveTable && answers
@@ -317,7 +319,7 @@ func (c *core) checkFresh() {
 	}
 }
 
-// publish replaces the view if it has changed.
+// publish replaces the view if the view has changed.
 func (c *core) publish() {
 	c.ctl.stats.leases.Store(int64(c.shardsServed()))
 	c.ctl.stats.confirmed.Store(int64(c.shardsConfirmed()))
@@ -346,9 +348,9 @@ func (c *core) replicas() map[string]cluster.Replica {
 	return c.table.Replicas
 }
 
-// listed returns the members that the authority lists. With Config.Witness, it adds unlisted
-// members that own shards, because a wiped authority lists those members again only after they
-// have noticed the wipe and rejoined.
+// listed returns the members that the authority lists. If Config.Witness is set, the result also
+// includes unlisted members that own shards, because a wiped authority lists those members again
+// only after they have noticed the wipe and rejoined.
 func (c *core) listed() []cluster.Member {
 	if !c.ctl.cfg.Witness {
 		return c.members.List

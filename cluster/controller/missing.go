@@ -23,13 +23,13 @@ const (
 
 // missingMembers tracks the members that have shards but whose health checks are not passing
 // shortly after an outage of the authority. The checks of members that are still running will pass
-// again, so missing members keep their shards for a while. Every node probes them, because any
-// node may become the next leader.
+// again, so missing members keep their shards for a while. Every node probes the missing members,
+// because any node may become the next leader.
 type missingMembers struct {
 	// lastSeen maps each node's name to its current process, as far as this node knows.
 	lastSeen map[string]cluster.Member
 	// probes holds the probes since the authority came back, by node name. inFlight counts the
-	// probes that have no result yet. probeAt is when probeMissing is next due, or 0 if it is not
+	// probes that have no result yet. probeAt is when probeMissing is next due, or 0 if no call is
 	// scheduled.
 	probes   map[string]*probeState
 	inFlight int
@@ -86,7 +86,8 @@ func (a *missingMembers) remember(list []cluster.Member, now time.Duration) {
 
 // eachMissing calls yield with the name and first shard of each member that has shards and whose
 // health check is not passing. A member counts as missing even if its check was passing at some
-// point after the outage, because at first the authority repeats what it knew before the outage.
+// point after the outage, because at first the authority reports the health status from before the
+// outage.
 func (c *core) eachMissing(yield func(name string, shard uint32)) {
 	p := &c.placement
 	seen := map[string]bool{"": true, c.ctl.cfg.Member.Name: true}
@@ -136,15 +137,16 @@ func (c *core) probeMissing(ctx context.Context) {
 	})
 }
 
-// scheduleProbe makes probeMissing due no later than at.
+// scheduleProbe makes probeMissing due no later than the given time.
 func (a *missingMembers) scheduleProbe(at time.Duration) {
 	if a.probeAt == 0 || at < a.probeAt {
 		a.probeAt = at
 	}
 }
 
-// probe asks a member about one of its shards. The probe succeeds if the member returns any
-// result. It fails on an error, or if another incarnation responds at the member's address.
+// probe asks a member about one of that member's shards. The probe succeeds if the member returns
+// any result. The probe fails on an error, or if another incarnation responds at the member's
+// address.
 func (c *core) probe(ctx context.Context, m cluster.Member, shard uint32, q *probeState) {
 	ctl := c.ctl
 	q.inFlight, q.next = true, c.now()+probeEvery

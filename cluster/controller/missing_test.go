@@ -6,9 +6,9 @@ import (
 )
 
 // TestAwaited checks what happens to a node that does not rejoin after an outage of the authority.
-// If the node responds to its peers, they wait for at most one lock-delay plus two check TTLs
-// before they take its shards. If the node is gone, its shards are unavailable for little more
-// than one lock-delay, because the probes run during that delay.
+// If the node responds to its peers, the peers wait for at most one lock-delay plus two check TTLs
+// before they take the node's shards. If the node is gone, its shards are unavailable for little
+// more than one lock-delay, because the probes run during that delay.
 func TestAwaited(t *testing.T) {
 	t.Parallel()
 	const (
@@ -61,8 +61,9 @@ func TestAwaited(t *testing.T) {
 }
 
 // TestAwaitedComes covers a node that rejoins late after an outage, but responds to its peers in
-// the meantime. If it rejoins before the peers stop waiting, it gets its own shards back. The same
-// holds for a node of an earlier release, which does not report whether it is serving.
+// the meantime. If the node rejoins before the peers stop waiting, it gets its own shards back. A
+// node of an earlier release, which does not report whether it is serving, must also get its
+// shards back.
 func TestAwaitedComes(t *testing.T) {
 	t.Parallel()
 	for name, earlier := range map[string]bool{"now": false, "earlier release": true} {

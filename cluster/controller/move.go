@@ -32,7 +32,7 @@ const (
 	placementTimeout = 300 * time.Millisecond
 	// drainTime is how long a drain may take before it is aborted. The pause before the next
 	// attempt doubles from setbackPause to maxSetbackPause. After maxSetbacks aborted drains, a
-	// leaving node releases the shard whether or not it is drained.
+	// leaving node releases the shard whether or not the shard is drained.
 	drainTime       = 500 * time.Millisecond
 	setbackPause    = time.Second
 	maxSetbackPause = 32 * time.Second
@@ -43,17 +43,18 @@ const (
 
 // moves tracks the shards that are being handed over.
 type moves struct {
-	// pending is set if there may be shards to move. retryAt and againAt are times at which
-	// pending is set again, or 0 if they are not scheduled. No shard moves before retryAt, whereas
-	// againAt does not delay any move.
+	// The field pending is set if there may be shards to move. retryAt and againAt are times at
+	// which that field is set again, or 0 if nothing is scheduled. No shard moves before retryAt,
+	// whereas againAt does not delay any move.
 	pending          bool
 	retryAt, againAt time.Duration
-	// inProgress maps each moving shard to the name of its receiver, or to "" if it has none.
+	// inProgress maps each moving shard to the name of its receiver, or to "" if the shard has no
+	// receiver.
 	inProgress map[uint32]string
 	// setbacks holds the shards whose last drain was aborted.
 	setbacks map[uint32]setback
-	// copies holds the copies of the shards that are about to move. copying counts the copies in
-	// progress.
+	// copies holds the copies of the shards that are about to move. The field copying counts the
+	// copies in progress.
 	copies  map[uint32]*copying
 	copying int
 	// failing is the set of members to which the last copy failed. Only one copy at a time is sent
@@ -63,8 +64,8 @@ type moves struct {
 	// notices that have not been sent yet, by recipient.
 	givenUp map[uint32]givenUp
 	notices map[cluster.Incarnation]*notices
-	// unserved lists the shards of the last wave that their receivers are not serving yet. They
-	// delay the next wave until waveEnd at the latest.
+	// unserved lists the shards of the last wave that their receivers are not serving yet. These
+	// shards delay the next wave until waveEnd at the latest.
 	unserved []uint32
 	waveEnd  time.Duration
 	// unplaced holds the offers that may have arrived before the placement that assigns their
@@ -117,7 +118,8 @@ func (m *moves) again(at time.Duration) {
 	}
 }
 
-// moveShards starts handing over the shards that are served here but assigned to another node.
+// moveShards starts handing over the shards that are served by this node but assigned to another
+// node.
 func (c *core) moveShards(ctx context.Context) {
 	m, now := &c.moves, c.now()
 	if now >= m.due() {
@@ -159,7 +161,7 @@ func (c *core) moveShards(ctx context.Context) {
 	}
 	for id, batch := range batches {
 		must := m.leaving != nil || m.failures >= maxOfferFailures
-		if c.ctl.cfg.Copies != nil { // releasing a shard without an offer would lose its states, so do that only as a last resort
+		if c.ctl.cfg.Copies != nil { // releasing a shard without an offer would lose the shard's states, so skip the offer only as a last resort
 			must = m.leaving != nil && m.failures >= maxOfferFailures
 		}
 		c.ctl.running.Go(func() { c.ctl.handOver(ctx, members[id], batch, must, c.delay()) })
@@ -167,7 +169,7 @@ func (c *core) moveShards(ctx context.Context) {
 }
 
 // nextWave returns the number of moves that may be in progress now. If moves are going badly, a
-// leaving node moves all its shards at once.
+// leaving node moves all its shards in a single wave.
 func (c *core) nextWave(alone bool) int {
 	m := &c.moves
 	switch {
@@ -184,7 +186,7 @@ func (c *core) nextWave(alone bool) int {
 	}
 }
 
-// receiver returns the live member to which a shard is assigned, unless that is this node.
+// receiver returns the live member to which a shard is assigned, unless that member is this node.
 func (c *core) receiver(shard uint32) (cluster.Member, bool) {
 	name := c.placement.known.Node(shard)
 	if name == "" || name == c.ctl.cfg.Member.Name {
@@ -208,10 +210,10 @@ func (c *core) othersReady() bool {
 	return false
 }
 
-// handOver offers shards to a member, and then drains and releases each of them. The offer comes
+// handOver offers shards to a member, and then drains and releases each shard. The offer comes
 // first, so that the shards are still served if the receiver does not respond. If the argument
-// must is true, the shards are released even without a response, and the receiver waits for the
-// lock-delay. The zero member means that there is no receiver.
+// named "must" is true, the shards are released even without a response, and the receiver waits
+// for the lock-delay. The zero member means that there is no receiver.
 func (ctl *Controller) handOver(ctx context.Context, to cluster.Member, batch []moving, must bool, delay time.Duration) {
 	nobody := to.Incarnation == cluster.Incarnation{}
 	offered := false
@@ -257,8 +259,8 @@ func (ctl *Controller) handOver(ctx context.Context, to cluster.Member, batch []
 	}
 }
 
-// gather waits for one result, and then collects the results that arrive shortly after it, up to n
-// in total.
+// gather waits for one result, and then collects the results that arrive shortly afterwards, up to
+// n results in total.
 func gather[T any](results <-chan T, n int) []T {
 	together := []T{<-results}
 	timer := time.NewTimer(gatherFor)
@@ -329,9 +331,9 @@ func (c *core) drained(to cluster.Member, m moving, clean bool) {
 		return
 	}
 	var handoff lease.Clean
-	// A receiver that lacks a feature must not be told that the lock is free. It has to learn of
-	// the free lock from the table, because the table also includes the cluster's record, which
-	// tells it not to serve.
+	// A receiver that lacks a feature must not be told that the lock is free. Such a receiver has
+	// to learn of the free lock from the table, because the table also includes the cluster
+	// record, which tells the receiver not to serve.
 	if clean && c.serving[m.shard] == m.epoch && c.admits(&to) {
 		handoff = lease.Clean{Receiver: idString(to.Incarnation), Handoff: idString(m.handoff)}
 	}

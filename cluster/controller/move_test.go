@@ -78,7 +78,7 @@ func (l lagging) Table(ctx context.Context, w cluster.Watch) (cluster.Table, err
 }
 
 // TestMovesWaitForNoWatch checks that the pause of a move does not include the latency of a watch,
-// because the nodes notify each other of its progress.
+// because the nodes notify each other of the move's progress.
 func TestMovesWaitForNoWatch(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 64, true, func(w *testCluster) {

@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	// A node reports the pauses of the last maxPauses shards that were handed to it. A pause is
-	// the time for which the shard was unavailable. The node stops reporting the pauses once
-	// pausesKept has passed since the last handover.
+	// A node reports the pauses of the shards that it most recently received, up to the limit
+	// maxPauses. A pause is the time for which the shard was unavailable. The node stops reporting
+	// the pauses once the duration pausesKept has passed since the last handover.
 	maxPauses  = 1024
 	pausesKept = 10 * time.Minute
 )
@@ -41,7 +41,7 @@ func (l *moveLog) show(m *moves) {
 	l.moving = moving
 }
 
-// served records that a shard is now being served, and how long ago it was offered.
+// served records that a shard is now being served, and how long ago the shard was offered.
 func (l *moveLog) served(now, pause time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -12,9 +12,10 @@ import (
 
 // The receiver of a shard would eventually see the free lock through its watch on the authority.
 // To save time, the owner notifies the receiver directly. The owner also sends a notice as soon as
-// it has stopped serving the shard, so that the receiver can raise the epoch while the lock is
-// being released. Once the receiver is serving the shard, it notifies all members, because they
-// may have calls that are waiting for the new owner. A lost notice only costs time.
+// the owner has stopped serving the shard, so that the receiver can raise the epoch while the lock
+// is being released. Once the receiver is serving the shard, the receiver notifies all members,
+// because those members may have calls that are waiting for the new owner. A lost notice only
+// costs time.
 
 // givenUp is a shard that is being released to a receiver.
 type givenUp struct {
@@ -28,7 +29,7 @@ type notices struct {
 	offers []Offer
 }
 
-// notify queues a notice about the progress of a move. It is sent at the end of the round.
+// notify queues a notice about the progress of a move. The notice is sent at the end of the round.
 func (m *moves) notify(of givenUp) {
 	n := m.notices[of.to.Incarnation]
 	if n == nil {
@@ -51,8 +52,8 @@ func (c *core) released(r lease.Release, outcome lease.Outcome, index uint64) {
 	}
 }
 
-// notifyServed queues a notice to all members that this node is serving a shard that it has
-// received.
+// notifyServed queues a notice to all members that this node has started to serve a shard that was
+// handed over to it.
 func (c *core) notifyServed(shard uint32, epoch uint64) {
 	for _, m := range c.members.List {
 		if m.Passing && m.Incarnation != c.ctl.cfg.Member.Incarnation {
@@ -86,7 +87,8 @@ type unplaced struct {
 
 var errNotAccepting = errors.New("controller: this node is not accepting shards")
 
-// isRequest reports whether o is an initial offer rather than a notice about its progress.
+// isRequest reports whether o is an initial offer rather than a notice about the progress of a
+// move.
 func (o Offer) isRequest() bool { return !o.Served && !o.GivenUp }
 
 // answerOffers accepts the offers whose shards are now assigned to this node.
@@ -99,7 +101,7 @@ func (c *core) answerOffers() {
 		}
 		for _, o := range u.offers {
 			if _, waits := c.moves.offered[o.Shard]; waits && o.isRequest() {
-				c.moves.offered[o.Shard] = c.now() // the pause starts only now, because the owner serves the shard until it gets this response
+				c.moves.offered[o.Shard] = c.now() // the pause starts only now, because the owner serves the shard until this response arrives
 			}
 		}
 		u.answer <- nil
@@ -123,7 +125,7 @@ func (c *core) endOffer(shard uint32) {
 	c.placement.reapply = true
 }
 
-// offered handles an offer or a notice about its progress.
+// offered handles an offer or a notice about the progress of a move.
 func (c *core) offered(from cluster.Incarnation, o Offer) {
 	of := lease.Offer{Shard: o.Shard, Epoch: o.Epoch, Handoff: idString(o.Handoff)}
 	switch {

@@ -19,23 +19,25 @@ const (
 	collectForLeave = 10 * time.Millisecond
 	// campaignEvery is how often this node tries to become the leader while there is no leader.
 	campaignEvery = 100 * time.Millisecond
-	// writeRetry is the pause after a failed write of the record or the placement. It is also how
-	// long this node ignores tables that predate its own write.
+	// writeRetry is the pause after a failed write of the cluster record or the placement.
+	// writeRetry is also how long this node ignores tables that predate its own write.
 	writeRetry = 500 * time.Millisecond
-	// sessionRetry is the pause before the sessions are read again if a member that could get
-	// shards has no session.
+	// If a member that could get shards has no session, the leader reads the sessions again after
+	// a pause of sessionRetry.
 	sessionRetry = 200 * time.Millisecond
 )
 
-// placementState holds the placement that this node knows, and the state of its work as leader.
+// placementState holds the placement that this node knows, and the state of this node's work as
+// leader.
 type placementState struct {
-	// known is the last placement that was read or written, and index is its index in the
-	// authority. present reports whether the authority currently has it.
+	// The field known is the last placement that was read or written, and index is that
+	// placement's index in the authority. The field present reports whether the authority
+	// currently has a placement.
 	known   *placement.Record
 	index   uint64
 	present bool
 	// newer is set if a later version of Quern wrote the placement, in which case this node must
-	// not change it.
+	// not change the placement.
 	newer bool
 	// writtenIndex and writtenAt are the index and time of this node's last write.
 	writtenIndex uint64
@@ -46,8 +48,8 @@ type placementState struct {
 
 	// leader is set if this node writes the placement.
 	leader bool
-	// recompute is set if the placement must be computed again. writeAt is when that happens, or 0
-	// if it is not scheduled.
+	// recompute is set if the placement must be computed again. writeAt is the time of that
+	// computation, or 0 if none is scheduled.
 	recompute   bool
 	writeAt     time.Duration
 	writing     bool
@@ -55,25 +57,25 @@ type placementState struct {
 	campaigning bool
 
 	// authorityBackAt is when this node last established or regained contact with the authority.
-	// Members that are not passing keep their shards until holdUntil.
+	// Members whose health checks are not passing keep their shards until holdUntil.
 	authorityBackAt, holdUntil time.Duration
 	missing                    missingMembers
-	// sessionless holds the passing members that have no session, with the time at which that was
-	// first noticed.
+	// sessionless holds the members that have a passing health check but no session, with the time
+	// at which the missing session was first noticed.
 	sessionless map[cluster.Incarnation]time.Duration
 
-	// establish is set if there is no record and this node has to write one.
+	// establish is set if there is no cluster record and this node has to write one.
 	establish, establishing bool
 	establishAt             time.Duration
 
-	// raising is set while this node writes a higher protocol version into the record. The next
-	// attempt does not start before raiseAt.
+	// raising is set while this node writes a higher protocol version into the cluster record. The
+	// next attempt does not start before raiseAt.
 	raising bool
 	raiseAt time.Duration
 }
 
 // resetMissing records that members may be missing only because the authority was unavailable or
-// has lost them.
+// has lost its data.
 func (p *placementState) resetMissing(c *core) {
 	p.authorityBackAt, p.sessionless, p.recompute = c.now(), nil, true
 	p.missing.reset(p.authorityBackAt)
@@ -89,7 +91,7 @@ func (p *placementState) read(c *core, read cluster.Placement) {
 	}
 	p.index, p.recompute, p.newer = read.Index, true, false
 	if p.present = read.Index != 0; !p.present {
-		return // the last known placement still applies, and the leader writes it again
+		return // the last known placement still applies, and the leader writes that placement again
 	}
 	r, err := placement.Decode(read.Value, c.ctl.record.Shards)
 	switch {
@@ -117,7 +119,7 @@ func (p *placementState) due() time.Duration {
 			due = min(due, at)
 		}
 	}
-	// While a call is in flight, its result triggers the next round.
+	// While a call is in flight, the call's result triggers the next round.
 	for _, at := range []time.Duration{p.writeAt, p.holdUntil} {
 		if at != 0 && !p.writing && p.leader {
 			due = min(due, at)
@@ -152,8 +154,8 @@ func (c *core) acceptsShards() bool {
 	return !c.status.skewed && !c.status.filling && c.moves.leaving == nil && c.recordErr == nil
 }
 
-// lead writes the record if it is missing, and the placement if this node is the
-// leader. If there is no leader, it campaigns.
+// lead writes the cluster record if the record is missing, and writes the placement if this node
+// is the leader. If there is no leader, this node tries to become the leader.
 func (c *core) lead(ctx context.Context) {
 	p, now := &c.placement, c.now()
 	p.campaignAt, p.establishAt = later(p.campaignAt, now), later(p.establishAt, now)
@@ -174,7 +176,7 @@ func (c *core) lead(ctx context.Context) {
 	}
 }
 
-// later returns the first time if it is later than the current time, and 0 otherwise.
+// later returns its first argument if that time is later than the current time, and 0 otherwise.
 func later(at, now time.Duration) time.Duration {
 	if at > now {
 		return at
@@ -182,7 +184,7 @@ func later(at, now time.Duration) time.Duration {
 	return 0
 }
 
-// establish rewrites the record from this node's knowledge after the authority was wiped.
+// establish rewrites the cluster record from this node's knowledge after the authority was wiped.
 func (c *core) establish(ctx context.Context) {
 	p, ctl := &c.placement, c.ctl
 	if p.establishing || p.establishAt != 0 {
@@ -204,14 +206,14 @@ func (c *core) establish(ctx context.Context) {
 				c.ctl.cfg.Logger.WarnContext(ctx, "writing the cluster's record failed", slog.Any("err", err))
 				return
 			}
-			p.establish = false // the next table shows whether the record is missing again
+			p.establish = false // the next table shows whether the cluster record is missing again
 			c.rereadTable()
 		})
 	})
 }
 
-// raiseProtocol updates the record to the highest protocol version that all members support. Nodes
-// that do not support this version can then no longer join.
+// raiseProtocol updates the cluster record to the highest protocol version that all members
+// support. Nodes that do not support this version can then no longer join.
 func (c *core) raiseProtocol(ctx context.Context) {
 	p, ctl, session, next := &c.placement, c.ctl, c.session, *c.table.Record
 	least := ctl.cfg.Record.Protocol
@@ -258,7 +260,8 @@ func (c *core) campaign(ctx context.Context) {
 	})
 }
 
-// computePlacement computes the placement, and starts writing it if it has changed.
+// computePlacement computes the placement, and starts writing the result if it differs from the
+// current placement.
 func (c *core) computePlacement(ctx context.Context) {
 	p, now := &c.placement, c.now()
 	if p.holdUntil != 0 && now >= p.holdUntil {
@@ -277,8 +280,8 @@ func (c *core) computePlacement(ctx context.Context) {
 	}
 }
 
-// anyAbandoned reports whether any lock is free without having been handed over. Its shard may be
-// assigned to a member that is passing but has no session.
+// anyAbandoned reports whether any lock is free without having been handed over. The shard of such
+// a lock may be assigned to a member that has a passing health check but no session.
 func (c *core) anyAbandoned() bool {
 	return slices.ContainsFunc(c.table.Locks, func(l cluster.ShardLock) bool {
 		return l.Holder == "" && l.Value.Clean == cluster.CleanRelease{}
@@ -299,7 +302,7 @@ func (c *core) askSessions(ctx context.Context) {
 }
 
 // placeShards writes a placement that assigns new shards only to members with a session. Opening a
-// session causes no event, so members without one are checked again soon.
+// session causes no event, so members without a session are checked again soon.
 func (c *core) placeShards(ctx context.Context, alive map[cluster.Incarnation]bool, err error) {
 	p := &c.placement
 	p.writing = false
@@ -361,11 +364,12 @@ func (c *core) collectTime() time.Duration {
 
 // candidates returns the members across which shards are placed.
 //
-// A missing member gets no new shards. It keeps its current shards for a while, and beyond that
-// for as long as it reports that it is serving them. It loses them early if it fails its probes.
+// A missing member gets no new shards. The member keeps its current shards for a grace period, and
+// after that period for as long as it reports that it is serving those shards. A missing member
+// that fails its probes loses its shards early.
 //
-// A member without a session gets no new shards either. It loses its shards after a period that is
-// long enough for a running process to open a new session.
+// A member without a session gets no new shards either. Such a member loses its shards after a
+// period that is long enough for a running process to open a new session.
 func (c *core) candidates() []placement.Member {
 	p := &c.placement
 	self := c.ctl.self()

@@ -7,10 +7,10 @@ import (
 )
 
 // supersede decides which of each node's listed processes is the current one. For this node, the
-// current process is the running one. For another node, it is the latest process whose health
-// check is passing or, if there is none, simply the latest process. supersede returns a copy of
-// the list in which each node's current process comes after its other processes, and those others
-// are marked as not passing.
+// current process is the running process. For another node, the current process is the latest
+// process whose health check is passing or, if no check is passing, simply the latest process.
+// supersede returns a copy of the list in which each node's current process comes after the node's
+// other processes, and those other processes are marked as not passing.
 //
 // The authority's health status is not enough to find the current process. A process that has
 // exited is listed as passing until its check expires, and is listed as passing again after a

@@ -34,7 +34,7 @@ func restoreEnded(w *testCluster, state cluster.State) (a, b *node) {
 }
 
 // TestRestartAfterRestore checks that a node starts and gets its share although the authority
-// lists its previous process as passing, whatever state that process had.
+// lists the node's previous process as passing, whatever state that process had.
 func TestRestartAfterRestore(t *testing.T) {
 	t.Parallel()
 	for _, state := range []cluster.State{cluster.Ready, cluster.Cordoned, cluster.Draining} {
@@ -113,8 +113,8 @@ func TestUnreachableProcessKeepsItsName(t *testing.T) {
 }
 
 // TestRestartWhileAuthorityHangs restarts a node while the authority hangs. The killed process
-// stays listed as passing during the hang, and that time must not count as evidence that it is
-// still running.
+// stays listed as passing during the hang, and that time must not count as evidence that the
+// process is still running.
 func TestRestartWhileAuthorityHangs(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {
@@ -134,7 +134,7 @@ func TestRestartWhileAuthorityHangs(t *testing.T) {
 }
 
 // TestStaleCheckAfterOutage checks that a node keeps its shards if, after an outage, the authority
-// first lists the node as passing and only then notices that its check has expired.
+// first lists the node as passing and only then notices that the node's check has expired.
 func TestStaleCheckAfterOutage(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {

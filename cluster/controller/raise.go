@@ -9,8 +9,8 @@ import (
 	"github.com/quern-io/quern/cluster/lease"
 )
 
-// raiseEpochs raises epochs in the store. If the store is not shared, it asks the other members
-// first, and refuses an epoch if one of them knows of a later owner.
+// raiseEpochs raises epochs in the store. If the store is not shared, raiseEpochs asks the other
+// members first, and refuses an epoch if any member knows of a later owner.
 func (ctl *Controller) raiseEpochs(ctx context.Context, raises []lease.Raise) func(*core) {
 	known := make([]uint64, len(raises))
 	if !ctl.cfg.Shared {

@@ -8,7 +8,8 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// refusals tracks which calls the authority is denying, so that each is logged only once.
+// refusals tracks which calls the authority is denying, so that each denied call is logged only
+// once.
 type refusals struct {
 	mu    sync.Mutex
 	calls map[string]bool

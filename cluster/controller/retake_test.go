@@ -110,7 +110,7 @@ func TestLateHandoff(t *testing.T) {
 }
 
 // TestEpochsUsedTwice makes two nodes serve a shard under the same epoch, because the authority
-// has lost the first acquisition. The first node must not resume with its old states.
+// has lost the first acquisition. The first node must not resume serving with its old states.
 func TestEpochsUsedTwice(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, false, func(w *testCluster) {

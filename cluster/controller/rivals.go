@@ -20,8 +20,9 @@ type rivals struct {
 
 type rival struct {
 	ended bool
-	// passed is how long the rival has been seen passing, and seenAt is when it was last seen.
-	// Time during which the authority did not respond does not count.
+	// The field passed is how long the rival's health check has been seen passing, and seenAt is
+	// when the rival was last seen. Time during which the authority did not respond does not
+	// count.
 	passed time.Duration
 	seenAt time.Time
 }
@@ -73,12 +74,12 @@ func (r *rivals) find(ctx context.Context, w cluster.Watch) (other *cluster.Memb
 }
 
 // runs examines a rival whose health check was just seen passing, and reports whether the rival is
-// certainly running. If the rival has certainly exited, runs marks it as ended.
+// certainly running. If the rival has certainly exited, this method marks the rival as exited.
 //
 // A rival is running if it still responds after two check TTLs, because a process that is shutting
 // down would be gone by then. A rival that does not respond may just be cut off from this node, so
-// it is judged by its session: only a running process keeps a session for longer than twice the
-// session TTL.
+// such a rival is judged by its session: only a running process keeps a session for longer than
+// twice the session TTL.
 func (r *rivals) runs(ctx context.Context, m cluster.Member) bool {
 	cfg := &r.ctl.cfg
 	known := r.known[m.Incarnation]

@@ -14,7 +14,7 @@ import (
 // node gets its shards later; see View.
 //
 // Start returns ErrNameTaken or ErrAddrTaken if another running process has this node's name or
-// address, and an error that wraps cluster.ErrRecord if the cluster's record is incompatible. It
+// address, and an error that wraps cluster.ErrRecord if the cluster record is incompatible. Start
 // may also return ErrClosed or the context's error. To retry after ErrNameTaken, ErrAddrTaken or
 // the context's error, use a new Controller.
 func (ctl *Controller) Start(ctx context.Context) error {
@@ -95,14 +95,15 @@ func (ctl *Controller) start(ctx, life context.Context) error {
 	return nil
 }
 
-// establish waits until there is a record.
+// establish waits until there is a cluster record.
 func (ctl *Controller) establish(ctx context.Context) (cluster.Record, error) {
 	return establish(ctx, ctl.cfg.Authority, ctl.cfg.Record, ctl.cfg.Logger, func(err error) { ctl.noteCall("establish", err) })
 }
 
 // joinAlone waits until no other live process has this node's name or address, and then joins the
 // cluster with the given initial state. If two processes with the same name or address join at the
-// same moment, they see each other afterwards. Both then leave, and retry after different pauses.
+// same moment, they see each other afterwards. Both processes then leave, and retry after
+// different pauses.
 func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (cluster.Session, error) {
 	ctl.state.Store(first)
 	others := rivals{ctl: ctl, known: make(map[cluster.Incarnation]*rival)}

@@ -70,7 +70,8 @@ func (s *stats) register(set *metrics.Set, clock func() time.Duration) error {
 	gauge("quern_lease_remaining_seconds", remaining)
 	gauge("quern_lease_clock_ahead_seconds", func() float64 { return time.Duration(s.ahead.Load()).Seconds() })
 	gauge("quern_placement_shards", func() float64 { return float64(s.shards.Load()) })
-	// These are deprecated aliases. They stay, because released metric names are never removed.
+	// The following metrics are deprecated aliases. The aliases stay, because released metric
+	// names are never removed.
 	gauge("quern_lease_trust_seconds", remaining)
 	gauge(`quern_lease_proofs_total{result="ok"}`, func() float64 { return float64(s.renewalsOK.Get()) })
 	gauge(`quern_lease_proofs_total{result="failed"}`, func() float64 { return float64(s.renewalsFailed.Get()) })

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// The clock skew is measured every skewEvery, or every skewRetry while it is too large.
+	// The clock skew is measured every skewEvery, or every skewRetry while the skew is too large.
 	skewEvery = 10 * time.Second
 	skewRetry = 2 * time.Second
 	// skewTimeout bounds one measurement.
@@ -20,30 +20,30 @@ const (
 
 // nodeStatus holds the requested state, the announced state and the clock skew.
 type nodeStatus struct {
-	// requested is the state that was requested. It starts as Ready.
+	// requested is the state that was requested. The initial value is Ready.
 	requested cluster.State
-	// announced is the state that the other members see. announcing is set while a call is
-	// changing it, and announceAt is when to retry.
+	// The field announced is the state that the other members see. The field announcing is set
+	// while a call is changing that state, and announceAt is when to retry.
 	announced  cluster.State
 	announcing bool
 	announceAt time.Duration
 	waiting    []chan struct{}
-	// order is the operator's order for this node. lost is set if the authority has lost the
-	// order, which must then be written again. putDue is set while that write is due, and putting
-	// is set while it is in progress.
+	// order is the operator's order for this node. The field lost is set if the authority has lost
+	// the order, which must then be written again. putDue is set while that write is due, and the
+	// field putting is set while the write is in progress.
 	order                 cluster.Order
 	lost, putDue, putting bool
 
 	skew   time.Duration
 	skewed bool
-	// incompatible is set if the cluster's record is incompatible with this node. filling is set
-	// while this node's replica of the store is catching up.
+	// incompatible is set if the cluster record is incompatible with this node. The field filling
+	// is set while this node's replica of the store is catching up.
 	incompatible, filling bool
 }
 
-// state returns the state to announce. A node with too much clock skew, an incompatible record or
-// an incomplete replica must not get new shards, so it announces that it is cordoned or still
-// joining.
+// state returns the state to announce. A node with too much clock skew, an incompatible cluster
+// record or an incomplete replica must not get new shards, so such a node announces that it is
+// cordoned or still joining.
 func (m *nodeStatus) state() cluster.State {
 	switch {
 	case m.requested != cluster.Ready || !m.skewed && !m.incompatible && !m.filling:
@@ -61,8 +61,8 @@ func (c *core) setRequested(state cluster.State, done chan struct{}) {
 	c.setState()
 }
 
-// readOrder applies the operator's order for this node. If the authority was wiped, it schedules
-// the order to be written again.
+// readOrder applies the operator's order for this node. If the authority was wiped, readOrder
+// schedules the order to be written again.
 func (c *core) readOrder(t *cluster.Table) {
 	m, self := &c.status, &c.ctl.cfg.Member
 	o := t.Orders[self.Name]
@@ -93,7 +93,7 @@ func (c *core) readOrder(t *cluster.Table) {
 	c.setState()
 }
 
-// putOrder writes this node's order again. The next table shows whether that succeeded.
+// putOrder writes this node's order again. The next table shows whether the write succeeded.
 func (c *core) putOrder(ctx context.Context) {
 	if !c.status.putDue || c.status.putting {
 		return
@@ -112,8 +112,8 @@ func (c *core) putOrder(ctx context.Context) {
 	})
 }
 
-// cordonedAtStart reads whether this node is cordoned, before it joins. If the read fails, the
-// next table provides the order.
+// cordonedAtStart reads whether this node is cordoned, before the node joins. If the read fails,
+// the next table provides the order.
 func (ctl *Controller) cordonedAtStart(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
@@ -127,7 +127,7 @@ func (ctl *Controller) cordonedAtStart(ctx context.Context) bool {
 }
 
 // setState updates this node's own view of its state. The other members see the new state only
-// after the announce method has published it.
+// after the announce method has published that state.
 func (c *core) setState() {
 	state := c.status.state()
 	if c.ctl.state.Swap(state) == state {
@@ -137,7 +137,7 @@ func (c *core) setState() {
 	c.dirty, c.placement.reapply, c.placement.recompute, c.moves.pending = true, true, true, true
 }
 
-// announce publishes this node's state if it differs from the announced one.
+// announce publishes this node's state if that state differs from the one last announced.
 func (c *core) announce(ctx context.Context) {
 	m, state := &c.status, c.status.state()
 	switch {

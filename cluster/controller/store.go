@@ -14,7 +14,7 @@ import (
 const storeCheckEvery = 100 * time.Millisecond
 
 // Filled tells the controller that this node's replica of the store has caught up, so that the
-// node may accept shards. It measures the clock skew first.
+// node may accept shards. Filled measures the clock skew first.
 func (ctl *Controller) Filled(ctx context.Context) {
 	if ctl.cfg.Skew != nil {
 		if skew, err := ctl.measureSkew(ctx); err == nil {
@@ -54,7 +54,7 @@ func (ctl *Controller) leaveShards(ctx context.Context, session cluster.Session)
 }
 
 // awaitStore waits until the store accepts commits, because this node could not serve shards
-// before then. It returns false if ctx is done.
+// before then. awaitStore returns false if ctx is done.
 func (ctl *Controller) awaitStore(ctx context.Context) bool {
 	if ctl.cfg.Failing == nil || ctl.cfg.Failing() == nil || ctl.filling.Load() {
 		return ctx.Err() == nil

@@ -17,7 +17,7 @@ func (n *node) fail(why error) {
 }
 
 // TestStoreFails checks that a node whose store cannot commit releases its shards immediately,
-// even if it is the leader, and rejoins when the store recovers.
+// even if that node is the leader, and rejoins when the store recovers.
 func TestStoreFails(t *testing.T) {
 	t.Parallel()
 	for which, whose := range []string{"who led", "who did not lead"} {
@@ -49,8 +49,8 @@ func TestStoreFails(t *testing.T) {
 				w.settle(0, append(nodes[:which:which], nodes[which+1:]...)...)
 				nodes[which].fail(nil)
 				w.settle(5*time.Second, nodes...)
-				// If all stores fail at once, no node can take over, and all nodes serve again
-				// after the recovery.
+				// If all stores fail at the same time, no node can take over, and all nodes serve
+				// again after the recovery.
 				for _, n := range nodes {
 					n.fail(errors.New("no majority"))
 				}
@@ -80,7 +80,7 @@ func TestFilling(t *testing.T) {
 		if v := a.controller.View(); len(v.Members) != 2 || v.Members[1].State != cluster.Joining {
 			t.Errorf("the members are %+v", v.Members)
 		}
-		// In the meantime, the shards of its previous process go to other nodes.
+		// In the meantime, the shards of the node's previous process go to other nodes.
 		a.kill()
 		a = w.start("a")
 		b.controller.Filled(w.Context())

@@ -38,7 +38,7 @@ func lockWrite(shard uint32, index uint64, v lease.Value) cluster.LockWrite {
 	}}
 }
 
-// recordID identifies one write of the cluster's record.
+// recordID identifies one write of the cluster record.
 func recordID(r *cluster.Record) string {
 	return fmt.Sprintf("%x %d %d", r.ClusterID, r.Base, r.Index)
 }

@@ -12,21 +12,23 @@ type View struct {
 	// Self is this node, including its current state.
 	Self   cluster.Member
 	Record cluster.Record
-	// Members lists the processes that the authority knows, plus those that are serving shards
-	// although the authority has lost them. A node may have several processes in the list. Its
-	// current process comes last, and is the only one that can be marked as passing; see Nodes.
+	// Members lists the processes that the authority knows, plus the processes that are still
+	// serving shards although the authority no longer lists them. A node may have several
+	// processes in the list. The node's current process comes last, and is the only one that can
+	// be marked as passing; see Nodes.
 	Members []cluster.Member
 	// Shards holds the route for each shard.
 	Shards []Route
-	// Replicas maps node names to the store's replicas. It is nil before the first read.
+	// Replicas maps node names to the store's replicas. The map is nil until the table has been
+	// read once.
 	Replicas map[string]cluster.Replica
 	// Fresh reports whether the authority has responded within the last lock-delay.
 	Fresh bool
-	// Skew is the measured skew of this node's clock, if it is known. Skewed reports whether the
-	// skew is too large for the node to accept shards.
+	// Skew is the measured skew of this node's clock, if the skew is known. Skewed reports whether
+	// the skew is too large for the node to accept shards.
 	Skew   time.Duration
 	Skewed bool
-	// Err is set if this node cannot own shards because the cluster's record is incompatible. An
+	// Err is set if this node cannot own shards because the cluster record is incompatible. An
 	// operator has to intervene.
 	Err error
 
@@ -48,8 +50,8 @@ func (v *View) Changed() <-chan struct{} { return v.changed }
 // Nodes returns the current process of each node.
 func (v *View) Nodes() []cluster.Member { return currentProcesses(v.Members) }
 
-// Owner returns the owner of a shard and its epoch. ok is false if the shard has no owner or the
-// owner is not in Members. The epoch may be set even if ok is false.
+// Owner returns the owner of a shard and the shard's epoch. ok is false if the shard has no owner
+// or the owner is not in Members. The epoch may be set even if ok is false.
 func (v *View) Owner(shard uint32) (m cluster.Member, epoch uint64, ok bool) {
 	if int(shard) >= len(v.Shards) {
 		return cluster.Member{}, 0, false

@@ -97,7 +97,7 @@ func (ctl *Controller) cancelOn(ctx context.Context, cancel context.CancelFunc, 
 func (c *core) rereadTable() { signal(c.ctl.rereadTableNow) }
 
 // setTableWait sets how long a read of the table may block. While the lease machine is waiting for
-// a free lock, it needs two reads per lock-delay.
+// a free lock, the machine needs two reads per lock-delay.
 func (c *core) setTableWait() {
 	wait := maxWait
 	if c.anyUnserved() {
@@ -155,8 +155,8 @@ func (c *core) readTable(t cluster.Table) {
 }
 
 // lockOwner returns the owner, according to the table, of a shard that this node does not serve.
-// With Config.Witness, a node that has lost its lock may still be serving, so it remains the owner
-// until the lock is acquired again.
+// With Config.Witness, a node that has lost its lock may still be serving, so that node remains
+// the owner until the lock is acquired again.
 func (c *core) lockOwner(shard uint32) Route {
 	l, _ := c.table.Lock(shard)
 	switch free := l.Holder == ""; {
@@ -171,8 +171,8 @@ func (c *core) lockOwner(shard uint32) Route {
 	}
 }
 
-// readRecord applies the cluster's record. If the record is missing, it is written again. If it is
-// incompatible, this node cannot own shards.
+// readRecord applies the cluster record. If the record is missing, this node writes the record
+// again. If the record is incompatible, this node cannot own shards.
 func (c *core) readRecord(r *cluster.Record) {
 	var wrong error
 	switch r {
@@ -196,13 +196,13 @@ func (c *core) readRecord(r *cluster.Record) {
 	}
 	if lacking := c.record.Admit(c.ctl.cfg.Member.Features); lacking != nil {
 		wrong = lacking
-		c.releaseAll() // This also stops the shards that are served without leases.
+		c.releaseAll() // This call also stops the shards that are served without leases.
 	}
 	c.setRecordErr(wrong)
 }
 
-// setRecordErr records why this node cannot own shards. A nil error means that it can own them
-// again.
+// setRecordErr records why this node cannot own shards. A nil error means that the node can own
+// shards again.
 func (c *core) setRecordErr(wrong error) {
 	if (wrong == nil) == (c.recordErr == nil) {
 		return
@@ -359,7 +359,7 @@ func (ctl *Controller) join(ctx context.Context) (cluster.Session, error) {
 }
 
 // sessionFoundLost is called when a response shows that a session has been lost. It ends the
-// session, and makes keepSession open a new one.
+// session, and makes keepSession open a new session.
 func (c *core) sessionFoundLost(s cluster.Session) {
 	if s == "" || s != c.session {
 		return

@@ -44,8 +44,8 @@ func (m *Machine) observe(s *state, lock Lock, restart bool) {
 
 // confirm handles a read of a lock that this node holds. Renewals check whether the lock is still
 // held, so only the first read after the acquisition matters. That read shows whether the
-// authority's state was replaced just before the acquisition. If it was, the wait for the previous
-// owner's lease to end starts over.
+// authority's state was replaced just before the acquisition. If the state was replaced, the wait
+// for the previous owner's lease to end starts over.
 func (m *Machine) confirm(s *state, lock Lock) {
 	if h := s.held; !h.confirmed && lock.Session == m.session && lock.Index == h.index {
 		h.confirmed = true
@@ -53,28 +53,28 @@ func (m *Machine) confirm(s *state, lock Lock) {
 	}
 }
 
-// Offered handles the owner's announcement that it will release the shard to this
+// Offered handles the owner's announcement that the owner will release the shard to this
 // incarnation.
 func (m *Machine) Offered(at time.Duration, o Offer) []Decision {
 	return m.on(at, o.Shard, func(s *state) { s.offer, s.offered = o, m.now })
 }
 
-// skipsWait reports whether a lock with the value v can be acquired without waiting. That requires
-// a clean release to this incarnation, a recent offer, and no known higher epoch.
+// skipsWait reports whether a lock with the value v can be acquired without waiting. Skipping the
+// wait requires a clean release to this incarnation, a recent offer, and no known higher epoch.
 func (m *Machine) skipsWait(s *state, v Value, known uint64) bool {
 	return m.isHandoff(s, v) && known <= v.Epoch && m.now < s.offered+m.cfg.Delay
 }
 
-// isHandoff reports whether v names this incarnation and the move that was offered
-// to it.
+// isHandoff reports whether v names this incarnation and the move that was offered to this
+// incarnation.
 func (m *Machine) isHandoff(s *state, v Value) bool {
 	return v.Clean.Receiver == m.cfg.Incarnation && v.Clean.Handoff != "" && s.offer.Handoff == v.Clean.Handoff &&
 		s.offer.Epoch == v.Epoch
 }
 
 // acquire requests a lock that has been free for long enough. A read may instead show that this
-// session already holds the lock, although the machine has no record of acquiring it. In that
-// case, acquire releases the lock.
+// session already holds the lock, although the machine has no record of acquiring the lock. In
+// that case, acquire releases the lock.
 func (m *Machine) acquire(s *state) {
 	switch {
 	case !s.observed || m.session == "":
@@ -112,10 +112,10 @@ func (m *Machine) Acquired(at time.Duration, a Acquire, outcome Outcome, index u
 	})
 }
 
-// acquired records a newly acquired lock. The acquisition counts as the first renewal of its
-// lease. If this node knows a higher epoch than the lock had, another node has owned the shard
-// without leaving a trace in the lock. That node's lease may still be valid, so the wait for the
-// lease to end starts now.
+// acquired records a newly acquired lock. The acquisition counts as the first renewal of the
+// lock's lease. If this node knows a higher epoch than the lock had, another node has owned the
+// shard without leaving a trace in the lock. That node's lease may still be valid, so the wait for
+// the lease to end starts now.
 func (m *Machine) acquired(s *state, a Acquire, index uint64) {
 	v := a.found
 	h := &heldLock{

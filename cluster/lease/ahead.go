@@ -3,23 +3,23 @@ package lease
 import "time"
 
 // The receiver of a shard does not have to wait for reads from the authority, because the owner
-// notifies it of each step. Once the owner has given up the shard, the receiver raises the epoch
-// in the store, concurrently with the release and acquisition of the lock. That is safe even if
-// the move fails: the previous owner has nothing left to commit, and any other node that acquires
-// the lock finds the raised epoch in the store.
+// notifies the receiver of each step. Once the owner has given up the shard, the receiver raises
+// the epoch in the store, concurrently with the release and acquisition of the lock. Raising the
+// epoch early is safe even if the move fails: the previous owner has nothing left to commit, and
+// any other node that acquires the lock finds the raised epoch in the store.
 
 // ahead is an epoch that is raised before the lock is held.
 type ahead struct {
-	// handoff identifies the move for which the epoch was raised. It is "" if the epoch can no
-	// longer be used.
+	// handoff identifies the move for which the epoch was raised. The field is "" if the epoch can
+	// no longer be used.
 	handoff string
 	epoch   uint64
 	attempt uint64
 	raised  bool
 }
 
-// GivenUp handles the owner's announcement that it has stopped serving an offered shard and has
-// made all its changes durable. Call it only if the store is shared.
+// GivenUp handles the owner's announcement that the owner has stopped serving an offered shard and
+// has made all the shard's changes durable. Call GivenUp only if the store is shared.
 func (m *Machine) GivenUp(at time.Duration, o Offer) []Decision {
 	return m.on(at, o.Shard, func(s *state) {
 		if s.offer != o || s.ahead.handoff == o.Handoff || !s.wanted || s.held != nil || s.confirmed != 0 || s.pending != 0 || s.highest > o.Epoch || m.session == "" {
@@ -31,8 +31,8 @@ func (m *Machine) GivenUp(at time.Duration, o Offer) []Decision {
 	})
 }
 
-// Freed handles the owner's announcement that it has released the lock of an offered shard, and
-// that the lock's state is now l. The acquisition verifies that state.
+// Freed handles the owner's announcement that the owner has released the lock of an offered shard,
+// and that the lock's state is now l. The acquisition verifies that state.
 func (m *Machine) Freed(at time.Duration, shard uint32, l Lock) []Decision {
 	return m.on(at, shard, func(s *state) {
 		if s.held == nil && s.pending == 0 && l.Session == "" && m.isHandoff(s, l.Value) && (!s.observed || s.lock.Index < l.Index) {

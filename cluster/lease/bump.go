@@ -21,8 +21,8 @@ func (m *Machine) EpochBumped(at time.Duration, shard uint32, epoch uint64) []De
 		case h.serving && epoch > h.epoch:
 			h.epoch, h.lastServed, h.lockBehind = epoch, epoch, true
 		case !h.serving && epoch >= h.epoch:
-			// The runtime raised the epoch just before it last stopped serving the shard, so this
-			// epoch is already used.
+			// The runtime raised the epoch just before the shard was last stopped, so this epoch
+			// is already used.
 			h.needsEpoch, h.raised, h.keepMemory = true, false, false
 		}
 		s.highest = max(s.highest, epoch)
@@ -60,9 +60,9 @@ func (m *Machine) Holding() int {
 	return n
 }
 
-// updateLock writes a served shard's new epoch into its lock. The shard is served in the meantime,
-// because renewals ignore the lock's value. If the lock's index is unknown, updateLock waits for a
-// read to provide it.
+// updateLock writes a served shard's new epoch into the shard's lock. The shard is served in the
+// meantime, because renewals ignore the lock's value. If the lock's index is unknown, updateLock
+// waits for a read to provide the index.
 func (m *Machine) updateLock(s *state) {
 	h := s.held
 	if !h.lockBehind || h.index == 0 {
@@ -87,8 +87,8 @@ func (m *Machine) lockUpdated(s *state, r Rewrite, outcome Outcome, index uint64
 }
 
 // adoptLock updates the machine's record of a served shard's lock with the index and epoch that a
-// read has found. That is needed if they are unknown, or if the authority was restored to an older
-// state. A read that predates this node's last write is ignored.
+// read has found. The update is needed if the index and epoch are unknown, or if the authority was
+// restored to an older state. A read that predates this node's last write is ignored.
 func (m *Machine) adoptLock(s *state, lock Lock, fell bool) {
 	h := s.held
 	if h == nil || !h.serving || s.pending != 0 || lock.Index == h.index ||

@@ -1,8 +1,8 @@
 // Package lease decides when a node acquires shards, serves them and releases them. It is part of
-// Quern's engine; programs do not import it. It is a state machine without I/O, goroutines or a
-// clock. The caller reports each event with its time, and carries out the decisions that the
-// machine returns. Times come from CLOCK_BOOTTIME, which keeps running while the process is
-// paused.
+// Quern's engine; programs do not import it. The package is a state machine without I/O,
+// goroutines or a clock. The caller reports each event with its time, and carries out the
+// decisions that the machine returns. Times come from CLOCK_BOOTTIME, which keeps running while
+// the process is paused.
 //
 // In this package, "the delay" is the cluster's lock-delay, [Config.Delay].
 //
@@ -16,20 +16,21 @@
 // lasts for the delay minus a margin, measured from the start of the renewal. So the lease ends
 // before the wait does, provided that the rates of the two clocks differ by at most Margin / Delay.
 //
-// The store: a new epoch is higher than every epoch that the node knows, and is raised in the store
-// before any reply is sent under it. The store accepts only a new epoch that is higher than its
-// current one. So the store reveals a previous owner even if the authority has lost all trace of
-// it, and that owner cannot write even if the clocks are wrong.
+// The store: a new epoch is higher than every epoch that the node knows, and is raised in the
+// store before any reply is sent under that epoch. The store accepts a new epoch only if it is
+// higher than the store's current epoch. So the store reveals a previous owner even if the
+// authority has lost all trace of that owner, and that owner cannot write even if the clocks are
+// wrong.
 //
 // # Serving without a lease
 //
 // If the store can report a shard's current epoch (Config.Witness), a shard can be served after
 // its lease has ended. The machine then returns [Confirm] instead of [Stop]: the node keeps
-// serving, but checks before each reply that the store still has its epoch. Every owner raises the
-// epoch before it serves, so a successful check proves that no other node has served the shard up
-// to that moment. The node regains the lease as described below, and [Serve] then says that the
-// states in memory can be kept. The shard is stopped if the store has a different epoch, or on
-// [Machine.GiveUp].
+// serving, but checks before each reply that the store still has the node's epoch. Every owner
+// raises the epoch before serving, so a successful check proves that no other node has served the
+// shard up to that moment. The node regains the lease as described below, and [Serve] then says
+// that the states in memory can be kept. The shard is stopped if the store has a different epoch,
+// or on [Machine.GiveUp].
 //
 // # States of a shard
 //
@@ -46,18 +47,18 @@
 // The next successful renewal does not revive a lease that has lapsed. The renewal would find the
 // same session and value even if another node had held the lock in between and the authority had
 // then been restored to an older state. So the node waits for a delay from the first response
-// after the gap, and writes a new epoch into the lock ([Rewrite]). It then raises the store's
-// epoch by compare-and-set from its own last epoch, which shows whether its states in memory are
-// still current.
+// after the gap, and writes a new epoch into the lock ([Rewrite]). The node then raises the
+// store's epoch by compare-and-set from the node's own last epoch. If the compare-and-set
+// succeeds, the node's states in memory are still current.
 //
 // # Waiting for a free lock
 //
 // The wait for a free lock continues as long as every read finds the lock unchanged. Stale reads
-// are ignored. The wait starts over if the authority's index decreases, if the cluster's record is
+// are ignored. The wait starts over if the authority's index decreases, if the cluster record is
 // replaced, or if the last read is older than a delay. If one of these events occurs between the
-// last read and the acquisition, the first read after the acquisition detects it, and the wait
-// starts over at that read. If the store or a peer knows a higher epoch than the lock had, the wait
-// starts at the acquisition.
+// last read and the acquisition, the first read after the acquisition detects the event, and the
+// wait starts over at that read. If the store or a peer knows a higher epoch than the lock had,
+// the wait starts at the acquisition.
 //
 // There is no wait after a clean release, in which the owner names this incarnation as the
 // receiver. This exception applies only if the owner offered the shard less than a delay ago and no
@@ -66,14 +67,15 @@
 //
 // # Outcomes of requests
 //
-// The caller passes every request back to the machine with its outcome. Requests carry a serial
-// number, so late outcomes have no effect. If the outcome of an acquisition or a rewrite is
+// The caller passes every request back to the machine with the request's outcome. Requests carry a
+// serial number, so late outcomes have no effect. If the outcome of an acquisition or a rewrite is
 // unknown, the lock does not count as held. If a later read shows that this session does hold the
-// lock, the machine releases it without naming a receiver. A release is final whatever its outcome.
+// lock, the machine releases the lock without naming a receiver. A release is final whatever its
+// outcome.
 //
 // # Limits
 //
-// The package does not choose which shards a node wants, so it neither paces moves nor waits for
-// members after an outage. All nodes must use the same delay, so a node must restart if its
-// cluster's delay changes.
+// The package does not choose which shards a node wants, so the package neither paces moves nor
+// waits for members after an outage. All nodes must use the same delay, so a node must restart if
+// its cluster's delay changes.
 package lease

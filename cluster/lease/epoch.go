@@ -34,14 +34,15 @@ func (m *Machine) Rewritten(at time.Duration, r Rewrite, outcome Outcome, index 
 }
 
 // raise requests that the store's epoch be raised to the epoch in the lock. The states in memory
-// remain current if the store still has their epoch.
+// remain current if the store still has the epoch under which those states were last served.
 func (m *Machine) raise(s *state) {
 	s.pending = m.nextSerial()
 	m.decide(Raise{Shard: s.shard, Epoch: s.held.epoch, From: s.memoryEpoch, attempt: s.pending})
 }
 
 // Raised handles the outcome of a raise. If the raise was refused, storeEpoch is the conflicting
-// epoch. If it succeeded, storeEpoch is the previous epoch if that is known. Otherwise it is 0.
+// epoch. If the raise succeeded, storeEpoch is the previous epoch, or 0 if the previous epoch is
+// unknown.
 func (m *Machine) Raised(at time.Duration, r Raise, outcome Outcome, storeEpoch uint64) []Decision {
 	return m.on(at, r.Shard, func(s *state) {
 		if !s.takeAnswer(r.attempt) {
@@ -71,7 +72,7 @@ func (m *Machine) raised(s *state, r Raise, storeEpoch uint64) {
 }
 
 // epochRefused handles a raise that failed because the store has an unexpected epoch. If that
-// epoch is higher than all known ones, it belongs to an owner that left no trace in the lock and
+// epoch is higher than all known epochs, it belongs to an owner that left no trace in the lock and
 // whose lease may still be valid.
 func (m *Machine) epochRefused(s *state, r Raise, storeEpoch uint64) {
 	s.memoryEpoch = 0

@@ -2,10 +2,10 @@ package lease
 
 import "time"
 
-// Value is the content of a lock: who wrote it, under which epoch, and how it was released. A lock
-// that was never acquired has the zero Value.
+// Value is the content of a lock: who wrote the value, under which epoch, and how the lock was
+// released. A lock that was never acquired has the zero Value.
 type Value struct {
-	// Epoch is the epoch of the last acquisition. It is kept when the lock is released.
+	// Epoch is the epoch of the last acquisition. The epoch is kept when the lock is released.
 	Epoch uint64
 	// Owner is the incarnation that wrote the value.
 	Owner string
@@ -13,7 +13,8 @@ type Value struct {
 	Clean Clean
 }
 
-// Clean identifies the planned move of a shard. The owner writes it when it releases the lock.
+// Clean identifies the planned move of a shard. The owner writes this value when releasing the
+// lock.
 type Clean struct {
 	// Receiver is the incarnation to which the shard was offered.
 	Receiver string
@@ -23,8 +24,8 @@ type Clean struct {
 
 // Lock is a shard's lock as a read found it.
 type Lock struct {
-	// Index is the authority's index of the last change to the lock. It is 0 if the lock does not
-	// exist.
+	// Index is the authority's index of the last change to the lock. The index is 0 if the lock
+	// does not exist.
 	Index uint64
 	// Session is the session that holds the lock, or "" if the lock is free.
 	Session string
@@ -42,10 +43,10 @@ type Reading struct {
 	Locks []Lock
 }
 
-// Offer announces a planned move. The owner sends it before it releases the lock.
+// Offer announces a planned move. The owner sends the offer before releasing the lock.
 type Offer struct {
 	Shard uint32
-	// Epoch is the owner's epoch, which it will write when it releases the lock.
+	// Epoch is the owner's epoch, which the owner will write when it releases the lock.
 	Epoch   uint64
 	Handoff string
 }
@@ -84,10 +85,10 @@ type Acquire struct {
 
 	attempt uint64
 	start   time.Duration
-	// The field found is the value that the lock had when it was read, and the field since is when
-	// that value was first read. The field known is the highest epoch that was known when the
-	// request was made. It is saved here because a read that shows this acquisition may arrive
-	// before the acquisition's outcome.
+	// The field found is the value that the lock had when the lock was read, and the field since
+	// is when that value was first read. The field known is the highest epoch that was known when
+	// the request was made. That epoch is saved here because a read that shows this acquisition
+	// may arrive before the acquisition's outcome.
 	found Value
 	known uint64
 	since time.Duration
@@ -154,10 +155,11 @@ type Extend struct {
 	Until  time.Duration
 }
 
-// Confirm says that a served shard has lost its lease, and is to be served without one until the
-// next [Serve] or [Stop]. After each turn, the node must read the store's epoch, and may send the
-// reply only if that epoch equals the shard's. The machine returns Confirm instead of Stop if
-// Config.Witness is set and the store is not known to have a different epoch.
+// Confirm says that a served shard has lost its lease, and is to be served without a lease until
+// the next [Serve] or [Stop]. After each turn, the node must read the store's epoch, and may send
+// the reply only if that epoch equals the epoch under which the shard is served. The machine
+// returns Confirm instead of Stop if Config.Witness is set and the store is not known to have a
+// different epoch.
 type Confirm struct {
 	Shard  uint32
 	Epoch  uint64
@@ -216,7 +218,7 @@ func (Confirm) decision() {}
 func (Stop) decision()    {}
 func (Release) decision() {}
 
-// Inherit describes the states that a new owner may start from, other than those in a shared
+// Inherit describes the states that a new owner may start from, apart from the states in a shared
 // store.
 type Inherit struct {
 	// Keep reports whether this node's states in memory are still current, because no other node
@@ -224,14 +226,15 @@ type Inherit struct {
 	Keep bool
 	// Handoff is the ID of the copy that may be installed, or "" if there is none.
 	Handoff string
-	// Replaces is the epoch that the lock had before, or 0 if it had none.
+	// Replaces is the epoch that the lock had before, or 0 if the lock had no epoch.
 	Replaces uint64
 	// Known is the shard's highest epoch that the node knew when it chose the new epoch.
 	Known uint64
 }
 
 // Loads reports whether a node may load states from its own, unshared store, given the epoch under
-// which they were written. If it may not, and there is no handoff, the shard starts empty.
+// which the states were written. If the result is false and there is no handoff, the shard starts
+// empty.
 func (i Inherit) Loads(written uint64) bool {
 	return written >= i.Known && (i.Replaces == 0 || written == i.Replaces)
 }

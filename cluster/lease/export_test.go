@@ -47,7 +47,8 @@ func (m *Machine) Serves(shard uint32, at time.Duration) (epoch uint64, ok bool)
 	return h.epoch, true
 }
 
-// Confirms returns the epoch under which the shard is served without a lease, or 0 if it is not.
+// Confirms returns the epoch under which the shard is served without a lease, or 0 if the shard is
+// not served in that way.
 func (m *Machine) Confirms(shard uint32) uint64 { return m.states[shard].confirmed }
 
 // Highest returns the highest known epoch of the shard.

@@ -14,8 +14,9 @@ const (
 	MaxDelay = time.Minute
 )
 
-// MaxEpoch is the highest epoch, because a fencing token holds the epoch in its upper 32 bits. It
-// is not reached in practice, since epochs start at the Unix time in seconds and increase by one.
+// MaxEpoch is the highest epoch, because a fencing token holds the epoch in its upper 32 bits. The
+// limit is not reached in practice, since epochs start at the Unix time in seconds and increase by
+// one.
 const MaxEpoch = 1<<32 - 1
 
 // Config configures a machine. All nodes of a cluster need the same Delay; the
@@ -25,8 +26,8 @@ type Config struct {
 	Shards uint32
 	// Incarnation identifies this process.
 	Incarnation string
-	// Delay is how long a lock must be free before another node may serve its shard. It must be
-	// between MinDelay and MaxDelay. Zero means 2 s.
+	// Delay is how long a lock must be free before another node may serve the lock's shard. Delay
+	// must be between MinDelay and MaxDelay. Zero means 2 s.
 	Delay time.Duration
 	// Margin allows for clocks that run at different rates. A lease lasts for Delay minus Margin,
 	// measured from the start of its renewal. Margin must be less than half of Delay. Zero means a
@@ -77,13 +78,13 @@ type Machine struct {
 	omit omit
 
 	now time.Duration
-	// session is the node's session, or "" while it has none.
+	// session is the node's session, or "" while the node has no session.
 	session string
-	// cluster is the ID of the cluster's record, and base is the record's base epoch.
+	// cluster is the ID of the cluster record, and base is the record's base epoch.
 	cluster string
 	base    uint64
-	// index and readAt are the index and time of the last reading that was not stale. read reports
-	// whether there has been one.
+	// index and readAt are the index and time of the last reading that was not stale. The field
+	// read reports whether there has been such a reading.
 	read   bool
 	index  uint64
 	readAt time.Duration
@@ -101,7 +102,7 @@ type Machine struct {
 type omit struct {
 	// wait makes the machine acquire a free lock without waiting.
 	wait bool
-	// afterGap makes the machine renew a lapsed lease as if it had not lapsed.
+	// afterGap makes the machine renew a lapsed lease as if the lease had not lapsed.
 	afterGap bool
 	// renewStart makes the machine measure a lease from the end of its renewal instead of from the
 	// start.
@@ -123,8 +124,8 @@ func New(cfg Config) (*Machine, error) {
 	return m, nil
 }
 
-// Clock handles the passing of time. Call it no later than [Machine.Wake]. Calling it later is
-// safe, but the machine makes no progress until then.
+// Clock handles the passing of time. Call Clock no later than the time that [Machine.Wake]
+// returns. A later call is safe, but the machine makes no progress until then.
 func (m *Machine) Clock(at time.Duration) []Decision {
 	return m.each(at, func(*state) {})
 }
@@ -155,8 +156,9 @@ func (m *Machine) SessionLost(at time.Duration) []Decision {
 	return m.SessionBegan(at, "")
 }
 
-// Cluster sets the ID of the cluster's record, which is unique to each creation of the record, and
-// its base, which every epoch must exceed. A new ID restarts the wait for all free locks.
+// Cluster sets the ID of the cluster record and the record's base epoch. The ID is different each
+// time that the record is created, and every epoch must exceed the base epoch. A new ID restarts
+// the wait for all free locks.
 func (m *Machine) Cluster(at time.Duration, id string, base uint64) []Decision {
 	changed := id != m.cluster
 	m.cluster, m.base = id, base

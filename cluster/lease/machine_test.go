@@ -88,7 +88,7 @@ func find[D lease.Decision](t *testing.T, decisions []lease.Decision) D {
 }
 
 // TestRenewalIsPerShard checks that if a renewal finds one lock not held, only that lock is lost
-// and the other leases are renewed. This must also hold if the result arrives in parts.
+// and the other leases are renewed. The outcome must be the same if the result arrives in parts.
 func TestRenewalIsPerShard(t *testing.T) {
 	t.Parallel()
 	const second = time.Second
@@ -111,7 +111,7 @@ func TestRenewalIsPerShard(t *testing.T) {
 			t.Errorf("at 4 s shard %d: %t", shard, ok)
 		}
 	}
-	// The other part arrives too late, after the leases have lapsed.
+	// The rest of the result arrives too late, after the leases have lapsed.
 	if got := m.Renewed(4*second, rest, nil); len(got) != 3 {
 		t.Errorf("decided %+v", got)
 	}

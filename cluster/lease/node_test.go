@@ -9,16 +9,16 @@ import (
 )
 
 // node is one machine with a simulated controller. It carries out decisions, reads locks, keeps a
-// session and hands shards over. It can be paused or cut off.
+// session and hands shards over. The node can be paused or cut off.
 type node struct {
 	w       *simulation
 	name    string
 	machine *lease.Machine
-	// id is the incarnation. life counts restarts, so that events for an earlier incarnation can
-	// be dropped.
+	// id is the incarnation. The field life counts restarts, so that events for an earlier
+	// incarnation can be dropped.
 	id   string
 	life int
-	// The node's clock starts at offset and runs at rate.
+	// The node's clock starts at n.offset and runs at the speed n.rate.
 	rate   float64
 	offset time.Duration
 	// session is the current session, and sessions lists all sessions that the node has ever had.
@@ -37,7 +37,7 @@ type node struct {
 	history int
 }
 
-// start starts a new incarnation. Messages from the previous one are still in flight.
+// start starts a new incarnation. Messages from the previous incarnation are still in flight.
 func (n *node) start() {
 	n.life++
 	n.id = fmt.Sprintf("%s.%d", n.name, n.life)
@@ -148,7 +148,7 @@ func (n *node) poll(again func()) {
 	})
 }
 
-// keep renews or opens the session, and creates the cluster's record if it is missing.
+// keep renews or opens the session, and creates the cluster record if that record is missing.
 func (n *node) keep(again func()) {
 	a := n.w.locks
 	session, highest := n.session, uint64(0)
@@ -200,7 +200,7 @@ func (n *node) open() {
 	})
 }
 
-// plan tells the machine which shards it should own, gossips epochs, and starts moves.
+// plan tells the machine which shards the node should own, gossips epochs, and starts moves.
 func (n *node) plan(again func()) {
 	defer again()
 	w := n.w
@@ -250,8 +250,8 @@ func (n *node) reraise(shard uint32, from uint64) {
 	})
 }
 
-// move offers a shard to a node that wants it, and releases the shard once the offer is accepted.
-// Some moves are aborted.
+// move offers a shard to a node that wants the shard, and releases the shard once the offer is
+// accepted. Some moves are aborted.
 func (n *node) move(shard uint32, epoch uint64) {
 	w := n.w
 	to := slices.IndexFunc(w.nodes, func(r *node) bool { return r.want[shard] })
@@ -284,7 +284,7 @@ func (n *node) move(shard uint32, epoch uint64) {
 	})
 }
 
-// tellFreed notifies the receiver of a shard that its lock was released.
+// tellFreed notifies the receiver of a shard that the shard's lock was released.
 func (n *node) tellFreed(shard uint32, l lease.Lock) {
 	for _, r := range n.w.nodes {
 		if d, ok := n.w.leg(); ok && r.id == l.Value.Clean.Receiver {

@@ -5,7 +5,7 @@ import "time"
 // GiveUp releases a shard to the receiver that c names. The shard must have been offered to that
 // receiver before. If c is zero, the release names no receiver. The release is clean only if the
 // shard was served up to now. If the shard is still assigned to this node and the receiver has not
-// acquired it within the lock-delay, this node acquires it again.
+// acquired the lock within the lock-delay, this node acquires the lock again.
 func (m *Machine) GiveUp(at time.Duration, shard uint32, c Clean) []Decision {
 	return m.on(at, shard, func(s *state) {
 		m.stopConfirmed(s, GivenUp)
@@ -32,7 +32,7 @@ func (m *Machine) unlock(s *state, index uint64, v Value) {
 }
 
 // Released handles the completion of a release, whatever its outcome. If the next read shows that
-// the lock is still held, it is released again, without naming a receiver.
+// the lock is still held, the machine releases the lock again, without naming a receiver.
 func (m *Machine) Released(at time.Duration, r Release) []Decision {
 	return m.on(at, r.Shard, func(s *state) { s.takeAnswer(r.attempt) })
 }

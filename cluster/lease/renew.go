@@ -65,8 +65,8 @@ func (m *Machine) drop(s *state, why Reason) {
 	s.observed = false
 }
 
-// renew requests a renewal of all leases if one is due. It does not wait for the previous renewal,
-// which may be hanging.
+// renew requests a renewal of all leases if a renewal is due. It does not wait for the previous
+// renewal, which may be hanging.
 func (m *Machine) renew() {
 	if m.now < m.renewDue {
 		return
@@ -87,9 +87,9 @@ func (m *Machine) renew() {
 }
 
 // Renewed handles the result of a renewal. If the renewal was split into several transactions,
-// call Renewed for each, with only that transaction's locks in p.Locks. The argument missing lists
-// the shards whose locks were not held, and all other leases in p are renewed. Do not report
-// transactions that got no response.
+// call Renewed for each transaction, with only that transaction's locks in p.Locks. The argument
+// missing lists the shards whose locks were not held, and all other leases in p are renewed. Do
+// not report transactions that got no response.
 func (m *Machine) Renewed(at time.Duration, p Renew, missing []uint32) []Decision {
 	lost := make(map[uint32]bool, len(missing))
 	for _, shard := range missing {
@@ -118,8 +118,8 @@ func (m *Machine) Renewed(at time.Duration, p Renew, missing []uint32) []Decisio
 	return m.out
 }
 
-// renewed records that a lock was found held, and reports whether that extends the lease of a
-// served shard. If the lease has lapsed, another node may have held the lock at any time before
+// renewed records that a lock was found held, and reports whether this result extends the lease of
+// a served shard. If the lease has lapsed, another node may have held the lock at any time before
 // the first new result arrived, so the wait for the lock-delay starts with that result.
 func (m *Machine) renewed(s *state, until time.Duration) bool {
 	h := s.held

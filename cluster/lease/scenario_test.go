@@ -17,7 +17,7 @@ import (
 //
 //	witness                       the store can report epochs; must be the first command
 //	session ID | session lost     a session begins or is lost
-//	cluster ID BASE               sets the cluster's record
+//	cluster ID BASE               sets the cluster record
 //	want | unwant                 whether the shard is assigned to this node
 //	read INDEX LOCK               LOCK is missing, free@INDEX, or held@INDEX by SESSION, optionally
 //	                              followed by #EPOCH, of OWNER, clean RECEIVER/HANDOFF, and stale

@@ -21,7 +21,8 @@ func play(seed uint64, omit lease.Omitted, blind bool) *simulation {
 	w.run(6 * time.Second)
 	for end := w.now + 2*time.Minute; w.now < end && w.wrong == ""; {
 		w.fault()
-		// Some faults hit a cluster that is still recovering, and others one that has recovered.
+		// Some faults hit a cluster that is still recovering, and other faults hit a cluster that
+		// has recovered.
 		if w.chance(50) {
 			w.run(w.between(4*time.Second, 8*time.Second))
 		} else {
@@ -39,7 +40,7 @@ func play(seed uint64, omit lease.Omitted, blind bool) *simulation {
 }
 
 // TestOneOwner checks that no shard is ever served by two nodes, and that epochs increase. After
-// the faults, each shard must be served by the node that it is assigned to.
+// the faults, each shard must be served by the node to which the shard is assigned.
 func TestOneOwner(t *testing.T) {
 	t.Parallel()
 	count := make(map[string]int)

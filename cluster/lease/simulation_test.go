@@ -18,11 +18,12 @@ type simulation struct {
 	rng  *rand.Rand
 	omit lease.Omitted
 	// blind means that the store is not shared and no peer reports epochs, so that only the timing
-	// of leases prevents two nodes from serving a shard at once. In this mode every reader notices
-	// when the index has decreased, and epochs and in-memory states are not checked.
+	// of leases prevents two nodes from serving a shard at the same time. In this mode every
+	// reader notices when the index has decreased, and epochs and in-memory states are not
+	// checked.
 	blind bool
 	// witness means that nodes keep serving without leases, and the store confirms their replies.
-	// unasked means that they skip that confirmation.
+	// The field unasked means that the nodes skip that confirmation.
 	witness, unasked bool
 	// The clocks run at rates between w.slow and w.fast, and the margin must cover the difference.
 	margin     time.Duration
@@ -98,7 +99,7 @@ func (w *simulation) after(d time.Duration, do func()) {
 	heap.Push(&w.queue, event{w.now + d, w.seq, do})
 }
 
-// run processes events for the duration d, and checks for a violation after each one.
+// run processes events for the duration d, and checks for a violation after each event.
 func (w *simulation) run(d time.Duration) {
 	for end := w.now + d; w.wrong == "" && len(w.queue) > 0 && w.queue[0].at <= end; {
 		e := heap.Pop(&w.queue).(event) //nolint:errcheck // nothing else was pushed
@@ -108,8 +109,8 @@ func (w *simulation) run(d time.Duration) {
 	}
 }
 
-// look checks that each shard is served by at most one node. A paused node counts as serving if it
-// would serve the shard were it to resume now.
+// look checks that each shard is served by at most one node. A paused node counts as serving if,
+// on resuming now, it would serve the shard.
 func (w *simulation) look() {
 	for shard := range uint32(simShards) {
 		var by *node
@@ -160,8 +161,8 @@ func (w *simulation) leg() (time.Duration, bool) {
 }
 
 // reshuffle reassigns the shards to nodes at random. During faults, each shard is assigned to two
-// nodes, as if they knew different placements. One of them is then always ready to take over when
-// the other loses the shard.
+// nodes, as if the two nodes knew different placements. One of the two is then always ready to
+// take over when the other node loses the shard.
 func (w *simulation) reshuffle() {
 	for shard := range uint32(simShards) {
 		to := w.rng.IntN(len(w.nodes))
@@ -182,7 +183,7 @@ type authority struct {
 	locks       [simShards]lease.Lock
 	// sessions holds the time of each session's last renewal.
 	sessions map[string]time.Duration
-	// id and base form the cluster's record.
+	// id and base form the cluster record.
 	id    string
 	base  uint64
 	saved *authority

@@ -12,21 +12,22 @@ type state struct {
 	// highest is the highest epoch ever seen in a lock, in the store or from a peer, including
 	// this node's own epochs.
 	highest uint64
-	// memoryEpoch is the store's epoch to which, as far as this node knows, its states in memory
-	// correspond. It is 0 if the node has no states in memory.
+	// memoryEpoch is the epoch in the store that matches this node's states in memory, as far as
+	// the node knows. memoryEpoch is 0 if the node has no states in memory.
 	memoryEpoch uint64
-	// confirmed is the epoch at which the shard lost its lease, if it is still served without one,
-	// and 0 otherwise; see [Confirm]. The epoch may have been raised since.
+	// While the shard is served without a lease, the field confirmed is the epoch at which the
+	// shard lost its lease; see [Confirm]. At other times the field is 0. The epoch may have been
+	// raised since.
 	confirmed uint64
-	// observed reports whether the field lock contains the result of a read. If so, this node does
-	// not hold the lock, and the lock has not changed since observedAt.
+	// observed reports whether the field lock contains the result of a read. If observed is true,
+	// this node does not hold the lock, and the lock has not changed since observedAt.
 	observed   bool
 	lock       Lock
 	observedAt time.Duration
 	// countFrom is the earliest time at which the wait for a free lock can start.
 	countFrom time.Duration
 	// offer is the offer that this incarnation has received, or zero if there is none. The field
-	// offered is the time at which it arrived.
+	// offered is the time at which the offer arrived.
 	offer   Offer
 	offered time.Duration
 	// ahead is the last epoch that was raised before the lock was held.
@@ -35,8 +36,8 @@ type state struct {
 	// request may start at retryAt.
 	pending uint64
 	retryAt time.Duration
-	// held is the lock that this node has acquired. It is nil if the node has not acquired the
-	// lock or does not know the lock's state.
+	// held is the lock that this node has acquired. The field is nil if the node has not acquired
+	// the lock or does not know the lock's state.
 	held *heldLock
 }
 
@@ -45,30 +46,31 @@ type heldLock struct {
 	acquisitionID uint64
 	index         uint64
 	epoch         uint64
-	// lastServed is the epoch of the shard's most recent states. Initially, it is the epoch that
-	// the lock had before the acquisition. Once this node has served the shard, it is the last
-	// epoch under which the node did so.
+	// lastServed is the epoch of the shard's most recent states. Initially, lastServed is the
+	// epoch that the lock had before the acquisition. Once this node has served the shard,
+	// lastServed is the last epoch under which this node served the shard.
 	lastServed uint64
 	// known is the highest epoch that this node knew when it chose the lock's current epoch.
 	known uint64
 	// handoff is the ID of the planned move through which this node got the lock.
 	handoff string
-	// until is when the lease ends. lapsed reports whether it has ended without being renewed.
+	// The field until is when the lease ends. The field lapsed reports whether the lease has ended
+	// without being renewed.
 	until  time.Duration
 	lapsed bool
-	// waitUntil is when the previous owner's lease is certain to have ended. confirmed reports
-	// whether a read after the acquisition has verified waitUntil. After a clean handover there is
-	// no need to wait, so both fields are ignored until noWaitUntil.
+	// waitUntil is when the previous owner's lease is certain to have ended. The field confirmed
+	// reports whether a read after the acquisition has verified waitUntil. After a clean handover
+	// there is no need to wait, so both fields are ignored until noWaitUntil.
 	waitUntil, noWaitUntil time.Duration
 	confirmed              bool
 	// needsEpoch means that a new epoch must be written before the shard is served. rewriteValid
-	// means that the rewrite in progress started during the current lease. raised means that the
-	// store has the epoch. keepMemory means that the states in memory are current under that
-	// epoch.
+	// means that the rewrite in progress started during the current lease. The field raised means
+	// that the store has the epoch. keepMemory means that the states in memory are current under
+	// that epoch.
 	needsEpoch, rewriteValid, raised, keepMemory bool
 	serving                                      bool
-	// lockBehind reports whether the epoch in the lock is lower than the one being served. While
-	// the outcome of a rewrite is unknown, index is 0.
+	// lockBehind reports whether the epoch in the lock is lower than the epoch under which the
+	// shard is served. While the outcome of a rewrite is unknown, index is 0.
 	lockBehind bool
 }
 
@@ -150,8 +152,8 @@ func (m *Machine) due(s *state) time.Duration {
 	return min(due, max(next, s.retryAt))
 }
 
-// takeAnswer reports whether attempt identifies the request in progress. If so, it marks that
-// request as complete.
+// takeAnswer reports whether the argument identifies the request in progress. If so, takeAnswer
+// marks that request as complete.
 func (s *state) takeAnswer(attempt uint64) bool {
 	if s.pending == 0 || s.pending != attempt {
 		return false

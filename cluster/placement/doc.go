@@ -1,12 +1,12 @@
 // Package placement computes the assignment of shards to nodes. It is part of Quern's engine;
-// programs do not import it. It is purely functional: the cluster's leader calls it with the
-// current record and members, and writes the result.
+// programs do not import it. The package is purely functional: the cluster's leader calls it with
+// the current placement record and members, and writes the result.
 //
 // Every record that [Record.Next] returns has these properties:
 //
-//   - The shard counts of the active members, which are neither cordoned nor
-//     draining, differ by at most one. If there are more active members than
-//     shards, those without a shard are on standby.
+//   - The shard counts of the active members, which are neither cordoned nor draining, differ by
+//     at most one. If there are more active members than shards, the members without a shard are
+//     on standby.
 //   - No shard moves unnecessarily: among all assignments that are balanced in
 //     this sense, the record moves the fewest shards. So with S shards and N
 //     members, a join moves at most ceil(S/(N+1)) shards, all to the new member,
@@ -15,15 +15,15 @@
 //     gives up all its shards as soon as there is an active member to take them.
 //   - The same record and the same members, in any order, give the same result.
 //
-// An assignment that is computed from the members alone cannot have these properties, which is why
-// the previous record is an input. Consistent hashing with bounded loads (Mirrokni, Thorup and
+// An assignment that is computed from the members alone cannot have the properties above, which is
+// why the previous record is an input. Consistent hashing with bounded loads (Mirrokni, Thorup and
 // Zadimoghaddam, SODA 2018) is used only to choose between equally balanced assignments. Members
 // and shards are points on a ring of 64-bit hashes, and each member has 32 points. A shard goes to
 // the first member that has room, searching forward from the shard's point. Unlike in the paper, a
-// member is full at the average load, not at some percentage above it. An overloaded member first
-// gives up the shards that are far from its own points and close to those of a member with room. As
-// a result, the shards of a lost node are spread over all other nodes, and a node that returns
-// under the same name gets many of its shards back.
+// member is full at the average load, not at some percentage above the average. An overloaded
+// member first gives up the shards that are far from its own points and close to the points of a
+// member with room. As a result, the shards of a lost node are spread over all other nodes, and a
+// node that returns under the same name gets many of its shards back.
 //
 // The hash functions are not part of the stored format, because the record contains the resulting
 // assignment.

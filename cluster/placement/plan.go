@@ -17,8 +17,8 @@ type Member struct {
 }
 
 // Next returns the record for the given members, which may be in any order. It returns r itself if
-// nothing changes, and otherwise a record with the next version. It takes about 20 ms for 1,000
-// members and 4,096 shards.
+// nothing changes, and otherwise a record with the next version. A call takes about 20 ms for
+// 1,000 members and 4,096 shards.
 func (r *Record) Next(members []Member) *Record {
 	p := newPlan(r, members)
 	if len(p.active) > 0 {
@@ -40,7 +40,7 @@ type plan struct {
 	draining []bool
 	// active lists the members that are neither cordoned nor draining.
 	active []int32
-	// owners holds the member that owns each shard, or nobody.
+	// owners holds the member that owns each shard, or the constant nobody.
 	owners []int32
 	// load is the number of shards of each member.
 	load []int
@@ -148,9 +148,9 @@ func (p *plan) mustShed(member int32) bool {
 }
 
 // shed takes the excess shards from overloaded members. It starts with the shards that gain the
-// most by moving: on the ring, they are far from their current owner and close to a member with
-// room. One pass is enough, because the conditions in mustShed can only change from true to false,
-// and the loop visits every shard of each overloaded member.
+// most by moving: on the ring, such shards are far from their current owner and close to a member
+// with room. One pass is enough, because the conditions in mustShed can only change from true to
+// false, and the loop visits every shard of each overloaded member.
 func (p *plan) shed() {
 	type candidate struct {
 		shard int

@@ -12,13 +12,14 @@ import (
 	clusterv1 "github.com/quern-io/quern/messages/quern/cluster/v1"
 )
 
-// format is the version of the encoding that this release writes. It is also the only one that it
-// reads.
+// format is the version of the encoding that this release writes. This release cannot read any
+// other version.
 const format = 1
 
-// Errors returned by [Decode], wrapped with the details. Retrying does not help with any of them.
+// Errors returned by [Decode], wrapped with the details. Retrying does not help with any of these
+// errors.
 var (
-	// ErrFormat means that a newer version wrote the record in an unknown format.
+	// ErrFormat means that a newer release wrote the record in an unknown format.
 	ErrFormat = errors.New("placement: unknown format")
 	// ErrShards means that the record belongs to a cluster with a different number of shards.
 	ErrShards = errors.New("placement: wrong number of shards")
@@ -34,12 +35,13 @@ type Record struct {
 	version uint64
 	// nodes lists the nodes that have at least one shard, in ascending order.
 	nodes []string
-	// owners holds, for each shard, the index of its node in nodes, or nobody.
+	// owners holds, for each shard, the index of the shard's node in the field nodes, or the
+	// constant nobody.
 	owners []int32
 }
 
-// New returns the record of a cluster that has never had a member. Its version is 0 and no shard
-// is assigned. New panics if shards does not satisfy [keyspace.ValidShards].
+// New returns the record of a cluster that has never had a member. The record's version is 0 and
+// no shard is assigned. New panics if shards does not satisfy [keyspace.ValidShards].
 func New(shards uint32) *Record {
 	if !keyspace.ValidShards(shards) {
 		panic(fmt.Sprintf("placement: invalid number of shards %d", shards)) //nolint:forbidigo // a bug in the caller, because configurations are validated

@@ -13,15 +13,15 @@ import (
 )
 
 // TestBatch checks that the commands of a batch get the same replies and are applied exactly once,
-// wherever their shard is served and even if it moves in the meantime. Two commands for one key
-// run in order if the shard does not move. If it moves, their order is undefined, because each is
-// retried separately.
+// wherever their shard is served and even if the shard moves in the meantime. Two commands for one
+// key run in order if the shard does not move. If the shard moves, the order of the commands is
+// undefined, because each command is retried separately.
 func TestBatch(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		owner string                           // the shard's final owner
 		begin func(w *testCluster, a, b *node) // runs before the commands are sent; may be nil
-		after func(w *testCluster, a, b *node) // runs after they have been sent
+		after func(w *testCluster, a, b *node) // runs after the commands have been sent
 	}{
 		"served here":   {owner: "a"},
 		"another's":     {owner: "b", begin: func(w *testCluster, _, _ *node) { w.give("b", 0) }},
@@ -95,7 +95,7 @@ func TestBatch(t *testing.T) {
 type invoking func(context.Context, *handles.Operation) error
 
 // TestSomeKeysOfABulkAddMove covers a bulk add over several shards of one node. The keys of a
-// moving shard are queued for a retry, and the others are applied once.
+// moving shard are queued for a retry, and the other keys are applied once.
 func TestSomeKeysOfABulkAddMove(t *testing.T) {
 	t.Parallel()
 	submitted := func(submit func(*node, *op.Submission)) func(*node) invoking {

@@ -22,8 +22,8 @@ import (
 const (
 	// callTimeout limits the duration of a unary call to another node.
 	callTimeout = 2 * time.Second
-	// connWatches is the maximum number of watches that share a connection. It stays below a
-	// node's default limit of 1,024.
+	// connWatches is the maximum number of watches that share a connection. The limit stays below
+	// a node's default limit of 1,024.
 	connWatches = 1_000
 )
 
@@ -33,7 +33,7 @@ type caller struct {
 	watches []int // number of watches on each connection
 }
 
-// put stores conn at index i, closing the connection that it replaces, if any.
+// put stores conn at index i, closing the connection that was stored there before, if any.
 func (c *caller) put(i int, conn *grpc.ClientConn) {
 	if i == len(c.conns) {
 		c.conns, c.watches = append(c.conns, conn), append(c.watches, 0)
@@ -46,8 +46,8 @@ func (c *caller) put(i int, conn *grpc.ClientConn) {
 // errEnded is returned for calls after Stop.
 var errEnded = errors.New("routing: stopped")
 
-// conn returns a connection to a node. If watch is true, the connection counts as carrying one
-// more watch until done is called.
+// conn returns a connection to a node. If the argument watch is true, the connection counts as
+// carrying one more watch until the returned function is called.
 func (r *Router) conn(addr string, watch bool) (_ *grpc.ClientConn, done func(), err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -63,9 +63,9 @@ func (r *Router) conn(addr string, watch bool) (_ *grpc.ClientConn, done func(),
 	for watch && i < len(c.conns) && c.watches[i] >= connWatches {
 		i++
 	}
-	// After a connection has failed, gRPC rejects calls on it during a backoff that grows to
-	// minutes, even if the node is back. Callers have their own backoff, so replace the failed
-	// connection.
+	// After a connection has failed, gRPC rejects calls on that connection during a backoff that
+	// grows to minutes, even if the node is back. Callers have their own backoff, so replace the
+	// failed connection.
 	if i == len(c.conns) || c.conns[i].GetState() == connectivity.TransientFailure {
 		conn, err := grpc.NewClient("passthrough:///"+addr,
 			grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(), grpc.WithContextDialer(r.dialer.call),
@@ -169,8 +169,9 @@ func isAnswer(err error) bool {
 	return ok
 }
 
-// Offer tells the node with the given name and address which shards it will receive. It returns
-// that node's error, or UNREACHABLE if the node does not respond or a different node responds.
+// Offer tells the node with the given name and address which shards that node will receive. Offer
+// returns that node's error, or UNREACHABLE if the node does not respond or a different node
+// responds.
 func (r *Router) Offer(ctx context.Context, node, addr string, in *quernv1.PeerServiceOfferRequest) error {
 	_, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceOfferResponse, error) {
 		return quernv1.NewPeerServiceClient(c).Offer(ctx, in, o)
@@ -181,7 +182,7 @@ func (r *Router) Offer(ctx context.Context, node, addr string, in *quernv1.PeerS
 // Copy sends one part of a shard's states to a node. It returns the same errors as Offer, and
 // errors.ErrUnsupported if the node's release does not accept copies.
 func (r *Router) Copy(ctx context.Context, node, addr string, in *quernv1.PeerServiceCopyRequest) error {
-	known := true // a node that lacks the method does not identify itself, so call would hide its status code
+	known := true // a node that lacks the method does not identify itself, so the function call would hide that node's status code
 	_, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceCopyResponse, error) {
 		out, err := quernv1.NewPeerServiceClient(c).Copy(ctx, in, o)
 		known = status.Code(err) != codes.Unimplemented
@@ -193,8 +194,8 @@ func (r *Router) Copy(ctx context.Context, node, addr string, in *quernv1.PeerSe
 	return err
 }
 
-// Highest asks a node for the highest epochs that it has seen. It returns the same errors as
-// Offer.
+// Highest asks a node for the highest epochs that the node has seen. Highest returns the same
+// errors as Offer.
 func (r *Router) Highest(ctx context.Context, node, addr string, in *quernv1.PeerServiceHighestRequest) ([]uint64, error) {
 	out, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceHighestResponse, error) {
 		return quernv1.NewPeerServiceClient(c).Highest(ctx, in, o)
@@ -202,8 +203,8 @@ func (r *Router) Highest(ctx context.Context, node, addr string, in *quernv1.Pee
 	return out.GetEpochs(), err
 }
 
-// Describe asks a node for the parts of its status that other nodes do not know. It returns the
-// same errors as Offer.
+// Describe asks a node for the parts of that node's status that other nodes do not know. Describe
+// returns the same errors as Offer.
 func (r *Router) Describe(ctx context.Context, node, addr string) (*quernv1.ClusterNode, error) {
 	out, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceDescribeResponse, error) {
 		return quernv1.NewPeerServiceClient(c).Describe(ctx, &quernv1.PeerServiceDescribeRequest{}, o)

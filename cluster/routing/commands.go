@@ -10,12 +10,12 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// Commands that arrive as a batch are forwarded as a batch. If the owner defers some of them, or
-// cannot be reached at all, the commands go back to the caller. The caller then submits them as
-// single operations, which can wait for an owner.
+// Commands that arrive as a batch are forwarded as a batch. If the owner defers some of the
+// commands, or cannot be reached at all, the commands go back to the caller. The caller then
+// submits the commands as single operations, which can wait for an owner.
 
-// forwardCommands sends a batch to the owner of its shard. If the commands cannot be forwarded as
-// a batch, it does nothing and returns false.
+// forwardCommands sends a batch to the owner of the batch's shard. If the commands cannot be
+// forwarded as a batch, forwardCommands does nothing and returns false.
 func (r *Router) forwardCommands(c *op.Commands) bool {
 	to := r.table.at(c.Origin.Shard)
 	if to.peer == nil || c.Hops > 0 || c.Session.ID == "" && slices.ContainsFunc(c.Methods, func(m *handles.Method) bool { return m.Write }) {
@@ -132,7 +132,7 @@ func (t *task) commandsAnswered() {
 	t.finish(t.origin.Epoch, nil)
 }
 
-// commandsLost returns a batch to the caller after its link has failed.
+// commandsLost returns a batch to the caller after the batch's link has failed.
 func (t *task) commandsLost() {
 	t.commands.MaybeApplied = t.maybeApplied
 	t.commands.LeaveAll()

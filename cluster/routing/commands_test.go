@@ -20,7 +20,7 @@ import (
 
 // TestCommandsForAnotherNode checks that the owner's replies to a forwarded batch reach the
 // caller. Commands that the owner defers, or that are lost with the connection, go back to the
-// caller. MaybeApplied is set if they may have been applied.
+// caller. MaybeApplied is set if the commands may have been applied.
 func TestCommandsForAnotherNode(t *testing.T) {
 	t.Parallel()
 	session := handles.Session{ID: "0123456789abcdef", Number: 7}

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// tcp dials other nodes. Its connections are closed if the node stops responding, whether or not
+// tcp dials other nodes. A connection is closed if the other node stops responding, whether or not
 // data is in flight.
 var tcp = net.Dialer{Timeout: dialTimeout, Control: boundSilence, KeepAliveConfig: net.KeepAliveConfig{
 	Enable: true, Idle: time.Second, Interval: time.Second, Count: 2,
@@ -114,7 +114,8 @@ func begin(ctx context.Context, conn net.Conn) (wire.Stream, error) {
 }
 
 // call opens a connection for gRPC. It falls back to plaintext only if the stream to the same node
-// has already done so, because a stream learns of a rejected certificate sooner than gRPC does.
+// has already fallen back, because a stream learns of a rejected certificate sooner than gRPC
+// does.
 func (d *nodeDialer) call(ctx context.Context, addr string) (net.Conn, error) {
 	return d.known(ctx, addr, "h2")
 }

@@ -8,18 +8,18 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// If two owners are reported for a shard, the table keeps the one with the higher epoch. But an
-// epoch in a lock is only a claim until the store has recorded it. If the authority is wiped or
-// restored before then, the next owner may get the same or a lower epoch, and the table would keep
-// the abandoned claim forever. A fresh view therefore overrules an entry whose node does not serve
-// the shard.
+// If two owners are reported for a shard, the table keeps the owner with the higher epoch. But an
+// epoch in a lock is only a claim until the store has recorded that epoch. If the authority is
+// wiped or restored before then, the next owner may get the same or a lower epoch, and the table
+// would keep the abandoned claim forever. A fresh view therefore overrules an entry whose node
+// does not serve the shard.
 
 // disputes holds the entries that contradicted the last fresh view, by shard.
 type disputes map[uint32]*route
 
 // settle compares the table with a fresh view, and returns the entries that contradict the view.
-// If an entry also contradicted the previous view and its node does not serve the shard, settle
-// replaces the entry with the view's owner.
+// If an entry also contradicted the previous view and the entry's node does not serve the shard,
+// settle replaces the entry with the view's owner.
 func (r *Router) settle(v View, before disputes) (now disputes) {
 	ctx, cancel := context.WithTimeout(r.ctx, askTimeout)
 	defer cancel()
@@ -35,7 +35,7 @@ func (r *Router) settle(v View, before disputes) (now disputes) {
 			now = make(disputes)
 		}
 		if now[shard] = known; before[shard] != known {
-			continue // The first time that they differ, the view is usually just a moment behind the table.
+			continue // The first time that the view and the table differ, the view is usually just a moment behind the table.
 		}
 		probes.Go(func() {
 			if !r.mayServe(ctx, shard, known) && r.table.overrule(shard, known, viewed, r.peerOf) {
@@ -46,8 +46,8 @@ func (r *Router) settle(v View, before disputes) (now disputes) {
 	return now
 }
 
-// mayServe reports whether the node of an entry may be serving the shard. It probes the node with
-// an empty delivery of messages, which only the owner accepts and which changes nothing.
+// mayServe reports whether the node of an entry may be serving the shard. mayServe probes the node
+// with an empty delivery of messages, which only the owner accepts and which changes nothing.
 func (r *Router) mayServe(ctx context.Context, shard uint32, at *route) bool {
 	if at.peer == nil {
 		return at.owner.Node == r.self && r.Serving(shard)

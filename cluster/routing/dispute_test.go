@@ -24,8 +24,8 @@ func TestViewOverrulesAnAbandonedClaim(t *testing.T) {
 		return a.At(claimed).Node == "b" && a.At(claimedHere).Node == "b" && a.At(vacated).Node == "b"
 	})
 
-	// Start a second dispute and wait until it is settled. By then, the router has examined the
-	// dispute about the served shard at least once.
+	// Start a second dispute and wait until the second dispute is settled. By then, the router has
+	// examined the dispute about the served shard at least once.
 	a.Learn(claimed, claim, false)
 	until(t, func() bool { return a.At(claimed).Node == "b" })
 	if got := a.At(served); got != claim {

@@ -21,7 +21,7 @@ import (
 )
 
 // TestOwnersChangeUnderLoad moves shards while clients of all nodes increment counters. No add may
-// fail, and each must be applied exactly once.
+// fail, and each add must be applied exactly once.
 func TestOwnersChangeUnderLoad(t *testing.T) {
 	t.Parallel()
 	w, a, b, c := three(t)
@@ -156,8 +156,9 @@ func addOf(key string) *handles.Operation {
 	}
 }
 
-// TestMovingShard covers operations that an owner rejects during a handover. However they were
-// submitted, the router must send them to the next owner, so that no client has to retry.
+// TestMovingShard covers operations that an owner rejects during a handover. No matter how the
+// operations were submitted, the router must send them to the next owner, so that no client has to
+// retry.
 func TestMovingShard(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -336,7 +337,8 @@ func TestMoreSessionsThanNumbers(t *testing.T) {
 	}
 }
 
-// TestWatchIsPassedOn checks that a watch is forwarded, and that it ends when the owner changes.
+// TestWatchIsPassedOn checks that a watch is forwarded, and that the watch ends when the owner
+// changes.
 func TestWatchIsPassedOn(t *testing.T) {
 	t.Parallel()
 	w, a, _, _ := three(t)
@@ -422,7 +424,7 @@ func TestPeerCalls(t *testing.T) {
 }
 
 // TestEndWaits covers an operation that is waiting for a lock at another node. EndWaits must fail
-// it with an unknown outcome, because the lock may just have been granted.
+// that operation with an unknown outcome, because the lock may just have been granted.
 func TestEndWaits(t *testing.T) {
 	t.Parallel()
 	w, a, _, _ := three(t)

@@ -15,7 +15,7 @@ import (
 // invocation is an operation whose caller blocks until it completes.
 type invocation struct {
 	task task
-	op   handles.Operation // a copy, because the caller may reuse the original after it gives up
+	op   handles.Operation // a copy, because the caller may reuse the original after giving up
 	err  error
 	over chan struct{}
 }
@@ -113,8 +113,8 @@ func (r *Router) submitOwn(op *handles.Operation, deadline time.Time, done op.Co
 	r.begin(r.newTask(op, keyspace.Shard(op.Key, r.shards), deadline, done))
 }
 
-// operationGroup holds the operations of one InvokeAll call, which may return before they
-// complete.
+// operationGroup holds the operations of one InvokeAll call, which may return before the
+// operations complete.
 type operationGroup struct {
 	items []groupedOperation
 	over  chan struct{} // closed when all items have completed

@@ -19,16 +19,16 @@ import (
 )
 
 const (
-	// A node that has been silent for pingAfter is pinged. If it stays silent for another
-	// pingTimeout, the link is closed. Both are checked every pingCheck.
+	// A node that has been silent for pingAfter is pinged. If the node stays silent for another
+	// pingTimeout, the link is closed. Both limits are checked at the interval pingCheck.
 	pingAfter   = time.Second
 	pingTimeout = 2 * time.Second
 	pingCheck   = 250 * time.Millisecond
 	// queueTasks and queueBytes limit the tasks that wait for room in the owner's window.
 	queueTasks = 16_384
 	queueBytes = 8 << 20
-	// linkRefs is the maximum number of session references on a stream. It matches the limit that
-	// the other node enforces.
+	// linkRefs is the maximum number of session references on a stream. The value matches the
+	// limit that the other node enforces.
 	linkRefs = 16_384
 	// frameBytes is the size at which a frame is sealed.
 	frameBytes = 256 << 10
@@ -93,8 +93,8 @@ type sessionKey struct {
 	id    string
 }
 
-// sessionRef pairs a session with its reference number on the stream. Zero means that it has no
-// number.
+// sessionRef pairs a session with its reference number on the stream. Zero means that the session
+// has no number.
 type sessionRef struct {
 	id     string
 	number uint32
@@ -231,8 +231,8 @@ func (l *link) encodeOperation(t *task) *failure.Error {
 	return l.limitFrame(t, before)
 }
 
-// timeout returns the time until the task's deadline in milliseconds, or 0 if it has no deadline.
-// l.mu must be held.
+// timeout returns the time until the task's deadline in milliseconds, or 0 if the task has no
+// deadline. l.mu must be held.
 func (l *link) timeout(t *task) uint32 {
 	if t.deadline.IsZero() {
 		return 0
@@ -254,8 +254,8 @@ func appendOperation(b []byte, o *wire.Operation, request proto.Message) (_ []by
 var errPanicked = errors.New("routing: panic")
 
 // limitFrame checks whether the last operation has made the current frame too large, and if so
-// moves that operation to a new frame. The argument before is the offset at which the operation
-// starts. limitFrame fails if the operation alone exceeds the limit. l.mu must be held.
+// moves that operation to a new frame. The argument named "before" is the offset at which the
+// operation starts. limitFrame fails if the operation alone exceeds the limit. l.mu must be held.
 func (l *link) limitFrame(t *task, before int) *failure.Error {
 	limit := int(l.hello.GetMaxFrameBytes())
 	if len(l.head)+len(l.operations)+len(l.last) <= limit {
@@ -287,7 +287,7 @@ func (l *link) unlock() {
 	l.mu.Unlock()
 }
 
-// methodNumber returns the reference number of a method on this stream, assigning one if
+// methodNumber returns the reference number of a method on this stream, assigning a number if
 // necessary.
 func (l *link) methodNumber(m *handles.Method) uint32 {
 	if m == l.lastMethod {
@@ -303,9 +303,9 @@ func (l *link) methodNumber(m *handles.Method) uint32 {
 	return n
 }
 
-// sessionNumber returns the reference number of a session on this stream, assigning one if
+// sessionNumber returns the reference number of a session on this stream, assigning a number if
 // necessary. When all numbers are in use, numbering restarts in a new frame, because the receiver
-// reads all of a frame's sessions before its operations.
+// reads all of a frame's sessions before the frame's operations.
 func (l *link) sessionNumber(shard uint32, id string) uint32 {
 	last := &l.lastRefs[shard]
 	if last.number != 0 && last.id == id {
@@ -372,8 +372,8 @@ func (l *link) cancel(t *task, final bool) {
 	}
 }
 
-// endWaits fails all waiting operations with STOPPING. They keep their positions in the owner's
-// queues, and the owner's replies to them are dropped.
+// endWaits fails all waiting operations with STOPPING. The operations keep their positions in the
+// owner's lock queues, and the owner's replies to the operations are dropped.
 func (l *link) endWaits() {
 	l.mu.Lock()
 	var all []*task
@@ -460,7 +460,8 @@ func (l *link) nextFrame(sent []byte) []byte {
 
 var errSilent = errors.New("routing: no response from node")
 
-// watch pings the node whenever it is silent, and returns an error if it does not respond.
+// watch pings the node whenever the node is silent, and returns an error if the node does not
+// respond.
 func (l *link) watch() error {
 	ticker := time.NewTicker(pingCheck)
 	defer ticker.Stop()

@@ -95,8 +95,8 @@ func (l *link) Session(shard uint32, id []byte, closed bool, err *failure.Error)
 	return nil
 }
 
-// first removes and returns the first task of the list for key. It deletes the list once it is
-// empty.
+// first removes and returns the first task of the list for key. It deletes the list once the list
+// is empty.
 func first[K comparable](lists map[K]*taskList, key K) *task {
 	list := lists[key]
 	if list == nil {
@@ -109,8 +109,8 @@ func first[K comparable](lists map[K]*taskList, key K) *task {
 	return t
 }
 
-// noReply is the encoding of an empty reply message. It is not nil, because nil means that there
-// is no reply.
+// noReply is the encoding of an empty reply message. The slice is not nil, because nil means that
+// there is no reply.
 var noReply = []byte{}
 
 // Reply implements wire.ResponseVisitor.
@@ -178,8 +178,8 @@ func (l *link) returnTasks() {
 	}
 }
 
-// handleLost retries a task whose link has failed, or fails it with OUTCOME_UNKNOWN if a retry is
-// unsafe.
+// handleLost retries a task whose link has failed, or fails the task with OUTCOME_UNKNOWN if a
+// retry is unsafe.
 func (r *Router) handleLost(t *task) {
 	switch {
 	case t.abandoned:
@@ -193,7 +193,7 @@ func (r *Router) handleLost(t *task) {
 		if t.maybeApplied {
 			r.counts.repeated.Inc()
 		}
-		if t.outsideWindow() { // only operations that may wait for a lock get more time, so that others are not retried forever
+		if t.outsideWindow() { // only operations that may wait for a lock get more time, so that other operations are not retried forever
 			t.renewRetryTime(time.Now())
 		}
 		r.requeue(t)

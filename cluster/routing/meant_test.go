@@ -80,7 +80,7 @@ func TestAddressOfAnother(t *testing.T) {
 }
 
 // TestRoutesWithEndedProcesses checks that the router does not use the addresses of an owner's
-// dead processes, which another node's table may list.
+// exited processes, which another node's table may list.
 func TestRoutesWithEndedProcesses(t *testing.T) {
 	t.Parallel()
 	running := &quernv1.ClusterMember{Node: "b", Addr: "b:2", State: "ready"}

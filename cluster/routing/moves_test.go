@@ -130,7 +130,7 @@ func greeting(h *quernv1.StreamHello) *silentStream {
 }
 
 // TestRepeatThatCannotBeSent covers a retry that is too large for the next owner's frames, after
-// the previous owner may have applied it.
+// the previous owner may have applied the operation.
 func TestRepeatThatCannotBeSent(t *testing.T) {
 	t.Parallel()
 	for name, window := range map[string]uint32{"at once": 100, "behind a full window": 1} {
@@ -223,8 +223,8 @@ type ending chan error
 func (e ending) Completed(_ uint64, err error) { e <- err }
 
 // TestBulkOfAMovingShard checks that a bulk add without a sequence number is queued during a move,
-// like a single add. This must hold whether all or only some of its keys are moving, and however
-// it was submitted.
+// like a single add. The bulk add must be queued whether all or only some of its keys are moving,
+// and no matter how it was submitted.
 func TestBulkOfAMovingShard(t *testing.T) {
 	t.Parallel()
 	for name, o := range map[string]client.Options{"stream": {Patience: -1}, "unary": {Unary: true}, "itself": {}} {

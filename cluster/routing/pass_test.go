@@ -162,7 +162,8 @@ func plain(t *testing.T, n *node) *grpc.ClientConn {
 	return conn
 }
 
-// until polls a condition until it is true. It is for conditions that no channel signals.
+// until polls a condition until the condition is true. Use this helper for conditions that no
+// channel signals.
 func until(t *testing.T, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(testTimeout); !ok(); {

@@ -31,7 +31,7 @@ const (
 )
 
 // peerKey identifies a node at an address. The address alone is not enough, because another node
-// may use it later.
+// may use the same address later.
 type peerKey struct{ node, addr string }
 
 // peer is another node and the link to it.
@@ -65,7 +65,8 @@ func (p *peer) connect() {
 	p.running = true
 }
 
-// spawn runs f in a new goroutine. It returns false instead if the router has stopped.
+// spawn runs f in a new goroutine. If the router has stopped, spawn starts nothing and returns
+// false.
 func (r *Router) spawn(f func()) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -86,7 +87,7 @@ func (p *peer) stop() {
 	}
 }
 
-// run connects to the node and serves the link until it fails.
+// run connects to the node and serves the link until the link fails.
 func (p *peer) run() {
 	r := p.router
 	ctx, cancel := context.WithCancel(r.ctx)
@@ -117,8 +118,8 @@ func (p *peer) run() {
 }
 
 // levelOf returns the log level for a failed connection attempt. A wrong certificate or a missing
-// TLS configuration gets a rate-limited warning, because unlike other causes it will not go away
-// without an operator.
+// TLS configuration gets a rate-limited warning, because unlike other causes, such a problem will
+// not go away without an operator.
 func (p *peer) levelOf(err error) slog.Level {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -130,8 +131,9 @@ func (p *peer) levelOf(err error) slog.Level {
 	return slog.LevelDebug
 }
 
-// backOff sets the time of the next connection attempt. The delay doubles after each failure. It
-// is reset if lasted is true, which means that the link stayed open for more than a second.
+// backOff sets the time of the next connection attempt. The delay doubles after each failure. The
+// delay is reset if the argument lasted is true, which means that the link stayed open for more
+// than a second.
 func (p *peer) backOff(lasted bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -146,7 +148,7 @@ func (p *peer) backOff(lasted bool) {
 
 var errHello = errors.New("routing: handshake failed")
 
-// open dials the node and checks its hello.
+// open dials the node and checks the hello message that the node sends.
 func (p *peer) open(ctx context.Context) (*link, error) {
 	f, err := p.router.cfg.Dial(ctx, p.addr)
 	if err != nil {

@@ -35,8 +35,8 @@ func (h *retryQueue) signal() {
 	}
 }
 
-// add appends a task and reports whether there was room for it. If there was, the caller must not
-// use the task afterwards.
+// add appends a task and reports whether there was room for the task. If the task was added, the
+// caller must not use the task afterwards.
 func (h *retryQueue) add(t *task) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -189,8 +189,8 @@ func (r *Router) forward(t *task) {
 	}
 }
 
-// forwardUnflushed adds a task to the next frame for its shard's owner, or requeues it. It returns
-// the link whose writer the caller must signal, or nil.
+// forwardUnflushed adds a task to the next frame for its shard's owner, or requeues the task.
+// forwardUnflushed returns the link whose writer the caller must signal, or nil.
 func (r *Router) forwardUnflushed(t *task) *link {
 	to := r.table.at(t.shard)
 	if t.hops >= MaxHops || to.peer == nil {
@@ -223,7 +223,7 @@ func (r *Router) handleNotQueued(t *task, refused *failure.Error) {
 }
 
 // requeueOrReject requeues a task that cannot be forwarded right now. A task that came from
-// another node is rejected instead, so that the sending node requeues it.
+// another node is rejected instead, so that the sending node requeues the task.
 func (r *Router) requeueOrReject(t *task) {
 	if t.hops == 0 {
 		r.requeue(t)

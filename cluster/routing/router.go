@@ -20,8 +20,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Local runs operations on the shards that this node serves. Its methods have the same contracts
-// as those of server.Backend.
+// Local runs operations on the shards that this node serves. The interface's methods have the same
+// contracts as those of server.Backend.
 type Local interface {
 	handles.Invoker
 	op.ListSubmitter
@@ -35,8 +35,8 @@ type Local interface {
 	// Name returns the node's name, and Shards returns the number of shards in the cluster.
 	Name() string
 	Shards() uint32
-	// Serving reports whether this node serves a shard, and under which epoch. It is called for
-	// every operation, so it must neither block nor allocate.
+	// Serving reports whether this node serves a shard, and under which epoch. Serving is called
+	// for every operation, so it must neither block nor allocate.
 	Serving(shard uint32) (epoch uint64, ok bool)
 }
 
@@ -54,14 +54,14 @@ type Config struct {
 	TLS            *certs.Source
 	NodeName       string
 	AllowPlaintext bool
-	// Connect opens a connection to a node's address. If it is nil, TCP is used.
+	// Connect opens a connection to a node's address. If Connect is nil, TCP is used.
 	Connect func(ctx context.Context, addr string) (net.Conn, error)
-	// Dial opens a stream to a node's address. If it is nil, the stream runs over a connection
+	// Dial opens a stream to a node's address. If Dial is nil, the stream runs over a connection
 	// from Connect.
 	Dial func(ctx context.Context, addr string) (wire.Stream, error)
-	// Logger receives state changes. If it is nil, nothing is logged.
+	// Logger receives state changes. If Logger is nil, nothing is logged.
 	Logger *slog.Logger
-	// Metrics is the set in which the router registers its metrics. It may be nil.
+	// Metrics is the set in which the router registers its metrics. Metrics may be nil.
 	Metrics *metrics.Set
 }
 
@@ -147,9 +147,9 @@ func (r *Router) Start() {
 	r.group.Go(r.askPeers)
 }
 
-// Stop closes the streams to other nodes and fails all pending operations: with STOPPING if they
-// were not applied, and with OUTCOME_UNKNOWN if they may have been. It returns when all goroutines
-// have exited or ctx ends, and may be called more than once.
+// Stop closes the streams to other nodes and fails all pending operations: with STOPPING if an
+// operation was not applied, and with OUTCOME_UNKNOWN if it may have been applied. Stop returns
+// when all goroutines have exited or ctx ends, and may be called more than once.
 func (r *Router) Stop(ctx context.Context) error {
 	r.mu.Lock()
 	r.ended = true
@@ -430,8 +430,8 @@ func (r *Router) EndWaits() {
 }
 
 // Again implements server.Peer. It retries an operation that the runtime rejected because the
-// shard has moved, and returns nil. If it cannot retry, it returns the error to send to the
-// client.
+// shard has moved, and returns nil. If the operation cannot be retried, Again returns the error to
+// send to the client.
 func (r *Router) Again(op *handles.Operation, deadline time.Time, done op.Completer, err error) (instead error) {
 	if !isNotOwner(err) {
 		return err

@@ -20,7 +20,7 @@ const (
 )
 
 // Routes implements ClusterService. It returns the owners of all shards, as far as this node knows
-// them.
+// the owners.
 func (r *Router) Routes(_ context.Context, version uint64) (*quernv1.ClusterServiceRoutesResponse, error) {
 	out := &quernv1.ClusterServiceRoutesResponse{ShardsTotal: r.shards}
 	for _, m := range r.cfg.View().Members() {
@@ -58,8 +58,8 @@ func (r *Router) Owner(shard uint32) (Owner, bool) {
 }
 
 // WithVersion sets the version of a routing table and returns the table. If the caller already has
-// that version, as given by the argument known, WithVersion instead returns a short response that
-// marks the table as unchanged.
+// that version, as given by the argument named "known", WithVersion instead returns a short
+// response that marks the table as unchanged.
 func WithVersion(table *quernv1.ClusterServiceRoutesResponse, known uint64) *quernv1.ClusterServiceRoutesResponse {
 	h := fnv.New64a()
 	var number [8]byte
@@ -91,7 +91,7 @@ func WithVersion(table *quernv1.ClusterServiceRoutesResponse, known uint64) *que
 }
 
 // askPeers polls the other nodes for their tables while the authority is unreachable. While the
-// authority is reachable, it settles disputes between the table and the view.
+// authority is reachable, askPeers instead settles disputes between the table and the view.
 func (r *Router) askPeers() {
 	ticker := time.NewTicker(askEvery)
 	defer ticker.Stop()
@@ -113,7 +113,7 @@ func (r *Router) askPeers() {
 	}
 }
 
-// ask fetches the tables of all other nodes concurrently and applies them.
+// ask fetches the tables of all other nodes concurrently and applies those tables.
 func (r *Router) ask(v View, versions map[string]uint64) {
 	ctx, cancel := context.WithTimeout(r.ctx, askTimeout)
 	defer cancel()
@@ -142,7 +142,7 @@ func (r *Router) ask(v View, versions map[string]uint64) {
 	all.Wait()
 }
 
-// applyRoutes merges another node's table into this one.
+// applyRoutes merges another node's table into this node's table.
 func (r *Router) applyRoutes(of *quernv1.ClusterServiceRoutesResponse) {
 	if of.GetShardsTotal() != r.shards {
 		return

@@ -2,12 +2,12 @@ package routing
 
 import "github.com/quern-io/quern/failure"
 
-// OpenSession opens a session for a shard on whichever node owns it.
+// OpenSession opens a session for a shard on whichever node owns the shard.
 func (r *Router) OpenSession(shard uint32, done func(id string, epoch uint64, err error)) {
 	r.begin(&task{router: r, kind: taskOpen, shard: shard, opened: done})
 }
 
-// CloseSession closes a session on whichever node owns its shard.
+// CloseSession closes a session on whichever node owns the session's shard.
 func (r *Router) CloseSession(shard uint32, id string, done func(epoch uint64, err error)) {
 	r.begin(&task{router: r, kind: taskClose, shard: shard, session: id, closed: done})
 }
@@ -39,7 +39,7 @@ func (r *Router) CloseSessionHere(shard uint32, id string, done func(epoch uint6
 	r.local.CloseSession(shard, id, done)
 }
 
-// notOwner returns a NOT_OWNER error that names the shard's owner, if it is known.
+// notOwner returns a NOT_OWNER error that names the shard's owner, if the owner is known.
 func (r *Router) notOwner(shard uint32) error {
 	return r.explain(shard, failure.New(failure.NotOwner, "this node does not own shard %d", shard).After(minRetryDelay))
 }

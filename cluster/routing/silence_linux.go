@@ -8,8 +8,8 @@ import (
 )
 
 // boundSilence makes the kernel close a connection if sent data stays unacknowledged for
-// peerWrite. Otherwise the kernel retransmits at growing intervals, and a node that has come back
-// is noticed late.
+// peerWrite. Without this limit, the kernel retransmits at growing intervals, and a node that has
+// come back is noticed late.
 func boundSilence(_, _ string, c syscall.RawConn) error {
 	var set error
 	err := c.Control(func(fd uintptr) {

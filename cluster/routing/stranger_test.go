@@ -95,7 +95,7 @@ func TestStrangerAtAnOwnersAddress(t *testing.T) {
 			b.stop(t)
 			s := strangerAt(t, addr, hello)
 			w.give("c", 1)
-			for len(s.called) < 2 { // a second connection shows that the client closed the first
+			for len(s.called) < 2 { // a second connection shows that the client closed the first connection
 				ended := make(chan error, 1)
 				go func() { ended <- add() }()
 				select {

@@ -7,22 +7,22 @@ import (
 
 // Owner is the node that owns a shard.
 type Owner struct {
-	// Node is the owner's name, or empty if there is no owner. Addr is the HOST:PORT of its gRPC
-	// listener.
+	// Node is the owner's name, or empty if there is no owner. Addr is the HOST:PORT of the
+	// owner's gRPC listener.
 	Node, Addr string
 	Epoch      uint64
 }
 
 // Member is a node of the cluster.
 type Member struct {
-	// Node is the member's name. Addr and HTTP are the addresses of its listeners, and State is a
-	// cluster.State.
+	// Node is the member's name. Addr and HTTP are the addresses of the member's listeners, and
+	// State is a cluster.State.
 	Node, Addr, HTTP, State string
 }
 
 // View is an immutable snapshot of the authority's state, as this node last saw it.
 type View interface {
-	// Owner returns a shard's owner, or false if it has none.
+	// Owner returns a shard's owner, or false if the shard has no owner.
 	Owner(shard uint32) (Owner, bool)
 	// Members returns the nodes of the cluster, including this one.
 	Members() []Member
@@ -35,7 +35,7 @@ type View interface {
 // route is an immutable entry of the table.
 type route struct {
 	owner Owner // if Node is empty, there is no owner and Epoch is the previous owner's
-	// peer connects to the owner. It is nil if this node is the owner or there is no owner.
+	// peer connects to the owner. The field is nil if this node is the owner or there is no owner.
 	peer *peer
 	// fromView is true if the View named this owner. Only such entries are removed when the View
 	// shows no owner.
@@ -61,9 +61,9 @@ func (t *table) at(shard uint32) *route {
 	return &noRoute
 }
 
-// learn sets a shard's owner, unless the table has a newer one, and reports whether the owner has
-// changed. The argument viewed is true if o comes from the View. The function peerOf returns the
-// peer for an owner.
+// learn sets a shard's owner, unless the table has a newer owner, and reports whether the owner
+// has changed. The argument viewed is true if o comes from the View. The function peerOf returns
+// the peer for an owner.
 func (t *table) learn(shard uint32, o Owner, viewed bool, peerOf func(Owner) *peer) bool {
 	if int(shard) >= len(t.routes) {
 		return false
@@ -95,7 +95,7 @@ func (t *table) learn(shard uint32, o Owner, viewed bool, peerOf func(Owner) *pe
 }
 
 // overrule replaces an entry with the View's owner regardless of their epochs, unless the entry
-// has changed in the meantime. It reports whether it replaced the entry.
+// has changed in the meantime. It reports whether the entry was replaced.
 func (t *table) overrule(shard uint32, old *route, o Owner, peerOf func(Owner) *peer) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -107,8 +107,8 @@ func (t *table) overrule(shard uint32, old *route, o Owner, peerOf func(Owner) *
 	return true
 }
 
-// vacate removes a shard's owner if it came from the View. Owners reported by other nodes are
-// kept.
+// vacate removes a shard's owner if that owner came from the View. Owners reported by other nodes
+// are kept.
 func (t *table) vacate(shard uint32) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

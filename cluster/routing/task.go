@@ -26,8 +26,9 @@ const (
 	taskCommands
 )
 
-// task is a request that is being forwarded to another node or retried. It has one holder at a
-// time: the retry queue, a link, the runtime, or the goroutine that is moving it between them.
+// task is a request that is being forwarded to another node or retried. A task has one holder at a
+// time: the retry queue, a link, the runtime, or the goroutine that is moving the task from one of
+// those holders to another.
 type task struct {
 	router *Router
 	next   *task
@@ -60,8 +61,8 @@ type task struct {
 	refusedEpoch uint64
 	retryAt      time.Time
 
-	// These fields are used while a link holds the task: its ID on the link, the frame that
-	// carries it, and the reply.
+	// These fields are used while a link holds the task: the task's ID on the link, the frame that
+	// carries the task, and the reply.
 	id     uint64
 	frame  uint64
 	sentTo string // address of the node to which the task was last sent
@@ -70,7 +71,7 @@ type task struct {
 	origin handles.Origin
 }
 
-// canceler cancels an operation, whichever component currently holds it.
+// canceler cancels an operation, whichever component currently holds the operation.
 type canceler struct {
 	requested atomic.Uint32 // cancelNone, cancelLeave or cancelFinal
 
@@ -82,7 +83,7 @@ type canceler struct {
 }
 
 // moveTo records that link l now holds the task. A nil link stands for the runtime or the retry
-// queue. It returns the sequence number of the move.
+// queue. moveTo returns the sequence number of the move.
 func (w *canceler) moveTo(l *link) (move uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -176,8 +177,8 @@ func (t *task) ownerError(err *failure.Error) *failure.Error {
 	return t.localError(err)
 }
 
-// noteRefusal records that a node refused the task because it does not serve the
-// shard, and sets the time of the next attempt.
+// noteRefusal records that a node refused the task because that node does not serve the shard, and
+// sets the time of the next attempt.
 func (t *task) noteRefusal(r *Router, who string, err error) {
 	t.refusedBy, t.refusedEpoch = who, r.table.at(t.shard).owner.Epoch
 	if who == r.self {
@@ -221,7 +222,7 @@ func (t *task) submitLocal() {
 }
 
 // setCancelLocal records the function that cancels the operation in the runtime, unless the
-// runtime has already completed it.
+// runtime has already completed the operation.
 func (w *canceler) setCancelLocal(move uint64, cancel func(final bool)) {
 	if cancel == nil {
 		return
@@ -258,7 +259,8 @@ func (t *task) Completed(epoch uint64, err error) {
 	r.requeue(t)
 }
 
-// cancel cancels the operation. final means that the client will not retry it.
+// cancel cancels the operation. The argument final means that the client will not retry the
+// operation.
 func (t *task) cancel(final bool) {
 	request := cancelLeave
 	if final {
@@ -381,7 +383,7 @@ func (l *taskList) pop() *task {
 	return t
 }
 
-// remove removes and returns the tasks for which drop is true, in order.
+// remove removes and returns the tasks for which the function drop returns true, in order.
 func (l *taskList) remove(drop func(*task) bool) (out []*task) {
 	all := *l
 	*l = taskList{}
