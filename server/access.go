@@ -20,9 +20,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Every entry point consults package access before it does any work. The entry point passes the
+// Every entry point consults package access before doing any work. The entry point passes the
 // decoded request, so that exactly the same request is authorized and executed. Requests forwarded
-// by another node have already been authorized there.
+// by another node have already been authorized by that node.
 
 // authorizationKey is the context key for the Authorization header of an HTTP request.
 type authorizationKey struct{}
@@ -36,13 +36,14 @@ func credentialOf(ctx context.Context) *access.Credential {
 	return access.ShowHeader(header, connInfoOf(ctx).names)
 }
 
-// withAuthorization stores the request's Authorization header in its context for credentialOf.
+// withAuthorization stores the request's Authorization header in the request's context, where
+// credentialOf finds it.
 func withAuthorization(r *http.Request) *http.Request {
 	return r.WithContext(context.WithValue(r.Context(), authorizationKey{}, r.Header.Values("Authorization")))
 }
 
-// forwarded reports whether a call comes from a node of this cluster, which has already authorized
-// its own caller.
+// forwarded reports whether a call comes from a node of this cluster, in which case that node has
+// already authorized the original caller.
 func (c *core) forwarded(ctx context.Context) bool {
 	if c.peers == nil {
 		return false
@@ -66,7 +67,7 @@ func (c *core) check(ctx context.Context, n *access.Need, request proto.Message)
 }
 
 // follow authorizes a long-lived call. If the caller later loses the permission, the returned
-// context is canceled with the denial as its cause. The returned function must be called when the
+// context is canceled with the denial as the cause. The returned function must be called when the
 // call ends.
 func (c *core) follow(ctx context.Context, n *access.Need, request proto.Message) (_ context.Context, done func(), refused *failure.Error) {
 	if c.access == nil || c.forwarded(ctx) {
@@ -86,7 +87,7 @@ func (c *core) follow(ctx context.Context, n *access.Need, request proto.Message
 }
 
 // whyEnded replaces a plain cancellation error with the failure that caused the cancellation, if
-// there is one.
+// the context has such a cause.
 func whyEnded(ctx context.Context, err error) error {
 	if !errors.Is(err, failure.Canceled) && !errors.Is(err, context.Canceled) {
 		return err
@@ -97,7 +98,7 @@ func whyEnded(ctx context.Context, err error) error {
 	return err
 }
 
-// onlyKnown restricts server reflection to authenticated callers, because it lists the
+// onlyKnown restricts server reflection to authenticated callers, because reflection lists the
 // user-defined kinds.
 func (c *core) onlyKnown(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
@@ -109,7 +110,7 @@ func (c *core) onlyKnown(srv any, stream grpc.ServerStream, info *grpc.StreamSer
 }
 
 // reading returns the *caller with which to run a command of a user-defined kind. A client may
-// send any command as a write. If this node knows that the method is read-only, it runs the
+// send any command as a write. If this node knows that the method is read-only, the node runs the
 // command as a read, for which read permission is enough.
 func (c *caller) reading(in *quernv1.GrainCommand) *caller {
 	if c.access == nil || c.reads == nil || c.method != handles.GrainWrite || !c.reads(in.GetKind(), in.GetMethod()) {
@@ -134,10 +135,11 @@ type streamAccess struct {
 	who      *access.Caller // nil if there is no access file
 	fromPeer bool           // the client is a node, which has authorized its own clients
 	denied   int            // number of denied requests in the current frame
-	// opening lists the shards for which the current frame requests sessions. They are opened
-	// after the frame has been read, because the client's token may come later in the frame.
+	// opening lists the shards for which the current frame requests sessions. The sessions are
+	// opened after the frame has been read, because the client's token may come later in the
+	// frame.
 	opening []uint32
-	// spec and request cache the decoder that checkBatch used last.
+	// The fields spec and request cache the decoder that checkBatch used last.
 	spec    *streamMethod
 	request *codec.Request
 }
@@ -150,7 +152,8 @@ func (s *stream) beginAccess() {
 	}
 }
 
-// Token implements wire.RequestVisitor. The token replaces any that the client presented earlier.
+// Token implements wire.RequestVisitor. The token replaces any token that the client presented
+// earlier.
 func (s *stream) Token(token []byte) error {
 	if s.who != nil {
 		s.who.Show(access.ShowToken(string(token), connInfoOf(s.frames.Context()).names))
@@ -175,8 +178,8 @@ func (s *stream) check(n *access.Need, request proto.Message) *failure.Error {
 	return refused
 }
 
-// openLate opens the sessions that a frame requested. It is called after the whole frame has been
-// read.
+// openLate opens the sessions that a frame requested. openLate is called after the whole frame has
+// been read.
 func (s *stream) openLate() {
 	for _, shard := range s.opening {
 		if refused := s.check(access.Known, nil); refused != nil {
@@ -189,8 +192,8 @@ func (s *stream) openLate() {
 	s.opening = s.opening[:0]
 }
 
-// checkBatch reports whether the client may run all commands of a batch. If it returns false, each
-// command must be checked separately.
+// checkBatch reports whether the client may run all commands of a batch. If the result is false,
+// each command must be checked separately.
 func (s *stream) checkBatch(b *streamBatch) bool {
 	if s.who == nil || s.fromPeer {
 		return true
@@ -212,7 +215,8 @@ func (s *stream) checkBatch(b *streamBatch) bool {
 	return true
 }
 
-// revocable is a wait for a lock that is canceled if its client loses the permission.
+// revocable is an operation that is waiting for a lock, and that is canceled if the client loses
+// the permission.
 type revocable struct {
 	lasting *access.Lasting
 
@@ -273,7 +277,7 @@ func (r *revocable) ended(err error) error {
 }
 
 // refuseMetrics rejects a request for the metrics if the caller lacks the permission, and reports
-// whether it did.
+// whether the request was rejected.
 func (s *Server) refuseMetrics(w http.ResponseWriter, r *http.Request) bool {
 	refused := s.core.check(r.Context(), access.Metrics, nil)
 	if refused == nil {

@@ -43,8 +43,8 @@ type policyFile struct {
 	path string
 }
 
-// enforce replaces the access file with the given rights per user. Each user's name is also its
-// token, except for the anonymous user.
+// enforce replaces the access file with the given rights per user. Each user's name is also that
+// user's token, except for the anonymous user.
 func (f policyFile) enforce(users map[string][]string) {
 	f.t.Helper()
 	text := "enforce: true\nusers:\n"
@@ -63,7 +63,7 @@ func (f policyFile) enforce(users map[string][]string) {
 }
 
 // controlled returns an access file with the given users, and an option that makes a server
-// enforce it.
+// enforce the file.
 func controlled(t *testing.T, users map[string][]string) (policyFile, func(*server.Config)) {
 	t.Helper()
 	f := policyFile{t, filepath.Join(t.TempDir(), "access.yaml")}
@@ -148,7 +148,7 @@ func (*reached) SubmitCommands(c *op.Commands) {
 	c.Done.Completed(0, nil)
 }
 
-// rightsOf lists the rights that each method needs for the request built by requestOf. It
+// rightsOf lists the rights that each method needs for the request built by requestOf. The list
 // deliberately duplicates the table in package access. The methods of PeerService are for nodes
 // only.
 var rightsOf = map[string][]string{
@@ -191,7 +191,7 @@ var rightsOf = map[string][]string{
 	"MaintenanceService/Diagnose":     {"operate"},
 	"MaintenanceService/Activity":     {"operate"},
 	"MaintenanceService/ResumeGrains": {"operate"},
-	"GrainService/Stream":             nil, // its operations are tested individually
+	"GrainService/Stream":             nil, // the operations on a stream are tested individually
 	"PeerService/Offer":               nil,
 	"PeerService/Highest":             nil,
 	"PeerService/Deliver":             nil,
@@ -328,7 +328,7 @@ func overStream(open func(*testing.T, *server.Server) link, batched bool) way {
 }
 
 // TestEveryMethodEveryWay calls each method of the protocol through each entry point, first with
-// all the rights that it needs, and then with each right missing in turn.
+// all the rights that the method needs, and then with each right missing in turn.
 func TestEveryMethodEveryWay(t *testing.T) {
 	t.Parallel()
 	ways := map[string]way{
@@ -431,7 +431,8 @@ func TestRefusedCommandsFailAlone(t *testing.T) {
 	}
 }
 
-// TestColumnsNeedEachKey checks that a part of a column needs the right to each of its keys.
+// TestColumnsNeedEachKey checks that the client needs the right to every key in a part of a
+// column; see legacy_columns.go.
 func TestColumnsNeedEachKey(t *testing.T) {
 	t.Parallel()
 	_, control := controlled(t, map[string][]string{"shop": {"write counter a*", "write map a*"}})
@@ -489,7 +490,7 @@ func streamTakesNewTokens(t *testing.T, openStream streamOpener) {
 }
 
 // TestLostRightsEnd checks that long-lived calls end within a second after their caller has lost
-// the right to them.
+// the right to make those calls.
 func TestLostRightsEnd(t *testing.T) {
 	t.Parallel()
 	file, control := controlled(t, map[string][]string{"shop": {"write counter *", "write lock *"}})
@@ -575,7 +576,7 @@ func (b *neverFree) SubmitWait(_ *handles.Operation, _ time.Time, done op.Comple
 }
 
 // TestMetricsAndHealth checks that metrics need a specific right, reflection needs any right, and
-// health checks need none.
+// health checks need no right.
 func TestMetricsAndHealth(t *testing.T) {
 	t.Parallel()
 	_, control := controlled(t, map[string][]string{"ops": {"operate"}, "graphs": {"metrics"}, "shop": {"read counter a"}})
@@ -609,7 +610,8 @@ func TestMetricsAndHealth(t *testing.T) {
 	}
 }
 
-// grants is a backend whose locks are always free. It counts their releases.
+// grants is a backend whose locks are always free. The backend counts how often a lock is
+// released.
 type grants struct {
 	fake
 

@@ -155,7 +155,7 @@ func TestWatchOutlastsTheArrival(t *testing.T) {
 
 // TestWatchWhoseRequestDoesNotArrive checks that the read timeout applies to the request of a
 // watch in every protocol. If a request is rejected or decoded before it has fully arrived, the
-// timeout must still apply to its remaining bytes.
+// timeout must still apply to the request's remaining bytes.
 func TestWatchWhoseRequestDoesNotArrive(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ kind, framing, sent string }{

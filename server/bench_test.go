@@ -48,8 +48,8 @@ func BenchmarkAdd(b *testing.B) {
 }
 
 // BenchmarkAddAgainstBareEcho alternates between Add and the echo in rounds of 1,000 calls, and
-// reports the ratios of their CPU times and wall times. It uses the median of the rounds, which
-// other load on the machine hardly affects.
+// reports the ratios of their CPU times and wall times. It uses the median of the rounds, because
+// other load on the machine hardly affects the median.
 func BenchmarkAddAgainstBareEcho(b *testing.B) {
 	const calls, round = 64, 1000
 	peer, quern := bareEcho(b), throughQuern(b)
@@ -136,8 +136,8 @@ func run(b *testing.B, callers, calls int, f call) used {
 	return used{wall: time.Since(begin), cpu: cpuTime(b) - before}
 }
 
-// cpuTime returns the CPU time that this process has used. Unlike wall time, it hardly depends on
-// other load on the machine.
+// cpuTime returns the CPU time that this process has used. Unlike wall time, CPU time hardly
+// depends on other load on the machine.
 func cpuTime(b *testing.B) time.Duration {
 	b.Helper()
 	var use syscall.Rusage

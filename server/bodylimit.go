@@ -9,15 +9,15 @@ import (
 	"connectrpc.com/connect"
 )
 
-// The HTTP listener enforces the message size limit itself, before and after decompression.
-// Connect's own limit is off, because Connect would read an oversized message to its end and
-// return resource_exhausted, which clients treat as OVERLOADED and retry.
+// The HTTP listener enforces the message size limit with its own code, before and after
+// decompression. Connect's own limit is off, because Connect would read an oversized message to
+// the end and return resource_exhausted, which clients treat as OVERLOADED and retry.
 
 // envelopeBytes is the size of the message prefix in gRPC, gRPC-Web and Connect streams.
 const envelopeBytes = 5
 
-// bounded fails a request with LIMIT if its body exceeds the size limit for one message. No method
-// on this listener accepts more than one message.
+// bounded fails a request with LIMIT if the request's body exceeds the size limit for one message.
+// No method on this listener accepts more than one message.
 func (s *Server) bounded(next http.Handler) http.Handler {
 	tooLarge := connectFailure(errTooLarge(s.cfg.MaxMessageBytes))
 	errorWriter := connect.NewErrorWriter()
@@ -38,8 +38,8 @@ func (s *Server) bounded(next http.Handler) http.Handler {
 	})
 }
 
-// boundedBody is a request body that fails with err once its limit is exceeded. err is a Connect
-// error, which Connect passes to the client unchanged.
+// boundedBody is a request body that fails with the error in its err field once the limit is
+// exceeded. That error is a Connect error, which Connect passes to the client unchanged.
 type boundedBody struct {
 	io.ReadCloser
 	remaining int64
@@ -63,8 +63,8 @@ func (b *boundedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// boundedGzip replaces Connect's gzip with one that fails with LIMIT if a message decompresses
-// to more than limit bytes.
+// boundedGzip replaces Connect's gzip decompressor with a decompressor that fails with LIMIT if a
+// decompressed message exceeds the given limit in bytes.
 func boundedGzip(limit int) connect.HandlerOption {
 	tooLarge := connectFailure(errTooLarge(limit))
 	return connect.WithCompression("gzip",

@@ -18,8 +18,8 @@ import (
 // transport abstracts the differences between gRPC and HTTP. Implementations are safe for
 // concurrent use.
 type transport interface {
-	// answered sends the client the node, shard and epoch that served the call. It is called at
-	// most once per call, before the reply or the error is sent.
+	// answered sends the client the node, shard and epoch that served the call. The method is
+	// called at most once per call, before the reply or the error is sent.
 	answered(ctx context.Context, o handles.Origin)
 	// fail converts a failure to the transport's error type.
 	fail(ctx context.Context, e *failure.Error) error
@@ -39,11 +39,11 @@ type core struct {
 	// plaintext is true if connections without TLS are also accepted.
 	nodeName  string
 	plaintext bool
-	// access authorizes requests. If it is nil, everything is allowed.
+	// access authorizes requests. If the field is nil, everything is allowed.
 	access   *access.Control
 	refusals *spacing // paces the responses to denied requests
-	// reads reports whether a method of a user-defined kind is known to be read-only. It may be
-	// nil.
+	// reads reports whether a method of a user-defined kind is known to be read-only. The function
+	// may be nil.
 	reads func(kind, method string) bool
 }
 
@@ -67,7 +67,7 @@ type keyedMessage interface {
 // idempotent is implemented by every write request.
 type idempotent interface{ GetIdempotencyKey() string }
 
-// work is the part of a call that runs against the backend. It is an interface instead of a
+// work is the part of a call that runs against the backend. The type is an interface instead of a
 // function because a closure would cost an allocation per call.
 type work interface {
 	run(ctx context.Context, b Backend) error
@@ -78,7 +78,7 @@ type workFunc func(ctx context.Context, b Backend) error
 func (f workFunc) run(ctx context.Context, b Backend) error { return f(ctx, b) }
 
 // run authorizes and admits a call, runs w, records metrics, and converts any error for the
-// transport. While it runs, w fills in the fields of origin that become known.
+// transport. The work w fills in the fields of the argument origin as they become known.
 func (c *caller) run(ctx context.Context, request proto.Message, origin *handles.Origin, w work) error {
 	if c.access != nil {
 		allowed, done, refused := c.authorize(ctx, request)
@@ -112,8 +112,8 @@ func (c *caller) run(ctx context.Context, request proto.Message, origin *handles
 	return c.transport.fail(ctx, e)
 }
 
-// guarded runs w unless ctx has already ended. It turns a panic into an error, because a bug in
-// one call must not crash the process.
+// guarded runs w unless ctx has already ended. guarded turns a panic into an error, because a bug
+// in one call must not crash the process.
 func (c *caller) guarded(ctx context.Context, w work) (err error) {
 	if err := ctx.Err(); err != nil {
 		return err

@@ -10,8 +10,8 @@ import (
 )
 
 // received wraps a request that is being decoded. If a codec returns an error, grpc-go responds
-// before the handler can attach a reason. When it decodes into this wrapper, the codec therefore
-// stores any error in the wrapper instead of returning it.
+// before the handler can attach a reason. So when the codec decodes into this wrapper, the codec
+// stores any error in the wrapper instead of returning the error.
 type received struct {
 	into    proto.Message
 	refused error // a gRPC status that carries a failure reason

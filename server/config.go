@@ -18,29 +18,29 @@ import (
 )
 
 // Backend implements the operations behind the services. All methods may be called concurrently.
-// They should return a *failure.Error or a context error; any other error is logged and reported
-// to the client as INTERNAL.
+// The methods should return a *failure.Error or a context error; any other error is logged and
+// reported to the client as INTERNAL.
 type Backend interface {
 	handles.Invoker
 	op.Submitter
 	// SubmitWait is like Submit for a method that may wait, for example for a lock. The returned
-	// function, which may be nil, cancels the operation and may be called at any time. Its
-	// argument is true if the client will not retry under the same sequence number.
+	// function, which may be nil, cancels the operation and may be called at any time. That
+	// function's argument is true if the client will not retry under the same sequence number.
 	SubmitWait(op *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool))
 	// EndWaits fails all waiting operations with STOPPING, and does the same for later operations
 	// that would have to wait.
 	EndWaits()
 	// Watch runs until the key's owner ends the watch.
 	handles.Watcher
-	// OpenSession opens a session for a shard. The function done receives the 16-byte session ID
-	// once the session is durable, or else an error. Like a Completer, that function must not
-	// block.
+	// OpenSession opens a session for a shard. The callback named done receives the 16-byte
+	// session ID once the session is durable, or else an error. Like a Completer, that function
+	// must not block.
 	OpenSession(shard uint32, done func(id string, epoch uint64, err error))
 	// CloseSession closes a session. Closing an unknown session is not an error.
 	CloseSession(shard uint32, id string, done func(epoch uint64, err error))
 	// Name returns the node's name, and Shards returns the number of shards in the cluster.
-	// Neither value changes. A backend with no shards is never ready, and streams to it are
-	// rejected.
+	// Neither value changes. A backend with no shards is never ready, and streams to such a
+	// backend are rejected.
 	Name() string
 	Shards() uint32
 	// Status lists the nodes.
@@ -48,7 +48,7 @@ type Backend interface {
 	// Where returns a key's owner. It fails with INVALID_KEY if the key is invalid.
 	Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error)
 	// Routes returns the owner of each shard. If the table still has the given version, the
-	// response only marks it as unchanged.
+	// response only marks the table as unchanged.
 	Routes(ctx context.Context, version uint64) (*quernv1.ClusterServiceRoutesResponse, error)
 	// SetNodeState tells a node to be ready, cordoned or draining.
 	SetNodeState(ctx context.Context, node, state string) error
@@ -57,11 +57,11 @@ type Backend interface {
 	// GetKeys reads the values of many keys of a kind.
 	GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error)
 	// ExportKeys returns one page of stored keys and their data. CompareKeys reports how the given
-	// keys compare with the stored ones, without importing them.
+	// keys compare with the stored keys, without importing anything.
 	ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error)
 	CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error)
 	// PauseGrains suspends the delivery of messages to user-defined grains on all nodes, and
-	// ResumeGrains resumes it.
+	// ResumeGrains resumes the delivery.
 	PauseGrains(ctx context.Context) error
 	ResumeGrains(ctx context.Context) error
 	// BackupStep implements MaintenanceService.Backup.
@@ -71,8 +71,8 @@ type Backend interface {
 	// Activity implements MaintenanceService.Activity. The response is shared with other callers
 	// and must not be modified.
 	Activity(ctx context.Context, in *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error)
-	// Ready returns nil if the node can serve, or else the reason why it cannot. It must not
-	// block, because health checks call it.
+	// Ready returns nil if the node can serve, or else the reason why the node cannot serve. Ready
+	// must not block, because health checks call it.
 	Ready() error
 }
 
@@ -99,11 +99,11 @@ type Config struct {
 	// Listen is the HOST:PORT of the gRPC listener, and HTTP is the HOST:PORT of the HTTP
 	// listener. Port 0 picks a free port. An empty address disables that listener.
 	Listen, HTTP string
-	// Bind opens the listener for an address. If it is nil, the server listens on TCP. TLS
+	// Bind opens the listener for an address. If Bind is nil, the server listens on TCP. TLS
 	// requires TCP.
 	Bind func(ctx context.Context, addr string) (net.Listener, error)
 	// TLS, if not nil, enables TLS on both listeners. Plaintext connections are then rejected,
-	// unless AllowPlaintext is set, in which case each port accepts both.
+	// unless AllowPlaintext is set, in which case each port accepts both TLS and plaintext.
 	TLS            *certs.Source
 	AllowPlaintext bool
 	// NodeName is the DNS name in the certificates of cluster nodes. With TLS, a client must
@@ -111,25 +111,25 @@ type Config struct {
 	// standalone node.
 	NodeName string
 	// Store takes over a connection that another node has opened to this node's replica of the
-	// store. It must not block. If it is nil, such connections are rejected.
+	// store. The function must not block. If Store is nil, such connections are rejected.
 	Store func(conn net.Conn)
 	// Kinds names the user-defined kinds. Their services are listed by reflection and known to the
 	// health service.
 	Kinds []string
-	// Names lists host names by which clients reach the node, in addition to those of the
-	// listeners. Browser requests for hosts in other domains are rejected, unless they use TLS or
-	// carry a token.
+	// Names lists host names by which clients reach the node, in addition to the names in the
+	// listeners' addresses. A browser request for a host in any other domain is rejected, unless
+	// the request uses TLS or carries a token.
 	Names []string
 	// Reads reports whether a method of a user-defined kind is known to be read-only. If Reads is
 	// nil, no method is treated as read-only.
 	Reads func(kind, method string) bool
-	// Access authorizes requests. If it is nil, everything is allowed.
+	// Access authorizes requests. If Access is nil, everything is allowed.
 	Access *access.Control
 	// Logger receives state changes at level Info, bugs at Error and bad connections at Debug. If
-	// it is nil, nothing is logged.
+	// Logger is nil, nothing is logged.
 	Logger *slog.Logger
 	// Metrics is the set in which the server registers its metrics. /metrics serves this set
-	// together with the process metrics. If it is nil, the server creates its own set.
+	// together with the process metrics. If Metrics is nil, the server creates its own set.
 	Metrics *metrics.Set
 	// MaxMessageBytes limits the decompressed size of a request message. Larger requests are
 	// rejected with LIMIT. The default is 1 MiB.
@@ -151,8 +151,9 @@ type Config struct {
 	// lower limit on both listeners together. Further connections are closed immediately. The
 	// default is 65,536.
 	MaxConns int
-	// KeepAlive is how long a client may be silent before it is pinged. If it stays silent for
-	// another KeepAlive, it is disconnected. The minimum is one second, and the default is 10 s.
+	// KeepAlive is how long a client may be silent before the server pings it. A client that stays
+	// silent for another KeepAlive is disconnected. The minimum is one second, and the default is
+	// 10 s.
 	KeepAlive time.Duration
 	// HandshakeTimeout limits the time to receive a gRPC connection's preface or an HTTP request's
 	// headers. The default is 10 s.
@@ -160,9 +161,9 @@ type Config struct {
 	// ReadTimeout limits the time to receive a complete HTTP request, including its body. The
 	// default is 30 s.
 	ReadTimeout time.Duration
-	// WriteTimeout is how long a client may take to read each 64 KiB sent to it before it is
-	// disconnected. It does not limit the total duration of a reply or a stream. The default is 30
-	// s.
+	// WriteTimeout is how long a client may take to read each 64 KiB that the server sends. A
+	// slower client is disconnected. WriteTimeout does not limit the total duration of a reply or
+	// a stream. The default is 30 s.
 	WriteTimeout time.Duration
 	// IdleTimeout is how long an HTTP connection stays open without a request. gRPC connections
 	// may stay idle indefinitely. The default is 2 min.
@@ -177,7 +178,7 @@ func (c Config) validate() error {
 }
 
 // withDefaults returns a copy of c with defaults applied, and with each negative limit replaced by
-// a value that disables it.
+// a value that disables the limit.
 func (c Config) withDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -204,8 +205,8 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// limit returns the value to use for the setting v. Zero selects the default value def, and a
-// negative v selects the value off, which disables the limit.
+// limit returns the value to use for the setting v. If v is zero, the result is the default, def.
+// If v is negative, the result is the argument named "off", which disables the limit.
 func limit[T int | time.Duration](v, def, off T) T {
 	switch {
 	case v == 0:

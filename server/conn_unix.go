@@ -21,7 +21,7 @@ type readyReader struct {
 	read func(fd uintptr, p []byte) (int, error) // a non-blocking read
 	step func(fd uintptr) bool                   // the attempt method, bound once to avoid an allocation per read
 
-	// These are the arguments and results of the current read.
+	// The following fields are the arguments and results of the current read.
 	size int
 	pool mem.BufferPool
 	buf  *[]byte
@@ -56,12 +56,12 @@ func (r *readyReader) drop() {
 	}
 }
 
-// ReadOnReady waits until data is available, takes a buffer of size bytes from the pool and reads
-// into it once. The caller must return the buffer to the pool. On error, no buffer is returned.
-// ReadOnReady is not safe for concurrent use.
+// ReadOnReady waits until data is available, takes a buffer of the given size from the pool and
+// reads into the buffer once. The caller must return the buffer to the pool. On error, no buffer
+// is returned. ReadOnReady is not safe for concurrent use.
 //
-// grpc-go looks for this method on connection types that it does not know. Without it, grpc-go
-// would keep a 32 KiB buffer for each connection.
+// grpc-go looks for this method on connection types that it does not know. Without this method,
+// grpc-go would keep a 32 KiB buffer for each connection.
 func (c *conn) ReadOnReady(size int, pool mem.BufferPool) (*[]byte, int, error) {
 	if len(c.peeked) > 0 || c.tcp == nil {
 		buf := pool.Get(size)
@@ -129,8 +129,8 @@ func (c *secureConn) TryRead(fd uintptr, p []byte) (int, error) {
 }
 
 // descriptorLimit returns the maximum number of files and connections that the process may have
-// open, or 0 if it is unknown. Package syscall has already raised the soft limit to the hard
-// limit.
+// open, or 0 if the maximum is unknown. Package syscall has already raised the soft limit to the
+// hard limit.
 func descriptorLimit() int64 {
 	var lim syscall.Rlimit
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &lim) != nil {

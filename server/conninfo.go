@@ -17,8 +17,8 @@ type connInfo struct {
 
 	transport string // grpc, http or frames
 	tls       bool
-	// names holds the DNS names of the verified client certificate, or its common name if it has
-	// no DNS names. It is nil if there is no certificate.
+	// names holds the DNS names of the verified client certificate, or the common name if the
+	// certificate has no DNS names. The field is nil if there is no certificate.
 	names []string
 }
 
@@ -30,7 +30,7 @@ func (i *connInfo) AuthType() string {
 	return "insecure"
 }
 
-// These describe plaintext connections, which prove no identity.
+// These values describe plaintext connections, which prove no identity.
 var (
 	plainGRPC   = newConnInfo("grpc", nil)
 	plainHTTP   = newConnInfo("http", nil)
@@ -55,8 +55,8 @@ func newConnInfo(transport string, state *tls.ConnectionState) *connInfo {
 	return i
 }
 
-// connInfoKey is the context key for a connection's connInfo. gRPC connections store it in their
-// peer's AuthInfo instead.
+// connInfoKey is the context key for a connection's connInfo. gRPC connections store the connInfo
+// in their peer's AuthInfo instead.
 type connInfoKey struct{}
 
 func withConnInfo(ctx context.Context, i *connInfo) context.Context {
@@ -77,14 +77,14 @@ func connInfoOf(ctx context.Context) *connInfo {
 	return plainGRPC
 }
 
-// errNotNode returns the error for a client that acts as a node without proving that it is one.
+// errNotNode returns the error for a client that acts as a node without proving that it is a node.
 func (c *core) errNotNode() *failure.Error {
 	return failure.New(failure.Denied, "only nodes of this cluster may make this request: a certificate for %s is required", c.nodeName)
 }
 
 // fromNode reports whether the client of a connection may act as a node of this cluster. A client
-// with a node certificate always may. A plaintext client cannot prove that it is a node, so it may
-// act as one only if the server accepts plaintext and enforces no access rules.
+// with a node certificate may always act as a node. A plaintext client cannot prove that it is a
+// node, so it may act as a node only if the server accepts plaintext and enforces no access rules.
 func (c *core) fromNode(ctx context.Context) bool {
 	i := connInfoOf(ctx)
 	if c.nodeName != "" && slices.Contains(i.names, c.nodeName) {

@@ -15,9 +15,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// The console is a web page for operators, served as static files. It polls the cluster's
-// activity, which is encoded once for all open pages. For everything else it calls the public API
-// with the token of the signed-in user.
+// The console is a web page for operators, served as static files. The page polls the cluster's
+// activity, which is encoded once for all open pages. For everything else the page calls the
+// public API with the token of the signed-in user.
 
 //go:embed console
 var consoleFiles embed.FS
@@ -25,8 +25,8 @@ var consoleFiles embed.FS
 // consolePath is the URL path of the console.
 const consolePath = "/console/"
 
-// consolePolicy is the console's Content-Security-Policy. It lets the browser load and run only
-// the console's own files, and forbids turning strings into markup.
+// consolePolicy is the console's Content-Security-Policy. The policy lets the browser load and run
+// only the console's own files, and forbids turning strings into markup.
 const consolePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
@@ -38,7 +38,7 @@ type console struct {
 	version string // ETag of the files
 
 	mu sync.Mutex // guards the fields below
-	// This is the response whose encodings are cached in the following fields.
+	// This field is the response whose encodings are cached in the following fields.
 	of            *quernv1.MaintenanceServiceActivityResponse
 	plain, zipped []byte
 	tag           string

@@ -83,7 +83,7 @@ func TestConsoleFiles(t *testing.T) {
 }
 
 // TestConsoleActivity checks that an unchanged response is not sent to the same page twice, that
-// the response is compressed, and that it preserves user-supplied text exactly.
+// the response is compressed, and that the response preserves user-supplied text exactly.
 func TestConsoleActivity(t *testing.T) {
 	t.Parallel()
 	const key = "</script>\u202e\x00"

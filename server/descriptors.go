@@ -2,9 +2,9 @@ package server
 
 import "sync/atomic"
 
-// These bound the number of file descriptors that are reserved for uses other than client
-// connections, such as the store's files (Pebble alone uses up to 1,000) and connections to other
-// services.
+// These constants bound the number of file descriptors that are reserved for uses other than
+// client connections, such as the store's files (Pebble alone uses up to 1,000) and connections to
+// other services.
 const (
 	minReserve = 1_200
 	maxReserve = 4_096

@@ -5,20 +5,21 @@
 //
 // The gRPC listener is for programs. It serves Quern's services, grpc.health.v1 and server
 // reflection, using google.golang.org/grpc. The same port also accepts streams on dedicated
-// connections (package wire), which are told apart from gRPC by their first byte, and connections
-// between replicas of the store, which only nodes may open.
+// connections (package wire), which are told apart from gRPC by their first byte. Finally, the
+// port accepts connections between replicas of the store, which only nodes may open.
 //
 // The HTTP listener is for people, browsers and tools. It serves the same services as JSON,
-// gRPC-Web and Connect, over HTTP/1.1 and unencrypted HTTP/2. It also serves the console,
-// /metrics, /healthz and /readyz. It allows no cross-origin requests.
+// gRPC-Web and Connect, over HTTP/1.1 and unencrypted HTTP/2. The listener also serves the
+// console, /metrics, /healthz and /readyz, and allows no cross-origin requests.
 //
 // # TLS
 //
-// If Config.TLS is set, both listeners use TLS for all of these protocols, and streams on dedicated
-// connections are negotiated by ALPN (wire.ALPN). The first byte of a connection distinguishes TLS
-// from plaintext. A plaintext client is rejected with an error in its own protocol, unless
-// AllowPlaintext is set. Client certificates are requested but not required; connInfoOf returns the
-// names in a verified certificate. Even with TLS, an idle connection holds no read buffer.
+// If Config.TLS is set, both listeners use TLS for all of their protocols, and streams on
+// dedicated connections are negotiated by ALPN (wire.ALPN). The first byte of a connection
+// distinguishes TLS from plaintext. A plaintext client is rejected with an error in its own
+// protocol, unless AllowPlaintext is set. Client certificates are requested but not required;
+// connInfoOf returns the names in a verified certificate. Even with TLS, an idle connection holds
+// no read buffer.
 //
 // # JSON
 //
@@ -31,38 +32,38 @@
 //
 //	decode → authorize → admit → check deadline → Backend.Invoke → headers → reply or status
 //
-// The services have no logic of their own. They wrap a request in a handles.Operation, and the
-// backend validates it. Every call goes through [caller.run], which handles admission, panics,
-// metrics, headers and errors. The small transport interface hides the differences between gRPC
-// and HTTP.
+// The services have no logic of their own. A service wraps a request in a handles.Operation, and
+// the backend validates the operation. Every call goes through [caller.run], which handles
+// admission, panics, metrics, headers and errors. The small transport interface hides the
+// differences between gRPC and HTTP.
 //
 // # Access control
 //
-// If Config.Access is set, every entry point authorizes the decoded request before it does any
-// work. This covers unary calls, each command on a stream, watches, sessions, metrics and
+// If Config.Access is set, every entry point authorizes the decoded request before doing any work.
+// This check covers unary calls, each command on a stream, watches, sessions, metrics and
 // reflection. Health checks are open to everyone. A node authorizes the requests of its own
 // clients, but not requests that another node has forwarded. A long-lived call ends if its caller
-// loses the permission for it.
+// loses the permission to make the call.
 //
 // # Watches
 //
 // A watch is a long-lived call. Watches have their own limits, Config.MaxWatches and
-// MaxWatchesPerConn, and do not count against the limits for calls. Stop ends them with STOPPING.
-// Events are sent over gRPC, Connect or gRPC-Web, or as lines of JSON if the client has posted
-// plain JSON. The sink interface hides the differences between these transports. Each event is
-// encoded once for all watchers of its key.
+// MaxWatchesPerConn, and do not count against the limits for calls. Stop ends all watches with
+// STOPPING. Events are sent over gRPC, Connect or gRPC-Web, or as lines of JSON if the client has
+// posted plain JSON. The sink interface hides the differences between these transports. Each event
+// is encoded once for all watchers of its key.
 //
 // # Requests that are rejected early
 //
-// The server rejects a call without passing it to the backend if its message is malformed or too
-// large, if its deadline has passed, if too many calls are in flight (OVERLOADED), or if the node
-// is stopping (STOPPING). Such a call has changed nothing.
+// The server rejects a call without passing it to the backend if the call's message is malformed
+// or too large, if the call's deadline has passed, if too many calls are in flight (OVERLOADED),
+// or if the node is stopping (STOPPING). Such a call has changed nothing.
 //
 // # Metrics
 //
-//   - quern_server_requests_total{transport,method,reason} counts requests. transport is grpc,
-//     http or stream, method is a name such as counter.Add, and reason is OK or a failure
-//     reason.
+//   - quern_server_requests_total{transport,method,reason} counts requests. The label transport is
+//     grpc, http or stream. The label method is a name such as counter.Add, and the label reason
+//     is OK or a failure reason.
 //   - quern_server_request_seconds{transport,method} is a histogram of the time that admitted
 //     unary calls spend in the backend.
 //   - quern_server_watches is the number of open watches.
@@ -74,8 +75,8 @@
 //
 // Config sets the limits for messages, calls, streams and connections. One case is not covered by
 // a timeout: a gRPC client that sends half a message and then only answers pings keeps its streams
-// open. Each such stream costs at most one message, and their number is limited by MaxStreams and
-// MaxConns.
+// open. Each such stream costs at most one message, and the number of streams is limited by
+// MaxStreams and MaxConns.
 //
 // # States
 //

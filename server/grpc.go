@@ -22,10 +22,10 @@ import (
 const (
 	// maxHeaderBytes limits the size of a request's headers on both listeners.
 	maxHeaderBytes = 16 << 10
-	// streamWorkers is the number of long-lived goroutines that serve calls. Their stacks have
-	// already grown, which saves about a tenth of the cost of a small call. Further calls each get
-	// a new goroutine. Too many workers are worse than too few, because the stacks of idle workers
-	// shrink again.
+	// streamWorkers is the number of long-lived goroutines that serve calls. The workers' stacks
+	// have already grown, which saves about a tenth of the cost of a small call. Further calls
+	// each get a new goroutine. Too many workers are worse than too few, because the stacks of
+	// idle workers shrink again.
 	streamWorkers = 64
 	// readMargin lets gRPC read a message of up to this many times the size limit, so that the
 	// server can reject an oversized message with a reason. If a message is even larger, gRPC
@@ -74,8 +74,8 @@ func (s *Server) newGRPC() *grpc.Server {
 	return g
 }
 
-// register replaces the generated registration function. Its handlers also attach a failure reason
-// to requests that cannot be decoded.
+// register replaces the generated registration function. The handlers that it registers also
+// attach a failure reason to requests that cannot be decoded.
 func register(g *grpc.Server, desc grpc.ServiceDesc, on newCaller, methods []endpoint, streams []grpc.StreamDesc) {
 	desc.HandlerType, desc.Methods, desc.Streams = nil, nil, streams
 	for _, m := range methods {
@@ -140,8 +140,8 @@ func (f *grpcTransport) answered(ctx context.Context, o handles.Origin) {
 		}}
 		slot.Store(h)
 	}
-	// SendHeader uses the map directly, whereas SetHeader would copy it. It fails only if the call
-	// has already ended.
+	// SendHeader uses the map directly, whereas SetHeader would copy the map. SendHeader fails
+	// only if the call has already ended.
 	_ = grpc.SendHeader(ctx, h.md)
 }
 

@@ -16,8 +16,8 @@ import (
 const healthPoll = 500 * time.Millisecond
 
 // health implements grpc.health.v1. It asks the backend on every check instead of caching a
-// status, so that it is never out of date. It ends its watches when the server stops, so that they
-// do not delay the shutdown.
+// status, so that the status is never out of date. The service ends its watches when the server
+// stops, so that the watches do not delay the shutdown.
 type health struct {
 	healthpb.UnimplementedHealthServer
 	ready func() error
@@ -28,7 +28,7 @@ type health struct {
 }
 
 // register adds the health service to g, on which all other services must already be registered.
-// kinds names the user-defined kinds, which clients call like services.
+// The argument kinds names the user-defined kinds, which clients call like services.
 func (h *health) register(g *grpc.Server, kinds []string) {
 	h.services = slices.Concat([]string{""}, kinds, slices.Collect(maps.Keys(g.GetServiceInfo())))
 	healthpb.RegisterHealthServer(g, h)

@@ -22,8 +22,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// stranger opens a raw connection that is closed when the test ends. Its deadline is the test
-// timeout.
+// stranger opens a raw connection that is closed when the test ends. The connection's deadline is
+// the test timeout.
 func stranger(tb testing.TB, addr string) net.Conn {
 	tb.Helper()
 	c, err := (&net.Dialer{}).DialContext(tb.Context(), "tcp", addr)
@@ -150,7 +150,8 @@ func TestReset(t *testing.T) {
 	}
 }
 
-// These set the size of a flood and the resources that it may use.
+// These constants set the size of a flood of frames and the resources that the server may use
+// during the flood.
 const (
 	floodFrames  = 100_000 // the test sends only a tenth as many under the race detector, which distorts memory use
 	floodStreams = 100     // Config.MaxStreams

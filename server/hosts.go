@@ -18,8 +18,8 @@ import (
 // private network. Only the Host header reveals the attack.
 
 // localOnly rejects requests for non-loopback hosts if the listener is bound to a loopback
-// address. The first argument is the listener's actual address, and the second is its configured
-// address.
+// address. The first argument is the listener's actual address, and the second is the listener's
+// configured address.
 func localOnly(bound, named string, next http.Handler) http.Handler {
 	if !machine.LocalHost(hostOf(bound)) {
 		return next
@@ -38,10 +38,10 @@ func localOnly(bound, named string, next http.Handler) http.Handler {
 	})
 }
 
-// ownPages rejects browser requests for a host name that a third party could have registered. It
-// accepts names in the node's own domains. It also accepts two types of request that cannot come
-// from a rebinding attack. One is a request over TLS, because the browser has verified the node's
-// certificate. The other is a request with a token, if the node has access rules.
+// ownPages rejects browser requests for a host name that a third party could have registered.
+// Names in the node's own domains are accepted. A request over TLS is always accepted, because the
+// browser has verified the node's certificate, which rules out DNS rebinding. If the node has
+// access rules, a request with a token is also accepted, because a rebinding page has no token.
 func (s *Server) ownPages(next http.Handler) http.Handler {
 	domains := s.ownDomains()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -102,7 +102,8 @@ func TestNoHost(t *testing.T) {
 }
 
 // TestOtherOriginsAreNotApproved sends the CORS preflight that a browser makes before a
-// cross-origin JSON request, and also the requests that need no preflight. None may be approved.
+// cross-origin JSON request, and also the requests that need no preflight. The server must not
+// approve any of these requests.
 func TestOtherOriginsAreNotApproved(t *testing.T) {
 	t.Parallel()
 	b := &fake{}

@@ -111,7 +111,8 @@ func writeText(w http.ResponseWriter, code int, text string) {
 	_, _ = io.WriteString(w, text+"\n")
 }
 
-// counted tracks running handlers so that Stop can wait for them, which http.Server does not do.
+// counted tracks running handlers so that Stop can wait for them, because http.Server does not
+// wait for its handlers.
 func (s *Server) counted(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.handlers.Add(1)
@@ -151,8 +152,8 @@ func (connectTransport) fail(ctx context.Context, e *failure.Error) error {
 	return connectError(e)
 }
 
-// connectFailure is like connectError, but also sets the reason header. It is used for errors that
-// occur outside a call.
+// connectFailure is like connectError, but also sets the reason header. connectFailure is used for
+// errors that occur outside a call.
 func connectFailure(e *failure.Error) *connect.Error {
 	c := connectError(e)
 	c.Meta()[httpReason] = []string{e.Reason.String()}
@@ -161,7 +162,7 @@ func connectFailure(e *failure.Error) *connect.Error {
 }
 
 // connectError converts a failure to a Connect error. Connect numbers its codes as gRPC does, and
-// maps them to the HTTP statuses that package failure documents.
+// maps the codes to the HTTP statuses that package failure documents.
 func connectError(e *failure.Error) *connect.Error {
 	c := connect.NewError(connect.Code(e.Reason.Code()), errors.New(e.Message))
 	for _, d := range wire.Details(e) {

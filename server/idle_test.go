@@ -31,18 +31,18 @@ import (
 )
 
 // These environment variables configure the process that holds the client ends of idle
-// connections. The first two are the address to dial and the number of connections.
+// connections. The first two variables hold the address to dial and the number of connections.
 const (
 	idleAddr  = "QUERN_TEST_IDLE_ADDR"
 	idleConns = "QUERN_TEST_IDLE_CONNS"
 	idleFrame = "QUERN_TEST_IDLE_FRAMES" // if set, use dedicated connections instead of gRPC
 	idleCA    = "QUERN_TEST_IDLE_CA"     // if set, use TLS with this certificate authority file
-	idleHaste = "QUERN_TEST_IDLE_HASTE"  // if set, open all connections at once
+	idleHaste = "QUERN_TEST_IDLE_HASTE"  // if set, open all connections concurrently
 )
 
 // TestIdleClients is not a test. It is the body of the process that holds the client ends, so that
-// the descriptors and memory of the test process belong to the server alone. It answers pings, and
-// exits when its standard input is closed.
+// the descriptors and memory of the test process belong to the server alone. The client process
+// answers pings, and exits when its standard input is closed.
 func TestIdleClients(t *testing.T) {
 	addr := os.Getenv(idleAddr)
 	if addr == "" {
@@ -87,7 +87,7 @@ func TestIdleClients(t *testing.T) {
 // idleConfig is the TLS configuration of the idle clients.
 var idleConfig = sync.OnceValues(func() (*tls.Config, error) { return client.TLSFiles(os.Getenv(idleCA), "", "") })
 
-// dialIdle opens a connection, over TLS if the environment asks for it.
+// dialIdle opens a connection, over TLS if the environment asks for TLS.
 func dialIdle(tb testing.TB, addr, protocol string) (net.Conn, error) {
 	tb.Helper()
 	c, err := (&net.Dialer{}).DialContext(tb.Context(), "tcp", addr)
@@ -231,8 +231,8 @@ func holdIdle(tb testing.TB, addr string, n int, env ...string) {
 	tb.Fatal("the clients' process ended early")
 }
 
-// These limit the cost of an idle connection. A connection uses 17 to 18 KiB, of which 10 KiB are
-// stacks. It would use 49 KiB if it kept a read buffer.
+// These constants limit the cost of an idle connection. A connection uses 17 to 18 KiB, of which
+// 10 KiB are stacks. A connection would use 49 KiB if it kept a read buffer.
 const (
 	maxIdleBytes      = 26 << 10
 	maxIdleGoroutines = 3
@@ -246,7 +246,8 @@ const (
 )
 
 // TestIdleConnections measures the cost of connections that only answer pings, and checks that an
-// active client among them is served. It uses fewer connections if the open file limit is low.
+// active client among those connections is served. The test uses fewer connections if the open
+// file limit is low.
 func TestIdleConnections(t *testing.T) {
 	idleOnes(t, "grpc", maxIdleBytes, maxIdleGoroutines)
 }
@@ -286,7 +287,8 @@ func idleServer(t *testing.T, n int, transport string, maxBytes int, maxGoroutin
 	}
 	before := usage()
 	holdIdle(t, s.GRPCAddr(), n, env...)
-	// Wait until each connection has been pinged, which grows its stacks.
+	// Wait until each connection has been pinged, because a ping grows the stacks of the
+	// connection's goroutines.
 	pinged := time.NewTimer(4 * time.Second)
 	defer pinged.Stop()
 	calls := 0
@@ -340,7 +342,7 @@ func idleCount(t *testing.T) int {
 type usedMemory struct{ heap, stack, goroutines int }
 
 // quietest returns the lowest of several measurements. A connection briefly holds a 32 KiB buffer
-// while it is pinged, and on a slow machine many do so at once.
+// while it is pinged, and on a slow machine many connections hold such a buffer at the same time.
 func quietest(conns int, before usedMemory, maxBytes int) usedMemory {
 	least := usage()
 	for range 9 {
@@ -357,7 +359,7 @@ func quietest(conns int, before usedMemory, maxBytes int) usedMemory {
 // usage returns the memory that is currently live.
 func usage() usedMemory {
 	runtime.GC()
-	runtime.GC() // a second collection frees the memory that finalizers released after the first
+	runtime.GC() // a second collection frees the memory that finalizers released after the first collection
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return usedMemory{heap: int(m.HeapAlloc), stack: int(m.StackInuse), goroutines: runtime.NumGoroutine()}
@@ -380,8 +382,8 @@ func connections(t *testing.T, s *server.Server, transport string) int {
 	return 0
 }
 
-// BenchmarkReturn has 10,000 clients arrive at once, as they do after a restart. It measures the
-// time until each has connected over TLS and run an operation.
+// BenchmarkReturn has 10,000 clients connect at the same time, as clients do after a node
+// restarts. It measures the time until every client has connected over TLS and run an operation.
 func BenchmarkReturn(b *testing.B) {
 	const clients = 10_000
 	node := newAuthority(b).node(b, "")

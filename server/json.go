@@ -48,8 +48,8 @@ func marshalJSON(m proto.Message) ([]byte, error) {
 	return compact(raw), nil
 }
 
-// compact removes white space from JSON in place. Unlike json.Compact, it skips each string in one
-// step, and strings make up most of a large reply.
+// compact removes white space from JSON in place. Unlike json.Compact, compact skips each string
+// in one step, and strings make up most of a large reply.
 func compact(b []byte) []byte {
 	out := b[:0]
 	for inside := false; len(b) > 0; inside = !inside {
@@ -80,8 +80,8 @@ func escaped(s []byte) bool {
 	return (len(s)-len(bytes.TrimRight(s, `\`)))%2 == 1
 }
 
-// Unmarshal implements connect.Codec. Most requests are plain protojson in UTF-8, so it tries that
-// first, and handles other encodings and text values only if protojson fails.
+// Unmarshal implements connect.Codec. Most requests are plain protojson in UTF-8, so Unmarshal
+// tries that form first, and handles other encodings and text values only if protojson fails.
 func (c jsonCodec) Unmarshal(data []byte, message any) error {
 	m, ok := message.(proto.Message)
 	if !ok {

@@ -20,8 +20,8 @@ import (
 //
 // A 0.1.0 client sends columns. A column combines the counter adds or map puts of several callers,
 // split into parts by shard. Each part runs as one multi-key operation under the part's sequence
-// number. Its result is stored in the same format as in 0.1.0, so that a retry finds it on any
-// node.
+// number. A part's result is stored in the same format as in 0.1.0, so that a retry finds the
+// result on any node.
 
 // These are the size limits of a column.
 const (
@@ -32,8 +32,8 @@ const (
 // putMany is the method for a part that consists of map puts.
 var putMany = &handles.Method{Kind: handles.KindMany, Name: "PutMany", Procedure: handles.MapPut.Procedure, Write: true, Many: true}
 
-// streamColumn is a column in progress. The goroutine that completes its last part sends the
-// reply.
+// streamColumn is a column in progress. The goroutine that completes the column's last part sends
+// the reply.
 type streamColumn struct {
 	stream    *stream
 	id        uint64
@@ -113,8 +113,8 @@ func fits(c *quernv1.StreamColumn) bool {
 		each(len(c.GetDeltas())) && each(len(c.GetValues())) && (len(c.GetDeltas()) == 0 || len(c.GetValues()) == 0)
 }
 
-// enterColumn admits a column through the limiter. If it returns an error, all parts fail with
-// that error.
+// enterColumn admits a column through the limiter. If enterColumn returns an error, all parts fail
+// with that error.
 func (s *stream) enterColumn(in *quernv1.StreamColumn, c *streamColumn) *failure.Error {
 	var spec *streamMethod
 	if in.GetMethod() < uint32(len(s.methods)) {
@@ -133,8 +133,8 @@ func (s *stream) enterColumn(in *quernv1.StreamColumn, c *streamColumn) *failure
 	return refused
 }
 
-// takesPuts reports whether this node accepts columns of puts. A cluster node does not, because it
-// can forward bulk adds but not bulk puts.
+// takesPuts reports whether this node accepts columns of puts. A cluster node does not accept
+// them, because a node can forward bulk adds but not bulk puts.
 func (g *grainService) takesPuts() bool { return g.peers == nil }
 
 // columnOperation builds the operation for a part, whose keys are in.Keys[from:to].
@@ -201,7 +201,7 @@ func (p *columnPart) Completed(epoch uint64, err error) {
 	p.of.arrive()
 }
 
-// arrive records that a part has completed. After the last part, it sends the column's reply.
+// arrive records that a part has completed. After the last part, arrive sends the column's reply.
 func (c *streamColumn) arrive() {
 	if c.remaining.Add(-1) != 0 {
 		return

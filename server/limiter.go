@@ -8,8 +8,8 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// These are the errors with which a limiter rejects calls. They are shared values so that each
-// transport encodes them only once.
+// These are the errors with which a limiter rejects calls. The errors are shared values so that
+// each transport encodes them only once.
 var (
 	errStopping   = failure.New(failure.Stopping, "this node is stopping; try another one")
 	errOverloaded = failure.New(failure.Overloaded, "too many calls in flight on this node; slow down").
@@ -17,15 +17,16 @@ var (
 )
 
 // limiter counts the calls in flight across both listeners. It rejects calls above its limit, and
-// all calls once it is closed.
+// all calls once the limiter is closed.
 type limiter struct {
 	limit    int64
 	inFlight atomic.Int64
-	// waiting counts the calls that may wait for other calls, for example for a lock. They are not
-	// counted in inFlight, so that they cannot crowd out the calls that they are waiting for.
+	// waiting counts the calls that may wait for other calls, for example for a lock. Such calls
+	// are not counted in inFlight, so that they cannot crowd out the calls that they are waiting
+	// for.
 	waiting atomic.Int64
 	closed  atomic.Bool
-	// drained is signaled when the last call leaves a closed limiter. It has capacity 1.
+	// drained is signaled when the last call leaves a closed limiter. The channel has capacity 1.
 	drained chan struct{}
 }
 
@@ -39,9 +40,9 @@ func newLimiter(limit int) *limiter {
 	return &limiter{limit: int64(limit), drained: make(chan struct{}, 1)}
 }
 
-// enter admits a call or returns the reason for rejecting it. It never blocks. An admitted call
-// must call leave when it ends. Stop waits for the calls that were counted before the limiter
-// closed; any later call sees that it is closed and is rejected.
+// enter admits a call or returns the reason for rejecting the call. enter never blocks. An
+// admitted call must call leave when it ends. Stop waits for the calls that were counted before
+// the limiter closed; any later call finds the limiter closed and is rejected.
 func (g *limiter) enter() *failure.Error {
 	n := g.inFlight.Add(1)
 	if n <= g.limit && !g.closed.Load() {
@@ -79,9 +80,9 @@ func (g *limiter) leaveAs(waits bool) {
 	}
 }
 
-// enterAhead reserves capacity for n calls that are expected to arrive, and reports whether it
-// did. It reserves either all n or none, and keeps at least half the limit free for calls that
-// have actually arrived.
+// enterAhead reserves capacity for n calls that are expected to arrive, and reports whether the
+// reservation succeeded. It reserves capacity for all n calls or for none, and keeps at least half
+// the limit free for calls that have actually arrived.
 func (g *limiter) enterAhead(n int64) bool {
 	if g.inFlight.Load() >= g.limit/4 || g.closed.Load() {
 		return false
@@ -105,7 +106,7 @@ func (g *limiter) leaveAll(n int64) {
 	}
 }
 
-// drain waits until no call is in flight. If ctx ends first, it returns the number of remaining
+// drain waits until no call is in flight. If ctx ends first, drain returns the number of remaining
 // calls. The limiter must be closed, and only one goroutine may call drain at a time.
 func (g *limiter) drain(ctx context.Context) int64 {
 	for {

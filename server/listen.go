@@ -15,7 +15,7 @@ import (
 )
 
 // writeChunk is the number of bytes written under one deadline, so that a slow but steady reader
-// is not disconnected because its reply is large.
+// is not disconnected just because the reply is large.
 const writeChunk = 64 << 10
 
 // listener counts and limits the connections that it accepts.
@@ -33,7 +33,7 @@ type listener struct {
 }
 
 // listen binds an address for the server, waiting briefly if a process that is exiting still holds
-// it. purpose and flag are used in the error message.
+// the address. The arguments purpose and flag are used in the error message.
 func listen(ctx context.Context, addr, purpose, flag string, cfg *Config, all *descriptors) (*listener, error) {
 	bind := cfg.Bind
 	if bind == nil {
@@ -50,8 +50,8 @@ func bindTCP(ctx context.Context, addr string) (net.Listener, error) {
 	return new(net.ListenConfig).Listen(ctx, "tcp", addr)
 }
 
-// CanListen checks whether Start could bind both addresses now, skipping any that is empty. It
-// returns the error that Start would return.
+// CanListen checks whether Start could bind both addresses now, skipping an address that is empty.
+// It returns the error that Start would return.
 func CanListen(ctx context.Context, cfg Config) error {
 	all := newDescriptors(descriptorLimit())
 	for _, a := range []struct{ addr, purpose, flag string }{{cfg.Listen, "gRPC", "--listen"}, {cfg.HTTP, "HTTP", "--http"}} {
@@ -111,8 +111,8 @@ func (l *listener) closeConns() {
 }
 
 // conn is an accepted connection that updates its listener's counts when it is closed, and that
-// closes itself if its client stops reading. It does not embed the *net.TCPConn, because net/http
-// would then bypass Write by calling ReadFrom.
+// closes itself if its client stops reading. The type does not embed the *net.TCPConn, because
+// net/http would then bypass Write by calling ReadFrom.
 type conn struct {
 	net.Conn
 	tcp  *net.TCPConn // nil if Config.Bind uses another network
@@ -120,10 +120,10 @@ type conn struct {
 	once sync.Once
 
 	ready *readyReader // created by the first call to ReadOnReady
-	// trying is normally zero. If it is set to a file descriptor plus one, Read does a
-	// non-blocking read from that descriptor; see secureConn.TryRead.
+	// The field trying is normally zero. If the field is set to a file descriptor plus one, Read
+	// does a non-blocking read from that descriptor; see secureConn.TryRead.
 	trying uintptr
-	// peeked holds bytes that were read to detect the protocol. Read returns them first.
+	// peeked holds bytes that were read to detect the protocol. Read returns those bytes first.
 	peeked []byte
 	// taken is true once the connection has been taken away from the gRPC server.
 	taken atomic.Bool
@@ -177,8 +177,8 @@ func (c *conn) Write(p []byte) (n int, err error) {
 	}
 }
 
-// CloseWrite closes the sending side of the connection. net/http calls it to end a connection
-// whose request it has not fully read.
+// CloseWrite closes the sending side of the connection. net/http calls CloseWrite to end a
+// connection whose request it has not fully read.
 func (c *conn) CloseWrite() error {
 	half, ok := c.Conn.(interface{ CloseWrite() error })
 	if !ok {

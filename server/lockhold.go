@@ -39,7 +39,7 @@ func serveLockHold(ctx context.Context, b Backend, c *watchCaller, in keyedMessa
 		end := lease.Release
 		if why := context.Cause(ctx); errors.Is(why, failure.Denied) || errors.Is(why, failure.Unauthenticated) {
 			// The holder has not disconnected and may still be working, so let the lease expire
-			// instead of releasing it.
+			// instead of releasing the lock.
 			end = func(ctx context.Context) error { return lease.Leave(ctx, lease.TTL()) }
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), holdRelease)

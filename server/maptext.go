@@ -123,7 +123,7 @@ func fieldOf(m protoreflect.MessageDescriptor, name string) protoreflect.FieldDe
 	return m.Fields().ByTextName(name)
 }
 
-// textInside applies textAsValue to the messages in a field, if it has any.
+// textInside applies textAsValue to the messages in a field, if the field contains messages.
 func textInside(value json.RawMessage, f protoreflect.FieldDescriptor) (json.RawMessage, error) {
 	if f == nil || f.Message() == nil {
 		return value, nil

@@ -13,9 +13,9 @@ import (
 // jsonType is the media type of JSON.
 const jsonType = "application/json"
 
-// typed rejects a request with an explanatory error if it is not a POST or has a content type that
-// Connect does not serve. Any web page can send a body with no content type or a form content type
-// to any address without a CORS preflight, so JSON must be declared explicitly.
+// typed rejects a request with an explanatory error if the request is not a POST or has a content
+// type that Connect does not serve. Any web page can send a body with no content type or a form
+// content type to any address without a CORS preflight, so JSON must be declared explicitly.
 func typed(service http.Handler) http.Handler {
 	refused := connectFailure(failure.New(failure.InvalidField,
 		"call methods with POST, a JSON object as the body, and the header Content-Type: application/json "+
@@ -36,8 +36,8 @@ func typed(service http.Handler) http.Handler {
 }
 
 // served reports whether Connect serves a request with these headers. The only JSON charset that
-// Connect recognizes is UTF-8, so served removes other parameters from the header. The codec
-// detects the encoding from the body itself.
+// Connect recognizes is UTF-8, so this function removes other parameters from the header. The
+// codec detects the encoding from the body itself.
 func served(h http.Header) bool {
 	header := h.Get("Content-Type")
 	if header == jsonType {
@@ -58,7 +58,7 @@ func served(h http.Header) bool {
 }
 
 // withReason adds the reason header to the 400 responses that Connect generates itself for
-// requests that it cannot decode.
+// requests that Connect cannot decode.
 type withReason struct{ http.ResponseWriter }
 
 // WriteHeader implements http.ResponseWriter.

@@ -159,7 +159,7 @@ func watching[Q any, PQ interface {
 }
 
 // invoke runs an operation. After an error the reply must not be read, because the shard may still
-// be using it.
+// be using the reply message.
 func invoke[Q, R any, PQ message[Q], PR message[R]](ctx context.Context, c *caller, in *Q) (*R, error) {
 	u := new(struct { // one allocation for both values
 		op    handles.Operation
@@ -186,7 +186,7 @@ func (o *invocation) run(ctx context.Context, b Backend) error {
 	return b.Invoke(ctx, (*handles.Operation)(o))
 }
 
-// ask runs a call that is addressed to the node itself. It first verifies that this node is the
+// ask runs a call that is addressed to the node itself. ask first verifies that this node is the
 // intended target, even if the node is overloaded. The function argument does the work, and sets
 // the origin if the response concerns a shard.
 func ask[R any](ctx context.Context, c *caller, in proto.Message, call func(context.Context, *handles.Origin) (*R, error)) (out *R, err error) {

@@ -92,8 +92,8 @@ func (s ownKinds) stream(_ any, stream grpc.ServerStream) error {
 	return stream.SendMsg(out)
 }
 
-// only returns the single grain key in the given lists. It fails if the client has sent no key or
-// several keys.
+// only is a helper that returns the single grain key in the given lists. It fails if the client
+// has sent no key or several keys.
 func only(names ...[]string) (string, *failure.Error) {
 	found := []string(nil)
 	for _, n := range names {
@@ -109,8 +109,8 @@ func only(names ...[]string) (string, *failure.Error) {
 	}
 }
 
-// before returns a handler that serves POST /Kind/Method as JSON, Connect or gRPC-Web, and passes
-// all other requests to next.
+// before is middleware. It returns a handler that serves POST /Kind/Method as JSON, Connect or
+// gRPC-Web, and passes all other requests to the handler next.
 func (s ownKinds) before(next http.Handler, options ...connect.HandlerOption) http.Handler {
 	for _, name := range []string{"json", "json; charset=utf-8", "proto"} {
 		options = append(options, connect.WithCodec(rawCodec(name)))
@@ -170,8 +170,8 @@ func keysInQuery(query string) ([]string, error) {
 	return values["key"], err
 }
 
-// rawCodec passes messages through Connect without decoding them. Its value is the name of their
-// encoding.
+// rawCodec passes messages through Connect without decoding them. The string value is the name of
+// the messages' encoding.
 type rawCodec string
 
 // Name implements connect.Codec.
@@ -199,8 +199,8 @@ func (c rawCodec) Unmarshal(data []byte, message any) (err error) {
 	return err
 }
 
-// reflected adds the services of user-defined kinds to those that reflection lists, provided that
-// their descriptors are linked into the binary.
+// reflected adds the services of user-defined kinds to the services that reflection lists,
+// provided that their descriptors are linked into the binary.
 type reflected struct {
 	*grpc.Server
 

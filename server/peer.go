@@ -19,13 +19,13 @@ import (
 // other nodes can forward their clients' requests to this server, and the backend forwards
 // requests for shards that this node does not own.
 type Peer interface {
-	// Serving reports whether this node currently serves a shard, as far as it knows. It is called
-	// for every operation.
+	// Serving reports whether this node currently serves a shard, as far as the node knows.
+	// Serving is called for every operation.
 	Serving(shard uint32) bool
 	// Again lets the backend retry an operation that came from the network and has failed with
 	// err. If the backend retries the operation, Again returns nil and done.Completed is called a
-	// second time later. Otherwise Again returns the error to send to the client. Again is called
-	// from Completed, so it must not block.
+	// second time later. If the backend does not retry, Again returns the error to send to the
+	// client. Again is called from Completed, so it must not block.
 	Again(op *handles.Operation, deadline time.Time, done op.Completer, err error) (instead error)
 	// OpenSessionHere and CloseSessionHere are like OpenSession and CloseSession, but never
 	// forward. They fail with NOT_OWNER or MOVING if this node does not serve the shard.
@@ -47,14 +47,14 @@ const (
 	// streamRefs is the maximum number of session references that a forwarding node may define on
 	// a stream.
 	streamRefs = 16_384
-	// peerOpens is the number of sessions per shard that another node may request in a minute. It
-	// is as high as the number of sessions that a shard can hold, because the other node already
-	// limits its own clients.
+	// peerOpens is the number of sessions per shard that another node may request in a minute. The
+	// limit is as high as the number of sessions that a shard can hold, because the other node
+	// already limits its own clients.
 	peerOpens = 8192
 )
 
 // forwardingPeer holds the state of a stream whose client is another node, which forwards the
-// operations of its own clients. Only the stream's reader goroutine uses it.
+// operations of its own clients. Only the stream's reader goroutine uses this state.
 type forwardingPeer struct {
 	node string        // the node's name; empty for other clients
 	refs []*sessionRef // indexed by reference number
@@ -125,7 +125,8 @@ func (s *stream) mayOpen() uint32 {
 }
 
 // opener returns the function that opens sessions for this stream. If the stream's client is
-// another node, that function does not forward the request again. The same applies to closer.
+// another node, that function does not forward the request again. The method closer works in the
+// same way for closing sessions.
 func (s *stream) opener() func(uint32, func(string, uint64, error)) {
 	if s.peer.node != "" && s.grains.peers != nil {
 		return s.grains.peers.OpenSessionHere
@@ -140,8 +141,8 @@ func (s *stream) closer() func(uint32, string, func(uint64, error)) {
 	return s.grains.backend.CloseSession
 }
 
-// again offers a failed operation to the backend for a retry on another node. If it returns nil,
-// the backend has taken the operation, and the caller must no longer use o.
+// again offers a failed operation to the backend for a retry on another node. If the result is
+// nil, the backend has taken the operation, and the caller must no longer use o.
 func (s *stream) again(o *streamOp, err error) error {
 	if s.grains.peers == nil {
 		return err

@@ -62,7 +62,8 @@ func (member) Highest(context.Context, *quernv1.PeerServiceHighestRequest) (*que
 }
 
 // TestNumbersOfSessions checks that the number of session references is limited. It also checks
-// that an operation gets no session if its reference is undefined or belongs to another shard.
+// that an operation gets no session if its session reference is undefined or belongs to another
+// shard.
 func TestNumbersOfSessions(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

@@ -2,5 +2,6 @@
 
 package server_test
 
-// raced is true if the race detector is enabled. Its overhead distorts all memory measurements.
+// raced is true if the race detector is enabled. The detector's overhead distorts all memory
+// measurements.
 const raced = true

@@ -29,10 +29,11 @@ type Server struct {
 	grains   *grainService
 	health   *health
 	stopping chan struct{} // closed when the first call to Stop begins
-	stopped  chan struct{} // closed when that call has finished
+	stopped  chan struct{} // closed when the first call to Stop has finished
 
-	// handlers tracks running HTTP handlers and stream goroutines, framed tracks the connections
-	// that carry frames without gRPC, and serving tracks the accept loops.
+	// The field handlers tracks running HTTP handlers and stream goroutines. The field framed
+	// tracks the connections that carry frames without gRPC, and the field serving tracks the
+	// accept loops.
 	handlers, framed, serving sync.WaitGroup
 	warnings                  rateLimit // limits warnings about failed handshakes
 
@@ -81,7 +82,7 @@ func (s *Server) callers(name string, t transport) newCaller {
 	}
 }
 
-// ready returns nil if the node is serving, or else the reason why it is not.
+// ready returns nil if the node is serving, or else the reason why the node is not serving.
 func (s *Server) ready() error {
 	if s.core.limiter.closed.Load() {
 		return errStopping
@@ -93,7 +94,7 @@ func (s *Server) ready() error {
 // start itself.
 //
 // Start fails if the configuration is incomplete, if the server has already been started, or if an
-// address cannot be bound, in which case no listener stays open. After Stop, it returns
+// address cannot be bound, in which case no listener stays open. After Stop, Start returns
 // ErrStopped.
 func (s *Server) Start(ctx context.Context) error {
 	s.mu.Lock()
@@ -206,11 +207,11 @@ func (s *Server) HTTPAddr() string {
 }
 
 // Stop shuts the server down and waits for all its goroutines. Calls in flight may finish until
-// ctx ends. After that they are aborted, and Stop returns an error that wraps ctx.Err(). A backend
-// that ignores the cancellation of a call's context delays Stop.
+// ctx ends. The remaining calls are then aborted, and Stop returns an error that wraps ctx.Err().
+// A backend that ignores the cancellation of a call's context delays Stop.
 //
-// Later calls to Stop wait for the first one and return its result, or fail when their own context
-// ends.
+// Later calls to Stop wait for the first call and return the same result, or fail when their own
+// context ends.
 func (s *Server) Stop(ctx context.Context) error {
 	s.mu.Lock()
 	first := !s.life.ended
@@ -256,7 +257,7 @@ func (s *Server) stop(ctx context.Context) error {
 }
 
 // closeAll closes the gRPC and HTTP servers, gracefully until ctx ends or closeGrace has passed,
-// and then by force. It returns when all their goroutines have exited.
+// and then by force. It returns when all goroutines of both servers have exited.
 func (s *Server) closeAll(ctx context.Context, g *grpc.Server, lis *listener, h *http.Server, httpLis *listener) {
 	ctx, cancel := context.WithTimeout(ctx, closeGrace)
 	defer cancel()

@@ -21,7 +21,7 @@ import (
 )
 
 // sniffer detects the protocol of each connection on the gRPC listener, and takes over the
-// connections that start with the preface of package wire. It implements gRPC's transport
+// connections that start with the preface of package wire. The sniffer implements gRPC's transport
 // credentials interface, because gRPC gives each credentials handshake its own goroutine and a
 // deadline.
 type sniffer struct {
@@ -99,7 +99,8 @@ func (s *sniffer) take(c *conn, over net.Conn, info *connInfo) (net.Conn, creden
 }
 
 // takeStore passes a connection between replicas to Config.Store, provided that the client may act
-// as a node. The connection outlives the server, because this node's final commits still need it.
+// as a node. The connection outlives the server, because this node's final commits still need the
+// connection.
 func (s *sniffer) takeStore(c *conn, over net.Conn, info *connInfo) (net.Conn, credentials.AuthInfo, error) {
 	cfg := &s.server.cfg
 	node := s.server.core.fromNode(withConnInfo(context.Background(), info)) && (info.tls || cfg.TLS == nil || cfg.AllowPlaintext)
@@ -118,7 +119,8 @@ func (s *sniffer) takeStore(c *conn, over net.Conn, info *connInfo) (net.Conn, c
 	return nil, nil, credentials.ErrConnDispatched
 }
 
-// begunConn is a connection whose first bytes have already been read. Read returns them again.
+// begunConn is a connection whose first bytes have already been read. Read returns those bytes
+// again.
 type begunConn struct {
 	net.Conn
 
@@ -138,8 +140,8 @@ func (c *begunConn) Read(p []byte) (int, error) {
 // Clone implements credentials.TransportCredentials.
 func (s *sniffer) Clone() credentials.TransportCredentials { return s }
 
-// takenConn is a TCP connection that has been handed to a stream, which sets its deadlines and
-// closes it.
+// takenConn is a TCP connection that has been handed to a stream, which sets the connection's
+// deadlines and closes the connection.
 type takenConn struct {
 	*net.TCPConn
 
@@ -173,7 +175,7 @@ func (s *Server) takeConn(c *conn, over net.Conn, info *connInfo) {
 	s.mu.Lock()
 	ended := s.life.ended
 	if !ended {
-		s.framed.Add(1) // under mu, so that this precedes the Wait in Stop
+		s.framed.Add(1) // under mu, so that this Add precedes the Wait in Stop
 	}
 	s.mu.Unlock()
 	if ended {
@@ -220,15 +222,15 @@ func (s *Server) serveConn(c *conn, over net.Conn, info *connInfo) {
 		return
 	}
 	err := error(errCutOff)
-	defer func() { f.End(endOf(err)) }() // deferred so that it also runs if a handler exits this goroutine
+	defer func() { f.End(endOf(err)) }() // deferred so that End also runs if a handler exits this goroutine
 	err = s.grains.serve(f)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		s.cfg.Logger.Info("disconnected a client that stopped reading", slog.String("peer", c.RemoteAddr().String()))
 	}
 }
 
-// endOf returns the reason to send to a client whose stream has ended with err, or nil if there is
-// none.
+// endOf returns the reason to send to a client whose stream has ended with err, or nil if no
+// reason is to be sent.
 func endOf(err error) *failure.Error {
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		return e

@@ -16,7 +16,7 @@ import (
 const greeting = wire.StorePreface + "AFT, and what follows"
 
 // reachStore opens a replica connection, with the given certificate or in plaintext, and returns
-// it once the store has responded.
+// the connection once the store has responded.
 func reachStore(t *testing.T, s *server.Server, as certs.Files) (net.Conn, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

@@ -28,19 +28,19 @@ const (
 	streamOpens = 4
 	// streamBurst is the number of operations that a stream decodes or starts before it yields the
 	// processor. If the node has only one stream, that stream runs for at least streamTurn before
-	// it yields, because each yield costs a wake-up.
+	// yielding, because each yield costs a wake-up.
 	streamBurst = 64
 	streamTurn  = 100 * time.Microsecond
 	// streamCork limits how long replies are held back while a frame is processed. A client that
 	// receives nothing for a second or more assumes that the node is dead.
 	streamCork = 50 * time.Millisecond
-	// batchCork replaces streamCork while batches are run inline. It is shorter, so that a caller
-	// gets its replies early and can prepare its next batch while the node runs the batches of
-	// other callers.
+	// batchCork replaces streamCork while batches are run inline. batchCork is shorter, so that a
+	// caller gets its replies early and can prepare its next batch while the node runs the batches
+	// of other callers.
 	batchCork = 200 * time.Microsecond
-	// streamGather is the number of operations that are decoded before they are submitted. It is
-	// large enough that several share a shard, and small enough that they stay in the CPU caches.
-	// A multi-key operation counts as streamMany operations.
+	// streamGather is the number of operations that are decoded before they are submitted. The
+	// number is large enough that several operations share a shard, and small enough that the
+	// operations stay in the CPU caches. A multi-key operation counts as streamMany operations.
 	streamGather = 512
 	streamMany   = 8
 	// sessionIDBytes is the length of a session ID.
@@ -68,9 +68,9 @@ type stream struct {
 	turn     time.Time     // when the reader last yielded
 	worked   time.Duration // time spent on frames since yieldAfter last yielded
 	flushed  time.Time     // when replies last had a chance to be sent
-	// The field asked counts all requests in the current frame. The field waited counts only the
-	// operations that may wait, and the field refused counts only the rejected requests to open a
-	// session.
+	// The field named asked counts all requests in the current frame. The field waited counts only
+	// the operations that may wait, and the field refused counts only the rejected requests to
+	// open a session.
 	asked, waited, refused int
 	mayWait                bool // the stream has registered a method that may wait
 	empty, burst           frameCount
@@ -78,7 +78,7 @@ type stream struct {
 	opens     uint32
 	opensFrom time.Time
 	// gathered holds the operations of the current frame that have not been submitted yet, by
-	// shard. shards lists the shards that have such operations.
+	// shard. The field shards lists the shards that have such operations.
 	gathered perShard[gathered]
 	shards   []uint32
 	held     int  // number of gathered operations, weighted as described at streamGather
@@ -89,8 +89,9 @@ type stream struct {
 	runner   op.CommandRunner // set while a frame is processed; may be nil
 	// leaseLost is true if replies were discarded; see checkLeases.
 	leaseLost bool
-	// admitted is set from the moment that the limiter counts a call until an operation takes over
-	// the duty to release it. If the reader panics during that time, cutOff releases the call.
+	// The field admitted is set from the moment that the limiter counts a call until an operation
+	// becomes responsible for releasing the call from the limiter. If the reader panics during
+	// that time, cutOff releases the call.
 	admitted admission
 
 	buffer []byte // belongs to the goroutine that is sending
@@ -101,18 +102,19 @@ type stream struct {
 	lazyWriter
 
 	mu sync.Mutex // guards the fields below
-	// pending counts unanswered operations, and unsent counts the replies in the buffers.
+	// The field pending counts unanswered operations, and the field unsent counts the replies in
+	// the buffers.
 	pending, unsent int
 	bytes           int // total request size of the pending operations
-	// waits maps the ID of each operation that may wait to the function that cancels it. These
-	// operations are not counted in pending.
+	// waits maps the ID of each operation that may wait to the function that cancels the
+	// operation. These operations are not counted in the field pending.
 	waits   map[uint64]func(final bool)
 	out     outgoing
 	sealed  [][]byte // complete frames, which are sent before the contents of s.out
 	corked  bool     // the reader is about to add more replies
 	stalled bool     // the reader is waiting for room
 	sending bool     // a goroutine is sending the previous contents of the buffers
-	leaving bool     // the writer is waiting for the operations in flight before it exits
+	leaving bool     // the writer is waiting for the operations in flight before exiting
 	tally   tally
 	ended   bool
 }
@@ -127,15 +129,15 @@ const (
 )
 
 // shardState holds a stream's state for one shard. The fields are kept together because every
-// operation needs all of them.
+// operation needs all of the fields.
 type shardState struct {
 	session   *sessionRef // the stream's own session for the shard; belongs to the reader
 	announced uint64      // the last epoch sent to the client; guarded by mu
-	seen      uint64      // the reader's copy of the field announced, which it can read without mu
+	seen      uint64      // the reader's copy of the field announced, which the reader can read without mu
 }
 
-// shardState returns the stream's state for a shard, allocating it if necessary. Only the reader
-// may call it, and must do so before it starts an operation on the shard.
+// shardState returns the stream's state for a shard, allocating the state if necessary. Only the
+// reader may call this method, and must call it before starting an operation on the shard.
 func (s *stream) shardState(shard uint32) *shardState {
 	if !s.shardStates.has(shard) {
 		s.mu.Lock()
@@ -200,8 +202,8 @@ func (s *stream) serve() error {
 	return err
 }
 
-// end marks the stream as ended. It wakes the reader in case it is waiting for room, and cancels
-// the waiting operations.
+// end marks the stream as ended. It wakes the reader in case the reader is waiting for room, and
+// cancels the waiting operations.
 func (s *stream) end() {
 	s.mu.Lock()
 	s.ended = true
@@ -237,7 +239,7 @@ func (*stream) signal(c chan struct{}) {
 }
 
 // readAll reads frames until the stream ends. It recovers from panics, because a bug must not
-// crash the process. The client then gets no replies to the operations in flight.
+// crash the process. After a panic, the client gets no replies to the operations in flight.
 func (s *stream) readAll() (err error) {
 	finished := false
 	defer func() {
@@ -251,7 +253,8 @@ func (s *stream) readAll() (err error) {
 }
 
 // cutOff ends a stream whose reader has panicked. A nil reason means that the reader has not
-// panicked, but is exiting because a handler that it was running has called runtime.Goexit.
+// panicked, but is exiting because a handler that the reader was running has called
+// runtime.Goexit.
 func (s *stream) cutOff(reason any) error {
 	p := &panicked{value: reason, stack: debug.Stack()}
 	if reason == nil {
@@ -262,10 +265,10 @@ func (s *stream) cutOff(reason any) error {
 		s.grains.limiter.leaveAs(s.admitted == admittedWaits)
 	}
 	s.drop(e)
-	s.cork(false) // the writer flushes the buffers when it learns that the reader has ended
+	s.cork(false) // the writer flushes the buffers on learning that the reader has ended
 	err := s.refuse(e)
 	if reason == nil {
-		s.read <- err // readAll will not return, so deliver its result here
+		s.read <- err // readAll will not return, so deliver the reader's result here
 		s.wakeWriter()
 		if s.notifier != nil {
 			err = <-s.result
@@ -352,8 +355,8 @@ func (s *stream) waitForRoomBeside(own int) bool {
 	return !ended
 }
 
-// stall lets the writer send, and waits until it has sent something or the stream has ended. s.mu
-// must be held, and is released while waiting.
+// stall lets the writer send, and waits until the writer has sent something or the stream has
+// ended. s.mu must be held, and is released while waiting.
 func (s *stream) stall() {
 	s.addEarly()
 	if s.checkLeases(); s.ended {

@@ -322,7 +322,7 @@ func epochsDoNotMix(t *testing.T, openStream streamOpener) {
 	for round := range uint64(50) {
 		k.send(operations(addOf(t, 1, "a"), addOf(t, 2, "a"), addOf(t, 3, "a")))
 		for i, h := range b.take(3) {
-			h.answer(round + 1 + uint64(i)/2) // the last one is answered under the next epoch
+			h.answer(round + 1 + uint64(i)/2) // the last operation is answered under the next epoch
 		}
 		for n := 0; n < 3; {
 			m := k.receive()
@@ -341,7 +341,7 @@ func epochsDoNotMix(t *testing.T, openStream streamOpener) {
 }
 
 // TestStreamWindow checks that a client that ignores its window loses its stream, and that the
-// operations it had started are executed exactly once.
+// operations that the client had started are executed exactly once.
 func TestStreamWindow(t *testing.T) { overBoth(t, streamWindow) }
 
 func streamWindow(t *testing.T, openStream streamOpener) {
@@ -404,7 +404,7 @@ func sessionsWithoutEnd(t *testing.T, openStream streamOpener) {
 }
 
 // TestUnreadRepliesCutTheClientOff checks that a client that does not read is disconnected, while
-// other clients are served. The replies are large, so that a few of them fill the kernel's
+// other clients are served. The replies are large, so that a few replies fill the kernel's
 // buffers.
 func TestUnreadRepliesCutTheClientOff(t *testing.T) { overBoth(t, unreadRepliesCutTheClientOff) }
 
@@ -422,8 +422,8 @@ func unreadRepliesCutTheClientOff(t *testing.T, openStream streamOpener) {
 		if err != nil {
 			break
 		}
-		// The client never reads the replies. To stay within its window, it treats each operation
-		// as answered as soon as the backend has answered it.
+		// The client never reads the replies. To stay within its window, the client treats each
+		// operation as answered as soon as the backend has completed the operation.
 		m.Methods = nil
 		for _, op := range m.GetOperations() {
 			op.Id += uint64(len(m.GetOperations()))

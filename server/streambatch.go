@@ -11,16 +11,16 @@ import (
 )
 
 // streamBatch is a batch in progress on a stream. Its commands run together, except for deferred
-// commands, which continue as single operations. It implements op.Completer.
+// commands, which continue as single operations. streamBatch implements op.Completer.
 type streamBatch struct {
 	op.Commands
 
 	stream *stream
-	in     wire.Operation    // the fields that all its operations share
+	in     wire.Operation    // the fields that all operations of the batch share
 	specs  []*streamMethod   // either one method for all commands or one per command; an unknown method is nil
 	known  []*handles.Method // backing array for Methods
 	bytes  int
-	own    []byte // a copy of the requests, if they must outlive their frame
+	own    []byte // a copy of the requests, made if the requests must outlive the frame that carried them
 }
 
 // incomingBatch is the batch that the reader is processing.
@@ -84,7 +84,7 @@ func (s *stream) Batch(encoded []byte) error {
 	return nil
 }
 
-// late reports whether a batch's timeout has expired before it was started.
+// late reports whether a batch's timeout has expired before the batch was started.
 func (s *stream) late(in *wire.Batch) bool {
 	return in.TimeoutMS != 0 && !time.Now().Before(s.now.Add(time.Duration(in.TimeoutMS)*time.Millisecond))
 }
@@ -137,7 +137,8 @@ func (b *streamBatch) spec(index int) *streamMethod {
 	return b.specs[index]
 }
 
-// numberOf returns a command's sequence number in its session, or 0 if it has none.
+// numberOf returns a command's sequence number in the session, or 0 if the command has no sequence
+// number.
 func (b *streamBatch) numberOf(index int) uint64 {
 	number := b.Session.Number
 	if spec := b.spec(index); number == 0 || spec == nil || !spec.method.Write {
@@ -155,7 +156,7 @@ func (b *streamBatch) numberOf(index int) uint64 {
 }
 
 // appendOutcome appends the errors and the indexes of deferred commands after the batch's replies.
-// The argument first is the offset at which the replies start.
+// The argument named "first" is the offset at which the replies start.
 func (b *streamBatch) appendOutcome(out []byte, first int) []byte {
 	if len(out) == first { // all replies are empty
 		for range b.Requests {
@@ -175,7 +176,7 @@ func (b *streamBatch) appendOutcome(out []byte, first int) []byte {
 
 // counted records the batch's results in the metrics, except for the successful commands that use
 // the batch's first method. It returns the number of those commands, and the caller must record
-// them.
+// those commands.
 func (b *streamBatch) counted() (first int) {
 	for _, f := range b.Failed {
 		b.spec(f.Place).metrics.fail(f.Err.Reason)
@@ -200,7 +201,7 @@ func (b *streamBatch) counted() (first int) {
 }
 
 // begins returns the number of deferred commands that this node must start as single operations.
-// For a forwarded batch, the forwarding node starts them instead.
+// For a forwarded batch, the forwarding node starts the deferred commands instead.
 func (b *streamBatch) begins() int {
 	if b.Hops > 0 {
 		return 0
@@ -209,7 +210,7 @@ func (b *streamBatch) begins() int {
 }
 
 // startDeferred starts the deferred commands as single operations. The batch's bytes are charged
-// to the last of them.
+// to the last of those operations.
 func (s *stream) startDeferred(b *streamBatch) error {
 	s.grains.limiter.inFlight.Add(int64(len(b.Left))) // skip the limit check, because these commands were admitted with their batch
 	begun := 0
@@ -244,7 +245,8 @@ func (s *stream) startDeferred(b *streamBatch) error {
 }
 
 // errUnnumbered rejects a write that follows a command with an unknown method. The node cannot
-// tell whether that command is a write, so it cannot compute the later sequence numbers.
+// tell whether the unknown command is a write, so the node cannot compute the later sequence
+// numbers.
 var errUnnumbered = failure.New(failure.Overloaded, "the batch contains a method that this node does not know; retry without that method")
 
 // dismiss fails a command without starting it.
@@ -319,7 +321,7 @@ func (b *streamBatch) Completed(epoch uint64, err error) {
 }
 
 // spread handles an error that concerns a whole batch. It fails each write with that error, and
-// defers the reads so that they are retried individually. If another node owns the shard, it
+// defers the reads so that they are retried individually. If another node owns the shard, spread
 // defers all commands.
 func (b *streamBatch) spread(err error) {
 	e := b.stream.grains.failure(b.stream.frames.Context(), err)
@@ -336,8 +338,8 @@ func (b *streamBatch) spread(err error) {
 	}
 }
 
-// submitDeferred is like startDeferred for a batch that went through submitBatch. It may run on a
-// goroutine other than the reader.
+// submitDeferred is like startDeferred for a batch that went through submitBatch. submitDeferred
+// may run on a goroutine other than the reader.
 func (b *streamBatch) submitDeferred() {
 	var first, last *op.Submission
 	for i, index := range b.Left {

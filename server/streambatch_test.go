@@ -26,14 +26,15 @@ import (
 )
 
 // together is a backend that accepts batches. It rejects commands whose key ends in "busy", and
-// defers those whose key ends in "later". Its fields must be set before it is used.
+// defers commands whose key ends in "later". Set the fields before using the backend.
 type together struct {
 	fake
 
 	atOnce bool // run batches inline
-	// If held is not nil, submitted batches are sent to this channel, and the test completes them.
+	// If held is not nil, submitted batches are sent to this channel, and the test completes the
+	// batches.
 	held chan *op.Commands
-	// If the field whole is not nil, every batch completes with this error.
+	// If the field named whole is not nil, every batch completes with this error.
 	whole error
 	// If this function is not nil, it is called for each command.
 	each func(key string)
@@ -68,7 +69,7 @@ func (b *together) Proven() bool {
 // Run implements op.CommandRunner.
 func (b *together) Run(c *op.Commands) (bool, error) {
 	if b.held != nil {
-		return false, nil // its shard is busy
+		return false, nil // the batch's shard is busy
 	}
 	b.run(c)
 	return true, b.whole
@@ -240,8 +241,8 @@ func (f *frames) Recv() ([]byte, error) {
 	}
 }
 
-// TestBatches checks that each command of a batch is answered exactly once, whatever its outcome,
-// and that afterwards neither the stream nor the node counts anything as in flight.
+// TestBatches checks that each command of a batch is answered exactly once, whatever the command's
+// outcome, and that afterwards neither the stream nor the node counts anything as in flight.
 func TestBatches(t *testing.T) {
 	t.Parallel()
 	ok := func(values ...int64) (all []outcome) {
@@ -393,8 +394,8 @@ func TestUnprovenBatchesStay(t *testing.T) {
 	})
 }
 
-// TestUnprovenAndSubmitted checks that a submitted batch also gets no reply if it completes after
-// the stream has detected the loss of its shards.
+// TestUnprovenAndSubmitted checks that a submitted batch also gets no reply if the batch completes
+// after the stream has detected that the node has lost its shards.
 func TestUnprovenAndSubmitted(t *testing.T) {
 	overBoth(t, func(t *testing.T, openStream streamOpener) {
 		t.Helper()
@@ -413,7 +414,7 @@ func TestUnprovenAndSubmitted(t *testing.T) {
 	})
 }
 
-// halfBusy runs batches inline, except for those with a key that ends in "held".
+// halfBusy runs batches inline, except for batches with a key that ends in "held".
 type halfBusy struct {
 	together
 
@@ -433,7 +434,7 @@ func (b *halfBusy) Run(c *op.Commands) (bool, error) {
 func (b *halfBusy) SubmitCommands(c *op.Commands) { b.held <- c }
 
 // TestBatchesAreBounded checks that a batch counts as one call in the limiter, and that each of
-// its commands counts against the window.
+// the batch's commands counts against the window.
 func TestBatchesAreBounded(t *testing.T) { overBoth(t, batchesAreBounded) }
 
 func batchesAreBounded(t *testing.T, openStream streamOpener) {
@@ -470,7 +471,7 @@ func batchesAreBounded(t *testing.T, openStream streamOpener) {
 }
 
 // TestLargeBatches sends many batches with potentially large replies from a client that reads
-// nothing. The server must start only a limited number of them.
+// nothing. The server must start only a limited number of those batches.
 func TestLargeBatches(t *testing.T) { overBoth(t, largeBatches) }
 
 func largeBatches(t *testing.T, openStream streamOpener) {

@@ -3,8 +3,8 @@ package server
 import "github.com/quern-io/quern/failure"
 
 // A credit is an allowance of operations that the reader may start without taking the stream's
-// lock. It counts as in flight from the moment it is granted, so that all limits hold at all
-// times.
+// lock. The operations of a credit count as in flight from the moment that the credit is granted,
+// so that all limits hold at all times.
 const (
 	creditOperations = 64
 	creditBytes      = 32 << 10
@@ -12,8 +12,8 @@ const (
 )
 
 // streamReply is the size in bytes that is reserved for a potentially large reply until the reply
-// arrives. Even if every reply turns out to be 64 KiB, a client that reads none of them costs the
-// node at most 16 MiB.
+// arrives. Even if every reply turns out to be 64 KiB, a client that reads none of the replies
+// costs the node at most 16 MiB.
 const streamReply = 16 << 10
 
 // credit is the reader's current allowance. The unused part is returned at the end of each frame.
@@ -59,7 +59,7 @@ func (s *stream) beginSome(n, bytes int) error {
 }
 
 // grant gives the reader a new credit, unless using the credit could make the stream reach one of
-// its limits. s.mu must be held.
+// the stream's limits. s.mu must be held.
 func (s *stream) grant() {
 	n := s.pending + s.unsent + creditOperations
 	if n >= min(streamWindow, s.grains.share()) || s.bytes+creditBytes+s.out.len()+s.sealedBytes() > streamBytes/2 {
@@ -133,7 +133,7 @@ func (s *stream) admit(waits bool) *failure.Error {
 }
 
 // tally accumulates updates to the limiter and the metrics. All streams share those counters, so
-// updating them for each operation would be expensive.
+// updating the counters for each operation would be expensive.
 type tally struct {
 	finished int64 // calls to release from the limiter
 	ok       int   // successful calls that have yet to be added to the method's metrics
@@ -144,7 +144,7 @@ type tally struct {
 const tallyLimit = 64
 
 // countFinished records that a call has finished. The first argument is the metrics of the call's
-// method if the call succeeded, and nil if it failed. s.mu must be held.
+// method if the call succeeded, and nil if the call failed. s.mu must be held.
 func (s *stream) countFinished(of *methodMetrics, waits bool) {
 	if waits {
 		s.grains.limiter.leaveAs(true)

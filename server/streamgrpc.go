@@ -38,12 +38,12 @@ func (s *Server) newGrains(f transport) *grainService {
 }
 
 // ServeStream serves a stream over any transport until the stream ends, in addition to the streams
-// of the gRPC listener. It may be called once [Server.Start] has been called.
+// of the gRPC listener. ServeStream may be called once [Server.Start] has been called.
 func (s *Server) ServeStream(f wire.Stream) error {
 	s.mu.Lock()
 	ended := s.life.ended
 	if !ended {
-		s.handlers.Add(1) // under mu, so that this precedes the Wait in Stop
+		s.handlers.Add(1) // under mu, so that this Add precedes the Wait in Stop
 	}
 	s.mu.Unlock()
 	if ended {
@@ -93,8 +93,9 @@ func (f *grpcFrames) Recv() ([]byte, error) {
 	return raw.Bytes, nil
 }
 
-// Close implements wire.Stream. It is called when the client has stopped reading, so it closes the
-// whole connection, which is the only signal that can still reach the client.
+// Close implements wire.Stream. Close is called when the client has stopped reading. It closes the
+// whole connection, because a closed connection is the only signal that can still reach the
+// client.
 func (f *grpcFrames) Close() {
 	if p, ok := peer.FromContext(f.Context()); ok {
 		f.cut(p.Addr)

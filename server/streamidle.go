@@ -50,8 +50,8 @@ func (s *stream) wakeWriter() {
 	}
 }
 
-// writeWhileAwake is the body of the writer's goroutine. It recovers from panics so that they do
-// not crash the process.
+// writeWhileAwake is the body of the writer's goroutine. It recovers from panics so that a panic
+// does not crash the process.
 func (s *stream) writeWhileAwake() {
 	err := errWriterIdle
 	defer func() {
@@ -82,7 +82,7 @@ func (s *stream) writeWhileAwake() {
 }
 
 // releaseBuffers frees the memory that a busy stream keeps for its next frame, and stops the
-// writer. The reader calls it when the client is idle.
+// writer. The reader calls releaseBuffers when the client is idle.
 func (s *stream) releaseBuffers() {
 	s.gathered, s.shards = perShard[gathered]{}, nil
 	s.incoming, s.early.replies = nil, nil // addEarly has already taken the replies
@@ -100,8 +100,8 @@ func (s *stream) releaseBuffers() {
 	}
 }
 
-// idleStreams is the set of streams that have no writer running. The server wakes them when it
-// stops.
+// idleStreams is the set of streams that have no writer running. The server wakes these streams
+// when the server stops.
 type idleStreams struct {
 	mu  sync.Mutex
 	all map[*stream]struct{} // guarded by mu

@@ -12,13 +12,13 @@ import (
 // If replies do not have to wait for a commit, the stream's reader runs batches inline, that is,
 // on its own goroutine.
 
-// earlyReplies holds the replies to batches that the reader ran inline. They are kept outside the
-// stream's buffers so that the reader does not need the lock for each batch.
+// earlyReplies holds the replies to batches that the reader ran inline. The replies are kept
+// outside the stream's buffers so that the reader does not need the lock for each batch.
 type earlyReplies struct {
 	replies  []byte
 	batches  int
 	answered int // number of operations answered
-	bytes    int // total size of their requests
+	bytes    int // total size of the requests of the answered operations
 	ok       int // successful operations that have yet to be added to the method's metrics
 	of       *methodMetrics
 	since    int // operations since the last call to flushEarly
@@ -67,7 +67,7 @@ func (s *stream) runBatch(b *streamBatch) (done bool, err error) {
 }
 
 // answeredEarly updates the counts after the reply to b has been appended to the early replies.
-// The argument before is the offset at which that reply starts.
+// The argument named "before" is the offset at which that reply starts.
 func (s *stream) answeredEarly(b *streamBatch, before int) {
 	e, metrics := &s.early, b.specs[0].metrics
 	state := s.shardState(b.Origin.Shard)
@@ -116,7 +116,7 @@ func (s *stream) addEarly() {
 }
 
 // takeRunner returns the runner for the batches of the current frame. Runners are pooled between
-// streams, so that a few of them are used often and stay in the CPU caches.
+// streams, so that a few runners are used often and stay in the CPU caches.
 func (s *stream) takeRunner() op.CommandRunner {
 	if s.runner == nil {
 		s.runner, _ = s.grains.runners.Get().(op.CommandRunner)
@@ -132,7 +132,7 @@ func (s *stream) leaveRunner() {
 	}
 }
 
-// resumeRunner restarts the runner after a pause, so that it checks the leases again.
+// resumeRunner restarts the runner after a pause, so that the runner checks the leases again.
 func (s *stream) resumeRunner() {
 	if s.runner != nil {
 		s.runner.Begin()

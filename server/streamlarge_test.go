@@ -46,8 +46,8 @@ func largeRepliesAreBounded(t *testing.T, openStream streamOpener) {
 }
 
 // TestLargeRepliesToCome is like TestLargeRepliesAreBounded for reads that the backend completes
-// later. Without a limit on such reads, a client that reads nothing could make the node hold all
-// of their replies.
+// later. Without a limit on such reads, a client that reads nothing could make the node hold the
+// replies to all of those reads.
 func TestLargeRepliesToCome(t *testing.T) { overBoth(t, largeRepliesToCome) }
 
 func largeRepliesToCome(t *testing.T, openStream streamOpener) {
@@ -56,7 +56,7 @@ func largeRepliesToCome(t *testing.T, openStream streamOpener) {
 	b := newHeldBackend()
 	k := openStream(t, start(t, b))
 	reads := readsOf(t, asked)
-	// An operation with an unknown method fails immediately, and its error is sent when the reader
+	// An operation with an unknown method fails immediately, and the error is sent when the reader
 	// blocks or finishes the frame.
 	reads.Operations = append([]*quernv1.StreamOperation{{Id: asked + 1, Method: 3}}, reads.Operations...)
 	k.send(reads)

@@ -34,12 +34,13 @@ type grainService struct {
 	sessions   sessionRefs
 	// readers tracks the reader and writer goroutines of streams.
 	readers *sync.WaitGroup
-	// lists is the backend if it accepts lists of operations, and nil otherwise.
+	// lists is the backend if the backend accepts lists of operations, and nil otherwise.
 	lists op.ListSubmitter
-	// runners is a pool of op.CommandRunner. It is nil if the backend cannot run batches inline.
+	// runners is a pool of op.CommandRunner. The field is nil if the backend cannot run batches
+	// inline.
 	runners *sync.Pool
-	// commands is the backend if it accepts batches. Otherwise it is nil, and the server does not
-	// offer batches to clients.
+	// commands is the backend if it accepts batches. Otherwise the field is nil, and the server
+	// does not offer batches to clients.
 	commands op.CommandSubmitter
 	batches  sync.Pool // holds *streamBatch values
 }
@@ -55,7 +56,7 @@ func (g *grainService) enter() *failure.Error {
 
 // share returns the number of operations that a stream may have in flight. Once half of the node's
 // limit is in use, each stream is limited to an equal part of that half, so that busy streams
-// leave room for others.
+// leave room for other streams.
 func (g *grainService) share() int {
 	if g.limiter.inFlight.Load() < g.limiter.limit/2 {
 		return math.MaxInt
@@ -80,7 +81,7 @@ type streamMethod struct {
 	method  *handles.Method
 	need    *access.Need
 	metrics *methodMetrics
-	large   bool      // its replies can be large
+	large   bool      // the method's replies can be large
 	calls   sync.Pool // holds *streamOp values
 	// newRequest returns an empty request.
 	newRequest func() proto.Message
@@ -144,8 +145,8 @@ func streamMethodsOf(on newCaller) map[string]*streamMethod {
 
 // Operations implements wire.RequestVisitor. It rejects a frame with more operations than the
 // window allows. Such a frame always violates the window, because the client cannot have received
-// any replies to the frame before sending it. Operations that may wait do not count against the
-// window, so the check is skipped if the stream has registered a method that may wait.
+// any replies to the frame before sending the frame. Operations that may wait do not count against
+// the window, so the check is skipped if the stream has registered a method that may wait.
 func (s *stream) Operations(n int) error {
 	if n > s.most && !s.mayWait {
 		return errOverWindow
@@ -178,8 +179,8 @@ func (s *stream) Operation(in *wire.Operation) error {
 }
 
 // start submits or gathers an operation that has been admitted. If the operation is part of a
-// batch, the arguments include that batch and the operation's index in it. The argument bytes is
-// the size that has been charged to the stream for the operation.
+// batch, the arguments include that batch and the operation's index in the batch. The argument
+// bytes is the size that has been charged to the stream for the operation.
 func (s *stream) start(in *wire.Operation, spec *streamMethod, of *streamBatch, index uint32, bytes int) error {
 	o, _ := spec.calls.Get().(*streamOp)
 	o.stream, o.id, o.index, o.bytes, o.batched = s, in.ID, index, bytes, of != nil
@@ -208,8 +209,8 @@ func (s *stream) start(in *wire.Operation, spec *streamMethod, of *streamBatch, 
 	return nil
 }
 
-// deadline returns the time by which the operation must have had its turn, or zero if it has no
-// timeout.
+// deadline returns the time by which the operation must have had its turn, or zero if the
+// operation has no timeout.
 func (s *stream) deadline(in *wire.Operation) time.Time {
 	if in.TimeoutMS == 0 {
 		return time.Time{}
@@ -217,8 +218,8 @@ func (s *stream) deadline(in *wire.Operation) time.Time {
 	return s.now.Add(time.Duration(in.TimeoutMS) * time.Millisecond)
 }
 
-// prepare decodes, authorizes and validates the operation, and returns its shard. The second
-// argument is the batch that contains the operation, or nil.
+// prepare decodes, authorizes and validates the operation, and returns the operation's shard. The
+// second argument is the batch that contains the operation, or nil.
 func (o *streamOp) prepare(in *wire.Operation, of *streamBatch) (shard uint32, refused *failure.Error) {
 	if o.passage.Hops = in.Hops; in.Hops > 0 && !o.stream.fromNode {
 		return 0, o.stream.grains.errNotNode()
@@ -330,8 +331,8 @@ func (o *streamOp) answer(err error) {
 // limit the size of the messages that they read.
 const frameReplies = 1 << 20
 
-// seal finishes the current frame if it has grown large. Callers seal just before they append a
-// reply, so that s.out is never empty while sealed frames are waiting. s.mu must be held.
+// seal finishes the current frame if the frame has grown large. Callers seal just before they
+// append a reply, so that s.out is never empty while sealed frames are waiting. s.mu must be held.
 func (s *stream) seal() {
 	if len(s.out.replies) >= frameReplies {
 		s.sealed = append(s.sealed, s.out.take(nil))
@@ -347,7 +348,7 @@ func (s *stream) sealedBytes() (n int) {
 }
 
 // recycle returns the operation to its pool. The request is not reset, because decoding the next
-// one overwrites it.
+// request overwrites the old contents.
 func (o *streamOp) recycle() {
 	o.reset.Reset()
 	op := &o.sub.Op

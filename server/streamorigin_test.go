@@ -18,9 +18,9 @@ type wholeNode struct{ *node.Node }
 
 func (wholeNode) Ready() error { return nil }
 
-// TestAnswerOfAnotherShard covers a bulk add whose first key is invalid, so that its reply comes
-// from a shard for which the reader has allocated no state. The test can detect a bug only when it
-// runs under the race detector.
+// TestAnswerOfAnotherShard covers a bulk add whose first key is invalid, so that the reply comes
+// from a shard for which the reader has allocated no state. The test can detect a bug only under
+// the race detector.
 func TestAnswerOfAnotherShard(t *testing.T) {
 	t.Parallel()
 	const shards = 4096

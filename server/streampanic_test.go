@@ -21,7 +21,7 @@ import (
 )
 
 // fragile is a backend that panics or exits its goroutine on a certain key. As every backend must,
-// it still completes the operations that it was given.
+// this backend still completes the operations that it was given.
 type fragile struct {
 	*together
 
@@ -89,7 +89,7 @@ func panicBeneathAStream(t *testing.T, openStream streamOpener) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	reads := readsOf(t, 400) // their replies may exceed the stream's buffer limit
+	reads := readsOf(t, 400) // the replies to these reads may exceed the stream's buffer limit
 	reads.Operations[0].Request = bad
 	for name, grief := range map[string]func(){
 		"panic": func() {

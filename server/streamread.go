@@ -20,7 +20,7 @@ func (s *stream) Method(ref uint32, procedure string) error {
 	for len(s.methods) <= int(ref) {
 		s.methods = append(s.methods, nil)
 	}
-	// An unknown method is not an error here. The operations that use it fail instead.
+	// An unknown method is not an error here. The operations that use the method fail instead.
 	m := s.grains.methods[procedure]
 	s.methods[ref] = m
 	s.mayWait = s.mayWait || m != nil && m.method.Waits
@@ -126,7 +126,7 @@ func (s *stream) gather(shard uint32, o *op.Submission) {
 }
 
 // submit submits the gathered operations one shard at a time, so that each shard's data stays in
-// the CPU caches. If replies can be large, it waits for buffer space between shards.
+// the CPU caches. If replies can be large, submit waits for buffer space between shards.
 func (s *stream) submit() {
 	for _, shard := range s.shards {
 		if s.large {
@@ -186,8 +186,8 @@ func (s *stream) drop(e *failure.Error) {
 	s.shards = nil
 }
 
-// yield lets other goroutines run from time to time. steps is the number of operations processed
-// since the last call.
+// yield lets other goroutines run from time to time. The argument is the number of operations
+// processed since the last call.
 func (s *stream) yield(steps int) {
 	if s.steps += steps; s.steps < streamBurst {
 		return
@@ -204,8 +204,8 @@ func (s *stream) yield(steps int) {
 }
 
 // yieldAfter adds the time spent on a frame to s.worked, and yields once the total reaches
-// streamTurn. Most streams block after a frame anyway to wait for the next one, but a client that
-// sends continuously must not monopolize the processor.
+// streamTurn. Most streams block after a frame anyway to wait for the next frame, but a client
+// that sends continuously must not monopolize the processor.
 func (s *stream) yieldAfter(after time.Duration) {
 	if s.worked += after; s.worked < streamTurn {
 		return
@@ -239,7 +239,7 @@ func (s *stream) Ping(n uint64) error {
 }
 
 // answered accounts for a reply that was added to the buffers, and wakes the writer if necessary.
-// s.mu must be held, and answered unlocks it.
+// s.mu must be held, and this method unlocks it.
 func (s *stream) answered(bytes int) {
 	s.pending--
 	s.unsent++
@@ -254,13 +254,13 @@ func (s *stream) answered(bytes int) {
 	}
 }
 
-// origin sends the client the owner and epoch of a shard, unless the client already has them. s.mu
-// must be held.
+// origin sends the client the owner and epoch of a shard, unless the client already has that
+// information. s.mu must be held.
 func (s *stream) origin(o *handles.Origin) {
 	if o.Node == "" || o.Epoch == 0 {
 		return
 	}
-	if !s.shardStates.has(o.Shard) { // the stream has no state for the shard that replied, and only the reader may allocate it
+	if !s.shardStates.has(o.Shard) { // the stream has no state for the shard that replied, and only the reader may allocate that state
 		if len(s.out.replies) > 0 {
 			s.sealed = append(s.sealed, s.out.take(nil))
 		}

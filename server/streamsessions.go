@@ -8,8 +8,8 @@ import (
 )
 
 // sessionRef is a session for one shard, shared by the streams that use it. The streams of one
-// client usually use the same sessions. Sharing lets them use one handles.Memo per session, which
-// then tends to stay in the CPU caches.
+// client usually use the same sessions. Sharing lets those streams use one handles.Memo per
+// session, which then tends to stay in the CPU caches.
 type sessionRef struct {
 	memo    handles.Memo
 	shard   uint32
@@ -69,7 +69,7 @@ func (s *stream) forgetShardStates() {
 	}
 }
 
-// forgetSessions releases the stream's sessions. The reader calls it just before it exits.
+// forgetSessions releases the stream's sessions. The reader calls this method just before exiting.
 func (s *stream) forgetSessions() {
 	for _, page := range s.shardStates.pages {
 		for i := range page {

@@ -15,11 +15,11 @@ var errTwice = failure.New(failure.InvalidField, "duplicate operation ID on this
 var errStreamWaits = failure.New(failure.Overloaded, "too many waiting operations on this stream: limit %d", streamWaits)
 
 // beginWait submits an operation that may wait for a lock. The operation does not count against
-// the stream's window. Otherwise waiting operations could fill the window, and the lock's holder
-// could not send its release.
+// the stream's window. If waiting operations counted, they could fill the window, and the lock's
+// holder could not send its release.
 //
-// If another waiting operation has the same ID, the stream ends, because one of the two could
-// never be canceled.
+// If another waiting operation has the same ID, the stream ends, because one of the two operations
+// could never be canceled.
 func (s *stream) beginWait(o *streamOp) error {
 	id := o.id
 	s.waited++
@@ -86,7 +86,7 @@ func (s *stream) Cancel(id uint64) error {
 }
 
 // cancelWaits cancels all waiting operations. The cancellation is not final, because the client
-// may retry them on another stream.
+// may retry the operations on another stream.
 func (s *stream) cancelWaits() {
 	s.mu.Lock()
 	all := slices.Collect(maps.Values(s.waits))

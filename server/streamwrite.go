@@ -28,8 +28,8 @@ func (o *outgoing) take(b []byte) []byte {
 	return b
 }
 
-// cork holds replies back while the operations of a frame run, so that they are sent together.
-// After cork(false), the caller must flush.
+// cork holds replies back while the operations of a frame run, so that the replies are sent
+// together. After cork(false), the caller must flush.
 func (s *stream) cork(on bool) {
 	s.mu.Lock()
 	s.returnCredit()
@@ -40,14 +40,14 @@ func (s *stream) cork(on bool) {
 	s.mu.Unlock()
 }
 
-// flushEarly sends the buffered replies in the middle of a frame if they have been held back for
-// at least the given duration.
+// flushEarly sends the buffered replies in the middle of a frame if the replies have been held
+// back for at least the given duration.
 func (s *stream) flushEarly(now time.Time, after time.Duration) {
-	if !s.corked || now.Sub(s.flushed) < after { // only the reader sets corked, so no lock is needed
+	if !s.corked || now.Sub(s.flushed) < after { // only the reader sets s.corked, so no lock is needed
 		return
 	}
 	s.cork(false)
-	_ = s.flush()    // if this fails, so does the flush at the end of the frame
+	_ = s.flush()    // if this flush fails, so does the flush at the end of the frame
 	s.resumeRunner() // flush may have blocked
 	s.cork(true)
 	s.flushed = time.Now()
@@ -87,7 +87,7 @@ func (s *stream) write() error {
 		if err := s.flush(); err != nil {
 			return err
 		}
-		if draining && s.idle() { // if operations remain, the last one wakes the writer when it completes
+		if draining && s.idle() { // if operations remain, the last operation to complete wakes the writer
 			if stopping == nil && read != nil {
 				return s.refuse(errStopping)
 			}
@@ -112,7 +112,7 @@ func (s *stream) idle() bool {
 }
 
 // flush sends the sealed frames and the buffered replies. If another goroutine is already sending,
-// flush does nothing, and that goroutine checks the buffers again when it is done.
+// flush does nothing, and that goroutine checks the buffers again after sending.
 func (s *stream) flush() error {
 	s.mu.Lock()
 	if s.corked || s.sending || s.out.len() == 0 {

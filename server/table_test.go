@@ -27,8 +27,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// contract is the public mapping of failure reasons to codes. It deliberately duplicates the table
-// in package failure.
+// contract is the public mapping of failure reasons to codes. The mapping deliberately duplicates
+// the table in package failure.
 var contract = []struct {
 	reason  failure.Reason
 	name    string
@@ -74,8 +74,8 @@ func isLater(reason string) bool { return reason == "DENIED" || reason == "UNAUT
 
 const wait = 1500 * time.Millisecond
 
-// refusing sets the operation's origin, and fails the operation with the reason that its key
-// names.
+// refusing sets the operation's origin, and fails the operation with the reason that the
+// operation's key names.
 func refusing(_ context.Context, op *handles.Operation) error {
 	op.Origin = origin
 	reason, ok := failure.ParseReason(op.Key)

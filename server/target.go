@@ -12,8 +12,8 @@ import (
 
 // verifyTarget rejects a call that is addressed to another node, and identifies this node in the
 // response. Addresses get reused, so without this check a standalone node or a node of another
-// cluster could execute requests that were meant for the address's previous user. Calls from
-// clients name no target, and are always accepted.
+// cluster could execute requests that were meant for the node that had the address before. Calls
+// from clients name no target, and are always accepted.
 func (c *core) verifyTarget(ctx context.Context) *failure.Error {
 	to := metadata.ValueFromIncomingContext(ctx, wire.HeaderTo)
 	if len(to) == 0 {

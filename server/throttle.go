@@ -7,8 +7,9 @@ import (
 )
 
 // A frame without operations costs the node as much as a frame with a few operations. A client
-// needs only a few empty frames, for pings and session IDs. After emptyPerSecond empty frames in
-// one second, the stream pauses between reads, so that flow control slows the client down.
+// needs only a few empty frames, for pings and session IDs. Once the number of empty frames in one
+// second exceeds emptyPerSecond, the stream pauses between reads, so that flow control slows the
+// client down.
 const (
 	emptyPerSecond = 100
 	emptyPause     = 10 * time.Millisecond
@@ -16,9 +17,9 @@ const (
 
 // A well-behaved client combines its callers' operations while a frame is in flight, so it sends
 // at most a few tens of thousands of frames per second. A client that sends frames back to back
-// starves other streams. If there are other streams, a stream therefore pauses after it has
-// received burstFrames frames within burstWindow. Across all streams, only one paused stream
-// resumes per burstPause.
+// starves other streams. If there are other streams, a stream therefore pauses once the number of
+// frames that it has received within burstWindow reaches burstFrames. Across all streams, only one
+// paused stream resumes per burstPause.
 const (
 	burstFrames   = 50
 	burstWindow   = 500 * time.Microsecond
@@ -27,7 +28,7 @@ const (
 )
 
 // overWindowPause delays closing the stream of a client that ignores its window, because the
-// client would immediately reconnect and do the same again.
+// client would immediately reconnect and ignore the window again.
 const overWindowPause = time.Second
 
 // frameCount counts the frames received since a point in time.
@@ -36,8 +37,8 @@ type frameCount struct {
 	from time.Time
 }
 
-// throttleEmpty is called after a frame without operations, and pauses if there have been too
-// many.
+// throttleEmpty is called after a frame without operations, and pauses if there have been too many
+// such frames.
 func (s *stream) throttleEmpty() {
 	e := &s.empty
 	if s.now.Sub(e.from) > time.Second {
@@ -48,8 +49,8 @@ func (s *stream) throttleEmpty() {
 	}
 }
 
-// throttleBurst is called after every frame, and pauses if there have been too many in a short
-// time.
+// throttleBurst is called after every frame, and pauses if there have been too many frames in a
+// short time.
 func (s *stream) throttleBurst() {
 	b := &s.burst
 	if b.n++; b.n < burstFrames {
@@ -61,9 +62,9 @@ func (s *stream) throttleBurst() {
 	*b = frameCount{from: time.Now()}
 }
 
-// Clients whose requests are denied, for example because of a wrong token, are slowed down.
-// Together they get about 10,000 denials per second on streams, or 500 for unary calls, which cost
-// more. Occasional denials are not noticeably delayed.
+// Clients whose requests are denied, for example because of a wrong token, are slowed down. All
+// such clients together get about 10,000 denials per second on streams, or 500 for unary calls,
+// which cost more. Occasional denials are not noticeably delayed.
 const (
 	refusalPause    = 100 * time.Microsecond
 	refusalPauseMax = time.Second
@@ -71,7 +72,8 @@ const (
 )
 
 // spacing paces events, such as bursts or denials, across all clients. The field pause is the
-// minimum time between two events, and the field most is the longest that a caller is delayed.
+// minimum time between two events, and the field named "most" is the longest that a caller is
+// delayed.
 type spacing struct {
 	pause, most time.Duration
 

@@ -15,7 +15,7 @@ import (
 )
 
 // TestEmptyFramesAreReadSlowly checks that after 100 empty frames in a second, the server reads
-// only one every 10 ms.
+// only one frame every 10 ms.
 func TestEmptyFramesAreReadSlowly(t *testing.T) { overBoth(t, emptyFramesAreReadSlowly) }
 
 func emptyFramesAreReadSlowly(t *testing.T, openStream streamOpener) {
@@ -35,8 +35,8 @@ func emptyFramesAreReadSlowly(t *testing.T, openStream streamOpener) {
 }
 
 // TestFrameBeyondTheWindow checks that a single frame with more operations than the window ends
-// the stream, even if the node answers them immediately. The client cannot have seen any of the
-// replies before it sent the frame.
+// the stream, even if the node answers the operations immediately. The client cannot have seen any
+// of the replies before sending the frame.
 func TestFrameBeyondTheWindow(t *testing.T) { overBoth(t, frameBeyondTheWindow) }
 
 func frameBeyondTheWindow(t *testing.T, openStream streamOpener) {
@@ -74,8 +74,8 @@ func waitsAreBeyondTheWindow(t *testing.T, openStream streamOpener) {
 	}
 }
 
-// TestLargeRequestOfALargeReply checks that a single operation runs even if it alone exceeds the
-// stream's byte limit.
+// TestLargeRequestOfALargeReply checks that a single operation runs even if that operation alone
+// exceeds the stream's byte limit.
 func TestLargeRequestOfALargeReply(t *testing.T) { overBoth(t, largeRequestOfALargeReply) }
 
 func largeRequestOfALargeReply(t *testing.T, openStream streamOpener) {

@@ -57,7 +57,7 @@ func TestHaste(t *testing.T) {
 }
 
 // TestRefusedAreHeldBack checks that denied requests are answered at a limited rate across all
-// clients, and without delay if there are only a few.
+// clients, and without delay if there are only a few denials.
 func TestRefusedAreHeldBack(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -44,8 +44,9 @@ type secureConn struct {
 	ready *readyReader // created by the first call to ReadOnReady
 }
 
-// Close implements net.Conn. Unlike tls.Conn.Close, it sends no closing alert and so never blocks
-// on the client. The protocols served here mark their own end.
+// Close implements net.Conn. Unlike tls.Conn.Close, this method sends no closing alert and so
+// never blocks on the client. The protocols served here have their own way to mark the end of the
+// data.
 func (c *secureConn) Close() error { return c.raw.Close() }
 
 // handshake performs the server's side of a TLS handshake. It closes the connection on failure.
@@ -61,8 +62,8 @@ func (s *Server) handshake(c *conn, config *tls.Config) (*tls.Conn, error) {
 		level = slog.LevelWarn
 	}
 	s.cfg.Logger.Log(context.Background(), level, "TLS handshake failed", slog.String("peer", c.RemoteAddr().String()), slog.Any("err", certs.Explain(err)))
-	// Closing a connection that has unread input resets it, which could discard the alert, so
-	// drain the input first.
+	// Closing a connection that has unread input resets the connection, which could discard the
+	// alert, so drain the input first.
 	if c.tcp.CloseWrite() == nil && c.tcp.SetReadDeadline(time.Now().Add(alertTime)) == nil {
 		_, _ = io.Copy(io.Discard, c.tcp)
 	}
@@ -78,7 +79,8 @@ func (s *rateLimit) allow() bool {
 }
 
 // mixedListener accepts both TLS and plaintext connections. It detects the protocol and completes
-// any handshake before Accept returns, because net/http recognizes a TLS connection by its type.
+// any handshake before Accept returns, because net/http recognizes a TLS connection by the
+// connection's Go type.
 type mixedListener struct {
 	*listener
 
@@ -119,8 +121,8 @@ func (l *mixedListener) acceptAll() {
 	}
 }
 
-// greet detects whether a connection uses TLS, completes the handshake if so, and passes the
-// connection to Accept.
+// greet detects whether a connection uses TLS, completes the handshake of a TLS connection, and
+// passes the connection to Accept.
 func (l *mixedListener) greet(accepting net.Conn) {
 	c, _ := accepting.(*conn)
 	var first [1]byte

@@ -51,7 +51,7 @@ func newAuthority(tb testing.TB) authority {
 	return a
 }
 
-// files writes a key pair to the directory and returns the paths of its files.
+// files writes a key pair to the directory and returns the paths of the pair's files.
 func (a authority) files(tb testing.TB, name string, pair *certs.Pair, err error) certs.Files {
 	tb.Helper()
 	if err == nil {
@@ -153,8 +153,8 @@ func fetch(t *testing.T, s *server.Server, config *tls.Config, version int) (str
 	return string(body), err
 }
 
-// TestTLS checks that every entry point works over TLS. If plaintext is allowed, each must also
-// work in plaintext on the same port.
+// TestTLS checks that every entry point works over TLS. If plaintext is allowed, each entry point
+// must also work in plaintext on the same port.
 func TestTLS(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority(t)
@@ -368,7 +368,7 @@ func TestHandshakesThatFail(t *testing.T) {
 	plain := start(t, new(fake))
 	named := config(t, certs.Files{CA: node.CA})
 	named.ServerName = "other.example"
-	wrong := stranger // this client trusts the node, but its own certificate is from another certificate authority
+	wrong := stranger // this client trusts the node, but the client's own certificate is from another certificate authority
 	wrong.CA = node.CA
 	for name, o := range ways {
 		for _, tt := range []struct {

@@ -21,8 +21,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// framesPreface is the preface of a stream on a dedicated connection. It deliberately duplicates
-// the definition in package wire.
+// framesPreface is the preface of a stream on a dedicated connection. The constant deliberately
+// duplicates the definition in package wire.
 const framesPreface = "\x89QUERN\r\n\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"
 
 // overGRPC opens a gRPC stream.
@@ -141,7 +141,7 @@ func TestStopCutsFramesOff(t *testing.T) {
 }
 
 // TestClientThatLeavesWaitsForNothing checks that a client's waiting operations are canceled when
-// it disconnects.
+// the client disconnects.
 func TestClientThatLeavesWaitsForNothing(t *testing.T) {
 	t.Parallel()
 	b := &waiting{begun: make(chan struct{}, 1), canceled: make(chan struct{})}

@@ -33,7 +33,7 @@ func (m *sharedMessage) encoded(encoding string, encode func(proto.Message) ([]b
 	return m.event.Encoded(encoding, encode)
 }
 
-// watchTable limits the number of watches on a server, and ends them when the server stops.
+// watchTable limits the number of watches on a server, and ends the watches when the server stops.
 type watchTable struct {
 	limit, perConn int
 
@@ -84,7 +84,7 @@ func (t *watchTable) leave(w *openWatch) {
 	}
 }
 
-// close ends all watches with STOPPING and rejects new ones.
+// close ends all watches with STOPPING and rejects new watches.
 func (t *watchTable) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -120,7 +120,7 @@ func (c *watchCaller) request() keyedMessage {
 type sendError struct{ error }
 
 // watch sends a key's events until the client disconnects, the backend ends the watch or the
-// server stops. conn is the remote address of the client's connection.
+// server stops. The argument conn is the remote address of the client's connection.
 func (c *watchCaller) watch(ctx context.Context, conn string, in keyedMessage, to sink) error {
 	if refused := c.verifyTarget(ctx); refused != nil {
 		c.metrics.fail(refused.Reason)
@@ -169,7 +169,8 @@ func serveEvents(ctx context.Context, b Backend, c *watchCaller, in keyedMessage
 	return err
 }
 
-// ended records the end of a watch in the metrics, and converts its error for the transport.
+// ended records the end of a watch in the metrics, and converts the watch's error for the
+// transport.
 func (c *watchCaller) ended(ctx context.Context, err error) error {
 	if lost, ok := errors.AsType[sendError](err); ok {
 		c.metrics.ok.Inc() // the client has disconnected

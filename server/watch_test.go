@@ -32,7 +32,7 @@ func newWatched() *fake {
 type nextEvent func() (*quernv1.CounterServiceWatchResponse, string)
 
 // watchWays has a function for each transport that supports watches. The function starts a watch,
-// and returns a reader for its events and the header that names the responding node.
+// and returns a reader for the watch's events and the header that names the responding node.
 var watchWays = map[string]func(t *testing.T, ctx context.Context, s *server.Server, key string) (nextEvent, func() string){
 	"gRPC": func(t *testing.T, ctx context.Context, s *server.Server, key string) (nextEvent, func() string) {
 		t.Helper()
@@ -198,7 +198,7 @@ func TestStopEndsWatches(t *testing.T) {
 }
 
 // TestWatchesAreBounded checks the limits on watches per node and per connection, and that ending
-// a watch frees its slot immediately.
+// a watch frees the watch's slot immediately.
 func TestWatchesAreBounded(t *testing.T) {
 	t.Parallel()
 	f := newWatched()
@@ -270,7 +270,7 @@ func TestUnreadWatch(t *testing.T) {
 }
 
 // TestClientWatches checks that the client resumes a watch after the node has ended or rejected
-// it.
+// the watch.
 func TestClientWatches(t *testing.T) {
 	t.Parallel()
 	f := newWatched()

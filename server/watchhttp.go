@@ -26,13 +26,13 @@ func (c *watchCaller) connect(ctx context.Context, in keyedMessage, out connect.
 	return c.watch(ctx, out.Peer().Addr, in, connectSink{out})
 }
 
-// endRequestKey is the context key for a function that calls endRequest. A Connect watch calls it
-// after reading its request.
+// endRequestKey is the context key for a function that calls endRequest. A Connect watch calls
+// that function after reading the request.
 type endRequestKey struct{}
 
-// endRequest clears the request's read deadline, because a watch outlasts that deadline. It first
-// reads the rest of the body while the deadline still applies. Otherwise net/http would read the
-// rest at the end of the call, without any deadline.
+// endRequest clears the request's read deadline, because a watch outlasts that deadline.
+// endRequest first reads the rest of the body while the deadline still applies. Without that read,
+// net/http would read the rest at the end of the call, without any deadline.
 func endRequest(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err == nil {
 		_ = http.NewResponseController(w).SetReadDeadline(time.Time{})
@@ -47,8 +47,8 @@ func (s connectSink) Send(e *handles.Event) error {
 	return s.conn.Send(shared(e))
 }
 
-// orLines wraps the Connect handler of a watch method. A client that posts plain JSON, as it would
-// to any other method, receives one line of JSON per event, so that curl can be used to watch.
+// orLines wraps the Connect handler of a watch method. A client that posts plain JSON, as for any
+// other method, receives one line of JSON per event, so that curl can be used to watch.
 func (c *watchCaller) orLines(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !isPlainJSON(r) {
@@ -89,7 +89,7 @@ func readJSON(r *http.Request, into proto.Message) error {
 	return connectFailure(failure.New(failure.InvalidField, "cannot decode message: %v", err))
 }
 
-// lineSink writes one line of JSON per event. It also serves as the watch's transport.
+// lineSink writes one line of JSON per event. The lineSink also serves as the watch's transport.
 type lineSink struct {
 	w     http.ResponseWriter
 	r     *http.Request
