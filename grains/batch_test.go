@@ -51,7 +51,7 @@ func (b *batched) numbered(as handles.Session, c *quernv1.GrainCommand) (string,
 	return string(a.GetReply()), err
 }
 
-// together runs commands in one batch, with sequence numbers starting at the given one.
+// together runs commands in one batch, with sequence numbers starting at the given number.
 func (b *batched) together(number uint64, all ...*quernv1.GrainCommand) (*op.Commands, error) {
 	ended := make(submitted, 1)
 	c := &op.Commands{Session: handles.Session{ID: b.id, Number: number}, Memo: &b.memo, Methods: []*handles.Method{handles.GrainWrite}, Done: ended}
@@ -130,7 +130,7 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-// TestBatchReplies checks that the replies of a batch are in the order of its commands.
+// TestBatchReplies checks that the replies of a batch are in the order of the batch's commands.
 func TestBatchReplies(t *testing.T) {
 	t.Parallel()
 	b := &batched{rig: newRig(t, newStore(), waits(nil))}

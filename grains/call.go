@@ -17,9 +17,9 @@ import (
 
 // A type is flat if it has only numbers, booleans and strings. If both the request type and the
 // reply type are flat, an in-process call passes values instead of bytes. The request and the
-// reply are then encoded only if something inspects them as protobuf messages, such as a stream to
-// another node. All other calls are encoded immediately, so that the caller and the grain share no
-// memory.
+// reply are then encoded only if something inspects the two values as protobuf messages, as a
+// stream to another node does. All other calls are encoded immediately, so that the caller and the
+// grain share no memory.
 
 // call bundles an operation with its request and reply, so that a call needs only one pooled
 // object.
@@ -86,7 +86,8 @@ func (r *reply[Q, A]) SizeVT() int {
 	return r.GrainReply.SizeVT()
 }
 
-// UnmarshalVT decodes a GrainReply from a node, and immediately decodes the reply inside it.
+// UnmarshalVT decodes a GrainReply from a node, and immediately decodes the reply inside the
+// GrainReply.
 func (r *reply[Q, A]) UnmarshalVT(b []byte) error {
 	if err := r.UnmarshalVTUnsafe(b); err != nil {
 		return err
@@ -109,7 +110,7 @@ func (r *reply[Q, A]) Reset() {
 	r.Reply, r.Encoding, r.handed = nil, 0, false
 }
 
-// take returns the reply and transfers its ownership to the caller.
+// take returns the reply and transfers ownership of the reply to the caller.
 func (r *reply[Q, A]) take() (out A, err error) {
 	if r.handed {
 		out = r.out
@@ -123,8 +124,8 @@ func (r *reply[Q, A]) take() (out A, err error) {
 // pool recycles the calls of one method.
 type pool[Q, A any] struct {
 	of *method[Q, A]
-	// These fields describe the flat types of the request (Q) and the reply (A). They are nil if
-	// calls are encoded.
+	// These fields describe the flat types of the request (Q) and the reply (A). The fields are
+	// nil if calls are encoded.
 	in, out *plan.Flat
 	free    sync.Pool
 	op      *handles.Method
@@ -166,7 +167,7 @@ func (p *pool[Q, A]) get(key, once string, guard *handles.Guard, in Q) (*call[Q,
 	return c, p.hand(&c.request, in)
 }
 
-// hand copies a flat request into r and validates it.
+// hand copies a flat request into r and validates the request.
 func (p *pool[Q, A]) hand(r *request[Q, A], in Q) error {
 	r.handed = true
 	if p.of.request.message == nil {
@@ -198,10 +199,10 @@ func describeInvalid(err error) error {
 func (p *pool[Q, A]) put(c *call[Q, A]) { p.free.Put(c) }
 
 // handOver runs a handler on a request that was passed as a value, and passes the reply back as a
-// value. It does nothing and returns false if the request was encoded, or if the caller and the
-// handler declared different types. The argument keeps is true if the state could retain a pointer
-// into a message. In that case the handler gets its own copy of the request, and the caller gets
-// its own copy of the reply.
+// value. handOver does nothing and returns false if the request was encoded, or if the caller and
+// the handler declared different types. The argument named keeps is true if the state could retain
+// a pointer into a message. In that case the handler gets its own copy of the request, and the
+// caller gets its own copy of the reply.
 func handOver[S, T, Q, A any](m *method[Q, A], run func(*S, T, Q) (A, error), s *S, t *Turn, face func(*Turn) T, command, answer proto.Message, keeps bool) (done bool, err error) {
 	q, ok := command.(*request[Q, A])
 	a, okay := answer.(*reply[Q, A])

@@ -16,7 +16,7 @@ import (
 )
 
 // TestCyclicMessages checks that a cycle in a protobuf value fails the call. Package proto would
-// overflow the stack, which ends the process.
+// overflow the stack, which would crash the process.
 func TestCyclicMessages(t *testing.T) {
 	t.Parallel()
 	t.Run("proto3", func(t *testing.T) {

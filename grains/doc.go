@@ -14,7 +14,7 @@
 //	var accounts = grains.New("Account", grains.OnWrite(Deposit, (*Account).Deposit))
 //
 // To serve the kind, add it to quern.Config.Kinds, or build a standalone server with
-// serve.Main(accounts). You can then call its methods through a node or a client:
+// serve.Main(accounts). You can then call the kind's methods through a node or a client:
 //
 //	balance, err := Deposit.Call(ctx, node, "alice", 100)
 //
@@ -24,14 +24,15 @@
 // # Handlers
 //
 // One run of a handler is called a turn. A handler computes its result from the state and the
-// request, and returns. It must not do I/O, sleep or call another grain, because all grains in its
-// shard wait for it. The node abandons a handler that runs for more than 5 s. Handlers need not be
-// deterministic, because Quern stores states and does not replay calls. The request and the reply
-// belong to the caller, so a handler must copy any slice or map that it keeps in the state.
+// request, and returns. The handler must not do I/O, sleep or call another grain, because all
+// grains in the same shard have to wait until the handler returns. The node abandons a handler
+// that runs for more than 5 s. Handlers need not be deterministic, because Quern stores states and
+// does not replay calls. The request and the reply belong to the caller, so a handler must copy
+// any slice or map that it keeps in the state.
 //
 // A handler that needs to block takes a [*SlowTurn], which is also a context for I/O. Such a slow
-// handler works on a copy of the state. Other writes to its grain wait for it, but reads and other
-// grains do not.
+// handler works on a copy of the state. Other writes to the same grain wait until the slow handler
+// returns, but reads and other grains do not wait.
 //
 //	grains.OnWrite(TopUp, func(a *Account, t *grains.SlowTurn, cents int64) (int64, error) {
 //		if err := cards.Charge(t, t.ID(), cents); err != nil {
@@ -63,16 +64,17 @@
 // # States
 //
 // A state is either a Go struct, which is stored as JSON, or a protobuf message. If the state is a
-// protobuf message, the kind's requests and replies must be protobuf messages too. If it is not,
-// they must be plain Go types. A state can be up to [MaxStateBytes] in size, and an empty state
-// takes no storage. If you define a kind as a service in a proto file, protoc-gen-quern generates
-// the methods, an interface for the handlers and a typed handle.
+// protobuf message, the kind's requests and replies must be protobuf messages too. If the state is
+// a Go struct, the requests and replies must be plain Go types. A state can be up to
+// [MaxStateBytes] in size, and an empty state takes no storage. If you define a kind as a service
+// in a proto file, protoc-gen-quern generates the methods, an interface for the handlers and a
+// typed handle.
 //
-// A write handler modifies the state in memory. The engine takes a snapshot first and restores it
-// if the handler fails. If the handler succeeds, the engine checks that the changed parts can be
-// encoded and decoded again. It encodes the whole state once per commit. Fields tagged json:"-"
-// are not stored. A rollback restores such a field if it holds only numbers, strings and times,
-// and zeroes it otherwise.
+// A write handler modifies the state in memory. The engine takes a snapshot first and restores the
+// snapshot if the handler fails. If the handler succeeds, the engine checks that the changed parts
+// can be encoded and decoded again. The engine encodes the whole state once per commit. Fields
+// tagged json:"-" are not stored. A rollback restores such a field if the field holds only
+// numbers, strings and times. A rollback sets any other such field to its zero value.
 //
 // # Adding a field
 //

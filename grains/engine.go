@@ -22,9 +22,9 @@ var (
 	_ kind.Sizer     = (*state[struct{}])(nil)
 )
 
-// Engines is for the engine; programs do not need it. It converts kinds into the form that the
-// runtime runs. If any declaration is invalid, it returns all validation errors, each with its
-// file and line.
+// Engines is for the engine; programs do not need it. The function converts kinds into the form
+// that the runtime runs. If any declaration is invalid, Engines returns all validation errors,
+// each with the file and line of the declaration.
 func Engines(kinds []*Kind) ([]kind.Kind, error) {
 	var wrong []error
 	built := make([]kind.Kind, 0, len(kinds))
@@ -52,8 +52,8 @@ func Engines(kinds []*Kind) ([]kind.Kind, error) {
 	return built, nil
 }
 
-// Wrap is for package grainstest; programs do not need it. It returns a copy of k that applies the
-// given function to its runtime form; see [Engines].
+// Wrap is for package grainstest; programs do not need it. Wrap returns a copy of k whose runtime
+// form is passed through the given function; see [Engines].
 func Wrap(k *Kind, wrap func(kind.Kind) kind.Kind) *Kind {
 	wrapped := *k
 	wrapped.build = func(*Kind) (kind.Kind, error) {

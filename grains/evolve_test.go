@@ -61,7 +61,7 @@ func wantFailure(t *testing.T, err error, reason failure.Reason, message string)
 }
 
 // TestOlderCodeKeepsNewerMembers checks that an older version of a kind can update a state that a
-// newer version stored, without losing any of it.
+// newer version stored, without losing any of the state's data.
 func TestOlderCodeKeepsNewerMembers(t *testing.T) {
 	t.Parallel()
 	ctx, store := t.Context(), newStore()

@@ -10,7 +10,7 @@ import (
 
 // TestGrowthFillsCommit checks that a shard keeps serving if the growth of a state that is already
 // dirty fills the next commit. Time stands still in the bubble, so no periodic commit comes first.
-// If the shard does not start the commit by itself, it spins and the test times out.
+// If the shard does not start the commit by itself, the shard spins and the test times out.
 func TestGrowthFillsCommit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

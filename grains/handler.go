@@ -86,8 +86,8 @@ func newHandler[S, Q, A any](m *method[Q, A], handle any, none bool) *handler[S]
 	return h
 }
 
-// bind binds a handler to a method. The argument face converts the Turn to the type T that the
-// handler takes.
+// bind binds a handler to a method. The function named face converts the Turn to the type T that
+// the handler takes.
 func bind[S, T, Q, A any](m *method[Q, A], handle func(*S, T, Q) (A, error), face func(*Turn) T) *handler[S] {
 	h := newHandler[S](m, handle, handle == nil)
 	state := plan.Of(reflect.TypeFor[S]())
@@ -205,10 +205,10 @@ const (
 	maxRefusalBytes = 4 << 10
 )
 
-// refused converts a handler's error into the error for its caller. It returns nil if the handler
-// returned a nil *failure.Error. Only a refusal is passed through. Any other reason, such as
-// NOT_OWNER from an inner call, would mislead the caller, who would take it as the reason why the
-// outer call failed.
+// refused converts a handler's error into the error for the caller. The result is nil if the
+// handler returned a nil *failure.Error. Only a refusal is passed through. Any other reason, such
+// as NOT_OWNER from an inner call, would mislead the caller, who would take that reason as the
+// reason why the outer call failed.
 func refused(m fmt.Stringer, err error) error {
 	switch e := err.(type) { //nolint:errorlint // a wrapped refusal came from another grain
 	case failure.Refusal:

@@ -40,7 +40,7 @@ func (m *machine[S]) Hash(request proto.Message) (hash kind.Hash, err error) {
 }
 
 // canonical returns the encodings of a request from which the two parts of a kind.Hash are
-// computed. A protobuf message needs only the first.
+// computed. A protobuf message needs only the first encoding.
 func (m *method[Q, A]) canonical(q *command) (released, exact []byte, err error) {
 	in, _, err := m.decode(q, nil)
 	if err != nil {
@@ -59,7 +59,7 @@ func (m *method[Q, A]) canonical(q *command) (released, exact []byte, err error)
 	return released, exact, nil
 }
 
-// pruned returns the JSON encoding of v without the members that are null, empty or zero. It
+// pruned returns the JSON encoding of v without the members that are null, empty or zero. pruned
 // treats map entries and struct fields alike.
 func pruned(v any) ([]byte, error) {
 	b, err := json.Marshal(v)

@@ -16,7 +16,7 @@ import (
 
 var _ kind.Transcriber = (*machine[struct{}])(nil)
 
-// takeImport replaces the state with an imported one.
+// takeImport replaces the state with an imported state.
 func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err error) {
 	h := s.sharedState
 	record, err := h.fromJSON(q.GetState())
@@ -50,8 +50,8 @@ func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err e
 }
 
 // unknownFieldOf returns a member of a record's JSON state for which S has no field, or nil if
-// there is none. It skips records of earlier versions, because the Upgrade function for that
-// version decides which members matter.
+// there is no such member. The search skips records of earlier versions, because the Upgrade
+// function for that version decides which members matter.
 func (m *machine[S]) unknownFieldOf(record []byte) *quernv1.UnknownField {
 	var e storev1.GrainState
 	if m.form.message || proto.Unmarshal(record, &e) != nil || e.GetVersion() != m.version {
@@ -73,7 +73,7 @@ type version struct {
 	empty  func() proto.Message // returns an empty state; nil for a plain Go type
 }
 
-// versionOf returns the state type of a version. Version 0 means the current one.
+// versionOf returns the state type of a version. Version 0 means the current version.
 func (m *machine[S]) versionOf(number uint32) (version, bool) {
 	if number == 0 || number == m.version {
 		return version{m.version, m.form.typ, m.form.newMessage()}, true

@@ -59,8 +59,8 @@ func imported(t *testing.T, s grain, record []byte, overwrite bool) ([]byte, que
 	return after, in.Outcome, err
 }
 
-// TestMessagesComeAsJSON checks that a protobuf state is exported as JSON if that loses nothing,
-// and that importing it restores the original.
+// TestMessagesComeAsJSON checks that a protobuf state is exported as JSON if the conversion loses
+// nothing, and that importing the JSON restores the original state.
 func TestMessagesComeAsJSON(t *testing.T) {
 	t.Parallel()
 	k := engineOf(t, places())

@@ -13,12 +13,13 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// An imported state may have JSON members for which its Go type has no field. That is normal if
-// the program has removed a field, but a misspelled member would silently leave its field zero.
+// An imported state may have JSON members for which the state's Go type has no field. Such members
+// are normal if the program has removed a field, but a misspelled member would silently leave the
+// intended field zero.
 
 // unknownField describes a member of a JSON state that has a value, but for which the type t has
-// no field. If there are several, it prefers one that looks like a typo. It returns nil if there
-// is none.
+// no field. If there are several such members, a member that looks like a typo is preferred. The
+// result is nil if there is no such member.
 func unknownField(t reflect.Type, state []byte) *quernv1.UnknownField {
 	var value any
 	d := json.NewDecoder(bytes.NewReader(state))
@@ -116,7 +117,7 @@ func (s *fieldSearch) report(name string, missing []namedField, allMissing bool)
 }
 
 // namedFields returns the fields of a struct and of the structs that it embeds, the shallowest
-// first. It includes fields that encoding/json drops because their names conflict.
+// first. The result includes fields that encoding/json drops because their names conflict.
 func namedFields(t reflect.Type) (fields []namedField) {
 	for structs, i := []reflect.Type{t}, 0; i < len(structs); i++ {
 		for f := range structs[i].Fields() {

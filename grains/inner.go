@@ -26,15 +26,16 @@ var (
 func (t *SlowTurn) ID() string { return t.Turn.ID() }
 
 // Invoke implements [handles.Invoker], so that a slow handler can call other grains through t, as
-// in Deposit.Call(t, t, "bob", 5). It is safe for concurrent use.
+// in Deposit.Call(t, t, "bob", 5). Invoke is safe for concurrent use.
 //
-// A write that has no idempotency key gets one derived from [SlowTurn.ID]. So if the handler runs
-// again and makes the same writes to each grain in the same order, it gets the original results. A
-// write whose request differs from the one in the earlier run fails with ID_REUSED. If a write
-// fails without a definite result, the next identical write is treated as its retry.
+// A write that has no idempotency key gets a key derived from [SlowTurn.ID]. So if the handler
+// runs again and makes the same writes to each grain in the same order, the handler gets the
+// original results. A write whose request differs from the corresponding request in the earlier
+// run fails with ID_REUSED. If a write fails without a definite result, the next identical write
+// is treated as a retry of the failed write.
 //
 // A write fails with DEADLOCK if it would have to wait for a handler that is itself waiting for
-// this one.
+// this handler.
 func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
 	to := t.turn.Invoker()
 	switch {
@@ -44,7 +45,7 @@ func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
 		err := to.Invoke(ctx, op)
 		t.run.NoteError(err)
 		return err
-	case op.Method.Kind == handles.KindLock: // needs no idempotency key: the owner or token identifies the request, and leases expire on their own
+	case op.Method.Kind == handles.KindLock: // a lock operation needs no idempotency key: the owner or token identifies the request, and leases expire on their own
 		err := t.invokeSigned(ctx, to, op, op.IdempotencyKey)
 		t.run.NoteError(err)
 		return err
@@ -67,7 +68,7 @@ func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// write performs a write and records it for the runtime.
+// write performs a write and records the write for the runtime.
 func (t *SlowTurn) write(ctx context.Context, to handles.Invoker, op *handles.Operation, idempotencyKey string) error {
 	w := kind.Write{Kind: op.Kind(), Key: op.Key, IdempotencyKey: idempotencyKey}
 	if !t.run.BeginWrite(w) {
@@ -143,8 +144,8 @@ type namedWrite struct {
 
 // nameWrite chooses the idempotency key of a write. The first write to a grain uses the handler's
 // ID, and later writes to that grain append a number. The order in which different grains are
-// called therefore does not matter. A retried write keeps its key. If it got a new one, the
-// numbers would depend on which attempts happened to fail.
+// called therefore does not matter. A retried write keeps its idempotency key. If a retry got a
+// new key, the numbers would depend on which attempts happened to fail.
 func (t *SlowTurn) nameWrite(op *handles.Operation) namedWrite {
 	w := namedWrite{grain: op.Kind() + "/" + op.Key, message: proto.MessageName(op.Request), idempotencyKey: t.ID()}
 	w.request, _ = proto.MarshalOptions{Deterministic: true}.Marshal(op.Request) // the write itself reports any error

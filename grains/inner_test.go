@@ -136,7 +136,7 @@ func TestInnerCallsAreNotRepeated(t *testing.T) {
 }
 
 // TestHandlerThatBeginsAnewHasItsLock checks that a handler that runs again gets its lock with the
-// same token, without waiting for its first run.
+// same token, without waiting for the first run to release the lock.
 func TestHandlerThatBeginsAnewHasItsLock(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

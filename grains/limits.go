@@ -15,7 +15,7 @@ const (
 	MaxLease = 24 * time.Hour
 	// MaxLockHolders and MaxLockWaiters are the maximum numbers of holders and waiters of one
 	// lock. The limits are lower if owner names are longer than 26 bytes. If a lock has
-	// MaxLockHolders holders, a further request in shared mode waits. If it has MaxLockWaiters
+	// MaxLockHolders holders, a further request in shared mode waits. If a lock has MaxLockWaiters
 	// waiters, a further request fails with OVERLOADED.
 	MaxLockHolders = 100_000
 	MaxLockWaiters = 100_000

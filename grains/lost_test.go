@@ -18,7 +18,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// waiting provides handlers that a test can block, for both a flat state and a non-flat one.
+// waiting provides handlers that a test can block, for both a flat state and a non-flat state.
 type waiting struct {
 	Balance int64
 	Notes   []string `json:",omitempty"`
@@ -128,7 +128,7 @@ type submitted chan error
 func (s submitted) Completed(_ uint64, err error) { s <- err }
 
 // TestLostHandlersHoldUpNobodyElse checks that a stuck handler does not block the goroutine that
-// submitted its call, or a goroutine that is running other callers' turns.
+// submitted the handler's call, or a goroutine that is running other callers' turns.
 func TestLostHandlersHoldUpNobodyElse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -65,7 +65,7 @@ func (b *budget) UnmarshalJSON(data []byte) error {
 }
 
 // TestUnknownMembersOfAnUnmarshaler checks that a member that the unmarshaler ignores is
-// preserved, and that a member that it converts is not.
+// preserved, and that a member that the unmarshaler converts is not preserved.
 func TestUnknownMembersOfAnUnmarshaler(t *testing.T) {
 	t.Parallel()
 	b := newBox[budget](t, storeWith(t, `{"Left":3,"Owner":"ann"}`))

@@ -14,12 +14,12 @@ import (
 // Name is the name of a kind, such as Account or bank.v1.Account. It consists of 1 to 200 letters,
 // digits, dots and underscores. Lower-case names without a dot are reserved for the built-in
 // kinds. Callers and stored data refer to a kind by its name, so use [Kind.StoredAs] if you rename
-// one.
+// a kind.
 type Name string
 
 // WriteMethod is a method that may change its grain. Q is its request type and A is its reply
-// type. They are either plain Go types, which are sent as JSON, or pointers to protobuf messages.
-// A program that only calls the method does not need its handler.
+// type. Q and A are either plain Go types, which are sent as JSON, or pointers to protobuf
+// messages. A program that only calls the method does not need the method's handler.
 type WriteMethod[Q, A any] struct {
 	_     [0]func() // prevents comparison, so that fields can be added later
 	to    *method[Q, A]
@@ -51,11 +51,11 @@ func (m WriteMethod[Q, A]) Once(id string) WriteMethod[Q, A] {
 	return m
 }
 
-// IdempotencyKey returns a copy of m whose calls carry the idempotency key id, which makes them
-// safe to retry. The key is 1 to 128 bytes long and identifies the call; an order number is a
-// typical choice. If the same call is repeated with the same id within 24 hours, the handler does
-// not run again and the call returns the original result, even if that was a refusal. A different
-// call with the same id fails with ID_REUSED.
+// IdempotencyKey returns a copy of m whose calls carry the idempotency key id, which makes the
+// calls safe to retry. The key is 1 to 128 bytes long and identifies the call; an order number is
+// a typical choice. If the same call is repeated with the same id within 24 hours, the handler
+// does not run again and the call returns the original result, even if that result was a refusal.
+// A different call with the same id fails with ID_REUSED.
 func (m WriteMethod[Q, A]) IdempotencyKey(id string) WriteMethod[Q, A] { return m.Once(id) }
 
 // Guarded returns a copy of m whose calls carry the fencing token of a lock; see [handles.Guard].
@@ -64,9 +64,9 @@ func (m WriteMethod[Q, A]) Guarded(g handles.Guard) WriteMethod[Q, A] {
 	return m
 }
 
-// Call runs the method on the grain with the given key, and returns once its change is durable.
-// Pass a node or a client as the [handles.Invoker]. Errors have the type *failure.Error. Test for
-// one of the kind's refusals with errors.Is, as in errors.Is(err, bank.NoFunds).
+// Call runs the method on the grain with the given key, and returns once the method's change is
+// durable. Pass a node or a client as the [handles.Invoker]. Errors have the type *failure.Error.
+// Test for one of the kind's refusals with errors.Is, as in errors.Is(err, bank.NoFunds).
 func (m WriteMethod[Q, A]) Call(ctx context.Context, to handles.Invoker, key string, in Q) (A, error) {
 	return m.to.call(ctx, to, key, m.once, m.guard, in)
 }
@@ -83,7 +83,7 @@ type declaration struct {
 	name  string
 	write bool
 	site  string // file and line of the declaration
-	// members describes the request type. It is nil if the request is a protobuf message.
+	// members describes the request type. The field is nil if the request is a protobuf message.
 	members *plan.Plan
 }
 
@@ -138,7 +138,7 @@ func (m *method[Q, A]) call(ctx context.Context, to handles.Invoker, key, once s
 	return out, nil
 }
 
-// caller returns the file and line from which its own caller was called.
+// caller returns the file and line of the call to the function that calls caller.
 func caller() string {
 	_, file, line, ok := runtime.Caller(2)
 	if !ok {

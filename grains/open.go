@@ -18,9 +18,9 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// Decode implements kind.State. It only seals the state, which means that it keeps the record in
-// memory without decoding it. Decoding can run user code that may panic or hang, so it is left to
-// the first turn that needs the value; see Open.
+// Decode implements kind.State. It only seals the state, which means keeping the record in memory
+// undecoded. Decoding can run user code that may panic or hang, so decoding is left to the first
+// turn that needs the value; see Open.
 func (s *state[S]) Decode(record []byte) error {
 	if _, err := s.sharedState.envelope(record); isTooNew(err) {
 		return err
@@ -36,7 +36,7 @@ func (s *state[S]) seal(record []byte, unreadable error) {
 	s.more.measured(len(record))
 }
 
-// envelope decodes a record, but not the state inside it.
+// envelope decodes a record, but not the state inside the record.
 func (m *machine[S]) envelope(record []byte) (*storev1.GrainState, error) {
 	var e storev1.GrainState
 	if err := proto.Unmarshal(record, &e); err != nil {
@@ -51,7 +51,8 @@ func (m *machine[S]) envelope(record []byte) (*storev1.GrainState, error) {
 
 var errDecodeHangs = errors.New("its Upgrade or an unmarshaler did not return")
 
-// Open implements kind.Opener. If it fails, the state stays sealed and the next turn tries again.
+// Open implements kind.Opener. If Open fails, the state stays sealed and the next turn tries
+// again.
 func (s *state[S]) Open(t *kind.Turn) error {
 	if r := s.rare(); r.record == nil && r.unreadable == nil {
 		return nil
@@ -144,8 +145,8 @@ func (m *machine[S]) decode(record []byte) (s *state[S], err error) {
 	return s, err
 }
 
-// read decodes the state in a record into value, which must be zero. The result complete reports
-// whether every member of the record was used.
+// read decodes the state in a record into the argument value, which must be zero. The result named
+// complete reports whether every member of the record was used.
 func (f *stateForm[S]) read(value *S, e *storev1.GrainState) (complete bool, err error) {
 	if err := checkType(e.GetType(), f.typ, reflect.TypeFor[S]()); err != nil {
 		return false, err
@@ -157,7 +158,7 @@ func (f *stateForm[S]) read(value *S, e *storev1.GrainState) (complete bool, err
 }
 
 // showRecord returns the JSON state of an unreadable record. If the record has no valid JSON
-// state, it returns the whole record as a base64 string.
+// state, showRecord returns the whole record as a base64 string.
 func showRecord(record []byte) ([]byte, error) {
 	var e storev1.GrainState
 	if proto.Unmarshal(record, &e) == nil && e.GetType() == 0 && plan.ValidJSON(e.GetState()) {

@@ -25,8 +25,8 @@ var play = grains.Write[string, string]("Scripted", "Play")
 type detour struct {
 	*rig
 
-	// If the function instead is not nil, it is called for each inner call. It receives a function
-	// that performs that call.
+	// If the field named "instead" is not nil, that function is called for each inner call. One of
+	// its arguments is a function that performs the inner call.
 	instead func(op *handles.Operation, invoke func() error) error
 }
 
@@ -39,7 +39,7 @@ func (d *detour) Invoke(ctx context.Context, op *handles.Operation) error {
 	return d.instead(op, invoke)
 }
 
-// newDetour runs the traveller kind, and a script that can call it.
+// newDetour runs the traveller kind, and a script that can call that kind.
 func newDetour(t *testing.T, store storage.Store, s script) *detour {
 	t.Helper()
 	d := new(detour)
@@ -59,7 +59,7 @@ func (d *detour) wantVisits(key string, want int64) {
 }
 
 // TestOutcomeAfterInnerCalls checks how the results of a slow handler's inner calls determine the
-// error of its own call.
+// error of the outer call.
 func TestOutcomeAfterInnerCalls(t *testing.T) {
 	t.Parallel()
 	var (
@@ -200,8 +200,8 @@ func TestNoInnerWriteAfterNotDone(t *testing.T) {
 }
 
 // TestHandlerRetriesAnInnerWrite checks that a write keeps its idempotency key when the handler
-// retries it. The write is then applied once, both in this run and in a later run that needs no
-// retry.
+// retries the write. The write is then applied once, both in this run and in a later run that
+// needs no retry.
 func TestHandlerRetriesAnInnerWrite(t *testing.T) {
 	t.Parallel()
 	for _, reason := range []failure.Reason{failure.Moving, failure.OutcomeUnknown} {
@@ -230,7 +230,7 @@ func TestHandlerRetriesAnInnerWrite(t *testing.T) {
 }
 
 // TestChangedInnerRequest checks that the error names the cause if a handler's second run makes a
-// different write than its first.
+// different write than the first run did.
 func TestChangedInnerRequest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 
 // TestStartPaused checks that a node that starts paused delivers nothing, even if the store fails
 // to record the pause. It also checks that the node logs the overdue messages, and that the pause
-// lasts until it is resumed.
+// lasts until delivery is resumed.
 func TestStartPaused(t *testing.T) {
 	t.Parallel()
 	for name, refuses := range map[string]bool{"the store works": false, "the store refuses at first": true} {
@@ -58,7 +58,7 @@ func TestStartPaused(t *testing.T) {
 }
 
 // TestOverdueMessagesAreLogged checks that a node logs a bounded number of overdue messages for
-// each method when it starts, and does not log messages that become due later.
+// each method at startup, and does not log messages that become due later.
 func TestOverdueMessagesAreLogged(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -80,8 +80,9 @@ func TestOverdueMessagesAreLogged(t *testing.T) {
 	})
 }
 
-// TestDropOnTheWay checks that a message to another shard can be dropped during a pause. This is
-// needed because a message whose handler crashes the process never reaches the recipient's inbox.
+// TestDropOnTheWay checks that a message to another shard can be dropped during a pause. Dropping
+// in transit is needed because a message whose handler crashes the process never reaches the
+// recipient's inbox.
 func TestDropOnTheWay(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

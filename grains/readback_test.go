@@ -266,7 +266,7 @@ func TestWhatARefusalRestores(t *testing.T) {
 	})
 }
 
-// brittle is a type that snapshots must copy by encoding it, and its unmarshaler can be made to
+// brittle is a type that snapshots must copy by encoding, and whose unmarshaler can be made to
 // fail.
 type brittle struct{ text *string }
 
@@ -314,7 +314,7 @@ type (
 )
 
 // TestFieldsThatJSONLoses declares a kind with fields that JSON omits. The node must start with a
-// warning, and a turn must fail if it would lose a value.
+// warning, and a turn must fail if storing the state would lose a value.
 func TestFieldsThatJSONLoses(t *testing.T) {
 	t.Parallel()
 	offer := grains.Write[deal, show]("Box", "Offer")

@@ -28,8 +28,8 @@ func typeHash(name protoreflect.FullName) uint32 {
 	return binary.BigEndian.Uint32(sum[:])
 }
 
-// typeNamed describes the message type with the given hash, by name if it is linked into this
-// program.
+// typeNamed describes the message type with the given hash, by name if the type is linked into
+// this program.
 func typeNamed(hash uint32) string {
 	name := "another type"
 	protoregistry.GlobalTypes.RangeMessages(func(t protoreflect.MessageType) bool {
@@ -64,7 +64,7 @@ func (s *state[S]) Append(b []byte) ([]byte, error) {
 	}
 	b = protowire.AppendTag(b, fieldState, protowire.BytesType)
 	// The length precedes the state. Reserve as many bytes as the estimated size needs, which is
-	// usually right.
+	// usually the right number of bytes.
 	var length [binary.MaxVarintLen64]byte
 	start, room := len(b), protowire.SizeVarint(uint64(s.Size()))
 	b, _, err := s.write(append(b, length[:room]...))
@@ -82,7 +82,7 @@ func (s *state[S]) Append(b []byte) ([]byte, error) {
 }
 
 // write appends the encoded state without its envelope. It also returns the unknown members that
-// it wrote.
+// were written.
 func (s *state[S]) write(b []byte) (_ []byte, unknown *plan.Unknown, err error) {
 	form, start := &s.sharedState.form, len(b)
 	if form.message {

@@ -85,8 +85,8 @@ func guards() *grains.Kind {
 	}))
 }
 
-// The function everything calls one grain for each sort of state. Its result does not depend on
-// the current state, because all calls have idempotency keys.
+// The function named everything calls one grain for each sort of state. The function's result does
+// not depend on the current state, because all calls have idempotency keys.
 func everything(ctx context.Context, to handles.Invoker) string {
 	var b strings.Builder
 	say := func(answer any, err error) { fmt.Fprintf(&b, "%v, %v\n", answer, err) }

@@ -28,8 +28,8 @@ func (s *unreadOnce) Read(ctx context.Context, shard uint32, keys [][]byte, foun
 	return s.Store.Read(ctx, shard, keys, found)
 }
 
-// TestReminderOnABadDay checks that a reminder fires exactly once, whatever its grain is doing at
-// the time, unless it was canceled.
+// TestReminderOnABadDay checks that a reminder fires exactly once, whatever the grain is doing at
+// the time, unless the reminder was canceled.
 func TestReminderOnABadDay(t *testing.T) {
 	t.Parallel()
 	var (

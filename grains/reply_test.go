@@ -10,7 +10,7 @@ import (
 )
 
 // TestReplyIsNoPartOfTheState checks that a reply is copied if the handler returns part of its
-// state, so that an in-process caller can keep and modify it.
+// state, so that an in-process caller can keep and modify the reply.
 func TestReplyIsNoPartOfTheState(t *testing.T) {
 	t.Parallel()
 	extend := grains.Write[*durationpb.Duration, *durationpb.Duration]("Timer", "Extend")

@@ -104,7 +104,7 @@ func TestRunawayTakesTurns(t *testing.T) {
 }
 
 // TestLongChain checks that Settle waits for a long chain of messages that ends, and reports a
-// chain that does not.
+// chain that never ends.
 func TestLongChain(t *testing.T) {
 	t.Parallel()
 	for name, length := range map[string]int{"it ends": 900, "it does not end": 1 << 30} {

@@ -31,21 +31,21 @@ type SendOption struct {
 	timed bool
 }
 
-// After delays a message by d. A grain can use it to set a reminder for itself:
+// After delays a message by d. A grain can use After to set a reminder for itself:
 //
 //	Expire.Send(t, t.Key(), order, grains.After(15*time.Minute), grains.Named("expire"))
 func After(d time.Duration) SendOption { return SendOption{after: d, timed: true} }
 
 // At schedules a message for time t. If t has already passed, the message is sent right after the
-// turn. For periodic work, each run of the handler schedules the next one, as in
+// turn. For periodic work, each run of the handler schedules the next run, as in
 // grains.At(turn.Due().Add(24*time.Hour)). The time is rounded up to the millisecond. A time after
 // the year 9999 fails the turn.
 func At(t time.Time) SendOption { return SendOption{at: t, timed: true} }
 
 // Named gives a message a name of 1 to [MaxMessageName] bytes, with which [Turn.Cancel] can cancel
-// it. If the grain has scheduled an earlier message with the same name, using [After] or [At], the
-// new message replaces it. The earlier message is not replaced if it has already been dispatched
-// to another grain or applied.
+// the message. If the grain has scheduled an earlier message with the same name, using [After] or
+// [At], the new message replaces the earlier message. The earlier message is not replaced once it
+// has been dispatched to another grain or applied.
 func Named(name string) SendOption { return SendOption{name: name} }
 
 // due returns the option's due time in Unix milliseconds. It rounds up, so that no message is
@@ -69,16 +69,16 @@ func (o SendOption) due(t AnyTurn) (int64, error) {
 }
 
 // Send sends a message that asynchronously runs the method, exactly once, on the grain with the
-// given key. The message is dispatched once the turn t is durable. It survives crashes, shard
-// moves and outages of any length, and arrives after the earlier messages from the same sender to
-// the same recipient. The method's reply is discarded.
+// given key. The message is dispatched once the turn t is durable. The message survives crashes,
+// shard moves and outages of any length, and arrives after the earlier messages from the same
+// sender to the same recipient. The method's reply is discarded.
 //
 // If the recipient refuses the message, the sender's [OnRefusal] handler runs. If the sender has
-// no such handler, the message is retained and "quern grain show" lists it. The same happens if
-// the recipient's handler keeps failing.
+// no such handler, the message is retained and "quern grain show" lists it. The message is also
+// retained and listed if the recipient's handler keeps failing.
 //
-// The turn fails if the message cannot be sent, for example because the key is invalid. It also
-// fails if the grain already has 1,000 pending messages, or 1 MiB of them.
+// The turn fails if the message cannot be sent, for example because the key is invalid. The turn
+// also fails if the grain already has 1,000 pending messages, or 1 MiB of pending messages.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {
 	e := t.more()
 	e.lock()
@@ -146,8 +146,8 @@ func (m *method[Q, A]) pack(to *kind.Message, in Q, options []SendOption, t AnyT
 	return nil
 }
 
-// sent is the request of a message, held as a Go value because its type is flat. It implements
-// kind.Value.
+// sent is the request of a message, held as a Go value because its type is flat. The type
+// implements kind.Value.
 type sent[Q, A any] struct {
 	of *method[Q, A]
 	in Q
@@ -182,13 +182,14 @@ type Refused[Q any] struct {
 	// Name is the name that was set with [Named], if any.
 	To, ID, Name string
 	In           Q
-	// Why is the recipient's refusal. Test it with errors.Is, as in errors.Is(r.Why, bank.Closed).
+	// Why is the recipient's refusal. Test the refusal with errors.Is, as in errors.Is(r.Why,
+	// bank.Closed).
 	Why *failure.Error
 }
 
 // OnRefusal binds a handler that runs when the recipient refuses a message that the grain sent
-// with the method m. The handler can, for example, refund a payment. It runs in a turn of the
-// sending grain, and is retried if it returns an error.
+// with the method m. The handler can, for example, refund a payment. The handler runs in a turn of
+// the sending grain, and is retried if it returns an error.
 func OnRefusal[S, Q, A any](m WriteMethod[Q, A], handle func(state *S, t *Turn, r Refused[Q]) error) Part[S] {
 	return Part[S]{refusal: bindRefusal(m.to, handle), site: caller()}
 }
@@ -240,7 +241,7 @@ func (m *machine[S]) addRefusal(r *refusal[S], site string, report func(site, fo
 }
 
 // refusalOf returns the OnRefusal handler for the method of a message, or nil. If the recipient's
-// kind has several names, it prefers the handler for the name that the message was sent to.
+// kind has several names, refusalOf prefers the handler for the name that the message was sent to.
 func (m *machine[S]) refusalOf(q *command, kinds []string) (found *refusal[S]) {
 	for _, r := range m.refusals {
 		switch {

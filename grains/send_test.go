@@ -22,7 +22,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// act is the method of the kind Script. Its request names the function that the turn runs.
+// act is the method of the kind Script. The request names the function that the turn runs.
 var act = grains.Write[string, int]("Script", "Step")
 
 // stepper is a kind whose turns a test provides as named functions. A step without a function
@@ -187,8 +187,8 @@ func TestDueReminderIsCancelled(t *testing.T) {
 }
 
 // TestMessageWithoutTime sends a named message without a due time, which then waits at its sender.
-// Cancel must remove the message. Delete must not, and neither must a second message with the same
-// name.
+// Cancel must remove the message. Neither Delete nor a second message with the same name may
+// remove the message.
 func TestMessageWithoutTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -209,7 +209,8 @@ func TestMessageWithoutTime(t *testing.T) {
 }
 
 // TestRefusalAfterRename checks that OnRefusal runs if the recipient's kind has been renamed by
-// the time it refuses. It covers both a rolling upgrade and a rollback.
+// the time the recipient refuses the message. The test covers both a rolling upgrade and a
+// rollback.
 func TestRefusalAfterRename(t *testing.T) {
 	t.Parallel()
 	program := func(name grains.Name, refusals *int) []*grains.Kind {
@@ -264,8 +265,8 @@ func TestRefusalAfterRename(t *testing.T) {
 	})
 }
 
-// TestOrderAfterRename checks that a message under a kind's new name waits behind a failing one
-// under its old name.
+// TestOrderAfterRename checks that a message under a kind's new name waits behind a failing
+// message under the kind's old name.
 func TestOrderAfterRename(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -295,7 +296,7 @@ func TestReminderBesideFailingMessages(t *testing.T) {
 		"a failing message":  {sends("broken"), 3 * time.Second},
 		"a failing reminder": {sends("broken", grains.After(time.Second)), 3 * time.Second},
 		"a missing method":   {func(t *grains.Turn) error { grains.Write[int, int]("Script", "New").Send(t, t.Key(), 0); return nil }, 3 * time.Second},
-		// The reminder has to wait for the running attempt, but not for the next one.
+		// The reminder has to wait for the running attempt, but not for the next attempt.
 		"a handler that fails slowly": {func(t *grains.Turn) error { hang.Send(t, t.Key(), 0); return nil }, 21 * time.Second},
 	} {
 		inBubble(t, name, func(t *testing.T) {
@@ -328,8 +329,8 @@ func TestReminderBesideFailingMessages(t *testing.T) {
 	})
 }
 
-// TestRetriesAreSpread checks that messages that fail together are not retried together, and
-// that none is retried later than the nominal delay.
+// TestRetriesAreSpread checks that messages that fail together are not retried together, and that
+// no message is retried later than the nominal delay.
 func TestRetriesAreSpread(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -393,7 +394,7 @@ func TestTimesOfMessages(t *testing.T) {
 }
 
 // TestStoredTimeOutOfRange checks that a message can be shown and exported if an earlier release
-// stored it with a due time after the year 9999.
+// stored the message with a due time after the year 9999.
 func TestStoredTimeOutOfRange(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -427,7 +428,7 @@ func TestStoredTimeOutOfRange(t *testing.T) {
 }
 
 // TestReplaceAtTheLimit checks that a grain at its limit of pending messages can replace and
-// cancel them, but cannot add another.
+// cancel those messages, but cannot add another message.
 func TestReplaceAtTheLimit(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct{ reminders, bytes int }{

@@ -24,14 +24,14 @@ const SlowLimit = kind.SlowLimit
 // returns no error. Until the handler returns, other writes to the grain wait, and reads see the
 // previous state.
 //
-// The methods of SlowTurn, and calls to [WriteMethod.Send] with it, are safe for concurrent use.
-// The handler must wait for any goroutines that it starts, because messages that they send after
-// it has returned are dropped.
+// The methods of SlowTurn, and calls to [WriteMethod.Send] with a SlowTurn, are safe for
+// concurrent use. The handler must wait for any goroutines that it starts, because messages that
+// those goroutines send after the handler has returned are dropped.
 type SlowTurn struct {
 	Turn
 
 	ctx     context.Context        //nolint:containedctx // a SlowTurn is the handler's context
-	callers []*quernv1.GrainCaller // the handlers that are waiting for this one
+	callers []*quernv1.GrainCaller // the handlers that are waiting for this handler
 	run     *kind.SlowRun
 
 	mu     sync.Mutex     // guards Turn's effects and the fields below
@@ -51,8 +51,8 @@ func (t *SlowTurn) Err() error { return t.ctx.Err() }
 // Value implements context.Context.
 func (t *SlowTurn) Value(key any) any { return t.ctx.Value(key) }
 
-// slowCall is one run of a slow handler, with its own copies of the state and the request. It
-// implements kind.Slow.
+// slowCall is one run of a slow handler, with its own copies of the state and the request.
+// slowCall implements kind.Slow.
 type slowCall[S, Q, A any] struct { //nolint:errname // it is returned as an error but is not a failure
 	of      *method[Q, A]
 	handle  func(*S, *SlowTurn, Q) (A, error)
@@ -116,7 +116,7 @@ func (c *slowCall[S, Q, A]) takeRequest(from proto.Message) (err error) {
 }
 
 // Error implements error, because Apply returns a slowCall as its error to ask the runtime to run
-// it.
+// the slow handler.
 func (c *slowCall[S, Q, A]) Error() string { return "grains: " + c.of.String() + " may wait" }
 
 // Run implements kind.Slow.
@@ -128,7 +128,7 @@ func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
 	c.effects, c.turn.sent = c.turn.effects, nil // goroutines that outlive the handler must not share the effects
 }
 
-// Failed reports whether the handler returned an error. It must be called after Run.
+// Failed reports whether the handler returned an error. Failed must be called after Run.
 func (c *slowCall[S, Q, A]) Failed() bool { return c.err != nil }
 
 // finish implements ended.

@@ -19,7 +19,7 @@ import (
 
 var slowly = grains.Write[string, int64]("Waiting", "Slowly")
 
-// step is one run of a slow handler that returns when the test tells it to.
+// step is one run of a slow handler that returns when the test tells the handler to return.
 type step struct {
 	turn *grains.SlowTurn
 	in   string
@@ -131,7 +131,7 @@ func TestSlowHandlerIsAContext(t *testing.T) {
 			if took := time.Since(began); took != row.gets || !errors.Is(now.turn.Err(), context.DeadlineExceeded) {
 				t.Errorf("%v: ended after %v, %v", row.asks, took, now.turn.Err())
 			}
-			close(now.end) // returns in time, so its changes are applied
+			close(now.end) // the handler returns in time, so its changes are applied
 			if err := <-ended; err != nil && row.gets != row.asks {
 				t.Errorf("%v: %v", row.asks, err)
 			}
@@ -308,7 +308,7 @@ func (s *ruled) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 }
 
 // TestSlowHandlerSeesWhatIsDurable checks that a slow handler sees only durable state, so that
-// nothing it reveals to other systems can be rolled back.
+// nothing that the handler reveals to other systems can be rolled back.
 func TestSlowHandlerSeesWhatIsDurable(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[storage.Status]int64{storage.Done: 105, storage.Refused: 100} {
@@ -346,7 +346,7 @@ func TestSlowHandlerSeesWhatIsDurable(t *testing.T) {
 	}
 }
 
-// TestSlowHandlerBeginsAnew checks that the handler runs again, for the same call, if its shard
+// TestSlowHandlerBeginsAnew checks that the handler runs again, for the same call, if the shard
 // reloads its states.
 func TestSlowHandlerBeginsAnew(t *testing.T) {
 	t.Parallel()

@@ -80,7 +80,7 @@ func TestCallsAndMessagesKeepTheirOrder(t *testing.T) {
 }
 
 // TestCallGetsPastASlowTick checks that a call is not starved by a periodic reminder whose handler
-// takes longer than its period.
+// takes longer than the reminder's period.
 func TestCallGetsPastASlowTick(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -103,7 +103,7 @@ func TestCallGetsPastASlowTick(t *testing.T) {
 }
 
 // TestInterruptionsAreNoFailures checks that a message keeps its position in the inbox, no matter
-// how often its handler is interrupted.
+// how often the message's handler is interrupted.
 func TestInterruptionsAreNoFailures(t *testing.T) {
 	t.Parallel()
 	for _, by := range []string{"stop", "crash", "inner call"} {
@@ -161,8 +161,8 @@ func TestHandlerThatIgnoresItsContextFails(t *testing.T) {
 	})
 }
 
-// TestSlowTurnIsSafeForConcurrentUse checks that no message is lost if many goroutines send at
-// once.
+// TestSlowTurnIsSafeForConcurrentUse checks that no message is lost if many goroutines send
+// concurrently.
 func TestSlowTurnIsSafeForConcurrentUse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

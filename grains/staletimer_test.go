@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// barrier blocks the goroutines that pass it while it is closed.
+// barrier blocks the goroutines that call its pass method while the barrier is closed.
 type barrier struct{ opened atomic.Pointer[chan struct{}] }
 
 // close blocks later calls of pass until the returned function is called.
@@ -48,9 +48,9 @@ func (s *lateStore) Scan(ctx context.Context, shard uint32, from, to []byte, vis
 	return err
 }
 
-// TestTimerDeletedDuringSweep checks that a message gets a stored timer even if a sweep reports a
-// timer with the same due time, which a commit has deleted since the sweep read it. Without that
-// timer, the message would not run after a crash.
+// TestTimerDeletedDuringSweep checks that a message gets a stored timer even if a sweep reports an
+// older timer with the same due time. A commit has deleted the older timer since the sweep read
+// it. Without a stored timer, the message would not run after a crash.
 func TestTimerDeletedDuringSweep(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -87,9 +87,10 @@ func TestTimerDeletedDuringSweep(t *testing.T) {
 		pass(500 * time.Millisecond) // The activation's first sweep finds nothing.
 		deliverTimers := store.timers.close()
 		pass(time.Second)    // A sweep reads the timer.
-		call("alice", false) // A commit deletes it.
+		call("alice", false) // A commit deletes the timer.
 
-		// Bob's commit is in flight, so the sweep's result and the new reminder share the next one.
+		// Bob's commit is in flight, so the sweep's result and the new reminder share the next
+		// commit.
 		commit := store.commits.close()
 		var calls sync.WaitGroup
 		calls.Go(func() { call("bob", false) })

@@ -61,11 +61,11 @@ type state[S any] struct {
 // more holds metadata about a state.
 type more struct {
 	rare *rare
-	// size is the size of the encoded state when it was last encoded or decoded, plus an upper
-	// bound on its growth since then.
+	// size is the size of the encoded state when the state was last encoded or decoded, plus an
+	// upper bound on the growth since then.
 	size int32
-	// checked is true if it is known that the whole value can be encoded and decoded. A turn then
-	// checks only the parts that it changed.
+	// The field checked is true if the whole value is known to survive encoding and decoding. A
+	// turn then checks only the parts that it changed.
 	checked bool
 	// large is true if the size exceeded largeState when it was last measured.
 	large bool
@@ -94,7 +94,7 @@ func (s *state[S]) rare() *rare {
 
 var nothingRare rare
 
-// message returns s as a proto.Message, or nil if it is not one.
+// message returns s as a proto.Message, or nil if s is not a protobuf message.
 func message[S any](s *S) proto.Message {
 	m, _ := any(s).(proto.Message)
 	return m

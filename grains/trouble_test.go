@@ -38,7 +38,7 @@ type flakyStore struct {
 	gatedStore
 
 	refuses, fails atomic.Bool
-	hold           chan struct{} // if not nil, each scan blocks after reading until it receives from this channel
+	hold           chan struct{} // if not nil, each scan blocks after reading until the scan receives from this channel
 }
 
 func (s *flakyStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
@@ -114,7 +114,7 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 		store.hold = make(chan struct{})
 		r = newRig(t, store, s.kind())
 		synctest.Wait()
-		// Drop the message after the survey has read the second page, which contains it.
+		// Drop the message after the survey has read the second page, which contains the message.
 		store.hold <- struct{}{}
 		synctest.Wait()
 		err := r.command(handles.GrainDrop, "refused 0")

@@ -8,8 +8,8 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// View is passed to a read handler, along with the state and the request. It is valid until the
-// handler returns.
+// View is passed to a read handler, along with the state and the request. The View is valid until
+// the handler returns.
 type View struct {
 	of, key string
 	turn    *kind.Turn
@@ -28,11 +28,11 @@ func (v *View) Log() *slog.Logger {
 	return v.turn.Log().With(slog.String("kind", v.of), slog.String("key", v.key))
 }
 
-// Turn is passed to a write handler, along with the state and the request. It is valid until the
-// handler returns. Turn is deliberately not a context: the handler must not do I/O or call other
-// grains, because all grains in its shard wait for it. Messages that the handler sends with
-// [WriteMethod.Send] are dispatched once the turn is durable, and are discarded if the handler
-// returns an error.
+// Turn is passed to a write handler, along with the state and the request. The Turn is valid until
+// the handler returns. Turn is deliberately not a context: the handler must not do I/O or call
+// other grains, because all grains in the same shard have to wait until the handler returns.
+// Messages that the handler sends with [WriteMethod.Send] are dispatched once the turn is durable,
+// and are discarded if the handler returns an error.
 type Turn struct {
 	View
 	effects
@@ -52,8 +52,8 @@ type AnyTurn interface {
 	more() *effects
 }
 
-// effects holds the messages, reminders and deletion that a turn requests. The handler owns them
-// until it returns.
+// effects holds the messages, reminders and deletion that a turn requests. The handler owns the
+// effects until the handler returns.
 type effects struct {
 	stored   string // the name under which the kind is stored
 	identity kind.Identity
@@ -63,8 +63,8 @@ type effects struct {
 	sent     []kind.Message
 	bytes    int   // total size of the sent messages
 	wrong    error // the first error from Send
-	// If the turn is a SlowTurn, the mutex shared guards the field id and all fields below the
-	// field due. For an ordinary turn it is nil.
+	// If the turn is a SlowTurn, the mutex in the field shared guards the field id and all fields
+	// below the field due. For an ordinary turn, the field shared is nil.
 	shared *sync.Mutex
 }
 
@@ -92,9 +92,9 @@ func (e *effects) begin(t *kind.Turn, stored string) {
 }
 
 // Delete deletes the grain if the handler returns no error, regardless of what the state contains
-// at that point. It cancels all of the grain's reminders, including those that are already due and
-// those that this turn has set. Messages that were sent without [After] or [At] are still
-// delivered.
+// at that point. Delete also cancels all of the grain's reminders, including those that are
+// already due and those that this turn has set. Messages that were sent without [After] or [At]
+// are still delivered.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()
@@ -114,8 +114,8 @@ func (e *effects) Cancel(name string) {
 
 // ID returns a string of 26 letters and digits that uniquely identifies this call or message,
 // across all clusters. Every retry has the same ID, even after a crash or a shard move, so you can
-// pass it to other systems as an idempotency key. It is also the default owner of locks that the
-// turn acquires.
+// pass the ID to other systems as an idempotency key. The ID is also the default owner of locks
+// that the turn acquires.
 func (t *Turn) ID() string {
 	t.lock()
 	defer t.unlock()
@@ -138,8 +138,8 @@ func (t *Turn) Due() time.Time {
 	return time.UnixMilli(t.due)
 }
 
-// face returns the Turn that is passed to handlers. Each shard reuses a single Turn, because it
-// runs one turn at a time.
+// face returns the Turn that is passed to handlers. Each shard reuses a single Turn, because a
+// shard runs one turn at a time.
 func face(t *kind.Turn, of, stored Name) *Turn {
 	seen, ok := t.Face.(*Turn)
 	if !ok {
@@ -152,7 +152,8 @@ func face(t *kind.Turn, of, stored Name) *Turn {
 }
 
 // begin and end bracket a call to a handler. If the handler does not return in time, the shard
-// continues without it, so the code between begin and end must not touch the shard's data.
+// continues without the handler, so the code between begin and end must not touch the shard's
+// data.
 func (t *Turn) begin() {
 	if out := t.turn.Outside; out != nil {
 		t.call = out.Begin()

@@ -11,9 +11,9 @@ import (
 	"github.com/quern-io/quern/internal/plan"
 )
 
-// A turn that may change a state first takes a snapshot of it. The snapshot is used to roll back
-// the turn, and to find the parts that the turn changed so that only those need checking. The
-// state is not encoded until the commit.
+// A turn that may change a state first takes a snapshot of that state. The snapshot is used to
+// roll back the turn, and to find the parts that the turn changed so that only those parts need
+// checking. The state is not encoded until the commit.
 
 // sharedState holds the data that all states of a kind in one shard share. States that have not
 // had a turn yet point to machine.shared instead, which is common to all shards and never changes.
@@ -23,13 +23,14 @@ type sharedState[S any] struct {
 	// armed is true if the fields below hold the state as it was before the current turn.
 	armed bool
 	more  *more
-	was   more // a copy of the struct that the field more points to
-	// If S contains no references, snapshot points to the field own. For other types, the shard
-	// only borrows a snapshot for each turn, because a snapshot grows as large as the largest
-	// state that it has held. A few snapshots then serve all shards and stay in the CPU caches.
+	was   more // a copy of the struct that the field named more points to
+	// If S contains no references, snapshot points to the field named own. For other types, the
+	// shard only borrows a snapshot for each turn, because a snapshot grows as large as the
+	// largest state that it has held. A few snapshots then serve all shards and stay in the CPU
+	// caches.
 	snapshot *plan.Snapshot
 	own      plan.Snapshot
-	root     S      // the storage for the snapshot in the field own
+	root     S      // the storage for the snapshot in the field named own
 	release  func() // gives a borrowed snapshot back; nil if the snapshot is not borrowed
 }
 
@@ -112,8 +113,8 @@ func (s *state[S]) Detach() kind.State {
 	return own
 }
 
-// loseIf marks the state as unreadable if err says that its value could not be restored. An
-// unreadable state is never stored, so the grain's record is left unchanged.
+// loseIf marks the state as unreadable if err says that the state's value could not be restored.
+// An unreadable state is never stored, so the grain's record is left unchanged.
 func (s *state[S]) loseIf(err error) {
 	if err != nil {
 		s.clear()
@@ -139,7 +140,8 @@ func (s *state[S]) take(other *state[S]) {
 	s.sharedState.form.plan.Move(unsafe.Pointer(&s.value), unsafe.Pointer(&other.value))
 }
 
-// replace replaces the whole state with one that is known to be encodable, and checks its size.
+// replace replaces the whole state with a state that is known to be encodable, and checks the new
+// state's size.
 func (s *state[S]) replace(t *kind.Turn, other *state[S]) error {
 	if err := s.sharedState.remember(s); err != nil {
 		return err
@@ -152,9 +154,9 @@ func (s *state[S]) replace(t *kind.Turn, other *state[S]) error {
 	return s.grow(t, MaxStateBytes) // large enough to force an exact measurement
 }
 
-// checked reports whether it was known before the current turn that the value can be encoded and
-// decoded. That is always true for the zero value of a flat type. It may be false for the zero
-// value of another type, and so also for a decoded state, in which a field may have been left
+// checked reports whether, before the current turn, the value was known to survive encoding and
+// decoding. The zero value of a flat type always survives. The zero value of another type may not
+// survive. A freshly decoded state may not survive either, because decoding may have left a field
 // zero.
 func (s *state[S]) checked() bool {
 	if s.more == nil {
@@ -164,7 +166,7 @@ func (s *state[S]) checked() bool {
 }
 
 // check verifies that the state can be encoded and decoded after a turn, and reports whether the
-// turn changed it.
+// turn changed the state.
 func (h *sharedState[S]) check(s *state[S], t *kind.Turn) (changed bool, err error) {
 	at := unsafe.Pointer(&s.value)
 	if s.more == nil && h.form.fixed() && h.form.flat.Check(at) == nil {
@@ -190,9 +192,9 @@ func (h *sharedState[S]) check(s *state[S], t *kind.Turn) (changed bool, err err
 // fixed reports whether the type is flat and has no strings, so that all of its states are small.
 func (f *stateForm[S]) fixed() bool { return f.flat != nil && !f.flat.HasText() }
 
-// grow adds the given number of bytes to the estimated size of a checked state. It encodes the
-// state in only two cases: if the size may have crossed a limit, and if it must drop unknown JSON
-// members whose enclosing structs may no longer exist.
+// grow adds the given number of bytes to the estimated size of a checked state. The state is
+// encoded in only two cases: if the size may have crossed a limit, or to drop unknown JSON members
+// whose enclosing structs may no longer exist.
 func (s *state[S]) grow(t *kind.Turn, growth int) error {
 	if s.more == nil {
 		s.more = new(more)

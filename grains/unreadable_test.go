@@ -39,7 +39,7 @@ func (r *rig) deleteBox() error {
 }
 
 // TestUnreadableGrain checks that an unreadable grain can be shown, listed and deleted, and that
-// its errors are not stored for retries.
+// the errors of calls to that grain are not stored for retries.
 func TestUnreadableGrain(t *testing.T) {
 	t.Parallel()
 	const stored = `{"Level":"none","Cents":500}`
@@ -91,8 +91,8 @@ func TestPanicAfterAnUpgrade(t *testing.T) {
 	b.wantJSON("8")
 }
 
-// TestUpgradeThatHangs checks that a hanging Upgrade is abandoned like a handler, and that its
-// grain can be deleted.
+// TestUpgradeThatHangs checks that a hanging Upgrade is abandoned like a handler, and that the
+// affected grain can be deleted.
 func TestUpgradeThatHangs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 )
 
 // problemsOf returns a validation error for each part of a type that JSON would lose. Protobuf
-// messages and types with their own marshalers lose nothing. It does not ask a message for its
-// name, because methods are declared during package initialization, when the name may not be
+// messages and types with their own marshalers lose nothing. problemsOf does not ask a message for
+// its name, because methods are declared during package initialization, when the name may not be
 // available yet.
 func problemsOf(t reflect.Type) []string {
 	if t.Implements(aMessage) {

@@ -261,8 +261,8 @@ func shown(t *testing.T, r *rig) string {
 	return b.String()
 }
 
-// TestLargeStates checks that an oversized state is rejected with an error that gives its size and
-// name.
+// TestLargeStates checks that an oversized state is rejected with an error that gives the state's
+// size and name.
 func TestLargeStates(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

@@ -64,7 +64,8 @@ func (c *counter) Apply(t *kind.Turn, command, reply proto.Message) (bool, error
 	}
 }
 
-// answer converts the reply to its concrete type, and calls the given method with it.
+// answer converts the reply to its concrete type, and calls the given method with the converted
+// reply.
 func answer[Q any, A proto.Message](reply proto.Message, q Q, method func(Q, A) (bool, error)) (bool, error) {
 	a, ok := reply.(A)
 	if !ok {
@@ -114,9 +115,9 @@ func addInt64(a, b int64) (sum int64, fits bool) {
 	return sum, (a^sum)&(b^sum) >= 0
 }
 
-// saturate returns value+delta, clamped to the bound in the direction of delta. It never changes
-// value in the opposite direction, or by more than delta. If value is outside the bounds and no
-// such change can bring it within them, saturate returns value unchanged.
+// saturate returns value+delta, clamped to the bound in the direction of delta. The value never
+// moves in the opposite direction, or by more than delta. If the value is outside the bounds and
+// no permitted move can bring it within the bounds, saturate returns the value unchanged.
 func saturate(value, delta, low, high int64) int64 {
 	sum, fits := addInt64(value, delta)
 	if delta > 0 {
@@ -214,7 +215,8 @@ func (c *counter) Assign(from kind.State) {
 func (c *counter) Due() int64 { return c.expires }
 
 // Field numbers of quern.store.v1.CounterState. The codec is written by hand for speed, because it
-// runs for every changed counter in every commit. A test compares it with the generated code.
+// runs for every changed counter in every commit. A test compares the codec with the generated
+// code.
 const (
 	counterValue   = protowire.Number(1)
 	counterExpires = protowire.Number(2)
@@ -235,7 +237,7 @@ func (c *counter) Append(b []byte) ([]byte, error) {
 
 var errCounterRecord = errors.New("grains: malformed counter record")
 
-// Decode implements kind.State. It skips fields that a later version has added.
+// Decode implements kind.State. It skips fields that a later release has added.
 func (c *counter) Decode(record []byte) error {
 	var next counter
 	for len(record) > 0 {

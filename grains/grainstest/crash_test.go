@@ -17,9 +17,9 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// TestCrash cuts the power at the first commit, then repeats with the second, and so on.
-// Acknowledged writes must survive, and a write that is retried with its idempotency key must be
-// applied once.
+// TestCrash cuts the power at the first commit, then repeats the test with a power failure at the
+// second commit, and so on. Acknowledged writes must survive, and a write that is retried with its
+// idempotency key must be applied once.
 func TestCrash(t *testing.T) {
 	t.Parallel()
 	ctx, w := t.Context(), grainstest.New(t, accounts(new([]string)))
@@ -124,7 +124,7 @@ func TestCrashWhileTimePasses(t *testing.T) {
 }
 
 // TestCrashDuringAHandler checks that a slow handler that is interrupted by a power failure
-// changes nothing. A retry of its call runs it again with the same ID.
+// changes nothing. A retry of the call runs the handler again with the same ID.
 func TestCrashDuringAHandler(t *testing.T) {
 	t.Parallel()
 	var (

@@ -12,7 +12,7 @@ import (
 )
 
 // difference describes how two JSON documents differ, such as "balance 5 → 6". It returns an empty
-// string if they are equal.
+// string if the documents are equal.
 func difference(before, after []byte) string {
 	if bytes.Equal(before, after) {
 		return ""

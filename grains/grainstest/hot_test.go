@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
-// TestHotReceiver checks that a grain handles a burst of messages, even if it responds to each
-// with another message.
+// TestHotReceiver checks that a grain handles a burst of messages, even if the grain responds to
+// each message with another message.
 func TestHotReceiver(t *testing.T) {
 	t.Parallel()
 	const many = 3000

@@ -87,8 +87,9 @@ func lookAt(t *testing.T, w *grainstest.World, key string) purse {
 	return p
 }
 
-// TestPaymentsSurviveEachCrash cuts the power at the first commit, then repeats with the second,
-// and so on. Each payment must arrive once, and a refused payment must be refunded.
+// TestPaymentsSurviveEachCrash cuts the power at the first commit, then repeats the test with a
+// power failure at the second commit, and so on. Each payment must arrive once, and a refused
+// payment must be refunded.
 func TestPaymentsSurviveEachCrash(t *testing.T) {
 	t.Parallel()
 	for commit := range 15 {
@@ -112,7 +113,7 @@ func TestPaymentsSurviveEachCrash(t *testing.T) {
 }
 
 // TestReminders checks that a daily reminder fires at the requested time, even after a power
-// failure, until the grain cancels it.
+// failure, until the grain cancels the reminder.
 func TestReminders(t *testing.T) {
 	t.Parallel()
 	ctx, w := t.Context(), grainstest.New(t, purses())
@@ -141,7 +142,7 @@ func TestReminders(t *testing.T) {
 }
 
 // TestDeleteEndsReminders checks that Delete cancels a grain's reminders, including those set in
-// the same turn. Its messages to other grains still arrive.
+// the same turn. The grain's messages to other grains still arrive.
 func TestDeleteEndsReminders(t *testing.T) {
 	t.Parallel()
 	leave := grains.Write[string, struct{}]("Purse", "Leave")
@@ -197,7 +198,7 @@ func ask(t *testing.T, w *grainstest.World, way *handles.Method, method, key, id
 }
 
 // TestRefusedWithoutOnRefusal checks that a refused message is logged, and stays at its sender
-// until an operator retries or drops it.
+// until an operator retries or drops the message.
 func TestRefusedWithoutOnRefusal(t *testing.T) {
 	t.Parallel()
 	noted := &recorder{TB: t}
@@ -227,8 +228,8 @@ func TestRefusedWithoutOnRefusal(t *testing.T) {
 }
 
 // TestFailingReceiver checks that a message whose handler fails blocks later messages from the
-// same sender until it has failed ten times. Other senders are not affected. The message is
-// applied once its handler succeeds.
+// same sender until the handler has failed ten times. Other senders are not affected. The message
+// is applied once its handler succeeds.
 func TestFailingReceiver(t *testing.T) {
 	t.Parallel()
 	var broken atomic.Bool
@@ -274,8 +275,8 @@ func TestFailingReceiver(t *testing.T) {
 	}
 }
 
-// TestTooManyMessages checks that a grain that sends messages endlessly is stopped, and that its
-// recipient keeps working.
+// TestTooManyMessages checks that a grain that sends messages endlessly is stopped, and that the
+// recipient of those messages keeps working.
 func TestTooManyMessages(t *testing.T) {
 	t.Parallel()
 	ctx, w := t.Context(), grainstest.New(t, purses())
@@ -292,8 +293,8 @@ func TestTooManyMessages(t *testing.T) {
 	}
 }
 
-// TestLargeMessages checks that a turn fails if it would send more than 1 MiB, because no shard
-// could accept that much.
+// TestLargeMessages checks that a turn fails if its messages would total more than 1 MiB, because
+// no shard could accept that much.
 func TestLargeMessages(t *testing.T) {
 	t.Parallel()
 	type order struct{ Messages, Bytes int }
@@ -316,7 +317,7 @@ func TestLargeMessages(t *testing.T) {
 }
 
 // TestMessagesWaitForRoom has a message whose handler must send another message, but cannot
-// because of a limit. The first message must be handled soon after its grain is allowed to send
+// because of a limit. The first message must be handled soon after the grain is allowed to send
 // again.
 func TestMessagesWaitForRoom(t *testing.T) {
 	t.Parallel()
@@ -346,7 +347,8 @@ func TestMessagesWaitForRoom(t *testing.T) {
 }
 
 // TestMessageToSlowHandler checks that a message's slow handler runs again with the same ID after
-// a power failure. Both its state change and the external call that uses the ID take effect once.
+// a power failure. Both the handler's state change and the external call that uses the ID take
+// effect once.
 func TestMessageToSlowHandler(t *testing.T) {
 	t.Parallel()
 	charge := grains.Write[int64, int64]("Purse", "Charge")

@@ -5,11 +5,12 @@ import (
 	"reflect"
 )
 
-// overwritten is the text that replaces the strings in a request after its handler has returned.
+// overwritten is the text that replaces the strings in a request after the request's handler has
+// returned.
 const overwritten = "overwritten after its call"
 
-// overwrite clobbers all memory that a copy of v would share with it, which is everything
-// reachable through its pointers, slices and maps.
+// overwrite clobbers all memory that a copy of v would share with v, which is everything reachable
+// through v's pointers, slices and maps.
 func overwrite(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Pointer, reflect.Interface:

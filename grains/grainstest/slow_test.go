@@ -50,8 +50,9 @@ func TestSlowHandlersRunTwice(t *testing.T) {
 	}
 }
 
-// TestInnerWritesOfAMessageCountOnce lets a message's handler keep failing for days. Its writes to
-// other grains must be applied only once, and so must the writes of a handler that it calls.
+// TestInnerWritesOfAMessageCountOnce lets a message's handler keep failing for days. The failing
+// handler's writes to other grains must be applied only once, and so must the writes of any
+// handler that the failing handler calls.
 func TestInnerWritesOfAMessageCountOnce(t *testing.T) {
 	t.Parallel()
 	var (
@@ -94,7 +95,7 @@ func TestInnerWritesOfAMessageCountOnce(t *testing.T) {
 }
 
 // TestMessagesWhoseHandlersCallEachOther sends two messages whose handlers call each other's
-// grains. Both must be applied, although their first runs deadlock.
+// grains. Both messages must be applied, although the first runs of the two handlers deadlock.
 func TestMessagesWhoseHandlersCallEachOther(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -62,11 +62,11 @@ type state struct {
 	grain
 
 	of *watched
-	// changed is the state as the last turn left it, before state.reload replaced it. It is nil if
-	// the state was not reloaded.
+	// The field changed is the state at the end of the last turn, before state.reload replaced the
+	// state. The field is nil if the state was not reloaded.
 	changed grain
-	// The field before is the state's JSON from before the current write, and the field call
-	// describes that write.
+	// The field named "before" is the state's JSON from before the current write, and the field
+	// call describes that write.
 	before []byte
 	call   string
 }
@@ -109,7 +109,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	}
 	var decoded []any
 	t.Decoded = func(in any) { decoded = append(decoded, in) }
-	defer func() { // this must not touch t, because the shard may have abandoned the handler
+	defer func() { // this function must not touch t, because the shard may have abandoned the handler
 		for _, in := range decoded {
 			overwrite(reflect.ValueOf(in))
 		}
@@ -144,8 +144,8 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 }
 
 // twice runs a slow handler twice, each time on its own copies of the state and the request, and
-// discards the first result. This simulates a power failure after the first run has finished but
-// before its result is durable.
+// discards the first result. Running twice simulates a power failure after the first run has
+// finished but before its result is durable.
 type twice struct {
 	kind.Slow
 
@@ -159,7 +159,7 @@ type failing interface {
 }
 
 // Run implements kind.Slow. A handler that fails is not run again, so that a test that injects a
-// single failure observes it.
+// single failure observes the failure.
 func (h *twice) Run(ctx context.Context, run *kind.SlowRun) {
 	if h.first.Run(ctx, run); h.first.Failed() || ctx.Err() != nil {
 		h.Slow = h.first

@@ -12,7 +12,7 @@
 //
 //   - After each call the state is encoded and decoded again, so any data that would not
 //     survive a restart is lost immediately.
-//   - Each request is overwritten after its call, which exposes a handler that keeps a reference
+//   - Each request is overwritten after the call, which exposes a handler that keeps a reference
 //     to one of the request's slices or maps somewhere outside the state.
 //   - A read that changes the state fails the test. So does a refused or failed write whose
 //     change is not rolled back, which can happen if a marshaler has hidden state.
@@ -25,10 +25,10 @@
 // # Time
 //
 // For grains, time stands still until you call [World.Advance]. Advance runs everything that
-// becomes due, in order and without real delay, with the clock set to each event's due time. That
-// includes scheduled messages and the expiry of counters, map entries and lock leases. A call that
-// blocks, such as one that waits for a lock, does not time out until another goroutine advances
-// the time.
+// becomes due, in order and without real delay, with the clock set to each event's due time. The
+// events include scheduled messages and the expiry of counters, map entries and lock leases. A
+// call that blocks, such as one that waits for a lock, does not time out until another goroutine
+// advances the time.
 //
 // Inside a testing/synctest bubble, grains also follow the bubble's clock. Advance has no effect
 // on contexts or on the test's own code.
@@ -36,8 +36,8 @@
 // # Power failures
 //
 // [World.Crash] and [World.CrashAt] simulate a power failure. Every acknowledged write survives
-// it. A call that was in progress may or may not have been applied, and fails with
-// failure.OutcomeUnknown. The caller should retry it with the same idempotency key.
+// the failure. A call that was in progress may or may not have been applied, and fails with
+// failure.OutcomeUnknown. The caller should retry such a call with the same idempotency key.
 package grainstest
 
 import (
@@ -90,8 +90,8 @@ func (w *World) Invoke(ctx context.Context, op *handles.Operation) error {
 }
 
 // Advance moves the clock of all grains forward by d, and runs everything that becomes due in that
-// time, in order. It returns once no work is in progress. It fails the test if a million messages
-// run in a chain, each sent without a delay by the handler of the previous one.
+// time, in order. Advance returns once no work is in progress. Advance fails the test if a million
+// messages run in a chain, each sent without a delay by the handler of the previous message.
 func (w *World) Advance(d time.Duration) {
 	w.tb.Helper()
 	if d < 0 {
@@ -113,8 +113,8 @@ func (w *World) Settle() {
 // remains usable.
 func (w *World) Crash() { w.node.Crash() }
 
-// CrashAt schedules a power failure at a future commit, with 1 meaning the next one. That commit
-// becomes durable, but the callers that are waiting for it are not told so. Each call that changes
-// a grain causes a commit, and concurrent calls share one. CrashAt(0) cancels the scheduled
-// failure.
+// CrashAt schedules a power failure at a future commit, with 1 meaning the next commit. The chosen
+// commit becomes durable, but the callers that are waiting for it never learn that it succeeded.
+// Each call that changes a grain causes a commit, and concurrent calls share a commit. CrashAt(0)
+// cancels the scheduled failure.
 func (w *World) CrashAt(commit int) { w.node.CrashAt(commit) }

@@ -58,8 +58,8 @@ func (a *account) get(_ *grains.View, change string) (int64, error) {
 	return a.Balance, nil
 }
 
-// accounts returns a kind that retains the slice of names from its last request, which a kind must
-// not do.
+// accounts returns a kind that retains the slice of names from its last request, although a kind
+// must never retain part of a request.
 func accounts(kept *[]string) *grains.Kind {
 	return grains.New("Account", grains.OnWrite(deposit, (*account).deposit), grains.OnRead(get, (*account).get),
 		grains.OnWrite(rename, func(a *account, _ *grains.Turn, names []string) (int, error) {
@@ -196,8 +196,8 @@ func (p *percent) UnmarshalText(b []byte) error {
 	return err
 }
 
-// TestStatesThatChangeOnTheWay checks that a call fails if its state would decode to a different
-// value.
+// TestStatesThatChangeOnTheWay checks that a call fails if the grain's state would decode to a
+// different value.
 func TestStatesThatChangeOnTheWay(t *testing.T) {
 	t.Parallel()
 	set := grains.Write[float64, float64]("Rate", "Set")
@@ -211,7 +211,7 @@ func TestStatesThatChangeOnTheWay(t *testing.T) {
 	}
 }
 
-// label is an index into the global slice labels, so a rollback cannot restore its text.
+// label is an index into the global slice labels, so a rollback cannot restore the label's text.
 type label int
 
 var labels = []string{"", "first"}
@@ -259,8 +259,8 @@ func TestMistakesFailTheTest(t *testing.T) {
 	}
 }
 
-// TestLargeStatesAreLogged checks that a state is logged when it exceeds 64 KiB, well before it
-// reaches the limit.
+// TestLargeStatesAreLogged checks that a state is logged when it exceeds 64 KiB, well before the
+// state reaches the size limit.
 func TestLargeStatesAreLogged(t *testing.T) {
 	t.Parallel()
 	noted := &recorder{TB: t}
@@ -316,7 +316,7 @@ func TestTimeOfABubble(t *testing.T) {
 }
 
 // TestLostHandler checks that a handler that does not return in time is abandoned, as on a node,
-// and that its grain keeps its previous state.
+// and that the handler's grain keeps the previous state.
 func TestLostHandler(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

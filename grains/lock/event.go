@@ -8,8 +8,8 @@ import (
 
 var _ kind.Watchable = (*lock)(nil)
 
-// maxEventHolders is the maximum number of holders that an event lists. It is low because every
-// commit builds an event.
+// maxEventHolders is the maximum number of holders that an event lists. The limit is low because
+// every commit builds an event.
 const maxEventHolders = 100
 
 // Event implements kind.Watchable.
@@ -18,7 +18,7 @@ func (l *lock) Event(at handles.Place, now int64) handles.WatchMessage {
 	for e := l.holders.first; e != nil && len(seen.GetHolders()) < maxEventHolders; e = e.next {
 		remaining := e.due - now
 		if e.state == granted || l.reloaded {
-			remaining = e.ttl // the lease has not started; it starts when the grant is confirmed, or with the first turn after a reload
+			remaining = e.ttl // the lease has not started; the lease starts when the grant is confirmed, or with the first turn after a reload
 		}
 		seen.Holders = append(seen.Holders, e.describe(remaining, now))
 	}

@@ -7,7 +7,8 @@ import (
 )
 
 // applyImport imports the holders and waiters of a lock and restarts their leases. It never
-// overwrites a lock that has holders or waiters, because only they or an operator may end a hold.
+// overwrites a lock that has holders or waiters, because only a holder itself or an operator may
+// end a hold.
 func (l *lock) applyImport(t *kind.Turn, q *kind.Import) (bool, error) {
 	var next lock
 	if err := next.Decode(q.GetState()); err != nil {
@@ -28,14 +29,14 @@ func (l *lock) applyImport(t *kind.Turn, q *kind.Import) (bool, error) {
 	if !q.Replaces(true, !next.Pinned()) {
 		return false, nil
 	}
-	_ = l.Decode(q.GetState()) // cannot fail, because it succeeded above
+	_ = l.Decode(q.GetState()) // cannot fail, because the same Decode succeeded above
 	l.start(t.Now())
 	return true, nil
 }
 
-// follows reports whether l could be a later state of the lock in the argument. That is so if each
-// holder and waiter of l also appears in that lock, either as a waiter or as a holder with the
-// same token.
+// follows reports whether l could be a later state of the lock in the argument. The result is true
+// if each holder and waiter of l also appears in that lock, either as a waiter or as a holder with
+// the same token.
 func (l *lock) follows(other *lock) bool {
 	for _, list := range [...]*entryList{&l.holders, &l.queue} {
 		for e := list.first; e != nil; e = e.next {

@@ -33,12 +33,12 @@ const (
 )
 
 // Kind is the kind of locks. A lock is held either in exclusive mode or in shared mode. In
-// exclusive mode, its number of permits limits the number of holders.
+// exclusive mode, the lock's number of permits limits the number of holders.
 //
 // # The states of an entry
 //
 // Each owner that holds a lock or waits for it has an entry, which is in one of three states.
-// Every entry has a deadline on the shard's clock, at which the lock removes it.
+// Every entry has a deadline on the shard's clock, at which the lock removes the entry.
 //
 //	           ┌────────────── the lock is free ──────────────┐
 //	Acquire ───┤                                              ▼
@@ -48,37 +48,39 @@ const (
 //	               ▼ canceled                   ▼ canceled   ▼ forced
 //	            removed                      removed      removed
 //
-// A queued entry waits in the queue and has a parked call. Its deadline is the end of the wait.
+// A queued entry waits in the queue and has a parked call. The entry's deadline is the end of the
+// wait.
 //
-// A granted entry has a token and excludes other owners, but its owner does not know that yet,
-// because the woken call has not run again. The grant is confirmed when that call runs again, by
-// another Acquire from the same owner, or by a Renew with the token. If none of these happens
-// within min(ttl, 5 s), the lock revokes the grant and moves on to the next waiter.
+// A granted entry has a token and excludes other owners, but the entry's owner does not know of
+// the grant yet, because the woken call has not run again. The grant is confirmed when that call
+// runs again, by another Acquire from the same owner, or by a Renew with the token. If the grant
+// is not confirmed within min(ttl, 5 s), the lock revokes the grant and moves on to the next
+// waiter.
 //
-// A held entry's deadline is the end of its lease, which starts in the turn that tells the owner
-// that it holds the lock.
+// A held entry's deadline is the end of its lease. The lease starts in the turn whose reply tells
+// the owner about the grant.
 //
-// A canceled call leaves the queue at once. If its entry was granted in the meantime, the grant is
-// revoked. The lock cannot detect that a reply was lost on its way to the owner, so a held entry
-// stays until its owner releases it by name or its lease expires. The owner can also repeat the
-// Acquire to learn the token.
+// A canceled call leaves the queue immediately. If the call's entry was granted in the meantime,
+// the grant is revoked. The lock cannot detect that a reply was lost on its way to the owner, so a
+// held entry stays until its owner releases the lock by owner name or the lease expires. The owner
+// can also repeat the Acquire to learn the token.
 //
 // # Reloads
 //
 // The record stores durations rather than deadlines, except for the time of the lock's next turn.
 // A renewal with the same TTL therefore does not have to be stored.
 //
-// The first turn after a reload restarts the timers from these durations. A lease gets its full
-// TTL again, so a reload extends it by at most one TTL and never shortens it. A grant gets
-// min(ttl, 5 s) again. A waiter is marked as away, and is removed unless it calls again within its
-// own min(ttl, 5 s). Until then it keeps its position and can be granted the lock, but a grant
-// does not extend its deadline.
+// The first turn after a reload restarts the timers from the stored durations. A lease gets its
+// full TTL again, so a reload extends the lease by at most one TTL and never shortens the lease. A
+// grant gets min(ttl, 5 s) again. A waiter is marked as away, and is removed unless it calls again
+// within its own min(ttl, 5 s). Until that deadline, the waiter keeps its position and can be
+// granted the lock, but a grant does not extend the deadline.
 //
 // The shard's timer table wakes a lock that receives no calls. The timer is set to the time that
 // Due returns, which may be earlier than the next deadline so that a renewal does not have to move
-// it. When the timer fires, it is set to the next deadline. After a crash, the timer still fires
-// by the time at which the old lease would have ended, and causes the first turn. So even a lease
-// that nobody calls about ends at most one TTL late.
+// the timer. When the timer fires, it is set again, to the next deadline. After a crash, the timer
+// still fires by the time at which the old lease would have ended, and causes the first turn. So
+// even a lease that nobody calls about ends at most one TTL late.
 type Kind struct{}
 
 // Name implements kind.Kind.
@@ -161,7 +163,8 @@ func leaseTime(d *durationpb.Duration) (int64, error) {
 	return kind.Millis("ttl", d, 1, grains.MaxLease)
 }
 
-// setTTL sets a duration in a reply. If the caller has preallocated the duration, it is reused.
+// setTTL sets a duration in a reply. If the caller has preallocated the duration, setTTL reuses
+// that value.
 func setTTL(to **durationpb.Duration, ms int64) {
 	d := *to
 	if d == nil {
@@ -237,8 +240,8 @@ func (l *lock) heldByCaller(w acquireArgs) bool {
 	})
 }
 
-// stay handles an Acquire from an owner that is already queued, and keeps its position. An Acquire
-// that does not wait leaves the entry unchanged.
+// stay handles an Acquire from an owner that is already queued, and keeps the owner's position. An
+// Acquire that does not wait leaves the entry unchanged.
 func (l *lock) stay(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockServiceAcquireResponse) (changed bool, err error) {
 	switch {
 	case t.Resumed():
@@ -254,7 +257,7 @@ func (l *lock) stay(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockSe
 	return changed, t.Park(w.owner)
 }
 
-// confirm marks an entry as held and starts or restarts its lease.
+// confirm marks an entry as held and starts or restarts the entry's lease.
 func (l *lock) confirm(t *kind.Turn, e *lockEntry, ttl int64) (changed bool) {
 	l.touch(e)
 	changed = l.lease(e, ttl) || e.state != held
@@ -356,7 +359,7 @@ func (l *lock) listHolders(now int64) (list []*quernv1.LockHolder) {
 }
 
 // describe returns a holder as it appears in replies. The argument remaining is the time left on
-// its lease, in milliseconds.
+// the holder's lease, in milliseconds.
 func (e *lockEntry) describe(remaining, now int64) *quernv1.LockHolder {
 	h := &quernv1.LockHolder{
 		Owner: e.owner, Token: e.token, Shared: e.shared, Ttl: kind.Duration(max(0, remaining)), Unconfirmed: e.state == granted,

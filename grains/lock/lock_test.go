@@ -73,7 +73,7 @@ func fill(tb testing.TB, n int) *lockSim {
 	return s
 }
 
-// TestLockBoundsItsQueue checks that a lock with MaxLockWaiters waiters rejects a new one, but
+// TestLockBoundsItsQueue checks that a lock with MaxLockWaiters waiters rejects a new waiter, but
 // lets an existing waiter call again.
 func TestLockBoundsItsQueue(t *testing.T) {
 	t.Parallel()
@@ -119,7 +119,7 @@ func TestLockBoundsItsRecord(t *testing.T) {
 
 // TestLockDueTurnKeepsTheTimer checks two properties that the timer table relies on. A renewal or
 // a read of a freshly loaded lock does not move the timer, and the turn that the timer causes sets
-// it again.
+// the timer again.
 func TestLockDueTurnKeepsTheTimer(t *testing.T) {
 	t.Parallel()
 	s := newLockSim(t)
@@ -143,8 +143,8 @@ func TestLockDueTurnKeepsTheTimer(t *testing.T) {
 }
 
 // TestRefusalsDoNotProlongLeases checks that refused calls do not extend leases. The first turn
-// after a reload restarts the leases, and undoing that turn must not make the next one restart
-// them again.
+// after a reload restarts the leases, and undoing that turn must not make the next turn restart
+// the leases again.
 func TestRefusalsDoNotProlongLeases(t *testing.T) {
 	t.Parallel()
 	s := newLockSim(t)

@@ -14,11 +14,12 @@ import (
 //     most the number of permits.
 //   - The first waiter in the queue cannot be admitted.
 //   - If there are no entries, the fields permits and armed are 0.
-//   - If there are entries, the time in armed is not later than the deadline of any entry.
+//   - If there are entries, the time in the field armed is not later than the deadline of any
+//     entry.
 type lock struct {
 	lockCore
-	// deadlines and lookup are derived from the lists. lookup is nil while there are few entries,
-	// because a linear search is then faster than a map.
+	// The fields deadlines and lookup are derived from the lists. The field lookup is nil while
+	// there are few entries, because a linear search is then faster than a map.
 	deadlines dueHeap
 	lookup    *lockIndex
 	log       *lockLog   // undo log of the current turn; nil if the shard undoes turns with Assign
@@ -42,7 +43,7 @@ const (
 	held
 )
 
-// lockEntry is one owner's hold on a lock, or its position in the queue.
+// lockEntry is one owner's hold on a lock, or the owner's position in the queue.
 type lockEntry struct {
 	prev, next *lockEntry
 	owner      string
@@ -206,7 +207,7 @@ func (l *lock) remove(from *entryList, e *lockEntry) {
 	l.spare = e
 }
 
-// leave removes an entry in any state, and wakes its parked call if it has one.
+// leave removes an entry in any state, and wakes the entry's parked call, if any.
 func (l *lock) leave(t *kind.Turn, e *lockEntry) {
 	if e.state == held {
 		l.remove(&l.holders, e)
@@ -239,9 +240,8 @@ func (l *lock) promote(t *kind.Turn) {
 	}
 }
 
-// expire removes the entries whose deadlines have passed. It handles them in order of their
-// deadlines, so a waiter still gets the lock if the holder's lease ended before the waiter's
-// timeout.
+// expire removes the entries whose deadlines have passed. The entries are handled in deadline
+// order, so a waiter still gets the lock if the holder's lease ended before the waiter's timeout.
 func (l *lock) expire(t *kind.Turn) (changed bool) {
 	for len(l.deadlines) > 0 && l.deadlines[0].due <= t.Now() {
 		l.leave(t, l.deadlines[0])
@@ -251,8 +251,8 @@ func (l *lock) expire(t *kind.Turn) (changed bool) {
 	return changed
 }
 
-// start sets the deadlines of a lock that has just been decoded. Undo does not revert this,
-// because otherwise every refused call would extend the leases.
+// start sets the deadlines of a lock that has just been decoded. Undo does not revert these
+// deadlines. If it did, every refused call would extend the leases.
 func (l *lock) start(now int64) {
 	if !l.reloaded {
 		return
@@ -273,8 +273,8 @@ func (l *lock) start(now int64) {
 	}
 }
 
-// arm updates l.armed so that its invariant holds, and reports whether the value changed. If the
-// time in l.armed has passed, arm moves it to the next deadline.
+// arm updates l.armed so that the invariant described at the type lock holds, and reports whether
+// the value changed. If the time in l.armed has passed, arm moves that time to the next deadline.
 func (l *lock) arm(now int64) (moved bool) {
 	next := int64(0)
 	if len(l.deadlines) > 0 {

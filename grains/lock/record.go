@@ -13,8 +13,8 @@ import (
 )
 
 // lockLog is the undo log of a turn. It holds the previous values of the lock's core and of the
-// entries that the turn changed, so its size does not depend on the length of the queue. It is
-// stored in the shard's spare state, so it takes no memory per lock.
+// entries that the turn changed, so the log's size does not depend on the length of the queue. The
+// log is stored in the shard's spare state, so it takes no memory per lock.
 type lockLog struct {
 	core    lockCore
 	entries []savedEntry
@@ -113,8 +113,8 @@ func (to *entryList) append(e lockEntry) {
 }
 
 // Field numbers of quern.store.v1.LockState, LockHolderState and LockWaiterState. The codec is
-// written by hand for speed, because a queue can be long. A test compares it with the generated
-// code.
+// written by hand for speed, because a queue can be long. A test compares the codec with the
+// generated code.
 const (
 	lockPermits = protowire.Number(1)
 	lockHolders = protowire.Number(2)
@@ -164,7 +164,8 @@ func (l *lock) Append(b []byte) ([]byte, error) {
 	return kind.AppendUint(b, lockDue, uint64(l.armed)), nil //nolint:gosec // protobuf stores an int64 as a uint64
 }
 
-// recordSize returns the size of the entry's encoded message. Each of its tags takes one byte.
+// recordSize returns the size of the entry's encoded message. Each field tag in that message takes
+// one byte.
 func (e *lockEntry) recordSize() int {
 	n := 1 + protowire.SizeBytes(len(e.owner)) + 1 + protowire.SizeVarint(uint64(e.ttl)) //nolint:gosec // protobuf stores an int64 as a uint64
 	if e.shared {
@@ -194,7 +195,7 @@ func appendBool(b []byte, field protowire.Number, v bool) []byte {
 
 var errLockRecord = errors.New("grains: malformed lock record")
 
-// Decode implements kind.State. It skips fields that a later version has added.
+// Decode implements kind.State. It skips fields that a later release has added.
 func (l *lock) Decode(record []byte) error {
 	next := lock{log: l.log}
 	ok := kind.EachField(record, func(field protowire.Number, v uint64, b []byte) bool {

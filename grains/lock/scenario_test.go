@@ -22,8 +22,8 @@ import (
 //	deaf OWNER…     from now on, do not resume these owners' calls when they are woken
 //	reload          reload the lock from its record and drop all parked calls
 //
-// Each command prints its own result and then, indented, the results of any parked calls that it
-// completed. Each block ends with the holders, their remaining leases, and the waiters.
+// Each command prints its own result and then, indented, the results of any parked calls that the
+// command completed. Each block ends with the holders, their remaining leases, and the waiters.
 func TestLockScenarios(t *testing.T) {
 	t.Parallel()
 	scenario.Test(t, "testdata/lock/*.txt", func(t *testing.T) scenario.Machine {

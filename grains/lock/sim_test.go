@@ -29,8 +29,9 @@ type lockSim struct {
 	undo  kind.State
 	now   int64
 	token uint64
-	// parked holds the waiting calls in the order in which they parked, and woken holds the owners
-	// whose calls run next. The calls of the owners that are marked as deaf are never resumed.
+	// The field parked holds the waiting calls in the order in which they parked, and the field
+	// woken holds the owners whose calls run next. The calls of the owners that are marked as deaf
+	// are never resumed.
 	parked []*quernv1.LockServiceAcquireRequest
 	woken  []string
 	deaf   map[string]bool
@@ -63,7 +64,8 @@ func (s *lockSim) record() []byte {
 	return b
 }
 
-// apply runs one turn and verifies that the lock reports correctly whether it changed.
+// apply runs one turn and verifies that the lock reports correctly whether the turn changed the
+// lock.
 func (s *lockSim) apply(resumed bool, command, reply proto.Message) error {
 	s.tb.Helper()
 	before, due := s.record(), s.lock.Due()
@@ -82,7 +84,7 @@ func (s *lockSim) apply(resumed bool, command, reply proto.Message) error {
 	return err
 }
 
-// check verifies that the state's methods agree with its record.
+// check verifies that the state's methods agree with the state's record.
 func (s *lockSim) check() {
 	s.tb.Helper()
 	b := s.record()

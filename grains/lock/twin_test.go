@@ -15,7 +15,8 @@ import (
 )
 
 // twinLock is a naive model of a lock, with one entry per owner in lists that are searched
-// linearly. It follows the same rules, but has no tokens, timers, indexes or records.
+// linearly. The model follows the same rules as the real lock, but has no tokens, timers, indexes
+// or records.
 type twinLock struct {
 	now            int64
 	permits        uint32
@@ -261,7 +262,7 @@ func (d *lockDuel) heard(a *quernv1.LockServiceAcquireResponse, err error) strin
 	}
 }
 
-// tokenOf returns an owner's current token, or a stale one if the owner does not hold the lock.
+// tokenOf returns an owner's current token, or a stale token if the owner does not hold the lock.
 func (d *lockDuel) tokenOf(owner string) (token uint64, holds bool) {
 	for _, h := range d.get().GetHolders() {
 		if h.GetOwner() == owner {

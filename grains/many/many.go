@@ -2,9 +2,9 @@
 // part of Quern's engine; programs do not import it.
 //
 // Those clients use a single session number for an operation on many keys of a shard, and expect
-// one result for all of them. This kind splits such an operation into independent steps. Later
-// clients send batches instead, in which every command has its own number. The kind must remain
-// for as long as 0.1.0 clients are supported, but new features should not build on it.
+// one result for all of those keys. This kind splits such an operation into independent steps.
+// Later clients send batches instead, in which every command has its own number. The kind must
+// remain for as long as 0.1.0 clients are supported, but new features should not build on it.
 package many
 
 import (

@@ -25,11 +25,11 @@ func (Kind) Name() string { return "map" }
 // New implements kind.Kind.
 func (Kind) New() kind.State { return &entry{} }
 
-// entry is the state of one map entry. Its version is 0 if and only if the entry does not exist,
+// entry is the state of one map entry. The version is 0 if and only if the entry does not exist,
 // and then all other fields are zero too.
 type entry struct {
-	// The slice value is replaced on each change and never modified in place, because replies and
-	// the undo copy of the state share it.
+	// The slice in the field value is replaced on each change and never modified in place, because
+	// replies and the undo copy of the state share the slice.
 	value   []byte
 	version uint64
 	expires int64 // in Unix milliseconds on the shard's clock; 0 means never
@@ -99,8 +99,8 @@ func checkValue(value []byte) error {
 	return nil
 }
 
-// expiry returns the time at which a TTL that starts now ends. It returns the argument keep if ttl
-// is nil, and 0 if ttl is zero.
+// expiry returns the time at which a TTL that starts now ends. It returns the argument named keep
+// if ttl is nil, and 0 if ttl is zero.
 func expiry(t *kind.Turn, ttl *durationpb.Duration, keep int64) (int64, error) {
 	if ttl == nil {
 		return keep, nil
@@ -112,8 +112,8 @@ func expiry(t *kind.Turn, ttl *durationpb.Duration, keep int64) (int64, error) {
 	return t.Now() + ms, nil
 }
 
-// set replaces the entry and returns its new version. It copies value, which belongs to the
-// caller.
+// set replaces the entry and returns its new version. set copies the argument value, because the
+// slice belongs to the caller.
 func (e *entry) set(t *kind.Turn, value []byte, expires int64) uint64 {
 	*e = entry{value: bytes.Clone(value), version: t.Next(), expires: expires}
 	return e.version
@@ -199,7 +199,7 @@ func (e *entry) Size() int {
 }
 
 // Field numbers of quern.store.v1.MapState. The codec is written by hand for speed, because it
-// runs for every changed entry in every commit. A test compares it with the generated code.
+// runs for every changed entry in every commit. A test compares the codec with the generated code.
 const (
 	mapValue   = protowire.Number(1)
 	mapVersion = protowire.Number(2)
@@ -218,7 +218,7 @@ func (e *entry) Append(b []byte) ([]byte, error) {
 
 var errMapRecord = errors.New("grains: malformed map record")
 
-// Decode implements kind.State. It skips fields that a later version has added.
+// Decode implements kind.State. It skips fields that a later release has added.
 func (e *entry) Decode(record []byte) error {
 	var next entry
 	ok := kind.EachField(record, func(field protowire.Number, v uint64, b []byte) bool {

@@ -44,8 +44,8 @@ func newMapSim(tb testing.TB, s *storev1.MapState) *mapSim {
 	return m
 }
 
-// apply runs one turn, after the expiry turn if that is due. It undoes the turn if the command is
-// refused.
+// apply runs one turn, after the expiry turn if an expiry is due. It undoes the turn if the
+// command is refused.
 func (m *mapSim) apply(command, reply proto.Message) (bool, error) {
 	m.tb.Helper()
 	turn := kind.TestTurn{Key: "k", Now: m.now, Next: func() uint64 { m.sequence++; return m.sequence }}.Turn()

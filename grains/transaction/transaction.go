@@ -128,7 +128,7 @@ func (c *composition) read(kindName string, q command, reply proto.Message) {
 	c.steps = append(c.steps, kind.Step{Kind: kindName, Key: q.GetKey(), Command: q, Reply: reply})
 }
 
-// counter adds a counter operation and links its reply into r. It returns false if operation is
+// counter adds a counter operation and links its reply into r. It returns false if the argument is
 // not a counter operation.
 func (c *composition) counter(operation *quernv1.TransactionOperation, r *quernv1.TransactionResult) bool {
 	kindName := counter.Kind{}.Name()
@@ -167,7 +167,7 @@ func (c *composition) counter(operation *quernv1.TransactionOperation, r *quernv
 	return true
 }
 
-// entry adds a map operation and links its reply into r. It returns false if operation is not a
+// entry adds a map operation and links its reply into r. It returns false if the argument is not a
 // map operation.
 func (c *composition) entry(operation *quernv1.TransactionOperation, r *quernv1.TransactionResult) bool {
 	kindName := mapentry.Kind{}.Name()

@@ -33,7 +33,8 @@ func everyOperation() *quernv1.TransactionServiceCommitRequest {
 }
 
 // TestComposeTakesEveryOperation checks that every operation of the protocol becomes a step on a
-// kind that supports it, that its result is at the right index, and that writes carry the guard.
+// kind that supports the operation, that the operation's result is at the right index, and that
+// writes carry the guard.
 func TestComposeTakesEveryOperation(t *testing.T) {
 	t.Parallel()
 	q, a := everyOperation(), &quernv1.TransactionServiceCommitResponse{}
@@ -92,7 +93,8 @@ func TestComposeRefuses(t *testing.T) {
 	}
 }
 
-// TestLockCondition checks that a lock condition holds only while its token holds the lock.
+// TestLockCondition checks that a lock condition is true only while the condition's token belongs
+// to a current holder of the lock.
 func TestLockCondition(t *testing.T) {
 	t.Parallel()
 	state, ok := lock.Kind{}.New().(kind.Checker)
