@@ -6,8 +6,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Blank resets one message repeatedly. It is faster than the message's own Reset method, which
-// makes an atomic write to support reflection. That write costs as much as decoding a few fields.
+// Blank resets one message repeatedly. Blank is faster than the message's own Reset method, which
+// makes an atomic write to support reflection. That atomic write costs as much as decoding a few
+// fields.
 type Blank struct{ of reflect.Value }
 
 // NewBlank returns a Blank that resets m.

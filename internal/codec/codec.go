@@ -11,7 +11,7 @@ import (
 )
 
 // Append appends the encoding of m to b. It does not guarantee that strings are valid UTF-8; the
-// node checks that and rejects invalid ones.
+// node that receives the message rejects invalid strings.
 func Append(b []byte, m proto.Message) ([]byte, error) {
 	of, ok := m.(interface {
 		SizeVT() int
@@ -29,7 +29,7 @@ func Append(b []byte, m proto.Message) ([]byte, error) {
 }
 
 // Unmarshal replaces the contents of m with the message encoded in b, which must have been
-// produced by a node. It does not retain b.
+// produced by a node. Unmarshal does not retain b.
 func Unmarshal(b []byte, m proto.Message) error {
 	of, ok := m.(interface{ UnmarshalVT(b []byte) error })
 	if !ok {

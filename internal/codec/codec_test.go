@@ -56,8 +56,8 @@ func TestIsProto(t *testing.T) {
 	}
 }
 
-// TestPlain checks that a request is not plain if it has an idempotency key, a guard or several
-// keys.
+// TestPlain checks that Request.Decode returns false for its result plain if a request has an
+// idempotency key, a guard or several keys.
 func TestPlain(t *testing.T) {
 	t.Parallel()
 	for m, want := range map[proto.Message]bool{
@@ -80,10 +80,10 @@ func TestPlain(t *testing.T) {
 	}
 }
 
-// FuzzRequest checks that a plain request decodes to the same message as with package proto. It
-// skips inputs that package proto rejects, because that package is stricter: it also rejects
-// invalid UTF-8 and numbers of more than 64 bits. All inputs share one decoder, to check that
-// nothing remains from the previous request.
+// FuzzRequest checks that Request.Decode and package proto decode a request to the same message,
+// if Decode reports the request as plain. The test skips inputs that package proto rejects,
+// because package proto is stricter: it also rejects invalid UTF-8 and numbers of more than 64
+// bits. All inputs share one decoder, to check that nothing remains from the previous request.
 func FuzzRequest(f *testing.F) {
 	for _, m := range messages() {
 		if b, err := proto.Marshal(m); err == nil {

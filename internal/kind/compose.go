@@ -8,14 +8,15 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Composer is a Kind whose commands run on other grains of the same shard, atomically. Its own
-// grains have no state; they only hold the results that are kept under idempotency keys.
+// Composer is a Kind whose commands run on other grains of the same shard, atomically. A
+// Composer's own grains have no state; they only hold the results that are kept under idempotency
+// keys.
 type Composer interface {
 	Kind
-	// Compose splits a command into steps and links each step's empty reply into the command's
-	// reply. It returns a *failure.Error if the command is malformed. It must not retain its
-	// arguments. It may be called concurrently. It may also be called again for the same command,
-	// with an empty reply.
+	// Compose splits a command into steps, and makes each step's empty reply a part of the
+	// command's reply. Compose returns a *failure.Error if the command is malformed. It must not
+	// retain its arguments. It may be called concurrently. Compose may also be called again for
+	// the same command, with an empty reply.
 	Compose(command, reply proto.Message) ([]Step, error)
 }
 
@@ -23,8 +24,8 @@ type Composer interface {
 // others.
 type Gatherer interface {
 	Composer
-	// Gather copies the result of each step, which is in its Reply or its Err, into the
-	// command's reply.
+	// Gather copies the result of each step from the step's Reply or Err field into the command's
+	// reply.
 	Gather(steps []Step, reply proto.Message)
 }
 
@@ -41,8 +42,9 @@ type Step struct {
 	// Err is the error of a [Gatherer]'s step that failed.
 	Err error
 
-	// KindIndex and Grain are reserved for the runtime, which resolves Kind and Key to them.
-	// Keeping them here saves an allocation per command.
+	// KindIndex and Grain are reserved for the runtime, which looks up Kind and Key and stores the
+	// results in these two fields. Keeping the results in the Step saves an allocation per
+	// command.
 	KindIndex int
 	Grain     any
 }
@@ -50,8 +52,8 @@ type Step struct {
 // Checker is a State that can evaluate the conditions of a transaction.
 type Checker interface {
 	State
-	// Check returns nil if the condition holds. Otherwise it returns a *failure.Error, whose
-	// reason is CONDITION_FAILED if the condition is valid but false. It must not change the
+	// Check returns nil if the condition holds. Otherwise Check returns a *failure.Error, whose
+	// reason is CONDITION_FAILED if the condition is valid but false. Check must not change the
 	// state.
 	Check(t *Turn, condition proto.Message) error
 }
@@ -59,8 +61,9 @@ type Checker interface {
 // Stateless is the empty State of a [Composer]'s grains.
 type Stateless struct{}
 
-// Apply implements State. The only command that it accepts is an import that has no state. Other
-// commands never reach it, because the shard runs their steps instead.
+// Apply implements State. The only command that Apply accepts is an import that has no state.
+// Other commands never reach Apply, because the shard splits them into steps and runs the steps on
+// other grains.
 func (Stateless) Apply(_ *Turn, command, _ proto.Message) (bool, error) {
 	if in, ok := command.(*Import); ok && len(in.GetState()) == 0 {
 		return in.Replaces(true, true), nil

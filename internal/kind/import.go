@@ -5,14 +5,16 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Import is the command that gives a grain the state that its key had in another store. Every kind
-// accepts it. It has no reply message; Apply reports the result in Outcome.
+// Import is the command that gives a grain the state that the grain's key had in another store.
+// Every kind accepts this command. An Import has no reply message; Apply reports the result in the
+// field Outcome.
 type Import struct {
 	*quernv1.KeyRecord
 
 	// Overwrite allows the import to replace an existing state.
 	Overwrite bool
-	// Trial means that the resulting state will be discarded, and asks Apply to set Unknown.
+	// Trial means that the resulting state will be discarded, and asks Apply to set the field
+	// Unknown.
 	Trial bool
 
 	Outcome quernv1.KeyOutcome
@@ -21,8 +23,8 @@ type Import struct {
 }
 
 // Replaces sets Outcome and reports whether the imported state should replace the grain's state.
-// The argument absent is true if the grain has no state, and the argument same is true if its
-// state equals the imported one.
+// The first argument is true if the grain has no state. The second is true if the grain's state
+// equals the imported state.
 func (i *Import) Replaces(absent, same bool) bool {
 	switch {
 	case same:
@@ -49,9 +51,9 @@ func (i *Import) Over(t *Turn, end int64) bool {
 	return true
 }
 
-// CheckNumber rejects an imported version or fencing token unless it is below the shard's next
-// number. If such a number were accepted, later versions and tokens would be lower than the
-// imported one.
+// CheckNumber rejects an imported version or fencing token unless it is below the next number that
+// the shard will issue. If a higher number were accepted, the versions and tokens that the shard
+// issues later would be lower than the imported one.
 func (i *Import) CheckNumber(t *Turn, number uint64) error {
 	if next := t.Next(); number >= next {
 		return failure.New(failure.InvalidField, "imported version or token %d is not below this cluster's next number %d: the epoch given for the import is too low", number, next)
@@ -62,7 +64,7 @@ func (i *Import) CheckNumber(t *Turn, number uint64) error {
 // Transcriber is a Kind that a program has declared. Its records are GrainState messages.
 type Transcriber interface {
 	Kind
-	// ToJSON returns a copy of record in which the state is encoded as JSON and the type is 0. It
-	// returns false if the conversion would lose data. It may be called concurrently.
+	// ToJSON returns a copy of record in which the state is encoded as JSON and the type is 0.
+	// ToJSON returns false if the conversion would lose data. It may be called concurrently.
 	ToJSON(record []byte) ([]byte, bool)
 }

@@ -1,12 +1,12 @@
-// Package kind defines the contract between the runtime and the kinds of grains that it runs. It
-// is part of Quern's engine; programs do not import it.
+// Package kind defines the contract between the runtime and the kinds of grains that it runs. The
+// package is part of Quern's engine; programs do not import it.
 //
 // Kinds depend on this package instead of on the runtime, so a client that shares a kind's
 // declaration does not link the runtime.
 //
-// Every kind implements [Kind], and its grains implement [State]. The other interfaces are
-// optional, and the runtime detects them by type assertion. A [Turn] gives a handler access to its
-// shard.
+// Every kind implements [Kind], and the state of each grain implements [State]. The other
+// interfaces are optional, and the runtime detects them by type assertion. A [Turn] gives a
+// handler access to the grain's shard.
 package kind
 
 import (
@@ -18,14 +18,16 @@ import (
 )
 
 // ErrUnreadable is the cause of the error that a state returns if its record cannot be decoded.
-// The runtime does not keep that error as the operation's result, so a retry runs again.
+// The runtime does not store such an error as the operation's result, so a retry runs the
+// operation again.
 var ErrUnreadable = errors.New("kind: the record cannot be decoded")
 
-// Kind is a type of grain. Its grains run inside their shard's turn, so they must be pure: they do
-// no I/O, take no locks, start no goroutines and use only the turn's clock.
+// Kind is a type of grain. All grains of a shard take their turns one after another, so a kind's
+// code must be pure: it does no I/O, takes no locks, starts no goroutines and uses only the turn's
+// clock.
 type Kind interface {
-	// Name identifies the kind on the wire and in the store, so it must never change. It is 1 to
-	// 200 bytes long.
+	// Name identifies the kind on the wire and in the store, so the name must never change. The
+	// name is 1 to 200 bytes long.
 	Name() string
 	// New returns the state of a grain that has no record.
 	New() State
@@ -34,31 +36,31 @@ type Kind interface {
 // Reader is a Kind that can report whether a method is read-only.
 type Reader interface{ Reads(method string) bool }
 
-// State is the state of one grain. The shard calls it from one goroutine at a
+// State is the state of one grain. The shard calls the State's methods from one goroutine at a
 // time.
 type State interface {
-	// Apply runs one command and fills in reply. If it returns an error, which must be a
-	// *failure.Error, the shard undoes all changes. The shard treats the error like a reply: it
-	// keeps it under the operation's idempotency key and holds it at the output gate.
+	// Apply runs one command and fills in reply. If Apply returns an error, which must be a
+	// *failure.Error, the shard undoes all changes. The shard treats the error like a reply: the
+	// error is stored under the operation's idempotency key and waits at the output gate.
 	//
-	// The command is nil if the turn runs because the time returned by Due has come.
+	// The command is nil if the turn runs because the time returned by the method Due has come.
 	Apply(t *Turn, command, reply proto.Message) (changed bool, err error)
-	// Assign makes the receiver equal to another state of its kind. The
-	// shard uses it to undo a turn.
+	// Assign makes the receiver equal to another state of the same kind. The shard uses Assign to
+	// undo a turn.
 	Assign(from State)
-	// Due returns the time at which the state needs a turn of its own, in Unix milliseconds on the
-	// shard's clock, or 0 if it needs none.
+	// Due returns the time at which the state next needs a turn without a command, in Unix
+	// milliseconds on the shard's clock. Due returns 0 if no such turn is needed.
 	Due() int64
-	// Append appends the state's record to b. If it appends nothing, the grain has no record.
+	// Append appends the state's record to b. If Append appends nothing, the grain has no record.
 	Append(b []byte) ([]byte, error)
-	// Decode replaces the state with the one that record holds. It must not retain record.
+	// Decode replaces the state with the state encoded in record. Decode must not retain record.
 	Decode(record []byte) error
 }
 
 // Sizer is a State whose record can be larger than a few hundred bytes.
 type Sizer interface {
-	// Size returns the approximate size of the record in bytes. The shard calls it in every turn
-	// to limit the size of its commits.
+	// Size returns the approximate size of the record in bytes. The shard calls Size in every turn
+	// to limit the size of commits.
 	Size() int
 }
 
@@ -68,8 +70,8 @@ type Sizer interface {
 type Undoer interface {
 	State
 	// Begin starts a turn. The argument is a spare state of the same kind in which the receiver
-	// may record the turn's changes. It is valid only for this turn, because the shard uses the
-	// same spare state for all grains of the kind.
+	// may record the turn's changes. The spare state is valid only for this turn, because the
+	// shard reuses it for all grains of the kind.
 	Begin(log State)
 	// Undo reverts all changes since Begin.
 	Undo()
@@ -78,17 +80,18 @@ type Undoer interface {
 // Detacher is a State whose Apply runs a program's code, which [Turn.Outside] supervises.
 type Detacher interface {
 	Undoer
-	// Detach returns the state as it was before the running turn, so that the shard can continue
-	// without a handler that hangs. The hanging handler keeps the values that it was given, which
-	// the returned state does not share.
+	// Detach returns the state as it was before the running turn, so that the shard can abandon a
+	// handler that hangs and carry on. The hanging handler keeps the values that it was given, and
+	// the returned state shares none of those values.
 	Detach() State
 }
 
-// Opener is a State whose Decode only saves the record, because decoding it runs a program's code.
-// Apply decodes the record when a command first needs it, and [Turn.Outside] supervises the
-// decoding.
+// Opener is a State whose Decode method only saves the record, because decoding the record runs a
+// program's code. Apply decodes the record when a command first needs the state, and
+// [Turn.Outside] supervises the decoding.
 type Opener interface {
-	// Open decodes the saved record now. Any error that it returns has the cause [ErrUnreadable].
+	// Open decodes the saved record now. Any error that Open returns has the cause
+	// [ErrUnreadable].
 	Open(t *Turn) error
 }
 
@@ -109,20 +112,21 @@ type Watchable interface {
 }
 
 // Hasher is a Kind that hashes its own requests. All retries of a request must have the same hash,
-// regardless of the transport and encoding that they use.
+// regardless of the transport and encoding that each retry uses.
 type Hasher interface {
 	Kind
-	// Hash returns the hash of a command, or a *failure.Error if the command cannot be decoded. It
-	// may be called concurrently.
+	// Hash returns the hash of a command, or a *failure.Error if the command cannot be decoded.
+	// Hash may be called concurrently.
 	Hash(command proto.Message) (Hash, error)
 }
 
 // Hash identifies a request.
 type Hash struct {
-	// Released is the hash that every release stores and compares.
+	// Released is the hash that every release of Quern stores and compares.
 	Released uint64
-	// Exact distinguishes requests that have the same Released hash. It is 0 if Released is
-	// already exact, and in results that were stored by older releases.
+	// Exact distinguishes different requests that have the same value in the field Released. Exact
+	// is 0 if Released already distinguishes the requests, and in results that were stored by
+	// older releases.
 	Exact uint64
 }
 
@@ -140,17 +144,18 @@ type Warner interface {
 	Warnings() []string
 }
 
-// Aliased is a Kind that can also be called by other names. The store always uses Name.
+// Aliased is a Kind that can also be called by other names. The store always uses the name that
+// the Name method returns.
 type Aliased interface {
 	Kind
 	Aliases() []string
 }
 
-// Replayer is a Kind for which a retry may need the reply in a different encoding than the one
-// that was kept.
+// Replayer is a Kind that can convert a stored reply, because a retry may ask for a different
+// encoding than the first attempt did.
 type Replayer interface {
 	Kind
-	// Replay converts the kept reply to the encoding that the command asks for. It may be called
-	// concurrently.
+	// Replay converts the stored reply to the encoding that the command asks for. Replay may be
+	// called concurrently.
 	Replay(command, reply proto.Message) error
 }

@@ -12,11 +12,11 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// MaxDue is the latest time for which a message can be scheduled, in Unix milliseconds. It is the
-// end of the year 9999, the last year that RFC 3339 can express.
+// MaxDue is the latest time for which a message can be scheduled, in Unix milliseconds. MaxDue is
+// the end of the year 9999, the last year that RFC 3339 can express.
 const MaxDue = 253_402_300_799_999
 
-// Message is a one-way call that a turn sends to a grain. Nobody waits for its reply.
+// Message is a one-way call that a turn sends to a grain. Nobody waits for a reply to a message.
 type Message struct {
 	// Kind, Key and Method identify the recipient and the handler to run.
 	Kind, Key, Method string
@@ -26,8 +26,8 @@ type Message struct {
 	Value   Value
 	Size    int
 	// Due is the time at which to send the message, in Unix milliseconds on the shard's clock, or
-	// 0 to send it with the turn. A message with a time is a reminder, and first waits in its
-	// sender's inbox even if that time has already passed.
+	// 0 to send the message when the turn commits. A message with a nonzero Due is a reminder. A
+	// reminder first waits in its sender's inbox, even if its due time has already passed.
 	Due int64
 	// Name is optional. A named message replaces the waiting reminder that has the same name.
 	Name string
@@ -38,8 +38,8 @@ type Message struct {
 
 // Identity identifies a call. All retries of the call have the same Identity.
 type Identity struct {
-	// The field Of is the call's session or idempotency key, or the origin of its message. It is
-	// empty for a call that is never retried.
+	// The field Of is the call's session or idempotency key or, if the call is a message, the
+	// message's origin. The field is empty for a call that is never retried.
 	Of     string
 	Number uint64
 	// Grain is true if the identity is unique only within one grain.
@@ -47,7 +47,7 @@ type Identity struct {
 }
 
 // ID returns 26 letters and digits that identify the call to other systems. All retries of the
-// call have the same ID, and no other call in any cluster has it.
+// call have the same ID, and no other call in any cluster has that ID.
 func (i Identity) ID(cluster [16]byte, kind, key string) string {
 	if !i.Grain {
 		kind, key = "", ""
@@ -68,27 +68,27 @@ type Returned struct {
 	To   string
 	Name string
 	// Kinds lists all names of the recipient's kind, which may have been renamed since the message
-	// was sent. It is empty if this node does not serve the kind.
+	// was sent. The list is empty if this node does not serve the kind.
 	Kinds []string
 	// Identity is the identity that the message had in the recipient's turns.
 	Identity Identity
 	Why      *failure.Error
 }
 
-// ErrMail is returned by Apply for a command that concerns the grain's messages. The runtime then
-// handles the command itself.
+// ErrMail is returned by Apply for a command that concerns the grain's messages. The runtime,
+// instead of the kind, then handles the command.
 var ErrMail = errors.New("kind: the runtime must handle this command")
 
 // Describer is a Kind that can render its requests as JSON.
 type Describer interface {
 	Kind
 	// Describe returns the request of a command as JSON, or nil if the request cannot be decoded.
-	// It may be called concurrently.
+	// Describe may be called concurrently.
 	Describe(command proto.Message) []byte
 }
 
-// Value is a request that can be passed within a process without being encoded. It is immutable
-// and safe for concurrent use.
+// Value is a request that can be passed within a process without being encoded. A Value is
+// immutable and safe for concurrent use.
 type Value interface {
 	// Encode returns the request, encoded as in a GrainCommand.
 	Encode() ([]byte, error)

@@ -10,9 +10,9 @@ func AppendUint(b []byte, field protowire.Number, v uint64) []byte {
 	return protowire.AppendVarint(protowire.AppendTag(b, field, protowire.VarintType), v)
 }
 
-// EachField calls visit for each varint or length-delimited field of a record, and skips fields of
-// other wire types. b is nil for a varint and non-nil otherwise. EachField returns false if the
-// record is malformed or visit returns false.
+// EachField calls the function visit for each varint or length-delimited field of a record, and
+// skips fields of other wire types. The argument b of visit is nil for a varint and non-nil
+// otherwise. EachField returns false if the record is malformed or visit returns false.
 func EachField(record []byte, visit func(field protowire.Number, v uint64, b []byte) bool) bool {
 	for len(record) > 0 {
 		field, wire, n := protowire.ConsumeTag(record)

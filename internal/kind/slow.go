@@ -10,17 +10,17 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// SlowLimit is the time within which a [Slow] must finish.
+// SlowLimit is the time within which a [Slow] handler must finish.
 const SlowLimit = 30 * time.Second
 
-// MethodWaits is a method that every kind has. Nodes call it to find out what a grain's [Slow] is
-// waiting for. The runtime handles it; see [ErrMail].
+// MethodWaits is a method that every kind has. Nodes call this method to find out what a grain's
+// [Slow] handler is waiting for. The runtime implements the method; see [ErrMail].
 const MethodWaits = "$waits"
 
-// Slow is a slow handler, that is, one that may block. Apply returns it in place of an error,
-// without changing the state. The runtime runs it on its own goroutine, and the grain accepts no
-// other write in the meantime. The runtime then calls Apply again with the handler in
-// [Turn.Ended], so that the state can adopt the handler's changes.
+// Slow is a slow handler, that is, a handler that may block. Apply returns a Slow in place of an
+// error, without changing the state. The runtime runs the handler on a separate goroutine, and the
+// grain accepts no other write in the meantime. The runtime then calls Apply again with the
+// handler in [Turn.Ended], so that the state can adopt the handler's changes.
 type Slow interface {
 	error
 	// Run runs the handler on copies of the state and the request. ctx is canceled when the
@@ -28,13 +28,13 @@ type Slow interface {
 	Run(ctx context.Context, run *SlowRun)
 }
 
-// SlowRun is one run of a [Slow]. The handler records its calls to other grains here, and the
-// runtime reads them. Its methods may be called concurrently.
+// SlowRun is one run of a [Slow] handler. The handler records its calls to other grains in the
+// SlowRun, and the runtime reads those records. The methods of SlowRun may be called concurrently.
 type SlowRun struct {
 	// Identity identifies the call that started the run.
 	Identity Identity
-	// Message identifies the message that caused the run, directly or through other handlers. It
-	// is empty if no message did.
+	// Message identifies the message that caused the run, directly or through other handlers. The
+	// field is empty if no message caused the run.
 	Message string
 
 	mu        sync.Mutex // guards the fields below
@@ -45,10 +45,11 @@ type SlowRun struct {
 	closed    bool
 }
 
-// Write identifies a write that a [Slow] makes to another grain.
+// Write identifies a write that a [Slow] handler makes to another grain.
 type Write struct{ Kind, Key, IdempotencyKey string }
 
-// Traces summarizes the effects that the calls of a [Slow] had outside its own grain.
+// Traces summarizes the effects that the calls of a [Slow] handler had outside the handler's own
+// grain.
 type Traces struct {
 	// Wrote is true if a write was or may have been applied.
 	Wrote bool
@@ -58,8 +59,8 @@ type Traces struct {
 	Hindrance *failure.Error
 }
 
-// BeginWrite records a write that is about to be made. It returns false if the write must not be
-// made, because the handler's caller has been told that nothing was done.
+// BeginWrite records a write that is about to be made. BeginWrite returns false if the write must
+// not be made, because the handler's caller has been told that nothing was done.
 func (r *SlowRun) BeginWrite(w Write) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

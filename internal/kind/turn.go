@@ -8,24 +8,24 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// Turn gives a handler access to its shard and to the details of the call. It is valid only during
-// Apply.
+// Turn gives a handler access to the grain's shard and to the details of the call. A Turn is valid
+// only during Apply.
 type Turn struct {
 	// Face caches the public wrapper through which a program's handlers see the turn. The first
-	// kind that needs a wrapper creates it, and later turns of the shard reuse it.
+	// kind that needs the wrapper creates it, and later turns of the shard reuse the wrapper.
 	Face any
-	// ReadOnly means that the command must not change anything, because it arrived by a path that
-	// may run it more than once.
+	// ReadOnly means that the command must not change anything, because the command arrived by a
+	// path that may run it more than once.
 	ReadOnly bool
-	// Outside tracks calls into handlers that might never return. It is nil in tests that run a
-	// kind without a runtime.
+	// Outside tracks calls into handlers that might never return. The field is nil in tests that
+	// run a kind without a runtime.
 	Outside *Outside
 	// Decoded, if not nil, is called before a handler runs, with the request that was decoded for
-	// that run alone. Tests use it to overwrite the request after the turn, which exposes handlers
-	// that retain it.
+	// that run alone. Tests use this hook to overwrite the request after the turn, which exposes
+	// handlers that retain their request.
 	Decoded func(request any)
 	// Identity identifies the call. Due is the time for which the call's message was scheduled, or
-	// 0.
+	// 0 if the call is not a scheduled message.
 	Identity Identity
 	Due      int64
 	// Message is true if the command is a message, which an earlier version of the program may
@@ -52,7 +52,7 @@ type Turn struct {
 type Shard struct {
 	// Now returns the shard's clock in Unix milliseconds.
 	Now func() int64
-	// Seen is like Now, but may be called from any goroutine. If it is nil, Now is used.
+	// Seen is like Now, but may be called from any goroutine. If Seen is nil, Now is used.
 	Seen func() int64
 	// Next returns strictly increasing numbers.
 	Next func() uint64
@@ -62,7 +62,8 @@ type Shard struct {
 	Log *slog.Logger
 	// Cluster is the store's globally unique ID.
 	Cluster [16]byte
-	// Unnamed returns an Identity that no other call has. If it is nil, the zero Identity is used.
+	// Unnamed returns an Identity that no other call has. If Unnamed is nil, the zero Identity is
+	// used.
 	Unnamed func() Identity
 	// Invoker runs the calls that slow handlers make.
 	Invoker handles.Invoker
@@ -86,8 +87,8 @@ func (t *Turn) Resume(resumed bool) { t.resumed = resumed }
 // node restarts or the shard moves.
 func (t *Turn) Now() int64 { return t.shard.Now() }
 
-// Seen is like Now, but is safe to call from a program's handler, even after the shard has
-// abandoned that handler.
+// Seen is like the method Now, but is safe to call from a program's handler, even after the shard
+// has abandoned that handler.
 func (t *Turn) Seen() int64 {
 	if t.shard.Seen == nil {
 		return t.Now()
@@ -98,8 +99,8 @@ func (t *Turn) Seen() int64 {
 // Key returns the grain's key.
 func (t *Turn) Key() string { return t.key }
 
-// Next returns a number that is higher than every number that it has returned in this shard, even
-// before a restart or a move.
+// Next returns a number that is higher than every number that Next has returned in this shard,
+// even before the node restarted or the shard moved.
 func (t *Turn) Next() uint64 { return t.shard.Next() }
 
 // Log returns the node's logger.
@@ -131,14 +132,14 @@ func (t *Turn) Warn(what, reason string) {
 }
 
 // Parked is returned by Apply, in place of an error, if the command has no reply yet. Unlike a
-// refusal, it does not undo the turn. The changes are committed as usual, so a position in a queue
-// is durable. The shard holds the call under the waiter's name until a later turn wakes it. It
-// then runs the command again with [Turn.Resumed] true, and the command either replies or parks
-// again.
+// refusal, Parked does not undo the turn. The changes are committed as usual, so a waiter's
+// position in a queue is durable. The shard holds the call under the waiter's name until a later
+// turn wakes the call. The shard then runs the command again with [Turn.Resumed] true, and the
+// command either replies or parks again.
 //
 // If the shard reloads its states, a parked call runs again as a new call, with Resumed false. If
-// the store rejects the call's change, the call fails with that error. Only a [Canceler] may park,
-// and never for a command that is part of a batch or a transaction.
+// the store rejects the call's change, the call fails with the store's error. Only a [Canceler]
+// may park a command, and it must never park a command that is part of a batch or a transaction.
 type Parked struct { //nolint:errname // it is returned as an error but is not a failure
 	// Waiter is the name under which the call can be woken. Several calls to a grain may be parked
 	// under the same name, and are woken together.
@@ -158,16 +159,16 @@ func (t *Turn) Park(waiter string) error {
 // Resumed reports whether the command was parked before and has been woken.
 func (t *Turn) Resumed() bool { return t.resumed }
 
-// Wake resumes the calls that are parked under a waiter's name after this turn ends. It has no
+// Wake resumes the calls that are parked under a waiter's name after this turn ends. Wake has no
 // effect if there are no such calls or if the turn is undone.
 func (t *Turn) Wake(waiter string) { t.shard.Wake(waiter) }
 
 // Canceler is a State that parks commands.
 type Canceler interface {
 	State
-	// Cancel removes the effects of a parked command whose caller has gone. The shard calls it, in
-	// a separate turn, when the last call that is parked under a waiter's name is canceled. It
-	// does so even if that call has been woken but has not run again yet.
+	// Cancel removes the effects of a parked command whose caller has stopped waiting. The shard
+	// calls Cancel, in a separate turn, when the last call that is parked under a waiter's name is
+	// canceled. Cancel is called even if that last call has been woken but has not run again yet.
 	Cancel(t *Turn, command proto.Message) (changed bool)
 }
 
@@ -192,8 +193,8 @@ func (o TestTurn) Turn() *Turn {
 	return t
 }
 
-// WithNext returns a copy of the turn whose Next method calls the given function. It is for
-// testing a kind that wraps another.
+// WithNext returns a copy of the turn whose Next method calls the given function. WithNext is for
+// testing a kind that wraps another kind.
 func (t *Turn) WithNext(next func() uint64) *Turn {
 	other := *t
 	other.shard.Next = next

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// An activity response is cached for activityKept, plus activityKeptNode for each node that
-	// had to be queried.
+	// An activity response is cached for the duration activityKept, plus the duration
+	// activityKeptNode for each node that had to be queried.
 	activityKept     = 2 * time.Second
 	activityKeptNode = 5 * time.Millisecond
 	// activityTimeout limits the time spent querying nodes, shards and locks.
@@ -39,8 +39,8 @@ type activity struct {
 	mu     sync.Mutex // held while a response is built
 	answer *quernv1.MaintenanceServiceActivityResponse
 	until  time.Time
-	// points holds the cluster-wide sums, by the end time of their interval. lastPoint holds the
-	// end time of the newest point received from each node.
+	// points holds the cluster-wide sums of the nodes' data points, keyed by the end time of each
+	// interval. lastPoint holds the end time of the newest point received from each node.
 	points    map[int64]*quernv1.ActivityPoint
 	lastPoint map[string]int64
 }
@@ -54,7 +54,8 @@ func (n *Node) Activity(ctx context.Context, _ *quernv1.MaintenanceServiceActivi
 	if time.Now().Before(a.until) {
 		return a.answer, nil
 	}
-	// Other callers share the response, so this caller must not be able to cancel it.
+	// Other callers share the response, so this caller must not be able to cancel the queries that
+	// build it.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), activityTimeout)
 	defer cancel()
 	nodes, status, err := n.askActivity(ctx)
@@ -111,7 +112,8 @@ func sortLists(out *quernv1.MaintenanceServiceActivityResponse) {
 	out.Waits = out.GetWaits()[:min(len(out.GetWaits()), listedKeys)]
 }
 
-// busiest sorts keys by their number of operations, and keeps the top listedKeys of each kind.
+// busiest sorts keys by their number of operations, and keeps the busiest keys of each kind, up to
+// the limit listedKeys.
 func busiest(keys []*quernv1.KeyActivity) []*quernv1.KeyActivity {
 	slices.SortStableFunc(keys, func(x, y *quernv1.KeyActivity) int { return cmp.Compare(y.GetOperations(), x.GetOperations()) })
 	kinds := make(map[string]int)
@@ -145,7 +147,7 @@ func (n *Node) askActivity(ctx context.Context) (nodes []*quernv1.NodeActivity, 
 		members = n.member.seen().Members
 	}
 	answers := make(map[string]*quernv1.NodeActivity)
-	var mu sync.Mutex // guards answers
+	var mu sync.Mutex // guards the variable answers
 	for _, to := range members {
 		if to.Passing && to.Incarnation != n.incarnation {
 			after := n.activity.lastPoint[to.Name]
@@ -179,7 +181,7 @@ func (n *Node) askActivity(ctx context.Context) (nodes []*quernv1.NodeActivity, 
 	return nodes, status, err
 }
 
-// showOwners fills in each node's console address and the shards that it owns.
+// showOwners fills in each node's console address and the shards that the node owns.
 func (n *Node) showOwners(nodes []*quernv1.NodeActivity, members []cluster.Member) {
 	owned, consoles := make(map[string][]uint32), make(map[string]string)
 	for _, m := range members {
@@ -204,8 +206,8 @@ func (n *Node) showOwners(nodes []*quernv1.NodeActivity, members []cluster.Membe
 	}
 }
 
-// rangesOf formats sorted numbers as ranges, such as "0-21 64". It stops after listedRanges
-// ranges.
+// rangesOf formats sorted numbers as ranges, such as "0-21 64". The number of ranges is limited to
+// listedRanges.
 func rangesOf(numbers []uint32) string {
 	var text strings.Builder
 	for i, ranges := 0, 0; i < len(numbers) && ranges < listedRanges; ranges++ {
@@ -271,7 +273,8 @@ func addPoint(sums map[int64]*quernv1.ActivityPoint, p *quernv1.ActivityPoint) {
 	sum.Took = addCounts(sum.GetTook(), p.GetTook())
 }
 
-// hour returns the sums of the last hour in chronological order, and drops older ones.
+// hour returns the summed data points of the last hour in chronological order, and drops older
+// points.
 func (a *activity) hour(now time.Time) []*quernv1.ActivityPoint {
 	maps.DeleteFunc(a.points, func(at int64, _ *quernv1.ActivityPoint) bool { return at <= now.Add(-pointsKept).UnixMilli() })
 	points := make([]*quernv1.ActivityPoint, 0, len(a.points))

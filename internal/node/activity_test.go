@@ -23,7 +23,7 @@ var (
 	sends   = grains.Write[string, int]("Fault", "Send")
 )
 
-// faults returns a kind that panics and refuses messages.
+// faults returns a kind whose handlers panic or refuse messages.
 func faults() *grains.Kind {
 	return grains.New("Fault",
 		grains.OnWrite(breaks, func(*int, *grains.Turn, int) (int, error) { panic("a defect") }),
@@ -32,8 +32,8 @@ func faults() *grains.Kind {
 	)
 }
 
-// TestActivity checks that Activity reports hot keys, and a lock's holder and waiters. It must
-// also report refused messages until they are dropped.
+// TestActivity checks that Activity reports hot keys, and a lock's holder and waiters. Activity
+// must also report refused messages until the messages are dropped.
 func TestActivity(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, testActivity)
@@ -130,7 +130,8 @@ func mailCommand(t *testing.T, n *node.Node, way *handles.Method, method, id str
 	}
 }
 
-// TestRunawayIsAFinding checks that a runaway grain is reported as a finding until it has stopped.
+// TestRunawayIsAFinding checks that a runaway grain is reported as a finding until the grain has
+// stopped.
 func TestRunawayIsAFinding(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

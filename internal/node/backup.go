@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// backupPollTimeout is how long BackupStep waits for a backup to finish before it reports
+	// backupPollTimeout is how long BackupStep waits for a backup to finish before reporting
 	// progress. backupIdleTimeout is how long a backup keeps running while no caller polls it.
 	backupPollTimeout = time.Second
 	backupIdleTimeout = 10 * time.Second
@@ -34,8 +34,8 @@ type Backup struct {
 	// Path is the backup's directory.
 	Path   string
 	MadeAt time.Time
-	// Bytes is the size of the backup. NewBytes is the part of it that was not in the previous
-	// backup.
+	// Bytes is the size of the backup. NewBytes is the size of the data that was not in the
+	// previous backup.
 	Bytes, NewBytes int64
 	// Replica is true if the source of a restore was a cluster node's replica instead of a backup.
 	Replica bool
@@ -138,9 +138,9 @@ func (n *Node) BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBac
 	return job.response()
 }
 
-// find returns the backup with the given ID. If id is empty, it starts a new backup in dir. If a
-// backup is already running in dir, find cancels it, because it would miss the writes acknowledged
-// since it started. The new backup reuses the canceled backup's files.
+// find returns the backup with the given ID. If id is empty, find starts a new backup in dir. If a
+// backup is already running in dir, find cancels that backup, which would miss the writes
+// acknowledged since it started. The new backup reuses the canceled backup's files.
 func (b *backups) find(id, dir string, begin func() *backupJob) (*backupJob, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -60,7 +60,8 @@ func inMembers(t *testing.T, store string, test func(w *members)) {
 
 func (w *members) pass(d time.Duration) { time.Sleep(d) }
 
-// open starts the node with the given number, as a release that has the given features.
+// open starts the node with the given number, and makes the node act as a release that has the
+// given features.
 func (w *members) open(number int, features cluster.Features) (*process, error) {
 	ip := fmt.Sprint("10.0.0.", number)
 	p := &process{host: w.network.Host(ip), client: w.consul.Connect("c", 0)}
@@ -78,7 +79,8 @@ func (w *members) open(number int, features cluster.Features) (*process, error) 
 	return p, err
 }
 
-// openAll starts the nodes 1, 2 and so on together, each with its features.
+// openAll starts one node per argument, all at the same time. The nodes are numbered from 1, and
+// each argument gives the features of one node.
 func (w *members) openAll(features ...cluster.Features) []*process {
 	w.Helper()
 	all, errs := make([]*process, len(features)), make([]error, len(features))
@@ -94,7 +96,7 @@ func (w *members) openAll(features ...cluster.Features) []*process {
 	return all
 }
 
-// kill ends the process without notifying Consul or the other nodes.
+// kill stops the process without notifying Consul or the other nodes.
 func (p *process) kill() {
 	p.client.Cut()
 	p.host.Kill()
@@ -103,9 +105,9 @@ func (p *process) kill() {
 	_ = p.Close(ctx)
 }
 
-// TestRestartBesideRestoredProcess restarts a node while Consul still lists its dead process at
-// the same address. The node must start immediately, and status and drain requests must refer to
-// the running process.
+// TestRestartBesideRestoredProcess restarts a node while Consul still lists the node's dead
+// process at the same address. The node must start immediately, and status and drain requests must
+// refer to the running process.
 func TestRestartBesideRestoredProcess(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreMemory, func(w *members) {
@@ -169,10 +171,10 @@ func TestReplicasRememberFeatures(t *testing.T) {
 		}
 
 		w.consul.Empty()
-		wantRefused() // rejected because its data directory records the feature
+		wantRefused() // the node is rejected because its data directory records the feature
 		w.openAll(feeds, feeds)
 		w.disks[3] = vfs.NewMem()
-		wantRefused() // rejected because the cluster record lists the feature
+		wantRefused() // the node is rejected because the cluster record lists the feature
 	})
 }
 
@@ -191,7 +193,7 @@ func TestFeatureIsRememberedAfterAFailedWrite(t *testing.T) {
 		})
 		all := w.openAll(feeds, feeds, feeds)
 		full.Store(true)
-		_ = all[0].UseFeature(feeds) // The first use only starts recording the feature.
+		_ = all[0].UseFeature(feeds) // The first call to UseFeature only starts recording the feature.
 		w.pass(5 * time.Second)
 		full.Store(false)
 		w.pass(5 * time.Second)

@@ -64,8 +64,8 @@ func (c Config) kindNames() []string {
 	return names
 }
 
-// withDefaults validates the configuration and returns it with defaults applied. It also returns
-// the configured kinds in the form that the runtime uses.
+// withDefaults validates the configuration and returns a copy with defaults applied. withDefaults
+// also returns the configured kinds in the form that the runtime uses.
 func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	switch {
 	case c.Store != "":
@@ -168,7 +168,7 @@ func (c Config) validateCluster() error {
 	}
 }
 
-// anyAddress reports whether listen is a wildcard address.
+// anyAddress reports whether the given listen address is a wildcard address.
 func anyAddress(listen string) bool {
 	host, _, err := net.SplitHostPort(listen)
 	ip := net.ParseIP(host)

@@ -18,8 +18,8 @@ const (
 	partBytes = 64 << 10
 	// partTimeout limits the call that sends a part.
 	partTimeout = 2 * time.Second
-	// fewRemaining is a threshold on the changed records that are left to copy. Below it, the
-	// remaining records are not sent until the shard is drained.
+	// fewRemaining is a threshold on the number of changed records that are left to copy. Once
+	// fewer records remain, they are not sent until the shard is drained.
 	fewRemaining = 256
 )
 
@@ -74,7 +74,7 @@ func (s *statesCopy) Send(ctx context.Context, frozen bool) error {
 		case remaining < fewRemaining:
 			return nil
 		case sent < pass:
-		case pass != 0 && remaining >= pass: // the shard changes faster than it is copied
+		case pass != 0 && remaining >= pass: // the shard's records change faster than they can be copied
 			return nil
 		default:
 			pass, sent = remaining, 0

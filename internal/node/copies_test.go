@@ -12,9 +12,10 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// TestCopyAhead checks that a shard of any size is copied while it is still being served. This is
-// necessary because a move may freeze the shard for at most half a second. The copying that
-// precedes the freeze must end even if the shard changes faster than it is copied.
+// TestCopyAhead checks that a shard of any size is copied to its new owner while the old owner
+// still serves the shard. Copying in advance is necessary because a move may freeze the shard for
+// at most half a second. The copying that precedes the freeze must end even if the shard's records
+// change faster than they can be copied.
 func TestCopyAhead(t *testing.T) {
 	t.Parallel()
 	for _, changes := range []bool{false, true} {

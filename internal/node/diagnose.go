@@ -25,7 +25,7 @@ const (
 // recentLog keeps the tail of the log in memory. Each call to Write must pass one line.
 type recentLog struct {
 	mu          sync.Mutex
-	text, older []byte // text is the buffer being written, and older is the previous one, which is full
+	text, older []byte // text is the buffer being written, and the field older is the previous buffer, which is full
 }
 
 // remember returns a logger that writes to both l and the given logger.
@@ -86,8 +86,8 @@ func (n *Node) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagn
 	return out, nil
 }
 
-// profileCPU records a CPU profile for duration d. It fails if the process is already being
-// profiled.
+// profileCPU records a CPU profile for duration d. profileCPU fails if the process is already
+// being profiled.
 func profileCPU(ctx context.Context, to *bytes.Buffer, d time.Duration) error {
 	if err := pprof.StartCPUProfile(to); err != nil {
 		return err

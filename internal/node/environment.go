@@ -33,8 +33,8 @@ type Environment struct {
 	Mail actors.MailLimits
 	// Features replaces the features of this release.
 	Features cluster.Features
-	// Replica can adjust the options of the replicated store. It is called each time the options
-	// are used.
+	// Replica can adjust the options of the replicated store. The function is called each time the
+	// options are used.
 	Replica func(*replicated.Options)
 }
 

@@ -10,15 +10,16 @@ import (
 )
 
 // releaseFeatures returns the features of this release; see docs/adr/0037-features.md. Never
-// remove a name, because a cluster that has recorded a feature rejects nodes that lack it.
+// remove a feature from the list, because a cluster that has recorded a feature rejects nodes that
+// lack the feature.
 func releaseFeatures() cluster.Features { return cluster.NewFeatures() }
 
-// UseFeature returns nil if the node may write the stored formats of a feature. It never blocks,
-// and is cheap enough to be called before each such write.
+// UseFeature returns nil if the node may write the stored formats of a feature. UseFeature never
+// blocks, and is cheap enough to be called before each such write.
 //
-// It fails with STATE_TOO_NEW while any node lacks the feature, and with STORE_UNAVAILABLE until
-// the cluster has recorded the feature. The first call starts that recording. Both errors are
-// retryable. A standalone node records nothing, and may use every feature that it has.
+// UseFeature fails with STATE_TOO_NEW while any node lacks the feature, and with STORE_UNAVAILABLE
+// until the cluster has recorded the feature. The first call starts recording the feature. Both
+// errors are retryable. A standalone node records nothing, and may use every feature that it has.
 func (n *Node) UseFeature(name string) error {
 	if !n.env.Features.Has(name) {
 		return failure.New(failure.StateTooNew, "node %s does not support feature %s: upgrade it", n.cfg.Node, name)

@@ -16,7 +16,7 @@ import (
 )
 
 // Findings report the same problems as the alerts in deploy/alerts.yaml, but without a delay and
-// without requiring Prometheus. They use the same names and thresholds as the alerts.
+// without requiring Prometheus. Findings use the same names and thresholds as the alerts.
 
 const (
 	lowDiskSpace   = 2e9 // bytes
@@ -32,7 +32,7 @@ func (n *Node) findings(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 	add := func(urgent bool, alert, remedy, what string, about ...any) {
 		found = append(found, &quernv1.Finding{Urgent: urgent, Alert: alert, What: fmt.Sprintf(what, about...), Remedy: remedy})
 	}
-	lifetimes := make(map[string]time.Duration) // certificate lifetimes; metrics are sorted by name, so each is stored before it is needed
+	lifetimes := make(map[string]time.Duration) // certificate lifetimes; metrics are visited in name order, so each lifetime is stored before it is needed
 	n.eachMetric(func(name, label string, value float64) {
 		remaining := time.Duration(value * float64(time.Second))
 		switch {
@@ -84,9 +84,9 @@ func ends(remaining time.Duration) string {
 	return fmt.Sprintf("expires in %.0f hours", remaining.Hours())
 }
 
-// eachMetric visits the metrics on which findings depend. It parses their text format instead of
-// looking gauges up by name. If a gauge were being replaced at that moment, a lookup would
-// conflict with the registration of the new gauge.
+// eachMetric visits the metrics on which findings depend. eachMetric parses the text format of the
+// metrics instead of looking gauges up by name. If a gauge were being replaced during a lookup,
+// the lookup would conflict with the registration of the new gauge.
 func (n *Node) eachMetric(visit func(name, label string, value float64)) {
 	var text bytes.Buffer
 	n.cfg.Metrics.WritePrometheus(&text)

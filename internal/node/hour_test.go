@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
-// freeze suspends a node as SIGSTOP would suspend its process: reads of its clock block, and so do
-// its requests. It returns a function that resumes the node.
+// freeze suspends a node as SIGSTOP would suspend the node's process: the node blocks whenever it
+// reads its clock or makes a request. freeze returns a function that resumes the node.
 func (n *moveNode) freeze() (wake func()) {
 	frozen := make(chan struct{})
 	n.frozen.Store(&frozen)
@@ -26,9 +26,9 @@ func (n *moveNode) freeze() (wake func()) {
 }
 
 // TestConsulAwayForAnHour checks that two nodes keep serving while Consul is down. A third node is
-// frozen in the meantime, and is resumed after Consul is back and its shards have moved. No write
-// may be lost or applied twice, no read may be stale, and only the frozen node's shards may be
-// unavailable for a while.
+// frozen in the meantime, and is resumed after Consul is back and the frozen node's shards have
+// moved. No write may be lost or applied twice, no read may be stale, and only the frozen node's
+// shards may be unavailable for a while.
 func TestConsulAwayForAnHour(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -67,7 +67,7 @@ func TestConsulAwayForAnHour(t *testing.T) {
 				t.Errorf("%v after Consul is back nobody has taken shard %d from the frozen node", w.clock()-back, shard)
 			}
 		}
-		for _, m := range movers { // these clients call the node before it learns that it has lost its shards
+		for _, m := range movers { // these clients call the resumed node before the node learns that it has lost its shards
 			before := m.count.Load()
 			all.Go(func() {
 				value, err := handles.NewCounter(invokerFunc(frozen.invoke), m.key).Get(ctx)

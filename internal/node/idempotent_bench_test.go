@@ -14,9 +14,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// BenchmarkIdempotentWrites measures adds with an idempotency key over a loopback stream, with the
-// node and the client in one process. The client never puts such writes into batches, so their
-// throughput depends on the server grouping a frame's operations by shard.
+// BenchmarkIdempotentWrites measures counter adds that have an idempotency key, over a loopback
+// stream, with the node and the client in one process. The client never puts such writes into
+// batches, so the throughput depends on the server grouping a frame's operations by shard.
 func BenchmarkIdempotentWrites(b *testing.B) {
 	keys := make([]string, 10_000)
 	for i := range keys {
@@ -39,8 +39,8 @@ func BenchmarkIdempotentWrites(b *testing.B) {
 	}
 }
 
-// dialMemoryNode starts a node on the memory store and returns a client with one
-// connection to it.
+// dialMemoryNode starts a node on the memory store and returns a client with one connection to the
+// node.
 func dialMemoryNode(b *testing.B) *client.Client {
 	b.Helper()
 	n, err := node.Open(b.Context(), node.Config{Store: node.StoreMemory, Listen: "127.0.0.1:0"})
@@ -57,7 +57,7 @@ func dialMemoryNode(b *testing.B) *client.Client {
 }
 
 // addIdempotently sends n adds, each with a new idempotency key. The argument pipeline is the
-// number of adds that a caller sends at once.
+// number of adds that a caller sends together.
 func addIdempotently(b *testing.B, c *client.Client, keys []string, caller, pipeline, n int) {
 	b.Helper()
 	ops := make([]*handles.Operation, pipeline)

@@ -13,8 +13,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Invoke implements handles.Invoker. It runs an operation on the key's shard, whether on this node
-// or on another. Programs call it through handles and grain methods.
+// Invoke implements handles.Invoker. It runs an operation on the key's shard, whether the shard is
+// on this node or on another. Programs call Invoke indirectly, through handles and grain methods.
 func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 	if n.member != nil {
 		return n.member.router.Invoke(ctx, op)
@@ -57,9 +57,10 @@ func (n *Node) watchHere(ctx context.Context, w *handles.Watch) error {
 	})
 }
 
-// operation converts op to the runtime's representation. The runtime does not retain the result.
+// operation converts op to the runtime's representation. The runtime does not retain the converted
+// value.
 func operation(op *handles.Operation) actors.Operation {
-	if in, ok := op.Request.(*quernv1.CounterServiceAddManyRequest); ok && op.Key == "" { // a bulk add in a session stays in one shard, which any of its valid keys identifies
+	if in, ok := op.Request.(*quernv1.CounterServiceAddManyRequest); ok && op.Key == "" { // all keys of a bulk add in a session belong to one shard, so any valid key identifies that shard
 		for _, key := range in.GetKeys() {
 			if keyspace.Check(key) == nil {
 				op.Key = key
@@ -74,8 +75,8 @@ func operation(op *handles.Operation) actors.Operation {
 	}
 }
 
-// EndWaits implements server.Backend. The operations whose waits it ends keep their positions in
-// lock queues.
+// EndWaits implements server.Backend. An operation that EndWaits interrupts keeps its position in
+// the lock's queue.
 func (n *Node) EndWaits() { n.runtime.EndWaits() }
 
 // OpenSession implements server.Backend. It fails with OVERLOADED if the shard has too
@@ -90,7 +91,7 @@ func (n *Node) CloseSession(shard uint32, id string, done func(epoch uint64, err
 }
 
 // Submit implements op.Submitter for the shards of this node. It fills in the operation's Origin,
-// except for the epoch, which the completer receives with the result.
+// except for the epoch, which is passed to the op.Completer with the result.
 func (n *Node) Submit(o *handles.Operation, deadline time.Time, done op.Completer) {
 	if o.Method.Many && o.Session.ID == "" {
 		op.SubmitEach(o, n.Submit, deadline, done)
@@ -149,7 +150,7 @@ func (n *Node) SubmitList(first *op.Submission) {
 // panicked or a handler called runtime.Goexit on it.
 var errCutOff = failure.New(failure.Internal, "internal error; the operation was aborted before it started")
 
-// cutOff fails the operations of a list that have not been submitted.
+// cutOff fails those operations in a list that have not been submitted.
 func cutOff(list *actors.Bundle, at, next *op.Submission) {
 	list.Fail(errCutOff)
 	if at != nil {

@@ -17,8 +17,8 @@ const (
 	// MaxPage is the largest number of keys on a page.
 	MaxPage = 10_000
 	// maxGetBytes limits the size of a GetKeys response, which must fit in a client's receive
-	// limit. Keys are read in groups of getTogether, which bounds the memory that an oversized
-	// request can use.
+	// limit. GetKeys reads keys in groups whose size is getTogether, which bounds the memory that
+	// an oversized request can use.
 	maxGetBytes = 8 << 20
 	getTogether = 128
 )
@@ -66,7 +66,7 @@ func (s *slab[T]) next() *T {
 }
 
 // valueOf returns a function that builds the command and reply messages for reading a key's value.
-// A command is valid only until the function's next call.
+// A command is valid only until the returned function is called again.
 func valueOf(kind string) func(key string) (command, reply proto.Message) {
 	if kind == handles.KindCounter { // counters are numerous and small, so avoid allocating for each
 		command := new(quernv1.CounterServiceGetRequest)
@@ -99,8 +99,9 @@ func getOf(kind, key string) *handles.Operation {
 	return op
 }
 
-// GetKeys reads the values of many keys, each from its owner. It returns the error of the first
-// key that cannot be read, or LIMIT if the values are too large for one response.
+// GetKeys reads the values of many keys, each from the node that owns the key. GetKeys returns the
+// error of the first key that cannot be read, or LIMIT if the values are too large for one
+// response.
 func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	if len(in.GetKeys()) == 0 || len(in.GetKeys()) > MaxPage {
 		return nil, failure.New(failure.InvalidField, "invalid number of keys: %d, want 1 to %d", len(in.GetKeys()), MaxPage)

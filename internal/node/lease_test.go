@@ -15,8 +15,9 @@ import (
 )
 
 // TestLoneNodeThatWasStopped covers a standalone node on a store that other nodes can also open.
-// The node is suspended for so long that another node could have taken over the store. After that,
-// it must not reply from memory until it has confirmed that it still owns the store.
+// The node is suspended for so long that another node could have taken over the store. When the
+// suspended node resumes, it must not reply from memory until it has confirmed that it still owns
+// the store.
 func TestLoneNodeThatWasStopped(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -108,7 +108,8 @@ func TestListThatIsCutOff(t *testing.T) {
 	}
 }
 
-// TestRequestThatPanics checks that a request that panics does not affect the others in its list.
+// TestRequestThatPanics checks that a request that panics does not affect the other requests in
+// the same list.
 func TestRequestThatPanics(t *testing.T) {
 	t.Parallel()
 	n := openMemory(t)

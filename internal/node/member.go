@@ -51,13 +51,15 @@ type member struct {
 	authority Authority
 	router    *routing.Router
 	replica   *replica // nil unless the store is replicated
-	// controller is nil until the listeners are open, because it announces their addresses.
+	// controller is nil until the listeners are open, because the controller announces the
+	// listeners' addresses.
 	controller atomic.Pointer[controller.Controller]
 	watching   sync.WaitGroup // tracks the goroutine that watches Consul's certificates
-	unwatch    func()         // stops that goroutine; nil until it has started
+	unwatch    func()         // stops the goroutine that watches Consul's certificates; nil until that goroutine has started
 }
 
-// newMember creates a member and its client for the authority. It does no I/O.
+// newMember creates a member and the member's client for the authority (Consul). newMember does no
+// I/O.
 func newMember(n *Node) (*member, error) {
 	if n.env.Authority != nil {
 		return &member{node: n, authority: n.env.Authority}, nil
@@ -108,8 +110,8 @@ func (m *member) configure(cfg *actors.Config) {
 	cfg.OnFenced = func(shard uint32, epoch, known uint64) { m.controller.Load().Fenced(shard, epoch, known) }
 }
 
-// witness returns the store if all nodes share it and it can confirm epochs. Otherwise it returns
-// nil.
+// witness returns the store if all nodes share the store and the store can confirm epochs.
+// Otherwise witness returns nil.
 func (m *member) witness() storage.Witness {
 	w, _ := m.node.store.(storage.Witness)
 	return w
@@ -191,8 +193,8 @@ type clocked interface {
 	Clock(ctx context.Context) (time.Time, error)
 }
 
-// skew returns a function that measures how far this node's clock is ahead of the store's. It
-// returns nil if the store has no clock.
+// skew returns a function that measures how far this node's clock is ahead of the store's clock.
+// skew returns nil if the store has no clock.
 func (m *member) skew() func(context.Context) (time.Duration, error) {
 	store, ok := m.node.store.(clocked)
 	if !ok {
@@ -223,7 +225,7 @@ func (m *member) protocolNow(ctx context.Context) (uint32, error) {
 	return record.Protocol, nil
 }
 
-// leave hands the shards over and leaves the cluster.
+// leave hands this node's shards to other nodes and leaves the cluster.
 func (m *member) leave(ctx context.Context) error {
 	ctl := m.controller.Load()
 	if ctl == nil {
@@ -235,8 +237,8 @@ func (m *member) leave(ctx context.Context) error {
 	return nil
 }
 
-// end stops the parts that are still running after the method leave has returned. It is called
-// after the listeners have closed.
+// end stops the parts of the member that are still running after member.leave has returned. It
+// must be called after the listeners have closed.
 func (m *member) end(ctx context.Context) error {
 	var errs []error
 	m.replica.end()
@@ -269,7 +271,7 @@ type view struct{ *controller.View }
 
 // Owner implements routing.View. A node that is incompatible with the cluster record forwards
 // nothing. Such a node may lack an access file, and so could forward unauthorized calls, which the
-// owner would not check again.
+// shard's owner would not check again.
 func (v view) Owner(shard uint32) (routing.Owner, bool) {
 	if v.Err != nil {
 		return routing.Owner{}, false
@@ -304,8 +306,8 @@ func stateOf(m *cluster.Member) string {
 	}
 }
 
-// epochs implements controller.Store. It raises epochs through the runtime, which may still have
-// commits in flight under the previous epoch.
+// epochs implements controller.Store. It raises epochs through the runtime instead of directly in
+// the store, because the runtime may still have commits in flight under the previous epoch.
 type epochs struct {
 	runtime *actors.Runtime
 	memory  *memory.Store // nil if the store is shared
@@ -359,8 +361,8 @@ func (l localShards) Serving(shard uint32) (epoch uint64, ok bool) { return l.ru
 // describeTimeout limits the wait for other nodes to describe themselves.
 const describeTimeout = 500 * time.Millisecond
 
-// describe fills in the details that only each node itself knows. It skips nodes that do not
-// respond in time.
+// describe asks each node for the details that only that node knows, and fills them in. describe
+// skips nodes that do not respond in time.
 func (m *member) describe(ctx context.Context, nodes []*quernv1.ClusterNode) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
@@ -429,8 +431,8 @@ func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusRespon
 }
 
 // shardsByNode takes the shard count of each member in controller.View.Members, and sums the
-// counts by node name. The sum for a running node excludes the shards that its dead processes
-// still hold, because no node serves those shards.
+// counts by node name. The sum for a running node excludes the shards that the node's dead
+// processes still hold, because no node serves those shards.
 func shardsByNode(members []cluster.Member, owned []int) map[string]int {
 	shards := make(map[string]int, len(members))
 	for i := range members {

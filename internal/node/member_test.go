@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/cluster/routing"
 )
 
-// TestNodesAreListedOnce checks that each node is listed once, even while Consul also lists its
-// dead processes.
+// TestNodesAreListedOnce checks that each node is listed once, even while Consul also lists dead
+// processes of the same node.
 func TestNodesAreListedOnce(t *testing.T) {
 	t.Parallel()
 	members := []cluster.Member{

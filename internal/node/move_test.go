@@ -15,16 +15,16 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// mover is the client workload on one key while its shard moves. It adds, reads, holds a lock and
-// waits for that lock.
+// mover is the client workload on one key while the key's shard moves. The workload adds to a
+// counter, reads the counter, holds a lock and waits for that lock.
 type mover struct {
 	w       *moveWorld
 	key     string
 	count   atomic.Int64 // number of acknowledged adds
 	longest time.Duration
 	pause   time.Duration // maximum delay between two calls; 0 means 20 ms
-	// forgets is true if the count may restart from zero when a node is lost. The field lost
-	// counts those restarts.
+	// forgets is true if the count may restart from zero when a node is lost. Such restarts are
+	// counted in mover.lost.
 	forgets bool
 	lost    int
 }
@@ -33,8 +33,8 @@ func (m *mover) wait() {
 	time.Sleep(time.Duration(m.w.n(int(cmp.Or(m.pause, 20*time.Millisecond)))))
 }
 
-// until calls the given function until it succeeds or ctx ends, and returns the total time that
-// this took.
+// until calls the given function repeatedly until the function succeeds or ctx ends, and returns
+// the total time that the calls took.
 func (m *mover) until(ctx context.Context, try func() error) time.Duration {
 	began := m.w.clock()
 	for try() != nil && ctx.Err() == nil {
@@ -43,8 +43,8 @@ func (m *mover) until(ctx context.Context, try func() error) time.Duration {
 	return m.w.clock() - began
 }
 
-// add sends adds one after another. The reply to each add must count exactly that add and all
-// earlier ones.
+// add increments the counter repeatedly, one call at a time. The value in each reply must include
+// exactly that increment and all earlier increments.
 func (m *mover) add(ctx context.Context) {
 	for i, first := int64(1), int64(0); ctx.Err() == nil; i++ {
 		c := handles.NewCounter(m.w, m.key).Once(strconv.FormatInt(i, 10))
@@ -69,7 +69,7 @@ func (m *mover) add(ctx context.Context) {
 	}
 }
 
-// read checks that reads see every add that was acknowledged before them.
+// read checks that each read sees every add that was acknowledged before the read started.
 func (m *mover) read(ctx context.Context) {
 	for ctx.Err() == nil {
 		before := m.count.Load()
@@ -80,7 +80,7 @@ func (m *mover) read(ctx context.Context) {
 	}
 }
 
-// lock holds a lock while another client waits for it. It returns a function that releases the
+// lock holds a lock while another client waits for the lock. The returned function releases the
 // lock.
 func (m *mover) lock(ctx context.Context) (release func()) {
 	l := handles.NewLock(m.w, "{"+m.key+"}lock")
@@ -120,11 +120,11 @@ func (m *mover) lock(ctx context.Context) (release func()) {
 	}
 }
 
-// runMove adds a second node to a cluster in which one node owns all shards. It returns the
+// runMove adds a second node to a cluster in which one node owns all shards. runMove returns the
 // longest time for which a key was unavailable, and the number of keys that lost their state. If
-// step is not empty, a node crashes at that step of a move. The argument joins selects the node
-// that crashes: the new node if true, and the original node if false. If memory is true, each node
-// keeps its states in its own memory.
+// the argument step is not empty, a node crashes at that step of a move. The node that crashes is
+// the new node if the first bool argument is true, and the original node otherwise. If the
+// argument memory is true, each node keeps its states in its own memory.
 func runMove(t *testing.T, step string, joins, memory bool) (longest time.Duration, lost int) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

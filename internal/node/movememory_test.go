@@ -66,8 +66,8 @@ func TestMemoryMoves(t *testing.T) {
 	})
 }
 
-// TestReceiverLeaves stops a node while shards are moving to it. They must end up on a third node
-// with their states intact.
+// TestReceiverLeaves stops a node while shards are moving to that node. The shards must end up on
+// a third node with their states intact.
 func TestReceiverLeaves(t *testing.T) {
 	t.Parallel()
 	for _, step := range []string{"before the offer", "after the offer", "before the release", "after the release", "before the raise"} {
@@ -104,8 +104,8 @@ func TestReceiverLeaves(t *testing.T) {
 }
 
 // TestMemoryMoveCutOff crashes one of two nodes with memory stores at each step of a move. The
-// crashed node's states may be lost, but older states must never reappear. If the receiver crashes
-// before it has taken the lock, the owner must lose nothing.
+// crashed node's states may be lost, but older states must never reappear. If the receiving node
+// crashes before it has taken the shard's lock, the shard's owner must lose no state.
 func TestMemoryMoveCutOff(t *testing.T) {
 	t.Parallel()
 	for step, kept := range map[string]bool{

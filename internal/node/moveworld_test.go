@@ -26,8 +26,8 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// moveWorld is a cluster of real runtimes and controllers in a synctest bubble. One of its nodes
-// crashes at a chosen step of a move.
+// moveWorld is a cluster of real runtimes and controllers in a synctest bubble. One of the
+// cluster's nodes crashes at a chosen step of a shard move.
 type moveWorld struct {
 	*testing.T
 
@@ -69,7 +69,7 @@ func (w *moveWorld) crashAt(step string, victim *moveNode) (last string) {
 	return last
 }
 
-// reached crashes the victim if step is the chosen one.
+// reached crashes the victim node if the given step is the one that crashAt scheduled.
 func (w *moveWorld) reached(step string) {
 	w.mu.Lock()
 	victim := w.victim
@@ -85,7 +85,8 @@ func (w *moveWorld) reached(step string) {
 	}
 }
 
-// moveNode is one node of a moveWorld. It connects the components that take part in a move.
+// moveNode is one node of a moveWorld. A moveNode connects the components that take part in a
+// move.
 type moveNode struct {
 	controller.Shards
 	*clustertest.Client
@@ -102,7 +103,7 @@ type moveNode struct {
 	crash      context.CancelFunc
 }
 
-// start starts a node and waits until it is a member.
+// start starts a node and waits until the node has joined the cluster.
 func (w *moveWorld) start(name string) *moveNode {
 	w.Helper()
 	n := &moveNode{w: w, rows: w.rows, Client: w.consul.Connect("c", 0), member: cluster.Member{
@@ -179,8 +180,8 @@ func (w *moveWorld) end() {
 	time.Sleep(10 * time.Second)
 }
 
-// moveStore is one node's connection to the store. Requests that the node makes after its crash
-// have no effect.
+// moveStore is one node's connection to the store. Requests that the node makes after it has
+// crashed have no effect.
 type moveStore struct {
 	storage.Store
 

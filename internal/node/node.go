@@ -115,8 +115,9 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 
 func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 	cfg := n.cfg
-	// Check that the listeners can be opened before creating a store. If the start failed after
-	// the store was created, the next attempt could no longer choose the number of shards.
+	// Check that the listeners can be opened before creating a store. Creating the store fixes the
+	// number of shards, so if the start failed afterwards, the next attempt could no longer choose
+	// that number.
 	canListen := func() error {
 		return server.CanListen(ctx, server.Config{Listen: cfg.Listen, HTTP: cfg.HTTP, Bind: n.env.Bind})
 	}
@@ -136,9 +137,9 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 	if cfg.Store == StoreMemory {
 		defaultShards := uint32(keyspace.SingleNodeShards)
 		if cfg.Listen != "" {
-			// Remote clients outlive a node with the memory store. They would reject the node that
-			// replaces it if the number of shards differed, so the default must be the same for
-			// all nodes that listen.
+			// Remote clients outlive a node with the memory store. The clients would reject a
+			// replacement node that had a different number of shards, so the default must be the
+			// same for all nodes that have a listener.
 			defaultShards = keyspace.DefaultShards
 		}
 		return memory.New(cmp.Or(cfg.Shards, defaultShards)), nil
@@ -209,9 +210,10 @@ func (n *Node) reads(kindName, method string) bool {
 	return false
 }
 
-// Close stops the node. It lets slow handlers finish, rejects new operations and completes those
-// in flight. If ctx ends first, the remaining operations fail with an unknown outcome and Close
-// returns an error. Later calls wait for the first one and return its error.
+// Close stops the node. Close lets slow handlers finish, rejects new operations and completes the
+// operations in flight. If ctx ends first, the remaining operations fail with an unknown outcome
+// and Close returns an error. Later calls to Close wait for the first call and return the same
+// error.
 func (n *Node) Close(ctx context.Context) error {
 	n.draining.Store(true)
 	n.closing.Do(func() {
@@ -225,7 +227,7 @@ func (n *Node) Close(ctx context.Context) error {
 	return n.err
 }
 
-// finishHandlers waits for running slow handlers. It waits for at most four fifths of the time
+// finishHandlers waits for running slow handlers. The wait lasts at most four fifths of the time
 // until ctx's deadline, to leave time for the rest of the shutdown.
 func (n *Node) finishHandlers(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok {
@@ -238,7 +240,7 @@ func (n *Node) finishHandlers(ctx context.Context) {
 
 var errClosing = errors.New("quern: the node is stopping")
 
-// stop stops the node's parts in the order in which work flows through them.
+// stop stops the node's parts in the order in which a call passes through them.
 func (n *Node) stop(ctx context.Context) error {
 	var errs []error
 	if n.member != nil {
@@ -268,7 +270,7 @@ func (n *Node) stop(ctx context.Context) error {
 type backend struct{ *Node }
 
 // Watch implements server.Backend. It does not restart a watch that ends, because a remote client
-// does that itself, possibly on another node.
+// restarts its own watches, possibly on another node.
 func (b backend) Watch(ctx context.Context, w *handles.Watch) error { return b.watchHere(ctx, w) }
 
 // Ready implements server.Backend. The node is ready if it serves every shard and is not stopping.

@@ -10,8 +10,9 @@ import (
 )
 
 // SetNodeState tells a cluster node to accept shards (ready), to keep its shards but accept no
-// more (cordoned), or to hand them to other nodes (draining). It can also remove a stopped node.
-// It returns when the node has entered the state, or immediately if the node is not running.
+// more (cordoned), or to hand its shards to other nodes (draining). SetNodeState can also remove a
+// stopped node. SetNodeState returns when the node has entered the state, or immediately if the
+// node is not running.
 func (n *Node) SetNodeState(ctx context.Context, name, state string) error {
 	if n.member == nil {
 		return failure.New(failure.ConditionFailed, "node %s is standalone: there is no other node to move shards to", n.cfg.Node)
@@ -71,7 +72,7 @@ func (m *member) awaitState(ctx context.Context, target cluster.Member, name str
 	}
 }
 
-// named returns the current process of a node.
+// named returns the cluster member that represents the current process of the named node.
 func (m *member) named(name string) (cluster.Member, bool) {
 	for _, p := range m.seen().Nodes() {
 		if p.Name == name {

@@ -21,7 +21,7 @@ func (n *Node) PauseGrains(ctx context.Context) error { return n.setPause(ctx, f
 func (n *Node) ResumeGrains(ctx context.Context) error { return n.setPause(ctx, true) }
 
 // setPause calls all nodes repeatedly until every shard has been paused or resumed by an owner.
-// The setting is stored, so it also applies to later owners.
+// The setting is stored, so it also applies to a shard's later owners.
 func (n *Node) setPause(ctx context.Context, resume bool) error {
 	done := make(map[uint32]bool)
 	again := time.NewTicker(pauseAgain)

@@ -22,15 +22,15 @@ import (
 )
 
 const (
-	// fillCheckInterval is how long a node waits for the store before it logs the reason and
-	// checks again.
+	// fillCheckInterval is how long a node waits for the store before the node logs why it is
+	// waiting and checks again.
 	fillCheckInterval = 5 * time.Second
 	// reopenProbation is how long a reopened replica must keep running for the reopening to count
 	// as successful. If the replica stops sooner, it is rebuilt from the other replicas.
 	reopenProbation = 10 * time.Minute
 )
 
-// replica manages this node's replica of the replicated store and its connections to the other
+// replica manages this node's replica of the replicated store, and the connections to the other
 // replicas.
 type replica struct {
 	member *member
@@ -41,15 +41,15 @@ type replica struct {
 	peers  atomic.Pointer[map[string]replicaPeer] // a snapshot of file.Peers for logging
 
 	following, serving sync.WaitGroup
-	unfollow           context.CancelFunc // nil until follow has started
-	// changed tells the method follow that the field file has changes to publish to Consul. It has
-	// capacity 1.
+	unfollow           context.CancelFunc // nil until replica.follow has started
+	// changed signals to replica.follow that replica.file has changes to publish to Consul. The
+	// channel has capacity 1.
 	changed chan struct{}
-	// reopened is when the replica was last reopened. Only the goroutine that runs the method fill
-	// accesses it.
+	// reopened is when the replica was last reopened. Only the goroutine that runs replica.fill
+	// accesses this field.
 	reopened time.Time
 	// unsaved is true if the last write of the replica file failed. Only the goroutine that runs
-	// the method follow accesses it.
+	// replica.follow accesses this field.
 	unsaved bool
 
 	mu         sync.Mutex
@@ -60,9 +60,9 @@ type replica struct {
 	twin       string           // name of another running node that claims the same replica
 }
 
-// openReplica opens this node's replica, creating it if necessary. If the store does not exist
-// yet, the node creates it together with the other nodes. canListen is called before anything is
-// written.
+// openReplica opens this node's replica, creating the replica if necessary. If the store does not
+// exist yet, the node creates the store together with the other nodes. The function canListen is
+// called before anything is written.
 func (m *member) openReplica(ctx context.Context, canListen func() error) (storage.Store, error) {
 	r := &replica{member: m, fs: m.node.env.FS, dir: m.node.cfg.DataDir, away: make(map[uint64]error), changed: make(chan struct{}, 1)}
 	has, err := replicated.InspectIn(r.fs, r.dir)
@@ -117,8 +117,8 @@ func (n *Node) Replica() *replicated.Store {
 	return n.member.replica.store.Load()
 }
 
-// begin creates a new replica. The replica's ID is made durable before it is published, so that
-// the node uses the same ID after a crash.
+// begin creates a new replica. The replica's ID is written to disk before it is published in
+// Consul, so that the node uses the same ID after a crash.
 func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	m, cfg := r.member, &r.member.node.cfg
 	if r.file.ID == 0 || r.file.Made {
@@ -164,8 +164,8 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	return r.file.write(r.fs, r.dir)
 }
 
-// start publishes this replica and starts tracking the others. It returns when this replica has
-// caught up with all committed writes.
+// start publishes this replica in Consul and starts tracking the other replicas. start returns
+// when this replica has caught up with all committed writes.
 func (r *replica) start(ctx context.Context) error {
 	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.unfollow = cancel
@@ -178,8 +178,8 @@ func (r *replica) start(ctx context.Context) error {
 	return nil
 }
 
-// fill waits until this replica has caught up with all committed writes. It revives the replica if
-// it has stopped.
+// fill waits until this replica has caught up with all committed writes. If the replica has
+// stopped, fill reopens or rebuilds it.
 func (r *replica) fill(ctx context.Context, starting bool) error {
 	for {
 		s := r.store.Load()
@@ -205,8 +205,9 @@ func (r *replica) fill(ctx context.Context, starting bool) error {
 	}
 }
 
-// refill revives the replica whenever it stops, until ctx ends. The store itself logs why it
-// stopped. refill also logs what the operator must do if the majority is permanently lost.
+// refill reopens or rebuilds the replica whenever the replica stops, until ctx ends. The store
+// itself logs why the replica stopped. refill also logs what the operator must do if a majority of
+// the replicas is permanently lost.
 func (r *replica) refill(ctx context.Context) {
 	check := time.NewTicker(fillCheckInterval)
 	defer check.Stop()
@@ -226,11 +227,11 @@ func (r *replica) refill(ctx context.Context) {
 	}
 }
 
-// revive replaces a replica that has stopped. Normally it reopens the directory, as a restart of
-// the process would. It rebuilds the replica from an empty directory instead if the directory is
-// damaged or is an outdated copy, or if a recent reopening did not help. A rebuild requires that
-// the other nodes form a majority. If revive cannot replace the replica yet, it pauses briefly and
-// returns.
+// revive replaces a replica that has stopped. Normally revive reopens the replica's directory, as
+// a restart of the process would. If the directory is damaged or is an outdated copy, or if a
+// recent reopening did not help, revive instead rebuilds the replica from an empty directory. A
+// rebuild requires that the other nodes form a majority. If revive cannot replace the replica yet,
+// it pauses briefly and returns.
 func (r *replica) revive(ctx context.Context, old *replicated.Store) {
 	why, log := old.Failing(), r.member.node.cfg.Logger
 	var (
@@ -254,7 +255,7 @@ func (r *replica) revive(ctx context.Context, old *replicated.Store) {
 	pauseReplica(ctx)
 }
 
-// pauseReplica waits for replicaRetry. It returns false if ctx ends first.
+// pauseReplica sleeps for the duration replicaRetry. pauseReplica returns false if ctx ends first.
 func pauseReplica(ctx context.Context) bool {
 	pause := time.NewTimer(replicaRetry)
 	defer pause.Stop()
@@ -266,8 +267,8 @@ func pauseReplica(ctx context.Context) bool {
 	}
 }
 
-// note makes s this node's replica, and tells the method follow to publish the change. ready is
-// true if s has caught up.
+// note makes s this node's replica, and tells replica.follow to publish the change. The argument
+// ready is true if s has caught up.
 func (r *replica) note(s *replicated.Store, ready bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -294,8 +295,9 @@ func advised(err error) error {
 	return err
 }
 
-// unready returns an error if this node must not count as available. That is the case if it cannot
-// commit, or if it is still waiting to become a voter. unready does not block. r may be nil.
+// unready returns an error if this node must not count as available. A node is unavailable if its
+// replica cannot commit, or is still waiting to become a voter. unready does not block. r may be
+// nil.
 func (r *replica) unready() error {
 	if r == nil {
 		return nil
@@ -364,8 +366,8 @@ func (r *replica) end() {
 	}
 }
 
-// closed is called after the store has closed. It waits for the handlers of replica connections
-// and unregisters the metrics. r may be nil.
+// closed is called after the store has closed. The method waits for the handlers of replica
+// connections and unregisters the metrics. r may be nil.
 func (r *replica) closed() {
 	if r == nil {
 		return

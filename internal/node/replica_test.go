@@ -42,8 +42,8 @@ type replicaNode struct {
 	fs *panickingFS
 }
 
-// panickingFS panics when it is asked for the free space. The Raft goroutine asks for it on every
-// tick, so that goroutine is the one that panics.
+// panickingFS panics when it is asked for the free disk space. The Raft goroutine asks for the
+// free space on every tick, so the panic happens on that goroutine.
 type panickingFS struct {
 	vfs.FS
 
@@ -125,8 +125,8 @@ func (w *replicas) close(name string) {
 	delete(w.nodes, name)
 }
 
-// until polls a condition until it is true. It is for conditions that the test cannot be notified
-// of.
+// until polls a condition until the condition is true. Use it for conditions that the test cannot
+// be notified of.
 func (w *replicas) until(what string, holds func() bool) {
 	w.Helper()
 	poll.Within(w.T, replicasPatience, what, holds)
@@ -159,9 +159,9 @@ func (w *replicas) ready(name string) {
 }
 
 // TestReplicaReadiness checks that a node with a new disk is ready only once it is a voter, and
-// that a fourth node is ready without being a voter. It also checks that a node without a majority
-// is not ready, and that this node tells the operator what to do if the majority is permanently
-// lost.
+// that a fourth node is ready without being a voter. The test also checks that a node that cannot
+// reach a majority is not ready, and that such a node tells the operator what to do if the
+// majority is permanently lost.
 func TestReplicaReadiness(t *testing.T) {
 	t.Parallel()
 	w := newReplicas(t)
@@ -193,8 +193,8 @@ func TestReplicaReadiness(t *testing.T) {
 	w.readyz(n1.HTTPAddr(), http.StatusServiceUnavailable, "restore from the directory")
 }
 
-// TestReplicaRevived stops a replica twice with a panic. The first time it must be reopened, and
-// the second time rebuilt.
+// TestReplicaRevived stops a replica twice with a panic. The replica must be reopened after the
+// first panic, and rebuilt after the second.
 func TestReplicaRevived(t *testing.T) {
 	t.Parallel()
 	w := newReplicas(t)

@@ -16,8 +16,8 @@ import (
 // member. However, a node may be renamed and keep its directory, so a directory that was last used
 // under another name is not necessarily a copy.
 
-// checkOwner rejects a directory that belongs to another node. It must be called before the
-// replica joins the store.
+// checkOwner rejects a directory that belongs to another node. checkOwner must be called before
+// the replica joins the store.
 func (r *replica) checkOwner(ctx context.Context, id replicaID) error {
 	name := r.member.node.cfg.Node
 	for owner, p := range r.file.Peers {
@@ -34,9 +34,9 @@ func (r *replica) checkOwner(ctx context.Context, id replicaID) error {
 	return nil
 }
 
-// awaitEnd waits until Consul reports that the directory's previous owner is not running. It fails
-// if Consul still lists that node as running after the time that Consul needs to detect a dead
-// node.
+// awaitEnd waits until Consul reports that the directory's previous owner is not running. awaitEnd
+// fails if Consul still lists the previous owner as running after the time that Consul needs to
+// detect a dead node.
 func (r *replica) awaitEnd(ctx context.Context, owner string) error {
 	var seen time.Time
 	for {
@@ -59,17 +59,18 @@ func (r *replica) awaitEnd(ctx context.Context, owner string) error {
 	}
 }
 
-// runsElsewhere reports whether a node with the given name is running. If that node is registered
-// with this node's own address, it must have exited, even if Consul has not noticed yet.
+// runsElsewhere reports whether a node with the given name is running. If the named node is
+// registered with this node's own address, the named node must have exited, even if Consul has not
+// noticed yet.
 func (r *replica) runsElsewhere(members []cluster.Member, name string) bool {
 	cfg := &r.member.node.cfg
 	addr := cmp.Or(r.member.node.advertised(), cfg.Listen)
 	return slices.ContainsFunc(members, func(m cluster.Member) bool { return m.Name == name && m.Passing && m.Addr != addr })
 }
 
-// dropFormerNames deletes this replica's registrations under other node names from Consul. It
-// fails if such a node is running, because the two nodes would otherwise keep taking the replica
-// from each other.
+// dropFormerNames deletes from Consul any registration of this replica under another node's name.
+// dropFormerNames fails if that other node is running, because the two nodes would otherwise keep
+// taking the replica from each other.
 func (r *replica) dropFormerNames(v *controller.View, self cluster.Replica, put func(string, cluster.Replica) error) error {
 	twin := ""
 	defer func() {

@@ -137,7 +137,7 @@ func (r *replica) learn(ctx context.Context, v *controller.View) error {
 	if all := r.file.Features.With(v.Record.Features); all != r.file.Features {
 		r.file.Features, changed = all, true
 	}
-	file := r.file // write a copy outside the lock, because health checks and dials must not wait for the disk
+	file := r.file // write a copy of r.file after releasing the lock, because health checks and dials must not wait for the disk
 	r.mu.Unlock()
 	if !changed && !r.unsaved {
 		return nil

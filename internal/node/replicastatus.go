@@ -19,11 +19,11 @@ const (
 	replicaBehind  = "behind"  // missing recent commits
 	replicaFilling = "filling" // catching up
 	replicaFailing = "failing" // unable to commit
-	replicaAway    = "away"    // its node is not running
+	replicaAway    = "away"    // the replica's node is not running
 )
 
 // removed is the state that an operator requests for a node that is gone permanently, in order to
-// drop its replica.
+// drop that node's replica.
 const removed cluster.State = "removed"
 
 // remove drops the replica of a node that is not running.
@@ -76,11 +76,12 @@ func (r *replica) gauges() map[string]func() float64 {
 	}
 }
 
-// register adds the replica's gauges to the node's metrics. The closed method removes them.
+// register adds the replica's gauges to the node's metrics. replica.closed removes the gauges
+// again.
 func (r *replica) register() {
 	set := r.member.node.cfg.Metrics
 	for name, value := range r.gauges() {
-		set.UnregisterMetric(name) // an earlier node that used this metrics set may have registered it
+		set.UnregisterMetric(name) // an earlier node that used this metrics set may have registered the same gauge
 		set.NewGauge(name, value)
 	}
 }
@@ -100,8 +101,8 @@ func (m *member) replicasAway() int {
 	return away
 }
 
-// behindEntries is the number of committed entries that a replica may be missing before it is
-// reported as behind. Some entries are always in flight.
+// behindEntries is the number of committed Raft log entries that a replica may be missing before
+// it is reported as behind. The number is not 0 because some entries are always in flight.
 const behindEntries = 1000
 
 // describe fills in this replica's state. If this replica is the leader, describe also lists the

@@ -11,8 +11,8 @@ import (
 	"github.com/quern-io/quern/storage/replicated"
 )
 
-// renewable is the replicated store as the rest of the node sees it. It delegates to the current
-// member, which changes when the replica is reopened or rebuilt.
+// renewable is the replicated store as the rest of the node sees it. A renewable delegates to the
+// current replicated.Store, which is replaced when the replica is reopened or rebuilt.
 type renewable struct {
 	atomic.Pointer[replicated.Store]
 }

@@ -14,15 +14,15 @@ import (
 )
 
 // waitingRoom serves the node's ports while the node waits for the store to be created, so that
-// operators can find out why it is waiting. It is a server.Backend that has no shards, and rejects
-// calls with an error that explains the wait.
+// operators can find out why the node is waiting. A waitingRoom is a server.Backend that has no
+// shards, and rejects calls with an error that explains the wait.
 type waitingRoom struct {
 	node *Node
 	why  atomic.Pointer[string]
 }
 
 // wait records why the node is waiting, and opens the ports on the first call. Only the goroutine
-// that opens the node may call it.
+// that opens the node may call this method.
 func (w *waitingRoom) wait(ctx context.Context, why string) {
 	if w.why.Swap(&why) != nil {
 		return
@@ -35,7 +35,7 @@ func (w *waitingRoom) wait(ctx context.Context, why string) {
 // close frees the ports for the node's real server.
 func (w *waitingRoom) close(ctx context.Context) {
 	if s := w.node.server; s != nil {
-		_ = s.Stop(ctx) // Stop fails only if it had to abort calls, and those would have been rejected anyway
+		_ = s.Stop(ctx) // Stop fails only if it had to abort calls, and those calls would have been rejected anyway
 		w.node.server = nil
 	}
 }

@@ -22,11 +22,11 @@ import (
 type RestoreOptions struct {
 	// DryRun checks the backup without restoring it.
 	DryRun bool
-	// Damaged, if not nil, is called for each damaged part of the backup, and the rest is
-	// restored. Records in the damaged parts are then missing or out of date.
+	// Damaged, if not nil, is called for each damaged part of the backup, and the undamaged parts
+	// are restored. Records in the damaged parts are then missing or out of date.
 	Damaged func(error)
 	// Progress, if not nil, is called repeatedly, first while the backup is checked and then while
-	// it is restored.
+	// the backup is restored.
 	Progress func(what string, done, total int64)
 }
 
@@ -68,7 +68,7 @@ func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o Restor
 }
 
 // recoverReplica creates a new store from a single replica after the majority of replicas has been
-// lost. The result former is the ID of the old store.
+// lost. The result named former is the ID of the old store.
 func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former [16]byte, dryRun bool) (Backup, error) {
 	found := Backup{Path: from, MadeAt: time.Now(), Replica: true}
 	if !sameDir(from, data) {
@@ -100,8 +100,7 @@ func sameDir(a, b string) bool {
 	return a == b || errA == nil && errB == nil && os.SameFile(one, other)
 }
 
-// revive prepares a restored store for use. It blocks until it is safe for a node to open the
-// store.
+// revive prepares a restored store for use, and blocks until a node can safely open the store.
 func revive(ctx context.Context, s storage.Store) error {
 	if err := actors.Revive(ctx, s, clock.TimeOfDay(time.Now())); err != nil {
 		return err

@@ -32,8 +32,8 @@ func OpenSimulated(ctx context.Context, cfg Config) (*Simulated, error) {
 	return s, err
 }
 
-// Close stops the node. It does not wait for slow handlers, because they may be blocked on a test
-// that has already finished.
+// Close stops the node. Close does not wait for slow handlers, because they may be blocked on a
+// test that has already finished.
 func (s *Simulated) Close(ctx context.Context) error {
 	s.EndWaits()
 	return s.Node.Close(ctx)
@@ -60,8 +60,8 @@ func (s *Simulated) Advance(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// settle waits until no work is in progress. It returns the time until the next timer, or 0 if
-// there is none.
+// settle waits until no work is in progress. settle returns the time until the next timer is due,
+// or 0 if there is no timer.
 func (s *Simulated) settle(ctx context.Context) (next time.Duration, err error) {
 	for deliveries := uint64(0); ; {
 		next = 0
@@ -82,15 +82,15 @@ func (s *Simulated) settle(ctx context.Context) (next time.Duration, err error) 
 }
 
 // CrashAt simulates a power failure after the n-th commit from now has reached the disk, but
-// before it is acknowledged. Each call replaces the failure that the previous call scheduled, and
-// CrashAt(0) cancels it.
+// before that commit is acknowledged. Each call replaces the failure that the previous call
+// scheduled, and CrashAt(0) cancels the scheduled failure.
 func (s *Simulated) CrashAt(n int) { s.disk.remaining.Store(int64(n)) }
 
 // Crash simulates a power failure. The node loses its in-memory state and continues from the data
 // on its disk.
 func (s *Simulated) Crash() { s.runtime.LosePower() }
 
-// Late delays each later commit by d, measured in real time.
+// Late delays each subsequent commit by d, measured in real time.
 func (s *Simulated) Late(d time.Duration) { s.disk.late.Store(int64(d)) }
 
 // simulatedDisk is an in-memory store that acts as a durable one.
@@ -121,8 +121,8 @@ func (d *simulatedDisk) Commit(ctx context.Context, batches []storage.Batch) []s
 	return verdicts
 }
 
-// simulatedClock stands still until a test advances it. Inside a testing/synctest bubble it also
-// follows the bubble's clock.
+// simulatedClock stands still until a test advances it. Inside a testing/synctest bubble, a
+// simulatedClock also follows the bubble's clock.
 type simulatedClock struct {
 	start time.Time // zero in a bubble
 	ahead atomic.Int64

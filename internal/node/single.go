@@ -54,7 +54,7 @@ func (n *Node) lease(ctx context.Context, claims []actors.Claim) error {
 
 // leaseExtended is called with the time until which this node has exclusive access to the store.
 // The time refers to the lease clock, which keeps running while the process is suspended. The node
-// sends no replies after that time.
+// sends no replies after its exclusive access has ended.
 func (n *Node) leaseExtended(until time.Duration) {
 	n.trusted.Store(int64(until))
 	r := n.running.Load()
@@ -68,8 +68,8 @@ func (n *Node) leaseExtended(until time.Duration) {
 	r.Extend(shards, until)
 }
 
-// lost is called when another process may have taken over the store. It does nothing before the
-// runtime has started, because no shard is served until then.
+// lost is called when another process may have taken over the store. The method does nothing
+// before the runtime has started, because no shard is served until then.
 func (n *Node) lost(err error) {
 	if r := n.running.Load(); r != nil {
 		r.RaiseEpochs(err)

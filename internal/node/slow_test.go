@@ -24,7 +24,7 @@ type tally struct{ N int }
 
 var (
 	work  = grains.Write[string, int]("Tally", "Work")
-	ask   = grains.Write[string, int]("Tally", "Ask") // sends its own grain a message that calls the method work
+	ask   = grains.Write[string, int]("Tally", "Ask") // sends the calling grain a message that invokes the Work method
 	bump  = grains.Write[int, int]("Tally", "Bump")
 	total = grains.Read[struct{}, int]("Tally", "Total")
 )
@@ -105,8 +105,8 @@ func TestInnerWritesOfAMessageAcrossNodes(t *testing.T) {
 }
 
 // TestHandlersCallEachOther makes slow handlers call each other in a cycle, and checks that
-// exactly one of the calls fails within a second. Handlers that wait for each other in a chain
-// without a cycle must not fail.
+// exactly one of the calls fails within a second, which breaks the deadlock. Handlers that wait
+// for each other in a chain without a cycle must not fail.
 func TestHandlersCallEachOther(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreMemory, func(w *members) {
@@ -170,9 +170,9 @@ func finishing(runs *atomic.Int32) []*grains.Kind {
 	})
 }
 
-// TestCloseLetsHandlersFinish checks that a standalone node lets slow handlers finish when it
-// closes. A handler that outlasts the shutdown timeout is interrupted, and its caller is told to
-// retry.
+// TestCloseLetsHandlersFinish checks that a standalone node lets slow handlers finish when the
+// node closes. A handler that outlasts the shutdown timeout is interrupted, and the handler's
+// caller is told to retry.
 func TestCloseLetsHandlersFinish(t *testing.T) {
 	t.Parallel()
 	for takes, want := range map[string]error{"1.5s": nil, "28s": failure.Stopping} {
@@ -211,8 +211,8 @@ func TestCloseLetsHandlersFinish(t *testing.T) {
 	}
 }
 
-// TestLeavingLetsHandlersFinish checks that a cluster node does not abort a handler in order to
-// hand its shard over.
+// TestLeavingLetsHandlersFinish checks that a node that leaves the cluster does not abort a slow
+// handler in order to hand a shard to another node.
 func TestLeavingLetsHandlersFinish(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreMemory, func(w *members) {

@@ -16,8 +16,8 @@ import (
 // Shards returns the number of shards of the store.
 func (n *Node) Shards() uint32 { return n.info.Shards }
 
-// Status lists the nodes of the cluster, their kinds, and how many shards each
-// owns. It never fails.
+// Status lists the nodes of the cluster, the kinds that each node serves, and how many shards each
+// node owns. Status never fails.
 func (n *Node) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
 	if n.member != nil {
 		return n.member.status(ctx), nil
@@ -57,8 +57,8 @@ func (n *Node) describeSelf(to *quernv1.ClusterNode) {
 	}
 }
 
-// Where returns a key's shard and the node that owns it. It fails with INVALID_KEY if the key is
-// invalid, and with NOT_OWNER or MOVING while no node owns the shard.
+// Where returns a key's shard and the node that owns the shard. The call fails with INVALID_KEY if
+// the key is invalid, and with NOT_OWNER or MOVING while no node owns the shard.
 func (n *Node) Where(_ context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error) {
 	if err := keyspace.Check(key); err != nil {
 		return nil, err
@@ -86,8 +86,8 @@ func (n *Node) advertised() string {
 // Name returns the node's name.
 func (n *Node) Name() string { return n.cfg.Node }
 
-// GRPCAddr returns the HOST:PORT of the gRPC listener, for use with client.Dial. It is empty if
-// the node has no gRPC listener.
+// GRPCAddr returns the HOST:PORT of the gRPC listener, for use with client.Dial. The result is
+// empty if the node has no gRPC listener.
 func (n *Node) GRPCAddr() string {
 	if n.server == nil {
 		return ""
@@ -95,7 +95,8 @@ func (n *Node) GRPCAddr() string {
 	return n.server.GRPCAddr()
 }
 
-// HTTPAddr returns the HOST:PORT of the HTTP listener. It is empty if Config.HTTP is empty.
+// HTTPAddr returns the HOST:PORT of the HTTP listener. The result is empty if Config.HTTP is
+// empty.
 func (n *Node) HTTPAddr() string {
 	if n.server == nil {
 		return ""

@@ -21,8 +21,9 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// BenchmarkStreamNode measures the part of a pipelined add's cost that falls on the node. It uses
-// streams without a network, and frames that were encoded in advance.
+// BenchmarkStreamNode measures how much a pipelined counter add costs the node, excluding the
+// client's cost. The benchmark uses streams without a network, and frames that were encoded in
+// advance.
 func BenchmarkStreamNode(b *testing.B) {
 	for _, tt := range []struct{ streams, batch, ahead int }{
 		{1, 1, 64}, {50, 16, 1}, {50, 128, 1}, {1, 128, 50}, {1, 3200, 2},
@@ -72,9 +73,9 @@ type loaded struct {
 	b      *testing.B
 	server *server.Server
 	names  []string
-	// These fields describe the sessions that all streams share. They hold the encoded frame parts
-	// that select the sessions and, for each shard, the last sequence number used and the last one
-	// settled.
+	// These fields describe the sessions that all streams share. The fields hold the encoded frame
+	// parts that select the sessions and, for each shard, the last sequence number used and the
+	// last sequence number settled.
 	sessions         []byte
 	numbers, settled []uint64
 }
@@ -130,8 +131,8 @@ func (n *loaded) serve(s *loadStream) {
 // settle marks all sequence numbers as settled. No operation may be in flight.
 func (n *loaded) settle() { n.settled = append(n.settled[:0], n.numbers...) }
 
-// loadStream is a client's stream of adds. The field ahead limits the frames in flight, and the
-// field batch is the number of operations per frame.
+// loadStream is a client's stream of adds. loadStream.ahead limits the number of frames in flight,
+// and loadStream.batch is the number of operations per frame.
 type loadStream struct {
 	node         *loaded
 	batch, ahead int

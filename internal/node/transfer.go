@@ -12,8 +12,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// maxExport is the maximum number of keys on a page of an export. It is large because each page
-// scans every shard several times.
+// maxExport is the maximum number of keys on a page of an export. The limit is high because
+// producing each page scans every shard several times.
 const maxExport = 50_000
 
 // ExportKeys returns one page of stored keys and their data. It returns the same errors as
@@ -68,8 +68,8 @@ func (n *Node) highestEpoch() uint64 {
 	return highest
 }
 
-// CompareKeys reports what an import of the given keys would find, without importing them. It
-// fails with UNKNOWN_KIND if any running node does not serve the kind.
+// CompareKeys reports what an import of the given keys would find, without importing the keys.
+// CompareKeys fails with UNKNOWN_KIND if any running node does not serve the kind.
 func (n *Node) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
 	if len(in.GetKeys()) > MaxPage {
 		return nil, failure.New(failure.InvalidField, "too many keys: %d, limit %d", len(in.GetKeys()), MaxPage)

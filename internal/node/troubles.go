@@ -37,8 +37,8 @@ func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) 
 	return found
 }
 
-// refusedGrains returns the number of grains on a node that have a refused message. Older releases
-// send only a list, without a count.
+// refusedGrains returns the number of grains on a node that have a refused message. Nodes of older
+// releases send only a list of such grains, without a count.
 func refusedGrains(node *quernv1.NodeActivity) uint64 {
 	listed := uint64(0)
 	for _, t := range node.GetTroubles() {
@@ -50,8 +50,8 @@ func refusedGrains(node *quernv1.NodeActivity) uint64 {
 }
 
 // sumTroubles moves the message failures of all nodes into the cluster-wide response. Each node
-// also sends its own findings about those failures, because older releases rely on them.
-// sumTroubles replaces the per-node findings with findings for the whole cluster.
+// also sends its own findings about those failures, because older releases rely on per-node
+// findings. sumTroubles replaces the per-node findings with findings for the whole cluster.
 func sumTroubles(out *quernv1.MaintenanceServiceActivityResponse) {
 	out.Findings = slices.DeleteFunc(out.GetFindings(), func(f *quernv1.Finding) bool { return f.GetAlert() == alertMessages })
 	out.Findings = append(out.GetFindings(), troubleFindings(out.GetNodes()...)...)

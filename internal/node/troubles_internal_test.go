@@ -7,8 +7,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestTroublesAreSummed checks that the cluster reports one total, even if nodes have equal counts
-// or run an older release.
+// TestTroublesAreSummed checks that the cluster reports one total of failing messages, even if
+// nodes have equal counts or run an older release.
 func TestTroublesAreSummed(t *testing.T) {
 	t.Parallel()
 	out := &quernv1.MaintenanceServiceActivityResponse{Nodes: []*quernv1.NodeActivity{

@@ -7,8 +7,8 @@ import (
 
 const (
 	// maxUploads and maxUploadBytes limit the number and total size of a node's unfinished
-	// uploads. If either is exceeded, the oldest uploads are dropped, which also cleans up
-	// abandoned ones.
+	// uploads. If either limit is exceeded, the oldest uploads are dropped, so abandoned uploads
+	// do not accumulate.
 	maxUploads     = 16
 	maxUploadBytes = 64 << 20
 	// maxUploadID is the maximum length of an upload ID in bytes.
@@ -26,7 +26,7 @@ type upload struct {
 	state []byte
 }
 
-// add stores a part at the given offset, and returns the state up to the end of that part. It
+// add stores a part at the given offset, and returns the state up to the end of that part. add
 // returns nil if an earlier part is missing. The upload is kept only if more parts follow.
 func (u *uploads) add(id string, offset int, part []byte, more bool) []byte {
 	u.mu.Lock()

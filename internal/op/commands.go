@@ -10,12 +10,12 @@ import (
 
 // Commands is a batch of independent operations on keys of one shard.
 type Commands struct {
-	// Origin names the shard. The executor sets its other fields.
+	// Origin names the shard. The code that runs the batch sets the other fields of Origin.
 	Origin handles.Origin
 	// Session assigns sequence numbers to the writes, unless Session.Number is 0. The first write
 	// gets Session.Number, and later writes get consecutive numbers.
 	Session handles.Session
-	// Memo caches the shard's lookup of the session; see handles.Memo. It may be nil.
+	// Memo caches the shard's lookup of the session; see handles.Memo. Memo may be nil.
 	Memo *handles.Memo
 	// Deadline is the time by which the commands must have had their turns. Zero means no
 	// deadline.
@@ -32,14 +32,15 @@ type Commands struct {
 	Replies []byte
 	// Failed lists the commands that failed, ordered by index.
 	Failed []CommandFailure
-	// Left lists the indexes of deferred commands in ascending order. These commands were not run,
-	// because they must wait for something or need handling that only single operations get. The
-	// caller must submit them as single operations.
+	// Left lists the indexes of deferred commands in ascending order. A deferred command was not
+	// run, because it must wait for something or needs handling that only single operations get.
+	// The caller must submit each deferred command as a single operation.
 	Left []uint32
-	// MaybeApplied is true if the commands in Left may nevertheless have been applied.
+	// MaybeApplied is true if the deferred commands, which the field Left lists, may have been
+	// applied after all.
 	MaybeApplied bool
-	// Done is called when a submitted batch completes. If it receives an error, the error applies
-	// to all writes that were run, and the replies must be ignored.
+	// Done is called when a submitted batch completes. If Done receives an error, the error
+	// applies to all writes that were run, and the replies must be ignored.
 	Done Completer
 }
 
@@ -57,8 +58,8 @@ func (c *Commands) Method(index int) *handles.Method {
 	return c.Methods[index]
 }
 
-// Numbered reports whether the writes have sequence numbers. If they have numbers but no session,
-// none of them may be run.
+// Numbered reports whether the writes have sequence numbers. If the writes have sequence numbers
+// but the batch has no session, none of the writes may be run.
 func (c *Commands) Numbered() bool { return c.Session.Number != 0 }
 
 // Fail records that the command at the given index has failed, replacing any earlier result.
@@ -82,26 +83,26 @@ func (c *Commands) LeaveAll() {
 // CommandSubmitter runs batches of commands.
 type CommandSubmitter interface {
 	// SubmitCommands starts a batch. c.Done is called as described for [Submitter.Submit], and c
-	// belongs to the engine until then.
+	// belongs to the engine until c.Done is called.
 	SubmitCommands(c *Commands)
 	// Runner returns a CommandRunner for use by one goroutine, or nil if commands can never
 	// complete on the calling goroutine.
 	Runner() CommandRunner
 }
 
-// CommandRunner runs batches to completion on the calling goroutine. It is not safe for concurrent
-// use.
+// CommandRunner runs batches to completion on the calling goroutine. A CommandRunner is not safe
+// for concurrent use.
 type CommandRunner interface {
-	// Begin must be called before a series of batches that run without a pause. The batches share
-	// one clock read.
+	// Begin must be called before a series of batches that run without a pause. The clock is read
+	// only once for the whole series.
 	Begin()
-	// Run runs a batch and appends its replies to c.Replies. It does not call c.Done. If the shard
-	// is busy, Run does nothing and returns false. An error has the same meaning as one passed to
-	// c.Done.
+	// Run runs a batch and appends the replies to c.Replies. Run does not call c.Done. If the
+	// shard is busy, Run does nothing and returns false. An error from Run has the same meaning as
+	// an error passed to c.Done.
 	Run(c *Commands) (done bool, err error)
-	// Proven reports whether this node is certain to have owned the shards of the batches that
-	// were run since the previous call. Call it before sending the replies to those batches. If it
-	// returns false, none of the replies may be sent: another node may already have owned the
-	// shards, and the outcome of the commands is unknown.
+	// Proven reports whether this node is certain to have owned the shards of all batches that
+	// were run since the previous call to Proven. Call Proven before sending the replies to those
+	// batches. If Proven returns false, none of the replies may be sent: another node may already
+	// have owned the shards, and the outcome of the commands is unknown.
 	Proven() bool
 }

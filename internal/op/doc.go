@@ -1,8 +1,8 @@
-// Package op defines how operations pass through the engine. An operation travels from the stream
-// that reads it, through the router, to the shard that runs it. No goroutine blocks on it along
-// the way; instead, a [Completer] is called with its result.
+// Package op defines how operations pass through the engine. An operation is read from a stream
+// and travels through the router to the shard that runs it. No goroutine blocks waiting for the
+// operation along the way; instead, a [Completer] is called with the result.
 //
 // The types that make up a call, such as handles.Operation, are declared in the public package
-// handles, because programs use them to write fake nodes. This package declares the types that
-// only the engine uses.
+// handles, because programs use those types to write fake nodes. Package op declares the types
+// that only the engine uses.
 package op
