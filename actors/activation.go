@@ -6,10 +6,10 @@ import (
 )
 
 // activation holds all state that lives for one activation of a shard. An activation is one period
-// during which the shard is loaded in memory. It starts with only the data that is in the store. A
-// shard always has an activation, which is empty while the shard is not serving. When an
-// activation ends it is replaced as a whole, so no part can carry state into the next one by
-// accident.
+// during which the shard is loaded in memory. An activation starts with only the data that is in
+// the store. A shard always has an activation, which is empty while the shard is not serving. When
+// an activation ends, this struct is replaced as a whole, so that no state is carried into the next
+// activation by accident.
 //
 // Work that runs outside the turn, such as a read, a commit or a timer, keeps a pointer to its
 // activation and delivers its result through [activation.post].
@@ -50,9 +50,9 @@ func (s *shard) replaceActivation() {
 	s.published.Store(a)
 }
 
-// post runs an event in the shard's turn, or drops it if the activation has ended by then.
-// An event can therefore rely on its activation being the current one. Any goroutine may
-// call post.
+// post runs an event in the shard's turn, or drops the event if the activation has ended by then. A
+// running event can therefore rely on its activation being the shard's current activation. Any
+// goroutine may call post.
 func (a *activation) post(event func()) {
 	box := a.owner.box
 	c := box.calls.get()
@@ -65,14 +65,14 @@ func (a *activation) postAfter(delay time.Duration, event func()) {
 	time.AfterFunc(delay, func() { a.post(event) })
 }
 
-// readStore runs read on a goroutine of the loader, and posts the event that it returns.
-// Only that event may touch the shard's state.
+// readStore runs the function read on a goroutine of the loader, and posts the event that the
+// function returns. Only that event may touch the shard's state.
 func (a *activation) readStore(read func(context.Context) (event func())) {
 	a.owner.rt.loader.run(func(ctx context.Context) { a.post(read(ctx)) })
 }
 
-// inBackground is like readStore, but is meant for calls to other grains. It runs ask on a new
-// goroutine, with a context that ends after the timeout or when the runtime stops.
+// inBackground is like readStore, but is meant for calls to other grains. It runs the function ask
+// on a new goroutine, with a context that ends after the timeout or when the runtime stops.
 func (a *activation) inBackground(timeout time.Duration, ask func(context.Context) (event func())) {
 	rt := a.owner.rt
 	rt.askers.Go(func() {

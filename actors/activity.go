@@ -15,9 +15,9 @@ import (
 )
 
 // A node measures its load by sampling. Each call draws a pseudorandom number, and a few calls are
-// selected by that number. Only those are measured, and they represent all the others. Sampling
-// therefore costs each call one addition and one comparison, and costs the node about
-// samplesPerSecond samples, regardless of its load.
+// selected by that number. Only the selected calls are measured, and they represent all other
+// calls. Sampling therefore costs each call one addition and one comparison, and costs the node
+// about samplesPerSecond samples per second, regardless of the node's load.
 
 const (
 	samplesPerSecond = 1000
@@ -35,17 +35,18 @@ const (
 
 // activity holds a runtime's measurements of its load.
 type activity struct {
-	// passed is the sampling threshold. A call is sampled if its number is at least this high.
+	// passed is the sampling threshold. A call is sampled if the call's pseudorandom number is at
+	// least this high.
 	passed atomic.Uint64
-	_      [56]byte // padding, so that passed, which every call reads, has its own cache line
+	_      [56]byte // padding, so that the field passed, which every call reads, has its own cache line
 	// failed counts, by reason, the calls that failed through no fault of their callers. Calls
 	// that a shard rejects as OVERLOADED are counted in shardCounts instead.
 	failed [64]atomic.Uint64
 	kinds  []kindInfo
 
 	mu sync.Mutex // guards the fields below
-	// taken is the number of samples in the current tick, and represented is the number of calls
-	// that they represent.
+	// taken is the number of samples in the current tick, and the field represented is the number
+	// of calls that those samples stand for.
 	taken       int
 	represented float64
 	ticked      time.Duration
@@ -66,14 +67,16 @@ type period struct {
 	took, commits stats.Histogram
 }
 
-// sample is the measurement of one call. It is reused together with the pooled call.
+// sample is the measurement of one call. A sample is reused together with the pooled call that
+// contains it.
 type sample struct {
 	random     uint64        // the number that was drawn last
 	began      time.Duration // start time, since clockOrigin; 0 if the call is not sampled
 	represents float64       // the number of calls that this sample represents
 }
 
-// draw draws the call's number, and starts measuring the call if it is selected.
+// draw draws the call's pseudorandom number, and starts measuring the call if that number selects
+// the call as a sample.
 func (s *sample) draw(a *activity) {
 	s.random += golden
 	if passed := a.passed.Load(); s.random >= passed {
@@ -131,7 +134,8 @@ func (a *activity) measured(c *call) {
 	}
 }
 
-// ran attributes all operations of a sampled batch to the key of g, which represents the batch.
+// ran attributes all operations of a sampled batch to the key of the grain g, which stands for all
+// keys in the batch.
 func (a *activity) ran(g *grain, c *call, write bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -181,8 +185,8 @@ func (a *activity) tick(now time.Duration) {
 }
 
 // Activity returns the node's current activity. It leaves the node name and the findings in the
-// result unset. If a shard does not respond before ctx ends, the calls that wait there are
-// omitted. The returned points are shared and must not be modified.
+// result unset. If a shard does not respond before ctx ends, the calls that wait in that shard are
+// omitted from the result. The returned points are shared and must not be modified.
 func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 	out := &quernv1.NodeActivity{Waiting: uint64(max(0, r.parked.Load()))}
 	for _, s := range r.shards {

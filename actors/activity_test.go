@@ -54,8 +54,8 @@ func batchAdder(inline bool) func(t *testing.T, r *rig) func(keys []string) erro
 	}
 }
 
-// TestHotKeys checks that a frequently called key is found among many, even if its calls follow a
-// regular pattern, and that none of the other keys, which are all called equally often, is
+// TestHotKeys checks that a frequently called key is found among many keys, even if its calls
+// follow a regular pattern. The other keys are all called equally often, and none of them may be
 // reported as hot.
 func TestHotKeys(t *testing.T) {
 	t.Parallel()
@@ -100,8 +100,8 @@ func TestHotKeys(t *testing.T) {
 	}
 }
 
-// TestWaits checks that a contended lock is listed with the number of its waiters and their
-// waiting time, and that it disappears from the list some time after the last wait.
+// TestWaits checks that a contended lock is listed with the number of its waiters and their waiting
+// time, and that the lock disappears from the list some time after the last wait.
 func TestWaits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

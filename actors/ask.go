@@ -8,7 +8,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// grainQuery is a read that the runtime itself sends to a grain on any node. Its request and its
+// grainQuery is a read that the runtime itself sends to a grain on any node. The request and the
 // reply are JSON.
 type grainQuery struct {
 	kind, key, method string

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// endTogether acquires n locks whose leases all expire one second from now. Their keys are
+// endTogether acquires n locks whose leases all expire one second from now. The locks' keys are
 // generated from the given format string.
 func (r *rig) endTogether(t *testing.T, n int, format string) {
 	t.Helper()
@@ -89,8 +89,8 @@ func TestLockPassesOnAheadOfABacklog(t *testing.T) {
 	})
 }
 
-// badPages is a store that fails scans that start past the beginning of a table. The field left is
-// the number of such scans that will still fail.
+// badPages is a store that fails scans that start past the beginning of a table. The field named
+// left is the number of such scans that will still fail.
 type badPages struct {
 	storage.Store
 
@@ -105,7 +105,7 @@ func (b *badPages) Scan(ctx context.Context, shard uint32, from, to []byte, yiel
 }
 
 // TestBacklogThatCannotBeRead checks that an unreadable backlog is retried only as often as the
-// sweeper runs, and that its timers run once it can be read.
+// sweeper runs, and that the timers run once the backlog can be read.
 func TestBacklogThatCannotBeRead(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

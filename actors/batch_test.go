@@ -26,9 +26,9 @@ type command struct {
 	method         *handles.Method
 	key            string
 	request, reply proto.Message
-	number         uint64 // its number in the session, for retries
+	number         uint64 // the command's number in the session, for retries
 	err            error
-	left           bool // the batch did not run it, so the caller must submit it separately
+	left           bool // the batch did not run the command, so the caller must submit it separately
 }
 
 func commandAdd(key string, delta int64) *command {

@@ -19,7 +19,7 @@ import (
 )
 
 // batchWorld simulates a client that has one session at a shard, while the shard moves between two
-// nodes. It includes a model of the results that the client must get.
+// nodes. The simulation includes a model of the results that the client must get.
 type batchWorld struct {
 	t       *testing.T
 	random  *rand.Rand
@@ -27,7 +27,7 @@ type batchWorld struct {
 	nodes   [2]*batcher
 	at      int // index of the node that owns the shard
 	epoch   uint64
-	session handles.Session // its field Number is the last number that was assigned
+	session handles.Session // session.Number is the last number that was assigned
 	sent    []*command      // commands that are not settled yet
 
 	sums     map[string]int64
@@ -64,8 +64,8 @@ func (w *batchWorld) command() *command {
 	return c
 }
 
-// want returns the result that a command must get now. If its number has been used before, that is
-// the result that the number got the first time.
+// want returns the result that a command must get now. If the command's number has been used
+// before, the command must get the same result as the first time.
 func (w *batchWorld) want(c *command) string {
 	if first, known := w.answers[c.number]; known {
 		return first

@@ -76,7 +76,7 @@ func (r *rig) swap(key, value string, in handles.Session) (string, error) {
 }
 
 // TestStateThatDoesNotEncode checks that if a state cannot be encoded, the results that depend on
-// it are removed from their session, and other results stay.
+// that state are removed from their session, and other results stay.
 func TestStateThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -204,7 +204,7 @@ func TestCommitsAreBounded(t *testing.T) {
 		}))
 		await(r, "{x}", i+1)
 	}
-	// This second write to the last key must see the first one.
+	// This second write to the last key must see the first write.
 	again := begin(func() (int64, error) {
 		before, err := r.swap("{x}399", "", handles.Session{})
 		return int64(len(before)), err
@@ -265,7 +265,7 @@ func TestStalledCallsOfAnActivationThatEnds(t *testing.T) {
 }
 
 // TestLowestNumberIsTakenByAFullSession checks that a full session still accepts its lowest
-// unsettled number, because no higher number can be settled before it.
+// unsettled number, because no higher number can be settled before that number.
 func TestLowestNumberIsTakenByAFullSession(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withBlob)

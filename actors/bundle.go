@@ -11,8 +11,8 @@ import (
 // safe for concurrent use.
 type Bundle struct{ calls callList }
 
-// Add adds an operation to the bundle; see [Runtime.Submit]. If the operation is invalid, done
-// receives the error before Add returns.
+// Add adds an operation to the bundle; see [Runtime.Submit]. If the operation is invalid, the
+// completer done receives the error before Add returns.
 func (r *Runtime) Add(b *Bundle, op *Operation, deadline time.Time, done op.Completer) {
 	c, err := r.newCall(op)
 	if err != nil {
@@ -25,7 +25,7 @@ func (r *Runtime) Add(b *Bundle, op *Operation, deadline time.Time, done op.Comp
 }
 
 // SubmitBundle submits the bundle's operations in the order in which they were added, and empties
-// the bundle. If the shard's queue is full, all of them fail with OVERLOADED.
+// the bundle. If the shard's queue is full, all of the operations fail with OVERLOADED.
 func (r *Runtime) SubmitBundle(shard uint32, b *Bundle) {
 	s, calls := r.shards[shard], b.calls.take()
 	if calls.n == 0 || s.box.submitAll(calls) {

@@ -15,7 +15,7 @@ import (
 )
 
 // The states of a call's reply slot. The goroutine that completes the call sets the state to
-// answered. The caller sets it to blocked before it blocks, and to abandoned if it gives up.
+// answered. The caller sets the state to blocked before blocking, and to abandoned when giving up.
 //
 //	waiting ──► answered            (completed before the caller blocked)
 //	waiting ──► blocked ──► answered (the completer wakes the caller)
@@ -27,16 +27,16 @@ const (
 	slotAbandoned
 )
 
-// call is one operation on its way through a shard. If the field event is set, it is instead an
-// event that was posted to the shard. A call also serves as the slot that receives its reply.
-// After complete, only the caller may touch the call, because the caller may already have returned
-// it to the pool.
+// call is one operation on its way through a shard. If the field event is set, the struct instead
+// holds an event that was posted to the shard. A call also serves as the slot that receives its
+// reply. Once call.complete has run, only the caller may touch the call, because the caller may
+// already have returned the call to the pool.
 type call struct {
 	// next links the call into the mailbox, a grain's queue or the gate. A call is in only one of
 	// these lists at a time.
 	next *call
-	// depth is the height of the mailbox's stack at this call. It is atomic because a submitter
-	// may read it after the call has left the stack.
+	// depth is the height of the mailbox's stack at this call. The field is atomic because a
+	// submitter may read it after the call has left the stack.
 	depth atomic.Int32
 
 	state atomic.Uint32
@@ -44,36 +44,36 @@ type call struct {
 	pool  *callPool
 	sample
 
-	// plain is set if the operation uses none of the fields of the struct rare, and calls of its
-	// kind never wait for a wake-up. See [shard.fastPath].
+	// plain is set if the operation uses none of the fields of the struct rare, and calls of the
+	// operation's kind never wait for a wake-up. See [shard.fastPath].
 	plain bool
 	// userCode is set if the handler belongs to the user's program and so may never return. Other
 	// callers must not run such a handler on their own goroutines.
 	userCode  bool
 	task      task
 	admitted  bool  // the call was admitted before it had to wait
-	wrote     bool  // its turn changed something, or for another reason must not be repeated
+	wrote     bool  // the call's turn changed something, or must not be repeated for another reason
 	hosts     bool  // the submitting goroutine may run any handler
-	finished  bool  // its slow handler has finished; see rare.slow
-	numbered  bool  // its result was stored in its session, or replayed from there
-	readOnly  bool  // it must not change any state
-	reruns    uint8 // how often it ran on a state that was then rolled back
+	finished  bool  // the call's slow handler has finished; see rare.slow
+	numbered  bool  // the call's result was stored in its session, or replayed from the session
+	readOnly  bool  // the call must not change any state
+	reruns    uint8 // how often the call ran on a state that was then rolled back
 	kindIndex int
 	done      op.Completer // receives the result if no caller blocks on the call
-	grain     *grain       // the grain that the call holds, or that its reply at the gate depends on
+	grain     *grain       // the grain that the call holds, or whose commit the call's reply waits for
 	event     func()
 	deadline  int64 // see moment; 0 means no deadline
 
 	key, method    string
 	command, reply proto.Message
 	err            error
-	epoch          uint64 // the epoch of its turn; 0 if it had no turn
+	epoch          uint64 // the epoch of the call's turn; 0 if the call had no turn
 
 	rare
 	parkingSlot parking  // backing storage for parking
-	pins        []*grain // grains that the call keeps resident while it waits
-	// commands is the batch that the call runs, or nil. items are the batch's changes that are not
-	// durable yet.
+	pins        []*grain // grains that are kept resident while the call waits
+	// commands is the batch that the call runs, or nil. The field items holds the batch's changes
+	// that are not durable yet.
 	commands *op.Commands
 	items    []commandItem
 	running  commandItem // the running command, if its handler is user code
@@ -81,7 +81,7 @@ type call struct {
 	weight, bytes int
 }
 
-// rare holds the fields that few calls use. It is cleared as a whole.
+// rare holds the fields that few calls use. The struct is cleared as a whole.
 type rare struct {
 	session        handles.Session
 	memo           *handles.Memo // caches the lookup of the session; may be nil
@@ -98,7 +98,7 @@ type rare struct {
 	due            int64            // due time of the timer that caused the call
 	slow           *slowCall        // set if the handler is slow
 	wroteOthers    bool             // an earlier run of the slow handler may have written to other grains
-	arrival        arrival          // when it first found its grain busy; a message's call copies this from the call that yields to it
+	arrival        arrival          // when the call first found its grain busy; for a message, copied from the call that lets the message go first
 	short          bool             // Operation.Short
 	identity       kind.Identity    // identifies a message, or a slow call without a session or idempotency key
 	deliveries     []*delivery      // the delivery batches of a taskDeliver
@@ -157,7 +157,7 @@ func (c *call) recycle() {
 	c.pool.free.Put(c)
 }
 
-// keptPins is the largest capacity of pins that a recycled call keeps.
+// keptPins is the largest capacity of the slice call.pins that a recycled call keeps.
 const keptPins = 1024
 
 // complete delivers the call's result to its caller, which may reuse the call immediately.
@@ -213,7 +213,7 @@ func (c *call) abandoned() bool { return c.state.Load() == slotAbandoned }
 func (c *call) givenUp() bool { return c.abandoned() || c.ticket != nil && c.ticket.given.Load() }
 
 // wait blocks until the call completes or ctx ends. It returns the epoch of the call's turn, or 0
-// if that is not known. The caller must not use the call afterwards.
+// if the epoch is not known. The caller must not use the call afterwards.
 func (c *call) wait(ctx context.Context) (epoch uint64, err error) {
 	ended := ctx.Done()
 	switch {
@@ -304,5 +304,5 @@ func (l *callList) take() callList {
 }
 
 // internal reports whether the call was caused by a timer or a message. No client waits for such a
-// call, and the shard creates it again if it is dropped.
+// call, and if the call is dropped, the shard creates another one later.
 func (c *call) internal() bool { return c.task == taskDue || c.task == taskMail }

@@ -6,10 +6,10 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// Fencing tokens and versions carry their shard's epoch in their upper 32 bits, so they increase
-// as long as epochs do. A restored store cannot know which epochs the lost store reached after the
-// backup, or which epochs other restores have used. These stores share nothing but the clock, so
-// every store obeys one rule:
+// Fencing tokens and versions carry their shard's epoch in their upper 32 bits, so tokens and
+// versions increase as long as epochs do. A restored store cannot know which epochs the lost store
+// reached after the backup, or which epochs other restores have used. The lost store and its
+// restored copies share nothing but the clock, so every store obeys one rule:
 //
 //	No epoch in use is above the ceiling, which is the Unix time in seconds plus maxLead.
 //
@@ -22,9 +22,9 @@ import (
 const (
 	day = 24 * 60 * 60 // in epochs, which count seconds
 
-	// maxLead is how far an epoch may be ahead of the clock. It must never be lowered. It is large
-	// because an earlier release added a day with every import and restore, and the stores that it
-	// wrote must also be below the ceiling.
+	// maxLead is how far an epoch may be ahead of the clock. The value must never be lowered. It is
+	// large because an earlier release added a day to the epoch with every import and restore, and
+	// the stores that were written by that release must also be below the ceiling.
 	maxLead = 100 * day
 	// importLead is how far ahead of the clock an import sets a shard's epoch, so that the shard
 	// does not have to pause again during the rest of the import, or if the import is repeated.
@@ -39,7 +39,7 @@ func clockEpoch(t time.Time) uint64 { return uint64(max(0, t.Unix())) }
 func ceiling(now time.Time) uint64 { return clockEpoch(now) + maxLead }
 
 // advanced returns the highest epoch that a store can have reached by now through restarts and
-// changes of owner alone, given that it had the specified epoch at the time in the second
+// changes of owner alone, given that the store had the specified epoch at the time in the second
 // argument.
 func advanced(epoch uint64, at, now time.Time) uint64 {
 	return epoch + uint64(max(0, now.Sub(at)/time.Second))
@@ -49,9 +49,9 @@ func advanced(epoch uint64, at, now time.Time) uint64 {
 // the store had the specified epoch at the time in the second argument.
 func EpochBeyond(epoch uint64, at, now time.Time) uint64 {
 	if epoch > clockEpoch(now) && epoch > ceiling(at)+leadSlack {
-		// An earlier release pushed this store above the ceiling. Keep its epoch as far ahead of
-		// the clock as it was, so that each restore of the same backup still gets a higher epoch
-		// than the previous restore.
+		// An earlier release pushed this store above the ceiling. Keep the epoch's existing lead
+		// over the clock, so that each restore of the same backup still gets a higher epoch than
+		// the previous restore.
 		return advanced(epoch, at, now) + day
 	}
 	return max(epoch, ceiling(now)) + 1
@@ -75,10 +75,11 @@ func checkExportEpoch(epoch, highest uint64, now time.Time) *failure.Error {
 	return nil
 }
 
-// importEpoch returns the epoch that a shard must have for an import, or current if that is high
-// enough. The result is above the export's epoch. For a durable store it is also above the clock,
-// because the exporting store may have been restarted since the export. An in-memory store takes
-// its epoch from the clock again after a restart, so its epoch is raised as little as possible.
+// importEpoch returns the epoch that a shard must have for an import, or the argument current if
+// that epoch is high enough. The result is above the export's epoch. For a durable store, the
+// result is also ahead of the clock, because the exporting store may have been restarted since the
+// export. An in-memory store takes its epoch from the clock again after a restart, so its epoch is
+// raised as little as possible.
 func importEpoch(q exportOrigin, current uint64, durable bool, now time.Time) uint64 {
 	exported := q.GetEpoch()
 	if !durable || current > max(exported, clockEpoch(now)) {

@@ -9,8 +9,8 @@ import (
 )
 
 // TestEpochsRiseInAnySequence runs random sequences of backups, restores, imports and restarts on
-// three stores. Some of the stores start with an epoch far ahead of the clock, as an earlier
-// release could leave it.
+// three stores. Some of the stores start with an epoch far ahead of the clock, because an earlier
+// release could leave a store in that condition.
 func TestEpochsRiseInAnySequence(t *testing.T) {
 	t.Parallel()
 	type copied struct {
@@ -56,8 +56,8 @@ func TestEpochsRiseInAnySequence(t *testing.T) {
 	}
 }
 
-// TestEpochAboveTheCeiling repeatedly restores a backup whose epoch is above the ceiling, as an
-// earlier release could leave it.
+// TestEpochAboveTheCeiling repeatedly restores a backup whose epoch is above the ceiling. An
+// earlier release could write such a backup.
 func TestEpochAboveTheCeiling(t *testing.T) {
 	t.Parallel()
 	made := time.Unix(1_800_000_000, 0)

@@ -7,13 +7,13 @@ import (
 	"github.com/quern-io/quern/internal/clock"
 )
 
-// shardClock is a shard's own clock. It starts at the time of the last commit or at the wall clock
-// time, whichever is later, and then follows the monotonic clock.
+// shardClock is a shard's own clock. The clock starts at the time of the last commit or at the wall
+// clock time, whichever is later, and then follows the monotonic clock.
 type shardClock struct {
 	cached int64 // the last result of shard.now; never decreases
 	asked  bool  // the field cached has been updated in the current batch
 	runs   bool
-	// simulated is Config.Now. It is nil if the shard uses the system clock.
+	// simulated is Config.Now. The field is nil if the shard uses the system clock.
 	simulated func() time.Time
 	// origin is the shard's time at clockOrigin, in Unix milliseconds.
 	origin atomic.Int64

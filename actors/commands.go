@@ -20,11 +20,11 @@ import (
 )
 
 // This file runs batches of commands. The shard decodes, runs and encodes the commands of a batch
-// in one turn, without allocating a call or protobuf messages for each. This covers the common
-// case: the shard is serving, the grain and the session are resident, and the operation's number
-// is new. All other commands are left to the caller, which submits them as single operations. Only
-// the code for single operations handles loads, retries, guards and waits. Both paths store the
-// same results in the session.
+// in one turn, without allocating a call or protobuf messages for each command. Batches cover the
+// common case: the shard is serving, the grain and the session are resident, and the operation's
+// number is new. All other commands are left to the caller, which submits them as single
+// operations. Only the code for single operations handles loads, retries, guards and waits. Batches
+// and single operations store the same results in the session.
 
 // methodMessages holds the request and reply messages of a method, which are reused for each
 // command.
@@ -52,8 +52,8 @@ func (m *methodMessages) reset() {
 	of.Reply = buffer
 }
 
-// methodCache holds a reusable request and reply for each method that has been looked up in it. It
-// is not safe for concurrent use.
+// methodCache holds a reusable request and reply for each method that has been looked up. A
+// methodCache is not safe for concurrent use.
 type methodCache struct{ methods []*methodMessages }
 
 // of returns the messages of a method.
@@ -141,8 +141,8 @@ func (s *shard) handleCommands(c *call) {
 	s.gate.answer(nil, flags, c, nil)
 }
 
-// runsCommands reports whether a batch can run now, and looks up its session. If the batch cannot
-// run, all its commands are left to the caller.
+// runsCommands reports whether a batch can run now, and looks up the batch's session. If the batch
+// cannot run, all its commands are left to the caller.
 func (s *shard) runsCommands(c *call) bool {
 	b := c.commands
 	c.session, c.memo, c.client = b.Session, b.Memo, nil
@@ -153,8 +153,8 @@ func (s *shard) runsCommands(c *call) bool {
 	return false
 }
 
-// commandsTurn runs the commands of a batch that do not have to wait. It returns the combined
-// flags of all grains that they read or changed.
+// commandsTurn runs the commands of a batch that do not have to wait. It returns the combined flags
+// of all grains that those commands read or changed.
 func (s *shard) commandsTurn(c *call, cache *methodCache) grainFlags {
 	c.epoch, c.wrote = s.ownership.epoch(), true
 	b := c.commands
@@ -206,9 +206,9 @@ func (r *batchRun) fail(index int, err error) {
 	r.commands.Failed = append(r.commands.Failed, op.CommandFailure{Place: index, Err: failed})
 }
 
-// batchReplies limits the total size of a batch's replies; the last reply may exceed it. Once it
-// is reached, the remaining commands are left to the caller, because larger amounts of replies are
-// subject to other limits.
+// batchReplies limits the total size of a batch's replies; the last reply may exceed the limit.
+// Once the limit is reached, the remaining commands are left to the caller to submit as single
+// operations, whose replies have their own limits.
 const batchReplies = 256 << 10
 
 // noReply is the encoding of an empty reply.
@@ -225,8 +225,9 @@ func asFailure(err error) *failure.Error {
 	return failure.Wrap(err, failure.HandlerFailed, "the handler failed: %v", err)
 }
 
-// commandsFrom runs commands until the batch ends or a handler panics. A panic fails only that
-// command. If a handler ends the goroutine, commandsFrom completes the call and does not return.
+// commandsFrom runs commands until the batch ends or a handler panics. A panic fails only the
+// command whose handler panicked. If a handler ends the goroutine, commandsFrom completes the call
+// and does not return.
 func (s *shard) commandsFrom(r *batchRun) {
 	var (
 		g    *grain // the grain whose handler is running
@@ -299,8 +300,8 @@ func (s *shard) commandsFrom(r *batchRun) {
 	}
 }
 
-// commandRan encodes the result of a command, keeps it in the session, and finishes the command's
-// turn.
+// commandRan encodes the result of a command, stores the result in the session, and finishes the
+// command's turn.
 func (s *shard) commandRan(r *batchRun, m *methodMessages, g *grain, number uint64, changed bool, err error, before int) {
 	b := r.commands
 	if err == nil {
@@ -337,7 +338,8 @@ func (s *shard) free() bool {
 	return s.ownership.is(serving) && !s.gate.full() && s.waiting < s.rt.cfg.WaitLimit && !s.ownership.leaseExpired()
 }
 
-// isDue reports whether the state's due time has passed, so that it must expire before it is used.
+// isDue reports whether the state's due time has passed, in which case the state must expire before
+// a command uses it.
 func (g *grain) isDue(s *shard) bool {
 	due := g.state.Due()
 	return due != 0 && due <= s.now()
@@ -378,8 +380,8 @@ type commandItem struct {
 
 // loseCommand fails the running command, whose outcome is unknown, and leaves the commands that
 // have not run to the caller. Writes that have already run also fail with an unknown outcome, so
-// the client retries them and gets their results from the session. If those writes were left to
-// the caller instead, they could be rejected with an error that says that they were not applied.
+// the client retries them and gets their results from the session. If those writes were left to the
+// caller instead, the caller could get an error that wrongly says that the writes were not applied.
 func (s *shard) loseCommand(c *call, why *failure.Error) error {
 	b, lost := c.commands, c.running
 	if c.client == nil {
@@ -407,7 +409,8 @@ func (s *shard) loseCommand(c *call, why *failure.Error) error {
 var errReplyLost = failure.New(failure.OutcomeUnknown, "the reply was lost when the handler of another call failed; a retry returns it")
 
 // takeBackCommands fails the commands that changed a grain whose change is rolled back. It removes
-// their results from the session and adds the keys of those results to the map changed.
+// those commands' results from the session, and adds the keys of the results to the map in the
+// argument changed.
 func (s *shard) takeBackCommands(g *grain, c *call, err error, changed map[resultKey]bool) {
 	for _, item := range c.items {
 		if item.grain != g {

@@ -21,8 +21,9 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// TestCommandThatFails checks that a failing command affects no others: its changes are undone,
-// the other commands' changes stay, and a retry gets the same results.
+// TestCommandThatFails checks that a failing command affects no other commands: the failing
+// command's changes are undone, the other commands' changes stay, and a retry gets the same
+// results.
 func TestCommandThatFails(t *testing.T) {
 	t.Parallel()
 	get := &quernv1.LockServiceGetRequest{Key: "{x}a"}
@@ -62,8 +63,8 @@ func TestCommandThatFails(t *testing.T) {
 }
 
 // TestStateOfACommandThatDoesNotEncode checks that if a state cannot be encoded, all commands that
-// changed or read it fail. It also checks that their numbers become free again, and that the other
-// commands succeed.
+// changed or read that state fail. The test also checks that those commands' numbers become free
+// again, and that the other commands succeed.
 func TestStateOfACommandThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
 	b := &batcher{rig: newRig(t, newFaultStore(), withRogue), memo: new(handles.Memo)}
@@ -96,7 +97,7 @@ func TestStateOfACommandThatDoesNotEncode(t *testing.T) {
 }
 
 // TestCommandsOfNoSession checks that a batch does not run numbered commands without a session,
-// because a retry would apply them again.
+// because a retry would apply those commands again.
 func TestCommandsOfNoSession(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, start starter) {
@@ -113,7 +114,8 @@ func TestCommandsOfNoSession(t *testing.T) {
 }
 
 // TestCommandsThatAreLeft checks that a batch skips the commands that have to wait or need further
-// checks, so that the caller submits them separately. The other commands get their results.
+// checks, so that the caller submits those commands separately. The other commands get their
+// results.
 func TestCommandsThatAreLeft(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, start starter) {
@@ -283,8 +285,8 @@ func TestCommandsWaitForTheirCommit(t *testing.T) {
 	}
 }
 
-// TestCommandsAndExpiry checks that a state expires before a command sees it, even if its timer
-// has not run yet.
+// TestCommandsAndExpiry checks that a state expires before a command can see the state, even if the
+// state's timer has not run yet.
 func TestCommandsAndExpiry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -309,8 +311,8 @@ func TestCommandsAndExpiry(t *testing.T) {
 	})
 }
 
-// TestCommandsAreWatched checks that watchers see the changes of batches, as they see those of
-// single operations.
+// TestCommandsAreWatched checks that watchers see the changes of batches, just as they see the
+// changes of single operations.
 func TestCommandsAreWatched(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, start starter) {

@@ -64,8 +64,8 @@ func newConfirmed(tb testing.TB, change ...func(*actors.Config)) (leased, *witne
 	return newLeased(tb, store, append(change, func(c *actors.Config) { c.Witness = store })...), store
 }
 
-// TestServesOnWithoutALease lets a shard lose its lease and then gives it a new one. It checks
-// that the shard keeps everything in memory: states, watches and waiting calls.
+// TestServesOnWithoutALease lets a shard lose its lease and then gives the shard a new lease. It
+// checks that the shard keeps everything in memory: states, watches and waiting calls.
 func TestServesOnWithoutALease(t *testing.T) {
 	t.Parallel()
 	r, store := newConfirmed(t)
@@ -150,7 +150,8 @@ func TestLosesWithoutALease(t *testing.T) {
 }
 
 // TestLookBeginsAfterTheTurn checks that a read is not confirmed by a check that was already in
-// progress during its turn. The read waits for the next check, which confirms all waiting reads.
+// progress during the read's turn. The read waits for the next check, which confirms all waiting
+// reads.
 func TestLookBeginsAfterTheTurn(t *testing.T) {
 	t.Parallel()
 	r, store := newConfirmed(t, func(c *actors.Config) { c.ConfirmAll = true }, actors.SweepSeldom)
@@ -244,8 +245,9 @@ func TestDrainWithoutALease(t *testing.T) {
 }
 
 // TestFencedTurnLeavesNoReply submits an operation again with the same request and reply messages,
-// as a router does. The first attempt is fenced, and nothing that its turn wrote into the reply
-// may remain. In this test, such a leftover would suggest that the lock has a second holder.
+// as a router does. The first attempt is fenced, and nothing that the first attempt's turn wrote
+// into the reply may remain. In this test, such a leftover would suggest that the lock has a second
+// holder.
 func TestFencedTurnLeavesNoReply(t *testing.T) {
 	t.Parallel()
 	r, store := newConfirmed(t)

@@ -6,21 +6,21 @@
 //
 // A shard is a Proto.Actor actor with a combining mailbox, which means that callers do the shard's
 // work. A caller that finds the shard idle runs the turn on its own goroutine; a caller that finds
-// it busy queues its call and waits. Only turns touch a shard's state, so that state needs no
-// locks. Results from other goroutines, such as a load or the store's verdict on a commit, are
+// the shard busy queues its call and waits. Only turns touch a shard's state, so that state needs
+// no locks. Results from other goroutines, such as a load or the store's verdict on a commit, are
 // posted to the mailbox as events.
 //
-// In memory, a grain consists of its state and a set of flags. The handler of its kind is a pure
-// function that runs within the turn, and finishTurn then applies the handler's effects. If a
+// In memory, a grain consists of its state and a set of flags. The handler of the grain's kind is a
+// pure function that runs within the turn, and finishTurn then applies the handler's effects. If a
 // handler returns an error or panics, its changes are undone. A panic anywhere else restarts the
 // shard, which then reloads its states from the store.
 //
 // # Activations and parts
 //
-// An activation is one period during which a shard is loaded in memory. It starts with only the
-// data that is in the store. It ends when the node loses the shard, the outcome of a commit is
-// unknown, or the shard restarts. All state that lasts for one activation is in the struct
-// activation, which is replaced as a whole when the activation ends.
+// An activation is one period during which a shard is loaded in memory. An activation starts with
+// only the data that is in the store, and ends when the node loses the shard, the outcome of a
+// commit is unknown, or the shard restarts. All state that lasts for one activation is in the
+// struct activation, which is replaced as a whole when the activation ends.
 //
 // The shard itself is a small core (shard.go, turn.go, commands.go). All other state belongs to
 // a part. A part is a struct with its own methods, and its files share a prefix:
@@ -39,21 +39,21 @@
 //
 // The parts follow two rules, which the tests in internal/test/repo/arch check:
 //
-//   - Only the files of a part touch its fields. Other code calls its methods.
+//   - Only the files of a part touch its fields. Other code calls the part's methods.
 //   - Work that runs outside the turn delivers its result through its activation (activation.post,
 //     postAfter, readStore or inBackground). The result is dropped if the activation has ended
 //     meanwhile. Only requests from outside, such as a stop or a cancellation, use mailbox.post.
 //
 // # Adding state to a shard
 //
-// Add a field to the part that the state belongs to, in the file named after that part. If no
-// part fits, declare a new type in a new file named after it, add it to the struct activation,
-// and call its init from replaceActivation (both in activation.go). State that must survive the
-// end of an activation is rare, and goes into the struct lasting (shard.go) instead. The
-// architecture test finds the parts in these two structs by itself.
+// Add a field to the part that the state belongs to, in the file named after that part. If no part
+// fits, declare a new type in a new file named after that type. Add the type to the struct
+// activation, and call the type's init method from replaceActivation (both in activation.go). State
+// that must survive the end of an activation is rare, and goes into the struct lasting (shard.go)
+// instead. The architecture test finds the parts in these two structs by itself.
 //
-// A part whose state is stored needs four methods. For each of them, lifecycle.go has a function
-// that calls it on all parts:
+// A part whose state is stored needs four methods. For each of these methods, lifecycle.go has a
+// function that calls the method on all parts:
 //
 //	encode     A commit starts. Add the changes since the last commit to it as records, and
 //	           remember them as committing. Turns go on making changes for the next commit.
@@ -63,28 +63,29 @@
 //	reset      The activation ends. Answer the calls that wait in the part, or pass them to
 //	           ownership.holdAll, and release waiting goroutines. No field needs to be cleared.
 //
-// A part omits a method that would have nothing to do. State that is not stored needs at most
-// reset. State that is stored with one grain needs only encode, because a rollback discards the
-// whole grain. Call that method from encodeGrain.
+// A part omits a method that would have nothing to do. State that is not stored needs at most the
+// method reset. State that is stored with one grain needs only the method encode, because a
+// rollback discards the whole grain. Call that encode method from encodeGrain.
 //
 // A turn that changes stored state must also ask for a commit, and add the size of the change with
-// gate.charge. To ask for a commit of a grain, it calls gate.markDirty. For other state it sets
-// needsFlush, and the part reports its changes to gate.commitDue and ownership.raiseForImport, as
-// mail.changed does. The turn then passes the flag dirty to gate.answer, so that its reply waits.
-// A turn that only reads the state must wait too: it passes dirty if the state has changes for the
-// next commit, and committing if the changes are in the commit in flight.
+// gate.charge. To ask for a commit of a grain, the turn calls gate.markDirty. For other state, the
+// turn sets needsFlush, and the part reports its changes to gate.commitDue and
+// ownership.raiseForImport, as mail.changed does. The turn then passes the flag dirty to
+// gate.answer, so that the reply waits for the commit. A turn that only reads the state must wait
+// too: such a turn passes the flag dirty if the state has changes for the next commit, and the flag
+// committing if the changes are in the commit in flight.
 //
 // The keys and encodings of records are in internal/record. A part starts to load its records in
-// ownership.activate, with activation.readStore, and queues calls with shard.wait until they have
-// arrived; see outbox.startLoad and outbox.awaitLoad.
+// ownership.activate, with activation.readStore, and queues calls with shard.wait until the records
+// have arrived; see outbox.startLoad and outbox.awaitLoad.
 //
 // # The output gate
 //
-// Turns do not wait for the disk. A changed grain is "dirty" until the next commit starts, and
-// then "committing" until the store returns its verdict. A reply or refusal that depends on such a
-// state waits at the gate. A shard has at most one commit in flight. One committer combines the
-// commits of all shards: when it begins a commit, it collects the changes from each shard that has
-// announced some. There are four verdicts:
+// Turns do not wait for the disk. A changed grain is "dirty" until the next commit starts, and then
+// "committing" until the store returns its verdict. A reply or refusal that depends on such a state
+// waits at the gate. A shard has at most one commit in flight. One committer combines the commits
+// of all shards: at the start of a commit, the committer collects the changes from each shard that
+// has announced changes. There are four verdicts:
 //
 //	done     The replies are sent.
 //	refused  Nothing was written. The shard discards what is not durable, and reports that the
@@ -94,15 +95,15 @@
 //	fenced   Another node owns the shard. This node reports NOT_OWNER from now on.
 //
 // If the store is not durable (the memory store), replies do not wait, and the shard commits every
-// 50 ms. A shard that restarts after a defect then loses the writes that it has acknowledged
-// since its last commit.
+// 50 ms. With such a store, a shard that restarts after a bug loses the writes that it has
+// acknowledged since its last commit.
 //
 // # Idempotency keys
 //
 // The result of an operation with an idempotency key is kept beside the grain for 24 hours, and is
-// written in the same commit as the state. The first operation that carries a key loads the
-// grain's table of results. If the handler of a message made the call, the result is kept for as
-// long as that message waits; see dedup_keptfor.go.
+// written in the same commit as the state. The first operation that carries an idempotency key
+// loads the grain's table of results. If the handler of a message made the call, the result is kept
+// for as long as that message waits; see dedup_keptfor.go.
 //
 // # Guards
 //
@@ -112,32 +113,33 @@
 //
 // # Sessions
 //
-// A client numbers its operations within a session, so that it can safely retry those that got no
-// reply. This follows RIFL (Lee, Park, Kejriwal, Matsushita and Ousterhout, "Implementing
-// Linearizability at Large Scale and Low Latency", SOSP 2015). A session is a grain of an internal
-// kind, so it is loaded, evicted, expired and committed like any other. It stores the result of
-// each number in the same commit as the state that the operation changed. It keeps that result
-// until the client has settled the number, which means that the client has the result and will not
-// ask again. An operation therefore runs once, and every retry gets the first result as soon as
-// that is durable.
+// A client numbers its operations within a session, so that the client can safely retry the
+// operations that got no reply. The design follows RIFL (Lee, Park, Kejriwal, Matsushita and
+// Ousterhout, "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015). A session
+// is a grain of an internal kind, so it is loaded, evicted, expired and committed like any other
+// grain. The session stores the result of each number in the same commit as the state that the
+// operation changed. The session keeps that result until the client has settled the number, which
+// means that the client has the result and will not ask again. An operation therefore runs once,
+// and every retry gets the first result as soon as that result is durable.
 //
-// Every commit takes all dirty states, because a result must not be separated from its state. To
-// bound the size of a commit, the shard stops running turns when the next commit is full, and
-// continues when the commit in flight has ended. If a state cannot be encoded, the results that
-// depend on it are removed.
+// Every commit takes all dirty states, because a result must be committed together with the state
+// that its operation changed. To bound the size of a commit, the shard stops running turns when the
+// next commit is full, and continues when the commit in flight has ended. If a state cannot be
+// encoded, the results that depend on that state are removed from their sessions.
 //
 // The design departs from the paper as follows:
 //
 //   - A session is between a client and one shard, rather than a lease between the client and the
-//     cluster. The shard gives it a random 128-bit ID, which is durable before the client learns
-//     it. A session without a record has therefore expired or was closed; it is never new.
+//     cluster. The shard gives the session a random 128-bit ID, and makes the session durable
+//     before the client learns the ID. A session without a record has therefore expired or was
+//     closed; such a session is never new.
 //   - Results may arrive in any order within a window. The window covers the 1,024 numbers above
 //     the settled ones, and holds up to 256 KiB of results. An operation that does not fit in the
 //     window gets OVERLOADED.
 //   - A handler's refusal is a result like any other. An operation that was not applied
 //     (OVERLOADED, HANDLER_FAILED and the like) has no result, and its number stays free.
 //   - A number is not tied to a request. A different request under the same number gets the result
-//     of the first one.
+//     of the first request.
 //   - A session expires by the shard's clock, an hour after its last use. Later operations are
 //     rejected with SESSION_EXPIRED, and are not applied.
 //   - Reads carry no number.
@@ -145,11 +147,11 @@
 // # Batches
 //
 // A batch holds commands for many grains of a shard, each with its own number and result. All
-// commands that can run immediately do so in one turn. The caller then submits each of the others
-// as a separate operation. The reply passes the gate when everything that the batch saw or changed
-// is durable. A refusal, or a state that cannot be encoded, fails only its own command; a failed
-// commit fails all writes. See commands.go. If replies do not wait for commits, the caller runs
-// batches itself; see inline.go.
+// commands that can run immediately do so in one turn. The caller then submits each remaining
+// command as a separate operation. The reply passes the gate when everything that the batch saw or
+// changed is durable. A refusal, or a state that cannot be encoded, fails only its own command; a
+// failed commit fails all writes. See commands.go. If replies do not wait for commits, the caller
+// runs batches itself; see inline.go.
 //
 // Clients of earlier releases use a single session number for a request that adds to or puts many
 // grains. Such a request is one call with independent steps ([Gatherer]) and one result.
@@ -157,69 +159,71 @@
 // # Watches
 //
 // A watched key has a topic, which holds its latest event. Each watcher remembers the last event
-// that it has seen, and fetches the latest one. An event holds the state that a commit writes. It
-// is captured when the commit starts, and published when the commit is durable. The turn only
-// stores the event; the watchNotifier wakes the watchers on another goroutine. Topics outlive the
-// eviction of their grains, and end with the activation.
+// that it has seen, and fetches the latest event. An event holds the state that a commit writes.
+// The event is captured when the commit starts, and published when the commit is durable. The turn
+// only stores the event; the watchNotifier wakes the watchers on another goroutine. Topics outlive
+// the eviction of their grains, and end with the activation.
 //
 // # Transactions
 //
-// A transaction is one call on several grains of a shard. Its steps run in one turn, once all
-// those grains are resident, and a step that fails undoes the steps before it. A commit starts
-// between turns and takes all dirty states, so it contains either all of a transaction or none of
-// it. If a state cannot be encoded, all dirty states are rolled back. See transactions.go.
+// A transaction is one call on several grains of a shard. Its steps run in one turn, once all those
+// grains are resident, and a step that fails undoes the steps before it. A commit starts between
+// turns and takes all dirty states, so a commit contains either all or none of a transaction's
+// changes. If a state cannot be encoded, all dirty states are rolled back. See transactions.go.
 //
 // # Messages
 //
 // The messages that a turn sends are committed with that turn, and wait in the inboxes of their
-// receivers. When the receiver processes a message, its changes, the messages that it sends, and
-// the removal of the processed message go into one commit, so each message is applied once.
+// receivers. When the receiver processes a message, the receiver's changes, the messages that the
+// receiver sends, and the removal of the processed message go into one commit, so each message is
+// applied once.
 //
 // A message to another shard goes through the outbox. Each pair of shards has at most one delivery
-// batch in flight, which holds the durable messages with the lowest numbers. The receiver stores
-// them together with the highest number that it has accepted, so a batch may safely be repeated,
-// even by a later owner of the sending shard. The turn that delivers a message to its inbox also
-// runs the message's handler, unless other messages are ahead of it. On a single node whose store
-// is not durable, messages pass between shards in memory; see mail_local.go.
+// batch in flight, which holds the durable messages with the lowest numbers. The receiving shard
+// stores those messages together with the highest number that it has accepted, so a batch may
+// safely be repeated, even by a later owner of the sending shard. The turn that delivers a message
+// to its inbox also runs the message's handler, unless earlier messages are waiting in the inbox.
+// On a single node whose store is not durable, messages pass between shards in memory; see
+// mail_local.go.
 //
-// A reminder is a message that waits in its sender's inbox until it is due. The timer table holds
-// the due times of inboxes as well as expiry times, so an inbox in which nothing is due need not
-// stay in memory. If many timers are due at once, the shards alternate in running them; see
-// timers_backlog.go. Messages are interleaved with calls and commits; see mail_pace.go.
+// A reminder is a message that waits in its sender's inbox until its due time. The timer table
+// holds the due times of inboxes as well as expiry times, so an inbox in which nothing is due need
+// not stay in memory. If many timers are due at the same time, the shards take turns running their
+// timers; see timers_backlog.go. Messages are interleaved with calls and commits; see mail_pace.go.
 //
 // # Leases
 //
 // With Config.Leased, a component outside this package, the lease owner, decides which shards this
 // node serves, and until when ([Runtime.Serve], Extend, Revoke, Drain). A lease term lasts from a
-// call of Serve until the node stops serving the shard. A term starts with only the data that is
-// in the store, and no grain stays in memory after it.
+// call of Serve until the node stops serving the shard. A term starts with only the data that is in
+// the store, and no grain stays in memory after the term has ended.
 //
 // At the end of each batch of turns, the shard reads the clock once to check its lease. If the
 // lease is still valid, no other node can have owned the shard during the batch, so the turns read
 // current states, and the replies are sent. If the lease has expired, the replies are withheld:
 // writes get OUTCOME_UNKNOWN, and reads and new calls get NOT_OWNER until the lease is extended.
-// Watches also end, because they could otherwise miss the latest event. Errors that reveal nothing
-// about a state are sent at once, without this check.
+// Watches also end, because a watcher could otherwise miss the latest event. Errors that reveal
+// nothing about a state are sent immediately, without the lease check.
 //
 //	Serve ──► serving ──Drain──► frozen ──Revoke──► ended: waiting calls get MOVING
 //	            │  ▲                │
 //	            │  └─────Resume─────┘
 //	            └──────────Revoke─────────────────► ended: waiting calls get NOT_OWNER
 //
-// With Config.Witness, a shard keeps serving after its lease has ended. Its replies then wait until
-// the store has confirmed the shard's epoch; see ownership_confirm.go. If the shard gets a lease
-// again, it raises its epoch between two commits and keeps its activation.
+// With Config.Witness, a shard keeps serving after its lease has ended. The shard's replies then
+// wait until the store has confirmed the shard's epoch; see ownership_confirm.go. If the shard gets
+// a lease again, it raises its epoch between two commits and keeps its activation.
 //
-// A frozen shard runs no turns, but commits the turns that have already run and sends their
-// replies. Waiting calls keep waiting, and continue if the shard is not handed over after all.
-// Slow handlers are interrupted after 200 ms, and later start again. If the store is durable,
-// Revoke ends the term at once. If the store is not durable, some acknowledged changes may not be
-// written yet. The shard then writes them before the term ends, and a Raise to the next epoch
-// waits for that write.
+// A frozen shard runs no turns, but commits the turns that have already run and sends the replies
+// of those turns. Waiting calls keep waiting, and continue if the shard is not handed over after
+// all. Slow handlers are interrupted after 200 ms, and later start again. If the store is durable,
+// Revoke ends the term immediately. If the store is not durable, some acknowledged changes may not
+// be written yet. The shard then writes those changes before the term ends, and a Raise to the next
+// epoch waits for that write.
 //
-// A shard that has raised its own epoch after an unclear commit reports it to Config.OnEpoch. If
-// the store is not shared, another node could get the same epoch, so the shard gives up its lease
-// instead of raising the epoch, and reports that to Config.OnFenced.
+// A shard that has raised its own epoch after an unclear commit reports the new epoch to
+// Config.OnEpoch. If the store is not shared, another node could get the same epoch, so the shard
+// gives up its lease instead of raising the epoch, and calls Config.OnFenced.
 //
 // # Time and limits
 //
@@ -228,6 +232,6 @@
 // table of timers in the store. In addition, each call applies any overdue expiry to its grain
 // before using the grain. Config.QueueLimit and Config.WaitLimit bound the queues of each shard.
 // Config.ResidentLimit bounds the grains in memory, which are evicted by the clock algorithm. A
-// shard has at most 8,192 sessions, and does not evict one that was used within the last 10
+// shard has at most 8,192 sessions, and does not evict a session that was used within the last 10
 // seconds.
 package actors

@@ -173,8 +173,8 @@ func (r *Runtime) Withheld() uint64 {
 }
 
 // GroupsOf queues the given number of delivery batches, each of the given size, for one shard,
-// faster than they are dispatched. It returns the size in bytes of each group that the dispatcher
-// forms from them.
+// faster than the batches are dispatched. It returns the size in bytes of each group that the
+// dispatcher forms from the batches.
 func (r *Runtime) GroupsOf(deliveries, bytes int) (groups []int) {
 	k := dispatcher{rt: r, workers: 1}
 	for range deliveries {
@@ -222,10 +222,10 @@ func (r *Runtime) LocalDeliveries() (deliveries [][]uint64) {
 	return deliveries
 }
 
-// SenderWaits queues the given number of messages for a shard. The shard then rejects them with
-// the given error, or accepts them if the error is nil. The first result is true if the sender of
-// the last message gets its reply immediately. The second is true if that sender has its reply
-// once the shard has responded.
+// SenderWaits queues the given number of messages for a shard. The shard then rejects the messages
+// with the given error, or accepts the messages if the error is nil. The first result is true if
+// the sender of the last message gets its reply immediately. The second result is true if that
+// sender has its reply once the shard has responded.
 func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
 	k := dispatcher{rt: r, workers: runtime.GOMAXPROCS(0)}
 	c := r.calls.get()
@@ -247,7 +247,7 @@ func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
 }
 
 // LocalQueuesFull sends a message of the given size, and reports whether the local queues are full
-// at two moments: while the message is in transit, and after it has arrived.
+// at two moments: while the message is in transit, and after the message has arrived.
 func (r *Runtime) LocalQueuesFull(bytes int) (before, after bool) {
 	k := dispatcher{rt: r, workers: 1}
 	k.sendLocal(0, &message{bytes: bytes})
@@ -267,8 +267,8 @@ func (r *Runtime) TakeNoSamples() { r.activity.passed.Store(math.MaxUint64) }
 // Schedule runs f on one of the runtime's workers.
 func (r *Runtime) Schedule(f func()) { r.workers.Schedule(f) }
 
-// KeptWorkers returns the number of worker goroutines that have run a job and are kept for
-// another.
+// KeptWorkers returns the number of worker goroutines that have run a job and are kept for further
+// jobs.
 func (r *Runtime) KeptWorkers() int {
 	r.workers.mu.Lock()
 	defer r.workers.mu.Unlock()
@@ -276,8 +276,8 @@ func (r *Runtime) KeptWorkers() int {
 }
 
 // StartAsync starts one piece of work through each asynchronous mechanism of a shard's current
-// activation. Each piece takes the duration d. The returned channel receives the name of each
-// mechanism whose result is delivered to the shard.
+// activation. Each piece of work takes the duration d. The returned channel receives the name of
+// each mechanism whose result is delivered to the shard.
 func (r *Runtime) StartAsync(shard uint32, d time.Duration) <-chan string {
 	ran := make(chan string, 4)
 	event := func(name string) func() { return func() { ran <- name } }

@@ -21,11 +21,11 @@ type gate struct {
 	inFlight bool
 	// request records whether the committer has been told about the dirty states.
 	request commitRequest
-	// allOrNothing is set if some of the dirty states must be committed together. If any state
-	// then cannot be encoded, all of them are rolled back.
+	// allOrNothing is set if some of the dirty states must be committed together. If the flag is
+	// set and any dirty state cannot be encoded, all dirty states are rolled back.
 	allOrNothing bool
-	// forced makes the next commit happen even if it has no records, so that the store records
-	// that the states belong to this epoch.
+	// The field forced makes the next commit happen even if that commit has no records, so that the
+	// store records that the states belong to this epoch.
 	forced      bool
 	dirtyGrains []*grain
 	// deletions are the keys of stale records, which the next commit removes.
@@ -52,7 +52,7 @@ type commitRequest uint8
 const (
 	notRequested commitRequest = iota
 	requested                  // the committer will ask for the next commit
-	asked                      // the committer has asked for it
+	asked                      // the committer has asked for the next commit
 )
 
 func (gt *gate) init(s *shard) {
@@ -61,13 +61,13 @@ func (gt *gate) init(s *shard) {
 }
 
 // Size limits of a commit. A commit takes all dirty states, because a session's results must be
-// committed together with the states that they belong to. To bound the size of a commit, no turn
-// starts while the dirty states total commitBytes or more.
+// committed together with the states that those operations changed. To bound the size of a commit,
+// no turn starts while the dirty states total commitBytes or more.
 const (
 	commitBytes = 4 << 20
 	keptArena   = 1 << 20 // the largest buffer that is reused for the next commit
 	// recordOverhead is the number of bytes that a record costs in addition to its key and value.
-	// It includes the records that reschedule a timer.
+	// The number includes the records that reschedule a timer.
 	recordOverhead = record.Overhead
 )
 
@@ -93,7 +93,7 @@ func (gt *gate) size() int { return gt.weight }
 // charge adds to the estimated size of the next commit. bytes may be negative.
 func (gt *gate) charge(bytes int) { gt.weight += bytes }
 
-// fill makes the next commit count as full, so that no further turn starts before it.
+// fill makes the next commit count as full, so that no further turn starts before that commit does.
 func (gt *gate) fill() { gt.weight = max(gt.weight, commitBytes) }
 
 // force makes the next commit happen even if it has no records.
@@ -111,8 +111,9 @@ func (gt *gate) reserve() { gt.inFlight = true }
 // stall holds a call until the next commit has room again.
 func (gt *gate) stall(c *call) { gt.shard.wait(&gt.stalled, c) }
 
-// commitDue reports whether a commit must start now. If not, it announces any changes to the
-// committer, which asks for them later. Until then, turns may add further changes.
+// commitDue reports whether a commit must start now. If no commit is due, commitDue announces any
+// changes to the committer, which asks for the changes later. Until then, turns may add further
+// changes.
 func (gt *gate) commitDue() bool {
 	s := gt.shard
 	wasAsked := gt.request == asked
@@ -132,8 +133,8 @@ func (gt *gate) commitDue() bool {
 	return false
 }
 
-// submit hands an encoded commit to the committer. The replies that waited for the next
-// commit now wait for this one.
+// submit hands an encoded commit to the committer. The replies that waited for the next commit now
+// wait for the submitted commit.
 func (gt *gate) submit(f *pendingCommit) {
 	gt.allOrNothing = false
 	clear(gt.dirtyGrains)
@@ -178,7 +179,7 @@ func (gt *gate) rollback(err error) {
 	}
 	gt.committingGrains, gt.dirtyGrains = gt.committingGrains[:0], gt.dirtyGrains[:0]
 	gt.weight, gt.allOrNothing = 0, false
-	gt.deletions = nil // these may delete the old copies of messages that were being moved to the discarded grains
+	gt.deletions = nil // these deletions could remove the only copies of messages that were being moved to the discarded grains
 }
 
 // answerRolledBack fails the waiting writes with err, and runs the waiting reads again.
@@ -187,9 +188,9 @@ func (gt *gate) answerRolledBack(err error) {
 	gt.undoAll(&gt.dirtyCalls, err)
 }
 
-// reset ends the calls that wait for a commit. They fail with err, or their replies are withheld
-// if the lease term has ended. A commit in flight stays with the committer, and its verdict is
-// dropped.
+// reset ends the calls that wait for a commit. Those calls fail with err, or their replies are
+// withheld if the lease term has ended. A commit in flight stays with the committer, and that
+// commit's verdict is dropped.
 func (gt *gate) reset(err error) {
 	s := gt.shard
 	if s.ownership.leased() && s.ownership.is(idle) {
@@ -203,8 +204,8 @@ func (gt *gate) reset(err error) {
 	}
 }
 
-// stalls reports whether a turn must wait for the commit in flight, because the next one
-// is full.
+// stalls reports whether a turn must wait for the commit in flight, because the next commit is
+// full.
 func (gt *gate) stalls() bool { return gt.inFlight && gt.full() && !gt.shard.ownership.turnless() }
 
 // unstall resumes the stalled calls if the next commit has room again.
@@ -299,9 +300,10 @@ func (gt *gate) noteChange(g *grain, before int) {
 	gt.markDirty(g)
 }
 
-// answer sends the reply of a call, or holds it at the gate until the state that the call read or
-// changed is durable. g is nil for a call on several grains; flags combines the flags of all other
-// grains that the call touched. Errors that reveal nothing about a state are sent immediately.
+// answer sends the reply of a call, or holds the reply at the gate until the state that the call
+// read or changed is durable. The argument g is nil for a call on several grains. The argument
+// flags combines the flags of all other grains that the call touched. Errors that reveal nothing
+// about a state are sent immediately.
 func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 	s := gt.shard
 	if g != nil {
@@ -334,7 +336,7 @@ func (gt *gate) answerCarried() {
 	}
 }
 
-// withhold fails the calls that wait for a commit. Their errors do not reveal their results; see
+// withhold fails the calls that wait for a commit. The errors do not reveal the calls' results; see
 // replies.withhold.
 func (gt *gate) withhold() {
 	s := gt.shard

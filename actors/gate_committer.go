@@ -14,8 +14,8 @@ import (
 // includes everything that has become dirty by then.
 type committer struct {
 	store storage.Store
-	// pace is the minimum interval between commits. It is used if replies do not wait for commits.
-	// Zero means committing as fast as the disk allows.
+	// pace is the minimum interval between commits. The interval applies only if replies do not
+	// wait for commits. Zero means committing as fast as the disk allows.
 	pace     time.Duration
 	counts   commitCounts
 	activity *activity
@@ -41,14 +41,16 @@ func (k *committer) request(a *activation) {
 	k.wakeFirst()
 }
 
-// enqueue queues a shard's commit. The committer owns it until it posts the verdict to the shard.
+// enqueue queues a shard's commit. The committer owns the commit until the verdict has been posted
+// to the shard.
 func (k *committer) enqueue(f *pendingCommit) {
 	k.mu.Lock()
 	k.waiting = append(k.waiting, f)
 	k.wakeFirst()
 }
 
-// wakeFirst unlocks mu, and wakes the committer if the entry just added is the only one.
+// wakeFirst unlocks mu, and wakes the committer if the entry just added is the only entry in the
+// queue.
 func (k *committer) wakeFirst() {
 	first := len(k.dirty)+len(k.waiting) == 1
 	k.mu.Unlock()

@@ -8,8 +8,8 @@ import (
 )
 
 // pendingCommit is the commit of one shard, from startCommit to onVerdict. A shard has at most one
-// in flight. The committer owns it from enqueue until it posts the verdict; at all other times it
-// belongs to the shard's turn.
+// commit in flight. The committer owns the pendingCommit from committer.enqueue until the verdict
+// is posted. At all other times, the pendingCommit belongs to the shard's turn.
 type pendingCommit struct {
 	activation *activation
 	batch      storage.Batch
@@ -74,9 +74,9 @@ func (gt *gate) encodeDirty(f *pendingCommit, sessions bool) error {
 	return nil
 }
 
-// failEncode rolls back a grain whose state cannot be encoded, which is a bug in its kind. The
-// results of its calls are removed from their sessions, so that the clients can use those numbers
-// again.
+// failEncode rolls back a grain whose state cannot be encoded, which is a bug in the grain's kind.
+// The results of the calls on that grain are removed from their sessions, so that the clients can
+// use those numbers again.
 func (gt *gate) failEncode(g *grain, err error) {
 	s := gt.shard
 	s.rt.log.Error("cannot encode state", slog.String("kind", g.kind.kind.Name()),

@@ -107,8 +107,9 @@ func TestCommitTakesAllChangesBeforeIt(t *testing.T) {
 	}
 }
 
-// TestNothingLeavesBeforeTheCommit blocks a commit, and checks that writes, reads and refusals
-// wait for it if they would reveal the state that it writes, while reads of other keys do not.
+// TestNothingLeavesBeforeTheCommit blocks a commit, and checks that writes, reads and refusals wait
+// for that commit if they would reveal a state that the commit writes. Reads of other keys must not
+// wait.
 func TestNothingLeavesBeforeTheCommit(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

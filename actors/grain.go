@@ -1,15 +1,15 @@
 package actors
 
 // grain is a grain in memory: the state of one key, and the shard's bookkeeping for it. Only the
-// shard's turn may touch it.
+// shard's turn may touch a grain.
 //
 // Invariant: a grain that is neither dirty nor committing equals its stored record.
 type grain struct {
 	key   string
 	state State
 	extra *extra // usually nil
-	// timer is the due time that the timer table will have for this grain once the commit in
-	// flight is durable, or 0 if it will have none.
+	// timer is the due time that the timer table will have for this grain once the commit in flight
+	// is durable, or 0 if the table will have no timer for the grain.
 	timer     int64
 	kind      *kindGrains
 	flags     grainFlags
@@ -36,8 +36,8 @@ const (
 	quarantined
 	// busy means that a slow handler is running, so writes have to wait; see extra.slow.
 	busy
-	// mailOnly means that the grain is dirty only because its inbox has changed. Its state is not
-	// written again, and may not even be loaded.
+	// mailOnly means that the grain is dirty only because its inbox has changed. The grain's state
+	// is not written again, and may not even be loaded.
 	mailOnly
 	// awaited means that the grain is in parkedCalls.grains.
 	awaited
@@ -45,18 +45,19 @@ const (
 
 // extra holds the fields that few grains use.
 type extra struct {
-	// loadWaiters are the calls that wait for the grain to be loaded. holds counts the other calls
-	// that keep the grain resident: calls that were resumed but have not run yet, and calls that
-	// wait elsewhere.
+	// loadWaiters are the calls that wait for the grain to be loaded. The field holds counts the
+	// other calls that keep the grain resident: calls that were resumed but have not run yet, and
+	// calls that wait elsewhere.
 	loadWaiters callList
 	holds       int
-	// dedup holds the results for idempotency keys. It is nil until they are loaded.
+	// dedup holds the results for idempotency keys. The field is nil until the results are loaded.
 	dedup *dedupTable
-	// guards holds the fencing tokens. It is nil until they are loaded.
+	// guards holds the fencing tokens. The field is nil until the tokens are loaded.
 	guards *guardTable
 	// These flags are set while a load of the corresponding table is queued or in progress.
 	loadDedup, loadGuards, loadInbox bool
-	// inbox holds the waiting messages. It is nil if the grain has not dealt with any messages.
+	// inbox holds the waiting messages. The field is nil if the grain has not dealt with any
+	// messages.
 	inbox *inbox
 	// waiters holds the calls that wait for a wake-up, grouped by the name under which they wait.
 	// spare is an empty group that is kept for reuse.
@@ -64,7 +65,8 @@ type extra struct {
 	spare   *waiters
 	// lost is set when a handler of the grain did not return.
 	lost *lostHandler
-	// slow is the handler of a busy grain, and busyCalls are the calls that wait for it to end.
+	// slow is the handler of a busy grain, and busyCalls are the calls that wait for that handler
+	// to end.
 	slow      *slowCall
 	busyCalls callList
 }
@@ -80,7 +82,7 @@ func (g *grain) extras() *extra {
 	return g.extra
 }
 
-// dedup returns the grain's table of kept results, or nil if it has not been loaded.
+// dedup returns the grain's table of kept results, or nil if the table has not been loaded.
 func (g *grain) dedup() *dedupTable {
 	if g.extra == nil {
 		return nil
@@ -89,7 +91,7 @@ func (g *grain) dedup() *dedupTable {
 }
 
 // evictable reports whether the grain is durable and unused. Unused means that no call is waiting
-// for it. A session must also have been idle for sessionPinned.
+// for the grain. A session must also have been idle for sessionPinned.
 func (g *grain) evictable(now int64) bool {
 	if g.flags&(loading|dirty|committing|quarantined|busy) != 0 ||
 		g.extra != nil && (g.extra.loadWaiters.n > 0 || g.extra.holds > 0 || g.extra.loadDedup || g.extra.loadGuards || g.extra.loadInbox || len(g.extra.waiters) > 0 ||

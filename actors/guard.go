@@ -15,16 +15,16 @@ import (
 
 // Guards. A grain that is written under a lock stores the lock's highest fencing token in the same
 // commit as its state, and rejects lower tokens. The tokens are loaded by the first operation that
-// has a guard, so other operations do not pay for them.
+// has a guard, so operations without a guard do not pay for loading the tokens.
 //
 // A guard is checked in the operation's turn, and recorded only if the handler succeeds. An
-// operation that waits for a lock records its guard when it starts to wait, and is checked again
-// when it resumes. If that check fails, it leaves the lock's queue. A retry gets the first result,
-// even if its token has become stale since.
+// operation that waits for a lock records its guard when the wait starts, and the guard is checked
+// again when the operation resumes. If the second check fails, the operation leaves the lock's
+// queue. A retry gets the first result, even if the guard's token has become stale in the meantime.
 const (
 	// guardLimit is the number of locks that a grain remembers. When the table is full, a new lock
-	// replaces the least recently used one. If even that lock was used within guardKept, the
-	// operation fails with OVERLOADED instead.
+	// replaces the least recently used one. If even the least recently used lock was used within
+	// the period guardKept, the operation fails with OVERLOADED instead.
 	guardLimit = record.MaxMarks
 	guardKept  = int64(7 * 24 * time.Hour / time.Millisecond)
 	// guardStep is the granularity of a mark's last-use time, so that most writes with the same
@@ -43,7 +43,7 @@ type guardTable struct {
 	// The slice marks is replaced on each change and never modified in place, because the undo log
 	// refers to the previous slice.
 	marks   []record.Mark
-	changed bool // marks has changed since the last commit started
+	changed bool // the slice marks has changed since the last commit started
 }
 
 func checkGuard(g *handles.Guard) error {
@@ -57,7 +57,7 @@ func checkGuard(g *handles.Guard) error {
 	}
 }
 
-// guards returns the grain's guard table, or nil if it has not been loaded.
+// guards returns the grain's guard table, or nil if the table has not been loaded.
 func (g *grain) guards() *guardTable {
 	if g.extra == nil {
 		return nil
@@ -103,7 +103,8 @@ func (gs *guards) check(g *grain, guard *handles.Guard) error {
 	return errGuardsFull
 }
 
-// note records a guard that guards.check has accepted, and reports whether that changed the table.
+// note records a guard that guards.check has accepted, and reports whether the guard table has
+// changed.
 func (gs *guards) note(g *grain, guard *handles.Guard) bool {
 	s := gs.shard
 	t := g.guards()

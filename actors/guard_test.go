@@ -165,7 +165,7 @@ func (s *laterStore) Raise(ctx context.Context, requests []storage.Raise) ([]sto
 }
 
 // TestGuardsOfAKeyAreBounded checks that the least recently used lock is forgotten, but only after
-// it has been unused for a week.
+// that lock has been unused for a week.
 func TestGuardsOfAKeyAreBounded(t *testing.T) {
 	t.Parallel()
 	store := &laterStore{Store: newFaultStore()}

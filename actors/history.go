@@ -11,7 +11,7 @@ import (
 )
 
 // A node keeps the last hour of its activity in memory as a series of points, so that the console
-// can show it on request.
+// can show that activity on request.
 
 const (
 	// pointEvery is the interval that one point covers.

@@ -65,8 +65,8 @@ func TestEpochRisesForAnImport(t *testing.T) {
 }
 
 // TestExportedKeyIsOfOneMoment changes a key between every two reads that an export makes, and
-// checks that the exported key is still consistent: its value equals the number of its kept
-// results.
+// checks that the exported key is still consistent: the counter's value equals the number of
+// results that the key has kept.
 func TestExportedKeyIsOfOneMoment(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

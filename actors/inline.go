@@ -6,15 +6,15 @@ import (
 	"github.com/quern-io/quern/internal/op"
 )
 
-// Inline runs batches of commands on the caller's goroutine. It is available only if replies do
-// not wait for commits. It hands no work to other goroutines, and reuses a single call. It is not
-// safe for concurrent use.
+// Inline runs batches of commands on the caller's goroutine. An Inline is available only if replies
+// do not wait for commits. It hands no work to other goroutines, and reuses a single call. An
+// Inline is not safe for concurrent use.
 type Inline struct {
 	rt       *Runtime
 	call     *call // nil before the first batch, and after a batch whose handler panicked
 	messages methodCache
-	// passed is the time since clockOrigin when the clock was last read. fresh is the number of
-	// further batches that may reuse that reading.
+	// passed is the time since clockOrigin when the clock was last read. The field fresh is the
+	// number of further batches that may reuse that reading.
 	passed time.Duration
 	fresh  int
 	err    error // the error of a batch whose handler panicked
@@ -46,9 +46,9 @@ func (d *Inline) readClock() time.Duration {
 	return d.passed
 }
 
-// Proven implements op.CommandRunner. It reports whether all shards that have run batches since
-// the last call still hold their leases. It reads the clock once for all of them, because reading
-// it takes a system call.
+// Proven implements op.CommandRunner. It reports whether all shards that have run batches since the
+// last call of Proven still hold their leases. Proven reads the clock once for all those shards,
+// because each reading takes a system call.
 func (d *Inline) Proven() bool {
 	if len(d.unchecked) == 0 {
 		return true
@@ -117,13 +117,13 @@ func (d *Inline) run(s *shard, c *call, b *op.Commands) {
 	s.box.leave()
 }
 
-// enter makes the caller the runner of an idle shard, or returns false if the shard is busy. If it
-// returns true, the caller must call leave.
+// enter makes the caller the runner of an idle shard, or returns false if the shard is busy. If
+// enter returns true, the caller must call mailbox.leave.
 func (m *mailbox) enter() bool {
 	return m.head.Load() == nil && m.head.CompareAndSwap(nil, &m.busy)
 }
 
-// leave runs the calls that have arrived since enter, and ends the caller's run.
+// leave runs the calls that have arrived since mailbox.enter, and ends the caller's run.
 func (m *mailbox) leave() {
 	if m.ready.first != nil || !m.release() {
 		m.drive(inlineCalls, nil)

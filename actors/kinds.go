@@ -18,9 +18,9 @@ const maxKindName = 200
 type kindInfo struct {
 	kind Kind
 
-	parks    bool // its calls may wait for a wake-up
-	userCode bool // its handlers are the user's code
-	plain    bool // its calls never wait for a wake-up, and it is not a Composer
+	parks    bool // the kind's calls may wait for a wake-up
+	userCode bool // the kind's handlers are the user's code
+	plain    bool // the kind's calls never wait for a wake-up, and the kind is not a Composer
 
 	// Each of these fields holds the kind itself if the kind implements the field's interface, and
 	// is nil otherwise.
@@ -79,7 +79,8 @@ func (r *Runtime) kindOf(name string) int {
 	return -1
 }
 
-// namesOf returns all names of the kind that has the given name, or nil if it is not served.
+// namesOf returns all names of the kind that has the given name, or nil if the runtime does not
+// serve that kind.
 func (r *Runtime) namesOf(name string) (names []string) {
 	index := r.kindOf(name)
 	for _, k := range r.kindNames {

@@ -184,8 +184,8 @@ func (w *leasedCluster) fail(format string, args ...any) {
 	}
 }
 
-// clock is the lease clock of the nodes. It occasionally pauses the node just before it reads the
-// time.
+// clock is the lease clock of the nodes. The clock occasionally pauses the node just before the
+// node reads the time.
 func (w *leasedCluster) clock() time.Duration {
 	if w.n(20) == 0 {
 		w.dawdle(300 * time.Millisecond)
@@ -309,9 +309,9 @@ func (w *leasedCluster) heard(shard uint32) uint64 {
 	return w.highest[shard]
 }
 
-// clusterEnd checks a reply at the moment when it leaves the shard. Checking it in the caller
-// would be too late, because a caller that is running other callers' turns may receive its own
-// reply much later.
+// clusterEnd checks a reply at the moment when the reply leaves the shard. Checking the reply in
+// the caller would be too late, because a caller that is running other callers' turns may receive
+// its own reply much later.
 type clusterEnd struct {
 	w     *leasedCluster
 	node  int
@@ -361,8 +361,9 @@ func (w *leasedCluster) op(key, once string) (value int64, err error) {
 	return value, nil
 }
 
-// atOnce runs reads and adds inline, as a stream does. It reads the clock once for all of them,
-// and sends their replies together some time later. It skips the commands that cannot run inline.
+// atOnce runs reads and adds inline, as a stream does. It reads the clock once for all the
+// commands, and sends their replies together some time later. It skips the commands that cannot run
+// inline.
 func (w *leasedCluster) atOnce(all []*batcher) {
 	node := w.n(len(w.nodes))
 	b := all[node]

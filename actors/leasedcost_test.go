@@ -10,8 +10,8 @@ import (
 )
 
 // TestOneLookPerBatch checks that the operations of a bundle share their readings of the lease
-// clock. The clock is read once for every 64 turns, or once for the commit that releases their
-// replies.
+// clock. The clock is read once for every 64 turns, or once for the commit that releases the
+// operations' replies.
 func TestOneLookPerBatch(t *testing.T) {
 	t.Parallel()
 	bothStores(t, func(t *testing.T, store storage.Store) {
@@ -41,7 +41,8 @@ func TestOneLookPerBatch(t *testing.T) {
 	})
 }
 
-// TestLeaseCostsNoAllocation checks that a call allocates no more with a lease than without one.
+// TestLeaseCostsNoAllocation checks that a call allocates no more with a lease than without a
+// lease.
 func TestLeaseCostsNoAllocation(t *testing.T) {
 	if raced {
 		t.Skip("counts allocations; make test runs it")

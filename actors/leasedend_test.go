@@ -168,7 +168,7 @@ func TestDrain(t *testing.T) {
 }
 
 // TestDrainTakenBack checks that a shard keeps serving and keeps its watches and waiting calls in
-// two cases: its drain times out, or it is drained but not handed over.
+// two cases: the drain times out, or the shard is drained but not handed over.
 func TestDrainTakenBack(t *testing.T) {
 	t.Parallel()
 	for _, inTime := range []bool{false, true} {
@@ -313,7 +313,7 @@ func TestStopWhileDraining(t *testing.T) {
 }
 
 // TestTurnOutlivesTheLease checks that the lease is checked after the turns of a batch, not before
-// them.
+// the turns.
 func TestTurnOutlivesTheLease(t *testing.T) {
 	t.Parallel()
 	bothStores(t, func(t *testing.T, store storage.Store) {
@@ -373,8 +373,8 @@ func (h *told) next() [3]uint64 {
 }
 
 // TestUnclearInALease checks that after an unclear commit, the shard raises its own epoch, reports
-// that, and keeps serving. The lease owner can then revoke the lease with either the old or the
-// new epoch.
+// the new epoch, and keeps serving. The lease owner can then revoke the lease with either the old
+// or the new epoch.
 func TestUnclearInALease(t *testing.T) {
 	t.Parallel()
 	for _, spoken := range []uint64{5, 6} {
@@ -501,7 +501,7 @@ func TestServeOutOfTurn(t *testing.T) {
 }
 
 // TestMemoryKeepsWhatWasAcknowledged checks that the states of a revoked lease term are in the
-// node's own store, under that term's epoch, by the time the next term starts. That also holds for
+// node's own store, under that term's epoch, by the time the next term starts. The test also covers
 // a term without writes.
 func TestMemoryKeepsWhatWasAcknowledged(t *testing.T) {
 	t.Parallel()
@@ -584,8 +584,8 @@ func TestHeartbeatAfterTheLease(t *testing.T) {
 	}
 }
 
-// TestTimersOutlastALapse lets timers become due while the lease is expired. It checks that they
-// run when the lease is extended within the same term.
+// TestTimersOutlastALapse lets timers become due while the lease is expired. It checks that the
+// timers run when the lease is extended within the same term.
 func TestTimersOutlastALapse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

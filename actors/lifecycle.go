@@ -27,10 +27,11 @@ func (s *shard) startCommit() {
 }
 
 // encode adds all changes since the last commit to f. It fails if a record cannot be encoded and
-// its change cannot be rolled back separately from the others. That indicates a bug in a kind.
+// its change cannot be rolled back separately from the other changes. Such a failure indicates a
+// bug in a kind.
 func (s *shard) encode(f *pendingCommit) error {
-	// Sessions are encoded after the states, because if a state cannot be encoded, its results
-	// must first be removed from the sessions.
+	// Sessions are encoded after the states, because if a state cannot be encoded, the results that
+	// depend on that state must first be removed from the sessions.
 	if err := cmp.Or(s.gate.encode(f), s.sessions.encode(f)); err != nil {
 		return err
 	}
@@ -84,8 +85,8 @@ func (s *shard) committed() {
 	s.gate.answerCommitted()
 }
 
-// rollback discards everything that is not durable: the commit that failed, and all changes
-// since it started. Writes that wait at the gate fail with err.
+// rollback discards everything that is not durable: the commit that failed, and all changes since
+// that commit started. Writes that wait at the gate fail with err.
 func (s *shard) rollback(err error) {
 	s.gate.rollback(err)
 	s.watches.rollback()
@@ -100,7 +101,7 @@ func (s *shard) rollback(err error) {
 // Calls that wait at the gate fail with err. Calls that have had no turn are held for the
 // next activation, in the order of the parts below.
 func (s *shard) endActivation(err error) {
-	defer s.replaceActivation() // even if a part panics, so that late results are dropped
+	defer s.replaceActivation() // deferred, so that late results are dropped even if a part panics
 	s.dropSent()                // a panic may have interrupted a turn
 	s.ownership.endFreeze()
 	s.watches.reset()

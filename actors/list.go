@@ -14,9 +14,9 @@ import (
 // KeyQuery asks for one page of the keys of a kind.
 type KeyQuery = scan.Query
 
-// ListKeys calls found for each key of a page, in byte order. It returns the cursor of the next
-// page, which is empty after the last page. value is the reply to q.Get, or nil if q.Get is nil or
-// the state cannot be read.
+// ListKeys calls the function found for each key of a page, in byte order. It returns the cursor of
+// the next page, which is empty after the last page. value is the reply to q.Get, or nil if q.Get
+// is nil or the state cannot be read.
 func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery, found func(key string, value proto.Message)) (next string, err error) {
 	k, err := r.scanKind(q.Kind)
 	if err != nil {
@@ -68,9 +68,9 @@ func (r *Runtime) scanKind(name string) (scan.Kind, error) {
 	return scan.Kind{Kind: r.kinds[index].kind, UserCode: r.kinds[index].userCode}, nil
 }
 
-// prepareScan waits until a scan will see every write that has been acknowledged. No wait is
-// needed with a durable store, which already has those writes. None is needed either if the
-// records are read from the shards' owners, because an owner commits before it responds.
+// prepareScan waits until a scan will see every write that has been acknowledged. No wait is needed
+// with a durable store, which already has those writes. Nor is a wait needed if the records are
+// read from the shards' owners, because an owner commits before it responds.
 func (r *Runtime) prepareScan(ctx context.Context) error {
 	switch {
 	case r.stopping.Load():
@@ -83,7 +83,7 @@ func (r *Runtime) prepareScan(ctx context.Context) error {
 }
 
 // scanError returns the error to report for a scan that returned err. A scan whose context has
-// ended fails even if err is nil, because it may have skipped values.
+// ended fails even if err is nil, because the scan may have skipped values.
 func scanError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()

@@ -87,9 +87,9 @@ func (r *rig) beginGuarded(t *testing.T, key, owner string, g handles.Guard) <-c
 	return got
 }
 
-// TestGuardOfAWait checks that a guard is recorded when a wait starts, and checked again when it
-// ends. A waiter that fails the second check leaves nothing behind, so the lock passes to the next
-// waiter immediately.
+// TestGuardOfAWait checks that a guard is recorded when a wait starts, and checked again when the
+// wait ends. A waiter that fails the second check leaves nothing behind, so the lock passes to the
+// next waiter immediately.
 func TestGuardOfAWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -12,10 +12,10 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
-// Messages between grains. A message becomes durable together with the turn that sends it. It then
-// waits in the inbox of its receiver, which processes it in a separate turn. That turn's changes,
-// the messages that it sends and the removal of the processed message go into one commit, so each
-// message is applied once.
+// Messages between grains. A message becomes durable together with the turn that sends it. The
+// message then waits in the inbox of its receiver, which processes the message in a separate turn.
+// That turn's changes, the messages that the turn sends and the removal of the processed message go
+// into one commit, so each message is applied once.
 //
 // Messages to other shards go through the outbox; see mail_outbox.go. A message that is due later
 // waits in the inbox of its sender, and so does a message that was refused and came back.
@@ -29,9 +29,9 @@ const (
 	// process the messages from other grains.
 	inboxMessages = 100_000
 	inboxBytes    = 64 << 20
-	// A failed message is retried after a delay that grows from MailLimits.FirstRetry to
-	// lastRetry. After orderedAttempts failures, later messages from the same sender may overtake
-	// it.
+	// A failed message is retried after a delay that grows from MailLimits.FirstRetry to lastRetry.
+	// After orderedAttempts failures, later messages from the same sender may overtake the failed
+	// message.
 	lastRetry       = int64(5 * time.Minute / time.Millisecond)
 	orderedAttempts = 10
 )
@@ -41,13 +41,14 @@ const (
 type mail struct {
 	shard *shard
 	pace  mailPace
-	// loose holds the messages for inboxes that are not in memory. The next commit stores them.
+	// loose holds the messages for inboxes that are not in memory. The next commit stores those
+	// messages.
 	loose []looseMessage
 	// moved holds the timers for which moveInbox has been called.
 	moved map[record.TimerKey]bool
 	// resting lists the idle inboxes that may be dropped from memory, oldest first. restingNext is
-	// when the first of them is checked, by the shard's clock, or 0 if the list is empty. The
-	// sweeper reads restingNext.
+	// when the first of those inboxes is checked, by the shard's clock, or 0 if the list is empty.
+	// The sweeper reads restingNext.
 	resting     []restingInbox
 	restingNext atomic.Int64
 	// failureChanges are applied to the table in the field failures when the commit in flight is
@@ -100,7 +101,7 @@ func (ml *mail) refuseSend(g *grain, of *message) error {
 		return errInboxUnread
 	}
 	waiting := ib.own
-	if of == nil { // Count the outbox only for a call. The outbox empties soon and the caller can then retry, but a rejected message would wait for its retry delay.
+	if of == nil { // Count the outbox only if a call caused the turn. A rejected caller can retry as soon as the outbox has emptied, but a rejected message would wait out its retry delay.
 		waiting += ib.away
 	}
 	full := (waiting >= mailLimit || ib.ownBytes >= mailBytes) && ml.overfills(g, ib, waiting, of)
@@ -124,8 +125,8 @@ func (ml *mail) refuseSend(g *grain, of *message) error {
 }
 
 // overfills reports whether the running turn adds to the waiting messages of a grain that has
-// already reached a limit. The message that the turn processes, and the messages that it cancels
-// or replaces, no longer count as waiting.
+// already reached a limit. The message that the turn processes, and the messages that the turn
+// cancels or replaces, no longer count as waiting.
 func (ml *mail) overfills(g *grain, ib *inbox, waiting int, of *message) bool {
 	sent, own := ml.shard.turnArg.Sent, of != nil && of.sentBy(g)
 	removers := slices.DeleteFunc(slices.Clone(sent), func(by kind.Message) bool { return !by.Cancel && by.Name == "" })
@@ -141,8 +142,9 @@ func (ml *mail) overfills(g *grain, ib *inbox, waiting int, of *message) bool {
 		}
 	}
 	for i := range sent {
-		// While a grain handles a message that it sent to itself, its immediate messages to other
-		// grains do not count. If they did, a full inbox could never shrink.
+		// While a grain handles a message that it sent to itself, the undelayed messages that the
+		// grain sends to other grains do not count toward the limit. If those messages counted, a
+		// full inbox could never shrink.
 		if one := &sent[i]; !one.Cancel && (!own || one.Due != 0 || one.Key == g.key) {
 			added++
 			addedBytes += messageBytes(len(one.Request)+one.Size, one.Key, g.key)
@@ -161,8 +163,8 @@ func (ml *mail) awaitInbox(g *grain, c *call) {
 	s.needsFlush = true
 }
 
-// send routes or cancels the messages that the running turn has sent. If one of them joined a
-// local queue that is backed up, send returns that queue.
+// send routes or cancels the messages that the running turn has sent. If one of those messages
+// joined a local queue that is backed up, send returns that queue.
 func (ml *mail) send(g *grain) (behind *localQueue) {
 	s := ml.shard
 	ib := g.extra.inbox
@@ -187,8 +189,8 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 			behind = cmp.Or(ml.route(msg, ib), behind)
 			continue
 		}
-		// Even a reminder that is already due first waits in its sender's inbox, so that the
-		// sender can cancel it.
+		// Even a reminder that is already due first waits in its sender's inbox, so that the sender
+		// can cancel the reminder.
 		msg.NextAtMs = sent.Due
 		ml.keep(g, ib, msg)
 		if sent.Due <= s.now() {
@@ -209,9 +211,9 @@ func (ml *mail) cancelSent(g *grain, ib *inbox, by *kind.Message) {
 	}
 }
 
-// route sends a message toward its receiver's inbox. While the message is in the outbox, it counts
-// against the limit of its sender, whose inbox is the second argument and may be nil. If the
-// message joined a local queue that is backed up, route returns that queue.
+// route sends a message toward its receiver's inbox. While the message is in the outbox, the
+// message counts against its sender's limit. The second argument is the sender's inbox, and may be
+// nil. If the message joined a local queue that is backed up, route returns that queue.
 func (ml *mail) route(msg *message, sender *inbox) (behind *localQueue) {
 	s := ml.shard
 	_, key := msg.recipient()
@@ -229,8 +231,8 @@ func (ml *mail) route(msg *message, sender *inbox) (behind *localQueue) {
 }
 
 // deliver adds a message to the inbox of a grain on this shard. The second argument is the call
-// that brought the message, or nil. If possible, that call also runs the message's handler. If
-// not, deliver schedules a separate call for it.
+// that brought the message, or nil. If possible, that call also runs the message's handler.
+// Otherwise, deliver schedules a separate call to run the handler.
 func (ml *mail) deliver(msg *message, by *call) {
 	s := ml.shard
 	s.gate.requireAll() // the changes of the sender and of the receiver must be committed together

@@ -1,8 +1,8 @@
 package actors
 
 // The calls and messages that wait for a busy grain run in the order of their arrival. When the
-// grain becomes free, its calls are resumed before anything else. Before each call runs, it yields
-// to the messages that were already due when the call arrived.
+// grain becomes free, the waiting calls are resumed before anything else. Before each call runs,
+// that call yields to the messages that were already due when the call arrived.
 
 // arrival is the moment at which a call first found its grain busy. The zero value means that the
 // call has never found its grain busy.
@@ -25,7 +25,8 @@ func (ib *inbox) before(a arrival) (found *message) {
 }
 
 // runEarlierFirst reports whether a message arrived before the call c, which has waited for its
-// busy grain. If so, it queues the message's turn, and queues c directly after that turn.
+// busy grain. If so, runEarlierFirst queues the message's turn, and queues c directly after that
+// turn.
 func (ml *mail) runEarlierFirst(g *grain, c *call) bool {
 	ib := g.inbox()
 	if ib == nil || !ib.read {

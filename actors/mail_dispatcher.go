@@ -23,8 +23,8 @@ type dispatcher struct {
 	waiting []dispatchable   // in order of arrival
 	groups  []*deliveryGroup // for each shard, the group that still accepts batches, or nil
 	workers int
-	// taken counts the items that workers have removed from the list waiting. seen is the value
-	// that taken had at the last call of dispatcher.watch.
+	// taken counts the items that workers have removed from the list waiting. The field seen is the
+	// value that the field taken had at the last call of dispatcher.watch.
 	taken, seen uint64
 }
 
@@ -36,8 +36,8 @@ type dispatchable interface {
 	dispatch(dp *dispatcher)
 }
 
-// deliveryGroup holds delivery batches for one shard, which stores them in a single commit. It
-// implements dispatchable and op.Completer.
+// deliveryGroup holds delivery batches for one shard, which stores the batches in a single commit.
+// deliveryGroup implements dispatchable and op.Completer.
 type deliveryGroup struct {
 	to         uint32
 	deliveries []*delivery
@@ -61,7 +61,8 @@ func (dp *dispatcher) enqueue(to uint32, d *delivery) {
 	dp.mu.Unlock()
 }
 
-// start starts a worker if its argument is true and work is waiting. The caller must hold dp.mu.
+// start starts a worker if the argument needed is true and work is waiting. The caller must hold
+// dp.mu.
 func (dp *dispatcher) start(needed bool) {
 	if needed && len(dp.waiting) > 0 {
 		dp.workers++
@@ -85,8 +86,8 @@ func (dp *dispatcher) work() {
 	finished = true
 }
 
-// take returns the next item to dispatch. If it returns nil, the worker is no longer counted and
-// must exit.
+// take returns the next item to dispatch. If take returns nil, the calling worker is no longer
+// counted and must exit.
 func (dp *dispatcher) take() dispatchable {
 	dp.mu.Lock()
 	defer dp.mu.Unlock()
@@ -108,7 +109,8 @@ func (group *deliveryGroup) seal(dp *dispatcher) {
 }
 
 // watch retries the local queues whose shards rejected their last dispatch, and starts another
-// worker if the current ones have made no progress since the last call. The sweeper calls it.
+// worker if the current workers have made no progress since the last call of watch. The sweeper
+// calls watch.
 func (dp *dispatcher) watch() {
 	dp.mu.Lock()
 	defer dp.mu.Unlock()
@@ -117,8 +119,8 @@ func (dp *dispatcher) watch() {
 	dp.seen = dp.taken
 }
 
-// dispatch submits the group to a shard of this node, or passes its batches to the Carrier if this
-// node does not own the shard.
+// dispatch submits the group to a shard of this node, or passes the group's batches to the Carrier
+// if this node does not own the shard.
 func (group *deliveryGroup) dispatch(dp *dispatcher) {
 	if dp.rt.cfg.Carrier == nil || dp.rt.shards[group.to].ownership.isOwned() {
 		c := dp.rt.calls.get()

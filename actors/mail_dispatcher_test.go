@@ -23,8 +23,8 @@ func TestLoadsFitIntoACommit(t *testing.T) {
 	}
 }
 
-// TestRefusedLettersStayInOrder checks that if a shard rejects a delivery, its messages are
-// delivered again before any later messages.
+// TestRefusedLettersStayInOrder checks that if a shard rejects a delivery, the messages of that
+// delivery are delivered again before any later messages.
 func TestRefusedLettersStayInOrder(t *testing.T) {
 	t.Parallel()
 	want := [][]uint64{{1, 2}, {1, 2}, {3, 4, 5}}
@@ -34,8 +34,8 @@ func TestRefusedLettersStayInOrder(t *testing.T) {
 }
 
 // TestSendersWaitForAShardThatIsBehind checks that senders wait for a local queue that is backed
-// up. Without that wait, the queue would fill and their calls would be rejected. They do not wait
-// for a shard that refuses the delivery.
+// up. Without that wait, the queue would fill and the senders' calls would be rejected. Senders do
+// not wait for a shard that refuses the delivery.
 func TestSendersWaitForAShardThatIsBehind(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newMemory())
@@ -55,7 +55,7 @@ func TestSendersWaitForAShardThatIsBehind(t *testing.T) {
 }
 
 // TestLettersOnTheirWayAreBounded checks that the size of messages in transit is limited, and not
-// only their number.
+// only the number of those messages.
 func TestLettersOnTheirWayAreBounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newMemory())

@@ -29,7 +29,7 @@ const (
 )
 
 // inboxFailure summarizes the failed and refused messages of one inbox. The zero value means that
-// there are none.
+// the inbox has no such messages.
 type inboxFailure struct {
 	why              string
 	at               int64
@@ -170,8 +170,8 @@ func (r *Runtime) failureCounts() (refused, failing int) {
 	return refused, failing
 }
 
-// reportFailures counts the grains with failed or refused messages on all shards, and lists those
-// with the most recent failures in the given report.
+// reportFailures counts the grains with failed or refused messages on all shards, and lists the
+// grains with the most recent failures in the given report.
 func (r *Runtime) reportFailures(ctx context.Context, out *quernv1.NodeActivity) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
@@ -200,7 +200,7 @@ func (r *Runtime) reportFailures(ctx context.Context, out *quernv1.NodeActivity)
 	}
 }
 
-// latestFailures selects the ListedTroubles most recent failures from any number of them, in
+// latestFailures selects the ListedTroubles most recent failures from any number of failures, in
 // bounded memory.
 type latestFailures []failureChange
 

@@ -6,16 +6,16 @@ import "slices"
 type inbox struct {
 	read     bool       // the stored messages have been loaded
 	called   bool       // a call that processes messages is queued
-	caller   *call      // the latest such call, which supersedes earlier ones
+	caller   *call      // the latest call that was queued to process messages; supersedes earlier calls
 	messages []*message // ordered by number
 	gone     []*message // removed messages, which the next commit deletes
 	bytes    int
-	// own and ownBytes are the number and size of the messages here that the grain sent itself.
-	// away is the number of its messages in the outbox.
+	// own and ownBytes are the number and size of the messages here that the grain sent itself. The
+	// field away is the number of the grain's messages in the outbox.
 	own, ownBytes, away int
 
 	resting bool  // the inbox is listed in mail.resting
-	timer   int64 // its due time in the timer table; 0 if none is known
+	timer   int64 // the inbox's due time in the timer table; 0 if none is known
 	// timerUnsure is set if only a sweep has reported the timer. A commit may have deleted the
 	// timer since the sweep read it.
 	timerUnsure bool
@@ -47,7 +47,7 @@ func (ib *inbox) count(g *grain, msg *message, n int) {
 }
 
 // clogged reports whether the inbox is full, or has a large backlog behind a message whose handler
-// fails. A backlog alone does not clog it: if the handler succeeds or is still running, new
+// fails. A backlog alone does not clog the inbox: if the handler succeeds or is still running, new
 // messages simply wait.
 func (ib *inbox) clogged(g *grain, backlog int) bool {
 	if len(ib.messages) >= inboxMessages || ib.bytes >= inboxBytes {
@@ -60,9 +60,9 @@ func (ib *inbox) clogged(g *grain, backlog int) bool {
 	return first >= 0 && ib.messages[first].GetFailures() > 0 && !ib.messages[first].awaitsMethod()
 }
 
-// next returns the message to process now, or nil. That is normally the first message that is due.
-// A failed message is ordered by the time of its retry instead, so that a handler that takes long
-// to fail cannot starve other messages.
+// next returns the message to process now, or nil. The result is normally the first message that is
+// due. A failed message is ordered by the time of its retry instead, so that a handler that takes
+// long to fail cannot starve other messages.
 func (ib *inbox) next(now int64) (found *message) {
 	ib.each(func(msg *message) bool {
 		if msg.GetNextAtMs() > now {
@@ -76,7 +76,7 @@ func (ib *inbox) next(now int64) (found *message) {
 	return found
 }
 
-// due returns when the inbox next needs a turn, or 0 if it needs none.
+// due returns when the inbox next needs a turn, or 0 if the inbox needs no turn.
 func (ib *inbox) due() (first int64) {
 	ib.each(func(msg *message) bool {
 		first = earlier(first, msg.GetNextAtMs())
@@ -85,9 +85,9 @@ func (ib *inbox) due() (first int64) {
 	return first
 }
 
-// each calls visit for every message that needs only its due time in order to run, until visit
-// returns false. It skips a message if an earlier one with the same sender and receiver has failed
-// and must go first. That rule does not apply to reminders.
+// each calls the function visit for every message that can run as soon as it is due, and stops if
+// visit returns false. A message is skipped if an earlier message with the same sender and receiver
+// has failed and must go first. Reminders are exempt from this ordering.
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
 	for _, msg := range ib.messages {

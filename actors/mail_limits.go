@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// MailLimits holds the limits for messages between grains. A simulation lowers them, so that full
-// delivery batches, backlogs and late retries become common. A zero field selects the default.
+// MailLimits holds the limits for messages between grains. A simulation lowers the limits, so that
+// full delivery batches, backlogs and late retries become common. A zero field selects the default.
 type MailLimits struct {
 	// Parcel is the maximum number of messages in a delivery batch to another shard. The default
 	// is 1,000.
@@ -14,12 +14,13 @@ type MailLimits struct {
 	// Backlog is the number of messages that may wait for a failing handler. Further messages are
 	// returned to their senders. The default is 1,000.
 	Backlog int
-	// FirstRetry is the delay after the first failure of a message's handler. It doubles with each
-	// further failure, up to five minutes, and jitter shortens it by up to half. The default is
-	// one second.
+	// FirstRetry is the delay after the first failure of a message's handler. The delay doubles
+	// with each further failure, up to five minutes, and jitter shortens the delay by up to half.
+	// The default is one second.
 	FirstRetry time.Duration
 	// Chain is the length at which a chain of messages is reported as a runaway. In a chain, each
-	// message is sent without a delay by the handler of the previous one. The default is 10,000.
+	// message is sent without a delay by the handler of the previous message. The default is
+	// 10,000.
 	Chain int
 }
 

@@ -26,17 +26,18 @@ type localQueue struct {
 	to      uint32
 	queued  bool       // the queue is waiting for a worker, or is being dispatched
 	pending []*message // messages added since the field sent was last filled
-	// sent holds the messages that are being dispatched. The field arrived counts how many of them
-	// have been delivered; those are at the start of the slice, and are nil.
+	// sent holds the messages that are being dispatched. The field arrived counts how many of those
+	// messages have been delivered. The delivered messages are at the start of the slice, and have
+	// been set to nil.
 	sent     []*message
 	arrived  int
 	n, bytes int      // number and size of the messages delivered since the last Completed
 	senders  callList // calls whose replies are held until the queue has caught up
 }
 
-// localBatch is the number of messages that a shard accepts at a time, before other calls get
-// their turns. If more than that are pending for a shard, the reply to a call that sends another
-// message is delayed until the queue has caught up.
+// localBatch is the number of messages that a shard accepts at a time, before other calls get their
+// turns. If more than localBatch messages are pending for a shard, the reply to a call that sends
+// another message is delayed until the queue has caught up.
 const localBatch = 64
 
 // sendLocal sends a message to another shard of this runtime. It returns that shard's queue if the
@@ -63,8 +64,8 @@ func (dp *dispatcher) sendLocal(to uint32, msg *message) (behind *localQueue) {
 }
 
 // hold delays the reply to a plain call until the queue has caught up. It returns false, and does
-// not hold the call, if the queue has already caught up or the destination shard has rejected its
-// last dispatch.
+// not hold the call, if the queue has already caught up or the destination shard has rejected the
+// queue's last dispatch.
 func (dp *dispatcher) hold(queue *localQueue, c *call) bool {
 	dp.mu.Lock()
 	defer dp.mu.Unlock()
@@ -98,7 +99,7 @@ func (queue *localQueue) arrive(s *shard, c *call) {
 	for range min(localBatch, len(queue.sent)-queue.arrived) {
 		msg := queue.sent[queue.arrived]
 		queue.sent[queue.arrived] = nil
-		queue.arrived++ // count it before the delivery, because the handler may never return
+		queue.arrived++ // count the message before the delivery, because the handler may never return
 		queue.n++
 		queue.bytes += msg.bytes
 		s.mail.deliver(msg, c)

@@ -20,19 +20,20 @@ type message struct {
 	value  kind.Value
 	bytes  int    // approximate size in memory
 	number uint64 // orders the messages of an inbox or of the outbox
-	stored bool   // it has a record under its number, or the commit in flight writes one
-	noted  bool   // it has changed since the last commit started
+	stored bool   // the message has a record under its number, or the commit in flight writes that record
+	noted  bool   // the message has changed since the last commit started
 	gone   bool
-	// reminder is set if the message was sent with a due time and is waiting in its sender's
-	// inbox. It is not set for a refused message that has returned there.
+	// reminder is set if the message was sent with a due time and is waiting in its sender's inbox.
+	// The flag is not set for a refused message that has returned to its sender's inbox.
 	reminder bool
 	// chain is the number of earlier messages in this message's chain, as far as this process
-	// knows. rested is set once a runaway chain has paused before this message. See mail_pace.go.
+	// knows. The field rested is set once a runaway chain has paused before this message. See
+	// mail_pace.go.
 	chain  uint32
 	rested bool
-	logged bool // it was logged as overdue; see mail_suspects.go
-	// durable is set once the message may leave the outbox. Until the message has left, it counts
-	// against the limit of the inbox that the field sender points to.
+	logged bool // the message was logged as overdue; see mail_suspects.go
+	// durable is set once the message may leave the outbox. Until the message has left the outbox,
+	// the message counts against the limit of its sender's inbox, which is in the field sender.
 	durable bool
 	queue   *outQueue
 	sender  *inbox
@@ -48,7 +49,8 @@ func (p *messagePool) get() *message {
 	return new(message)
 }
 
-// put recycles a message that has been applied, unless a commit still has to delete it.
+// put recycles a message that has been applied, unless a commit still has to delete the message's
+// record.
 func (p *messagePool) put(msg *message) {
 	if msg.stored || msg.queue != nil {
 		return
@@ -71,17 +73,17 @@ func (msg *message) kept() bool { return msg.GetNextAtMs() == 0 }
 // firstDue returns the earliest time at which the message could have been processed.
 func (msg *message) firstDue() int64 { return max(msg.GetSentAtMs(), msg.GetDueAtMs()) }
 
-// awaitsMethod reports whether the last attempt found no handler. That happens during a rolling
-// upgrade, on a node that runs the older program. Such a message is treated as waiting rather than
-// failing.
+// awaitsMethod reports whether the last attempt found no handler. A handler can be missing during a
+// rolling upgrade, on a node that runs the older program. Such a message is treated as waiting
+// rather than failing.
 func (msg *message) awaitsMethod() bool {
 	return strings.HasPrefix(msg.GetFailure(), failure.UnknownMethod.String()+":")
 }
 
 // retryDelay returns the milliseconds between the message's last failure and its next attempt. The
-// nominal delay doubles with each failure. Jitter shortens it by up to half, so that messages that
-// failed together, as in a deadlock, do not collide again. The jitter is a hash of the message's
-// identity, which keeps tests repeatable.
+// nominal delay doubles with each failure. Jitter shortens the delay by up to half, so that
+// messages that failed together, as in a deadlock, do not collide again. The jitter is a hash of
+// the message's identity, which keeps tests repeatable.
 func (msg *message) retryDelay(first time.Duration) int64 {
 	nominal := min(first.Milliseconds()<<min(msg.GetFailures()-1, 20), lastRetry)
 	var jitter rand.PCG
@@ -98,8 +100,8 @@ func messageBytes(request int, to, from string) int {
 	return request + len(to) + len(from) + recordOverhead
 }
 
-// copyTo copies the message's content so that it can be forwarded. It does not copy the number or
-// the failures.
+// copyTo copies the message's content so that the copy can be forwarded. The message's number and
+// its failures are not copied.
 func (msg *message) copyTo(to *message) {
 	to.Kind, to.Key, to.Method, to.Request, to.Encoding = msg.GetKind(), msg.GetKey(), msg.GetMethod(), msg.GetRequest(), msg.GetEncoding()
 	to.FromKind, to.FromKey, to.OriginShard, to.OriginNumber = msg.GetFromKind(), msg.GetFromKey(), msg.GetOriginShard(), msg.GetOriginNumber()
@@ -150,8 +152,8 @@ func (msg *message) sentBy(g *grain) bool {
 }
 
 // samePair reports whether two messages in one inbox have the same sender and receiver. The
-// receiver's kind is compared only for refused messages that have returned. All others are
-// addressed to this inbox, but may use different names for its kind.
+// receiver's kind is compared only for refused messages that have returned. All other messages are
+// addressed to this inbox's grain, but may use different names for the grain's kind.
 func (msg *message) samePair(o *message) bool {
 	back := msg.GetRefusal() != nil
 	return msg.GetFromKey() == o.GetFromKey() && msg.GetKey() == o.GetKey() && msg.GetFromKind() == o.GetFromKind() &&

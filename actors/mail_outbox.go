@@ -16,17 +16,18 @@ import (
 )
 
 // A message to another shard waits in the outbox of its sender's shard until the receiving shard
-// has stored it. Each pair of shards has at most one delivery batch in flight, which holds the
-// durable messages with the lowest numbers. The receiver records the highest number that it has
-// accepted, in the same commit that adds the messages to their inboxes. From then on it skips all
-// messages up to that number. A batch may therefore be repeated at any later time, even by a later
-// owner of the sending shard.
+// has stored the message. Each pair of shards has at most one delivery batch in flight, which holds
+// the durable messages with the lowest numbers. The receiver records the highest number that it has
+// accepted, in the same commit that adds the messages to their inboxes. From then on, the receiver
+// skips all messages up to that number. A batch may therefore be repeated at any later time, even
+// by a later owner of the sending shard.
 //
 // The high bits of a number hold the epoch, so a shard does not reuse a number even if its store
 // has lost data.
 
 const (
-	// deliveryBytes limits the size of a delivery batch. MailLimits.Parcel limits its length.
+	// deliveryBytes limits the size of a delivery batch. MailLimits.Parcel limits the number of
+	// messages in the batch.
 	deliveryBytes = 1 << 20
 	// outboxMessages and outboxBytes limit the outbox of a shard, which is held entirely in
 	// memory.
@@ -40,7 +41,8 @@ const (
 // Carrier takes delivery batches to shards on other nodes.
 type Carrier interface {
 	// Carry returns once the messages are durable at the destination shard. Each message is an
-	// encoded MessageRecord. Carry returns an error if it cannot confirm that they are durable.
+	// encoded MessageRecord. Carry returns an error if it cannot confirm that the messages are
+	// durable.
 	Carry(ctx context.Context, to, from uint32, numbers []uint64, messages [][]byte) error
 }
 
@@ -57,8 +59,8 @@ type outbox struct {
 	committing    []*message // in the commit in flight
 	settled       [][]byte   // keys of delivered messages, which the next commit deletes
 	// dropped holds the messages that an operator has dropped, which the next commit deletes.
-	// droppedCommitting holds the ones that the commit in flight deletes. They stay in their
-	// queues until the deletion is durable.
+	// droppedCommitting holds the dropped messages that the commit in flight deletes. Dropped
+	// messages stay in their queues until the deletion is durable.
 	dropped, droppedCommitting []*message
 	orphans                    int // loaded messages not yet linked to their senders' inboxes
 
@@ -71,7 +73,7 @@ type outbox struct {
 
 	results deliveryResults
 	// retryAt is when a delivery or the load is next retried, as the time since clockOrigin, or 0
-	// if nothing has failed. The sweeper reads it.
+	// if nothing has failed. The sweeper reads this field.
 	retryAt atomic.Int64
 }
 
@@ -80,7 +82,7 @@ func (o *outbox) init(s *shard) {
 	o.results.take = o.takeResults
 }
 
-// outQueue holds the messages to one shard, ordered by number. The durable ones come first.
+// outQueue holds the messages to one shard, ordered by number. The durable messages come first.
 type outQueue struct {
 	to         uint32
 	messages   []*message
@@ -154,7 +156,7 @@ func (o *outbox) enqueue(queue *outQueue) {
 	}
 }
 
-// release removes a message from the counts when it leaves the outbox.
+// release removes a message from the counts when the message leaves the outbox.
 func (o *outbox) release(msg *message) {
 	msg.gone = true
 	o.n--
@@ -164,8 +166,8 @@ func (o *outbox) release(msg *message) {
 	}
 }
 
-// commits reports whether the outbox has changes that require a commit. Deleting delivered
-// messages does not require one, because the receiver skips them if they are sent again.
+// commits reports whether the outbox has changes that require a commit. Deleting delivered messages
+// does not require a commit, because the receiver skips those messages if they are sent again.
 func (o *outbox) commits() bool {
 	return len(o.posted) > 0 || len(o.takenDirty) > 0 || o.pause.flags&dirty != 0
 }
@@ -210,7 +212,8 @@ func (o *outbox) encode(f *pendingCommit) error {
 	return nil
 }
 
-// committed is called when the commit in flight is durable. Its messages may now be sent.
+// committed is called when the commit in flight is durable. The messages in that commit may now be
+// sent.
 func (o *outbox) committed() {
 	for i, msg := range o.committing {
 		o.committing[i] = nil
@@ -385,10 +388,10 @@ func (o *outbox) deliveryEnded(d *delivery, err error) {
 	o.enqueue(queue)
 }
 
-// retry repeats any failed deliveries, and the load of the outbox if that has failed. The sweeper
-// posts it as an event.
+// retry repeats any failed deliveries, and loads the outbox again if its load has failed. The
+// sweeper posts retry as an event.
 func (o *outbox) retry() {
-	if !o.shard.ownership.active() { // Do not load the outbox: either another node owns it now, or a commit may still change it.
+	if !o.shard.ownership.active() { // Do not load the outbox: either another node owns the shard now, or a commit may still change the stored outbox.
 		return
 	}
 	now := int64(time.Since(clockOrigin))
@@ -444,7 +447,7 @@ func (o *outbox) receive(d *delivery, c *call) grainFlags {
 			continue
 		}
 		t.highest = msg.number
-		if !t.is(dirty) { // mark it before the delivery, because the handler may never return
+		if !t.is(dirty) { // mark the accepted number as dirty before the delivery, because the handler may never return
 			t.flags |= dirty
 			o.takenDirty = append(o.takenDirty, t)
 		}

@@ -25,8 +25,8 @@ func (o *outbox) startLoad() {
 	})
 }
 
-// awaitLoad reports whether the outbox has yet to be loaded. If so, it queues the call until the
-// load has finished.
+// awaitLoad reports whether the outbox has yet to be loaded. If so, awaitLoad queues the call until
+// the load has finished.
 func (o *outbox) awaitLoad(c *call) bool {
 	if !o.read {
 		o.shard.wait(&o.loadWaiters, c)
@@ -47,7 +47,7 @@ func (r *Runtime) scanOutbox(ctx context.Context, shard uint32) (found storedOut
 	defer cancel()
 	found.taken = make(map[uint32]*taken)
 	var broken error
-	// The three tables are adjacent, so one scan reads them all.
+	// The three tables are adjacent, so a single scan reads all three.
 	err = r.store.Scan(ctx, shard, []byte{record.TableOutbox}, []byte{record.TablePause + 1}, func(key, value []byte) bool {
 		to, number, outgoing := record.ParseOutboxKey(key)
 		from, highest, accepted := record.ParseTaken(key, value)
@@ -114,8 +114,9 @@ func (o *outbox) install(found storedOutbox, err error) {
 	s.resume(&o.loadWaiters)
 }
 
-// adopt links g's messages in the outbox to g's inbox, so that they count against its limit. This
-// is needed for messages that were loaded before the inbox was. It returns their number.
+// adopt links g's messages in the outbox to g's inbox, so that those messages count against g's
+// limit. Only messages that were loaded before the inbox need to be linked in this way. adopt
+// returns the number of linked messages.
 func (o *outbox) adopt(g *grain, ib *inbox) (n int) {
 	if o.orphans == 0 {
 		return 0

@@ -8,25 +8,26 @@ import (
 )
 
 // Messages are interleaved with calls and commits. A shard works in rounds, and each round handles
-// the calls and events that arrived before it started. Within a round, messages go first, which
-// slows senders down to the pace of their receivers. Two limits keep messages from running
+// the calls and events that arrived before the round started. Within a round, messages go first,
+// which slows senders down to the pace of their receivers. Two limits keep messages from running
 // forever:
 //
 //   - Once a round has run roundMessages turns for messages, any newly sent message waits for the
 //     next round.
 //   - Once the sweeper has ticked, all messages wait for the next round.
 //
-// A chain is a series of messages, each sent without a delay by the handler of the previous one. A
-// chain that is longer than MailLimits.Chain is a runaway. A runaway is reported, and it "rests"
-// (pauses briefly) at intervals, so that it does not occupy a whole processor.
+// A chain is a series of messages, each sent without a delay by the handler of the previous
+// message. A chain that is longer than MailLimits.Chain is a runaway. A runaway is reported, and
+// "rests" (pauses briefly) at intervals, so that the chain does not occupy a whole processor.
 
 const (
 	roundMessages = 64
-	// A runaway rests for runawayRest after every runawayBurst messages.
+	// A runaway chain pauses for the duration runawayRest each time it has grown by runawayBurst
+	// messages.
 	runawayBurst = 256
 	runawayRest  = time.Millisecond
-	// runawayReported is how long a runaway is reported after it was last seen. It is also the
-	// minimum time between two warnings about runaways from one shard.
+	// runawayReported is how long a runaway is reported after it was last seen. The same duration
+	// is the minimum time between two warnings about runaways from one shard.
 	runawayReported = time.Minute
 	// Settle gives up on a chain that is endlessChain times as long as MailLimits.Chain.
 	endlessChain = 100
@@ -37,17 +38,17 @@ type mailPace struct {
 	round  uint64 // the round of the shard's mailbox that the next three fields describe
 	tick   uint64 // Runtime.ticks at the round's first message
 	turns  int
-	newest uint64 // the last number that the shard had issued when turns reached roundMessages
+	newest uint64 // the last number that the shard had issued when the field turns reached roundMessages
 	// deliveriesFrom is the first round in which delivery batches are accepted again.
 	deliveriesFrom uint64
-	// chain is the length of the chain that the running turn continues. It is 0 outside of a
+	// chain is the length of the chain that the running turn continues. The field is 0 outside of a
 	// message's turn.
 	chain   uint32
 	resting int // the number of calls that are delayed because their runaway chain is resting
 }
 
-// runaways records the last runaway of a shard. It outlives activations, because a runaway is
-// reported for a minute after it was last seen.
+// runaways records the last runaway of a shard. The struct outlives activations, because a runaway
+// is reported for a minute after it was last seen.
 type runaways struct {
 	last   atomic.Pointer[Runaway] // any goroutine may read it
 	logged time.Time
@@ -114,7 +115,7 @@ func (ml *mail) isRunaway(msg *message) bool {
 }
 
 // reportRunaway records and logs that g is processing a message of a runaway. If the chain seems
-// endless, it also fails the waiting calls of Settle.
+// endless, reportRunaway also fails the waiting calls of Settle.
 func (ml *mail) reportRunaway(g *grain, msg *message) {
 	s := ml.shard
 	p, name, now := &s.runaways, g.kind.kind.Name(), time.Now()

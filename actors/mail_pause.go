@@ -11,15 +11,15 @@ import (
 )
 
 // User-defined grains can be paused. Their messages and reminders then stay where they are, while
-// calls continue. Each shard stores the pause in a record, so that it also applies to later
+// calls continue. Each shard stores the pause in a record, so that the pause also applies to later
 // owners. The record is loaded together with the outbox, and no message is sent or processed until
-// it has been loaded.
+// that record has been loaded.
 
 // grainPause is the pause state of one shard.
 type grainPause struct {
 	// The field since is the time at which the grains were paused, by the shard's clock, or 0 if
-	// they are not paused. committing is that time as written by the commit in flight, and stored
-	// is that time as it is in the store.
+	// they are not paused. The field committing is the pause time that the commit in flight writes,
+	// and the field stored is the pause time that is in the store.
 	since, committing, stored int64
 	flags                     grainFlags // whether it is dirty or committing, as for a grain
 	// imposed is the start time of a pause that Config.Paused has caused and that is not stored
@@ -29,8 +29,8 @@ type grainPause struct {
 }
 
 // PauseGrains holds back the messages and reminders of all grains on this node's shards until
-// [Runtime.ResumeGrains] is called. It waits until the pause is durable, and returns the numbers
-// of those shards. A message whose handler is already running is still applied.
+// [Runtime.ResumeGrains] is called. It waits until the pause is durable, and returns the numbers of
+// the paused shards. A message whose handler is already running is still applied.
 func (r *Runtime) PauseGrains(ctx context.Context) (shards []uint32, err error) {
 	return r.setPause(ctx, true)
 }
@@ -88,7 +88,7 @@ func (o *outbox) pauseTurn(c *call) {
 	s.gate.answer(nil, p.flags, c, nil)
 }
 
-// imposePause pauses the grains of a shard that was just activated, if Config.Paused asks for it.
+// imposePause pauses the grains of a shard that was just activated, if Config.Paused is set.
 func (o *outbox) imposePause() {
 	s := o.shard
 	if p := &o.pause; p.since == 0 && s.rt.startsPaused.Load() {
@@ -109,8 +109,8 @@ func (ml *mail) suspended() bool {
 	return o.waits() || s.timers.backingOff()
 }
 
-// paused reports whether the grains are paused. It is true from the turn that pauses them until
-// their resumption is durable.
+// paused reports whether the grains are paused. The result is true from the turn that pauses the
+// grains until their resumption is durable.
 func (o *outbox) paused() bool { return o.pause.since != 0 || o.pause.stored != 0 }
 
 func (p *grainPause) encode(f *pendingCommit) {

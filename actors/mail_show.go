@@ -13,8 +13,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// query handles the commands that list, drop or retry a grain's messages. They are the same for
-// all kinds.
+// query handles the commands that list, drop or retry a grain's messages. These commands are the
+// same for all kinds.
 func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 	s := ml.shard
 	ib := g.inbox()
@@ -69,8 +69,8 @@ func (o *outbox) find(g *grain, id string) *message {
 }
 
 // dropPosted makes the next commit delete a message from the outbox. The grains must be paused, so
-// that the message is not delivered before that commit. Resuming the grains does not break this,
-// because a resumption also needs a commit to take effect.
+// that the message is not delivered before that commit. The message is not delivered even if the
+// grains are resumed in the meantime, because a resumption also needs a commit to take effect.
 func (o *outbox) dropPosted(g *grain, msg *message) error {
 	switch {
 	case o.pause.since == 0:
@@ -84,7 +84,7 @@ func (o *outbox) dropPosted(g *grain, msg *message) error {
 	return nil
 }
 
-// retry makes a message due now, or sends it again if it was refused.
+// retry makes a message due now, or sends the message again if it was refused.
 func (ml *mail) retry(g *grain, ib *inbox, msg *message, index int) {
 	if msg.GetRefusal() != nil {
 		ml.remove(g, ib, msg)
@@ -120,8 +120,8 @@ type messageInfo struct {
 	Why      string     `json:"why,omitempty"`
 }
 
-// describeInbox describes the messages that wait at a grain, and the messages that it has sent but
-// that have not been delivered yet.
+// describeInbox describes the messages that wait at a grain, and the messages that the grain has
+// sent but that have not been delivered yet.
 func (ml *mail) describeInbox(g *grain, ib *inbox) []messageInfo {
 	s := ml.shard
 	infos := []messageInfo{}
@@ -173,8 +173,8 @@ func (ml *mail) describe(g *grain, msg *message) messageInfo {
 	return one
 }
 
-// selectFromInbox describes the message in g's inbox whose ID is in the request. If the request
-// has no ID, it describes all messages of the grain.
+// selectFromInbox describes the message in g's inbox whose ID is in the request. If the request has
+// no ID, the result describes all messages of the grain.
 func (ml *mail) selectFromInbox(g *grain, ib *inbox, request []byte) []messageInfo {
 	var id string
 	if json.Unmarshal(request, &id) != nil || id == "" {

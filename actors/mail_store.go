@@ -24,8 +24,8 @@ type restingInbox struct {
 	since int64
 }
 
-// rest is called when a grain has been committed. If its inbox has messages, rest adds the inbox
-// to the list that forgetResting checks later.
+// rest is called when a grain has been committed. If the grain's inbox has messages, rest adds the
+// inbox to the list that forgetResting checks later.
 func (ml *mail) rest(g *grain) {
 	if ib := g.inbox(); ib != nil && len(ib.messages) > 0 && !ib.resting {
 		ib.resting = true
@@ -50,7 +50,7 @@ func (ml *mail) restingDue() bool {
 }
 
 // forgetResting drops from memory the inboxes that have been idle for a while, for example because
-// they hold only reminders for tomorrow. They are loaded again when they are needed.
+// they hold only reminders for tomorrow. The inboxes are loaded again when they are needed.
 func (ml *mail) forgetResting() {
 	s := ml.shard
 	now, n := s.now(), 0
@@ -76,7 +76,7 @@ func (ml *mail) forgetResting() {
 }
 
 // keepUnknown stores a message for a kind that this node does not serve. A node that serves the
-// kind later finds the message through its timer.
+// kind later finds the message through the message's timer.
 func (ml *mail) keepUnknown(msg *message, name, key string) {
 	msg.number = ml.shard.numbers.next()
 	ml.addLoose(msg, name, key)
@@ -130,8 +130,8 @@ func (ml *mail) encodeInbox(f *pendingCommit, g *grain, ib *inbox) error {
 	}
 	clear(ib.gone)
 	ib.gone = ib.gone[:0]
-	// As with idempotency results, a timer that fires too early is harmless, so it need not be
-	// rescheduled.
+	// As with idempotency results, a timer that fires too early is harmless, so such a timer need
+	// not be rescheduled.
 	due := ib.due()
 	if ib.timerUnsure && ib.timer == due {
 		ib.timer = 0 // Write the timer again.
@@ -159,8 +159,9 @@ func (f *pendingCommit) addMessage(kind, key string, msg *message) (err error) {
 	return nil
 }
 
-// install merges the loaded messages into a grain's inbox. Messages that arrived during the load
-// go after them. Some of those may already be stored, and so are also among the loaded messages.
+// install merges the loaded messages into a grain's inbox. Messages that arrived during the load go
+// after the loaded messages. Some of the new messages may already be stored, and so are also among
+// the loaded messages.
 func (ml *mail) install(g *grain, read []*message) {
 	s := ml.shard
 	ib := g.ownInbox()
@@ -217,9 +218,9 @@ func (r *Runtime) scanInbox(ctx context.Context, shard uint32, kind, key string)
 	return messages, broken, err
 }
 
-// moveInbox redelivers messages that were stored under an alias of their kind rather than under
-// the kind's stored name. This happens if a node does not know the kind, because it then stores
-// messages under the name that the sender used.
+// moveInbox redelivers messages that were stored under an alias of their kind rather than under the
+// kind's stored name. Such messages come from a node that does not know the kind, because that node
+// stores messages under the name that the sender used.
 func (ml *mail) moveInbox(t record.TimerKey) {
 	s := ml.shard
 	if ml.moved == nil {
@@ -251,7 +252,8 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 	})
 }
 
-// importMessages adds imported messages to a grain's inbox, skipping the ones that it already has.
+// importMessages adds imported messages to a grain's inbox, skipping the messages that the inbox
+// already has.
 func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord) {
 	if len(messages) == 0 {
 		return

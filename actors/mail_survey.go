@@ -12,8 +12,8 @@ import (
 
 // When a shard is activated, a survey reads all its inboxes once, to find the messages that have
 // failed or were refused. An index of those messages would avoid the scan, but earlier releases
-// would not keep it up to date. One goroutine surveys all shards, a page at a time, so calls do
-// not wait for it.
+// would not keep the index up to date. One goroutine surveys all shards, a page at a time, and
+// calls do not wait for the survey.
 
 const (
 	surveyPage  = 1000 // records per page
@@ -23,8 +23,8 @@ const (
 // survey is the scan of the inboxes for one activation of a shard.
 type survey struct {
 	done chan struct{} // closed when the survey is finished or obsolete
-	// outdated holds the grains whose failures a commit has changed since the activation began.
-	// The mutex of the shard's failureTable guards it.
+	// outdated holds the grains whose failures a commit has changed since the activation began. The
+	// mutex of the shard's failureTable guards this map.
 	outdated map[keyID]bool
 }
 
@@ -57,7 +57,7 @@ func (r *Runtime) surveyAll(ctx context.Context) {
 	}
 }
 
-// surveyPending runs the pending surveys, and reports whether all of them succeeded.
+// surveyPending runs the pending surveys, and reports whether all surveys succeeded.
 func (r *Runtime) surveyPending(ctx context.Context) (finished bool) {
 	finished = true
 	for _, s := range r.shards {

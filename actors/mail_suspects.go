@@ -8,17 +8,17 @@ import (
 )
 
 // A handler can crash the process in ways that cannot be recovered, such as a stack overflow or a
-// panic in a goroutine that it started. Its message is then still stored, and is overdue when the
-// shard is next activated, here or on another node. Each overdue message is therefore logged
-// before its handler runs. If a node dies at startup, the last lines of its log name the messages
-// that may have caused the crash.
+// panic in a goroutine that the handler started. The handler's message is then still stored, and is
+// overdue when the shard is next activated, here or on another node. Each overdue message is
+// therefore logged before its handler runs. If a node dies at startup, the last lines of the node's
+// log name the messages that may have caused the crash.
 
 // suspectsLogged is the number of overdue messages that are logged at level Info, per method and
-// per minute. The rest are logged at level Debug, because many messages are overdue after an
-// outage.
+// per minute. Further overdue messages are logged at level Debug, because many messages are overdue
+// after an outage.
 const suspectsLogged = 20
 
-// suspects counts the overdue messages that were logged. It may be used concurrently.
+// suspects counts the overdue messages that were logged. Its methods may be called concurrently.
 type suspects struct {
 	mu     sync.Mutex
 	since  time.Time
@@ -39,7 +39,7 @@ func (p *suspects) level(msg *message) slog.Level {
 	return slog.LevelInfo
 }
 
-// logSuspect logs a message once if it was due before the shard was activated.
+// logSuspect logs a message, only once, if the message was due before the shard was activated.
 func (ml *mail) logSuspect(g *grain, msg *message) {
 	if msg.firstDue() < ml.activated && !msg.logged {
 		msg.logged = true

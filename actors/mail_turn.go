@@ -18,7 +18,7 @@ import (
 func (ml *mail) turn(g *grain, c *call) {
 	s := ml.shard
 	ib := g.extra.inbox
-	if ib.called && ib.caller != c && c.due == 0 && !c.finished { // A newer call has replaced this one, so drop it. If both ran, each timer would start its own series of calls.
+	if ib.called && ib.caller != c && c.due == 0 && !c.finished { // A newer call has replaced this one, so drop this call. If both calls ran, each timer would start its own series of calls.
 		c.complete(nil)
 		return
 	}
@@ -71,8 +71,9 @@ func (ml *mail) scheduleNext(g *grain, ib *inbox, c *call) {
 	}
 }
 
-// take runs the handler of a message, or adopts the changes of its slow handler if that has ended.
-// It returns false if the handler is slow and has yet to run; c must then not be completed.
+// take runs the handler of a message, or adopts the changes of the message's slow handler if that
+// handler has ended. It returns false if the handler is slow and has yet to run; c must then not be
+// completed.
 func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	s := ml.shard
 	failures, next := msg.GetFailures(), msg.GetNextAtMs()
@@ -144,7 +145,7 @@ func (ml *mail) beginAttempt(msg *message, c *call) {
 		return
 	}
 	if msg.value != nil && msg.Request == nil {
-		msg.Request, _ = msg.value.Encode() // the value was checked when it was sent
+		msg.Request, _ = msg.value.Encode() // the value was checked when the message was sent
 	}
 	c.reply = new(quernv1.GrainReply)
 	c.command = &quernv1.GrainCommand{
@@ -170,8 +171,8 @@ func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 	case msg.GetRefusal() != nil && isUnhandled(err) && s.rt.kindOf(msg.GetKind()) >= 0:
 		// The sender has no handler for the refusal, so the message waits for an operator. This
 		// case does not apply if the receiver's kind is unknown here, which means that this node
-		// runs an older program. The default case then retries the message, as it does for a
-		// missing method.
+		// runs an older program. The default case then retries the message, as for a missing
+		// method.
 		msg.Failures, msg.NextAtMs = 0, 0
 		ml.markChanged(g, msg)
 		ml.refusalKept(g, msg)
@@ -180,7 +181,7 @@ func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 		msg.NextAtMs = s.now() + msg.retryDelay(s.rt.cfg.Mail.FirstRetry) // measured from now, since a slow handler may have taken long
 		ml.markChanged(g, msg)
 		ml.logFailure(g, msg, err)
-		switch { // In these two cases the message is not at fault. Cap its count of failures, so that later messages never overtake it.
+		switch { // In these two cases the message is not at fault. Cap the count of failures, so that later messages never overtake this message.
 		case isTemporary(err):
 			msg.Failures = min(msg.GetFailures(), orderedAttempts/2) // retry at least every 32 s
 		case msg.awaitsMethod():
@@ -189,9 +190,9 @@ func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 	}
 }
 
-// isTemporary reports whether a handler's error is retryable. That is so only if the handler was
-// not allowed to send its messages, or if it failed after one of its own calls returned a
-// retryable error.
+// isTemporary reports whether a handler's error is retryable. An error is retryable only if the
+// handler was not allowed to send its messages, or if the handler failed after one of its own calls
+// returned a retryable error.
 func isTemporary(err error) bool {
 	e, ok := err.(*failure.Error) //nolint:errorlint // as above
 	return ok && e.Retryable()
@@ -236,8 +237,8 @@ func (ml *mail) refusalKept(g *grain, msg *message) {
 		slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.GetKind()+"/"+msg.GetMethod()), slog.String("to", msg.GetKey()), slog.Any("err", why))
 }
 
-// logFailure counts a failure of a message. It logs only the first failure, and the one after
-// which later messages may overtake it.
+// logFailure counts a failure of a message. It logs only the first failure, and the failure after
+// which later messages may overtake the failed message.
 func (ml *mail) logFailure(g *grain, msg *message, err error) {
 	s := ml.shard
 	s.counts.failed.Add(1)
@@ -253,8 +254,9 @@ func (ml *mail) logFailure(g *grain, msg *message, err error) {
 	log.Warn("message failed; retrying", slog.Any("failures", n), slog.Any("err", err))
 }
 
-// endSlowAttempt ends an attempt whose handler is slow. Unlike other attempts, it is not counted
-// in advance but here. It is not counted at all if it failed because the node is stopping.
+// endSlowAttempt ends an attempt whose handler is slow. Other attempts are counted as failures in
+// advance, but a slow attempt is counted only here. The attempt is not counted at all if it failed
+// because the node is stopping.
 func (ml *mail) endSlowAttempt(g *grain, c *call, err error) {
 	if err != nil && c.slow.stopping {
 		return

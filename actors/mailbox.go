@@ -9,17 +9,17 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// mailbox is a combining mailbox (flat combining: Hendler, Incze, Shavit and Tzafrir, SPAA 2010).
-// A caller that finds the shard idle becomes its runner, and runs the turn on its own goroutine. A
+// mailbox is a combining mailbox (flat combining: Hendler, Incze, Shavit and Tzafrir, SPAA 2010). A
+// caller that finds the shard idle becomes its runner, and runs the turn on its own goroutine. A
 // caller that finds the shard busy pushes its call onto a stack and waits. The runner takes the
-// whole stack at once. After it has run a number of calls for other callers, it hands the shard
-// over to a worker goroutine.
+// whole stack at once. After running a number of calls for other callers, the runner hands the
+// shard over to a worker goroutine.
 //
 // mailbox implements Proto.Actor's Mailbox. When there are calls to run, the mailbox sends itself
 // to the actor as a message. The actor then takes the calls with pop.
 type mailbox struct {
-	// head is nil while the shard is idle, and &busy while it has a runner but no call on the
-	// stack. In all other cases it is the call that was pushed last.
+	// head is nil while the shard is idle, and &busy while the shard has a runner but no call on
+	// the stack. In all other cases, head is the call that was pushed last.
 	head atomic.Pointer[call]
 	// systemCount is the number of queued system messages. A goroutine that posts such a message
 	// increments the count before it tries to become the runner. So either that goroutine finds
@@ -27,8 +27,8 @@ type mailbox struct {
 	systemCount atomic.Int32
 	// limit is the maximum depth of the stack; see submit.
 	limit int32
-	// halted is set while the shard is suspended and has no runner, even though head shows it as
-	// busy.
+	// halted is set while the shard is suspended and has no runner, even though the field head
+	// shows the shard as busy.
 	halted   atomic.Bool
 	calls    *callPool
 	systemMu sync.Mutex
@@ -63,8 +63,8 @@ func newMailbox(limit int, calls *callPool) *mailbox {
 	return &mailbox{limit: int32(limit), calls: calls}
 }
 
-// submit runs a call if the shard is idle, and queues it otherwise. If the stack is already at its
-// limit, submit returns false and does not keep the call.
+// submit runs a call if the shard is idle, and queues the call otherwise. If the stack is already
+// at its limit, submit returns false and does not keep the call.
 func (m *mailbox) submit(c *call) bool {
 	for {
 		top := m.head.Load()
@@ -92,7 +92,7 @@ func (m *mailbox) submit(c *call) bool {
 		default:
 			// The runner may remove the top call concurrently. In that case the swap below fails,
 			// unless the same call has been reused and pushed again. A stale depth is harmless,
-			// because it was within the limit.
+			// because that depth was within the limit.
 			depth := top.depth.Load()
 			if depth >= m.limit && c.event == nil && !c.finished {
 				return false
@@ -106,8 +106,8 @@ func (m *mailbox) submit(c *call) bool {
 	}
 }
 
-// post runs or queues an event. Events are exempt from the limit, because each comes from one of a
-// fixed number of sources, or from a watcher that is ending.
+// post runs or queues an event. Events are exempt from the limit, because each event comes from one
+// of a fixed number of sources, or from a watcher that is ending.
 func (m *mailbox) post(event func()) {
 	c := m.calls.get()
 	c.event = event
@@ -145,7 +145,7 @@ func (m *mailbox) driveMore() { m.drive(inlineCalls, &m.busy) }
 
 // drive runs the shard until its queue is empty or the quota is used up, in which case a worker
 // continues. The caller must be the runner. The argument own is the only call that may run user
-// code on this goroutine. The special value &m.busy allows all calls to do so.
+// code on this goroutine. The special value &m.busy allows all calls to run user code.
 func (m *mailbox) drive(quota int, own *call) {
 	m.quota, m.own = quota, own
 	finished := false
@@ -191,12 +191,12 @@ func (m *mailbox) drive(quota int, own *call) {
 	finished = true
 }
 
-// yield queues a call again for the next round. Unlike a call in m.ready, it runs only after all
-// calls that have already been gathered.
+// yield queues a call again for the next round. Unlike a call in m.ready, a call that has yielded
+// runs only after all calls that have already been gathered.
 func (m *mailbox) yield(c *call) { m.yielded.push(c) }
 
-// nextRound queues the calls that have yielded and the calls that have arrived, and reports
-// whether there are any.
+// nextRound queues the calls that have yielded and the calls that have arrived, and reports whether
+// there are any such calls.
 func (m *mailbox) nextRound() bool {
 	m.round++
 	if m.yielded.first == nil {
@@ -234,8 +234,8 @@ func (m *mailbox) release() bool {
 	if !m.head.CompareAndSwap(&m.busy, nil) {
 		return false
 	}
-	// Check again for system messages. A goroutine that posted one while the shard was busy relies
-	// on this runner to handle it.
+	// Check again for system messages. A goroutine that posted a system message while the shard was
+	// busy relies on this runner to handle the message.
 	return m.systemCount.Load() == 0 || !m.head.CompareAndSwap(nil, &m.busy)
 }
 

@@ -132,7 +132,7 @@ func TestManyAreRefusedWhole(t *testing.T) {
 	}
 }
 
-// TestManyCountOnce checks that a retry gets the first reply once that is durable, both from
+// TestManyCountOnce checks that a retry gets the first reply once that reply is durable, both from
 // memory and from the store.
 func TestManyCountOnce(t *testing.T) {
 	t.Parallel()
@@ -242,8 +242,8 @@ func TestManyWithoutMemory(t *testing.T) {
 }
 
 // TestManyOfWhichSomeFail checks that a panic or a refusal fails only its own add. If a state
-// cannot be encoded, or the outcome is unknown, the whole request fails, and a retry applies it
-// once.
+// cannot be encoded, or the outcome is unknown, the whole request fails, and a retry applies the
+// request once.
 func TestManyOfWhichSomeFail(t *testing.T) {
 	t.Parallel()
 	keys := []string{"{x}a", "{x}b", "{x}c", "{x}b"}

@@ -31,15 +31,15 @@ func (n *notifier) signal() {
 	}
 }
 
-// end calls the function one last time and waits for it to return. signal must not be called
-// afterwards.
+// end calls the function one last time and waits for that call to return. The method signal must
+// not be called afterwards.
 func (n *notifier) end() {
 	close(n.stop)
 	n.group.Wait()
 }
 
-// watchNotifier wakes the watchers of changed topics. Its queue holds each topic at most once, so
-// it is bounded by the number of topics.
+// watchNotifier wakes the watchers of changed topics. The notifier's queue holds each topic at most
+// once, so the queue's length is bounded by the number of topics.
 type watchNotifier struct {
 	notifier
 	mu    sync.Mutex
@@ -62,14 +62,15 @@ func (w *watchNotifier) deliver() {
 	w.queue = nil
 	w.mu.Unlock()
 	for _, t := range topics {
-		t.queued.Store(false) // clear this first, so that any later change queues the topic again
+		t.queued.Store(false) // clear the flag first, so that any later change queues the topic again
 		t.wake()
 	}
 }
 
 // ownershipEvents calls Config.OnEpoch and Config.OnFenced. It uses a dedicated goroutine, because
-// the turn that reports an event may be running on a goroutine of the lease owner, which receives
-// the event. Its queue holds each shard at most once, with the latest event of each type.
+// the turn that reports an event may be running on a goroutine of the lease owner, and the lease
+// owner is also the receiver of the event. The queue holds each shard at most once, with the latest
+// event of each type.
 type ownershipEvents struct {
 	notifier
 	cfg    *Config

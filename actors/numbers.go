@@ -11,11 +11,11 @@ const epochShift = 32
 
 // Each shard starts an epoch at a different number, and shardNumbers is the range over which those
 // starting points are spread. As a result, a fencing token from one shard is very unlikely to be
-// valid in another.
+// valid in another shard.
 const shardNumbers = 1 << 24
 
-// numbers holds the counters of a shard. They outlive activations, so that this process never
-// issues a number twice.
+// numbers holds the counters of a shard. The counters outlive activations, so that this process
+// never issues a number twice.
 type numbers struct {
 	shard   *shard
 	last    uint64        // the last result of numbers.next
@@ -42,9 +42,9 @@ func (ns *numbers) nextEvent() uint64 {
 }
 
 // next implements [Turn.Next]. The numbers of an activation start from its epoch, which is durable
-// and higher than all earlier epochs, so the numbers themselves need not be stored. This requires
-// epochs below 2^32, and fewer than 2^32 numbers per epoch. A shard that reloads continues from
-// its last number.
+// and higher than all earlier epochs, so the numbers themselves need not be stored. This scheme
+// requires epochs below 2^32, and fewer than 2^32 numbers per epoch. A shard that reloads continues
+// from its last number.
 func (ns *numbers) next() uint64 {
 	ns.last++
 	return ns.last

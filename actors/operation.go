@@ -24,8 +24,8 @@ const MaxIdempotencyKeyBytes = 128
 // Operation is one call on one grain.
 type Operation struct {
 	Kind, Key string
-	// Method is the full name of the method. It appears in error messages, and is part of the hash
-	// that distinguishes requests.
+	// Method is the full name of the method. The name appears in error messages, and is part of the
+	// hash that distinguishes requests.
 	Method string
 	// IdempotencyKey makes retries return the first result. An operation that has neither an
 	// idempotency key nor a session is applied again when it is retried.
@@ -36,15 +36,16 @@ type Operation struct {
 	// Session numbers the operation within a session at the shard. A retry with the same number
 	// gets the first result. Session cannot be combined with IdempotencyKey.
 	Session handles.Session
-	// Memo caches the shard's lookup of the session. It may be nil.
+	// Memo caches the shard's lookup of the session. Memo may be nil.
 	Memo *handles.Memo
 	// Guard is the lock under which the operation writes, or nil. The operation fails with
 	// FENCED_TOKEN if the grain has already been written under a higher token of that lock.
 	Guard *handles.Guard
 	// ReadOnly forbids the command to change any state.
 	ReadOnly bool
-	// Short marks an operation that must finish quickly, because it occupies capacity that other
-	// operations need. It fails with SLOW if its method has a slow handler.
+	// Short marks an operation that must finish quickly, because the operation occupies capacity
+	// that other operations need. Such an operation fails with SLOW if its method has a slow
+	// handler.
 	Short          bool
 	Command, Reply proto.Message
 }
@@ -85,13 +86,13 @@ func (r *Runtime) Invoke(ctx context.Context, shard uint32, op *Operation) (epoc
 	return epoch, err
 }
 
-// Submit starts an operation. done receives the result, possibly before Submit returns. An
-// operation that has not had its turn by the deadline is not applied; a zero deadline means no
-// deadline.
+// Submit starts an operation. The completer done receives the result, possibly before Submit
+// returns. An operation that has not had its turn by the deadline is not applied; a zero deadline
+// means no deadline.
 //
-// Command and Reply belong to the operation until it completes, but op itself may be reused
-// immediately. The returned ticket cancels an operation that is waiting, and is nil for kinds that
-// never wait.
+// Command and Reply belong to the operation until the operation completes, but the struct op itself
+// may be reused immediately. The returned ticket cancels an operation that is waiting, and is nil
+// for kinds that never wait.
 func (r *Runtime) Submit(shard uint32, op *Operation, deadline time.Time, done op.Completer) *Ticket {
 	c, err := r.newCall(op)
 	if err != nil {
@@ -108,7 +109,7 @@ func (r *Runtime) Submit(shard uint32, op *Operation, deadline time.Time, done o
 	return ticket
 }
 
-// submit queues a call at the shard. done receives the result.
+// submit queues a call at the shard. The completer done receives the result.
 func (s *shard) submit(c *call, done op.Completer) {
 	c.done = done
 	if !s.box.submit(c) {
@@ -169,8 +170,8 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 }
 
 // inspect hashes the request of an operation that has an idempotency key, and splits a Composer's
-// command into steps. Both run the kind's code on the caller's goroutine, so inspect recovers from
-// a panic and fails only this operation.
+// command into steps. Hashing and splitting both run the kind's code on the caller's goroutine, so
+// inspect recovers from a panic and fails only this operation.
 func (r *Runtime) inspect(op *Operation, index int) (hash kind.Hash, steps []Step, err error) {
 	defer func() {
 		if reason := recover(); reason != nil {

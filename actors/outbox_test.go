@@ -79,7 +79,8 @@ func skipToPresent() { pass(time.Until(processStarted) + time.Second) }
 // pass lets virtual time pass.
 func pass(d time.Duration) { time.Sleep(d) }
 
-// switchedCarrier rejects delivery batches until it is opened, and then records their requests.
+// switchedCarrier rejects delivery batches until the test opens the carrier, and then records the
+// requests in the batches.
 type switchedCarrier struct {
 	mu      sync.Mutex
 	open    bool
@@ -141,9 +142,9 @@ func TestShardReturnsToItsFormerOwner(t *testing.T) {
 	})
 }
 
-// TestMessagesWaitForAMissingMethod sends a message to a method that the program on the owning
-// node lacks. The message must be neither overtaken nor returned, however long it waits and
-// however many messages wait behind it.
+// TestMessagesWaitForAMissingMethod sends a message to a method that the program on the owning node
+// lacks. The message must be neither overtaken nor returned, no matter how long it waits or how
+// many later messages are queued.
 func TestMessagesWaitForAMissingMethod(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -180,8 +181,8 @@ func TestMessagesWaitForAMissingMethod(t *testing.T) {
 }
 
 // TestRefusedCommitKeepsMessagesUnderAnotherName starts with messages that a node has stored under
-// a kind's new name. It checks that they are not lost if the store refuses a commit while they are
-// being moved to the grain's inbox.
+// a kind's new name. It checks that the messages are not lost if the store refuses a commit while
+// the messages are being moved to the grain's inbox.
 func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

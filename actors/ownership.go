@@ -32,15 +32,15 @@ const (
 )
 
 // active reports whether the shard's activation has begun to serve. Only then may the shard cache
-// records from the store, because in all other phases another owner may change them.
+// records from the store, because in all other phases another owner may change the records.
 func (p phase) active() bool { return p == serving || p.turnless() }
 
 // turnless reports whether the shard starts no new turns, and only finishes work in progress.
 func (p phase) turnless() bool { return p == draining || p == frozen }
 
-// ownership is the part that decides whether this node may serve the shard, and under which
-// epoch. It starts and ends the activations, and so outlives them. Other goroutines may read
-// the atomic fields.
+// ownership is the part that decides whether this node may serve the shard, and under which epoch.
+// This part starts and ends the activations, and so outlives each activation. Other goroutines may
+// read the atomic fields.
 type ownership struct {
 	phase        phase
 	term         *leaseTerm // the current lease term; nil if the runtime is not leased
@@ -121,8 +121,8 @@ func (o *ownership) admit(c *call) bool {
 // hold keeps a call until the shard serves again.
 func (o *ownership) hold(c *call) { o.shard.wait(&o.held, c) }
 
-// claim takes the shard for this node and raises its epoch. done is closed when the shard is
-// serving or has been lost.
+// claim takes the shard for this node and raises the shard's epoch. The channel done is closed when
+// the shard is serving or has been lost.
 func (o *ownership) claim(epoch uint64, done chan struct{}) {
 	if o.phase != idle && o.phase != fenced {
 		close(done)
@@ -204,8 +204,8 @@ func (o *ownership) reload(err error) {
 	s.rt.epochRaiser.enqueue(o.raise(storage.Raise{Epoch: next, From: o.epoch()}))
 }
 
-// onFenced stops a shard whose epoch the store has rejected. The argument why is the store's
-// error, and the argument known is the store's epoch, or 0 if that is unknown.
+// onFenced stops a shard whose epoch the store has rejected. The argument why is the store's error,
+// and the argument known is the store's epoch, or 0 if that epoch is unknown.
 func (o *ownership) onFenced(why error, known uint64) {
 	s := o.shard
 	s.rt.log.Error("shard lost: the store rejected its epoch",
@@ -235,7 +235,7 @@ func (o *ownership) fence(known uint64) {
 }
 
 // holdAll passes calls that have had no turn to the next activation. It drops the calls for timers
-// and messages, because that activation finds them again in the store.
+// and messages, because the next activation finds those timers and messages again in the store.
 func (o *ownership) holdAll(l *callList) {
 	calls := l.take()
 	for c := calls.pop(); c != nil; c = calls.pop() {
@@ -249,7 +249,7 @@ func (o *ownership) holdAll(l *callList) {
 }
 
 // shutDown closes the shard as soon as all turns that have run are durable and their replies are
-// sent, and then closes the channel done. A shard that is raising its epoch closes at once,
+// sent, and then closes the channel done. A shard that is raising its epoch closes immediately,
 // because its held calls have had no turn.
 func (o *ownership) shutDown(done chan struct{}) {
 	s := o.shard
@@ -264,7 +264,7 @@ func (o *ownership) shutDown(done chan struct{}) {
 	}
 }
 
-// close fails all open calls, and makes the shard reject later ones with STOPPING.
+// close fails all open calls, and makes the shard reject later calls with STOPPING.
 func (o *ownership) close() {
 	s := o.shard
 	if o.phase == closed {

@@ -41,7 +41,7 @@ func (c *confirmer) ask(s *shard) uint64 {
 	return c.begun + 1
 }
 
-// check runs one check, for the questions that were asked before it began.
+// check runs one check, for the questions that were asked before the check began.
 func (c *confirmer) check(ctx context.Context) {
 	c.mu.Lock()
 	c.begun++
@@ -61,9 +61,9 @@ func (c *confirmer) check(ctx context.Context) {
 	}
 }
 
-// confirmed requests a new check of the shard's epoch, and reports whether the check confirms it.
-// It returns false early if ctx is done or the channel changed is closed. Losing the shard also
-// closes that channel.
+// confirmed requests a new check of the shard's epoch, and reports whether the check confirms the
+// epoch. It returns false early if ctx is done, or if the channel in the argument changed is
+// closed. Losing the shard also closes that channel.
 func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
 	beat, s := make(chan bool, 1), w.shard
 	s.box.post(func() {
@@ -81,8 +81,8 @@ func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
 	return false
 }
 
-// Confirm ends the lease of a shard but keeps serving it. From then on, Config.Witness confirms
-// the shard's replies. The same happens automatically when the lease expires.
+// Confirm ends the lease of a shard but keeps serving the shard. From then on, Config.Witness
+// confirms the shard's replies. A shard also enters this mode by itself when the lease expires.
 func (r *Runtime) Confirm(shard uint32, epoch uint64) {
 	if t := r.shards[shard].ownership.granted.Load(); t != nil && epoch >= t.firstEpoch {
 		t.lapse()
@@ -110,14 +110,14 @@ func (r *Runtime) confirmIdle() {
 type liveRaise struct {
 	epoch uint64
 	asked bool
-	// The functions in notify are called with the result, or with nil if the shard has stopped
-	// serving.
+	// The functions in the slice notify are called with the result, or with nil if the shard has
+	// stopped serving.
 	notify []func(*storage.Raised)
 }
 
-// raiseServed handles the requests for shards that this node is still serving, by raising the
-// epoch of each from its current value. It stores their results in the slice raised, and returns
-// the indexes of the remaining requests.
+// raiseServed handles the requests for shards that this node is still serving, by raising each
+// shard's epoch from its current value. It stores the results of those requests in the argument
+// raised, and returns the indexes of the remaining requests.
 func (r *Runtime) raiseServed(ctx context.Context, requests []storage.Raise, raised []storage.Raised) (remaining []int, err error) {
 	type answer struct {
 		i      int
@@ -191,8 +191,8 @@ func (o *ownership) finishLiveRaise(result storage.Raised) {
 	}
 }
 
-// endLiveRaise abandons a live raise. Its requesters must then raise the epoch in the store
-// themselves.
+// endLiveRaise abandons a live raise. The callers that requested the raise must then raise the
+// epoch in the store themselves.
 func (o *ownership) endLiveRaise() {
 	s := o.shard
 	if r := s.transitions.liveRaise; r != nil {

@@ -24,8 +24,8 @@ type epochRaiser struct {
 }
 
 // raiseRequest is the request of one shard for a new epoch. If raise.From is zero, the request is
-// repeated with higher epochs until one is above the store's. Otherwise it is a compare-and-set,
-// and a different epoch in the store means that the shard is lost.
+// repeated with higher epochs until the requested epoch is above the store's epoch. Otherwise the
+// request is a compare-and-set, and a different epoch in the store means that the shard is lost.
 type raiseRequest struct {
 	activation *activation
 	raise      storage.Raise
@@ -101,7 +101,7 @@ func (r *epochRaiser) attempted(err error) {
 }
 
 // refuseHeld returns STORE_UNAVAILABLE to the calls that wait for an epoch, if the store has not
-// responded for heldTimeout.
+// responded within heldTimeout.
 func (r *epochRaiser) refuseHeld(now time.Time) {
 	r.mu.Lock()
 	late, why := !r.since.IsZero() && now.Sub(r.since) >= heldTimeout, r.err
@@ -151,9 +151,10 @@ func (r *epochRaiser) raise(ctx context.Context, requests []raiseRequest) ([]rai
 
 // RaiseEpochs ends the current activation of every serving shard. It is meant for a node that was
 // unable to prove its ownership for a while. Operations in progress get OUTCOME_UNKNOWN. Later
-// ones wait for at most 5 s, and then get STORE_UNAVAILABLE. Each shard raises its epoch with a
-// compare-and-set, and reloads its states. If another node has raised a shard's epoch in the
-// meantime, this node loses the shard. RaiseEpochs does not wait for any of this.
+// operations wait for at most 5 s, and then get STORE_UNAVAILABLE. Each shard raises its epoch with
+// a compare-and-set, and reloads its states. If another node has raised a shard's epoch in the
+// meantime, this node loses the shard. RaiseEpochs does not wait for the shards to raise their
+// epochs or reload.
 func (r *Runtime) RaiseEpochs(why error) {
 	err := failure.Wrap(why, failure.OutcomeUnknown, "the store was temporarily unreachable; the operation may have been applied")
 	for _, s := range r.shards {

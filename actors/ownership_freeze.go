@@ -16,10 +16,10 @@ const slowShare = 200 * time.Millisecond
 type freeze struct {
 	term  *leaseTerm
 	began time.Time
-	// done receives nil when no work remains, or an error if the shard cannot be frozen. Its
-	// capacity is 1.
+	// done receives nil when no work remains, or an error if the shard cannot be frozen. The
+	// channel's capacity is 1.
 	done chan error
-	over bool // the result has been sent on done
+	over bool // the result has been sent on the channel done
 	// remaining describes the work that remained at the shard's last check.
 	remaining atomic.Pointer[string]
 }
@@ -51,11 +51,12 @@ func (f *freeze) end(err error) {
 	}
 }
 
-// Drain prepares a shard for its next owner. The shard starts no more turns. It commits the turns
-// that have run, and sends their replies as long as the lease is valid. Then Drain returns.
+// Drain prepares a shard for its next owner. The shard starts no more turns. The shard commits the
+// turns that have run, and sends their replies as long as the lease is valid. Drain returns when
+// the shard has finished that work.
 //
 // The shard keeps its states, watches and waiting calls until [Runtime.Resume] is called or the
-// shard is revoked. Revoking it ends the watches and calls with MOVING. If Drain fails, for
+// shard is revoked. Revoking the shard ends the watches and calls with MOVING. If Drain fails, for
 // example because ctx is done first, the shard resumes serving with its states, watches and calls
 // intact. If the lease term has already ended, the shard counts as drained.
 func (r *Runtime) Drain(ctx context.Context, shard uint32, epoch uint64) error {
@@ -125,7 +126,7 @@ func (o *ownership) thaw(f *freeze) {
 }
 
 // endFreeze ends a drain together with its activation. It drops the held calls for timers and
-// messages, because the next activation finds them again in the store.
+// messages, because the next activation finds those timers and messages again in the store.
 func (o *ownership) endFreeze() {
 	s := o.shard
 	if s.transitions.frozen != nil {
@@ -147,7 +148,7 @@ func (o *ownership) checkFrozen() {
 }
 
 // remainingWork describes the work that keeps a frozen or draining shard from ending its term. It
-// returns nil if there is none.
+// returns nil if no such work remains.
 func (o *ownership) remainingWork() *string {
 	s := o.shard
 	switch {

@@ -12,20 +12,21 @@ import (
 // Lease is the right to serve a shard until a point in time.
 type Lease struct {
 	Shard uint32
-	// Epoch is the shard's epoch, which the store already has. It is higher than every epoch under
-	// which this node has served the shard.
+	// Epoch is the shard's epoch, which the store already has. The epoch is higher than every epoch
+	// under which this node has served the shard.
 	Epoch uint64
 	// Time is the shard's clock as recorded in the store, in Unix milliseconds.
 	Time int64
-	// Until is when the lease ends, by Config.Clock. No reply is sent under the lease after that.
+	// Until is when the lease ends, by Config.Clock. No reply is sent under the lease after that
+	// time.
 	Until time.Duration
 }
 
-// Serve starts a lease term, in which the shard reloads its states and replies under the lease. It
-// returns at once. Call Revoke for the previous term first. Without that, Serve ends the previous
-// term itself, and loses the writes that were acknowledged but are not durable. A shard does not
-// reload if it is being served without a lease and has already raised its epoch for this lease;
-// see [Runtime.Confirm].
+// Serve starts a lease term, in which the shard reloads its states and replies under the lease.
+// Serve returns immediately. Call Revoke for the previous term first. If Revoke has not been
+// called, Serve ends the previous term itself, and loses the writes that were acknowledged but are
+// not durable. A shard does not reload if it is being served without a lease and has already raised
+// its epoch for this lease; see [Runtime.Confirm].
 //
 // Serve, Extend, Revoke and Drain must not be called concurrently for the same shard. As an
 // exception, Serve, Extend and Revoke may be called while Drain is waiting.
@@ -53,11 +54,11 @@ func (r *Runtime) Extend(shards []uint32, until time.Duration) {
 	}
 }
 
-// Revoke ends the shard's lease term, if the term began with the given epoch or a lower one. The
+// Revoke ends the shard's lease term, if the term began with the given epoch or a lower epoch. The
 // shard sends no more results: writes in progress get OUTCOME_UNKNOWN. Reads get NOT_OWNER, and so
 // do calls that have had no turn. If the store is not durable, acknowledged changes are written
-// first, and [Runtime.Raise] waits for that. Revoke itself returns at once. It does nothing if the
-// term has already ended or began with a higher epoch.
+// first, and [Runtime.Raise] waits for that write. Revoke itself returns immediately. It does
+// nothing if the term has already ended or began with a higher epoch.
 func (r *Runtime) Revoke(shard uint32, epoch uint64) {
 	s := r.shards[shard]
 	if t := s.ownership.granted.Load(); t != nil && epoch >= t.firstEpoch {
@@ -130,7 +131,7 @@ func (o *ownership) serve(t *leaseTerm, l Lease) {
 	o.activate(l.Epoch, l.Time)
 }
 
-// revoke ends a lease term. If the store is not durable, it drains the shard first.
+// revoke ends a lease term. If the store is not durable, revoke drains the shard first.
 func (o *ownership) revoke(t *leaseTerm) {
 	refusal := errNotOwner
 	if o.phase == frozen {
@@ -174,8 +175,8 @@ func (o *ownership) runNoTurns() {
 	}
 }
 
-// noteValidToEnd records whether the lease was still valid after the term's last turn. This cannot
-// be determined later, because the lease of a drained shard is then revoked.
+// noteValidToEnd records whether the lease was still valid after the term's last turn. The validity
+// cannot be determined later, because the lease is revoked once the shard is drained.
 func (o *ownership) noteValidToEnd() {
 	if o.shard.rt.leaseValid(o.term) {
 		o.term.validToEnd.Store(true)
@@ -191,8 +192,8 @@ func (o *ownership) releaseAfterDefect(why error) {
 	o.fence(epoch)
 }
 
-// endTerm ends the lease term at once. Pending replies are withheld. Calls that have had no turn
-// fail with the given error, and later calls fail with NOT_OWNER.
+// endTerm ends the lease term immediately. Pending replies are withheld. Calls that have had no
+// turn fail with the given error, and later calls fail with NOT_OWNER.
 func (o *ownership) endTerm(refusal *failure.Error) {
 	s := o.shard
 	o.phase, o.refusal = idle, refusal

@@ -5,8 +5,9 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// replies holds back the replies of a leased shard after their turn or their commit has ended.
-// They are sent when it is certain that this node still owned the shard at that point.
+// replies holds back the replies of a leased shard after their turn or their commit has ended. The
+// replies are sent once this node is known to have still owned the shard when the turn or commit
+// ended.
 type replies struct {
 	shard       *shard
 	outgoing    callList      // sent at the end of the batch if the lease is valid
@@ -18,8 +19,8 @@ func (rs *replies) init(s *shard) { rs.shard = s }
 // empty reports whether no reply waits for the end of the batch.
 func (rs *replies) empty() bool { return rs.outgoing.n == 0 }
 
-// reply sends a reply that need not wait for a commit. A leased shard sends it at the end of the
-// batch, if the lease is valid then.
+// reply sends a reply that need not wait for a commit. A leased shard sends the reply at the end of
+// the batch, if the lease is valid then.
 func (o *ownership) reply(c *call, err error) {
 	if o.term == nil || isNoAnswer(err) {
 		c.complete(err)
@@ -30,7 +31,7 @@ func (o *ownership) reply(c *call, err error) {
 }
 
 // release sends the replies and events of a batch if the lease is still valid. One reading of the
-// clock is enough for all of them. If the lease is valid now, no other node can have owned the
+// clock is enough for the whole batch. If the lease is valid now, no other node can have owned the
 // shard during the batch, so the states that the turns read were current.
 func (rs *replies) release() {
 	s := rs.shard
@@ -51,8 +52,8 @@ func (rs *replies) release() {
 	s.watches.publishReleased()
 }
 
-// withhold fails calls that have had their turn, without revealing what they saw. Writes get
-// OUTCOME_UNKNOWN, and reads get NOT_OWNER.
+// withhold fails calls that have had their turn, without revealing the states that those turns
+// read. Writes get OUTCOME_UNKNOWN, and reads get NOT_OWNER.
 func (rs *replies) withhold(l *callList) {
 	calls := l.take()
 	rs.shard.counts.withheld.Add(uint64(calls.n))
@@ -65,15 +66,15 @@ func (rs *replies) withhold(l *callList) {
 	}
 }
 
-// unconfirmed holds replies and watch heartbeats of a shard without a lease. They are sent once a
-// check that began after their turns has confirmed the shard's epoch.
+// unconfirmed holds replies and watch heartbeats of a shard without a lease. The replies and
+// heartbeats are sent once a check that began after their turns has confirmed the shard's epoch.
 type unconfirmed struct {
-	check uint64 // the number of the first check that can confirm them
+	check uint64 // the number of the first check that can confirm these replies
 	calls callList
 	beats []chan<- bool // each receives whether the epoch was confirmed; capacity 1
 }
 
-// awaitCheck requests a check, and returns the entry for the replies that wait for it.
+// awaitCheck requests a check, and returns the entry for the replies that wait for that check.
 func (rs *replies) awaitCheck() *unconfirmed {
 	s := rs.shard
 	check := s.rt.confirmer.ask(s)
@@ -83,8 +84,8 @@ func (rs *replies) awaitCheck() *unconfirmed {
 	return &rs.unconfirmed[len(rs.unconfirmed)-1]
 }
 
-// confirm holds the replies of a batch until the next check. The batch's events are published at
-// once, because the store has committed their states under this epoch.
+// confirm holds the replies of a batch until the next check. The batch's events are published
+// immediately, because the store has committed the states in those events under this epoch.
 func (rs *replies) confirm() {
 	s := rs.shard
 	s.watches.publishReleased()
@@ -118,8 +119,8 @@ func notConfirmed(c *call, err error) error {
 	return failure.Wrap(err, failure.StoreUnavailable, "cannot confirm with the store that this node owns the key's shard: %v", err).After(refusedRetryAfter)
 }
 
-// releaseConfirmed completes the calls and heartbeats that waited for the given check or an
-// earlier one.
+// releaseConfirmed completes the calls and heartbeats that waited for the given check or an earlier
+// check.
 func (rs *replies) releaseConfirmed(check uint64, found bool, answer func(*call)) {
 	for len(rs.unconfirmed) > 0 && rs.unconfirmed[0].check <= check {
 		u := rs.unconfirmed[0]

@@ -13,9 +13,9 @@ import (
 // serving the shard. The lease owner and the shard's turns share the atomic fields.
 type leaseTerm struct {
 	shard      uint32
-	firstEpoch uint64 // the epoch with which it began
-	// The field until is the end of the lease, in nanoseconds by Config.Clock. For a revoked
-	// lease, it holds the constant revoked.
+	firstEpoch uint64 // the epoch with which the term began
+	// The field until is the end of the lease, in nanoseconds by Config.Clock. For a revoked lease,
+	// the field holds the constant named revoked.
 	until atomic.Int64
 	// validToEnd is set if the lease was still valid after the term's last turn. The term's
 	// replies may then be sent even after the lease has ended.
@@ -45,7 +45,7 @@ func (t *leaseTerm) extend(until time.Duration) {
 	}
 }
 
-// lapse makes the lease expire now. A later extension makes it valid again.
+// lapse makes the lease expire now. A later extension makes the lease valid again.
 func (t *leaseTerm) lapse() {
 	for old := t.until.Load(); old != revoked && !t.until.CompareAndSwap(old, 0); old = t.until.Load() { //nolint:revive // the loop only retries the swap
 	}
@@ -78,7 +78,7 @@ func (o *ownership) onLeaseExpired() {
 	s.watches.reset()
 }
 
-// noteLeaseExpired records that the lease has ended, unless it was extended meanwhile.
+// noteLeaseExpired records that the lease has ended, unless the lease was extended in the meantime.
 func (r *Runtime) noteLeaseExpired(t *leaseTerm) {
 	until := t.until.Load()
 	if int64(r.cfg.Clock()) < until {

@@ -119,7 +119,7 @@ func TestWaiterThatGivesUpLeavesAtOnce(t *testing.T) {
 }
 
 // TestTwoWaitsOfOneOwner checks that an owner with two waiting calls keeps its position in the
-// queue when one of them is canceled.
+// queue when one of the two calls is canceled.
 func TestTwoWaitsOfOneOwner(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newMemory(), withLock)
@@ -143,8 +143,8 @@ func TestTwoWaitsOfOneOwner(t *testing.T) {
 	}
 }
 
-// TestGrantIsSeenWhenItIsDurable checks that a waiter does not get the lock before the release
-// that woke it is durable.
+// TestGrantIsSeenWhenItIsDurable checks that a waiter does not get the lock before the release that
+// woke the waiter is durable.
 func TestGrantIsSeenWhenItIsDurable(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -211,7 +211,7 @@ func TestWaitersKeepTheirOrderOverAReload(t *testing.T) {
 }
 
 // TestWaitersOfANodeThatStops checks that waiting calls get STOPPING when the node stops, and that
-// later calls do too.
+// later calls get the same error.
 func TestWaitersOfANodeThatStops(t *testing.T) {
 	t.Parallel()
 	for name, stop := range map[string]func(*rig) error{
@@ -239,7 +239,7 @@ func TestWaitersOfANodeThatStops(t *testing.T) {
 }
 
 // TestRefusedPlaceIsTold checks that a waiter gets an error if the store refuses the commit that
-// adds it to the queue.
+// adds the waiter to the queue.
 func TestRefusedPlaceIsTold(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -256,7 +256,7 @@ func TestRefusedPlaceIsTold(t *testing.T) {
 }
 
 // TestParkedCallsAreBounded checks that a node rejects waiters beyond ParkLimit, but keeps the
-// ones that it has accepted.
+// waiters that it has already accepted.
 func TestParkedCallsAreBounded(t *testing.T) {
 	t.Parallel()
 	const limit = 8
@@ -351,8 +351,8 @@ func TestLeaseThatEndsPassesTheLockOn(t *testing.T) {
 	})
 }
 
-// TestManyLeasesThatEndTogether lets 10,000 locks of one shard expire in the same second. It
-// checks that they are all removed while the shard keeps serving other calls.
+// TestManyLeasesThatEndTogether lets 10,000 locks of one shard expire in the same second. It checks
+// that all those locks are removed while the shard keeps serving other calls.
 func TestManyLeasesThatEndTogether(t *testing.T) {
 	t.Parallel()
 	const n = 10_000

@@ -248,7 +248,7 @@ func (f futureStore) Raise(ctx context.Context, requests []storage.Raise) ([]sto
 }
 
 // TestLeaseEndsByTheShardsClock checks that a lock expires by the shard's clock, even if the wall
-// clock is an hour behind it.
+// clock is an hour behind the shard's clock.
 func TestLeaseEndsByTheShardsClock(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -276,7 +276,8 @@ func (r *rig) submitWait(key, owner string, in handles.Session, once string) (en
 	return done, r.Submit(r.shardOf(key), wait(key, owner, in, once), time.Time{}, done)
 }
 
-// passesOn releases a lock, and checks that a waiter gets it at once, in virtual time.
+// passesOn releases a lock, and checks that a waiter gets the lock without any virtual time
+// passing.
 func (r *rig) passesOn(t *testing.T, key string, token uint64, to <-chan grant) {
 	t.Helper()
 	began := time.Now()
@@ -330,7 +331,8 @@ func TestSessionLivesWhileItsCallWaits(t *testing.T) {
 }
 
 // TestIDReusedWhileTheFirstWaits checks that a different request with the idempotency key of a
-// waiting call is rejected, and neither holds the lock nor stays in its queue.
+// waiting call is rejected. The rejected request must neither hold the lock nor stay in the lock's
+// queue.
 func TestIDReusedWhileTheFirstWaits(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withLock)

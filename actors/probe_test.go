@@ -89,7 +89,7 @@ func (r *rig) probe(ctx context.Context, key, command, once string) (uint64, err
 }
 
 // TestPanickingHandlerFailsItsOwnCall checks that the change of a handler that panics is undone,
-// and that its idempotency key can be used again.
+// and that the call's idempotency key can be used again.
 func TestPanickingHandlerFailsItsOwnCall(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newMemory(), withProbe(probe{}))

@@ -13,17 +13,19 @@ import (
 
 // Lists, exports and comparisons read the records of all shards without running turns; see package
 // scan. With a durable store, every node can read all records. In a cluster that keeps its states
-// in memory, only a shard's owner has its records, so this file fetches them from the owner.
+// in memory, only a shard's owner has the shard's records, so the code in this file fetches the
+// records from the owner.
 
 // scattered reports whether the records of a shard can be read only on the node that owns it.
 func (r *Runtime) scattered() bool { return !r.gated && r.cfg.ReadAtOwner != nil }
 
 const (
-	// ownedBytes limits the size of an owner's response, which may exceed it by one record.
-	// ownedKeys limits the number of keys in a request.
+	// ownedBytes limits the size of an owner's response, but a response may exceed the limit by one
+	// record. ownedKeys limits the number of keys in a request.
 	ownedBytes = 1 << 20
 	ownedKeys  = 512
-	// firstOwned is the number of records in a scan's first request. Most scans need only a few.
+	// firstOwned is the number of records in a scan's first request. Most scans need only a few
+	// records.
 	firstOwned = 64
 	// ownerRetryInterval is the interval between retries while a shard is changing owners.
 	ownerRetryInterval = 20 * time.Millisecond
@@ -69,7 +71,7 @@ func (a atOwners) Scan(ctx context.Context, shard uint32, from, to []byte, yield
 	}
 }
 
-// ask sends a request to the shard's owner. If the shard is moving, it retries for up to
+// ask sends a request to the shard's owner. If the shard is moving, ask retries for up to
 // readTimeout.
 func (a atOwners) ask(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)

@@ -234,7 +234,7 @@ func TestPanickingDueTurn(t *testing.T) {
 }
 
 // TestBadRecordFailsItsGrainAlone checks that a corrupt record fails only its own grain, even if
-// it is loaded together with others.
+// that grain is loaded together with other grains.
 func TestBadRecordFailsItsGrainAlone(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

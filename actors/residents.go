@@ -11,16 +11,16 @@ import (
 
 // residents is the part that loads grains and keeps them in memory. It evicts with the clock
 // algorithm, which approximates "least recently used" without writing to other grains on each use.
-// A cursor (the clock's "hand") moves around a ring of all grains, and evicts those that have not
-// been used since its last visit.
+// A cursor (the clock's "hand") moves around a ring of all grains, and evicts the grains that have
+// not been used since the cursor last passed them.
 type residents struct {
 	shard  *shard
 	load   loadQueue
 	ring   []*grain
 	hand   int
 	weight int // the sum of the grains' weights
-	// kinds is indexed like Runtime.kinds. Every turn reads it, so it is the last field, which
-	// puts it next to the gate in memory.
+	// kinds is indexed like Runtime.kinds. Every turn reads this field, so the field comes last in
+	// the struct, next to the gate in memory.
 	kinds []kindGrains
 }
 
@@ -29,7 +29,7 @@ type kindGrains struct {
 	grains   map[string]*grain
 	undo     State             // a copy of the state from before the turn
 	sized    bool              // the states are Sizers
-	undoes   bool              // the states are Undoers, and undo is their log
+	undoes   bool              // the states are Undoers, and the field undo is their undo log
 	pins     bool              // the states are Pinners
 	detaches bool              // the states are Detachers
 	sends    bool              // the grains send messages, so their inboxes are loaded with them
@@ -76,7 +76,7 @@ func (r *residents) ofKind(kindIndex int) *kindGrains { return &r.kinds[kindInde
 // sessions returns the grains that are sessions.
 func (r *residents) sessions() *kindGrains { return &r.kinds[len(r.kinds)-1] }
 
-// lookup returns a resident grain, or nil. Unlike find, it starts no load.
+// lookup returns a resident grain, or nil. Unlike residents.find, lookup starts no load.
 func (r *residents) lookup(kindIndex int, key string) *grain { return r.kinds[kindIndex].grains[key] }
 
 // all yields every resident grain, kind by kind.
@@ -160,8 +160,8 @@ func (r *residents) add(g *grain) {
 	r.weight += g.weight()
 }
 
-// evict drops grains until the weight is at most limit. The number of grains that it visits is
-// bounded by the excess weight, with an allowance for grains that it must skip because they were
+// evict drops grains until the weight is at most limit. The number of grains that evict visits is
+// bounded by the excess weight, with an allowance for grains that must be skipped because they were
 // used recently or are not durable yet.
 func (r *residents) evict(limit int, now int64) (evicted int) {
 	for range min(64+2*max(0, r.weight-limit), 2*len(r.ring)) {
@@ -189,7 +189,7 @@ func (r *residents) evict(limit int, now int64) (evicted int) {
 	return evicted
 }
 
-// drop evicts a grain. The last grain of the ring moves to its index.
+// drop evicts a grain. The last grain of the ring moves to the evicted grain's index.
 func (r *residents) drop(g *grain) {
 	r.weight -= g.weight()
 	delete(g.kind.grains, g.key)
@@ -201,9 +201,9 @@ func (r *residents) drop(g *grain) {
 	r.ring = r.ring[:last]
 }
 
-// discard evicts a grain whose changes are rolled back because of err. Calls that wait for its
-// load start again. Calls that wait for a wake-up fail with err, because the rollback may have
-// removed their entries from the state.
+// discard evicts a grain whose changes are rolled back because of err. Calls that wait for the
+// grain's load start again. Calls that wait for a wake-up fail with err, because the rollback may
+// have removed their entries from the state.
 func (r *residents) discard(g *grain, err error) {
 	s := r.shard
 	r.drop(g)

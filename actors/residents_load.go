@@ -13,7 +13,7 @@ import (
 )
 
 // loadQueue batches the reads of a shard. Only one read is in progress at a time, and all grains
-// that are requested in the meantime go into the next one.
+// that are requested in the meantime go into the next read.
 type loadQueue struct {
 	next       *loadList // nil if nothing has been requested
 	inProgress bool
@@ -22,7 +22,8 @@ type loadQueue struct {
 // loadList holds the grains that one read loads.
 type loadList struct{ wanted []wanted }
 
-// wanted is a request to load a grain's state and, optionally, its kept results, guards and inbox.
+// wanted is a request to load a grain's state and, optionally, the grain's kept results, guards and
+// inbox.
 type wanted struct {
 	grain         *grain
 	dedup, guards bool
@@ -156,7 +157,7 @@ func (r *Runtime) readDedup(ctx context.Context, shard uint32, w *wanted) error 
 }
 
 // tableError returns the reason why a table of a grain cannot be used, or nil. The argument err is
-// the error from the scan, and the argument broken is the error from decoding a record.
+// the error from the scan, and the argument named broken is the error from decoding a record.
 func tableError(g *grain, err, broken error) error {
 	switch {
 	case err != nil:
@@ -168,7 +169,7 @@ func tableError(g *grain, err, broken error) error {
 	}
 }
 
-// loaded installs the records that were read, and resumes the calls that waited for them.
+// loaded installs the records that were read, and resumes the calls that waited for those records.
 func (r *residents) loaded(items []wanted) {
 	r.load.inProgress = false
 	for i := range items {
@@ -234,8 +235,8 @@ func (r *residents) resumeLoaded(g *grain) {
 	g.tidy()
 }
 
-// failLoad fails the calls that waited for a grain that could not be loaded. The next call tries
-// to load it again.
+// failLoad fails the calls that waited for a grain that could not be loaded. The next call tries to
+// load the grain again.
 func (r *residents) failLoad(g *grain, err error) {
 	s := r.shard
 	attrs := []any{slog.String("kind", g.kind.kind.Name()), slog.Any("shard", s.id), slog.Any("err", err), slog.Any("cause", errors.Unwrap(err))}
@@ -266,8 +267,8 @@ func (r *residents) failLoad(g *grain, err error) {
 	s.failAll(&waiting, err)
 }
 
-// skipUnreadable removes from l the calls that consist of independent steps. It runs those calls,
-// skipping the steps on the grain that cannot be decoded.
+// skipUnreadable removes from the list l the calls that consist of independent steps. It resumes
+// those calls, which then skip their steps on the grain g, whose record cannot be decoded.
 func (r *residents) skipUnreadable(g *grain, l *callList, err error) {
 	s := r.shard
 	var others callList
@@ -286,8 +287,8 @@ func (r *residents) skipUnreadable(g *grain, l *callList, err error) {
 	s.resume(&others)
 }
 
-// loader runs reads on a fixed number of goroutines. Each shard has at most three reads in
-// progress (records, timers and the count of sessions). That bounds the queue, except for reads of
+// loader runs reads on a fixed number of goroutines. Each shard has at most three reads in progress
+// (records, timers and the count of sessions). This limit bounds the queue, except for reads of
 // activations that have ended.
 type loader struct {
 	mu    sync.Mutex

@@ -18,13 +18,14 @@ import (
 const ReviveDelay = 3 * time.Second
 
 // Revive prepares a store that was rolled back, for example to a backup, for the next node that
-// opens it. It pauses the grains and gives every shard an epoch that the store has never reached
-// ([EpochBeyond]), so that future versions, fencing tokens and routes are higher than any that a
-// client may still hold. No node may have the store open. If Revive fails, it is safe to run it
-// again.
+// opens the store. Revive pauses the grains and gives every shard an epoch that the store has never
+// reached ([EpochBeyond]), so that future versions, fencing tokens and routes are higher than any
+// value that a client may still hold. No node may have the store open. If Revive fails, it can
+// safely be called again.
 //
-// The new epoch is just above the highest one that any store may use at the given time. The caller
-// must keep the store closed for [ReviveDelay], so that the next restore gets a higher epoch.
+// The new epoch is just above the highest epoch that any store may use at the given time. The
+// caller must keep the store closed for [ReviveDelay], so that the next restore gets a higher
+// epoch.
 func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 	shards := store.Info().Shards
 	requests := make([]storage.Raise, shards)

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// TestEpochBeyond checks that the new epoch is higher than any that the lost store can have
+// TestEpochBeyond checks that the new epoch is higher than any epoch that the lost store can have
 // reached, even if the same backup is restored twice or the backup comes from a store that was
 // itself restored.
 func TestEpochBeyond(t *testing.T) {
@@ -19,7 +19,7 @@ func TestEpochBeyond(t *testing.T) {
 	start := time.Unix(1_800_000_000, 0)
 	for _, test := range []struct {
 		name string
-		// The field ahead is the epoch's lead over the clock at the time of the backup.
+		// The field named ahead is the epoch's lead over the clock at the time of the backup.
 		ahead, lived time.Duration
 	}{
 		{"a store that was started once", 0, time.Hour},

@@ -36,7 +36,7 @@ func (r *rig) Invoke(ctx context.Context, op *handles.Operation) error {
 
 func (r *rig) counter(key string) handles.Counter { return handles.NewCounter(r, key) }
 
-// newRig starts a runtime that serves all shards. It is stopped at the end of the test.
+// newRig starts a runtime that serves all shards. The runtime is stopped at the end of the test.
 func newRig(tb testing.TB, store storage.Store, change ...func(*actors.Config)) *rig {
 	tb.Helper()
 	cfg := actors.Config{Store: store, Kinds: []actors.Kind{counter.Kind{}}}

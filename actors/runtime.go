@@ -42,19 +42,20 @@ const (
 
 // Config configures a Runtime.
 type Config struct {
-	// Store holds the grains' states. The Runtime does not close it.
+	// Store holds the grains' states. The Runtime does not close the store.
 	Store storage.Store
 	// Kinds are the kinds that the runtime serves.
 	Kinds []Kind
 	// Node is the node's name, for use in error messages.
 	Node string
-	// Invoker runs the calls that slow handlers make. It may be nil if there are no slow handlers.
+	// Invoker runs the calls that slow handlers make. Invoker may be nil if there are no slow
+	// handlers.
 	Invoker handles.Invoker
-	// Incarnation identifies this process. If it is zero, a random value is used.
+	// Incarnation identifies this process. If the field is zero, a random value is used.
 	Incarnation [16]byte
-	// ResidentLimit is the maximum number of grains in memory, across all shards. Above it, idle
-	// grains are evicted, least recently used first. Each kept result counts as one grain. Zero
-	// means 1,000,000.
+	// ResidentLimit is the maximum number of grains in memory, across all shards. Above the limit,
+	// idle grains are evicted, approximately in least recently used order. Each kept result counts
+	// as one grain. Zero means 1,000,000.
 	ResidentLimit int
 	// QueueLimit is the maximum number of calls per shard that have arrived but have not been
 	// examined yet. Further calls fail with OVERLOADED. Zero means 8,192.
@@ -71,47 +72,50 @@ type Config struct {
 	// Mail sets the limits for messages between grains.
 	Mail MailLimits
 	// Paused pauses the grains of each shard that this runtime activates, before any message is
-	// delivered. They stay paused until [Runtime.ResumeGrains] is called.
+	// delivered. The grains stay paused until [Runtime.ResumeGrains] is called.
 	Paused bool
 	// Leased makes each shard serve only under a lease; see [Runtime.Serve]. A leased runtime
 	// rejects [Runtime.Activate].
 	Leased bool
-	// Witness is either nil or the same store as Store. If it is set, a shard keeps serving after
-	// its lease has ended, and each reply waits until the store has confirmed the shard's epoch.
-	// If ConfirmAll is also set, all replies are confirmed in this way, regardless of leases.
+	// Witness is either nil or the same store as Store. If Witness is set, a shard keeps serving
+	// after its lease has ended, and each reply waits until the store has confirmed the shard's
+	// epoch. If ConfirmAll is also set, all replies are confirmed in this way, regardless of
+	// leases.
 	Witness    storage.Witness
 	ConfirmAll bool
 	// Clock is the clock for leases. It must keep running while the process or the machine is
 	// suspended. Nil means CLOCK_BOOTTIME.
 	Clock func() time.Duration
 	// Now is the time source for the shards' clocks, and must never go backward. Tests that
-	// simulate time set it; nil means the system clock. The deadlines of calls and the watchdog
-	// for handlers always use the system clock, as contexts do.
+	// simulate time set this field; nil means the system clock. The deadlines of calls and the
+	// watchdog for handlers always use the system clock, as contexts do.
 	Now func() time.Time
 
 	// sweepEvery overrides the constant of the same name in tests that simulate days of waiting.
 	sweepEvery time.Duration
 	// OnEpoch is called when a shard starts serving under an epoch that it has raised itself. A
-	// shard does that after a commit whose outcome was unknown.
+	// shard raises its own epoch after a commit whose outcome was unknown.
 	//
 	// OnFenced is called when a shard has stopped serving under an epoch, or cannot start serving
-	// under it. There are three causes: the store rejected the epoch, a bug ended the lease term,
-	// or the epoch is not higher than the previous one. The argument known is the conflicting
-	// epoch, or 0 if it is not known.
+	// under that epoch. There are three causes: the store rejected the epoch, a bug ended the lease
+	// term, or the epoch is not higher than the shard's previous epoch. The argument named known is
+	// the conflicting epoch, or 0 if the shard has not learned that epoch.
 	//
-	// Both apply only to leased runtimes, and may be nil. They are called from a single goroutine,
-	// in order for each shard. If a shard goes through several epochs, it is possible that only
-	// the last one is reported.
+	// OnEpoch and OnFenced apply only to leased runtimes, and may be nil. They are called from a
+	// single goroutine, in order for each shard. If a shard goes through several epochs, possibly
+	// only the last epoch is reported.
 	OnEpoch  func(shard uint32, epoch uint64)
 	OnFenced func(shard uint32, epoch, known uint64)
-	// Carrier delivers messages to shards on other nodes. It is nil if there are no other nodes.
+	// Carrier delivers messages to shards on other nodes. Carrier is nil if there are no other
+	// nodes.
 	Carrier Carrier
-	// ReadAtOwner calls [Runtime.ReadOwned] on the node that owns a shard. It is nil if there are
-	// no other nodes. It is used only if the store is not durable, and therefore not shared.
+	// ReadAtOwner calls [Runtime.ReadOwned] on the node that owns a shard. ReadAtOwner is nil if
+	// there are no other nodes. The function is used only if the store is not durable, and
+	// therefore not shared.
 	ReadAtOwner func(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error)
-	// Logger receives state changes and reports of bugs. If it is nil, nothing is logged.
+	// Logger receives state changes and reports of bugs. If Logger is nil, nothing is logged.
 	Logger *slog.Logger
-	// Metrics is the set in which the runtime registers its metrics. It may be nil.
+	// Metrics is the set in which the runtime registers its metrics. Metrics may be nil.
 	Metrics *metrics.Set
 }
 
@@ -257,7 +261,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 		return err
 	}
 	r.started = true
-	// The workers outlive the caller's context; Stop ends them.
+	// The workers outlive the caller's context; Stop ends the workers.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.cancel = cancel
 	r.committer.start(ctx)
@@ -296,13 +300,15 @@ func (r *Runtime) Start(ctx context.Context) error {
 // Claim is the ownership of a shard under a given epoch.
 type Claim struct {
 	Shard uint32
-	// Epoch is the minimum epoch. It is raised further if the store already has a higher one.
+	// Epoch is the minimum epoch. If the store already has a higher epoch, the shard's epoch is
+	// raised further.
 	Epoch uint64
 }
 
-// Activate starts serving the claimed shards, and returns when all of them are serving. Calls to
-// those shards wait in the meantime. If ctx ends first, the shards keep trying in the background.
-// Activate fails with NOT_OWNER if the store fences a shard, and with STOPPING after Stop.
+// Activate starts serving the claimed shards, and returns when all of those shards are serving.
+// Calls to those shards wait in the meantime. If ctx ends first, the shards keep trying in the
+// background. Activate fails with NOT_OWNER if the store fences a shard, and with STOPPING after
+// Stop.
 func (r *Runtime) Activate(ctx context.Context, claims []Claim) error {
 	if r.stopping.Load() {
 		return errStopping
@@ -407,8 +413,8 @@ func (r *Runtime) Stop(ctx context.Context) error {
 	}
 }
 
-// end stops the actors and waits for all goroutines. It blocks for as long as a turn or a commit
-// hangs.
+// end stops the actors and waits for all goroutines. The function blocks for as long as a turn or a
+// commit hangs.
 func (r *Runtime) end() error {
 	var err error
 	for _, pid := range r.pids {

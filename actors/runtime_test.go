@@ -32,8 +32,8 @@ func TestCountersCount(t *testing.T) {
 	}
 }
 
-// TestMemoryComesBack stops a runtime, and checks that another one on the same store finds its
-// states.
+// TestMemoryComesBack stops a runtime, and checks that another runtime on the same store finds the
+// first runtime's states.
 func TestMemoryComesBack(t *testing.T) {
 	t.Parallel()
 	store := newMemory()

@@ -109,7 +109,7 @@ func TestLongSequenceReloads(t *testing.T) {
 }
 
 // TestTokensOfTwoShards checks that a fencing token from one shard is not valid for a lock on
-// another.
+// another shard.
 func TestTokensOfTwoShards(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withLock)

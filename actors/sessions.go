@@ -16,8 +16,8 @@ import (
 const sessionLimit = 8192
 
 // sessions is the part that keeps the results of numbered operations. Each session is a grain, so
-// the part itself only counts the open sessions. It initializes that count from the records in the
-// store, before an activation opens its first session.
+// the part itself only counts the open sessions. The part initializes that count from the records
+// in the store, before an activation opens its first session.
 type sessions struct {
 	shard   *shard
 	scratch []byte // the buffer in which replies are encoded
@@ -26,7 +26,7 @@ type sessions struct {
 	counted  bool
 	counting bool
 	// round is incremented by each rollback. A count that started before a rollback may miss the
-	// sessions that the rollback restored, so it is repeated.
+	// sessions that the rollback restored, so such a count is repeated.
 	round uint64
 	// ended holds the sessions that have ended but may still be included in the count that is in
 	// progress.
@@ -51,10 +51,10 @@ func (ss *sessions) reset() { ss.shard.ownership.holdAll(&ss.openers) }
 
 func (r *Runtime) sessionIndex() int { return len(r.kinds) - 1 }
 
-// OpenSession opens a session at a shard. Once the session is durable, done is called with its ID,
-// under the same rules as a [Completer]. OpenSession fails with OVERLOADED if the shard already
-// has 8,192 sessions. A session expires after 5 minutes if it is never used, and otherwise about
-// an hour after its last use.
+// OpenSession opens a session at a shard. Once the session is durable, the function done is called
+// with the session's ID, under the same rules as a [Completer]. OpenSession fails with OVERLOADED
+// if the shard already has 8,192 sessions. A session expires after 5 minutes if it is never used,
+// and otherwise about an hour after its last use.
 func (r *Runtime) OpenSession(shard uint32, done func(id string, epoch uint64, err error)) {
 	o := &opening{done: done}
 	if err := r.checkShard(shard); err != nil {
@@ -66,8 +66,9 @@ func (r *Runtime) OpenSession(shard uint32, done func(id string, epoch uint64, e
 	r.shards[shard].submit(c, o)
 }
 
-// CloseSession deletes a session and all its results. Once that is durable, done is called, under
-// the same rules as a [Completer]. Closing an unknown session is not an error.
+// CloseSession deletes a session and all its results. Once the deletion is durable, the function
+// done is called, under the same rules as a [Completer]. Closing an unknown session is not an
+// error.
 func (r *Runtime) CloseSession(shard uint32, id string, done func(epoch uint64, err error)) {
 	if err := r.checkShard(shard); err != nil {
 		done(0, err)
@@ -214,8 +215,8 @@ func (ss *sessions) finishCount(round uint64, ids []string, err error) {
 }
 
 // admit checks a numbered operation against its session before the operation's turn. It returns
-// true if it has answered the call, or has queued it until the session is loaded. If it returns
-// false, the handler must run.
+// true if it has answered the call, or has queued the call until the session is loaded. If admit
+// returns false, the handler must run.
 func (ss *sessions) admit(c *call) (handled bool) {
 	s := ss.shard
 	g := ss.sessionOf(c)
@@ -252,7 +253,7 @@ func (ss *sessions) admit(c *call) (handled bool) {
 		s.waits.abandonWait(c)
 		s.counts.overloaded.Add(1)
 		c.complete(errWindow)
-	case window.Bytes() >= session.MaxBytes && n != window.Settled()+1 && !c.finished: // always accept the lowest unsettled number, because the client must settle it to free room
+	case window.Bytes() >= session.MaxBytes && n != window.Settled()+1 && !c.finished: // always accept the lowest unsettled number, because the client must settle that number to free room
 		s.waits.abandonWait(c)
 		s.counts.overloaded.Add(1)
 		c.complete(errSessionFull)
@@ -341,8 +342,8 @@ func (c *call) replay(r *session.Result) error {
 	return nil
 }
 
-// resultKept accounts for a result that a call has added to its session. weight and bytes are the
-// session's weight and size before the result was added.
+// resultKept accounts for a result that a call has added to its session. The arguments weight and
+// bytes are the session's weight and size before the result was added.
 func (ss *sessions) resultKept(c *call, weight, bytes int) {
 	s := ss.shard
 	s.residents.charge(c.client.weight() - weight)
@@ -372,8 +373,8 @@ type resultKey struct {
 
 func (c *call) resultKey() resultKey { return resultKey{c.client, c.session.Waits, c.session.Number} }
 
-// findSession reports whether the session of a batch is open and resident. If so, it renews the
-// session and sets c.client.
+// findSession reports whether the session of a batch is open and resident. If so, findSession
+// renews the session and sets c.client.
 func (ss *sessions) findSession(c *call) bool {
 	s := ss.shard
 	if c.memo == nil || c.session.Waits {
@@ -397,7 +398,8 @@ func (ss *sessions) findSession(c *call) bool {
 func (ss *sessions) giveUpNumber(c *call, err *failure.Error) {
 	final := c.session.ID != "" && c.ticket != nil && c.ticket.final.Load()
 	if final && (c.client == nil || c.client.is(dropped)) {
-		// The session is not resident. admit will load it and call giveUpNumber again.
+		// The session is not resident. sessions.admit will load the session and call giveUpNumber
+		// again.
 		c.client, c.admitted = nil, true
 		ss.shard.box.ready.push(c)
 		return

@@ -225,8 +225,8 @@ func TestSessionOverRestarts(t *testing.T) {
 	}
 }
 
-// TestRepeatJoinsTheRunningOne checks that an operation and its concurrent retry both get the
-// first result, once that is durable.
+// TestRepeatJoinsTheRunningOne checks that an operation and its concurrent retry both get the first
+// result, once that result is durable.
 func TestRepeatJoinsTheRunningOne(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -436,8 +436,8 @@ func TestSessionClosedWhileTheyAreCounted(t *testing.T) {
 	})
 }
 
-// TestSessionsWithoutMemory runs operations that each need two grains: a session and a counter.
-// They must finish and be applied once, even if a shard has room for only one grain.
+// TestSessionsWithoutMemory runs operations that each need two grains: a session and a counter. The
+// operations must finish and be applied once, even if a shard has room for only one grain.
 func TestSessionsWithoutMemory(t *testing.T) {
 	t.Parallel()
 	const clients, numbers = 16, 60

@@ -19,8 +19,9 @@ import (
 type shard struct {
 	rt  *Runtime
 	box *mailbox
-	// activation is the current activation. Other goroutines must load it from the field
-	// published. It is embedded so that the parts can be named directly, as in s.gate.
+	// activation is the current activation. Other goroutines must load the current activation from
+	// the field named published. The pointer is embedded so that the parts can be named directly,
+	// as in s.gate.
 	*activation
 	current *call // the call whose turn is running
 	// waiting counts the admitted calls that wait for an epoch, a load or a commit.
@@ -39,7 +40,7 @@ type shard struct {
 }
 
 // lasting holds the state that must survive the end of an activation, apart from [ownership]. The
-// comment on the type of each field explains why it must survive.
+// comment on the type of each field explains why that state must survive.
 type lasting struct {
 	numbers  numbers
 	backlog  backlog
@@ -60,8 +61,8 @@ type shardCounts struct {
 	watchers                                               atomic.Int64
 }
 
-// batchCalls is the maximum number of calls that the shard runs before it starts the commits and
-// loads that they need.
+// batchCalls is the maximum number of calls that the shard runs before starting the commits and
+// loads that those calls need.
 const batchCalls = 64
 
 func newShard(rt *Runtime, id uint32) *shard {
@@ -110,7 +111,7 @@ func (s *shard) run() {
 	n := uint64(0)
 	for range batchCalls {
 		if s.gate.mustCommit() {
-			s.needsFlush = true // The growth of a grain that was already dirty does not set it.
+			s.needsFlush = true // The flag may still be unset, because a grain that was already dirty does not set the flag when it grows.
 			break
 		}
 		c := s.box.pop()
@@ -126,8 +127,8 @@ func (s *shard) run() {
 	}
 }
 
-// endBatch starts the loads, commits and replies that the turns of a batch have requested. It may
-// be skipped if needsFlush is not set and the shard is not leased.
+// endBatch starts the loads, commits and replies that the turns of a batch have requested. The
+// shard may skip endBatch if needsFlush is not set and the shard is not leased.
 func (s *shard) endBatch() {
 	s.residents.trim()
 	s.outbox.publish()
@@ -152,8 +153,8 @@ func (s *shard) endBatch() {
 		s.ownership.raiseForImport()
 	}
 	s.settlers.settle()
-	// Reading the next page of timers, shutting down and Settle can each continue only when no
-	// call remains. If any of them is pending, the next batch must check again.
+	// Reading the next page of timers, shutting down and Settle can each continue only when no call
+	// remains. If any of the three is pending, the next batch must check again.
 	s.needsFlush = s.timers.hasBacklog() || s.ownership.stopping() || s.settlers.any() || s.transitions.importWaits()
 	if s.ownership.stopping() && s.quiet() {
 		s.ownership.close()
@@ -181,15 +182,15 @@ func (s *shard) tick(now time.Time) {
 	}
 }
 
-// publishCount updates a gauge. It stores the value only if it has changed, because an atomic
-// store costs more than a load.
+// publishCount updates a gauge. It stores the value only if the value has changed, because an
+// atomic store costs more than a load.
 func publishCount[N int | int64](figure *atomic.Int64, value N) {
 	if figure.Load() != int64(value) {
 		figure.Store(int64(value))
 	}
 }
 
-// handle runs one call, or queues it if it has to wait.
+// handle runs one call, or queues the call if it has to wait.
 func (s *shard) handle(c *call) {
 	s.current = c
 	if c.plain {
@@ -218,7 +219,7 @@ func (s *shard) handle(c *call) {
 	case c.grain != nil:
 		s.gate.stall(c) // c.grain is still set, which keeps the grain resident
 	case c.parking != nil && !s.gate.stalls():
-		s.admit(c) // admit it even if its caller has given up; see resumeWaiter
+		s.admit(c) // admit the call even if its caller has given up; see resumeWaiter
 	case !c.internal() && c.givenUp() && c.session.ID == "":
 		c.complete(errGivenUp)
 	case s.deadlinePassed(c):
@@ -233,8 +234,8 @@ func (s *shard) handle(c *call) {
 	s.current = nil
 }
 
-// fastPath returns the grain of a plain call if the call can run now, and nil otherwise. It lets
-// the call skip the checks in handle, which would reach the same result.
+// fastPath returns the grain of a plain call if the call can run now, and nil otherwise. The fast
+// path lets the call skip the checks in shard.handle, which would reach the same result.
 func (s *shard) fastPath(c *call) *grain {
 	if s.ownership.leased() || c.grain != nil || s.deadlinePassed(c) || c.abandoned() ||
 		!s.ownership.is(serving) || s.gate.full() || s.waiting >= s.rt.cfg.WaitLimit {
@@ -295,7 +296,8 @@ func (s *shard) admit(c *call) {
 	s.dispatch(s.residents.find(c.kindIndex, c.key), c)
 }
 
-// dispatch runs the call's turn. If the grain must be loaded first or is busy, it queues the call.
+// dispatch runs the call's turn. If the grain must be loaded first or is busy, dispatch queues the
+// call.
 func (s *shard) dispatch(g *grain, c *call) {
 	if g.is(quarantined) {
 		mail := c.task == taskMail
@@ -327,7 +329,7 @@ func (s *shard) wait(l *callList, c *call) {
 	l.push(c)
 }
 
-// resume queues the calls in l for their turns, in order of arrival. It does not run them
+// resume queues the calls in l for their turns, in order of arrival. It does not run the calls
 // directly, because the remaining calls would be lost if a turn ended the goroutine.
 func (s *shard) resume(l *callList) {
 	s.waiting -= l.n

@@ -10,12 +10,12 @@ import (
 // This file provides the hooks for tests that simulate time and power failures.
 
 // Settle runs all work that is due in a shard, and returns when the shard is idle. Idle means that
-// no commit, timer or call is in progress; calls that wait for a wake-up do not count. The result
-// next is the time until the next timer is due, or 0 if there is no timer.
+// no commit, timer or call is in progress; calls that wait for a wake-up do not count. The first
+// result is the time until the next timer is due, or 0 if there is no timer.
 //
 // A test that simulates time (Config.Now) advances its clock by that duration and calls Settle
-// again. That runs all timers in order, each at its due time. Settle fails if a chain of messages
-// does not end.
+// again. Repeating these two steps runs all timers in order, each at its due time. Settle fails if
+// a chain of messages does not end.
 func (r *Runtime) Settle(ctx context.Context, shard uint32) (next time.Duration, err error) {
 	s := r.shards[shard]
 	answer := make(chan settled, 1)
@@ -34,7 +34,7 @@ type settled struct {
 	err  error
 }
 
-// settlers are the callers that wait in Settle. They outlive activations, because a shard
+// settlers are the callers that wait in Settle. The struct outlives activations, because a shard
 // that reloads has not settled yet.
 type settlers struct {
 	shard   *shard

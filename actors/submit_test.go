@@ -47,8 +47,8 @@ func TestSubmitAnswersEachOnce(t *testing.T) {
 	}
 	go func() { _, _ = r.probe(context.Background(), "a", "block", "") }()
 	<-p.entered
-	// The blocking call occupies one of the two slots in the queue if the shard was still busy
-	// when it arrived. A call that finds no free slot is rejected at once.
+	// The blocking call occupies one of the two slots in the queue if the shard was still busy when
+	// it arrived. A call that finds no free slot is rejected immediately.
 	var queued []end
 	refused := submit("counter", "a", time.Time{})
 	for ; len(refused) == 0 && len(queued) < 2; refused = submit("counter", "a", time.Time{}) {
@@ -78,7 +78,7 @@ func TestSubmitAnswersEachOnce(t *testing.T) {
 }
 
 // TestWaiterThatGivesUp checks that a Waiter that gives up keeps the results that had arrived, and
-// safely ignores later ones.
+// safely ignores later results.
 func TestWaiterThatGivesUp(t *testing.T) {
 	t.Parallel()
 	w := actors.NewWaiter(3)

@@ -11,15 +11,17 @@ import (
 )
 
 // The timer table in the store is the only index of the grains that are due, whether or not they
-// are resident. A sweep reads the start of the table, and gives each grain that it finds a turn.
+// are resident. A sweep reads the start of the table, and gives a turn to each grain whose timer is
+// due.
 
 // sweepEvery is the interval at which the shards' timers are checked. Each call applies any
 // overdue expiry to its own grain, so the sweep is only needed to remove expired states that no
 // call uses, and to wake calls that wait for an expiry.
 const sweepEvery = 100 * time.Millisecond
 
-// A sweep runs the first firstPage timers of a shard at once. The rest are the shard's backlog,
-// which runs in pages of sweepPage timers.
+// A sweep reads a shard's due timers in pages. The constant firstPage is the size of the first
+// page, which runs immediately. The remaining timers are the shard's backlog, and the constant
+// sweepPage is the size of the backlog's pages.
 const (
 	firstPage = 16
 	sweepPage = 128
@@ -31,8 +33,8 @@ type timers struct {
 	// cursor is the key at which the next sweep continues after a full page, even if nothing
 	// on that page could run.
 	cursor []byte
-	// next is a lower bound of the earliest due time, or 0 if there is none. The sweeper
-	// reads it.
+	// next is a lower bound of the earliest due time, or 0 if there is no timer. The sweeper reads
+	// this field.
 	next       atomic.Int64
 	inProgress bool
 	restart    bool // timers.again was called during the current read, so the sweep must start over
@@ -41,9 +43,9 @@ type timers struct {
 	// their inboxes, so without this delay the shard would spin if the store kept refusing
 	// commits.
 	refused bool
-	// committing is the due time of the earliest timer in the commit in flight. missed is the due
-	// time of the earliest timer that the current sweep may have missed. Each is 0 if there is no
-	// such timer.
+	// committing is the due time of the earliest timer in the commit in flight. The field missed is
+	// the due time of the earliest timer that the current sweep may have missed. Each field is 0 if
+	// there is no such timer.
 	committing, missed int64
 }
 
@@ -55,7 +57,8 @@ func (ts *timers) start() { ts.next.Store(1) }
 // committed records that the timers of the commit are now visible to reads.
 func (ts *timers) committed() { ts.committing = 0 }
 
-// rollback restarts the sweep, so that it finds the stored messages that were put back.
+// rollback restarts the sweep, so that the sweep finds the stored messages that the rollback has
+// returned to their inboxes.
 func (ts *timers) rollback() {
 	ts.committing = 0
 	ts.again()
@@ -93,7 +96,7 @@ func (ts *timers) add(due int64) {
 }
 
 // sweepAt schedules a sweep for the given time. If a timer's turn leaves the timer in the table,
-// this is the only way to find it again.
+// only a sweep that sweepAt has scheduled finds that timer again.
 func (ts *timers) sweepAt(at int64) {
 	if ts.inProgress || ts.cursor != nil {
 		ts.missed = earlier(ts.missed, at)
@@ -198,7 +201,7 @@ func (r *Runtime) readTimers(ctx context.Context, shard uint32, from []byte, now
 	return page, err
 }
 
-// swept handles a page that has been read, and gives each grain on it a turn.
+// swept handles a page that has been read, and gives a turn to each grain on that page.
 func (ts *timers) swept(page timerPage, err error) {
 	s := ts.shard
 	if !s.ownership.is(serving) && !s.ownership.is(frozen) {
@@ -233,7 +236,7 @@ func (ts *timers) swept(page timerPage, err error) {
 }
 
 // runDue queues the turn for a due timer. It deletes the timer instead if the grain's state no
-// longer has it.
+// longer has that due time.
 func (ts *timers) runDue(kindIndex int, t record.TimerKey) {
 	s := ts.shard
 	g := s.residents.lookup(kindIndex, t.Key)
@@ -262,6 +265,6 @@ func (ts *timers) runDue(kindIndex int, t record.TimerKey) {
 }
 
 // dedupSweep is a placeholder idempotency key for the timer call that removes a grain's expired
-// results. The call needs a key because the results are loaded only for calls that have one. No
-// caller can send this key, because it is not valid UTF-8.
+// results. The call needs a key because the results are loaded only for calls that have an
+// idempotency key. No caller can send this key, because it is not valid UTF-8.
 const dedupSweep = "\xff"

@@ -7,18 +7,18 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
-// Many timers may be due at once, for example after an outage or at midnight. If all shards ran
-// their timers as fast as possible, calls would have to queue behind them for store reads and for
-// processors. Shards with a backlog therefore alternate, running one page of timers each, and
-// together use only half of the processors.
+// Many timers may be due at the same time, for example after an outage or at midnight. If all
+// shards ran their timers as fast as possible, calls would have to queue behind the timers for
+// store reads and for processors. Shards with a backlog therefore alternate, running one page of
+// timers each, and together use only half of the processors.
 
 // pageTimeout is the longest time that one page may hold up the pages of other shards. A page can
 // take longer if it waits for the store or for its shard, or if the machine is busy with calls.
-// None of these should starve the other shards' timers.
+// None of these delays should starve the other shards' timers.
 const pageTimeout = 20 * time.Millisecond
 
-// backlog is a shard's entry in the queue Runtime.behind. It outlives activations, because that
-// queue has room for only one entry per shard.
+// backlog is a shard's entry in the queue Runtime.behind. The entry outlives activations, because
+// that queue has room for only one entry per shard.
 type backlog struct {
 	queued bool
 	// pageDone, if not nil, is closed when the turns of the shard's current page have run.

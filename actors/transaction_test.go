@@ -133,8 +133,8 @@ func TestTransactions(t *testing.T) {
 	}
 }
 
-// TestTransactionResults checks that each operation sees the changes of the earlier ones, that a
-// key may be used more than once, and that the results are in the order of the operations.
+// TestTransactionResults checks that each operation sees the changes of the earlier operations,
+// that a key may be used more than once, and that the results are in the order of the operations.
 func TestTransactionResults(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withTransactions)
@@ -174,8 +174,8 @@ func TestTransactionResults(t *testing.T) {
 	}
 }
 
-// TestTransactionAtTheGate checks that no caller sees any part of a transaction before all of it
-// is durable, or if its commit fails.
+// TestTransactionAtTheGate checks that no caller sees any part of a transaction before the whole
+// transaction is durable, or if the transaction's commit fails.
 func TestTransactionAtTheGate(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -242,7 +242,7 @@ func TestTransactionAtTheGate(t *testing.T) {
 }
 
 // TestTransactionWaitsForItsStates checks that a transaction runs once all its grains are loaded,
-// and that a later call to a grain that is being loaded runs after it.
+// and that a later call to a grain that is being loaded runs after the transaction.
 func TestTransactionWaitsForItsStates(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -386,7 +386,7 @@ func TestTransactionExpiry(t *testing.T) {
 }
 
 // TestTransactionGuards checks that grains record the fencing token of a successful transaction,
-// but not the token of a refused one.
+// but not the token of a refused transaction.
 func TestTransactionGuards(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withTransactions)
@@ -464,8 +464,8 @@ func (stateless) Due() int64                                                    
 func (stateless) Append(b []byte) ([]byte, error)                                { return b, nil }
 func (stateless) Decode([]byte) error                                            { return nil }
 
-// TestTransactionOfBadKinds checks that no matter how a kind misbehaves, its transaction is undone
-// as a whole, and nothing else is undone.
+// TestTransactionOfBadKinds checks that no matter how a kind misbehaves, the transaction that uses
+// the kind is undone as a whole, and nothing else is undone.
 func TestTransactionOfBadKinds(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

@@ -13,24 +13,24 @@ import (
 )
 
 // Transactions. A Composer is a kind whose commands consist of steps on other grains of the shard.
-// The shard waits until all those grains are resident, expires the ones that are due, and runs the
-// steps in one turn. If a step fails, the earlier steps are undone. A commit starts between turns
-// and takes all dirty states, so it contains either all of a transaction or none of it. The reply
-// is sent once every state that the steps read or changed is durable.
+// The shard waits until all those grains are resident, expires the grains that are due, and runs
+// the steps in one turn. If a step fails, the earlier steps are undone. A commit starts between
+// turns and takes all dirty states, so a commit contains either all or none of a transaction's
+// changes. The reply is sent once every state that the steps read or changed is durable.
 
 // maxReplyBytes limits the encoded reply of a transaction, because clients accept only messages of
 // a limited size, and a session stores the reply.
 const maxReplyBytes = 1 << 20
 
-// grainOf returns the grain that transactions.admit last found for a step, or nil if it found
-// none.
+// grainOf returns the grain that transactions.admit last found for a step, or nil if no grain was
+// found.
 func grainOf(st *Step) *grain {
 	g, _ := st.Grain.(*grain)
 	return g
 }
 
 // transactions is the part that runs calls on several grains: transactions, independent steps and
-// imports. It stores nothing itself; its changes are committed with the grains.
+// imports. This part stores nothing itself; its changes are committed with the grains.
 type transactions struct {
 	shard  *shard
 	items  []*grain // the grains of the running call
@@ -53,14 +53,14 @@ type undoStep struct {
 	grain *grain
 	state State // nil if only the guards changed
 	size  int
-	// guarded is set if the step changed the grain's fencing tokens. In that case, the fields
+	// guarded is set if the step changed the grain's fencing tokens. In that case, the fields named
 	// marks and changed hold the earlier values of the guardTable fields with the same names.
 	guarded, changed bool
 	marks            []record.Mark
 }
 
-// compose splits the command of a Composer into steps, and validates them. The keys of all steps
-// must be in the same shard as the call's own key.
+// compose splits the command of a Composer into steps, and validates the steps. The keys of all
+// steps must be in the same shard as the call's own key.
 func (r *Runtime) compose(of Composer, key string, command, reply proto.Message) ([]Step, error) {
 	steps, err := of.Compose(command, reply)
 	if err != nil {
@@ -147,7 +147,7 @@ func (tx *transactions) admit(c *call) {
 		st.Grain, tx.items = g, append(tx.items, g)
 		in := st.Imported
 		if s.residents.needsLoad(g, len(in.GetAnswers()) > 0, st.Guard != nil || len(in.GetGuards()) > 0, len(in.GetMessages()) > 0) {
-			last = g // loads run in the order of their requests, so this one finishes last
+			last = g // loads run in the order of their requests, so this grain's load finishes last
 		}
 	}
 	switch of, each := s.rt.kinds[c.kindIndex].composer.(Gatherer); {
@@ -161,8 +161,8 @@ func (tx *transactions) admit(c *call) {
 	clear(tx.items)
 }
 
-// waitPinned makes a call wait for the load of one of its grains, and keeps the others resident.
-// If they were not kept resident, loading one could evict another when memory is short.
+// waitPinned makes a call wait for the load of one of its grains, and keeps the call's other grains
+// resident. Otherwise, loading one of the grains could evict another of them when memory is short.
 func (tx *transactions) waitPinned(c *call, on *grain) {
 	for _, g := range tx.items {
 		if g != nil {
@@ -283,8 +283,8 @@ func (tx *transactions) step(c *call, st *Step) error {
 		return failure.New(failure.UnknownMethod, "a transaction can use a %s only in a condition", st.Kind)
 	}
 	size := g.size()
-	// The handler reads the reply and the guard from the call, so temporarily replace them with
-	// those of the step.
+	// The handler reads the reply and the guard from the call, so temporarily replace the call's
+	// reply and guard with the step's.
 	reply, guard := c.reply, c.guard
 	c.reply, c.guard = st.Reply, st.Guard
 	changed, err := s.applyGuarded(g, c, st.Command)
@@ -379,6 +379,6 @@ func (c *call) rewind(r *Runtime) {
 		proto.Reset(c.reply)
 	}
 	if c.steps != nil {
-		c.steps, _ = r.compose(r.kinds[c.kindIndex].composer, c.key, c.command, c.reply) // cannot fail, since it succeeded before
+		c.steps, _ = r.compose(r.kinds[c.kindIndex].composer, c.key, c.command, c.reply) // cannot fail, since compose succeeded for this command before
 	}
 }

@@ -16,10 +16,10 @@ import (
 )
 
 // An import brings keys from another store, with one command for many keys of a shard. Each key is
-// an independent step. The kind decides whether the imported state replaces the existing one
-// ([kind.Import]). All data of the key is added in the same turn, so that no commit contains only
-// a part of it. Acknowledged data is kept: idempotency results, guards and messages are merged
-// with the ones that the grain already has. Repeating an import therefore changes nothing.
+// an independent step. The kind decides whether the imported state replaces the existing state
+// ([kind.Import]). All data of the key is added in the same turn, so that no commit contains only a
+// part of the key's data. Acknowledged data is kept: idempotency results, guards and messages are
+// merged with the data that the grain already has. Repeating an import therefore changes nothing.
 
 // importKind is the kind of the import command. Its grains have no state.
 type importKind struct{}
@@ -97,8 +97,8 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 // maxPartialStates is how many partly received states a shard keeps.
 const maxPartialStates = 16
 
-// joinState collects the parts of a state. When the last part arrives, it stores the whole state
-// in the import command.
+// joinState collects the parts of a state. When the last part arrives, joinState stores the whole
+// state in the import command.
 func (tx *transactions) joinState(g *grain, in *kind.Import) error {
 	if in.GetStateSize() == 0 {
 		return nil
@@ -120,8 +120,8 @@ func (tx *transactions) joinState(g *grain, in *kind.Import) error {
 	return nil
 }
 
-// awaitsImport reports whether c is an import that cannot run now, because it must wait or was
-// rejected. An import waits until the shard's epoch is higher than that of the exporting store.
+// awaitsImport reports whether c is an import that cannot run now, because the import must wait or
+// was rejected. An import waits until the shard's epoch is higher than the exporting store's epoch.
 // The versions and fencing tokens that the shard issues afterward are then higher than any that
 // either store issued before.
 func (tx *transactions) awaitsImport(c *call) bool {
@@ -170,7 +170,7 @@ func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCom
 		return nil, err
 	}
 	// Add a margin in case the epoch rose during the export. Only the last line of the exported
-	// file would show that.
+	// file would show such a rise.
 	next := min(max(highest, q.GetEpoch(), clockEpoch(now))+importLead, math.MaxUint32) << epochShift
 	if err := r.prepareScan(ctx); err != nil {
 		return nil, err

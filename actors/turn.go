@@ -47,7 +47,7 @@ func (s *shard) turn(g *grain, c *call) {
 		s.waits.leaveSlow(c.slow)
 	}
 	if last && err != nil {
-		s.waits.cancel(g, c) // remove the call's entry from the state, because no other call waits on it
+		s.waits.cancel(g, c) // remove the call's entry from the state, because no other call waits under the same name
 	}
 	flags := grainFlags(0)
 	switch {
@@ -85,10 +85,10 @@ func (s *shard) plainTurn(g *grain, c *call) {
 	}
 }
 
-// finishTurn applies the effects of a handler: it marks the grain dirty if it has changed, sends
-// its messages, and resumes the calls that it has woken. The argument before is the size that the
-// state had before the turn. If a message joined a local queue that is backed up, finishTurn
-// returns that queue.
+// finishTurn applies the effects of a handler: it marks the grain dirty if the state has changed,
+// sends the handler's messages, and resumes the calls that the handler has woken. The argument
+// before is the size that the state had before the turn. If a message joined a local queue that is
+// backed up, finishTurn returns that queue.
 func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQueue) {
 	if finished := s.turnArg.Finished; finished != nil {
 		s.turnArg.Finished = nil
@@ -121,8 +121,8 @@ func (s *shard) taskTurn(g *grain, c *call) {
 	}
 }
 
-// hasToWait reports whether err means that the call has no result yet. If so, it arranges for the
-// call to get another turn.
+// hasToWait reports whether err means that the call has no result yet. If so, hasToWait arranges
+// for the call to get another turn.
 func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, resumed bool) bool {
 	switch waits := err.(type) { //nolint:errorlint // handlers return it bare
 	case *Parked:
@@ -139,7 +139,7 @@ func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, res
 }
 
 // dueTurn completes the turn of a timer. If the state itself was due, shard.expire has already
-// handled that, so only expired idempotency keys remain to be pruned.
+// expired the state, so only expired idempotency keys remain to be pruned.
 func (s *shard) dueTurn(g *grain, c *call) {
 	if t := g.dedup(); t != nil && c.idempotencyKey == dedupSweep {
 		s.dedup.prune(g)
@@ -162,8 +162,9 @@ func (s *shard) applyGuarded(g *grain, c *call, command proto.Message) (changed 
 	return s.apply(g, c, command)
 }
 
-// apply runs the handler, and undoes its changes if it fails. A nil command tells the state that
-// its due time has passed. That turn precedes the call's own turn.
+// apply runs the handler, and undoes the handler's changes if the handler fails. A nil command
+// tells the state that its due time has passed. The turn with the nil command precedes the call's
+// own turn.
 func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, err error) {
 	g.begin()
 	returned, last := false, uint64(0)
@@ -230,15 +231,16 @@ func (s *shard) undo(g *grain) {
 	g.state.Assign(g.kind.undo)
 }
 
-// handlerFailed undoes a turn that panicked. reason is nil if the handler called runtime.Goexit,
-// which ends the runner's goroutine; in that case shard.panicked completes the call.
+// handlerFailed undoes a turn that panicked. The argument reason is nil if the handler called
+// runtime.Goexit, which ends the runner's goroutine; in that case shard.panicked completes the
+// call.
 func (s *shard) handlerFailed(g *grain, c *call, reason any) error {
 	s.undo(g)
 	return s.panicked(g, c, reason, debug.Stack())
 }
 
-// expire gives a state whose due time has passed a turn in which to expire, before any call sees
-// the state. If expire fails, the call must not run, because it would see an expired state.
+// expire runs the turn in which a state expires after its due time has passed, before any call sees
+// the state. If expire fails, the call must not run, because the call would see an expired state.
 func (s *shard) expire(g *grain, c *call) error {
 	due := g.state.Due()
 	if due == 0 || due > s.now() {
@@ -291,8 +293,8 @@ func isNoAnswer(err error) bool {
 	}
 }
 
-// introduce passes the call's identity, and its finished slow handler if there is one, to the
-// turn.
+// introduce passes the call's identity to the turn. If the call has a slow handler that has
+// finished, introduce passes that handler too.
 func (s *shard) introduce(c *call) {
 	s.turnArg.Identity, s.turnArg.Ended = c.identify(), nil
 	if c.finished {
@@ -336,8 +338,8 @@ func (s *shard) undoTurn(g *grain, c *call) {
 	}
 }
 
-// panicked logs a handler's panic and returns the error for it. reason is nil if the handler ended
-// its goroutine instead; in that case this function also completes the call.
+// panicked logs a handler's panic and returns the error for the call. The argument reason is nil if
+// the handler ended its goroutine instead; in that case this function also completes the call.
 func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 	s.counts.panics.Add(1)
 	method := methodName(c.method, c.command)

@@ -42,7 +42,7 @@ type twinOp struct {
 	value int64
 }
 
-// twinLimit is the upper bound that adds place on a counter's value, so that some of them are
+// twinLimit is the maximum counter value that each addition specifies, so that some additions are
 // refused.
 const twinLimit = 12
 
@@ -130,8 +130,8 @@ func randomOp(rnd *rand.Rand) twinOp {
 	return twinOp{[]string{"put", "put new", "read", "delete"}[rnd.IntN(4)], "{x}m" + strconv.Itoa(rnd.IntN(3)), rnd.Int64N(100)}
 }
 
-// fill adds the twin's conditions and operations to a real transaction. It returns a function for
-// each operation that reads its result.
+// fill adds the twin's conditions and operations to a real transaction. For each operation, it
+// returns a function that reads the operation's result.
 func fill(x *handles.Txn, conditions, operations []twinOp) (answers []func() string) {
 	for _, c := range conditions {
 		switch c.do {
@@ -268,12 +268,12 @@ func againstTwin(t *testing.T, seed uint64, steps int, kinds func(*actors.Config
 // counter {x}order gives that position.
 type noted struct {
 	order      int64
-	reads      int // 1 if it is a read-only snapshot
+	reads      int // 1 if the transaction is a read-only snapshot
 	operations []twinOp
 	answers    []string
 }
 
-// TestTransactionsAreSerial runs concurrent transactions and snapshots. Their results must match a
+// TestTransactionsAreSerial runs concurrent transactions and snapshots. The results must match a
 // serial execution, in the order of a counter that each transaction increments.
 func TestTransactionsAreSerial(t *testing.T) {
 	t.Parallel()
@@ -338,7 +338,7 @@ func serialLoad(r *rig, seed uint64) (all []noted) {
 }
 
 // checkSerial replays all transactions on a twin, in order. A snapshot runs after the last
-// transaction that it has seen.
+// transaction whose changes the snapshot has seen.
 func checkSerial(all []noted) error {
 	slices.SortStableFunc(all, func(a, b noted) int {
 		return cmp.Or(cmp.Compare(a.order, b.order), cmp.Compare(a.reads, b.reads))

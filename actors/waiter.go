@@ -8,7 +8,7 @@ import (
 )
 
 // Waiter lets one goroutine wait for several submitted operations. Results that arrive after Wait
-// has given up are safe, because they touch only the Waiter.
+// has given up are safe, because delivering a result touches only the Waiter.
 type Waiter struct {
 	sinks []sink
 	// remaining counts the operations that have not completed, plus one as long as Wait has not
@@ -19,7 +19,7 @@ type Waiter struct {
 }
 
 // sink is the completer of one operation. The operation may complete just as the Waiter gives up.
-// Whichever of them first swaps the field state decides the outcome.
+// The goroutine that first swaps the field named state decides the outcome.
 type sink struct {
 	waiter *Waiter
 	state  atomic.Uint32
@@ -27,8 +27,8 @@ type sink struct {
 	err    error
 }
 
-// NewWaiter returns a Waiter for n operations. Each of them must be submitted, or completed by the
-// caller, before Wait is called.
+// NewWaiter returns a Waiter for n operations. Each operation must be submitted, or completed by
+// the caller, before Wait is called.
 func NewWaiter(n int) *Waiter {
 	w := &Waiter{sinks: make([]sink, n), ended: make(chan struct{})}
 	w.remaining.Store(int32(n) + 1)
@@ -56,7 +56,7 @@ func (w *Waiter) arrive() {
 }
 
 // Wait blocks until all operations have completed or ctx is done. It reports whether it gave up
-// before all had completed.
+// before all operations had completed.
 func (w *Waiter) Wait(ctx context.Context) (unanswered bool) {
 	w.arrive()
 	select {
@@ -73,9 +73,9 @@ func (w *Waiter) Wait(ctx context.Context) (unanswered bool) {
 	}
 }
 
-// Answer returns the result of operation i. It must be called after Wait. An operation that has
-// not completed gets the same error as an Invoke whose caller gave up, and the runtime may still
-// be using its command and reply.
+// Answer returns the result of operation i. Answer must be called after Wait. An operation that has
+// not completed gets the same error as an Invoke whose caller gave up, and the runtime may still be
+// using its command and reply.
 func (w *Waiter) Answer(i int) (epoch uint64, err error) {
 	s := &w.sinks[i]
 	if s.state.CompareAndSwap(slotWaiting, slotAbandoned) {

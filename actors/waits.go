@@ -1,8 +1,8 @@
 package actors
 
-// waits is the part that keeps the calls that wait for something other than the store. These are
-// the parked calls, which wait for a wake-up, the calls of running slow handlers, and the calls
-// that are queued behind those handlers.
+// waits is the part that keeps the calls that wait for something other than the store. There are
+// three types of such calls: parked calls (which wait for a wake-up), the calls of running slow
+// handlers, and the calls that are queued behind those handlers.
 type waits struct {
 	shard  *shard
 	parked parkedCalls

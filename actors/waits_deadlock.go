@@ -12,13 +12,14 @@ import (
 )
 
 // Slow handlers that call each other's grains can deadlock. If the cycle lies within one chain of
-// calls, the last call detects it at once, because each call carries the list of its callers.
+// calls, the last call of the chain detects the cycle immediately, because each call carries the
+// list of its callers.
 //
 // Any other cycle includes two or more calls that are queued at busy grains. A shard looks for a
-// cycle when a call is queued at one of its grains and that grain's handler is itself waiting for
-// a write. It reads the wait-for graph, starting at that grain. An edge counts only if both of its
-// ends confirm it. Every shard on the cycle finds the cycle, but only the queued call whose caller
-// has the greatest ID fails, so the other handlers continue.
+// cycle when a call is queued at one of its grains and that grain's handler is itself waiting for a
+// write. The shard then reads the wait-for graph, starting at that grain. An edge counts only if
+// the grains at both ends report the wait. Every shard on the cycle finds the cycle, but only the
+// queued call whose caller has the greatest ID fails, so the other handlers continue.
 
 const (
 	// searchSweeps is the number of sweeps before the first search, and between searches.
@@ -38,7 +39,7 @@ type deadlockSearch struct {
 // grainWaits is the reply to [kind.MethodWaits]. It identifies handlers by their IDs.
 type grainWaits struct {
 	// Handler is the slow handler that is running at the grain, or empty if there is none. Caller
-	// is the handler that called it.
+	// is the handler that called the running handler.
 	Handler string `json:"handler,omitempty"`
 	Caller  string `json:"caller,omitempty"`
 	// Queued lists the handlers whose calls wait for Handler to end.
@@ -168,9 +169,10 @@ func (r *Runtime) readWaitGraph(ctx context.Context, name grainName, start *grai
 }
 
 // cycle looks for a path in the graph from the given grain to the victim, and returns the keys on
-// that path. The victim is a handler whose call waits for the handler at which the search began
-// (the argument first). cycle considers only paths on which the victim has the greatest ID among
-// the queued callers, and returns nil if there is no such path.
+// that path. The argument named first identifies the handler at which the search began, and the
+// victim is a handler whose call waits for that handler. The function considers only paths on which
+// the victim has the greatest ID among the queued callers, and returns nil if there is no such
+// path.
 func (graph waitGraph) cycle(at grainName, first, victim string, seen map[grainName]bool) []string {
 	seen[at] = true
 	from := graph[at]

@@ -11,13 +11,13 @@ import (
 
 const (
 	// keptAwaited is the length that parkedCalls.grains may reach before the grains that have no
-	// parked call are removed from it.
+	// parked call are removed from that list.
 	keptAwaited = 64
-	// comparedWaits limits how many waits at one grain are compared to find the longest.
+	// comparedWaits limits how many waits at one grain are compared to find the longest wait.
 	comparedWaits = 1000
 )
 
-// note adds a grain to p.grains, because a call is parked at it.
+// note adds a grain to p.grains, because a call is parked at that grain.
 func (p *parkedCalls) note(g *grain) {
 	if g.is(awaited) {
 		return
@@ -87,7 +87,7 @@ func (wt *waits) list() []*quernv1.KeyWaits {
 	return longestWaits(waits)
 }
 
-// longestWaits sorts waits, longest first, and returns at most stats.MaxTop of them.
+// longestWaits sorts waits, longest first, and returns at most the first stats.MaxTop waits.
 func longestWaits(waits []*quernv1.KeyWaits) []*quernv1.KeyWaits {
 	slices.SortFunc(waits, func(a, b *quernv1.KeyWaits) int {
 		return cmp.Or(cmp.Compare(b.GetLongest(), a.GetLongest()), cmp.Compare(b.GetAverage(), a.GetAverage()), cmp.Compare(a.GetKey(), b.GetKey()))

@@ -7,12 +7,13 @@ import (
 
 // If a slow handler fails, the change to its own grain is undone, but its writes to other grains
 // are not. A caller who is told that nothing was done may retry with a new idempotency key, and
-// those writes would then be applied twice. Such a call therefore ends with OUTCOME_UNKNOWN. That
-// result is not stored, so a retry runs the handler again, under the same identity.
+// those writes would then be applied twice. A call whose handler fails after such writes therefore
+// ends with OUTCOME_UNKNOWN. That result is not stored, so a retry runs the handler again, under
+// the same identity.
 //
-// A refusal is returned unchanged, because the handler chose it and knows what it has written. If
-// refusals also became OUTCOME_UNKNOWN, a handler that compensates for its writes and then refuses
-// could never give its call a final result.
+// A refusal is returned unchanged, because the handler chose to refuse and knows what it has
+// written. If refusals also became OUTCOME_UNKNOWN, a handler that compensates for its writes and
+// then refuses could never give its call a final result.
 
 // outcome returns the error to report for a call that fails with err after its slow handler may
 // have run.
@@ -32,7 +33,7 @@ func (c *call) outcome(err error) error {
 	case e.Reason == failure.Refused && traces.Unsettled:
 		return c.unknown(e, "the handler refused with "+string(e.Refusal())+" without knowing whether its write to another grain was applied")
 	case c.task == taskMail && e.Reason == failure.HandlerFailed && traces.Hindrance != nil:
-		return failure.New(traces.Hindrance.Reason, "%s", e.Message) // a retryable reason keeps later messages from overtaking this one
+		return failure.New(traces.Hindrance.Reason, "%s", e.Message) // a retryable reason keeps later messages from overtaking this message
 	case e.Reason == failure.Refused, c.task == taskMail: // a message is retried in any case
 		return e
 	case traces.Wrote || c.wroteOthers:
@@ -47,7 +48,7 @@ func (c *call) outcome(err error) error {
 }
 
 // unknown turns a failure into OUTCOME_UNKNOWN. Of the original reasons, only HANDLER_FAILED stays
-// visible to errors.Is, because callers take the others as proof that nothing happened.
+// visible to errors.Is, because callers take any other reason as proof that nothing happened.
 func (c *call) unknown(e *failure.Error, why string) error {
 	switch {
 	case c.task == taskMail:

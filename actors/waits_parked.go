@@ -22,25 +22,25 @@ type parkedCalls struct {
 	// byDeadline holds the calls whose deadlines the shard must enforce, because no goroutine is
 	// blocked waiting for those calls.
 	byDeadline deadlines
-	// next is the earliest of these deadlines (see moment), or 0 if there is none. The sweeper
-	// reads it.
+	// next is the earliest of these deadlines (see moment), or 0 if there is no deadline. The
+	// sweeper reads this field.
 	next atomic.Int64
-	// grains lists the grains at which calls are parked, and may include some that no longer have
-	// any. listed is its length.
+	// grains lists the grains at which calls are parked, and may include grains that no longer have
+	// a parked call. The field listed is the length of that list.
 	grains []*grain
 	listed atomic.Int32
 }
 
-// waiters is the group of calls that are parked at a grain under one name. Waking that name
-// resumes them all.
+// waiters is the group of calls that are parked at a grain under one name. Waking that name resumes
+// all calls in the group.
 type waiters struct {
 	name  string
 	first *parking // the list of parked calls
 	last  *parking
-	n     int // counts the parked calls, and the woken ones that have not run again
+	n     int // counts the parked calls, and the woken calls that have not run again
 }
 
-// parking is a parked call's entry in its group. It is stored inside the call.
+// parking is a parked call's entry in its group. The entry is stored inside the call.
 type parking struct {
 	call       *call
 	grain      *grain
@@ -83,13 +83,13 @@ type Ticket struct {
 	given atomic.Bool
 	// final is set if no client will retry the operation's number.
 	final  atomic.Bool
-	parked *call // only the shard's turn may touch it
+	parked *call // only the shard's turn may touch this field
 }
 
-// Cancel cancels the operation. It may be called at any time, more than once, and on a nil Ticket.
-// If final is true and the operation has a number, CANCELED is stored as its result, so that a
-// late copy of the request does not wait again. Otherwise the client may retry with the same
-// number.
+// Cancel cancels the operation. Cancel may be called at any time, more than once, and on a nil
+// Ticket. If the argument final is true and the operation has a number, CANCELED is stored as the
+// operation's result, so that a late copy of the request does not wait again. Otherwise the client
+// may retry with the same number.
 func (t *Ticket) Cancel(final bool) {
 	if t == nil {
 		return
@@ -174,7 +174,7 @@ func (wt *waits) park(g *grain, c *call, name string) {
 	}
 }
 
-// group returns the group of waiters with the given name, and creates it if necessary.
+// group returns the group of waiters with the given name, and creates the group if necessary.
 func (x *extra) group(name string) *waiters {
 	w := x.waiters[name]
 	if w != nil {
@@ -191,7 +191,7 @@ func (x *extra) group(name string) *waiters {
 	return w
 }
 
-// unpark removes a parked call from its group's list, because it was woken or is ending.
+// unpark removes a parked call from its group's list, because the call was woken or is ending.
 func (wt *waits) unpark(c *call) {
 	p := c.parking
 	p.group.remove(p)
@@ -210,8 +210,8 @@ func (wt *waits) unpark(c *call) {
 	}
 }
 
-// leaveGroup removes an unparked call from its group's count, and reports whether it was the last
-// call of the group.
+// leaveGroup removes an unparked call from its group's count, and reports whether the call was the
+// last one in the group.
 func (c *call) leaveGroup() (last bool) {
 	p := c.parking
 	c.parking = nil
@@ -250,11 +250,11 @@ func (wt *waits) wakeUp(g *grain) {
 
 // resumeWaiter begins the next turn of a call that was parked. It has three results:
 //
-//   - resumed is true if the handler must be told that the call has waited. It is false after
-//     a reload, because the call then starts from the beginning.
+//   - resumed is true if the handler must be told that the call has waited. The result is false
+//     after a reload, because the call then starts from the beginning.
 //   - last is true if the group has no other call.
 //   - ended is true if the call was canceled or its deadline has passed, and resumeWaiter has
-//     therefore completed it.
+//     therefore completed the call.
 func (wt *waits) resumeWaiter(g *grain, c *call) (resumed, last, ended bool) {
 	s := wt.shard
 	p := c.parking
@@ -277,7 +277,7 @@ func (wt *waits) resumeWaiter(g *grain, c *call) (resumed, last, ended bool) {
 	return resumed, false, true
 }
 
-// endParked fails a parked call with err, and removes whatever it has added to the state.
+// endParked fails a parked call with err, and removes whatever the call has added to the state.
 func (wt *waits) endParked(c *call, err *failure.Error) {
 	s := wt.shard
 	g := c.parking.grain
@@ -291,8 +291,8 @@ func (wt *waits) endParked(c *call, err *failure.Error) {
 }
 
 // abandonWait removes whatever a parked call has added to the state, such as its entry in a lock's
-// queue, because its handler will not run again. It does nothing if the call was not parked, or if
-// other calls remain in its group.
+// queue, because the call's handler will not run again. It does nothing if the call was not parked,
+// or if other calls remain in its group.
 func (wt *waits) abandonWait(c *call) {
 	p := c.parking
 	if p == nil {
@@ -346,8 +346,8 @@ func (wt *waits) failWaiters(g *grain, err error) {
 	}
 }
 
-// failParked fails all parked calls with err. Their entries stay in the states, so that clients
-// find them again when they retry.
+// failParked fails all parked calls with err. The calls' entries stay in the grains' states, so
+// that a client that retries finds its entry again.
 func (wt *waits) failParked(err error) {
 	if wt.parked.n == 0 {
 		return

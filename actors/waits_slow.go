@@ -13,11 +13,12 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// Slow handlers ([kind.Slow]) may wait, so each runs on its own goroutine. The grain is busy in
-// the meantime: writes queue in order of arrival, and reads see the state from before the handler.
-// When the handler has ended, its call gets a second turn, which adopts the handler's changes.
+// Slow handlers ([kind.Slow]) may wait, so each slow handler runs on its own goroutine. The grain
+// is busy in the meantime: writes queue in order of arrival, and reads see the state from before
+// the handler. When the handler has ended, its call gets a second turn, which adopts the handler's
+// changes.
 //
-// Like a reply, a slow handler can reveal the state that it sees to the outside world. It
+// Like a reply, a slow handler can reveal the state that it sees to the outside world. The handler
 // therefore waits at the output gate, and starts only when that state is durable.
 
 const (
@@ -30,10 +31,10 @@ const (
 // slowCalls tracks the running slow handlers of a shard.
 type slowCalls struct {
 	running []*slowCall
-	// n is the length of running. The sweeper reads it.
+	// n is the length of the slice running. The sweeper reads this field.
 	n atomic.Int32
-	// awaited counts the handlers that FinishHandlers waits for. finished is closed when the last
-	// of them has ended.
+	// awaited counts the handlers that FinishHandlers waits for. The channel finished is closed
+	// when the last of those handlers has ended.
 	awaited  int
 	finished chan struct{}
 }
@@ -56,8 +57,8 @@ type slowCall struct { //nolint:errname // it stands in for an error, but is not
 	// state decides whether the handler's goroutine or the shard owns the call.
 	state    atomic.Uint32
 	search   deadlockSearch
-	awaited  bool // FinishHandlers waits for it
-	stopping bool // its context was canceled because the node is stopping
+	awaited  bool // FinishHandlers waits for this handler
+	stopping bool // the handler's context was canceled because the node is stopping
 }
 
 // brokenHandler describes a handler that panicked or ended its goroutine.
@@ -69,8 +70,8 @@ type brokenHandler struct {
 const (
 	slowWaits   uint32 = iota // waiting at the output gate
 	slowRuns                  // the handler's goroutine owns the call
-	slowEnded                 // that goroutine has sent the call back to the shard
-	slowDropped               // the shard has taken the call away from that goroutine
+	slowEnded                 // the handler's goroutine has sent the call back to the shard
+	slowDropped               // the shard has taken the call away from the handler's goroutine
 )
 
 // Error implements error.
@@ -123,8 +124,8 @@ func (c *slowContext) end() {
 
 var errSlow = failure.New(failure.Slow, "the method has a slow handler; call it through GrainService.WriteSlow")
 
-// beginSlow marks the grain busy, and starts the call's handler once the state that it will see is
-// durable.
+// beginSlow marks the grain busy, and starts the call's handler once the state that the handler
+// will see is durable.
 func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 	s := wt.shard
 	switch {
@@ -209,7 +210,8 @@ func (r *slowCall) sendBack() {
 }
 
 // finishSlow admits the second turn of a call whose handler has ended. If the grain's state was
-// discarded while the handler ran, it returns false, and the call starts again from the beginning.
+// discarded while the handler ran, finishSlow returns false, and the call starts again from the
+// beginning.
 func (wt *waits) finishSlow(c *call) (handled bool) {
 	s := wt.shard
 	r := c.slow
@@ -438,7 +440,8 @@ func (wt *waits) dropSlow(g *grain) {
 	wt.shard.box.ready.push(c)
 }
 
-// cutSlow interrupts the handlers that delay a drain. Their calls start again later.
+// cutSlow interrupts the handlers that delay a drain. The calls of those handlers start again
+// later.
 func (wt *waits) cutSlow(now time.Time) {
 	s := wt.shard
 	if !s.transitions.drainOverdue(now) {

@@ -13,9 +13,10 @@ const stopGrace = time.Second
 // done. The runtime keeps serving in the meantime, because those handlers call other grains. A
 // stopping node calls FinishHandlers first, and only once.
 //
-// If refuse is true, new slow handlers start only for calls from running ones. Other calls to slow
-// handlers get STOPPING, and messages stay stored for the next start. A member of a cluster passes
-// false, because handlers that start later can run again on the next owner.
+// If the argument refuse is true, new slow handlers start only for calls from slow handlers that
+// are already running. Other calls to slow handlers get STOPPING, and messages stay stored for the
+// next start. A member of a cluster passes false, because handlers that start later can run again
+// on the next owner.
 func (r *Runtime) FinishHandlers(ctx context.Context, refuse bool) {
 	r.finishing.Store(refuse)
 	finished := make([]chan struct{}, len(r.shards))

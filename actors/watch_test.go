@@ -35,7 +35,7 @@ func seenOf(e *handles.Event) seen {
 	}
 }
 
-// observer is a watch that blocks on each event until the test receives it.
+// observer is a watch that blocks on each event until the test receives the event.
 type observer struct {
 	events chan seen
 	end    chan error
@@ -65,7 +65,8 @@ func (r *rig) observe(tb testing.TB, key string, idle time.Duration) *observer {
 	return o
 }
 
-// until receives events until one has the given value, and checks their order.
+// until receives events and checks their order. It stops at the first event that has the given
+// value.
 func (o *observer) until(tb testing.TB, value int64) seen {
 	tb.Helper()
 	var last seen
@@ -288,7 +289,8 @@ func TestWatchEnds(t *testing.T) {
 }
 
 // TestWatchAtTheGateWhenItsShardEnds ends a shard's activation before a watch has had its first
-// event. The watch must get NOT_OWNER, which tells it to start again, rather than OUTCOME_UNKNOWN.
+// event. The watch must get NOT_OWNER, which tells the client to restart the watch, rather than
+// OUTCOME_UNKNOWN.
 func TestWatchAtTheGateWhenItsShardEnds(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -341,7 +343,7 @@ func TestWatchRefusals(t *testing.T) {
 }
 
 // TestWatchersAreBounded checks the limits on watchers, and that a watcher that leaves frees its
-// slot at once.
+// slot immediately.
 func TestWatchersAreBounded(t *testing.T) {
 	t.Parallel()
 	const perKey, perShard = 3, 5
@@ -461,7 +463,7 @@ func TestWatchSurvivesEviction(t *testing.T) {
 }
 
 // TestLastStateArrives checks that watchers that read at different speeds see rising values, and
-// eventually the last one.
+// eventually the last value.
 func TestLastStateArrives(t *testing.T) {
 	t.Parallel()
 	bothStores(t, func(t *testing.T, store storage.Store) {

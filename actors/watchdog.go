@@ -13,21 +13,22 @@ import (
 )
 
 // A user's handler that does not return blocks its shard, and Go cannot stop a goroutine. The
-// sweeper therefore watches running handlers. A handler that takes longer than slowHandler is
-// logged. One that runs for lostAfter is detached: the shard continues with the grain's state from
-// before the turn, and whatever the handler still does has no effect.
+// sweeper therefore watches running handlers. A handler that takes longer than the threshold
+// slowHandler is logged. A handler that runs for the duration lostAfter is detached: the shard
+// continues with the grain's state from before the turn, and whatever the handler still does has no
+// effect.
 
 const (
 	slowHandler = time.Second
 	lostAfter   = 5 * time.Second
-	// A grain whose handler was detached rejects calls for firstQuarantine. The time doubles with
-	// each further detached handler, up to maxQuarantine.
+	// A grain whose handler was detached rejects calls for the duration firstQuarantine. That
+	// duration doubles with each further detached handler, up to maxQuarantine.
 	firstQuarantine = 5 * time.Second
 	maxQuarantine   = 5 * time.Minute
 )
 
-// watchdog is the part that watches the running handler from the sweeper's goroutine. It outlives
-// activations, because the sweeper, which uses it, does too.
+// watchdog is the part that watches the running handler from the sweeper's goroutine. The watchdog
+// outlives activations, because the sweeper keeps using it from one activation to the next.
 type watchdog struct {
 	shard *shard
 	call  uint64       // the number of the handler run that was last seen
@@ -43,7 +44,7 @@ type lostHandler struct {
 	until      int64 // by the shard's clock
 }
 
-// check logs or detaches a handler that runs for too long. The sweeper calls it.
+// check logs or detaches a handler that runs for too long. The sweeper calls this method.
 func (wd *watchdog) check(now time.Time) {
 	out := wd.shard.turnArg.Outside
 	running := out.Running()
@@ -65,7 +66,7 @@ func (wd *watchdog) check(now time.Time) {
 	}
 }
 
-// handlerWasLong logs a handler that blocked its shard for too long, once it has returned.
+// handlerWasLong logs a handler that blocked its shard for too long, once the handler has returned.
 func (wd *watchdog) handlerWasLong() {
 	took := time.Since(clockOrigin) - time.Duration(wd.since.Load())
 	method, key := wd.running()
@@ -131,8 +132,8 @@ func (wd *watchdog) detach(g *grain, method string) {
 	s.timers.sweepAt(x.lost.until)
 }
 
-// refuseQuarantined rejects a call while its grain is quarantined, and reports whether it did. It
-// lifts a quarantine that has expired.
+// refuseQuarantined rejects a call while its grain is quarantined, and reports whether the call was
+// rejected. It lifts a quarantine that has expired.
 func (wd *watchdog) refuseQuarantined(g *grain, c *call) bool {
 	s := wd.shard
 	remaining := g.extra.lost.until - s.now()

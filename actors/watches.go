@@ -25,7 +25,7 @@ var (
 // topic is a watched key during one activation of its shard. It holds only the latest event, which
 // all watchers share. A slow watcher gets the latest event when it is ready again, and costs
 // nothing in the meantime. Watchers read the atomic fields; only the shard's turn may touch the
-// others.
+// other fields.
 type topic struct {
 	event   atomic.Pointer[handles.Event]
 	ended   atomic.Pointer[failure.Error]
@@ -33,14 +33,14 @@ type topic struct {
 	queued  atomic.Bool                   // the topic is in the watchNotifier's queue
 
 	kind     *kindGrains
-	term     *leaseTerm // the lease term of its activation
+	term     *leaseTerm // the lease term of the topic's activation
 	key      string
 	watchers int
-	noted    bool // its grain is in watches.noted
+	noted    bool // the topic's grain is in watches.noted
 }
 
-// wake wakes the waiting watchers. A watcher that loaded the old channel finds it
-// closed; one that loads the new channel sees the new event.
+// wake wakes the waiting watchers. A watcher that loaded the old channel finds that channel closed;
+// a watcher that loads the new channel sees the new event.
 func (t *topic) wake() {
 	next := make(chan struct{})
 	close(*t.changed.Swap(&next))
@@ -49,8 +49,8 @@ func (t *topic) wake() {
 // watches is the part that publishes the events of watched grains.
 type watches struct {
 	shard *shard
-	// noted lists the watched grains that changed in this batch. It is only used if events do not
-	// wait for commits.
+	// noted lists the watched grains that changed in this batch. The list is only used if events do
+	// not wait for commits.
 	noted []*grain
 	n     int // the number of watchers
 	// committing holds the events of the commit in flight.
@@ -69,7 +69,7 @@ type topicEvent struct {
 	event *handles.Event
 }
 
-// watcher is one watch. It is also the completer of the call that begins it.
+// watcher is one watch. A watcher is also the completer of the call that begins the watch.
 type watcher struct {
 	shard   *shard
 	started chan error // buffered, with capacity 1
@@ -81,12 +81,12 @@ type watcher struct {
 }
 
 // Watch calls the callback with the grain's current state, and then with every change. Events are
-// durable and arrive in order, but a slow caller gets only the latest one. If idle is not 0, the
-// callback gets a heartbeat after that much time without an event.
+// durable and arrive in order, but a slow caller gets only the latest event. If the argument idle
+// is not 0, the callback gets a heartbeat after that much time without an event.
 //
-// Watch returns when ctx is done, the callback returns an error, or the shard ends its watches.
-// The shard ends them with STOPPING or NOT_OWNER; it uses NOT_OWNER even if it is only raising its
-// epoch. The returned error is either the callback's error or a *failure.Error.
+// Watch returns when ctx is done, the callback returns an error, or the shard ends its watches. The
+// shard ends watches with STOPPING or NOT_OWNER, and uses NOT_OWNER even if the shard is only
+// raising its epoch. The returned error is either the callback's error or a *failure.Error.
 func (r *Runtime) Watch(ctx context.Context, shard uint32, kind, key string, idle time.Duration, each func(*handles.Event) error) error {
 	w, err := r.beginWatch(shard, kind, key)
 	if err != nil {
@@ -202,8 +202,8 @@ func (w *watcher) next(ctx context.Context, beat <-chan time.Time) (*handles.Eve
 // close removes the watcher.
 func (w *watcher) close() { w.shard.box.post(func() { w.shard.watches.removeWatcher(w) }) }
 
-// turn begins a watch. Like a read, it waits at the gate, and runs again if the
-// state that it saw was rolled back.
+// turn begins a watch. Like a read, the call waits at the gate, and runs again if the state that
+// the call saw was rolled back.
 func (ws *watches) turn(g *grain, c *call) {
 	w, ok := c.done.(*watcher)
 	if !ok || w.gone {
@@ -253,7 +253,7 @@ func (ws *watches) removeWatcher(w *watcher) {
 	t := w.topic
 	w.gone = true
 	if t == nil || t.kind.topics[t.key] != t {
-		return // it had no turn, or its topic has ended
+		return // the watcher had no turn, or its topic has ended
 	}
 	t.watchers--
 	ws.n--
@@ -279,7 +279,7 @@ func (ws *watches) newEvent(g *grain) *handles.Event {
 }
 
 // encode captures the event of a grain that is being committed. Watchers get this state when the
-// commit is durable, even if later turns have changed it again.
+// commit is durable, even if later turns have changed the grain again.
 func (ws *watches) encode(g *grain) {
 	if t := g.kind.topics[g.key]; t != nil && !ws.shard.rt.openWatches {
 		ws.committing = append(ws.committing, topicEvent{t, ws.newEvent(g)})
@@ -325,7 +325,8 @@ func (ws *watches) dropEvents() {
 	ws.committing = ws.committing[:0]
 }
 
-// publish sets a topic's event. In a leased shard, that is deferred to the end of the batch.
+// publish sets a topic's event. In a leased shard, setting the event is deferred to the end of the
+// batch.
 func (ws *watches) publish(t *topic, e *handles.Event) {
 	if !ws.shard.ownership.leased() {
 		ws.setEvent(t, e)
@@ -334,8 +335,8 @@ func (ws *watches) publish(t *topic, e *handles.Event) {
 	ws.unpublished = append(ws.unpublished, topicEvent{t, e})
 }
 
-// setEvent replaces a topic's event. The watchNotifier wakes the watchers, so the cost for the
-// turn does not depend on their number.
+// setEvent replaces a topic's event. The watchNotifier wakes the watchers, so the cost for the turn
+// does not depend on the number of watchers.
 func (ws *watches) setEvent(t *topic, e *handles.Event) {
 	t.event.Store(e)
 	ws.shard.rt.watchNotifier.enqueue(t)

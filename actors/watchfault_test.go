@@ -25,7 +25,7 @@ import (
 
 // TestWatchersSeeNothingUndone gives commits random verdicts. A commit whose outcome is unknown is
 // either written or lost, at random. No value is set twice. Watchers must see only values that a
-// commit has already written, and eventually the last one.
+// commit has already written, and must eventually see the last value.
 func TestWatchersSeeNothingUndone(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(20) {
@@ -39,7 +39,7 @@ func TestWatchersSeeNothingUndone(t *testing.T) {
 }
 
 // TestEventsThatPassTheGateAreNoticed breaks the runtime so that it sends events for changes that
-// are not durable, and checks that the other tests in this file detect that.
+// are not durable, and checks that the other tests in this file detect those events.
 func TestEventsThatPassTheGateAreNoticed(t *testing.T) {
 	t.Parallel()
 	for name, run := range map[string]func(seed uint64) error{
@@ -193,8 +193,9 @@ func (r *rig) watchLedger(ctx context.Context, store *ledger, final *atomic.Int6
 	}
 }
 
-// TestWatchPowerCuts checks that a value that a watcher saw before a power cut survives it. The
-// counters only rise, so the stored value must be at least as high.
+// TestWatchPowerCuts checks that a power cut does not lose a value that a watcher has seen. The
+// counters only rise, so the stored value must be at least as high as the value that the watcher
+// saw.
 func TestWatchPowerCuts(t *testing.T) {
 	t.Parallel()
 	seeds := uint64(40)
@@ -211,7 +212,8 @@ func TestWatchPowerCuts(t *testing.T) {
 	}
 }
 
-// openDisk starts a runtime on an in-memory disk, and returns it with a function that stops it.
+// openDisk starts a runtime on an in-memory disk, and returns the runtime together with a function
+// that stops the runtime.
 func openDisk(t *testing.T, disk vfs.FS) (*rig, func()) {
 	t.Helper()
 	store, err := embedded.Open(t.Context(), embedded.Options{

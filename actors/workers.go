@@ -6,19 +6,20 @@ import (
 	"sync/atomic"
 )
 
-// job is a unit of work for a worker. It may end the goroutine, or never return.
+// job is a unit of work for a worker. A job may end the worker's goroutine, or never return.
 type job interface{ run() }
 
 type jobFunc func()
 
 func (f jobFunc) run() { f() }
 
-// workers runs shards and slow handlers, each on its own goroutine. It reuses goroutines, because
-// a new goroutine would have to grow its stack again. It is the Dispatcher of the shards' actors.
+// workers runs shards and slow handlers, each on its own goroutine. It reuses goroutines, because a
+// new goroutine would have to grow its stack again. The type also serves as the Dispatcher of the
+// shards' actors.
 type workers struct {
 	// idle holds the idle workers. A sync.Pool keeps each worker near the processor that has its
 	// stack in cache. Because a pool may drop its items, the workers are also listed in the field
-	// all, where trim finds them.
+	// named all, where workers.trim finds them.
 	idle   sync.Pool
 	closed atomic.Bool
 	mu     sync.Mutex
@@ -26,7 +27,7 @@ type workers struct {
 }
 
 // worker is a goroutine that runs jobs. Whoever changes the worker's state from workerIdle must
-// either send it a job or close its channel jobs.
+// either send the worker a job or close the worker's job channel.
 type worker struct {
 	state atomic.Uint32
 	jobs  chan job

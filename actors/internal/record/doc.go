@@ -12,10 +12,10 @@
 //	'y' shard                       the highest message number accepted from that shard
 //	'z'                             the time at which the grains were paused
 //
-// Here name(s) is the length of s as a uvarint, followed by s. A shard takes 4 bytes, and a
-// number or a time takes 8, all big-endian. Times are in Unix milliseconds. The class of a timer
-// is the table that it belongs to: 's', 'o' or 'm'.
+// Here name(s) is the length of s as a uvarint, followed by s. A shard takes 4 bytes, and a number
+// or a time takes 8, all big-endian. Times are in Unix milliseconds. The class of a timer names the
+// table of the record that the timer is for: 's', 'o' or 'm'.
 //
-// The values are defined in proto/quern/store/v1/records.proto. Keys and values are a stored
-// format that released versions read, so they must not change.
+// The values are defined in proto/quern/store/v1/records.proto. Keys and values are a stored format
+// that released versions read, so their encodings must not change.
 package record

@@ -33,7 +33,7 @@ const (
 
 var errMarks = errors.New("actors: guard record has an invalid mark, a duplicate mark or too many marks")
 
-// AppendMarks appends a GuardRecord. It encodes by hand so that it cannot fail.
+// AppendMarks appends a GuardRecord. It does not use package proto, so that encoding cannot fail.
 func AppendMarks(b []byte, marks []Mark) []byte {
 	for i := range marks {
 		m := &marks[i]

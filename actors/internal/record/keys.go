@@ -14,7 +14,7 @@ const (
 	TableGuard = 'g'
 	TableMail  = 'm'
 
-	// TableOutbox, TableTaken and TablePause are adjacent so that one scan reads them all.
+	// TableOutbox, TableTaken and TablePause are adjacent so that one scan reads all three tables.
 	TableOutbox = 'x'
 	TableTaken  = 'y'
 	TablePause  = 'z'
@@ -73,8 +73,8 @@ func AppendGuardKey(b []byte, kind, key string) []byte {
 	return append(appendName(append(b, TableGuard), kind), key...)
 }
 
-// AppendDedupPrefix appends the prefix that the keys of all kept results of a grain share. The
-// idempotency key follows it.
+// AppendDedupPrefix appends the prefix that the keys of all kept results of a grain share. In a
+// record's key, the idempotency key follows this prefix.
 func AppendDedupPrefix(b []byte, kind, key string) []byte {
 	return appendName(appendName(append(b, TableDedup), kind), key)
 }

@@ -21,8 +21,8 @@ const (
 	detailValue    = protowire.Number(2)
 )
 
-// KeptRefusal returns e as it will be after it has been stored and read back: without its cause,
-// and with a message that is valid UTF-8.
+// KeptRefusal returns the error e as it will be after being stored and read back: without its
+// cause, and with a message that is valid UTF-8.
 func KeptRefusal(e *failure.Error) *failure.Error {
 	return restoreRefusal(e.Reason, strings.ToValidUTF8(e.Message, "\uFFFD"), e.Refusal(), e.Details())
 }

@@ -8,8 +8,8 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// Result is the outcome of an operation that is kept under an idempotency key. It is stored as
-// a OnceRecord.
+// Result is the outcome of an operation that is kept under an idempotency key. A Result is stored
+// as a OnceRecord.
 type Result struct {
 	// At is the time of the operation in Unix milliseconds.
 	At int64
@@ -18,7 +18,7 @@ type Result struct {
 	// KeptFor names the message whose handler made the call, or is empty. The result is kept
 	// for as long as that message is waiting.
 	KeptFor string
-	// Reply is the encoded reply. It is used only if Refusal is nil.
+	// Reply is the encoded reply. Reply is used only if Refusal is nil.
 	Reply   []byte
 	Refusal *failure.Error
 }

@@ -31,8 +31,8 @@ func DecodeMessage(b []byte, m *storev1.MessageRecord) error {
 	return err
 }
 
-// Recipient returns the grain whose inbox a message in transit is bound for: its target, or its
-// sender if the target refused it.
+// Recipient returns the grain whose inbox a message in transit is bound for: the message's target,
+// or its sender if the target refused the message.
 func Recipient(m *storev1.MessageRecord) (kind, key string) {
 	if m.GetRefusal() != nil {
 		return m.GetFromKind(), m.GetFromKey()

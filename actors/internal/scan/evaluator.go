@@ -39,7 +39,8 @@ func (s *Scanner) newEvaluator(k Kind) *evaluator {
 }
 
 // value returns the reply to q.Get for a stored state, and reports whether the state still exists
-// after any expiry that is due. A state that cannot be read exists but has no value.
+// after any expiry that is due. A state that cannot be read is reported as existing, but has no
+// value.
 func (ev *evaluator) value(e *entry, q *Query) (value proto.Message, exists bool) {
 	if q.Get == nil && ev.kind.UserCode {
 		return nil, true

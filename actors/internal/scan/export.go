@@ -144,7 +144,7 @@ func (p *exporter) keys(ctx context.Context) (end string, complete bool, err err
 }
 
 // countKeys estimates the number of keys with a prefix. Keys are spread evenly over the shards, so
-// it counts only as many shards as it needs for a large sample.
+// countKeys counts the keys of only as many shards as it needs for a large sample.
 func (s *Scanner) countKeys(ctx context.Context, name, prefix string) (uint64, error) {
 	const enough = 10_000
 	from := record.AppendStateKey(nil, name, prefix)
@@ -179,8 +179,8 @@ func (p *exporter) newFinisher() (f finisher) {
 	return f
 }
 
-// key removes the key's state if it has expired, and otherwise converts it to JSON if possible. It
-// reports whether the key still has anything to export.
+// key removes the key's state if the state has expired, and otherwise converts the state to JSON if
+// possible. It reports whether the key still has anything to export.
 func (f finisher) key(r *quernv1.KeyRecord) bool {
 	if f.expirer != nil && len(r.GetState()) > 0 {
 		if _, exists := f.expirer.value(&entry{key: r.GetKey(), state: r.GetState()}, &Query{}); !exists {

@@ -80,9 +80,9 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 	return err
 }
 
-// complete calls readWhole for each key whose field More is set. Once the page is too large, it
-// skips the remaining keys and leaves their More set. It never skips the first key, so that the
-// export makes progress.
+// complete calls readWhole for each key whose field More is set. Once the page is too large, the
+// function skips the remaining keys and leaves their field More set. The function never skips the
+// first key, so that the export makes progress.
 func (p *exporter) complete(ctx context.Context, records []quernv1.KeyRecord) error {
 	shards := uint32(p.s.Shards)
 	byShard := make([][]*quernv1.KeyRecord, shards)
@@ -130,7 +130,8 @@ func (p *exporter) readWhole(ctx context.Context, shard uint32, r *quernv1.KeyRe
 		return err
 	}
 	r.State, r.More = state, false
-	// Tokens only increase, so reading them later is safe: they reject more writes, never fewer.
+	// Tokens only increase, so reading the tokens after the state is safe: higher tokens reject
+	// more writes, never fewer.
 	var marks []byte
 	if err := read(record.AppendGuardKey(nil, p.name, r.GetKey()), &marks); err != nil {
 		return err
@@ -181,7 +182,7 @@ func (p *exporter) readRelated(ctx context.Context, shard uint32, key string) (f
 	return found, nil
 }
 
-// addRelated adds to r the records that readRelated returned, followed by the messages that are
+// addRelated adds to r the records that readRelated has returned, followed by the messages that are
 // still in transit.
 func (p *exporter) addRelated(r *quernv1.KeyRecord, related []storage.Record) error {
 	taken := make(map[uint32]uint64)

@@ -13,18 +13,18 @@ import (
 // Query asks for one page of the keys of a kind.
 type Query struct {
 	Kind, Prefix string
-	// After is the cursor that the previous page returned. It is empty for the first page.
+	// After is the cursor that the previous page returned. After is empty for the first page.
 	After string
 	// Most is the maximum number of keys in the page.
 	Most int
-	// Get returns a command that reads the value of a key, and an empty reply for it. If Get is
-	// nil, the page has no values.
+	// Get returns a command that reads the value of a key, and an empty reply for that command. If
+	// Get is nil, the page has no values.
 	Get func(key string) (command, reply proto.Message)
 }
 
-// List calls found for each key of a page of the kind k, in byte order. It returns the cursor of
-// the next page, which is empty after the last page. value is the reply to q.Get, or nil if q.Get
-// is nil or the state cannot be read.
+// List calls the function found for each key of a page of the kind k, in byte order. It returns the
+// cursor of the next page, which is empty after the last page. value is the reply to q.Get, or nil
+// if q.Get is nil or the state cannot be read.
 func (s *Scanner) List(ctx context.Context, k Kind, q *Query, found func(key string, value proto.Message)) (next string, err error) {
 	p, ok := s.pages.Get().(*page)
 	if !ok {
@@ -55,9 +55,9 @@ func (s *Scanner) List(ctx context.Context, k Kind, q *Query, found func(key str
 	return next, nil
 }
 
-// valueOf is like ev.value, but applies DecodeTimeout if the kind is user-defined, because its
-// Upgrade function may hang. After a timeout the rest of the page has no values, so that each page
-// leaks at most one goroutine.
+// valueOf is like ev.value, but applies DecodeTimeout if the kind is user-defined, because the
+// kind's Upgrade function may hang. After a timeout the rest of the page has no values, so that
+// each page leaks at most one goroutine.
 func (s *Scanner) valueOf(ctx context.Context, ev *evaluator, e *entry, q *Query) (value proto.Message, exists bool) {
 	if !ev.kind.UserCode || q.Get == nil {
 		return ev.value(e, q)

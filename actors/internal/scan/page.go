@@ -22,8 +22,8 @@ const (
 	typicalSuffix = 16
 )
 
-// page holds the records that follow the previous page. List reuses pages, because allocating them
-// would dominate its cost when the heap is large.
+// page holds the records that follow the previous page. List reuses pages, because allocating a
+// page would dominate the cost of List when the heap is large.
 type page struct {
 	parts []shardPart
 	order []position // the positions of the records, sorted by key
@@ -50,14 +50,15 @@ type shardPart struct {
 // recordEnd holds the offsets at which a record ends in the keys and states of its part.
 type recordEnd struct{ key, state uint32 }
 
-// position locates a record in the parts of a page. It has no pointers, so that it sorts quickly.
+// position locates a record in the parts of a page. The struct has no pointers, so that positions
+// sort quickly.
 type position struct {
 	head        uint64 // the start of the key after the prefix that all keys share; see keyHead
 	part, index uint32
 }
 
-// at returns the ith record in key order. Its state is valid until the parts are read again, but
-// its key may be retained.
+// at returns the ith record in key order. The record's state is valid only until the parts are read
+// again, but the record's key may be retained.
 func (p *page) at(i int) entry { return p.parts[p.order[i].part].at(int(p.order[i].index)) }
 
 func (p *shardPart) at(i int) entry {

@@ -21,9 +21,9 @@ type Reader interface {
 type Kind struct {
 	kind.Kind
 
-	// UserCode is true for a kind that a program has declared. Its grains can have messages, and
-	// decoding one of its states runs code that may hang. Only the states of built-in kinds
-	// expire.
+	// UserCode is true for a kind that a program has declared. The grains of such a kind can have
+	// messages, and decoding one of their states runs code that may hang. Only the states of
+	// built-in kinds expire.
 	UserCode bool
 }
 
@@ -35,10 +35,10 @@ type Scanner struct {
 	Shards  int
 	// Remote is true if every read is a network round trip.
 	Remote bool
-	// FindKind returns the kind that has the given name or alias. If this node does not serve
-	// the kind, it returns an UNKNOWN_KIND error.
+	// FindKind returns the kind that has the given name or alias. If this node does not serve the
+	// kind, FindKind returns an UNKNOWN_KIND error.
 	FindKind func(name string) (Kind, error)
-	// Now returns the time at which expiries are evaluated. If it is nil, time.Now is used.
+	// Now returns the time at which expiries are evaluated. If Now is nil, time.Now is used.
 	Now func() time.Time
 	// DecodeTimeout is how long List waits for a program's code to decode one state.
 	DecodeTimeout time.Duration
@@ -51,7 +51,7 @@ type Scanner struct {
 const remoteReaders = 16
 
 // readers returns the number of shards to read concurrently. If the store is in this process, the
-// readers use only half of the processors, so that calls can use the rest.
+// readers use only half of the processors, so that calls can use the other half.
 func (s *Scanner) readers() int {
 	if s.Remote {
 		return remoteReaders

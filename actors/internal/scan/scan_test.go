@@ -101,7 +101,7 @@ func TestListPages(t *testing.T) {
 }
 
 // TestExportMessagesInTransit checks that a message in an outbox is exported with its recipient,
-// even under an alias of the kind, unless the recipient's shard has already accepted it.
+// even under an alias of the kind, unless the recipient's shard has already accepted the message.
 func TestExportMessagesInTransit(t *testing.T) {
 	t.Parallel()
 	var records table

@@ -22,8 +22,8 @@ const (
 	tagBytes                              = 1       // size of each field's tag
 )
 
-// Append implements kind.State. It encodes a SessionRecord by hand for speed, because every
-// commit that changes the session writes all of its results.
+// Append implements kind.State. It encodes a SessionRecord by hand for speed, because every commit
+// that changes the session writes all of the session's results.
 func (s *Session) Append(b []byte) ([]byte, error) {
 	if !s.IsOpen() {
 		return b, nil

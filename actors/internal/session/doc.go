@@ -2,12 +2,12 @@
 // operation gets its first result instead of running twice. It is part of Quern's engine;
 // programs do not import it.
 //
-// A client numbers its operations, and the shard keeps the result of each number in a [Window].
-// A number is settled once the client has received its result and will not retry it. The client
-// reports that with later operations, and the shard then drops the result. These results are
-// the completion records of RIFL (Lee, Park, Kejriwal, Matsushita and Ousterhout, "Implementing
-// Linearizability at Large Scale and Low Latency", SOSP 2015).
+// A client numbers its operations, and the shard keeps the result of each number in a [Window]. A
+// number is settled once the client has received its result and will not retry it. The client
+// reports its settled numbers with later operations, and the shard then drops the result. These
+// results are the completion records of RIFL (Lee, Park, Kejriwal, Matsushita and Ousterhout,
+// "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015).
 //
 // A [Session] is the state of a grain of an internal kind, so the runtime loads, evicts, expires
-// and commits it like any other state. Only the goroutine that runs the shard may use it.
+// and commits it like any other state. Only the goroutine that runs the shard may use a Session.
 package session

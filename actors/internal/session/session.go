@@ -11,7 +11,8 @@ import (
 // IDBytes is the length of a session's ID.
 const IDBytes = 16
 
-// KindName is the name of [Kind]. No user's kind can have it, because of the dollar sign.
+// KindName is the name of [Kind]. No user-defined kind can have this name, because of the dollar
+// sign.
 const KindName = "$session"
 
 // Kind is the kind of the grains that hold sessions. A grain's key is the session's ID.
@@ -28,10 +29,10 @@ type Session struct {
 	// Expires is the expiry time in Unix milliseconds on the shard's clock, or 0 if the session
 	// is closed.
 	Expires int64
-	// Used is the time of the last use on the same clock. It is not stored.
+	// Used is the time of the last use on the shard's clock. Used is not stored.
 	Used int64
-	// Waits holds the results of operations that may block, such as acquiring a lock, and
-	// Default holds all others. They are numbered separately so that an operation that blocks
+	// Waits holds the results of operations that may block, such as acquiring a lock, and Default
+	// holds all others. The two windows are numbered separately so that an operation that blocks
 	// for a long time does not keep the later numbers from being settled.
 	Default, Waits Window
 }

@@ -9,7 +9,7 @@ import (
 const (
 	// WindowSize is how far a number may be above the highest settled number.
 	WindowSize = 1024
-	// MaxBytes limits the total size of the kept results. The last result may exceed it.
+	// MaxBytes limits the total size of the kept results. The last result may exceed the limit.
 	MaxBytes = 256 << 10
 )
 
@@ -77,7 +77,8 @@ func (w *Window) Find(number uint64) *Result {
 }
 
 // Accepts reports whether number is unused and its result would fit in the window. The lowest
-// unsettled number is exempt from MaxBytes, because the client must settle it to free space.
+// unsettled number is exempt from MaxBytes, because the client must settle that number to free
+// space.
 func (w *Window) Accepts(number uint64) bool {
 	return number > w.settled && number-w.settled <= WindowSize && w.Find(number) == nil && (w.bytes < MaxBytes || number == w.settled+1)
 }
@@ -119,7 +120,7 @@ func (w *Window) at(number uint64) *Result {
 	return &w.results[number&uint64(len(w.results)-1)]
 }
 
-// grow enlarges the ring buffer, if necessary, so that it has a slot for number.
+// grow enlarges the ring buffer, if necessary, so that the buffer has a slot for the given number.
 func (w *Window) grow(number uint64) {
 	size := max(len(w.results), 8)
 	for uint64(size) < number-w.settled {
@@ -143,7 +144,7 @@ func (w *Window) size() int {
 	return w.bytes + 24*int(min(w.top-w.settled, uint64(len(w.results))))
 }
 
-// Value returns the encoded reply or the refusal. The caller must not modify them.
+// Value returns the encoded reply or the refusal. The caller must not modify the returned values.
 func (r *Result) Value() (reply []byte, refusal *failure.Error) {
 	if r.large != nil {
 		return r.large.reply, r.large.refusal

@@ -17,7 +17,7 @@ const (
 	// capacity is the number of keys that are tracked.
 	capacity = 256
 	// minSamples is the number of samples that a key needs to count as frequent. A key with fewer
-	// may be in the table only by chance.
+	// samples may be in the table only by chance.
 	minSamples = 4
 )
 
@@ -29,13 +29,13 @@ type keyID struct{ kind, key string }
 // full, a new key replaces the key with the lowest sum and inherits that sum, so no sum is ever
 // too low. The inherited amount is remembered as the maximum error.
 //
-// All times that are passed to its methods must be measured from the same origin.
+// All times that are passed to the methods of a TopKeys must be measured from the same origin.
 type TopKeys struct {
 	index map[keyID]int // the position of each key in the slice keys
 	keys  []countedKey
 	total float64
-	// Instead of decaying all stored weights, Add scales new weights up. scaled is the time at
-	// which the scale factor is 1.
+	// Instead of decaying all stored weights, Add scales new weights up. The field scaled is the
+	// time at which the scale factor is 1.
 	scaled time.Duration
 	began  time.Duration // time of the first Add
 }
@@ -46,7 +46,7 @@ type countedKey struct {
 	samples           int
 }
 
-// KeyRate is a key and the weight per second that was recently added to it.
+// KeyRate is a key and the weight per second that was recently added to that key.
 type KeyRate struct {
 	Kind, Key string
 	Rate      float64
