@@ -8,9 +8,9 @@ import (
 )
 
 // bracketIPv6 adds the brackets to an address of the form IPV6:PORT, which may be preceded by a
-// URL scheme. It returns any other address unchanged. This lets a template such as $(POD_IP):7411
-// work for both IPv4 and IPv6. The port is required, so it is always the part after the last
-// colon.
+// URL scheme. Any other address is returned unchanged. Adding the brackets lets a template such as
+// $(POD_IP):7411 work for both IPv4 and IPv6. The port is required, so the port is always the part
+// after the last colon.
 func bracketIPv6(addr string) string {
 	if scheme, rest, ok := strings.Cut(addr, "://"); ok {
 		return scheme + "://" + bracketIPv6(rest)

@@ -135,10 +135,11 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 }
 
 // ignoreClientCA lets a node without a certificate start even if QUERN_TLS_CA is set. The client
-// commands read the same variable, so it may have been set for them and not for the node.
+// commands read the same variable, so the variable may have been set for those commands and not
+// for the node.
 func (k *Command) ignoreClientCA(ctx context.Context, log *slog.Logger, parsed *kong.Context) {
 	// parsed.Path includes the flags that were set on the command line or in the settings file,
-	// but not those that were set by environment variables.
+	// but not the flags that were set by environment variables.
 	named := slices.ContainsFunc(parsed.Path, func(at *kong.Path) bool { return at.Flag != nil && at.Flag.Name == "tls-ca" })
 	if k.TLSCA == "" || k.TLSCert != "" || named {
 		return
@@ -154,7 +155,7 @@ func notify(ctx context.Context, log *slog.Logger, state string) {
 	}
 }
 
-// open starts the node. If that fails, it leaves no new directory behind.
+// open starts the node. If the start fails, open leaves no new directory behind.
 func (k *Command) open(ctx context.Context, log *slog.Logger) (node, error) {
 	undo := func() {}
 	// The embedded and replicated stores create the directory themselves.
@@ -176,8 +177,8 @@ func (k *Command) open(ctx context.Context, log *slog.Logger) (node, error) {
 	return n, nil
 }
 
-// drain closes the node within the drain timeout. It gives up immediately if the given channel is
-// closed, which means that a second signal has arrived.
+// drain closes the node within the drain timeout. drain gives up immediately if the given channel
+// is closed, which means that a second signal has arrived.
 func (k *Command) drain(ctx context.Context, n node, again <-chan struct{}) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.DrainTimeout)
 	defer cancel()

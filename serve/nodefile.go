@@ -23,7 +23,7 @@ type nodeFile struct {
 	PID  int    `json:"pid"`
 }
 
-// write atomically creates the file in dir, replacing any stale one.
+// write atomically creates the file in dir, replacing any stale file.
 func (f nodeFile) write(dir string) error {
 	text, err := json.Marshal(f)
 	if err != nil {
@@ -39,7 +39,8 @@ func (f nodeFile) write(dir string) error {
 	return nil
 }
 
-// remove deletes the file, unless another process has replaced it with its own.
+// remove deletes the file, unless another process has replaced the file with that process's own
+// version.
 func (f nodeFile) remove(dir string) error {
 	path := filepath.Join(dir, nodeFileName)
 	text, err := os.ReadFile(path) //nolint:gosec // the operator's directory
@@ -58,9 +59,9 @@ func (f nodeFile) remove(dir string) error {
 	return nil
 }
 
-// claimDir creates the data directory for a node that stores only node.json there. It rejects a
-// directory that contains anything else. The returned function removes the directories that were
-// created, if they are still empty.
+// claimDir creates the data directory for a node that stores only node.json there. claimDir
+// rejects a directory that contains anything else. The returned function removes the directories
+// that were created, if they are still empty.
 func claimDir(dir string) (undo func(), err error) {
 	var made []string
 	for at := filepath.Clean(dir); ; at = filepath.Dir(at) {

@@ -3,8 +3,8 @@
 //	func main() { serve.Main(accounts) }
 //
 // The program accepts the same flags, environment variables and settings file as "quern serve";
-// --help lists them. By default it listens on 127.0.0.1:7411 for gRPC and on 127.0.0.1:7412 for
-// HTTP, and keeps its data in ./quern-data.
+// --help lists the flags. By default the node listens on 127.0.0.1:7411 for gRPC and on
+// 127.0.0.1:7412 for HTTP, and keeps its data in ./quern-data.
 package serve
 
 import (

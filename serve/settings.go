@@ -20,9 +20,9 @@ import (
 	"github.com/quern-io/quern/internal/textfile"
 )
 
-// settings is the YAML file of "quern serve", a flat mapping from flag names to values. It is a
-// kong resolver, so the parser consults it for flags that are not on the command line. Resolve
-// also gives environment variables precedence over the file.
+// settings is the YAML file of "quern serve", a flat mapping from flag names to values. The type
+// is a kong resolver, so the parser consults the file for flags that are not on the command line.
+// Resolve also gives environment variables precedence over the file.
 type settings struct {
 	path   string
 	values map[string]string
@@ -34,8 +34,8 @@ var notInFile = []string{"help", "config"}
 // settingsFile is the type of --config.
 type settingsFile string
 
-// BeforeResolve loads the file and registers it as a resolver. The parser calls this hook for
-// every command line, even if another command is selected.
+// BeforeResolve loads the file and registers the settings as a resolver. The parser calls this
+// hook for every command line, even if another command is selected.
 func (settingsFile) BeforeResolve(parsed *kong.Context, at *kong.Path) error {
 	command := cli.Selected(parsed)
 	if !slices.Contains(command.Flags, at.Flag) {
@@ -121,9 +121,9 @@ func (s *settings) entry(key, value *yaml.Node, serve *kong.Node) error {
 	return nil
 }
 
-// literalValue returns a value exactly as it is written in the file, whatever type YAML gives it,
-// so that a node can be named 007. The exception is a numeric flag, whose value is interpreted as
-// a YAML number, such as 1e6.
+// literalValue returns a value exactly as it is written in the file, whatever type YAML would give
+// the value, so that a node can be named 007. The exception is a numeric flag, whose value is
+// interpreted as a YAML number, such as 1e6.
 func literalValue(flag *kong.Flag, value *yaml.Node) string {
 	switch flag.Target.Interface().(type) {
 	case int, *uint32:

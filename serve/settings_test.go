@@ -139,8 +139,9 @@ func TestPathsInSettings(t *testing.T) {
 	if got := f.try(t); got.code != 0 || f.cfg.DataDir != home+"/qd" || f.cfg.Access != home+"/access.yaml" {
 		t.Errorf("%+v %v", f.cfg, got)
 	}
-	// If a directory that is literally named ~ exists, the node must use it. Otherwise a node that
-	// has its data there would start on an empty store.
+	// If a directory that is literally named ~ exists, the node must use that directory. If the
+	// node expanded ~ instead, a node that has its data in that directory would start on an empty
+	// store.
 	if err := os.MkdirAll("~/qd", 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -155,8 +156,8 @@ func TestPathsInSettings(t *testing.T) {
 	}
 }
 
-// Client commands also read QUERN_TLS_CA, so a shell may have it set for another cluster. A node
-// without a certificate must start anyway.
+// Client commands also read QUERN_TLS_CA, so a shell may have that variable set for another
+// cluster. A node without a certificate must start anyway.
 func TestAuthoritiesOfCommandsDoNotConcernAPlainNode(t *testing.T) {
 	clearEnv(t)
 	t.Setenv("QUERN_TLS_CA", "ca.crt")

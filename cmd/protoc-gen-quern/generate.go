@@ -124,7 +124,7 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 	}
 }
 
-// handleMethod returns the name of m in a handle. It appends an underscore if the name collides
+// handleMethod returns the name of m in a handle. An underscore is appended if the name collides
 // with one of the handle's own methods.
 func handleMethod(m *protogen.Method) string {
 	switch m.GoName {
@@ -164,7 +164,8 @@ func turn(m *protogen.Method) string {
 	return pick(m, "View", "Turn")
 }
 
-// pick returns its read argument if the rpc has no side effects, and its write argument otherwise.
+// pick returns the argument named read if the rpc has no side effects, and the argument named
+// write otherwise.
 func pick(m *protogen.Method, read, write string) string {
 	if reads(m) {
 		return read

@@ -86,9 +86,9 @@ func checkMethods(service *protogen.Service) []error {
 	return wrong
 }
 
-// checkNames rejects a grain whose generated names already exist in its Go package. The generator
-// does not fall back to other names, because its choice could then change whenever a message is
-// added.
+// checkNames rejects a grain whose generated names already exist in the grain's Go package. The
+// generator does not fall back to other names, because the chosen names could then change whenever
+// a message is added.
 func checkNames(service *protogen.Service, owners map[string]protoreflect.FullName) []error {
 	var wrong []error
 	for _, name := range declared(service) {
@@ -100,7 +100,8 @@ func checkNames(service *protogen.Service, owners map[string]protoreflect.FullNa
 	return wrong
 }
 
-// owners maps each name in the Go package of file to the protobuf element that declares it.
+// owners maps each name in the given file's Go package to the protobuf element that declares the
+// name.
 func (s *source) owners(file *protogen.File) map[string]protoreflect.FullName {
 	owners := make(map[string]protoreflect.FullName)
 	var services []*protogen.Service

@@ -66,7 +66,7 @@ func (k *accessCheckCommand) Run(a *app) error {
 	return nil
 }
 
-// credentialsOf describes the credentials that identify a user, and when they expire.
+// credentialsOf describes the credentials that identify a user, and when the credentials expire.
 func credentialsOf(u access.User) string {
 	var how []string
 	switch u.Secrets {

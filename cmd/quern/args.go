@@ -10,9 +10,9 @@ import (
 )
 
 // arrange reorders a command line into the order that the parser expects: commands, flags, "--",
-// arguments. This allows flags to appear anywhere, and keeps the parser from mistaking a negative
-// number for a flag. No flag name starts with a digit, so a hyphen followed by a digit is always
-// an argument or a flag's value.
+// arguments. The reordering allows flags to appear anywhere, and keeps the parser from mistaking a
+// negative number for a flag. No flag name starts with a digit, so a hyphen followed by a digit is
+// always an argument or a flag's value.
 //
 // Everything after the user's own "--" is an argument. The second result is the number of
 // arguments before that "--", or noDashes if the command line has no "--".
@@ -64,7 +64,8 @@ func isFlag(arg string) bool {
 }
 
 // valueFlags returns the names of all flags that take a value, in any command, with their leading
-// dashes. A given flag name takes a value either in all commands or in none; a test enforces this.
+// dashes. A given flag name takes a value either in all commands or in none; a test enforces this
+// rule.
 func valueFlags(node *kong.Node) map[string]bool {
 	takes := make(map[string]bool)
 	var walk func(*kong.Node)
@@ -94,8 +95,8 @@ func child(node *kong.Node, name string) *kong.Node {
 	return nil
 }
 
-// wantsJSON reports whether a command line contains --json. It works even if the line does not
-// parse.
+// wantsJSON reports whether a command line contains --json. The check works even if the line does
+// not parse.
 func wantsJSON(args []string) bool {
 	for _, arg := range args {
 		switch arg {
@@ -111,8 +112,8 @@ func wantsJSON(args []string) bool {
 var errEmpty = errors.New("must not be empty; check for an unset shell variable")
 
 // checkFlags returns an error if a flag has an empty value, because the command would silently
-// behave as if the flag were absent. args must be the output of arrange. "serve" is exempt, since
-// it is often started from templates that list every flag.
+// behave as if the flag were absent. The argument must be the output of arrange. "serve" is
+// exempt, since that command is often started from templates that list every flag.
 func checkFlags(args []string) error {
 	if len(args) > 0 && args[0] == "serve" {
 		return nil

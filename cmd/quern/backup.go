@@ -52,7 +52,7 @@ func (k *backupCommand) Run(ctx context.Context, a *app) error {
 	return nil
 }
 
-// viaNode asks a running node to create the backup, and polls until it is complete.
+// viaNode asks a running node to create the backup, and polls until the backup is complete.
 func (k *backupCommand) viaNode(ctx context.Context, a *app, made *madeBackup, line *progress) error {
 	if k.Timeout <= 0 {
 		return cli.Usagef("--timeout %v: must be greater than 0", k.Timeout)

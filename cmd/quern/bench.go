@@ -144,7 +144,8 @@ func (k *benchRunCommand) checkSpread() error {
 	return nil
 }
 
-// open connects to the target, or starts an embedded node. The caller must call stop afterwards.
+// open connects to the target, or starts an embedded node. The caller must call the returned
+// function stop afterwards.
 func (k *benchRunCommand) open(ctx context.Context, a *app) (to handles.Invoker, store string, stop func() error, err error) {
 	if k.Target == embeddedTarget {
 		return k.openEmbedded(ctx, a)
@@ -156,7 +157,7 @@ func (k *benchRunCommand) open(ctx context.Context, a *app) (to handles.Invoker,
 		return nil, "", nil, err
 	}
 	s, err := c.Status(ctx)
-	if err != nil && !errors.Is(err, failure.Denied) { // ignore Denied, so that a user with rights to only some keys can still benchmark them
+	if err != nil && !errors.Is(err, failure.Denied) { // ignore Denied, so that a user with rights to only some keys can still benchmark those keys
 		return nil, "", nil, errors.Join(err, c.Close())
 	}
 	return c, cmp.Or(s.GetStore(), "unknown"), c.Close, nil
@@ -238,8 +239,8 @@ func (k *benchRunCommand) command() []string {
 	return out
 }
 
-// summary prints the result in human-readable form. Scripts parse the last line, so its format
-// must not change.
+// summary prints the result in human-readable form. Scripts parse the last line, so that line's
+// format must not change.
 func (k *benchRunCommand) summary(w io.Writer, r *bench.Result) {
 	loop := "closed loop"
 	if r.Rate > 0 {

@@ -27,8 +27,8 @@ type newCert struct {
 // caName is the base name of the certificate authority's files.
 const caName = "ca"
 
-// write saves a certificate and its key, and prints their paths. If the argument err is not nil,
-// write saves nothing and returns that error.
+// write saves a certificate and its key, and prints the paths of both files. If the argument err
+// is not nil, write saves nothing and returns that error.
 func (k *newCert) write(a *app, name string, pair *certs.Pair, err error) error {
 	if err == nil {
 		err = pair.Write(k.Dir, name, k.Replace)

@@ -41,8 +41,9 @@ func (k *mapClearCommand) Run(ctx context.Context, a *app) error {
 // clearBatchSize is the number of keys that are removed in one batch.
 const clearBatchSize = 1000
 
-// clear lists the keys with the prefix, removes them, and prints how many it removed. It is not
-// atomic. If it fails, running the command again removes the remaining keys.
+// clear lists the keys with the prefix, removes those keys, and prints how many were removed. The
+// removal is not atomic. If the command fails partway, running the command again removes the
+// remaining keys.
 func (k *clearing) clear(ctx context.Context, a *app, kind string, remove func(key string) *handles.Operation) error {
 	if k.Prefix == "" { // an empty prefix would match every key
 		return cli.Usagef("<prefix>: %w", errEmpty)

@@ -45,8 +45,8 @@ type statusNode struct {
 	Enforced bool   `json:"access_enforced,omitempty"`
 	// ShardsPaused is the number of the node's shards in which message delivery is paused.
 	ShardsPaused uint32 `json:"shards_paused,omitempty"`
-	// Moves lists the shards that the node is handing over. Received summarizes the shards that it
-	// received in the last few minutes.
+	// Moves lists the shards that the node is handing over. Received summarizes the shards that
+	// the node received in the last few minutes.
 	Moves    []statusMove    `json:"moves,omitempty"`
 	Received *statusReceived `json:"received,omitempty"`
 	// Replica is the state of the node's replica, if the store is replicated.
@@ -210,7 +210,7 @@ func (a *app) printAccess(nodes []statusNode) {
 }
 
 // printMissingKinds prints the kinds that some nodes do not serve. A grain of such a kind cannot
-// be called while one of those nodes owns its shard.
+// be called while one of those nodes owns the grain's shard.
 func (a *app) printMissingKinds(nodes []*quernv1.ClusterNode) {
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n *quernv1.ClusterNode) bool { return n.GetState() == "unreachable" })
 	for _, kind := range kindsOf(nodes) {

@@ -60,7 +60,8 @@ func (k *writeKey) handle(c connection) handles.Counter {
 	return counter
 }
 
-// print prints result as JSON if --json is set. Otherwise it prints only the value.
+// print prints the argument result as JSON if --json is set. Without --json, it prints only the
+// value.
 func (k *counterKey) print(a *app, value int64, result any) {
 	if k.JSON {
 		a.printJSON(result)
@@ -145,7 +146,7 @@ func (k *getCommand) Run(ctx context.Context, a *app) error {
 		}
 		k.print(a, value, struct {
 			counted
-			// TTLMillis is the time until the counter expires, or 0 if it never does.
+			// TTLMillis is the time until the counter expires, or 0 if the counter never expires.
 			TTLMillis int64 `json:"ttl_ms"`
 		}{newCounted(k.Key, value, 0), millis(ttl)})
 		return nil
@@ -175,7 +176,7 @@ type casCommand struct {
 	New integer `arg:"" help:"The new value."`
 }
 
-// Run replaces the value if it is the expected one.
+// Run replaces the value if the current value is the expected value.
 func (k *casCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		value, swapped, err := k.handle(c).CompareAndSet(ctx, int64(k.Old), int64(k.New))

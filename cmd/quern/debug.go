@@ -61,7 +61,7 @@ func (k *debugCommand) Run(ctx context.Context, a *app) (err error) {
 }
 
 // gather writes the cluster's status and the diagnostic files of each node into the archive. For a
-// node that does not respond, it writes the error instead of the files.
+// node that does not respond, gather writes the error instead of the files.
 func (k *debugCommand) gather(ctx context.Context, a *app, status *quernv1.ClusterServiceStatusResponse, into *zip.Writer) error {
 	text, err := protojson.MarshalOptions{Multiline: true}.Marshal(status)
 	if err != nil {

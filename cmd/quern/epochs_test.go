@@ -130,8 +130,8 @@ func TestTokensRiseOverRestores(t *testing.T) {
 		if next <= last {
 			t.Errorf("token %d follows %d", next, last)
 		}
-		// The restored store has the same ID as the original store. Even so, the original must not
-		// mistake an export of the restored store for its own export.
+		// The restored store has the same ID as the original store. Even so, the original store
+		// must not mistake an export of the restored store for an export of its own data.
 		command(t, 0, n, "import", exportFile(t, restored))
 		if last = newToken(t, n); last <= next {
 			t.Errorf("after an import from the copy, token %d follows %d", last, next)

@@ -9,9 +9,9 @@ import (
 )
 
 // Keys, owners and values can contain arbitrary text from any user, including control characters
-// that a terminal would execute. If such text is printed as a field of its own, it is therefore
-// quoted as $'…', which shells and "quern txn" read back as the same bytes. All other terminal
-// output goes through escapeControls.
+// that a terminal would execute. Such text is therefore quoted as $'…' when it is printed as a
+// field of its own. Shells and "quern txn" read that form back as the same bytes. All other
+// terminal output goes through escapeControls.
 
 const quoteStart = "$'"
 
@@ -54,7 +54,7 @@ func isControl(r rune) bool {
 	return r != '\n' && r != '\t' && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r))
 }
 
-// escaped lists the characters that have a one-letter escape, and escapeLetters lists those
+// escaped is a list of the characters that have a one-letter escape, and escapeLetters lists those
 // letters.
 const escaped, escapeLetters = "\n\r\t\\'", `nrt\'`
 
@@ -79,8 +79,8 @@ func quoted(text string) string {
 }
 
 // cutQuoted unquotes the first word of text if that word is in the syntax of [quoted], and also
-// returns the rest of text. A word such as $'abc', which contains no backslash, is left alone: it
-// counts as a dollar sign followed by an ordinary quoted string.
+// returns the rest of text. A word such as $'abc', which contains no backslash, is left alone:
+// such a word counts as a dollar sign followed by an ordinary quoted string.
 func cutQuoted(text string) (word, rest string, err error) {
 	rest, found := strings.CutPrefix(text, quoteStart)
 	if at := strings.IndexAny(rest, `\'`); !found || at < 0 || rest[at] == '\'' {
@@ -104,8 +104,9 @@ func cutQuoted(text string) (word, rest string, err error) {
 	return string(b), rest[1:], nil
 }
 
-// escapeControls replaces control characters with \uXXXX, and invalid UTF-8 bytes with \xXX. This
-// does not change the meaning of JSON, in which such characters occur only inside strings.
+// escapeControls replaces control characters with \uXXXX, and invalid UTF-8 bytes with \xXX. The
+// replacement does not change the meaning of JSON, in which such characters occur only inside
+// strings.
 func escapeControls(text string) string {
 	if utf8.ValidString(text) && !strings.ContainsFunc(text, isControl) {
 		return text

@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/secret"
 )
 
-// Exit codes. Scripts depend on them, so they must not change.
+// Exit codes. Scripts depend on these values, so the values must not change.
 const (
 	exitDone        = 0
 	exitFailed      = 1
@@ -30,8 +30,8 @@ const (
 // with 1 and prints nothing more.
 var errReported = errors.New("the command's result is a failure")
 
-// exitError is an error with a specific exit code. err is nil if the failure has already been
-// reported.
+// exitError is an error with a specific exit code. The field err is nil if the failure has already
+// been reported.
 type exitError struct {
 	code int
 	err  error
@@ -93,8 +93,8 @@ func text(err error, r report) string {
 	return oneLine(r.Message)
 }
 
-// oneLine formats a message to be printed on a single line, after the prefix "quern:". It removes
-// the line breaks that errors.Join and some libraries put between errors.
+// oneLine formats a message to be printed on a single line, after the prefix "quern:". oneLine
+// removes the line breaks that errors.Join and some libraries put between errors.
 func oneLine(message string) string {
 	return escapeControls(secret.Hide(lineEnds.Replace(strings.TrimPrefix(message, "quern: "))))
 }

@@ -51,7 +51,7 @@ different keys are read at different times; use "quern backup" for a consistent 
 // exportPage is the maximum number of keys per page.
 const exportPage = 50_000
 
-// Run writes the export. A file appears under its final name only when it is complete.
+// Run writes the export. A file appears under its final name only when the export is complete.
 func (k *exportCommand) Run(ctx context.Context, a *app) error {
 	c, err := k.connect(ctx, a, client.Options{Unary: true})
 	if err != nil {
@@ -153,7 +153,8 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 type messageTraffic struct {
 	began, ended int64
 	// lastSent is when the newest message was sent, and firstDue is when the next message is due.
-	// Each is 0 if there is no such message. Messages are ignored if their delivery is paused.
+	// Each field is 0 if there is no such message. Messages are ignored if their delivery is
+	// paused.
 	lastSent, firstDue int64
 }
 

@@ -20,8 +20,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// fake acts both as a node and as a connection to that node. If err is set, every call returns
-// that error.
+// fake acts both as a node and as a connection to that node. If the field err is set, every call
+// returns that error.
 type fake struct {
 	mu       sync.Mutex
 	values   map[string]int64

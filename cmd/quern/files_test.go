@@ -39,8 +39,8 @@ func TestRemotePathsAreRefused(t *testing.T) {
 	if made, _ := os.ReadDir("."); len(made) > 0 {
 		t.Errorf("the commands made %v", made)
 	}
-	// If the URL also exists as a local path, the command accepts it, but the node still rejects
-	// it as a destination.
+	// If the URL also exists as a local path, the command accepts the path, but the node still
+	// rejects the path as a destination.
 	if err := os.MkdirAll("s3:/bucket/x", 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -58,7 +58,7 @@ type grainCallCommand struct {
 	Request string      `arg:"" optional:"" help:"The request as JSON (default: an empty request)."`
 }
 
-// Run calls the method. It always sends the call as a write, because only the node that owns the
+// Run calls the method. Run always sends the call as a write, because only the node that owns the
 // grain knows whether the method is a read.
 func (k *grainCallCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
@@ -294,7 +294,7 @@ type servedKind struct {
 	Nodes []string `json:"nodes"`
 }
 
-// kindsOf returns the kinds sorted by name, each with the nodes that serve it.
+// kindsOf returns the kinds sorted by name, each with the nodes that serve that kind.
 func kindsOf(nodes []*quernv1.ClusterNode) []servedKind {
 	kinds := []servedKind{}
 	for _, n := range nodes {

@@ -45,7 +45,7 @@ func (g guarded) message() *quernv1.Guard {
 	return &quernv1.Guard{Lock: g.Guard.Lock, Token: g.Guard.Token}
 }
 
-// guards attaches the guard to lock, if the flag is set.
+// guards attaches the guard to the given lock handle, if the flag is set.
 func (g guarded) guards(lock handles.Lock) handles.Lock {
 	if g.Guard == nil {
 		return lock

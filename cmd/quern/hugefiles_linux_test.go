@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern"
 )
 
-// gzipped returns a gzip file that contains head, then filler repeated up to the given number of
-// MiB, and then tail.
+// gzipped returns a gzip file that contains the string head, then the string filler repeated up to
+// the given number of MiB, and then the string tail.
 func gzipped(t *testing.T, head, filler string, mebibytes int, tail string) string {
 	t.Helper()
 	member := func(text string) string {

@@ -66,8 +66,8 @@ func (k *importCommand) Run(ctx context.Context, a *app) error {
 	return i.print(&i.written)
 }
 
-// prefixed prepends text to the message of err. The text describes how far the import got. An
-// error from a node keeps its failure reason.
+// prefixed prepends the given text to the message of err. The text describes how far the import
+// got. An error from a node keeps its failure reason.
 func prefixed(text string, err error) error {
 	if f, ok := errors.AsType[*failure.Error](err); ok {
 		said := *f
@@ -122,8 +122,8 @@ func spool(pipe io.Reader, name string) (*os.File, error) {
 	return f, nil
 }
 
-// print prints the key counts. It returns an error if some keys should have been written but were
-// not.
+// print prints the key counts. It returns an error if the import failed to write some keys that it
+// should have written.
 func (i *importer) print(n *imported) error {
 	i.shown.clear()
 	if i.JSON {

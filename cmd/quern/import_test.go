@@ -69,8 +69,8 @@ func TestImportOfRepeatedKeys(t *testing.T) {
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})
 	old := exportOf(counterLine("a", 1), noteLine("n", "Text", 1))
 	command(t, 0, n, "import", writeFile(t, "file", old+old))
-	// With --overwrite, the last line for a key wins, even if that line is so large that it is
-	// written in a separate request.
+	// With --overwrite, the last line for a key wins, even if that line is so large that its key
+	// is written in a separate request.
 	command(t, 0, n, "import", "--overwrite", writeFile(t, "file", old+exportOf(noteLine("n", "Text", 600<<10), counterLine("a", 2))))
 	if keys := keysOf(t, n, ""); len(keys) != 2 || len(keys[0]) < 600<<10 || keys[1] != counterLine("a", 2) {
 		t.Errorf("got %.100q", keys)
@@ -108,7 +108,8 @@ func TestImportOfADistantExpiry(t *testing.T) {
 	}
 }
 
-// TestImportFromANamedPipe imports from a named pipe, such as a shell creates for <(command).
+// TestImportFromANamedPipe imports from a named pipe, like the one that a shell creates for
+// <(command).
 func TestImportFromANamedPipe(t *testing.T) {
 	clearEnv(t)
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 1})

@@ -17,8 +17,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// The first pass of an import writes nothing. It must find every error that would stop the second
-// pass halfway.
+// The first pass of an import writes nothing. The first pass must find every error that would stop
+// the second pass halfway.
 
 // compare validates the file and counts the keys that already exist.
 func (i *importer) compare(ctx context.Context) error {
@@ -74,9 +74,9 @@ func (i *importer) compareKeys(ctx context.Context) error {
 	return errors.Join(err, i.awaitAsync())
 }
 
-// comparedOf returns the parts of a record that the node needs for its checks. These are the
-// state, and the keys of the record's guards and message recipients, for which the importing user
-// also needs rights.
+// comparedOf returns the parts of a record that the node needs for its checks. Those parts are the
+// state and the keys of the record's guards and message recipients. The importing user needs
+// rights for those keys too.
 func comparedOf(kind string, record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Answers == nil && record.Messages == nil {
 		return record
@@ -113,11 +113,11 @@ func checkRest(record *quernv1.KeyRecord) error {
 	return nil
 }
 
-// compareEpoch asks the node to check the file's highest epoch, which may be on the last line. It
-// also decides whether the store's epochs must be raised. They can stay unchanged only if the file
-// was exported from this same store. An export from another store requires higher epochs even if
-// it changes no key, because that store may have issued fencing tokens for locks that are now
-// free.
+// compareEpoch asks the node to check the file's highest epoch, which may be on the last line.
+// compareEpoch also decides whether the store's epochs must be raised. The epochs can stay
+// unchanged only if the file was exported from this same store. An export from another store
+// requires higher epochs even if the import changes no key, because the other store may have
+// issued fencing tokens for locks that are now free.
 func (i *importer) compareEpoch(ctx context.Context) error {
 	a, err := i.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: handles.KindLock, Epoch: i.head.Epoch})
 	if err != nil {
@@ -132,7 +132,7 @@ func (i *importer) compareEpoch(ctx context.Context) error {
 func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
 	q := &quernv1.TransferServiceCompareRequest{Kind: b.kind, Keys: b.keys, Epoch: b.head.Epoch, AtMs: max(b.head.Time.UnixMilli(), 0)}
 	compare := i.CompareKeys
-	if b.bytes > partBytes { // a key this large is the only one in its batch
+	if b.bytes > partBytes { // a key this large is the only key in its batch
 		compare = i.compareInParts
 	}
 	a, err := compare(ctx, q)
@@ -159,9 +159,9 @@ func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
 
 var errNoUpload = errors.New("the state is too large for this node to validate before it is written")
 
-// compareInParts is like CompareKeys for a single key whose state does not fit in one request. It
-// returns errNoUpload if the node did not receive all parts, which happens with nodes of earlier
-// releases.
+// compareInParts is like CompareKeys for a single key whose state does not fit in one request.
+// compareInParts returns errNoUpload if the node did not receive all parts, which happens with
+// nodes of earlier releases.
 func (i *importer) compareInParts(ctx context.Context, q *quernv1.TransferServiceCompareRequest) (a *quernv1.TransferServiceCompareResponse, err error) {
 	whole := q.GetKeys()[0]
 	if len(whole.GetState()) == 0 {
@@ -184,8 +184,8 @@ func (i *importer) compareInParts(ctx context.Context, q *quernv1.TransferServic
 	return a, nil
 }
 
-// warning is a message that may apply to many keys. It is printed only once, for the first such
-// key.
+// warning is a message that may apply to many keys. The warning is printed only once, for the
+// first such key.
 type warning struct {
 	first string
 	keys  int

@@ -86,8 +86,8 @@ type importer struct {
 	order          keyOrder
 	found, written imported
 	differ         []string // examples of keys that exist with different contents
-	// unknown is the warning about states with a field that their kind lacks. unchecked is the
-	// warning about states that the node could not compare.
+	// The field unknown is the warning about states that have a member that their kind lacks. The
+	// field unchecked is the warning about states that the node could not compare.
 	unknown, unchecked warning
 }
 
@@ -95,8 +95,8 @@ const (
 	// batchKeys and batchBytes limit the size of a request.
 	batchKeys  = 10_000
 	batchBytes = 512 << 10
-	// partBytes is the size limit for one part of a record. It leaves room in a request for the
-	// request's other fields.
+	// partBytes is the size limit for one part of a record. The limit leaves room in a request for
+	// the request's other fields.
 	partBytes = 1<<20 - 1<<10
 	// maxKeysInFlight and maxBytesInFlight limit the total size of concurrent requests.
 	maxKeysInFlight  = 32 << 10
@@ -127,7 +127,7 @@ func sizeOf(record *quernv1.KeyRecord) int {
 
 func (b *importBatch) full() bool { return len(b.keys) == batchKeys || b.bytes >= batchBytes }
 
-// failures returns the first failure of a batch as an error with its line number, or nil.
+// failures returns the first failure of a batch as an error that includes the line number, or nil.
 func (b *importBatch) failures(all []*quernv1.AddManyFailure) error {
 	if len(all) == 0 {
 		return nil
@@ -136,7 +136,8 @@ func (b *importBatch) failures(all []*quernv1.AddManyFailure) error {
 	return b.lineError(all[0].GetIndex(), reason, all[0].GetMessage())
 }
 
-// lineError returns an error for the key at index, with its line number.
+// lineError returns an error for the key at the given index. The error includes the key's line
+// number.
 func (b *importBatch) lineError(index uint32, reason failure.Reason, message string) error {
 	return &keyfile.LineError{Line: b.lines[index], Err: failure.New(reason, "%s %.512q: %s", b.kind, b.keys[index].GetKey(), message)}
 }
@@ -365,11 +366,11 @@ func (i *importer) pause(ctx context.Context) error {
 	return nil
 }
 
-// raiseEpochs raises the epochs of all shards above the file's epoch. That includes shards that
-// receive no key, because the exporting store may have issued fencing tokens for locks that are
-// now free. To address each shard, raiseEpochs makes up a key by appending a number to the file's
-// first key. A caller whose rights cover only a key prefix is then still allowed to send the
-// request.
+// raiseEpochs raises the epochs of all shards above the file's epoch. Even shards that receive no
+// key need a higher epoch, because the exporting store may have issued fencing tokens for locks
+// that are now free. To address each shard, raiseEpochs makes up a key by appending a number to
+// the file's first key. A caller whose rights cover only a key prefix is then still allowed to
+// send the request.
 func (i *importer) raiseEpochs(ctx context.Context) error {
 	if i.head.Epoch == 0 || i.keepEpochs {
 		return nil

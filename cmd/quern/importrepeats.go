@@ -12,8 +12,8 @@ import (
 )
 
 // keyOrder detects whether a file may contain a key twice. An unedited export contains no
-// duplicates, because it lists one kind after another, each in key order. Only files in another
-// order need the duplicate check, which uses memory for every key.
+// duplicates, because an export lists one kind after another, each in key order. Only files in
+// another order need the duplicate check, which uses memory for every key.
 type keyOrder struct {
 	kinds   []string // in order of first appearance
 	first   string   // the first key
@@ -37,9 +37,9 @@ func (o *keyOrder) add(kind, key string) {
 // kindAndKey identifies a grain.
 type kindAndKey struct{ kind, key string }
 
-// checkRepeats returns an error if two lines have different states for the same key. It compares
-// hashes, which take 16 bytes per line, and rereads the file only to find the line numbers for the
-// error.
+// checkRepeats returns an error if two lines have different states for the same key. The check
+// compares hashes, which take 16 bytes per line, and rereads the file only to find the line
+// numbers for the error.
 func (i *importer) checkRepeats(ctx context.Context) error {
 	type hashes struct{ key, state uint64 }
 	seed := maphash.MakeSeed()
@@ -66,7 +66,7 @@ func (i *importer) checkRepeats(ctx context.Context) error {
 }
 
 // findRepeat returns an error for the first line that contradicts an earlier line with the same
-// key. It checks only the keys for which suspect returns true.
+// key. It checks only the keys for which the function suspect returns true.
 func (i *importer) findRepeat(ctx context.Context, suspect func(kindAndKey) bool) error {
 	type occurrence struct {
 		line  int

@@ -36,7 +36,8 @@ func (silent) Where(ctx context.Context, _ string) (*quernv1.ClusterServiceWhere
 	return nil, ctx.Err()
 }
 
-// Every command must time out if the node never replies. Otherwise this test hangs.
+// Every command must time out if the node never replies. If a command does not time out, this test
+// hangs.
 func TestCommandsEndIfTheNodeIsSilent(t *testing.T) {
 	clearEnv(t)
 	for args, code := range map[string]int{

@@ -53,8 +53,8 @@ func TestListCommands(t *testing.T) {
 	}
 }
 
-// TestClearThatIsCutShort checks that a clear command that fails halfway reports how many keys it
-// removed, instead of claiming that nothing was done.
+// TestClearThatIsCutShort checks that a clear command that fails halfway reports how many keys
+// were removed, instead of claiming that nothing was done.
 func TestClearThatIsCutShort(t *testing.T) {
 	t.Parallel()
 	var stderr strings.Builder

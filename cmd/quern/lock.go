@@ -33,7 +33,7 @@ type lockState struct {
 	// Held is true if Owner currently holds the lock with Token.
 	Held  bool   `json:"held"`
 	Owner string `json:"owner"`
-	Token uint64 `json:"token,string"` // a string, because it exceeds 2^53
+	Token uint64 `json:"token,string"` // a string, because the number exceeds 2^53
 	// TTLMillis is the duration of the lease or, in commands that inspect a lock, the time that
 	// remains of the lease.
 	TTLMillis int64 `json:"ttl_ms"`
@@ -77,7 +77,8 @@ type lockWrite struct {
 	ID string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID within 24 hours is applied only once."`
 }
 
-// print prints result as JSON if --json is set. Otherwise it prints text.
+// print prints the argument result as JSON if --json is set. Without --json, it prints the
+// argument text.
 func (k *lockKey) print(a *app, text string, result any) {
 	if k.JSON {
 		a.printJSON(result)
@@ -116,8 +117,8 @@ type lockAcquireCommand struct {
 	Wait  time.Duration `default:"0s" placeholder:"D" help:"How long to wait for the lock. This time does not count toward --timeout."`
 }
 
-// Run acquires the lock and leaves it held when the command exits. The lease belongs to the owner
-// and its token, not to this process.
+// Run acquires the lock and leaves the lock held when the command exits. The lease belongs to the
+// named owner and the fencing token, not to this process.
 func (k *lockAcquireCommand) Run(ctx context.Context, a *app) error {
 	o, err := k.options(k.Owner, k.Wait)
 	if err != nil {
@@ -226,7 +227,7 @@ func (k *lockForceCommand) Run(ctx context.Context, a *app) error {
 		result := struct {
 			lockState
 			// Released is the number of holds that were released. Owner and Token describe the
-			// first one.
+			// first of those holds.
 			Released uint32       `json:"released"`
 			Holders  []lockHolder `json:"holders"`
 		}{lockState{Key: k.Key, Waiters: int(reply.GetWaiters())}, reply.GetReleased(), holdersOf(reply.GetHolders())}

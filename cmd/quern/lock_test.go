@@ -7,7 +7,7 @@ import (
 )
 
 // The commands run in order against the same node. The expected output uses placeholders: N for a
-// token higher than the last one, LAST for the last token, and TTL for the remaining time of a
+// token higher than the last token, LAST for the last token, and TTL for the remaining time of a
 // lease that has just started.
 func TestLockCommands(t *testing.T) {
 	clearEnv(t)

@@ -6,8 +6,8 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// cause is a reason why "lock run" either did not start its program or had to terminate it. It
-// holds the exit code for --exit-codes and the prefix of the last line on stderr.
+// cause is a reason why "lock run" either did not start its program or had to terminate the
+// program. A cause holds the exit code for --exit-codes and the prefix of the last line on stderr.
 type cause struct {
 	code   int
 	prefix string

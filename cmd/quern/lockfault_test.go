@@ -93,8 +93,8 @@ func stamped(t *testing.T, file string) time.Time {
 }
 
 // The network between "lock run" and the node stops passing data. The program and its child ignore
-// SIGTERM and keep writing timestamps. Their last timestamps must be earlier than the time at
-// which another owner acquires the lock. All times come from the same clock.
+// SIGTERM and keep writing timestamps. The last timestamps of both processes must be earlier than
+// the time at which another owner acquires the lock. All times come from the same clock.
 func TestLockRunCutOff(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -125,8 +125,8 @@ func TestLockRunCutOff(t *testing.T) {
 	}
 }
 
-// If lock run is killed with SIGKILL, the program dies with it, and the lock stays held for at
-// most one lease.
+// If "lock run" is killed with SIGKILL, the program dies too, and the lock stays held for at most
+// one lease.
 func TestLockRunKilled(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -202,8 +202,9 @@ func TestLockRunForcedOut(t *testing.T) {
 	}
 }
 
-// The lock is revoked, but "lock run" notices that only after the program has exited. Another
-// owner may have run at the same time, so "lock run" must fail even though the program succeeded.
+// The lock is revoked, but "lock run" notices the revocation only after the program has exited.
+// Another owner may have run at the same time, so "lock run" must fail even though the program
+// succeeded.
 func TestLockRunForcedOutUnnoticed(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -222,7 +223,7 @@ func TestLockRunForcedOutUnnoticed(t *testing.T) {
 	u.exit(t, exitNotLocked)
 }
 
-// "lock run" works as long as one of its addresses is reachable.
+// "lock run" works as long as one of the given node addresses is reachable.
 func TestLockRunFailsOver(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")

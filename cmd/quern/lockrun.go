@@ -20,8 +20,8 @@ import (
 	"github.com/quern-io/quern/internal/job"
 )
 
-// Exit codes that "lock run" uses in addition to the program's own. They follow the convention of
-// env(1), timeout(1) and the shells.
+// Exit codes that "lock run" uses in addition to the program's own exit codes. These codes follow
+// the convention of env(1), timeout(1) and the shells.
 const (
 	exitNotLocked     = 125 // the lock was not acquired, or was lost
 	exitNotExecutable = 126
@@ -82,7 +82,7 @@ The last line on stderr names the cause.`
 }
 
 // Run runs a program while holding a lock. Failures of "lock run" itself have distinct exit codes,
-// so that callers can distinguish them from failures of the program.
+// so that callers can distinguish those failures from failures of the program.
 func (k *lockRunCommand) Run(ctx context.Context, a *app) error {
 	o, err := k.options(newOwner(), k.Wait)
 	if err != nil {
@@ -116,8 +116,8 @@ func (k *lockRunCommand) Run(ctx context.Context, a *app) error {
 		return notRun(err)
 	}
 	signals := make(chan os.Signal, 16) // further signals in a burst are dropped, as the kernel would drop them
-	// signal.Stop is never called. Otherwise a late signal could kill this process and replace its
-	// exit code.
+	// signal.Stop is never called. After a call to signal.Stop, a late signal could kill this
+	// process and so replace the intended exit code.
 	signal.Notify(signals, job.Signals()...)
 	return k.runLocked(ctx, a, path, o, signals)
 }
@@ -159,7 +159,7 @@ func (k *lockRunCommand) runLocked(ctx context.Context, a *app, path string, o h
 	switch {
 	case ended != nil:
 		if lease != nil {
-			_ = k.release(ctx, lease) // if this fails, the lease expires
+			_ = k.release(ctx, lease) // if the release fails, the lease expires
 		}
 		return &exitError{code: exitSignal + job.Number(ended)}
 	case err != nil:
@@ -207,8 +207,8 @@ func (k *lockRunCommand) dial(ctx context.Context, a *app) (connection, error) {
 	return c, err
 }
 
-// acquire waits for the lock. If the outcome is unknown, it tries to release the lock so that
-// nothing is left behind.
+// acquire waits for the lock. If the outcome is unknown, acquire tries to release the lock, so
+// that no unused lease is left behind.
 func (k *lockRunCommand) acquire(ctx context.Context, a *app, lock handles.Lock, o handles.LockOptions) (*handles.Lease, error) {
 	lease, err := k.guards(lock).Acquire(ctx, o)
 	if err == nil {
@@ -246,15 +246,15 @@ func interruptible(ctx context.Context, signals <-chan os.Signal, f func(context
 // cleanup returns the timeout for releasing a lock that may or may not be held.
 func (k *lockRunCommand) cleanup() time.Duration { return min(k.Timeout/5, maxCleanup) }
 
-// releaseOwner releases the lock if owner holds it, and removes owner from the queue if it is
-// waiting.
+// releaseOwner releases the lock if the given owner holds the lock, and removes that owner from
+// the queue if the owner is waiting.
 func (k *lockRunCommand) releaseOwner(ctx context.Context, lock handles.Lock, owner string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.cleanup())
 	defer cancel()
-	_ = lock.ReleaseOwner(ctx, owner) // if this fails, the lease expires
+	_ = lock.ReleaseOwner(ctx, owner) // if the release fails, the lease expires
 }
 
-// leave stops renewing the lease and lets it expire after the remaining time.
+// leave stops renewing the lease and lets the lease expire after the remaining time.
 func (k *lockRunCommand) leave(ctx context.Context, lease *handles.Lease, remaining time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.Timeout)
 	defer cancel()
@@ -264,7 +264,7 @@ func (k *lockRunCommand) leave(ctx context.Context, lease *handles.Lease, remain
 func (k *lockRunCommand) release(ctx context.Context, lease *handles.Lease) error {
 	limit := k.Timeout
 	if lease.Err() != nil {
-		limit = k.cleanup() // the lease is already lost, so this is best effort
+		limit = k.cleanup() // the lease is already lost, so this call is best effort
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	defer cancel()

@@ -58,9 +58,9 @@ func tellSignals(more ...os.Signal) int {
 	return 7
 }
 
-// stamp ignores signals and keeps writing the current time to the first file. It simulates a
-// program that refuses to stop using the resource that a lock protects. For each further file, it
-// starts another such process.
+// stamp ignores signals and keeps writing the current time to the first file. The process
+// simulates a program that refuses to stop using the resource that a lock protects. For each
+// further file, stamp starts another such process.
 func stamp(files []string) int {
 	signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
 	f, err := os.Create(files[0])
@@ -93,12 +93,12 @@ func stamp(files []string) int {
 	return 0
 }
 
-// under is a "lock run" process. The program that it runs under the lock is the test binary, in
-// one of the roles that asChild selects.
+// under is a type that represents a "lock run" process. The program that the process runs under
+// the lock is the test binary, in one of the roles that asChild selects.
 type under struct {
 	*process
 	out *bufio.Scanner
-	far *os.File // the write end of out; nil if package exec created the pipe
+	far *os.File // the write end of the pipe in the field out; nil if package exec created the pipe
 }
 
 func lockRun(t *testing.T, addr, role string, flags string, args ...string) *under {
@@ -124,7 +124,7 @@ func (u *under) begin(t *testing.T) *under {
 	return u
 }
 
-// line reads one line of stdout and compares it with want.
+// line reads one line of stdout and compares it with the expected text.
 func (u *under) line(t *testing.T, want string) {
 	t.Helper()
 	if !u.out.Scan() || u.out.Text() != want {
@@ -168,7 +168,7 @@ func lockAt(t *testing.T, addr string) quern.Lock {
 	return c.Lock("k")
 }
 
-// awaitLock waits until the state of a lock satisfies wanted.
+// awaitLock waits until the state of a lock satisfies the given condition.
 func awaitLock(t *testing.T, l quern.Lock, wanted func(handles.LockInfo) bool) {
 	t.Helper()
 	for {
@@ -184,9 +184,9 @@ func awaitLock(t *testing.T, l quern.Lock, wanted func(handles.LockInfo) bool) {
 
 func free(i handles.LockInfo) bool { return i.Holds == 0 && i.Waiters == 0 }
 
-// Each of eight processes appends two lines to a file while it holds the lock: one when it begins
-// and one when it ends. The lines of different processes must not interleave, and the tokens must
-// increase.
+// Each of eight processes appends two lines to a file while it holds the lock: one line when its
+// work begins and one when its work ends. The lines of different processes must not interleave,
+// and the tokens must increase.
 func TestLockRunExcludes(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -370,7 +370,7 @@ func TestLockRunEndedWhileItWaits(t *testing.T) {
 	}
 	awaitLock(t, l, func(i handles.LockInfo) bool { return i.Waiters == 1 })
 	u.signal(t, syscall.SIGTERM)
-	_ = u.Process.Signal(syscall.SIGTERM) // a second signal, as when both a terminal and a supervisor send one
+	_ = u.Process.Signal(syscall.SIGTERM) // a second signal, as when both a terminal and a supervisor send a signal
 	u.exit(t, 128+int(syscall.SIGTERM))
 	if i := infoOf(t, l); i.Waiters != 0 {
 		t.Errorf("%+v", i)

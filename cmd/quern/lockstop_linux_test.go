@@ -32,7 +32,7 @@ func (u *under) ctrlZ(t *testing.T, s syscall.Signal) {
 }
 
 // In a pipeline, the terminal's stop signal reaches only quern. Quern must then stop the program
-// and its children, and must not resume them after the lease has expired.
+// and its children, and must not resume those processes after the lease has expired.
 func TestLockRunStoppedInAPipe(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -76,7 +76,7 @@ func TestLockRunContinuedInAPipe(t *testing.T) {
 	}
 	u.signal(t, syscall.SIGQUIT)
 	for u.out.Scan() && u.out.Text() != syscall.SIGQUIT.String() {
-		t.Log(u.out.Text()) // quern sends SIGCONT after a terminating signal, so the program may report that first
+		t.Log(u.out.Text()) // quern sends SIGCONT after a terminating signal, so the program may report SIGCONT first
 	}
 	u.exit(t, 7)
 }

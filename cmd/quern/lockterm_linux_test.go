@@ -48,7 +48,7 @@ func (u *under) socket(t *testing.T) {
 	u.Stdout, u.out, u.far = far, bufio.NewScanner(near), far
 }
 
-// On a terminal, the program receives each Ctrl-C once, and quern receives none.
+// On a terminal, the program receives each Ctrl-C once, and quern receives no Ctrl-C.
 func TestLockRunAtATerminal(t *testing.T) {
 	clearEnv(t)
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
@@ -80,7 +80,7 @@ func TestLockRunIsStoppedByItsTerminal(t *testing.T) {
 	// The shell gives its job its own process group, and prints the job's state.
 	script := `set -m; "$@"; echo stopped $?; read x; fg >&2; echo ended $?`
 	u.Path, u.Args = "/bin/bash", append([]string{"bash", "-c", script}, append([]string{"sh"}, u.Args...)...)
-	// The shell does job control only if its standard error is a terminal too.
+	// The shell does job control only if the shell's standard error is a terminal too.
 	u.Stdin, u.Stderr = programs, programs
 	u.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	if _, err := os.Stat(u.Path); err != nil {

@@ -21,8 +21,8 @@ import (
 // grace period before that time, and SIGKILL no later than that time. The lease itself expires
 // slightly later, and this margin gives the kernel time to kill the processes.
 //
-// If the node reports that the lock was revoked, another owner may already hold it. The program
-// then receives SIGTERM immediately, and SIGKILL after revokeGrace.
+// If the node reports that the lock was revoked, another owner may already hold the lock. The
+// program then receives SIGTERM immediately, and SIGKILL after revokeGrace.
 type watched struct {
 	job                *job.Job
 	lease              *handles.Lease
@@ -35,9 +35,9 @@ type watched struct {
 
 var errOutOfTime = errors.New("the lease could not be renewed in time")
 
-// run waits until all processes of the job have exited. If the lock was lost before that, run
-// returns the reason; otherwise it returns nil. It prints nothing, because a blocked stderr must
-// not delay killing the job.
+// run waits until all processes of the job have exited. If the lock was lost before they exited,
+// run returns the reason for the loss; otherwise run returns nil. The method prints nothing,
+// because a blocked stderr must not delay killing the job.
 func (w *watched) run(signals <-chan os.Signal) error {
 	low := time.NewTimer(w.remaining())
 	defer low.Stop()
@@ -105,7 +105,8 @@ func (w *watched) end(why error, after time.Duration) {
 
 // resumeIfHeld is called when this process continues after a possible suspension. Nothing renews
 // the lease during a suspension, so resumeIfHeld resumes the program only if the lease is still
-// trusted. Otherwise it kills the program, whether or not another owner has acquired the lock.
+// trusted. If the lease is no longer trusted, resumeIfHeld kills the program, whether or not
+// another owner has acquired the lock.
 func (w *watched) resumeIfHeld(resume func()) {
 	if time.Now().Before(w.lease.Until()) {
 		resume()

@@ -30,10 +30,11 @@ type mapCommands struct {
 // entry is the --json output of all map commands.
 type entry struct {
 	Key string `json:"key"`
-	// Value is null if the entry's bytes are not valid UTF-8. ValueBase64 then holds them instead.
+	// Value is null if the entry's bytes are not valid UTF-8. ValueBase64 then holds the bytes
+	// instead.
 	Value       *string `json:"value"`
 	ValueBase64 []byte  `json:"value_base64,omitempty"`
-	Version     uint64  `json:"version,string"` // a string, because it exceeds 2^53
+	Version     uint64  `json:"version,string"` // a string, because the number exceeds 2^53
 	// Found is true if the entry existed before the command.
 	Found bool `json:"found"`
 }
@@ -86,7 +87,8 @@ type entryWrite struct {
 	ID        string   `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID within 24 hours is applied only once."`
 }
 
-// print prints result as JSON if --json is set. Otherwise it prints text.
+// print prints the argument result as JSON if --json is set. Without --json, it prints the
+// argument text.
 func (k *entryKey) print(a *app, text string, result any) {
 	if k.JSON {
 		a.printJSON(result)
@@ -134,7 +136,7 @@ func (k *mapPutCommand) Run(ctx context.Context, a *app) error {
 	})
 }
 
-// maxStdin limits how much is read from stdin. It is more than any node accepts.
+// maxStdin limits how much is read from stdin. The limit is more than any node accepts.
 const maxStdin = 1 << 20
 
 // value returns the argument, or the contents of stdin if the argument is "-".
@@ -171,7 +173,7 @@ func (k *mapGetCommand) Run(ctx context.Context, a *app) error {
 		case k.JSON:
 			a.printJSON(struct {
 				entry
-				// TTLMillis is the time until the entry expires, or 0 if it never does.
+				// TTLMillis is the time until the entry expires, or 0 if the entry never expires.
 				TTLMillis int64 `json:"ttl_ms"`
 			}{newEntry(k.Key, v.Value, v.Version, v.Found()), millis(v.TTL)})
 		case !v.Found():

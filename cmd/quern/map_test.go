@@ -42,7 +42,7 @@ func TestMapCommands(t *testing.T) {
 	for _, tt := range []struct {
 		args   string
 		code   int
-		stdout string // N stands for a version higher than the last one
+		stdout string // N stands for a version higher than the last version
 		stderr string // a substring of stderr; if empty, stderr must be empty
 	}{
 		{"get k", 1, "", "absent"},

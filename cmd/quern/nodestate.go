@@ -34,7 +34,7 @@ type (
 
 const (
 	// defaultDrainWait is the timeout if --wait is given without a value. drainPoll is the
-	// interval at which the command polls the cluster while it waits.
+	// interval at which the command polls the cluster while waiting.
 	defaultDrainWait = optionalDuration(time.Hour)
 	drainPoll        = 200 * time.Millisecond
 )
@@ -42,8 +42,8 @@ const (
 // optionalDuration is a flag that can be given with or without a duration.
 type optionalDuration time.Duration
 
-// Decode implements kong.MapperValue. It relies on arrange, which joins a flag and its value with
-// "=".
+// Decode implements kong.MapperValue. Decode relies on the function arrange, which joins a flag
+// and its value with "=".
 func (p *optionalDuration) Decode(ctx *kong.DecodeContext) error {
 	if *p = defaultDrainWait; ctx.Scan.Peek().Type != kong.FlagValueToken {
 		return nil

@@ -20,8 +20,8 @@ func (d *draining) Status(context.Context) (*quernv1.ClusterServiceStatusRespons
 	return &quernv1.ClusterServiceStatusResponse{Nodes: []*quernv1.ClusterNode{{Node: "n1", State: "draining", Shards: d.remaining}, {Node: "n2", Shards: 7}}}, nil
 }
 
-// TestDrainWaits checks that the command prints the number of remaining shards and returns when
-// there are none.
+// TestDrainWaits checks that the command prints the number of remaining shards and returns when no
+// shards remain.
 func TestDrainWaits(t *testing.T) {
 	t.Parallel()
 	var told strings.Builder

@@ -12,7 +12,7 @@ import (
 )
 
 // output wraps stdout. It records the first write error, so that a command fails if its result did
-// not reach the reader. On a terminal it escapes control characters.
+// not reach the reader. On a terminal, output escapes control characters.
 type output struct {
 	io.Writer
 

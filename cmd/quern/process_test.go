@@ -20,7 +20,7 @@ import (
 )
 
 // If the environment variable named by asProgram is set, the test binary acts as the quern
-// command. This lets the tests run a real process without building a separate binary.
+// command. The tests can therefore run a real process without building a separate binary.
 const asProgram = "QUERN_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
@@ -35,9 +35,9 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// hearHangups makes child processes receive SIGHUP even if this process ignores the signal, as it
-// does under nohup. Without this, the children would ignore SIGHUP too, because they inherit that
-// setting and "lock run" preserves it on purpose.
+// hearHangups makes child processes receive SIGHUP even if this process ignores the signal, as is
+// the case under nohup. Without hearHangups, the children would ignore SIGHUP too, because they
+// inherit that setting and "lock run" preserves the setting on purpose.
 func hearHangups() {
 	if signal.Ignored(syscall.SIGHUP) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
@@ -58,7 +58,7 @@ func program(t *testing.T, args ...string) *process {
 	return p
 }
 
-// startNode starts a node on a new data directory and waits until it is ready. The node is
+// startNode starts a node on a new data directory and waits until the node is ready. The node is
 // killed when the test ends.
 func startNode(t *testing.T, args ...string) (*nodeproc.Process, nodeproc.Node) {
 	t.Helper()
@@ -137,7 +137,7 @@ func TestSecondSignalEndsAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if line, err := bufio.NewReader(c).ReadString('\n'); err != nil || !strings.Contains(line, "100") {
-		t.Fatalf("%q %v", line, err) // the request has started, and its body never arrives
+		t.Fatalf("%q %v", line, err) // the request has started, and the request's body never arrives
 	}
 	if err := p.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
@@ -147,7 +147,7 @@ func TestSecondSignalEndsAtOnce(t *testing.T) {
 	}
 	ended := make(chan struct{})
 	defer close(ended)
-	go func() { // keep signaling, because the node ignores a signal that follows the first too closely
+	go func() { // keep signaling, because the node ignores a signal that follows the first signal too closely
 		again := time.NewTicker(100 * time.Millisecond)
 		defer again.Stop()
 		for {
@@ -202,8 +202,8 @@ func TestProcessSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// A failed start must not leave a data directory behind, whose stored settings would constrain the
-// next start.
+// A failed start must not leave a data directory behind, because the settings stored there would
+// constrain the next start.
 func TestRefusedStartLeavesNoDirectory(t *testing.T) {
 	clearEnv(t)
 	var lc net.ListenConfig

@@ -99,9 +99,9 @@ func amountText(what string, done, total int64, unit string, passed time.Duratio
 	return text
 }
 
-// quantity formats n, and also returns the unit to print after it. For bytes, the unit (kB, MB and
-// so on) is chosen for the larger of the two numeric arguments, so that both numbers can be shown
-// in the same unit.
+// quantity formats n, and also returns the unit to print after the number. For bytes, the unit
+// (kB, MB and so on) is chosen for the larger of the two numeric arguments, so that both numbers
+// can be shown in the same unit.
 func quantity(n, beside float64, unit string) (text, of string) {
 	if unit != "B" {
 		return fmt.Sprintf("%.0f", n), unit

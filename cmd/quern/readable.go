@@ -14,8 +14,8 @@ var (
 	item   = regexp.MustCompile(`^(?:- |\d+\. )`)
 )
 
-// readable formats a Markdown page for a terminal. It wraps paragraphs and table cells to width,
-// indents code, and replaces links with their text.
+// readable formats a Markdown page for a terminal. It wraps paragraphs and table cells to the
+// given width, indents code, and replaces links with their text.
 func readable(page string, width int) string {
 	var out strings.Builder
 	var paragraph []string
@@ -71,8 +71,8 @@ func cellsOf(row string) []string {
 }
 
 // writeTable writes a table. The second row of the input is the separator line below the header.
-// writeTable narrows the widest columns until the table fits in width, or until every column is as
-// narrow as its longest word.
+// writeTable narrows the widest columns until the table fits in the given width, or until every
+// column is as narrow as its longest word.
 func writeTable(out *strings.Builder, rows [][]string, width int) {
 	if len(rows) < 2 {
 		return
@@ -126,7 +126,8 @@ func writeTable(out *strings.Builder, rows [][]string, width int) {
 	}
 }
 
-// wrap breaks text into lines of at most width characters. A longer word gets a line of its own.
+// wrap breaks text into lines that are no longer than the given width. A longer word gets a line
+// of its own.
 func wrap(text string, width int) []string {
 	var lines []string
 	remaining := 0

@@ -30,7 +30,7 @@ func (r *remote) call(ctx context.Context, a *app, f func(context.Context, conne
 	return r.within(ctx, a, 0, client.Options{Unary: true}, f)
 }
 
-// within is like the method call, but adds the duration wait to the timeout, and uses the given
+// within is like remote.call, but adds the given wait time to the timeout, and uses the given
 // client options.
 func (r *remote) within(ctx context.Context, a *app, wait time.Duration, o client.Options, f func(context.Context, connection) error) error {
 	if r.Timeout <= 0 {
@@ -58,7 +58,7 @@ func (a *app) explain(err error) error {
 }
 
 // writeTracker is a connection that records whether a write was sent. A failed command can have
-// changed something only if it sent a write.
+// changed something only if the command sent a write.
 type writeTracker struct {
 	connection
 
@@ -70,7 +70,8 @@ func (n writeTracker) Invoke(ctx context.Context, op *handles.Operation) error {
 	return n.connection.Invoke(ctx, op)
 }
 
-// connect dials addr. flag is the name of the flag that supplied the address, for error messages.
+// connect dials addr. The argument flag is the name of the flag that supplied the address, for
+// error messages.
 func (a *app) connect(ctx context.Context, flag, addr string, as *identity, o client.Options) (connection, error) {
 	if a.txn != nil {
 		return a.txn, nil
@@ -89,8 +90,8 @@ func (a *app) connect(ctx context.Context, flag, addr string, as *identity, o cl
 	return a.dial(ctx, addr, o)
 }
 
-// integer is a 64-bit decimal number. Unlike the parser's own integers, it accepts no other base,
-// so 010 is ten.
+// integer is a 64-bit decimal number. Unlike the parser's own integers, this type accepts no other
+// base, so 010 is ten.
 type integer int64
 
 // Decode implements kong.MapperValue.

@@ -75,7 +75,7 @@ func (k *restoreCommand) Run(ctx context.Context, a *app) error {
 	return nil
 }
 
-// prepare checks a restored PostgreSQL store and prepares it for its nodes.
+// prepare checks a restored PostgreSQL store and prepares the store for use by nodes.
 func (k *restoreCommand) prepare(ctx context.Context, a *app) error {
 	if k.Backup != "" || k.DryRun {
 		return cli.Usagef("%s: restore a PostgreSQL store with psql, then run this command with --store only; see quern help backup", cmp.Or(k.Backup, "--dry-run"))

@@ -40,8 +40,8 @@ type topResult struct {
 	Hot      []topKey     `json:"hot"`
 	Waits    []topWait    `json:"waits"`
 	Messages []topFailure `json:"messages"`
-	// Troubled is the number of grains whose messages failed or were refused, including those not
-	// listed in Messages.
+	// Troubled is the number of grains whose messages failed or were refused, including the grains
+	// that are not listed in Messages.
 	Troubled uint64 `json:"troubled_grains"`
 }
 
@@ -69,7 +69,7 @@ type topKey struct {
 	Operations float64 `json:"operations_per_second"`
 }
 
-// topWait is a key for which calls are waiting. Its times are in seconds.
+// topWait is a key for which calls are waiting. All times are in seconds.
 type topWait struct {
 	Kind    string  `json:"kind"`
 	Key     string  `json:"key"`
@@ -127,8 +127,8 @@ func (k *topCommand) resultOf(a *quernv1.MaintenanceServiceActivityResponse) top
 	return r
 }
 
-// Run prints the cluster's health and load. On a terminal it refreshes until interrupted;
-// otherwise it prints once.
+// Run prints the cluster's health and load. On a terminal, the output is refreshed until the
+// command is interrupted. Other output is printed once.
 func (k *topCommand) Run(ctx context.Context, a *app) error {
 	if k.Every <= 0 || k.Lines <= 0 {
 		return cli.Usagef("--every %v, --lines %d: must be greater than 0", k.Every, k.Lines)
@@ -193,7 +193,7 @@ func (k *topCommand) follow(ctx context.Context, a *app, screen *os.File) error 
 	return err
 }
 
-// repaint replaces the contents of the terminal with as much of text as fits.
+// repaint replaces the contents of the terminal with as much of the given text as fits.
 func repaint(w *output, screen *os.File, text string) {
 	const home, clearLine, clearBelow = "\x1b[H", "\x1b[K", "\x1b[J"
 	width, height, err := term.GetSize(int(screen.Fd()))
@@ -282,7 +282,7 @@ func (r topResult) headline() string {
 	}
 }
 
-// rate formats a rate, with one decimal place if it is below 10.
+// rate formats a rate, with one decimal place if the rate is below 10.
 func rate(n float64) string {
 	if n < 10 {
 		return strconv.FormatFloat(n, 'f', 1, 64)
@@ -290,7 +290,7 @@ func rate(n float64) string {
 	return strconv.FormatFloat(n, 'f', 0, 64)
 }
 
-// seconds formats a time with at most one decimal place, or as a dash if it is unknown.
+// seconds formats a time with at most one decimal place, or as a dash if the time is unknown.
 func seconds(n float64) string {
 	if n == 0 {
 		return "-"

@@ -63,8 +63,8 @@ func TestTopCheck(t *testing.T) {
 	}
 }
 
-// TestTopCountsUnlistedGrains checks that if top cannot list all grains with failed messages, it
-// reports how many it has left out.
+// TestTopCountsUnlistedGrains checks that if top cannot list all grains with failed messages, the
+// output reports how many grains were left out.
 func TestTopCountsUnlistedGrains(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer

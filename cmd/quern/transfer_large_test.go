@@ -29,9 +29,9 @@ func TestTransferOfLargeGrains(t *testing.T) {
 	equalKeys(t, keysOf(t, to, "t/"), keysOf(t, from, "t/"))
 }
 
-// TestPagesOfAnExport checks that a page holds many keys even if they are large. It also checks
-// that a page holds only keys of the requested kind, because the caller's rights are checked only
-// for that kind.
+// TestPagesOfAnExport checks that a page holds many keys even if the keys' states are large. It
+// also checks that a page holds only keys of the requested kind, because the caller's rights are
+// checked only for that kind.
 func TestPagesOfAnExport(t *testing.T) {
 	t.Parallel()
 	n := openPurses(t, quern.Config{Store: quern.StoreMemory, Shards: 256})

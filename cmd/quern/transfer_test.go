@@ -61,7 +61,8 @@ func purses() *grains.Kind {
 	)
 }
 
-// note is a state that can be as large as a grain allows. Its kind also returns large replies.
+// note is a state that can be as large as a grain allows. The kind of notes also returns large
+// replies.
 type note struct{ Text string }
 
 var noteWrite = grains.Write[int, string]("Note", "Write")
@@ -98,7 +99,7 @@ func command(t *testing.T, code int, node *quern.Node, args ...string) string {
 	return stdout.String() + stderr.String()
 }
 
-// keysOf returns the lines of an export, without the first and the last.
+// keysOf returns the lines of an export, without the first line and the last line.
 func keysOf(t *testing.T, node *quern.Node, prefix string) []string {
 	t.Helper()
 	args := []string{"export", "--addr", node.GRPCAddr()}
@@ -285,8 +286,8 @@ func isReason(err error, r failure.Reason) bool {
 	return ok && e.Reason == r
 }
 
-// TestImportResumes kills two concurrent imports halfway, and checks that repeating the
-// import completes it.
+// TestImportResumes kills two concurrent imports halfway, and checks that repeating the import
+// writes the remaining keys.
 func TestImportResumes(t *testing.T) {
 	clearEnv(t)
 	from := openPurses(t, quern.Config{Store: quern.StoreMemory})

@@ -48,7 +48,7 @@ Each command prints its normal output. If a command is refused or a condition do
 the exit code is 1.`
 }
 
-// maxTxnFile limits the size of the input. It is more than any node accepts.
+// maxTxnFile limits the size of the input. The limit is more than any node accepts.
 const maxTxnFile = 4 << 20
 
 // txnCommands defines the commands that a transaction can contain.
@@ -59,7 +59,8 @@ type txnCommands struct {
 
 // Run commits all lines as one transaction. Each command runs twice. The first run uses a
 // connection that only records the command's operations. The second run, after the commit, uses a
-// connection that replays their results, so that the command prints its normal output.
+// connection that replays the results of those operations, so that the command prints its normal
+// output.
 func (k *txnCommand) Run(ctx context.Context, a *app) error {
 	lines, err := k.read(a)
 	if err != nil {
@@ -101,7 +102,8 @@ func (k *txnCommand) Run(ctx context.Context, a *app) error {
 }
 
 // compose builds the transaction that the lines describe. It also returns the lines that are
-// commands rather than conditions. It stops with an error at the first line that exceeds a limit.
+// commands rather than conditions. compose stops with an error at the first line that exceeds a
+// limit.
 func compose(p *parser, lines []txnLine) (q *quernv1.TransactionServiceCommitRequest, commands []txnLine, err error) {
 	q = new(quernv1.TransactionServiceCommitRequest)
 	for _, l := range lines {
@@ -176,8 +178,8 @@ func splitLines(text []byte) (lines []txnLine, err error) {
 	return lines, scanner.Err()
 }
 
-// txnLine is one line of a transaction. operations is the number of operations that its command
-// contributes.
+// txnLine is one line of a transaction. The field operations is the number of operations that the
+// line's command contributes.
 type txnLine struct {
 	number, operations int
 	words              []string
@@ -219,8 +221,8 @@ func (l txnLine) run(p *parser, to connection) error {
 }
 
 // narrow hides all commands of a grammar except the one that the given words select, until the
-// returned function is called. This makes parsing faster, because the cost of parsing a line grows
-// with the size of the grammar.
+// returned function is called. Hiding the commands makes parsing faster, because the cost of
+// parsing a line grows with the size of the grammar.
 func narrow(node *kong.Node, words []string) (restore func()) {
 	if len(words) == 0 || child(node, words[0]) == nil {
 		return func() {}
@@ -254,7 +256,7 @@ type recorder struct {
 func (n *recorder) Invoke(_ context.Context, op *handles.Operation) error {
 	if q, ok := op.Request.(*quernv1.TransactionServiceCommitRequest); ok {
 		if add := q.GetOperations()[0].GetCounterAdd(); add != nil {
-			add.Guard = q.GetGuard() // the enclosing request is discarded, so move its guard to the operation
+			add.Guard = q.GetGuard() // the enclosing request is discarded, so move the request's guard to the operation
 		}
 		n.operations = append(n.operations, q.GetOperations()...)
 		return nil
@@ -307,7 +309,7 @@ func fieldOf(m proto.Message, of protoreflect.MessageDescriptor) protoreflect.Fi
 	return nil
 }
 
-// keyOf returns one of the transaction's keys, which selects its shard.
+// keyOf returns one of the transaction's keys, which selects the transaction's shard.
 func keyOf(q *quernv1.TransactionServiceCommitRequest) (key string) {
 	first := func(m proto.Message) {
 		m.ProtoReflect().Range(func(_ protoreflect.FieldDescriptor, v protoreflect.Value) bool {

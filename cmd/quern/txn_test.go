@@ -153,8 +153,8 @@ func TestSplitTakesWhatWasQuoted(t *testing.T) {
 	}
 }
 
-// TestTransactionLinesAreIndependent checks that each line uses all of its own flags and none from
-// other lines.
+// TestTransactionLinesAreIndependent checks that each line uses all of its own flags and no flags
+// from other lines.
 func TestTransactionLinesAreIndependent(t *testing.T) {
 	clearEnv(t)
 	try := onNode(t)
@@ -168,8 +168,8 @@ func TestTransactionLinesAreIndependent(t *testing.T) {
 }
 
 // TestTransactionCostsLittlePerLine checks that the grammar is not rebuilt for each line, which
-// would take tens of thousands of allocations. It counts allocations instead of measuring time,
-// because the count does not depend on the load of the machine.
+// would take tens of thousands of allocations. The test counts allocations instead of measuring
+// time, because the count does not depend on the load of the machine.
 func TestTransactionCostsLittlePerLine(t *testing.T) {
 	clearEnv(t)
 	try := onNode(t)

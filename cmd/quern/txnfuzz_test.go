@@ -55,7 +55,7 @@ func FuzzTransaction(f *testing.F) {
 }
 
 // FuzzQuoted checks that the output of quoted is harmless on a terminal, and that a transaction
-// parses it back into the original text.
+// parses that output back into the original text.
 func FuzzQuoted(f *testing.F) {
 	for _, text := range []string{"\x1b[2J", "it's\n\\", "\xff\x00\u202e", "$'a'", "\ufffd\u00a0"} {
 		f.Add(text)

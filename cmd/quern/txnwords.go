@@ -80,8 +80,9 @@ func cutWord(line string) (first, rest string, err error) {
 	return string(word), "", nil
 }
 
-// looksLikeSpace reports whether r is blank or invisible, so that a reader cannot tell whether it
-// is part of a word. Text copied from a web page or a document often contains such characters.
+// looksLikeSpace reports whether r is blank or invisible, so that a reader cannot tell whether the
+// character is part of a word. Text copied from a web page or a document often contains such
+// characters.
 func looksLikeSpace(r rune) bool {
 	return unicode.IsSpace(r) || r == '\u200b' || r == '\u2060' || r == '\ufeff'
 }

@@ -37,9 +37,9 @@ func TestLockRunPassesBytes(t *testing.T) {
 	}
 }
 
-// If an argument must be UTF-8 but is not, the command rejects it instead of altering it, and the
-// error names the argument. A flag with an empty value, as produced by an unset shell variable,
-// must not silently change what a command does.
+// If an argument must be UTF-8 but is not, the command rejects the argument instead of altering
+// its bytes, and the error names the argument. A flag with an empty value, as produced by an unset
+// shell variable, must not silently change what a command does.
 func TestWhatCannotNameAnything(t *testing.T) {
 	clearEnv(t)
 	for args, name := range map[string]string{

@@ -16,18 +16,18 @@ import (
 	"github.com/quern-io/quern/internal/cli"
 )
 
-// watchPosition is the epoch and sequence number of an event. With --json, each line includes
-// them.
+// watchPosition is the epoch and sequence number of an event. With --json, each line includes both
+// numbers.
 type watchPosition struct {
-	Epoch    uint64 `json:"epoch,string"` // a string, because it exceeds 2^53
+	Epoch    uint64 `json:"epoch,string"` // a string, because the number exceeds 2^53
 	Sequence uint64 `json:"sequence"`
 }
 
 // watchEvents prints one line for each event of a key, until SIGINT or SIGTERM. The timeout
-// applies only to the first event. After that, the watch survives broken connections and node
-// restarts.
+// applies only to the first event. After the first event, the watch survives broken connections
+// and node restarts.
 //
-// A watch receives an event whenever it is re-established, even if nothing has changed. To
+// A watch receives an event whenever the watch is re-established, even if nothing has changed. To
 // suppress such duplicates, watchEvents compares the summaries that the function state returns for
 // consecutive events.
 func watchEvents[E any](ctx context.Context, r *remote, a *app, events func(context.Context, connection) iter.Seq2[E, error], state func(E) any, show func(E)) error {
@@ -57,8 +57,8 @@ func watchEvents[E any](ctx context.Context, r *remote, a *app, events func(cont
 	return err
 }
 
-// untilInterrupted is like the method call, but for a command that runs until it is interrupted.
-// The timeout applies only until f calls the function that it is passed.
+// untilInterrupted is like remote.call, but for a command that runs until it is interrupted. The
+// timeout applies only until f calls the callback that f receives as an argument.
 func (r *remote) untilInterrupted(ctx context.Context, a *app, f func(ctx context.Context, begun func(), c connection) error) error {
 	if r.Timeout <= 0 {
 		return cli.Usagef("--timeout %v: must be greater than 0", r.Timeout)
@@ -133,8 +133,8 @@ func (k *mapWatchCommand) Run(ctx context.Context, a *app) error {
 }
 
 // watchedText formats a value on one line, because each line of the output is one event. If the
-// value is not a single line of plain text, it is quoted, with shell syntax on a terminal and with
-// Go syntax otherwise.
+// value is not a single line of plain text, the value is quoted, with shell syntax on a terminal
+// and with Go syntax otherwise.
 func watchedText(v handles.MapValue, terminal bool) string {
 	switch text := string(v.Value); {
 	case !v.Found():
@@ -153,7 +153,7 @@ type lockWatchCommand struct {
 	Key string `arg:"" type:"name" help:"The lock's key, 1 to 512 bytes of UTF-8."`
 }
 
-// Run prints the lock's holder and every change to it.
+// Run prints the lock's holder and every later change to the lock.
 func (k *lockWatchCommand) Run(ctx context.Context, a *app) error {
 	return watchEvents(ctx, &k.remote, a,
 		func(ctx context.Context, c connection) iter.Seq2[handles.LockEvent, error] {
@@ -163,7 +163,8 @@ func (k *lockWatchCommand) Run(ctx context.Context, a *app) error {
 		func(e handles.LockEvent) { k.print(a, e) })
 }
 
-// holdersText summarizes a lock event, leaving out its position and the remaining lease times.
+// holdersText summarizes a lock event, leaving out the event's position and the remaining lease
+// times.
 func holdersText(e handles.LockEvent) string {
 	e.Place, e.Holders = handles.Place{}, slices.Clone(e.Holders)
 	for i := range e.Holders {

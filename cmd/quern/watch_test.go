@@ -34,7 +34,7 @@ func (w told) Watch(_ context.Context, watch *handles.Watch) error {
 	return failure.New(failure.Stopping, "no more")
 }
 
-// A watch is re-established after a broken connection or in a new epoch. Its first event may then
+// A watch is re-established after a broken connection or in a new epoch. The first event may then
 // repeat the state that was last printed, and such a repeat must not be printed.
 func TestWatchLeavesOutWhatIsKnown(t *testing.T) {
 	clearEnv(t)
