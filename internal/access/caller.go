@@ -8,8 +8,8 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// Credential is what a caller presents to authenticate: a token, or the names in its verified
-// certificate. It is immutable and does not contain the token itself.
+// Credential is what a caller presents to authenticate: a token, or the names in the caller's
+// verified certificate. A Credential is immutable and does not contain the token itself.
 type Credential struct {
 	digest digest
 	token  bool     // whether a token was presented, valid or not
@@ -19,8 +19,8 @@ type Credential struct {
 // maxToken is the maximum length of a valid token.
 const maxToken = 256
 
-// ShowToken returns the credential of a caller that presents this token and a certificate with
-// these names. An empty token means no token.
+// ShowToken returns the credential of a caller that presents the given token and a certificate
+// with the given names. An empty token means no token.
 func ShowToken(token string, names []string) *Credential {
 	c := &Credential{token: token != "", names: names}
 	if c.token && len(token) <= maxToken {
@@ -46,7 +46,7 @@ func ShowHeader(values, names []string) *Credential {
 }
 
 // Caller is the sender of requests. The zero value has presented no credential. Only one goroutine
-// at a time may pass a Caller to Control.Check, but any goroutine may call Show.
+// at a time may pass a Caller to Control.Check, but any goroutine may call Caller.Show.
 type Caller struct {
 	shown atomic.Pointer[Credential]
 	found identity

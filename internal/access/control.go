@@ -18,16 +18,16 @@ import (
 )
 
 const (
-	// pollEvery is how often the file is read. Two consecutive reads must return the same text, so
-	// that a partially written file is not loaded.
+	// pollEvery is how often the access file is read. A new text is loaded only after two
+	// consecutive reads have returned it, so that a partially written file is not loaded.
 	pollEvery = 250 * time.Millisecond
-	// The first warning that a user will expire is logged warnBefore ahead of the expiry. The
-	// warning is repeated at intervals of warnEvery.
+	// warnBefore is how long before a user's expiry the first warning is logged. warnEvery is the
+	// interval at which the warning is repeated.
 	warnBefore, warnEvery = 30 * 24 * time.Hour, 24 * time.Hour
 )
 
-// Control authorizes requests according to the current policy. It is safe for concurrent use. A
-// nil *Control allows everything.
+// Control authorizes requests according to the current policy. A Control is safe for concurrent
+// use. A nil *Control allows everything.
 type Control struct {
 	log     *slog.Logger
 	set     *metrics.Set
@@ -37,10 +37,11 @@ type Control struct {
 	stop    context.CancelFunc
 	done    chan struct{}
 
-	following sync.Mutex // guards file and warned, because Hold may be called while the file is polled
+	following sync.Mutex // guards Control.file and Control.warned, because Hold may be called while the file is polled
 	file      file
 	warned    time.Time
-	// waits, if set, returns true as long as the policy must not be enforced; see HoldWhile.
+	// waits, if set, is a function that returns true while enforcement of the policy must be
+	// suspended; see HoldWhile.
 	waits atomic.Pointer[func() bool]
 
 	mu      sync.Mutex // guards the fields below
@@ -48,15 +49,16 @@ type Control struct {
 	held    bool // see Hold
 }
 
-// state is a policy as it applies at a point in time. It is immutable.
+// state is a policy as it applies at a point in time. A state is immutable.
 type state struct {
 	policy  *Policy
 	enforce bool
-	since   time.Time // when the state was created; it is replaced if a user expires after that
+	since   time.Time // when the state was created; the state is replaced if a user expires after this time
 }
 
-// Open reads an access file, and reloads it whenever it changes until Close is called. Its errors
-// name the file. If the argument must is true, Open rejects a file that turns enforcement off.
+// Open reads an access file, and reloads the file whenever it changes, until Close is called. The
+// errors of Open name the file. If the bool argument is true, Open rejects a file that turns
+// enforcement off.
 func Open(path string, must bool, log *slog.Logger, set *metrics.Set) (*Control, error) {
 	c, err := load(path, must, log, set, time.Now())
 	if err != nil {
@@ -140,7 +142,7 @@ type file struct {
 	missing     bool   // whether the file was unreadable at the last poll
 }
 
-// poll returns the new policy, or an error, if the file has changed. It reports each change only
+// poll returns the new policy, or an error, if the file has changed. poll reports each change only
 // once, and returns nil, nil if there is nothing new.
 func (f *file) poll() (*Policy, error) {
 	text, err := textfile.ReadFile(f.path)
@@ -222,11 +224,11 @@ func (c *Control) warn(now time.Time) {
 	}
 }
 
-// Enforced reports whether requests that lack a right are rejected.
+// Enforced reports whether a request is rejected if its caller lacks a required right.
 func (c *Control) Enforced() bool { return c != nil && c.state.Load().enforce }
 
 // Hold suspends or resumes enforcement of the policy. Enforcement is suspended while some members
-// of the cluster cannot enforce a policy. During that time, requests that would be rejected are
+// of the cluster cannot enforce a policy. During a suspension, requests that would be rejected are
 // allowed and logged.
 func (c *Control) Hold(on bool) {
 	c.following.Lock()
@@ -250,8 +252,8 @@ func (c *Control) hold(on bool) {
 func (c *Control) HoldWhile(waits func() bool) { c.waits.Store(&waits) }
 
 // Check returns nil if a caller may make a request, and otherwise the error to send to the caller.
-// n describes the rights that the request's method requires. request may be nil if those rights do
-// not depend on its contents.
+// n describes the rights that the request's method requires. The argument request may be nil if
+// those rights do not depend on the request's contents.
 func (c *Control) Check(who *Caller, n *Need, request proto.Message) *failure.Error {
 	if c == nil {
 		return nil
@@ -269,7 +271,8 @@ func (c *Control) identify(who *Caller) *identity {
 	return &who.found
 }
 
-// decide checks each right that the request needs, and returns the first refusal.
+// decide checks each right that the request needs, and returns the error for the first right that
+// the caller lacks.
 func (c *Control) decide(who *identity, n *Need, request proto.Message) *failure.Error {
 	if n == nil {
 		return c.refuse(who, right{}, failure.New(failure.Denied, "the method does not declare its required rights"))
@@ -288,8 +291,8 @@ func (c *Control) decide(who *identity, n *Need, request proto.Message) *failure
 	}
 }
 
-// refuse counts and logs a refusal, and returns it if the policy is enforced. If refusal is nil,
-// refuse creates one that names the missing right.
+// refuse counts and logs a denied request, and returns the error if the policy is enforced. If the
+// argument refusal is nil, refuse creates an error that names the missing right.
 func (c *Control) refuse(who *identity, r right, refusal *failure.Error) *failure.Error {
 	if refusal == nil {
 		refusal = lacking(who.user, r)
@@ -310,7 +313,7 @@ func (c *Control) refuse(who *identity, r right, refusal *failure.Error) *failur
 const maxKind = 255
 
 // lacking returns an error that names a right that the user does not have. If the key or the kind
-// is invalid, the error reports that problem instead.
+// is invalid, the error reports the invalid key or kind instead.
 func lacking(u *user, r right) *failure.Error {
 	if r.verb == read || r.verb == write {
 		if e, wrong := errors.AsType[*failure.Error](keyspace.Check(r.key)); wrong && !r.all {
@@ -326,8 +329,8 @@ func lacking(u *user, r right) *failure.Error {
 	return failure.New(failure.Denied, "%s", r)
 }
 
-// reports limits the rate of logging. In each period of reportEvery, each text is logged once, and
-// at most maxReports texts are logged.
+// reports limits the rate of logging. In each period of length reportEvery, each text is logged
+// once, and the number of logged texts is limited to maxReports.
 type reports struct {
 	mu    sync.Mutex // guards the fields below
 	texts map[string]struct{}

@@ -27,7 +27,7 @@ func later(c *Control, now time.Time) {
 	}
 }
 
-// opened returns a control, along with the path of its file and its log.
+// opened returns a Control, the path of its access file, and the log that the Control writes.
 func opened(t *testing.T, text string) (c *Control, path string, log *bytes.Buffer) {
 	t.Helper()
 	path, log = filepath.Join(t.TempDir(), "access.yaml"), new(bytes.Buffer)
@@ -186,8 +186,8 @@ func TestInvalidFileStaysReported(t *testing.T) {
 	expect("with a valid file", 0)
 }
 
-// TestFileIsFollowed checks that a changed file is reloaded, even if it is behind a symbolic link,
-// and that an invalid file changes nothing.
+// TestFileIsFollowed checks that a changed file is reloaded, even if the file is behind a symbolic
+// link, and that an invalid file leaves the policy unchanged.
 func TestFileIsFollowed(t *testing.T) {
 	t.Parallel()
 	for name, through := range map[string]func(*testing.T, string, string){
@@ -272,8 +272,8 @@ func TestHalfAFileIsNotTakenUp(t *testing.T) {
 	}
 }
 
-// TestUserEnds checks that a user expires after the last day without any change to the file, and
-// that a warning is logged beforehand.
+// TestUserEnds checks that a user expires when the user's last valid day is over, although the
+// access file has not changed. A warning must be logged before the expiry.
 func TestUserEnds(t *testing.T) {
 	t.Parallel()
 	c, _, log := opened(t, strings.Replace(good, "2027-12-31", "2028-01-01", 1))
@@ -295,7 +295,8 @@ func TestUserEnds(t *testing.T) {
 	}
 }
 
-// TestLastingEnds checks that a long-lived request ends when its right is revoked, and not before.
+// TestLastingEnds checks that a long-lived request ends when the right that it needs is revoked,
+// and not before.
 func TestLastingEnds(t *testing.T) {
 	t.Parallel()
 	c, path, _ := opened(t, good)
@@ -375,8 +376,8 @@ func BenchmarkCheck(b *testing.B) {
 	}
 }
 
-// TestHoldWhileTheFileIsFollowed calls Hold and poll concurrently, because both can replace the
-// policy. It relies on the race detector.
+// TestHoldWhileTheFileIsFollowed calls the methods Hold and poll concurrently, because both
+// methods can replace the policy. The test relies on the race detector.
 func TestHoldWhileTheFileIsFollowed(t *testing.T) {
 	t.Parallel()
 	c, _, _ := opened(t, good)

@@ -9,16 +9,16 @@ import (
 )
 
 // These are the protobuf tags of the request fields that determine the required rights. A test
-// checks them against the protocol.
+// checks the tags against the protocol.
 const (
 	keyTag   = 1<<3 | byte(protowire.BytesType)
 	guardTag = 3<<3 | byte(protowire.BytesType)
 )
 
-// CheckEncoded is like Check, but takes an encoded request. It handles only requests whose key
-// alone determines the required right. For any other request, checked is false, and the caller
-// must decode the request and call Check. CheckEncoded exists for batches, which would lose a
-// tenth of their throughput if each of their requests were decoded twice.
+// CheckEncoded is like Check, but takes an encoded request. CheckEncoded handles only requests
+// whose key alone determines the required right. For any other request, the result named checked
+// is false, and the caller must decode the request and call Check. CheckEncoded exists for
+// batches, which would lose a tenth of their throughput if each request were decoded twice.
 func (c *Control) CheckEncoded(who *Caller, n *Need, request []byte) (refused *failure.Error, checked bool) {
 	if n == nil || n.built == 0 {
 		return nil, false
@@ -34,8 +34,8 @@ func (c *Control) CheckEncoded(who *Caller, n *Need, request []byte) (refused *f
 	return c.refuse(s, right{verb: n.verb, kind: n.kind, key: string(key)}, s.refusal), true
 }
 
-// keyOf returns the key of an encoded request. It returns false if the request has a guard, or an
-// encoding that this fast path does not handle.
+// keyOf returns the key of an encoded request. keyOf returns false if the request has a guard, or
+// uses an encoding that this fast path does not handle.
 func keyOf(b []byte) (key []byte, alone bool) {
 	for len(b) > 0 {
 		tag := b[0]

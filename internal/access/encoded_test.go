@@ -50,8 +50,8 @@ func TestFieldsOfEncodedRequests(t *testing.T) {
 	}
 }
 
-// FuzzEncoded checks that an encoded request gets the same decision as the request that the shard
-// would decode from it.
+// FuzzEncoded checks that CheckEncoded makes the same decision for an encoded request as Check
+// makes for the message that the shard would decode from the same bytes.
 func FuzzEncoded(f *testing.F) {
 	for _, key := range []string{"page:1", "other", ""} {
 		for _, m := range []proto.Message{

@@ -18,7 +18,8 @@ type User struct {
 	// Secrets is the number of the user's secrets.
 	Secrets      int      `json:"secrets"`
 	Certificates []string `json:"certificates,omitempty"`
-	// Until is the last day on which the user is valid. It is empty if the user never expires.
+	// Until is the last day on which the user is valid. The field is empty if the user never
+	// expires.
 	Until  string   `json:"until,omitempty"`
 	Ended  bool     `json:"ended,omitempty"`
 	Rights []string `json:"rights"`
@@ -41,7 +42,7 @@ func (p *Policy) Users(now time.Time) []User {
 func (u *user) lastDay() string { return u.until.Add(-time.Second).Format(time.DateOnly) }
 
 // May returns the line in the file that grants the named user a right, such as "write counter
-// page:7". It returns "" if the user lacks the right, and an error if the user does not exist or
+// page:7". May returns "" if the user lacks the right, and an error if the user does not exist or
 // the right is malformed.
 func (p *Policy) May(name, line string) (by string, err error) {
 	word, rest, _ := strings.Cut(line, " ")
@@ -56,7 +57,7 @@ func (p *Policy) May(name, line string) (by string, err error) {
 		}
 		for _, given := range u.lines {
 			var alone user
-			if err := alone.parseRight(&yaml.Node{Value: given}); err == nil && alone.has(&r) { // with a single pattern, has works without compiling the rights first
+			if err := alone.parseRight(&yaml.Node{Value: given}); err == nil && alone.has(&r) { // with a single pattern, user.has works without compiling the rights first
 				return given, nil
 			}
 		}

@@ -15,9 +15,9 @@ type Lasting struct {
 }
 
 // Follow is like Check for a long-lived request. If the caller later loses a right that the
-// request needs, Follow calls the function end. That function must not block, and may be called
-// more than once, or shortly after Stop. If Follow returns a refusal, there is no need to call
-// Stop.
+// request needs, Follow calls the given callback. The callback must not block, and may be called
+// more than once, or shortly after Lasting.Stop. If Follow denies the request, there is no need to
+// call Stop.
 func (c *Control) Follow(who *Caller, n *Need, request proto.Message, end func(*failure.Error)) (*Lasting, *failure.Error) {
 	if c == nil {
 		return nil, nil

@@ -11,13 +11,13 @@ import (
 // denied to everyone.
 type Need struct {
 	verb verb
-	// kind is the kind of the request's keys. It is empty if the request names the kind itself, or
-	// has no keys.
+	// kind is the kind of the request's keys. The field is empty if the request names the kind
+	// itself, or has no keys.
 	kind string
-	// built is the 1-based index of a built-in kind in builtIn, or 0 for other kinds.
+	// built is the 1-based index of a built-in kind in the array builtIn, or 0 for other kinds.
 	built int
-	// parts, if set, returns the right that each part of a request requires. If it is nil, the
-	// parts are the request's key and its guard.
+	// parts, if set, returns the right that each part of a request requires. If the function is
+	// nil, a request has two parts: its key and its guard.
 	parts func(request proto.Message, i int) (r right, more bool)
 }
 
@@ -39,12 +39,13 @@ var (
 	// Metrics is required to read the metrics.
 	Metrics = &Need{verb: measure}
 	// Known is required for requests that cost the node some work but reveal no data. Any right
-	// satisfies it.
+	// satisfies this Need.
 	Known = &Need{verb: known}
 )
 
 // needs has an entry for each method of the protocol, keyed by the method's full name. Only nodes
-// may call PeerService or forward requests, but package server enforces that restriction.
+// may call PeerService or forward requests, but that restriction is enforced by package server,
+// not by this table.
 var needs = map[string]*Need{
 	quernv1.CounterService_Add_FullMethodName:           writeCounter,
 	quernv1.CounterService_AddMany_FullMethodName:       {verb: write, kind: handles.KindCounter, parts: addManyPart},
@@ -191,15 +192,15 @@ func getPart(request proto.Message, i int) (right, bool) {
 	return right{verb: read, kind: q.GetKind(), key: q.GetKeys()[i]}, true
 }
 
-// PutMany is the Need for putting many map entries at once. Older clients send such a request as
-// columns of keys and values.
+// PutMany is the Need for putting many map entries in one request. Older clients send such a
+// request as columns of keys and values.
 var PutMany = &Need{verb: write, kind: handles.KindMap, parts: func(request proto.Message, i int) (right, bool) {
 	return manyPart(request, i, handles.KindMap)
 }}
 
-// transactionPart returns the i-th right that a transaction requires. The first is satisfied by
-// any right. It is followed by the rights for the guard, for each condition, and then for each
-// operation and that operation's own guard.
+// transactionPart returns the i-th right that a transaction requires. The first requirement is
+// that the user has any right at all. Next come the rights for the guard, for each condition, and
+// then for each operation and that operation's own guard.
 func transactionPart(request proto.Message, i int) (right, bool) {
 	q, ok := request.(*quernv1.TransactionServiceCommitRequest)
 	if !ok {

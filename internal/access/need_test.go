@@ -12,8 +12,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestEveryMethodSaysWhatItNeeds uses the protocol's descriptors to check that the table of needs
-// lists exactly the protocol's methods.
+// TestEveryMethodSaysWhatItNeeds uses the protocol's descriptors to check that the table of
+// required rights lists exactly the protocol's methods.
 func TestEveryMethodSaysWhatItNeeds(t *testing.T) {
 	t.Parallel()
 	found := 0
@@ -35,8 +35,8 @@ func TestEveryMethodSaysWhatItNeeds(t *testing.T) {
 	}
 }
 
-// TestEveryKeyIsLookedAt sets each request field that holds a key or names a lock, one at a time.
-// It checks that the request then requires a right for that key or lock.
+// TestEveryKeyIsLookedAt sets each request field that holds a key or names a lock, one field at a
+// time. The test checks that the request then requires a right for that key or lock.
 func TestEveryKeyIsLookedAt(t *testing.T) {
 	t.Parallel()
 	for procedure, n := range needs {

@@ -31,8 +31,8 @@ type parser struct {
 	rights int
 }
 
-// Parse parses an access file. Its errors name the line and the problem, and never contain a
-// secret.
+// Parse parses an access file. An error from Parse names the line and the problem, and never
+// contains a secret.
 func Parse(text []byte) (*Policy, error) {
 	text, err := textfile.UTF8(text)
 	if err != nil {
@@ -131,8 +131,8 @@ func resolved(n *yaml.Node) *yaml.Node {
 	return n
 }
 
-// fields parses each field of a YAML mapping with the function that the map known has for the
-// field's name.
+// fields parses each field of a YAML mapping. The map argument gives the parsing function for each
+// field name.
 func fields(n *yaml.Node, what string, known map[string]func(*yaml.Node) error) error {
 	return entries(n, what, func(name, value *yaml.Node) error {
 		take, ok := known[name.Value]

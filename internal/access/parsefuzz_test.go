@@ -7,8 +7,9 @@ import (
 	"unicode/utf8"
 )
 
-// FuzzParse checks that an accepted file gives its users the rights that it lists. It also checks
-// that adding a byte-order mark and Windows line endings does not change the file's meaning.
+// FuzzParse checks that each user of an accepted file has the rights that the file lists. The test
+// also checks that adding a byte-order mark and Windows line endings does not change the file's
+// meaning.
 func FuzzParse(f *testing.F) {
 	f.Add(good)
 	f.Add("users:\n  a: {certificate: [c], rights: &r [read *, 'write A.b*']}\n  anonymous:\n    rights: *r\n---\n")

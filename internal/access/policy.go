@@ -11,9 +11,9 @@ import (
 // anonymous is the user for callers that present neither a token nor a known user's certificate.
 const anonymous = "anonymous"
 
-// Policy is the content of an access file. It is immutable.
+// Policy is the content of an access file. A Policy is immutable.
 type Policy struct {
-	// Enforce is false if refusals are only logged and counted.
+	// Enforce is false if requests that should be denied are only logged and counted.
 	Enforce bool
 	// Version is a hash of the policy, for comparing the files of several nodes.
 	Version string
@@ -70,8 +70,9 @@ func (u *user) has(r *right) bool {
 
 func (u *user) ended(now time.Time) bool { return !u.until.IsZero() && !now.Before(u.until) }
 
-// bySecret returns the user that has a secret, or nil. The zero digest stands for a malformed
-// token. It matches no user, even if the file contains an all-zero secret as a placeholder.
+// bySecret returns the user that has the given secret, or nil. The zero digest stands for a
+// malformed token, and matches no user, even if the file contains an all-zero secret as a
+// placeholder.
 func (p *Policy) bySecret(d *digest) (found *user) {
 	if *d == (digest{}) {
 		return nil
@@ -92,7 +93,7 @@ func (u *user) compile() {
 	}
 }
 
-// hasKey is a much faster version of has for a key of a built-in kind.
+// hasKey is a much faster version of user.has for a key of a built-in kind.
 func (u *user) hasKey(n *Need, key string) bool {
 	of := &u.keys[n.built-1]
 	if n.verb == write {

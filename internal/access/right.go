@@ -28,10 +28,10 @@ var verbs = map[string]verb{"read": read, "write": write, "operate": operate, "m
 type right struct {
 	verb      verb
 	kind, key string
-	all       bool // the field key is a prefix, and the right covers all keys that start with it
+	all       bool // the field key is a prefix, and the right covers all keys with that prefix
 }
 
-// String returns the right as a line of the access file, quoted if YAML requires it.
+// String returns the right as a line of the access file, with quotes if YAML requires them.
 func (r right) String() string {
 	switch r.verb {
 	case operate:
@@ -61,7 +61,7 @@ func (r right) String() string {
 }
 
 // plain reports whether a word certainly needs no quotes in YAML. Such words can skip the YAML
-// encoder, which keeps a flood of refusals cheap.
+// encoder, which keeps a flood of denied requests cheap.
 func plain(word string) bool {
 	for i, c := range []byte(word) {
 		switch {
@@ -73,8 +73,8 @@ func plain(word string) bool {
 	return word != ""
 }
 
-// pattern is the text after the verb in a line of the file, without any trailing asterisk. It is a
-// kind and a key, or a prefix of them.
+// pattern is the text after the verb in a line of the access file, without any trailing asterisk.
+// A pattern is a kind followed by a key, or a prefix of such a text.
 type pattern struct {
 	text   string
 	prefix bool
@@ -89,7 +89,7 @@ func compile(all patterns) patterns {
 		if c := cmp.Compare(a.text, b.text); c != 0 || a.prefix == b.prefix {
 			return c
 		}
-		if a.prefix { // sort a prefix pattern before the exact pattern with the same text, which it covers
+		if a.prefix { // sort a prefix pattern before the exact pattern with the same text, because the prefix pattern covers the exact one
 			return -1
 		}
 		return 1
@@ -104,8 +104,8 @@ func compile(all patterns) patterns {
 	return slices.Clip(out)
 }
 
-// within returns the patterns that apply to one kind, with the kind's name removed. Calling cover
-// on the result with an empty kind is equivalent to calling it on p with that kind.
+// within returns the patterns that apply to one kind, with the kind's name removed.
+// p.within(kind).cover("", key, all) is equivalent to p.cover(kind, key, all).
 func (p patterns) within(kind string) patterns {
 	var out patterns
 	for _, one := range p {
@@ -119,11 +119,11 @@ func (p patterns) within(kind string) patterns {
 	return out
 }
 
-// cover reports whether one of the patterns covers a key. If the argument all is true, the key is
-// a prefix, and the pattern must cover every key that starts with it.
+// cover reports whether one of the patterns covers a key. If the bool argument is true, the key is
+// a prefix, and the pattern must cover every key with that prefix.
 //
-// Only one pattern can match: the last one that sorts at or before the key. This is because no
-// other pattern sorts between a prefix pattern and the strings that it covers.
+// Only one pattern can match: the last pattern that sorts at or before the key. The reason is that
+// no other pattern sorts between a prefix pattern and the strings that the prefix pattern covers.
 func (p patterns) cover(kind, key string, all bool) bool {
 	if len(p) <= 4 { // for so few patterns, a binary search would be slower
 		for i := range p {

@@ -8,7 +8,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// TestCover compares cover with a linear search through all patterns.
+// TestCover compares patterns.cover with a linear search through all patterns.
 func TestCover(t *testing.T) {
 	t.Parallel()
 	seed := rand.Uint64()
@@ -49,7 +49,8 @@ func TestCover(t *testing.T) {
 	}
 }
 
-// FuzzLine checks that the message of a refusal can be pasted into an access file unchanged.
+// FuzzLine checks that the missing right, as quoted in an error, can be pasted into an access file
+// unchanged.
 func FuzzLine(f *testing.F) {
 	for _, key := range []string{"nightly", "page:1", "a: b", "a #b", "a\nb", " a ", "ä", "'", "a:", strings.Repeat("long ", 100)} {
 		f.Add(key)

@@ -7,7 +7,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// anyKind stands for all kinds. Only a right for all keys of all kinds covers it.
+// anyKind stands for all kinds. A request for anyKind requires the right for all keys of all
+// kinds.
 const anyKind = "*"
 
 // exportPart returns the right to read all keys with the request's prefix, of one kind or of all
@@ -25,7 +26,7 @@ func exportPart(request proto.Message, i int) (right, bool) {
 }
 
 // importPart returns three write rights for each imported key: one for the key itself, one for the
-// recipients of its messages, and one for the locks whose fencing tokens guard it.
+// recipients of the key's messages, and one for the locks whose fencing tokens guard the key.
 func importPart(request proto.Message, i int) (right, bool) {
 	q, ok := request.(interface {
 		GetKind() string
@@ -36,7 +37,7 @@ func importPart(request proto.Message, i int) (right, bool) {
 	}
 	if i/3 >= len(q.GetKeys()) {
 		r := right{verb: known}
-		if raise, ok := request.(*quernv1.TransferServiceImportRequest); ok { // without keys, the request raises the epoch of one key's shard
+		if raise, ok := request.(*quernv1.TransferServiceImportRequest); ok { // an import that carries no keys only raises the epoch of one key's shard
 			r = right{verb: write, kind: q.GetKind(), key: raise.GetKey()}
 		}
 		return r, i == 0
@@ -59,8 +60,8 @@ func importPart(request proto.Message, i int) (right, bool) {
 	return all, true
 }
 
-// withWrite widens r so that it also covers writing another key. The result covers all keys that
-// start with the common prefix of the two keys.
+// withWrite widens the right r so that r also covers writing another key. The result covers all
+// keys that start with the common prefix of the two keys.
 func (r right) withWrite(kind, key string) right {
 	switch {
 	case r.verb == anything:

@@ -33,8 +33,8 @@ func authority(t *testing.T, valid time.Duration) *certs.Pair {
 	return ca
 }
 
-// write writes a node's certificate and key and its certificate authority into dir, replacing any
-// existing files.
+// write writes a node's certificate, its key and the certificate of its authority into dir,
+// replacing any existing files.
 func write(t *testing.T, dir string, ca *certs.Pair, valid time.Duration, hosts ...string) certs.Files {
 	t.Helper()
 	node, err := ca.Node("shop", hosts, valid)
@@ -108,7 +108,7 @@ func (l *logged) take() string {
 	return l.text.String()
 }
 
-// open opens a source as a node does, and closes it when the test ends.
+// open opens a Source as a node does, and closes the Source when the test ends.
 func open(t *testing.T, f certs.Files, set *metrics.Set) (*certs.Source, *logged) {
 	t.Helper()
 	log := new(logged)
@@ -244,7 +244,7 @@ func TestWhatEndsIsAnnounced(t *testing.T) {
 			set := metrics.NewSet()
 			s, log := open(t, f, set)
 			pass(time.Millisecond)
-			s.Close() // if it stayed open, it would poll its files once per simulated second of the next case
+			s.Close() // if the Source stayed open, it would poll its files once per simulated second of the next test case
 			if text := log.take(); (text == "") != (tt.says == "") || !strings.Contains(text, tt.says) || strings.Contains(text, "file=authority") {
 				t.Errorf("%v before the end: %q", tt.remaining, text)
 			}
@@ -258,8 +258,8 @@ func TestWhatEndsIsAnnounced(t *testing.T) {
 	})
 }
 
-// TestShortCertificateIsAnnounced checks that the first expiry warning is logged as soon as it
-// applies, although later warnings are logged only once a day.
+// TestShortCertificateIsAnnounced checks that the first expiry warning is logged as soon as it is
+// due, although later warnings are logged only once a day.
 func TestShortCertificateIsAnnounced(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -295,7 +295,7 @@ func TestHandshakesSayWhatIsWrong(t *testing.T) {
 		sound := load(t, write(t, t.TempDir(), ca, year, "db.example", "10.0.0.3"))
 		stranger := load(t, write(t, t.TempDir(), other, year))
 		short := load(t, write(t, t.TempDir(), ca, time.Hour))
-		mixed := write(t, t.TempDir(), other, year) // trusts the right authority, but presents a certificate from the wrong one
+		mixed := write(t, t.TempDir(), other, year) // trusts the right authority, but presents a certificate from the wrong authority
 		caFile := write(t, t.TempDir(), ca, year).CA
 		mixed.CA = caFile
 		pass(2 * time.Hour)
@@ -325,7 +325,7 @@ func TestHandshakesSayWhatIsWrong(t *testing.T) {
 func TestEarlyCertificate(t *testing.T) {
 	t.Parallel()
 	f := write(t, t.TempDir(), authority(t, 10*year), year) // valid from the real current time
-	synctest.Test(t, func(t *testing.T) {                   // the bubble's clock is decades behind the real one
+	synctest.Test(t, func(t *testing.T) {                   // the synctest bubble's clock is decades behind the real clock
 		s, log := open(t, f, metrics.NewSet())
 		pass(time.Second)
 		if text := log.take(); !strings.Contains(text, "check the clock") {
@@ -337,8 +337,8 @@ func TestEarlyCertificate(t *testing.T) {
 	})
 }
 
-// TestNodesKeepWhatOthersTake checks that a node keeps its certificate if other nodes would reject
-// the new one.
+// TestNodesKeepWhatOthersTake checks that a node keeps its current certificate if other nodes
+// would reject the new certificate.
 func TestNodesKeepWhatOthersTake(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -10,8 +10,8 @@ import (
 )
 
 // Server returns the TLS configuration for a listener with the given protocols. A client
-// certificate is optional, so that anyone can query the node's health, but it must be valid if the
-// client presents one. Without Files.CA, no client certificate is requested.
+// certificate is optional, so that anyone can query the node's health, but a certificate that a
+// client does present must be valid. Without Files.CA, no client certificate is requested.
 //
 // Session resumption is disabled, so every connection authenticates its client again.
 func (s *Source) Server(protocols ...string) *tls.Config {
@@ -37,9 +37,9 @@ func (s *Source) Server(protocols ...string) *tls.Config {
 	}}
 }
 
-// Client returns the TLS configuration for a client. Pass it to [Handshake]. If it is used in any
-// other way, ServerName must be a DNS name. Each connection uses the current contents of the
-// files.
+// Client returns the TLS configuration for a client. Pass the configuration to [Handshake]. If the
+// configuration is used in any other way, its ServerName must be a DNS name. Each connection uses
+// the current contents of the files.
 func (s *Source) Client() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12, DynamicRecordSizingDisabled: true,
@@ -67,10 +67,11 @@ func (s *Source) verify(cs tls.ConnectionState) error {
 	return err
 }
 
-// Handshake runs the client side of a TLS handshake on conn, offering the given protocols. It
-// verifies the certificate for config.ServerName, or for host if ServerName is empty.
-// VerifyConnection receives that name in its argument, even if the name is an IP address. If the
-// handshake fails, the connection is closed and the error explains the cause.
+// Handshake runs the client side of a TLS handshake on conn, offering the given protocols.
+// Handshake verifies the certificate for config.ServerName, or for the given host if ServerName is
+// empty. config.VerifyConnection receives the verified name in its argument, even if the name is
+// an IP address. If the handshake fails, the connection is closed and the error explains the
+// cause.
 func Handshake(ctx context.Context, conn net.Conn, config *tls.Config, host string, protocols ...string) (*tls.Conn, error) {
 	config = config.Clone()
 	if config.ServerName == "" {

@@ -20,8 +20,8 @@ var ErrPlain = errors.New("the other end does not speak TLS")
 // this side's certificate.
 var ErrRefused = errors.New("the other end refused the connection")
 
-// Explain rewords the error of a handshake, or of the first read after it, so that an operator can
-// fix the cause. It returns other errors unchanged.
+// Explain rewords the error of a handshake, or of the first read after a handshake, so that an
+// operator can fix the cause. Explain returns other errors unchanged.
 func Explain(err error) error {
 	if wrong, ok := errors.AsType[x509.CertificateInvalidError](err); ok && wrong.Reason == x509.Expired {
 		return fmt.Errorf("the certificate of %w", &validityError{wrong.Cert, time.Now()})

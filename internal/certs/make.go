@@ -21,8 +21,8 @@ import (
 
 const (
 	domain = "quern.internal"
-	// backdated is how far in the past the validity of a new certificate starts, because the
-	// clocks of other machines may be behind.
+	// backdated is how far in the past the validity of a new certificate starts. Certificates are
+	// backdated because the clocks of other machines may be behind.
 	backdated = 24 * time.Hour
 )
 
@@ -125,8 +125,9 @@ func keyPath(dir, name string) string  { return filepath.Join(dir, name+".key") 
 // ErrExists is wrapped by the error of a Write that would have replaced a file.
 var ErrExists = fs.ErrExist
 
-// Write writes NAME.crt and NAME.key into dir, creating the directory if necessary. It overwrites
-// existing files only if replace is set. Each file appears atomically, and the key appears first.
+// Write writes NAME.crt and NAME.key into dir, creating the directory if necessary. Existing files
+// are overwritten only if the argument replace is true. Each file appears atomically, and the key
+// appears first.
 func (p *Pair) Write(dir, name string, replace bool) error {
 	der, err := x509.MarshalPKCS8PrivateKey(p.key)
 	if err != nil {

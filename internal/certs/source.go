@@ -28,15 +28,15 @@ const System = "system"
 
 // Files holds the paths of PEM files.
 type Files struct {
-	// Cert contains a certificate and any intermediate certificates, and Key contains its private
-	// key. Set both or neither.
+	// Cert contains a certificate and any intermediate certificates, and Key contains the
+	// certificate's private key. Set both fields or neither.
 	Cert, Key string
-	// CA contains the trusted certificate authorities. If it is System or empty, the system's
-	// certificate authorities are trusted.
+	// CA contains the trusted certificate authorities. If CA is empty or has the value [System],
+	// the system's certificate authorities are trusted.
 	CA string
 }
 
-// material is the last valid contents of the files. It is immutable.
+// material is the last valid contents of the files. A material value is immutable.
 type material struct {
 	cert        *tls.Certificate // nil without Files.Cert
 	authorities []*x509.Certificate
@@ -46,7 +46,7 @@ type material struct {
 // Source provides the current contents of Files. It is safe for concurrent use.
 type Source struct {
 	now   atomic.Pointer[material]
-	due   atomic.Int64 // when to poll next, in nanoseconds after the time in the field began
+	due   atomic.Int64 // when to poll next, in nanoseconds since Source.began
 	began time.Time
 	node  string // see Open
 	end   func() // stops the goroutine that Open started
@@ -57,14 +57,14 @@ type Source struct {
 	rejected error // why the files' current contents are not in use, although each file is valid
 }
 
-// Load reads the files. It fails if one of them cannot be used, or if only one of Cert and Key is
+// Load reads the files. Load fails if any file cannot be used, or if only one of Cert and Key is
 // set.
 func Load(f Files) (*Source, error) { return load(f, "") }
 
-// Open is like Load, but for a node. Until Close is called, it logs certificate changes and
-// problems, and exports metrics about the certificates. If the argument node is not empty, it is
-// the name for which other nodes will verify the certificate. A certificate that would fail their
-// verification is rejected here, and does not replace the current one.
+// Open is like Load, but for a node. Until Close is called, the Source logs certificate changes
+// and problems, and exports metrics about the certificates. The argument node, if not empty, is
+// the name for which other nodes will verify the certificate. A certificate that would fail that
+// verification is rejected by this node, and does not replace the current certificate.
 func Open(f Files, node string, log *slog.Logger, set *metrics.Set) (*Source, error) {
 	s, err := load(f, node)
 	if err != nil {
@@ -81,7 +81,7 @@ func Open(f Files, node string, log *slog.Logger, set *metrics.Set) (*Source, er
 	return s, nil
 }
 
-// Close stops the reporting that Open started. It does nothing if s is nil.
+// Close stops the reporting that Open started. Close does nothing if s is nil.
 func (s *Source) Close() {
 	if s != nil {
 		s.end()
@@ -166,10 +166,10 @@ func (m *material) checkNodeName(name string) error {
 
 // part is a value that is parsed from one or more files.
 type part[T any] struct {
-	paths []string // if there are none, value stays zero
+	paths []string // if there are no paths, the field value stays zero
 	parse func(paths []string, texts [][]byte) (T, error)
 	texts [][]byte // the contents at the last read
-	err   error    // the error for those contents
+	err   error    // the error for the contents at the last read
 	value T        // parsed from the last valid contents
 }
 

@@ -11,24 +11,24 @@ import (
 )
 
 const (
-	// The first warning that a certificate will expire is logged at most warnBefore ahead of the
-	// expiry. The warning is repeated at intervals of warnEvery.
+	// warnBefore is the longest time before a certificate's expiry at which the first warning is
+	// logged. warnEvery is the interval at which the warning is repeated.
 	warnBefore = 30 * 24 * time.Hour
 	warnEvery  = 24 * time.Hour
 )
 
-// EndsSoon reports whether a certificate deserves a warning about its expiry. It does if its
-// remaining time is less than both the argument within and a quarter of its lifetime. Automatic
-// renewal usually happens when a third of the lifetime remains, so short-lived certificates cause
-// no warning as long as renewal works.
+// EndsSoon reports whether a certificate deserves a warning about its expiry. A warning is due if
+// the remaining time is less than both the last argument and a quarter of the certificate's
+// lifetime. Automatic renewal usually happens when a third of the lifetime remains, so short-lived
+// certificates cause no warning as long as renewal works.
 func EndsSoon(remaining, lifetime, within time.Duration) bool {
 	return remaining < min(within, lifetime/4)
 }
 
 func lifetime(c *x509.Certificate) time.Duration { return c.NotAfter.Sub(c.NotBefore) }
 
-// Watch polls the files until ctx is done. It logs when they change, when they cannot be used, and
-// when a certificate or a certificate authority is about to expire.
+// Watch polls the files until ctx is done. Watch logs when the files change, when they cannot be
+// used, and when a certificate or a certificate authority is about to expire.
 func (s *Source) Watch(ctx context.Context, log *slog.Logger) {
 	ticker := time.NewTicker(pollEvery)
 	defer ticker.Stop()
@@ -46,7 +46,7 @@ func (s *Source) Watch(ctx context.Context, log *slog.Logger) {
 			wrong = err.Error()
 		}
 		// Files that are replaced one after the other are briefly inconsistent, so log an error
-		// only if two polls in a row see it.
+		// only if two polls in a row see the same error.
 		if wrong != said && wrong == before {
 			if said = wrong; wrong != "" {
 				log.WarnContext(ctx, "cannot use the certificate files; keeping the previous certificates", slog.String("err", wrong))
@@ -128,7 +128,7 @@ func (m *material) warn(ctx context.Context, log *slog.Logger, now time.Time) {
 // certificate authority that expires first.
 func (s *Source) register(set *metrics.Set) {
 	gauge := func(name string, value func() time.Duration) {
-		set.UnregisterMetric(name) // an earlier node that used this metrics set may have registered it
+		set.UnregisterMetric(name) // an earlier node that used this metrics set may have registered the same metric
 		set.NewGauge(name, func() float64 { return value().Seconds() })
 	}
 	describe := func(labels string, get func() *x509.Certificate) {

@@ -10,8 +10,9 @@ import (
 var untrimmed = []string{"QUERN_DATA", "QUERN_CONFIG", "PGPASSWORD", "PGSSLPASSWORD", "CONSUL_HTTP_AUTH"}
 
 // TidyVariables applies [Tidy] to the environment variables that start with one of the prefixes,
-// and unsets the empty ones. This is for libraries that read the environment directly. The
-// returned function undoes the changes, so that child processes inherit the original environment.
+// and unsets those that are empty. The environment itself is changed because some libraries read
+// it directly. The returned function undoes the changes, so that child processes inherit the
+// original environment.
 func TidyVariables(prefixes ...string) (restore func()) {
 	before := os.Environ()
 	before = slices.DeleteFunc(before, func(entry string) bool {

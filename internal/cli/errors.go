@@ -32,8 +32,8 @@ func UsageOf(err error, program string) error {
 	return &UsageError{Err: err, Help: program + " --help"}
 }
 
-// NodeError is a failure of the node that this process runs. It never represents an operation with
-// an unknown outcome, even if the wrapped error suggests one.
+// NodeError is a failure of the node that this process runs. A NodeError never represents an
+// operation with an unknown outcome, even if the wrapped error says that the outcome is unknown.
 type NodeError struct{ Err error }
 
 func (e *NodeError) Error() string { return e.Err.Error() }

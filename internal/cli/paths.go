@@ -13,8 +13,8 @@ import (
 func IsPath(v *kong.Value) bool { return v.Tag.Has("local") }
 
 // ResolvePaths applies [localpath.Resolve] to those flags and arguments of a command that are
-// paths. This cannot be done in a kong mapper, because kong also runs mappers on the environment
-// variables of commands that were not selected.
+// paths. Paths cannot be resolved in a kong mapper, because kong also runs mappers on the
+// environment variables of commands that were not selected.
 func ResolvePaths(command *kong.Node) error {
 	values := slices.Clone(command.Positional)
 	for _, f := range command.Flags {
@@ -33,7 +33,8 @@ func ResolvePaths(command *kong.Node) error {
 	return nil
 }
 
-// Selected returns the command of a parsed command line, or the program if it has no commands.
+// Selected returns the command of a parsed command line. If the program has no commands, Selected
+// returns the program's root node.
 func Selected(parsed *kong.Context) *kong.Node {
 	if command := parsed.Selected(); command != nil {
 		return command

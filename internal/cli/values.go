@@ -35,8 +35,8 @@ func SetText(ctx *kong.DecodeContext, target reflect.Value) error {
 }
 
 // SetName is like SetText, but for keys, owners and IDs, which the protocol requires to be UTF-8.
-// Their fields have the tag type:"name". SetName accepts an empty key, and leaves it to the node
-// to reject it.
+// The struct fields for such values have the tag type:"name". SetName accepts an empty key, which
+// the node rejects later.
 func SetName(ctx *kong.DecodeContext, target reflect.Value) error {
 	if err := SetText(ctx, target); err != nil {
 		return err
@@ -64,8 +64,8 @@ func CheckName(text string) error {
 	return nil
 }
 
-// HelpOf returns the help text of a flag. It appends the default, which kong does not show for a
-// flag with a placeholder.
+// HelpOf returns the help text of a flag. HelpOf appends the default value, which kong does not
+// show for a flag with a placeholder.
 func HelpOf(v *kong.Value) string {
 	if v.Flag != nil && v.Flag.PlaceHolder != "" && v.HasDefault {
 		shown := *v

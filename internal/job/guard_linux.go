@@ -6,12 +6,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// guarded makes the kernel kill the program when the thread that started it exits.
+// guarded makes the kernel kill the program when the thread that started the program exits.
 func guarded(a *syscall.SysProcAttr) *syscall.SysProcAttr {
 	a.Pdeathsig = syscall.SIGKILL
 	return a
 }
 
-// adopt makes this process the parent of its orphaned descendants, so that it can reap them. If
-// that fails, init reaps them.
+// adopt makes this process the parent of its orphaned descendants, so that this process can reap
+// them. If the system call fails, init reaps the orphans.
 func adopt() { _ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) }

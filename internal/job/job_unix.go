@@ -24,11 +24,11 @@ type Job struct {
 	stopped  chan struct{}
 	asked    chan os.Signal
 	ended    chan struct{}
-	code     int // valid once ended is closed
+	code     int // valid once the channel Job.ended is closed
 }
 
 // Start runs a program with the standard input, output and error of this process. args starts with
-// the program's name, and env is its complete environment.
+// the program's name, and env is the program's complete environment.
 func Start(path string, args, env []string) (*Job, error) {
 	j := &Job{
 		terminal: inForeground() && !inPipe(),
@@ -42,8 +42,8 @@ func Start(path string, args, env []string) (*Job, error) {
 	return j, nil
 }
 
-// run starts the program and reaps it. It stays locked to its thread, because the kernel sends the
-// parent-death signal when that thread exits.
+// run starts the program and reaps it. The goroutine stays locked to its thread, because the
+// kernel sends the parent-death signal to the program when that thread exits.
 func (j *Job) run(path string, args, env []string, started chan<- error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -64,7 +64,7 @@ func (j *Job) run(path string, args, env []string, started chan<- error) {
 	// The program has already started, so it does not inherit this setting.
 	signal.Ignore(syscall.SIGTTOU)
 	j.group = cmd.Process.Pid
-	_ = cmd.Process.Release() // reap waits for the process instead, because reap also notices when it is stopped
+	_ = cmd.Process.Release() // Job.reap waits for the process instead of cmd.Wait, because Job.reap also notices when the process is stopped
 	started <- nil
 	j.code = j.reap()
 	j.awaitGroup()
@@ -74,7 +74,7 @@ func (j *Job) run(path string, args, env []string, started chan<- error) {
 	close(j.ended)
 }
 
-// reap waits for the program to exit and returns its exit code. It also reaps any other children
+// reap waits for the program to exit and returns the exit code. reap also reaps any other children
 // of this process that exit meanwhile.
 func (j *Job) reap() int {
 	for {
@@ -109,8 +109,8 @@ func (j *Job) awaitGroup() {
 	}
 }
 
-// gone reports whether the group is empty. It reaps orphans first, because a zombie still counts
-// as a member.
+// gone reports whether the group is empty. gone reaps orphans first, because a zombie still counts
+// as a member of the group.
 func (j *Job) gone() bool {
 	for {
 		pid, err := syscall.Wait4(-j.group, nil, syscall.WNOHANG, nil)
@@ -124,8 +124,8 @@ func (j *Job) gone() bool {
 // Ended returns a channel that is closed when the group is empty.
 func (j *Job) Ended() <-chan struct{} { return j.ended }
 
-// Code returns the program's exit code, or 128+N if signal N terminated it. It may be called only
-// after Ended is closed.
+// Code returns the program's exit code, or 128+N if signal N terminated the program. Code may be
+// called only after the channel that Ended returns is closed.
 func (j *Job) Code() int { return j.code }
 
 // Stopped returns a channel that receives a value when the program is stopped, for example by the
@@ -164,9 +164,9 @@ func (j *Job) Asked() <-chan os.Signal { return j.asked }
 
 // Stop suspends the whole group with SIGSTOP. If the group owns the terminal, Stop returns false,
 // and the caller is notified through the Stopped channel as usual. If the group does not own the
-// terminal, Stop also suspends this process, and returns true once this process is continued. The
-// caller must then continue or kill the group. If this process is a session leader, Stop does
-// nothing and returns false.
+// terminal, Stop also suspends this process, and returns true once this process is continued.
+// After a result of true, the caller must continue or kill the group. If this process is a session
+// leader, Stop does nothing and returns false.
 func (j *Job) Stop() bool {
 	if leads() {
 		return false
@@ -179,7 +179,7 @@ func (j *Job) Stop() bool {
 	return true
 }
 
-// stop stops this process, or a group that contains it, and returns when this process is
+// stop stops this process, or a group that contains this process, and returns when this process is
 // continued.
 func stop(whom int) {
 	continued := make(chan os.Signal, 1)
@@ -199,8 +199,8 @@ func leads() bool {
 // Continue continues the whole group.
 func (j *Job) Continue() { j.resume() }
 
-// Suspend stops this process as well, if it shares a terminal with the stopped program. It returns
-// when this process is continued.
+// Suspend stops this process if this process shares a terminal with the program, which has already
+// been stopped. Suspend returns when this process is continued.
 func (j *Job) Suspend() {
 	if !j.terminal || leads() {
 		return
@@ -209,8 +209,8 @@ func (j *Job) Suspend() {
 	stop(0) // stop the shell's whole job, which may be a pipeline
 }
 
-// Resume continues a program that owns the terminal. It moves the program to the foreground if
-// this process is in the foreground.
+// Resume continues a program that owns the terminal. Resume also moves the program to the
+// foreground if this process is in the foreground.
 func (j *Job) Resume() {
 	if !j.terminal {
 		return // the program was stopped deliberately, not by the terminal
@@ -221,8 +221,9 @@ func (j *Job) Resume() {
 	j.resume()
 }
 
-// Signals returns the signals to forward. It omits signals that were already ignored when this
-// process started, as SIGHUP is under nohup, so that the program ignores them too.
+// Signals returns the signals to forward to the program. The list omits signals that were already
+// ignored when this process started, as SIGHUP is under nohup, so that the program ignores those
+// signals too.
 func Signals() []os.Signal {
 	var all []os.Signal
 	for _, s := range []os.Signal{

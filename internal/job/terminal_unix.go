@@ -11,15 +11,15 @@ import (
 // terminalFD is the file descriptor that is checked for a terminal: standard input.
 const terminalFD = 0
 
-// inForeground reports whether standard input is a terminal and this process is in its foreground
-// group.
+// inForeground reports whether standard input is a terminal and this process is in that terminal's
+// foreground group.
 func inForeground() bool {
 	group, err := unix.IoctlGetInt(terminalFD, unix.TIOCGPGRP)
 	return err == nil && group == unix.Getpgrp()
 }
 
-// inPipe reports whether standard input or output is a pipe. The process at the other end is then
-// in the same group as this one, and may need the terminal itself, as a pager does.
+// inPipe reports whether standard input or output is a pipe. The process at the other end of the
+// pipe is in the same group as this process, and may need the terminal itself, as a pager does.
 func inPipe() bool {
 	for _, f := range []*os.File{os.Stdin, os.Stdout} {
 		if info, err := f.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
@@ -33,8 +33,8 @@ func inPipe() bool {
 // SIGTTOU.
 func takeTerminal() { giveTerminal(unix.Getpgrp()) }
 
-// giveTerminal moves a group to the foreground. It ignores errors, which mean that the terminal is
-// gone.
+// giveTerminal moves a process group to the foreground. Errors are ignored, because they mean that
+// the terminal is gone.
 func giveTerminal(group int) {
 	_ = unix.IoctlSetPointerInt(terminalFD, unix.TIOCSPGRP, group)
 }

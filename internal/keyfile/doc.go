@@ -1,5 +1,5 @@
 // Package keyfile reads and writes the file format of quern export and quern import. The format is
-// lines of JSON, so that people can read it too.
+// lines of JSON, so that people can read the files too.
 //
 //	{"quern_export":1,"epoch":"1797998980","time":"2026-12-23T04:09:40.271Z","state":{"store":"9f2c…"}}
 //	{"kind":"counter","key":"page:42","value":7,"expires_at":"2026-12-24T00:00:00Z"}
@@ -7,10 +7,10 @@
 //	{"quern_export":"end","epoch":"1797998980","keys":2}
 //
 // The first line holds the format version and the highest epoch of the shards that the keys come
-// from. The last line marks the file as complete. In between, each key has one line with its state
-// and all related records. Later versions of this package can read files from earlier ones. The
-// store's ID is nested under "state" for the sake of earlier readers: they would reject a new
-// member, but they ignore "state" in the first line.
+// from. The last line marks the file as complete. Between these two lines, each key has one line
+// with the key's state and all related records. Later versions of this package can read the files
+// of earlier versions. The store's ID is nested under "state" because earlier versions would
+// reject a new JSON member, but ignore the member "state" in the first line.
 //
 // Numbers that can exceed 2^53 are quoted, since many programs would round them. The reader
 // accepts any number with or without quotes, members in any order, any white space and line breaks

@@ -19,8 +19,8 @@ type readLine struct {
 	record *quernv1.KeyRecord
 }
 
-// readAll returns the keys of a file up to its end or its first error. The reader's buffer starts
-// with the given size.
+// readAll returns the keys of a file up to the end of the file or the first error. The reader's
+// buffer starts with the given size.
 func readAll(file []byte, buffer int) (keys []readLine, whole bool) {
 	r, err := NewReader(bytes.NewReader(file))
 	if err != nil {

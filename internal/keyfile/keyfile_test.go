@@ -117,8 +117,8 @@ func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 	return k
 }
 
-// TestEveryKeyComesBack writes random keys to a file and reads them back. It also reads them after
-// rewriting the file in the ways that other programs do.
+// TestEveryKeyComesBack writes random keys to a file and reads them back. The test also reads the
+// keys after reformatting the file as other programs might.
 func TestEveryKeyComesBack(t *testing.T) {
 	t.Parallel()
 	r := seed(t)

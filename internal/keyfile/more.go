@@ -51,15 +51,15 @@ type messageLine struct {
 	From   string `json:"from"`
 	To     string `json:"to"`
 	Method string `json:"method"`
-	// Request holds the request if it is JSON. Otherwise RequestBase64 holds it.
+	// Request holds the request if the request is JSON. Any other request is in RequestBase64.
 	Request       json.RawMessage `json:"request,omitempty"`
 	RequestBase64 []byte          `json:"request_base64,omitempty"`
 	Encoding      number          `json:"encoding,omitempty"`
 	Name          string          `json:"name,omitempty"`
 	SentAt        timestamp       `json:"sent_at"`
 	DueAt         timestamp       `json:"due_at,omitempty"`
-	// NextAt is the time of the next delivery attempt. If it is absent, the message waits for an
-	// operator.
+	// NextAt is the time of the next delivery attempt. If the time is absent, the message is not
+	// retried until an operator acts.
 	NextAt   timestamp    `json:"next_at,omitempty"`
 	Failures number       `json:"failures,omitempty"`
 	Failure  string       `json:"failure,omitempty"`
@@ -111,7 +111,7 @@ func (r *refusalLine) record() *storev1.Refusal {
 // appendCompact appends JSON without white space.
 func appendCompact(b, text []byte) []byte {
 	out := bytes.NewBuffer(b)
-	_ = json.Compact(out, text) // the caller has validated text
+	_ = json.Compact(out, text) // the caller has validated the JSON
 	return out.Bytes()
 }
 

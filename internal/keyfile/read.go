@@ -39,14 +39,14 @@ func (e *LineError) Unwrap() error { return e.Err }
 
 const (
 	defaultBuffer = 256 << 10
-	// maxObject is the size limit for one key's line. It leaves room for a state with all its
-	// stored results and messages, and for a lock with all its holders and waiters.
+	// maxObject is the size limit for one key's line. The limit leaves room for a state with all
+	// its stored results and messages, and for a lock with all its holders and waiters.
 	maxObject = 64 << 20
 )
 
 // Reader reads the keys of a file one at a time, without holding the whole file in memory.
 type Reader struct {
-	// Header holds the highest epoch read so far, and its time.
+	// Header holds the highest epoch read so far, and the time at which that epoch was observed.
 	Header Header
 	// Keys is the number of keys read, and Told is the number of keys that the file's last line
 	// declares.
@@ -56,8 +56,8 @@ type Reader struct {
 	buffer      []byte // buffer[at:] has not been parsed yet
 	at          int
 	line        int
-	inside, end bool // inside is true between a first and a last line, and end is true at the end of the input
-	begun       bool // a first line has been read
+	inside, end bool // Reader.inside is true between the first and the last line of an export, and Reader.end is true at the end of the input
+	begun       bool // the first line of an export has been read
 	members     members
 	kind        string // the kind of the previous key
 	states      []byte // preallocated space for the states of the next keys
@@ -77,8 +77,9 @@ func NewReader(in io.Reader) (*Reader, error) {
 	return &Reader{in: textfile.NewReader(in), buffer: make([]byte, 0, defaultBuffer), line: 1}, nil
 }
 
-// Read reads the next key into an empty record, and returns its kind and line number. It returns
-// io.EOF after the last key. A truncated file yields [ErrCut], and an invalid line a [*LineError].
+// Read reads the next key into an empty record, and returns the key's kind and line number. Read
+// returns io.EOF after the last key. A truncated file yields [ErrCut], and an invalid line yields
+// a [*LineError].
 func (r *Reader) Read(to *quernv1.KeyRecord) (of string, line int, err error) {
 	for {
 		line, err := r.object()
@@ -107,7 +108,8 @@ func (r *Reader) Read(to *quernv1.KeyRecord) (of string, line int, err error) {
 	}
 }
 
-// object scans the next object into r.members, and returns the line on which it starts.
+// object scans the next JSON object into r.members, and returns the line on which the object
+// starts.
 func (r *Reader) object() (line int, err error) {
 	for {
 		rest := r.buffer[r.at:]
@@ -163,8 +165,9 @@ func (r *Reader) skip(n int) {
 	r.at += n
 }
 
-// fill reads more input. It first moves the unparsed bytes to the start of the buffer. If they
-// take more than half of the buffer, it also grows the buffer, up to maxObject.
+// fill reads more input, after moving the unparsed bytes to the start of the buffer. If the
+// unparsed bytes take more than half of the buffer, fill also grows the buffer, up to the size
+// maxObject.
 func (r *Reader) fill() error {
 	rest := r.buffer[r.at:]
 	if 2*len(rest) > cap(r.buffer) && cap(r.buffer) < maxObject {
@@ -337,8 +340,8 @@ func (r *Reader) expires(field protowire.Number) error {
 	return err
 }
 
-// noVersion is the placeholder for an entry whose line has no version. The entry gets a real
-// version when it is written.
+// noVersion is the placeholder for a map entry whose line has no version. The entry gets a real
+// version when the import writes it to the store.
 const noVersion = 1
 
 func (r *Reader) entry() error {

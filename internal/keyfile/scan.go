@@ -13,7 +13,8 @@ import (
 // errIncomplete means that an object continues beyond the buffered input.
 var errIncomplete = errors.New("keyfile: incomplete object")
 
-// members holds the raw JSON of each member that a line can have, or nil if it is absent.
+// members holds the raw JSON of each member that a line can have. The field for an absent member
+// is nil.
 type members struct {
 	export, epoch, time, keys                   []byte
 	kind, key, answers, guards, messages        []byte
@@ -114,7 +115,7 @@ func (m *members) scan(b []byte) (n int, err error) {
 	}
 }
 
-// scanner splits JSON into values, and validates only as much as that requires.
+// scanner splits JSON into values, and validates only as much as the splitting requires.
 type scanner struct {
 	b  []byte
 	at int

@@ -14,8 +14,8 @@ import (
 // a lock.
 const maxElements = 200_000
 
-// parseList decodes the named JSON member, which is a list of objects. It rejects unknown members
-// in those objects.
+// parseList decodes the named JSON member, which is a list of objects. Unknown members in those
+// objects are rejected.
 func parseList[T any](name string, value []byte) ([]T, error) {
 	if isNull(value) {
 		return nil, nil
@@ -52,8 +52,9 @@ func parseUint32(name string, value []byte) (uint32, error) {
 	return uint32(n), nil
 }
 
-// parseExpiry is like parseTime for a key's expiry time. It rejects numbers that are evidently not
-// in milliseconds, because a key whose expiry is given in seconds would be dropped as expired.
+// parseExpiry is like parseTime for a key's expiry time. parseExpiry rejects numbers that are
+// evidently not in milliseconds, because a key whose expiry is given in seconds would be dropped
+// as expired.
 func parseExpiry(value []byte) (int64, error) {
 	ms, err := parseTime(value)
 	inSeconds := ms >= 1e9 && ms < 1e10 && !bytes.ContainsRune(value, ':') // as Unix seconds, these are the years 2001 to 2286
@@ -66,8 +67,8 @@ func parseExpiry(value []byte) (int64, error) {
 // grouped matches a quoted number in which the period may be a thousands separator.
 var grouped = regexp.MustCompile(`^"\s*[-+]?[1-9]\d{0,2}\.\d{3}\s*"$`)
 
-// escapes matches one JSON escape, and treats a surrogate pair as one escape. It captures the
-// escape only if it is an unpaired surrogate.
+// escapes matches one JSON escape, and treats a surrogate pair as one escape. The capture group
+// matches only if the escape is an unpaired surrogate.
 var escapes = regexp.MustCompile(`\\u[dD][89abAB]..\\u[dD][c-fC-F]..|(\\u[dD][89a-fA-F]..)|\\.`)
 
 // checkSurrogates rejects a JSON string with an unpaired surrogate, which a decoder would silently

@@ -27,8 +27,8 @@ type Header struct {
 	// epoch was observed.
 	Epoch uint64
 	Time  time.Time
-	// Store is the ID of the store that the keys come from, in hexadecimal. It is empty if the
-	// file names no store, or several.
+	// Store is the ID of the store that the keys come from, in hexadecimal. The field is empty if
+	// the file names no store, or several stores.
 	Store string
 }
 
@@ -196,7 +196,8 @@ func appendMembers(b []byte, v any) ([]byte, error) {
 	return b, nil
 }
 
-// appendUint appends a number in quotes, because it can exceed 2^53.
+// appendUint appends a number in quotes, because the number can exceed 2^53 and many JSON tools
+// would round it.
 func appendUint(b []byte, n uint64) []byte {
 	return append(strconv.AppendUint(append(b, '"'), n, 10), '"')
 }
@@ -205,7 +206,7 @@ func appendUint(b []byte, n uint64) []byte {
 const year10000 = 253_402_300_800_000
 
 // appendTime appends a time in RFC 3339 format. If the time is outside the range that the reader
-// accepts in that format, it appends Unix milliseconds instead.
+// accepts in that format, appendTime appends Unix milliseconds instead.
 func appendTime(b []byte, ms int64) []byte {
 	if ms <= 0 || ms >= year10000 {
 		return append(strconv.AppendInt(append(b, '"'), ms, 10), '"')
@@ -213,8 +214,8 @@ func appendTime(b []byte, ms int64) []byte {
 	return append(time.UnixMilli(ms).UTC().AppendFormat(append(b, '"'), "2006-01-02T15:04:05.999Z07:00"), '"')
 }
 
-// appendString appends UTF-8 text as a JSON string. It escapes control characters, byte-order
-// marks, and any character that another program could treat as a line break.
+// appendString appends UTF-8 text as a JSON string. appendString escapes control characters,
+// byte-order marks, and any character that another program could treat as a line break.
 func appendString[T string | []byte](b []byte, text T) []byte {
 	b = append(b, '"')
 	begin := 0

@@ -10,9 +10,9 @@ import (
 // collections per second. This setting saves a tenth of the CPU time per call.
 const gcPercent = 400
 
-// TuneGC applies gcPercent and sets a memory limit, so that collections become frequent only when
-// the heap approaches that limit. If GOGC or GOMEMLIMIT is set and not empty, it overrides the
-// corresponding setting.
+// TuneGC sets the GC percentage to gcPercent and sets a memory limit, so that collections become
+// frequent only when the heap approaches that limit. A non-empty GOGC or GOMEMLIMIT variable
+// overrides the corresponding setting.
 func TuneGC() {
 	if os.Getenv("GOMEMLIMIT") == "" {
 		memory := FindMemory().Bytes

@@ -9,18 +9,18 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 )
 
-// HeapShare limits the Go heap to 1/HeapShare of Memory. The rest is for stacks, kernel buffers
-// and the page cache.
+// HeapShare limits the Go heap to the fraction 1/HeapShare of the memory that this process may
+// use. The remaining memory is for stacks, kernel buffers and the page cache.
 const HeapShare = 2
 
 // Memory is the amount of memory that this process may use.
 type Memory struct {
 	Bytes uint64 // 0 if unknown
-	// From names the limit that applies: "machine", "control group", or "heap limit". The last is
-	// set by GOMEMLIMIT or debug.SetMemoryLimit.
+	// From names the limit that applies: "machine", "control group", or "heap limit". The heap
+	// limit is set by GOMEMLIMIT or debug.SetMemoryLimit.
 	From string
-	// Err is the reason why the control group's limit is unknown. If it is set, the process may be
-	// killed before it has used Bytes.
+	// Err is the reason why the control group's limit is unknown. If Err is not nil, the process
+	// may be killed before it has used the amount in the field Bytes.
 	Err error
 }
 

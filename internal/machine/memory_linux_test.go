@@ -16,8 +16,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// groupsEnv names a directory with files that replace those in /proc/self. If it is set, the test
-// binary only prints the memory limit that it finds.
+// groupsEnv is the environment variable that names a directory whose files replace those in
+// /proc/self. If the variable is set, the test binary only prints the memory limit that it finds.
 const groupsEnv = "QUERN_TEST_GROUPS"
 
 func TestMain(m *testing.M) {

@@ -8,14 +8,15 @@ import (
 
 const (
 	// exitTime is how long a killed process may keep its file locks and ports. The kernel releases
-	// them only after it has finished any running sync and freed the process's memory.
+	// the locks and ports only after any running fsync has finished and the process's memory has
+	// been freed.
 	exitTime = 2 * time.Second
 	exitPoll = 10 * time.Millisecond
 )
 
-// TakeOver calls the given function and returns its result. As long as the function fails with one
-// of the inUse errors, TakeOver retries it for up to 2 s. This lets a program start right after
-// its predecessor was killed with SIGKILL.
+// TakeOver calls the given function and returns the function's result. As long as the function
+// fails with one of the errors listed in inUse, TakeOver retries the function for up to 2 s. The
+// retries let a program start right after its predecessor was killed with SIGKILL.
 func TakeOver[T any](take func() (T, error), inUse ...error) (T, error) {
 	again := time.NewTicker(exitPoll)
 	defer again.Stop()

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// ResidentBytes returns the resident memory of this process. If the system does not report it, the
-// result is the memory that the Go runtime has mapped and not released.
+// ResidentBytes returns the resident memory of this process. If the system does not report
+// resident memory, the result is the memory that the Go runtime has mapped and not released.
 func ResidentBytes() uint64 {
 	if text, err := os.ReadFile("/proc/self/statm"); err == nil {
 		if fields := strings.Fields(string(text)); len(fields) > 1 {

@@ -11,8 +11,8 @@ func TestUsage(t *testing.T) {
 	if rss < 1<<20 || rss > 1<<40 {
 		t.Errorf("%d bytes are resident", rss)
 	}
-	// The loop runs until it has used some CPU time, no matter how long it has to wait for a
-	// processor. If CPUTime never advances, the test times out.
+	// The loop runs until the process has used some CPU time, no matter how long the process has
+	// to wait for a processor. If CPUTime never advances, the test times out.
 	const some = 5 * time.Millisecond
 	x, used := 1.0, time.Duration(0)
 	for used < some {

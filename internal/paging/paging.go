@@ -13,12 +13,12 @@ import (
 // retryTimeout is how long a page is retried while it is temporarily unavailable.
 const retryTimeout = 30 * time.Second
 
-// Pages yields all pages in order, and stops after an error. The function read takes a cursor, and
-// returns the page that follows it together with the next cursor. After the last page, the next
-// cursor is empty. If read fails temporarily, it is retried.
+// Pages yields all pages in order, and stops after an error. The given function takes a cursor,
+// and returns the page that follows the cursor, together with the next cursor. After the last
+// page, the next cursor is empty. If the function fails temporarily, it is retried.
 //
-// From the third page on, each page is prefetched while the caller uses the previous one. The
-// second page is not prefetched, because many callers want only the first.
+// From the third page on, each page is prefetched while the caller uses the previous page. The
+// second page is not prefetched, because many callers want only the first page.
 func Pages[P any](ctx context.Context, read func(ctx context.Context, after string) (page P, next string, err error)) iter.Seq2[P, error] {
 	return func(yield func(P, error) bool) {
 		var ahead chan *result[P] // receives the prefetched page; nil if there is no prefetch

@@ -1,8 +1,9 @@
 package plan
 
 // MayRetain reports whether a value of p's type could hold a pointer to a value of the argument's
-// type, or to one of its fields. The argument's type must be flat. MayRetain returns false in only
-// two cases: p is flat, or p is a protobuf message whose field types rule out such a pointer.
+// type, or to a field of such a value. The argument's type must be flat; see [Flat]. MayRetain
+// returns false in only two cases: p is flat, or p is a protobuf message whose field types rule
+// out such a pointer.
 func (p *Plan) MayRetain(message *Plan) bool {
 	if p.flat != nil {
 		return false

@@ -9,10 +9,10 @@ import (
 	"unsafe"
 )
 
-// AppendCanonical appends an encoding of a Go value that is meant for hashing. It is JSON in which
-// the members of every object are sorted and zero-valued struct fields are omitted. Different
-// values therefore have different encodings, but adding or reordering struct fields does not
-// change the encoding. Stored hashes depend on this format. AppendCanonical returns the same
+// AppendCanonical appends an encoding of a Go value that is meant for hashing. The encoding is
+// JSON in which the members of every object are sorted and zero-valued struct fields are omitted.
+// Different values therefore have different encodings, but adding or reordering struct fields does
+// not change the encoding. Stored hashes depend on this format. AppendCanonical returns the same
 // errors as [Plan.AppendJSON].
 func (p *Plan) AppendCanonical(b []byte, value unsafe.Pointer) ([]byte, error) {
 	e := encoder{plan: p, canonical: true}
@@ -28,9 +28,9 @@ func sortMembers(b []byte, start int) []byte {
 	return appendObject(b[:start], all)
 }
 
-// canonicalMarshaler appends the encoding of a marshaler with its members sorted. If a struct
-// writes its fields under their default JSON names, the zero-valued ones are omitted as for any
-// other struct.
+// canonicalMarshaler appends the output of a type's own marshaler, with the JSON members sorted.
+// If a struct's marshaler writes the fields under their default JSON names, the zero-valued fields
+// are omitted as for any other struct.
 func (e *encoder) canonicalMarshaler(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
 	encoded, err := e.marshal(nil, n, p)
 	if err != nil {

@@ -15,19 +15,20 @@ const (
 	delimiters  = 16 // the bytes around a field, an element or an entry: punctuation, or tags and lengths
 	numberBytes = 28
 	timeBytes   = 40
-	// escapedByte is the maximum encoded size of one byte of a string: \u0001, escaped again by
-	// the "string" option.
+	// escapedByte is the maximum encoded size of one byte of a string. The worst case is \u0001,
+	// escaped a second time because of the "string" option of a JSON tag.
 	escapedByte = 7
 )
 
-// maxGrowth is the growth at which a check gives up, because the value is far too large. Pointers
-// to shared data can make an encoding exponentially larger than the value's memory.
+// maxGrowth is the growth in encoded size, in bytes, at which a check gives up because the value
+// is far too large. Pointers to shared data can make an encoding exponentially larger than the
+// value's memory.
 const maxGrowth = 1 << 30
 
-// Check validates the parts of the value at p that differ from the snapshot. It returns an upper
-// bound on the number of bytes by which the encoding has grown, which is 0 only if nothing has
-// changed. It returns an [*Error] if the value cannot be encoded or would not survive a round
-// trip.
+// Check validates the parts of the value at p that differ from the snapshot. Check returns an
+// upper bound on the number of bytes by which the encoding has grown; the bound is 0 only if
+// nothing has changed. Check returns an [*Error] if the value cannot be encoded or would not
+// survive a round trip.
 func (s *Snapshot) Check(p unsafe.Pointer) (growth int, err error) {
 	c := checker{encoder: encoder{plan: s.plan, scratch: s}, saved: s}
 	err = c.value(s.plan.root, p, s.root, 0)
@@ -49,13 +50,13 @@ type checker struct {
 
 	saved  *Snapshot
 	growth int
-	// comparing is true if the caller only needs to know whether anything differs. New parts are
-	// then not validated.
+	// comparing is true if the caller only needs to know whether anything differs. New parts of
+	// the value are then not validated.
 	comparing bool
 }
 
-// value checks the value at p. The argument old is its shallow copy in the snapshot, or nil if the
-// value is new. The blocks of that copy start at the index ref.
+// value checks the value at p. The argument old is the value's shallow copy in the snapshot, or
+// nil if the value is new. The blocks of the shallow copy start at the index ref.
 func (c *checker) value(n *node, p, old unsafe.Pointer, ref int) error {
 	if old != nil && n.plain && n.same(p, old) {
 		return nil
@@ -151,8 +152,8 @@ func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
 }
 
 // guarded checks a field that is allowed to hold an invalid value for as long as the encoding
-// omits the field. Its old value may be invalid, so if any part of the field has changed, the
-// whole field must be validated.
+// omits the field. The field's old value may be invalid, so if any part of the field has changed,
+// the whole field must be validated.
 func (c *checker) guarded(f *field, p, old unsafe.Pointer, ref int) error {
 	if old != nil && !c.differs(f.node, p, old, ref) {
 		return nil
@@ -169,8 +170,8 @@ func (c *checker) differs(n *node, p, old unsafe.Pointer, ref int) bool {
 	return probe.value(n, p, old, ref) != nil || probe.growth != c.growth
 }
 
-// reference checks a pointer, a oneof, a slice or a map. Each of these is nil if and only if its
-// first word is nil.
+// reference checks a pointer, a oneof, a slice or a map. A value of any of these types is nil if
+// and only if its first word is nil.
 func (c *checker) reference(n *node, p, old unsafe.Pointer, ref int) (err error) {
 	var was block
 	switch {
@@ -216,9 +217,9 @@ func sameVariant(a, b *oneofHeader) bool {
 	return a.itab == b.itab && (a.wrapper == nil) == (b.wrapper == nil)
 }
 
-// elements checks the elements of a slice or an array. It pairs each with at most one old element,
-// and detects insertions and removals, so that elements that have only moved are not checked
-// again.
+// elements checks the elements of a slice or an array. The method pairs each element with at most
+// one element of the snapshot, and detects insertions and removals, so that elements that have
+// only moved are not checked again.
 func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) error {
 	if c.depth++; c.depth > maxDepth {
 		return tooDeep()
@@ -252,8 +253,9 @@ func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) erro
 	return nil
 }
 
-// counterpart guesses which old element corresponds to element i. It returns that element's offset
-// from j, or -1 if element i is new. A wrong guess only costs time.
+// counterpart guesses which element of the snapshot corresponds to element i. The result is the
+// offset of the snapshot's element from j, or -1 if element i is new. A wrong guess only costs
+// time.
 func counterpart(n *node, p unsafe.Pointer, i, count int, was block, j int) int {
 	const lookAhead = 8
 	if j >= was.count {
@@ -301,8 +303,8 @@ func (c *checker) entries(n *node, p unsafe.Pointer, was block) error {
 	return err
 }
 
-// untouched reports whether an element of a slice or map is certainly unchanged. It is a fast path
-// for the most common elements: plain values and pointers to them.
+// untouched reports whether an element of a slice or map is certainly unchanged. The method is a
+// fast path for the most common elements: plain values and pointers to plain values.
 func (c *checker) untouched(n *node, p, old unsafe.Pointer, ref int) bool {
 	if n.plain {
 		return n.same(p, old)

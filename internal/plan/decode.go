@@ -16,9 +16,9 @@ import (
 
 var errNotUTF8 = errors.New("it has text that is not UTF-8")
 
-// DecodeJSON decodes b into a Go value, which must be zero. It does not retain b. Empty input
-// leaves the value zero. If strict is set, a member that the type does not have is an error. The
-// result complete is true only if b is known to have no such member.
+// DecodeJSON decodes b into a Go value, which must be zero. DecodeJSON does not retain b. Empty
+// input leaves the value zero. If the argument strict is true, a JSON member for which the type
+// has no field is an error. The bool result is true only if b is known to have no such member.
 func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete bool, err error) {
 	if b = bytes.TrimSpace(b); len(b) == 0 {
 		return true, nil
@@ -46,8 +46,9 @@ func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete
 	return false, nil
 }
 
-// decoder is a fast path for valid JSON that matches its type exactly. Its methods return false
-// for any other input, and for rare cases that are not worth handling, such as a duplicate member.
+// decoder is a fast path for valid JSON that exactly matches the Go type being decoded. The
+// decoder's methods return false for any other input, and for rare cases that are not worth
+// handling, such as a duplicate member.
 type decoder struct {
 	text  []byte
 	at    int
@@ -60,7 +61,7 @@ type decoder struct {
 // usualDepth is the deepest nesting that the decoder handles.
 const usualDepth = 100
 
-// take skips white space and reports whether the next character is c. If so, it consumes c.
+// take skips white space and reports whether the next character is c. If so, take consumes c.
 func (d *decoder) take(c byte) bool {
 	if d.at = skipSpace(d.text, d.at); d.at == len(d.text) || d.text[d.at] != c {
 		return false

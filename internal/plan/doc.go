@@ -1,8 +1,8 @@
 // Package plan copies, compares, validates and encodes the states, requests and replies of grains.
-// It is part of Quern's engine; programs do not import it.
+// The package is part of Quern's engine; programs do not import it.
 //
-// A [Plan] is compiled once for each Go type or protobuf message. It is a tree of nodes that
-// mirrors the type, and its methods work on unsafe pointers to values of that type.
+// A [Plan] is compiled once for each Go type or protobuf message. A Plan is a tree of nodes that
+// mirrors the type, and the Plan's methods work on unsafe pointers to values of that type.
 //
 // # A turn
 //
@@ -11,12 +11,14 @@
 // entries of each map. A block is a shallow copy, so it still holds the original addresses. The
 // memory of the blocks is reused, so taking a snapshot usually does not allocate.
 //
-// If the handler succeeds, [Snapshot.Check] compares the value with the snapshot. It verifies that
-// the changed parts can be encoded and decoded, and returns an upper bound on the number of bytes
-// that they add to the encoding. It does this without encoding the value.
+// If the handler succeeds, [Snapshot.Check] compares the value with the snapshot. Check verifies
+// that the changed parts can be encoded and decoded, and returns an upper bound on the number of
+// bytes that those parts add to the encoding. Check does not have to encode the value to compute
+// the bound.
 //
-// If the handler fails, [Snapshot.Restore] writes the changed blocks back to their addresses. If
-// the handler never returns, [Snapshot.Clone] builds a new value from the blocks alone.
+// If the handler fails, [Snapshot.Restore] writes the changed blocks back to the addresses that
+// they were copied from. If the handler never returns, [Snapshot.Clone] builds a new value from
+// the blocks alone.
 //
 // # Fields
 //
@@ -32,22 +34,23 @@
 // # Marshalers
 //
 // Only a round trip can show whether a type with its own marshaler can decode its own output, so
-// Check performs one whenever such a value has changed. The exception is time.Time, which needs
-// only a range check.
+// Check performs a round trip whenever such a value has changed. The exception is time.Time, which
+// needs only a range check.
 //
 // A type that has its own marshaler and also has unexported references is opaque, which means that
-// a snapshot holds its encoding instead of a copy. A message is also opaque unless it uses the
-// open API of protoc-gen-go and proto3 semantics.
+// a snapshot holds the value's encoding instead of a copy. A protobuf message is also opaque
+// unless it uses the open API of protoc-gen-go and proto3 semantics.
 //
 // # JSON
 //
 // [Plan.AppendJSON] writes the same bytes as encoding/json without HTML escaping, with two
-// differences: it returns an error instead of losing data, and it calls pointer-receiver
+// differences: AppendJSON returns an error instead of losing data, and calls pointer-receiver
 // marshalers even on map values, which encoding/json does not. [Plan.DecodeJSON] decodes common
 // input itself and passes everything else to encoding/json, which therefore decides what is valid
 // and supplies the error messages.
 //
 // # Protobuf
 //
-// [Plan.AppendMessage] writes the same bytes as package proto. Decoding is left to that package.
+// [Plan.AppendMessage] writes the same bytes as package proto. Messages are decoded by package
+// proto itself.
 package plan

@@ -33,8 +33,8 @@ type encoder struct {
 	canonical bool
 }
 
-// memory returns the scratch memory. It is acquired on first use, because most values do not need
-// it.
+// memory returns the scratch memory. The scratch memory is acquired on first use, because most
+// values do not need any.
 func (e *encoder) memory() *Snapshot {
 	if e.scratch == nil {
 		if e.scratch, _ = e.plan.scratch.Get().(*Snapshot); e.scratch == nil {
@@ -173,7 +173,7 @@ func (e *encoder) array(b []byte, n *node, p unsafe.Pointer, count int) (_ []byt
 	return closeWith(b, ']'), nil
 }
 
-// entry is an entry of a map, with the name that it has in JSON.
+// entry is an entry of a map, together with the entry's member name in JSON.
 type entry struct {
 	name  string
 	index int // index in the map's block
@@ -269,7 +269,7 @@ func ordinary(s string) int {
 	data, i := unsafe.Slice(unsafe.StringData(s), len(s)), 0
 	for ; i+8 <= len(data); i += 8 {
 		// If all bytes are ASCII, a subtraction sets a high bit if and only if some byte is less
-		// than the value that is subtracted from it.
+		// than the value that is subtracted from that byte.
 		w := binary.LittleEndian.Uint64(data[i:])
 		if (w|(w-ones*' ')|((w^ones*'"')-ones)|((w^ones*'\\')-ones))&highs != 0 {
 			break
@@ -293,7 +293,7 @@ func appendString(b []byte, s string) ([]byte, error) {
 		switch {
 		case r == utf8.RuneError && size == 1:
 			return nil, notUTF8()
-		case r >= utf8.RuneSelf && r != '\u2028' && r != '\u2029': // these two are line terminators in JavaScript
+		case r >= utf8.RuneSelf && r != '\u2028' && r != '\u2029': // U+2028 and U+2029 are line terminators in JavaScript
 			b = append(b, s[:size]...)
 		case strings.ContainsRune(short, r):
 			b = append(b, '\\', letters[strings.IndexRune(short, r)])

@@ -10,11 +10,11 @@ import (
 // levels, and exports and replies wrap a state in a few extra levels.
 const maxDepth = 9_900
 
-// Error describes a part of a value that cannot be stored. Its text completes the sentence
-// "the state has".
+// Error describes a part of a value that cannot be stored. The error's text completes a sentence
+// that starts with "the state has".
 type Error struct {
 	What string
-	// fields is the path to the part, innermost first.
+	// fields is the path to the offending part, with the innermost field first.
 	fields []string
 }
 
@@ -57,5 +57,5 @@ func unsupported(n *node) error {
 }
 
 // maxReferences limits the length of a chain of pointers, slices and maps. One level of nesting
-// usually has at most two of them, as in a slice of pointers.
+// usually has at most two such references, as in a slice of pointers.
 const maxReferences = 2 * maxDepth

@@ -5,9 +5,9 @@ import (
 	"unsafe"
 )
 
-// Flat describes a type that consists only of stored numbers, booleans and strings. Copying such a
-// value has the same result as encoding and decoding it. Unlike the methods of [Plan], the methods
-// that read a value do not make it escape to the heap.
+// Flat describes a type that consists only of stored numbers, booleans and strings. Copying a
+// value of such a type has the same result as encoding and decoding the value. Unlike the methods
+// of [Plan], the methods of Flat that read a value do not make the value escape to the heap.
 type Flat struct {
 	root            *node
 	strings         []uintptr // offsets of the strings

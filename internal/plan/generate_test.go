@@ -50,7 +50,7 @@ func (g *grade) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// shout is a type that decodes to a different value than the one that was encoded.
+// shout is a type whose values change when they are encoded and decoded again.
 type shout string
 
 func (s *shout) UnmarshalText(b []byte) error {
@@ -161,8 +161,8 @@ func randomStruct(r *rand.Rand, depth int) reflect.Type {
 	return reflect.StructOf(fields)
 }
 
-// mutator changes values as a handler might: in place and by replacing parts. The same seed makes
-// the same changes to equal values.
+// mutator changes values as a handler might: in place and by replacing parts. Two mutators with
+// the same seed make the same changes to equal values.
 type mutator struct {
 	*rand.Rand
 
@@ -290,8 +290,8 @@ func (m mutator) changeMap(v reflect.Value, depth int) {
 	}
 }
 
-// contents lists the non-zero data in a value that is meant to be stored. It ignores the rules of
-// JSON, so it reveals data that an encoding has lost.
+// contents lists the non-zero data in a value that is meant to be stored. The function ignores the
+// rules of JSON, so the list reveals data that an encoding has lost.
 func contents(v reflect.Value) string {
 	found := make(map[string]bool)
 	var walk func(path string, v reflect.Value)

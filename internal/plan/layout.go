@@ -16,11 +16,11 @@ type layout struct {
 	typ  reflect.Type
 	size uintptr
 	// pointers holds the offsets of the words that contain pointers, and scalars holds the offsets
-	// of the other words. They are separate because the garbage collector must see every pointer
-	// write. Both are nil unless wordwise is set.
+	// of the other words. The two lists are separate because the garbage collector must see every
+	// pointer write. Both lists are nil unless the field wordwise is true.
 	pointers, scalars []uintptr
-	// wordwise is true if values are copied and compared word by word. It is false for large
-	// values, and for values that have no pointers and are not word-aligned.
+	// wordwise is true if values are copied and compared word by word. The field is false for
+	// large values, and for values that have no pointers and are not word-aligned.
 	wordwise, large bool
 }
 
@@ -135,7 +135,7 @@ func (l *layout) sameAll(a, b unsafe.Pointer, n int) bool {
 	return bits(a, uintptr(n)*l.size) == bits(b, uintptr(n)*l.size)
 }
 
-// bits returns a range of memory as a string, so that it can be compared.
+// bits returns a range of memory as a string, so that two ranges can be compared.
 func bits(p unsafe.Pointer, size uintptr) string { return unsafe.String((*byte)(p), size) }
 
 // sliceHeader is the memory layout of a slice.

@@ -5,10 +5,11 @@ import (
 	"unsafe"
 )
 
-// cursor iterates over a map and yields the addresses of its keys and values, which must not be
-// modified. Package reflect returns copies, and making them costs more than the iteration itself.
-// So the cursor reads the addresses from the runtime's iterator, as a range loop does. It finds
-// the iterator's two fields by name, and falls back to copies if a Go release no longer has them.
+// cursor iterates over a map and yields the addresses of the map's keys and values, which must not
+// be modified. Package reflect returns copies, and making the copies costs more than the iteration
+// itself. So the cursor reads the addresses from the Go runtime's map iterator, as a range loop
+// does. The cursor finds the iterator's two fields by name, and falls back to copies if a Go
+// release no longer has those fields.
 type cursor struct {
 	iterator   reflect.MapIter
 	key, value unsafe.Pointer
@@ -66,8 +67,8 @@ func (s *Snapshot) entries(n *node, p unsafe.Pointer) (b block) {
 type keyIndex struct {
 	key   *node
 	block block
-	// next is the position after the last match. Go starts each iteration at a random entry but
-	// mostly keeps the order, so the next key is usually there.
+	// next is the position after the last match. Go starts each iteration of a map at a random
+	// entry but mostly keeps the order, so the next key is usually at this position.
 	next     int
 	searches int
 	table    map[string]int

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestCursor covers both the fast and the fallback path, with values so large that the runtime
-// stores them outside the map. It fails if a Go release breaks the fast path.
+// TestCursor covers both the fast and the fallback path, with values so large that the Go runtime
+// stores them outside the map. The test fails if a Go release breaks the fast path.
 func TestCursor(t *testing.T) {
 	if !hasAddresses {
 		t.Fatal("reflect.MapIter has changed; adapt findAddresses")

@@ -16,16 +16,17 @@ import (
 
 // marshaler describes a type that encodes or decodes itself.
 type marshaler struct {
-	// shape describes the type's memory. It is nil if the type is opaque.
+	// shape describes the type's memory. The field is nil if the type is opaque.
 	shape *node
-	// regular describes the type as if it had no methods. It is used to encode a type that has an
-	// unmarshaler but no marshaler.
+	// regular describes the type as if the type had no methods. This description is used to encode
+	// a type that has an unmarshaler but no marshaler.
 	regular *node
-	// holder is a struct type whose only field has this type. It is set if encoding/json decodes
-	// the type differently as a field than through a pointer.
+	// holder is a struct type whose only field has the described type. holder is set if
+	// encoding/json decodes the described type differently as a struct field than through a
+	// pointer.
 	holder reflect.Type
-	// bypassed holds the indexes of the fields that a marshaling method cannot see, because it is
-	// promoted from an embedded field.
+	// bypassed holds the indexes of the fields that a marshaling method cannot see, because the
+	// method is promoted from an embedded field.
 	bypassed []int
 }
 
@@ -45,8 +46,8 @@ func decodesItself(t reflect.Type) bool {
 	return reflect.PointerTo(t).Implements(jsonUnmarshaler) || reflect.PointerTo(t).Implements(textUnmarshaler)
 }
 
-// hasMarshaler reports whether the type has custom encoding, so that only a round trip can show
-// whether a value survives it.
+// hasMarshaler reports whether the type has a custom encoding, so that only a round trip can show
+// whether a value survives being encoded.
 func hasMarshaler(t reflect.Type) bool {
 	if t.Kind() == reflect.Pointer && t.Name() != "" { // for a named pointer type, encoding/json uses the target's methods to encode but not to decode
 		t = t.Elem()
@@ -88,8 +89,8 @@ func (c *compiler) compileMarshaler(n *node) {
 
 // transparent reports whether all references in a value are reachable through exported fields, in
 // which case the value is assumed to own its memory and may be copied. A recursive type is not
-// transparent, because it may have cycles that only its marshaler knows how to avoid. The argument
-// outer lists the types that enclose t.
+// transparent, because it may have cycles that only its marshaler knows how to avoid. The second
+// argument lists the types that enclose t.
 func transparent(t reflect.Type, outer []reflect.Type) bool {
 	if plainData(t) {
 		return true
@@ -115,8 +116,8 @@ func transparent(t reflect.Type, outer []reflect.Type) bool {
 	}
 }
 
-// promotedFrom returns the index of the embedded field from which a struct gets the method that
-// encodes or decodes it, or -1.
+// promotedFrom returns the index of the embedded field from which a struct gets its marshaling or
+// unmarshaling method, or -1 if there is no such field.
 func promotedFrom(t reflect.Type) int {
 	if t.Kind() != reflect.Struct {
 		return -1
@@ -136,13 +137,13 @@ func promotedFrom(t reflect.Type) int {
 }
 
 // declares reports whether t itself declares the method of the given interface, rather than
-// getting it from an embedded field. It recognizes a promoted method by its compiler-generated
-// wrapper.
+// getting the method from an embedded field. A promoted method is recognized by its
+// compiler-generated wrapper.
 func declares(t, methodOf reflect.Type) bool {
 	if !t.Implements(methodOf) {
 		t = reflect.PointerTo(t)
 	}
-	// The names are constants, so that the linker can still remove unused methods.
+	// The method names are constants, so that the linker can still remove unused methods.
 	var m reflect.Method
 	switch methodOf {
 	case jsonMarshaler:
@@ -251,19 +252,20 @@ func (e *encoder) roundTrip(encoded []byte, n *node, p unsafe.Pointer) error {
 		return err
 	}
 	again, err := e.marshal(nil, n, back.UnsafePointer())
-	// A marshaler may write the same value in several ways, such as a set in any order.
+	// A marshaler may write the same value in several ways. For example, it may list the elements
+	// of a set in any order.
 	if err != nil || bytes.Equal(encoded, again) || reflect.DeepEqual(reflect.NewAt(n.typ, p).Interface(), back.Interface()) {
 		return err
 	}
 	return &Error{What: fmt.Sprintf("a %v that is written as %.100s and read back as %.100s", n.typ, encoded, again)}
 }
 
-// replacement is the escape that encoding/json writes for invalid UTF-8. It can also occur in the
-// encoding of valid text.
+// replacement is the escape that encoding/json writes for invalid UTF-8. The same escape can also
+// occur in the encoding of valid text.
 var replacement = []byte(`\ufffd`)
 
-// appendMarshaler appends the encoding of a marshaler. If the encoding may have lost data, it
-// verifies the value by decoding it again.
+// appendMarshaler appends the output of a type's own marshaler. If the output may have lost data,
+// appendMarshaler verifies the value by decoding the output.
 func (e *encoder) appendMarshaler(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
 	start := len(b)
 	b, err := e.marshal(b, n, p)

@@ -61,8 +61,9 @@ func isProto3(f reflect.StructField) bool {
 	return slices.Contains(strings.Split(f.Tag.Get("protobuf"), ","), "proto3")
 }
 
-// unknownBytes returns the node of a message's unknown fields. Package proto only appends to
-// them or replaces them, so they are treated like a string.
+// unknownBytes returns the node of a message's unknown fields. Package proto only appends to the
+// unknown bytes or replaces them, and never modifies them in place, so they are treated like a
+// string.
 func (c *compiler) unknownBytes() *node {
 	n := c.newNode(reflect.TypeFor[[]byte](), inMessage)
 	n.kind, n.plain, n.base64 = kindBits, true, true
@@ -80,7 +81,7 @@ func (p *Plan) variant(n *node, at unsafe.Pointer) *node {
 	if !ok {
 		p.mu.Lock()
 		compiled := p.compiler.complete(t, inMessage)
-		if cached = compiled; compiled.wire == nil { // if wire is not nil, another goroutine has set it and may be reading it
+		if cached = compiled; compiled.wire == nil { // if compiled.wire is not nil, another goroutine has set the field and may be reading it
 			compiled.wire = wireFields(compiled)
 		}
 		p.mu.Unlock()
@@ -95,8 +96,8 @@ func (n *node) message(p unsafe.Pointer) proto.Message {
 	return m
 }
 
-// appendOpaqueMessage encodes a message that is not transparent. If partial is set, the message may
-// lack required fields.
+// appendOpaqueMessage encodes a message that is not transparent. If the argument partial is true,
+// the message may lack required fields.
 func (n *node) appendOpaqueMessage(b []byte, p unsafe.Pointer, partial bool) ([]byte, error) {
 	if err := checkNesting(trail{}, n.message(p).ProtoReflect()); err != nil {
 		return nil, err

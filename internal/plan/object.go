@@ -60,9 +60,9 @@ func pointee(t reflect.Type) reflect.Type {
 	return t
 }
 
-// visibleFields returns the paths, such as "Buyer.ID", of the struct's fields that become members.
-// If several fields have the same name, the least deeply embedded one wins, and a tag breaks a
-// tie. If the tie remains, all of them are omitted.
+// visibleFields returns the paths, such as "Buyer.ID", of the struct's fields that become JSON
+// members. If several fields have the same name, the least deeply embedded field wins, and a JSON
+// tag breaks a tie. If the tie remains, all fields with that name are omitted.
 func visibleFields(t reflect.Type) map[string]bool {
 	visible, decided, seen := make(map[string]bool), make(map[string]bool), map[reflect.Type]bool{t: true}
 	for level := []*embedding{{typ: t, times: 1}}; len(level) > 0; {
@@ -87,7 +87,7 @@ func visibleFields(t reflect.Type) map[string]bool {
 // embedding is a struct that is embedded one or more times at one depth.
 type embedding struct {
 	typ    reflect.Type
-	prefix string // path of its first occurrence
+	prefix string // path of the struct's first occurrence
 	times  int
 }
 
@@ -129,7 +129,7 @@ func (c *compiler) compileObject(n *node) {
 }
 
 // compileInline fills in the node of an object's outermost struct or of an embedded struct. The
-// argument outer lists the structs from the outermost one to this one.
+// argument outer lists the chain of structs from the outermost struct to the one being compiled.
 func (c *compiler) compileInline(n *node, prefix string, visible map[string]bool, outer []reflect.Type) {
 	n.kind, n.plain, n.inline = kindStruct, true, prefix != ""
 	for f := range n.typ.Fields() {

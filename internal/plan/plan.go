@@ -7,8 +7,8 @@ import (
 	"unsafe"
 )
 
-// Plan describes the values of one type. It is safe for concurrent use. Its methods take
-// pointers to values of that type.
+// Plan describes the values of one type. A Plan is safe for concurrent use. The methods of a Plan
+// take pointers to values of the described type.
 type Plan struct {
 	root   *node
 	losses []string
@@ -16,9 +16,9 @@ type Plan struct {
 	// scratch pools empty snapshots, whose memory is used for sorting map entries.
 	scratch sync.Pool
 	// variants maps the wrapper types of oneofs to their nodes. A wrapper type is compiled when it
-	// first appears in a value. It cannot be compiled earlier, because only the message's
-	// descriptor lists these types, and descriptors are not available while their package is being
-	// initialized.
+	// first appears in a value. Compiling the wrapper types earlier is impossible, because only
+	// the message's descriptor lists them, and descriptors are not available while their package
+	// is being initialized.
 	variants sync.Map
 
 	mu       sync.Mutex
@@ -89,13 +89,13 @@ const (
 	pointedTo      // with inJSON: the value is the target of a pointer
 )
 
-// node describes a type in one context. It does not change after it was compiled.
+// node describes a type in one context. A node does not change after it has been compiled.
 type node struct {
 	layout
 
 	kind kind
 	mode mode
-	id   int // the index of its slab in a snapshot
+	id   int // the index of the node's slab in a snapshot
 	// refs is the number of blocks that the memory of one value refers to directly.
 	refs int
 	// plain is true if a shallow copy is also a deep copy, and equal bits imply equal values.
@@ -110,7 +110,7 @@ type node struct {
 	inline  bool        // an embedded struct whose members belong to the outer struct
 	// overhead is the maximum encoded size of a struct's names and delimiters.
 	overhead int
-	// fresh is true if a struct has cleared or lost fields.
+	// fresh is true if a struct has fields with the role cleared or lost; see the package comment.
 	fresh bool
 
 	base64    bool // a slice of bytes
@@ -130,18 +130,20 @@ const (
 
 // field is a field of a struct.
 type field struct {
-	node   *node // nil if the field is cleared or lost
+	node   *node // nil if the field's role is cleared or lost
 	typ    reflect.Type
 	name   string // the Go name
 	offset uintptr
-	ref    int // the index of its first block, relative to the struct's first block
+	ref    int // the index of the field's first block, relative to the struct's first block
 	role   role
-	// label is the quoted member name followed by a colon. It is empty for an inline struct.
+	// label is the quoted member name followed by a colon. The label is empty for an inline
+	// struct.
 	label string
-	// omit reports whether the encoding omits the value. It is nil if the field is never omitted.
+	// omit reports whether the encoding omits the value. The function is nil if the field is never
+	// omitted.
 	omit func(unsafe.Pointer) bool
 	// guarded is true if the field is allowed to hold an unencodable value for as long as the
-	// encoding omits it.
+	// encoding omits the field.
 	guarded bool
 }
 
@@ -155,13 +157,14 @@ type use struct {
 type compiler struct {
 	nodes map[use]*node
 	count int
-	// The field later holds deferred functions that compile the targets of references. For a
-	// recursive type, they must not run until the struct that holds the reference is complete.
+	// compiler.later holds deferred functions that compile the targets of references. For a
+	// recursive type, these functions must not run until the struct that holds the reference is
+	// complete.
 	later  []func()
 	losses []string
 }
 
-// complete returns the node of a type, with all the nodes that it refers to.
+// complete returns the node of a type, after compiling all the nodes that this node refers to.
 func (c *compiler) complete(t reflect.Type, m mode) *node {
 	n := c.compile(t, m)
 	for i := 0; i < len(c.later); i++ {

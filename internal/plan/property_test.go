@@ -15,7 +15,7 @@ import (
 	"github.com/quern-io/quern/internal/plan"
 )
 
-// standardJSON returns the encoding that the released versions store.
+// standardJSON returns the encoding that the released versions of Quern store.
 func standardJSON(v reflect.Value) ([]byte, error) {
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)
@@ -67,8 +67,8 @@ func survives(v reflect.Value, encoded []byte) error {
 }
 
 // losesPointer reports whether a value was rightly rejected for having data in a field that JSON
-// omits, by checking that a round trip changes the value. This covers a pointer to an empty value,
-// which has no contents but still counts as data.
+// omits. The rejection is right if a round trip changes the value. This check covers a pointer to
+// an empty value, which has no contents but still counts as data.
 func losesPointer(v reflect.Value, encoded []byte, rejection error) bool {
 	back := reflect.New(v.Type().Elem()).Interface()
 	return strings.Contains(rejection.Error(), "would lose") && json.Unmarshal(encoded, back) == nil && !reflect.DeepEqual(v.Interface(), back)
@@ -94,7 +94,7 @@ type history struct {
 	stored      []byte // nil until a turn has passed the check
 }
 
-// turn runs a turn as package grains does, and returns how it ended.
+// turn runs a turn as package grains does, and returns how the turn ended.
 func (h *history) turn(seed uint64, refused bool) (outcome string, err error) {
 	at := h.value.UnsafePointer()
 	if err := h.snapshot.Save(at); err != nil {
@@ -133,8 +133,8 @@ func (h *history) turn(seed uint64, refused bool) (outcome string, err error) {
 	return "stored", cmp.Or(survives(h.value, encoded), decodesAlike(h.value.Type().Elem(), encoded))
 }
 
-// equalsTwin compares a value with the twin. It allows for the fact that an undo replaces an empty
-// slice with nil in a field that JSON omits.
+// equalsTwin compares a value with the twin. The comparison allows for the fact that an undo
+// replaces an empty slice with nil in a field that JSON omits.
 func (h *history) equalsTwin(v reflect.Value) bool {
 	return reflect.DeepEqual(v.Interface(), h.twin.Interface()) || h.plan.Losses() != nil && contents(v) == contents(h.twin)
 }
@@ -160,7 +160,7 @@ func (h *history) undo() error {
 }
 
 // TestTurnsOfGeneratedTypes checks that each value is either rejected for a valid reason, or is
-// stored as encoding/json would store it and survives a restart. It also checks that an undo
+// stored as encoding/json would store it and survives a restart. The test also checks that an undo
 // restores the value exactly.
 func TestTurnsOfGeneratedTypes(t *testing.T) {
 	t.Parallel()
@@ -194,7 +194,7 @@ func decodesAlike(of reflect.Type, text []byte) error {
 	want := json.Unmarshal(text, theirs.Interface())
 	switch {
 	case len(bytes.TrimSpace(text)) != len(text) || len(text) == 0 || !bytes.Equal(text, bytes.ToValidUTF8(text, nil)):
-		return nil // DecodeJSON has its own rules for these
+		return nil // DecodeJSON has its own rules for these inputs
 	case (err == nil) != (want == nil), err == nil && !reflect.DeepEqual(ours.Interface(), theirs.Interface()):
 		return fmt.Errorf("%s is read as\n%+v, %v, but encoding/json reads\n%+v, %v", text, ours.Elem(), err, theirs.Elem(), want) //nolint:errorlint // either may be nil
 	case err == nil && complete && p.Unknown(text) != nil:
@@ -203,7 +203,7 @@ func decodesAlike(of reflect.Type, text []byte) error {
 	return nil
 }
 
-// TestDecodingOfDamagedText compares the decoders on input that is almost valid.
+// TestDecodingOfDamagedText compares DecodeJSON with encoding/json on input that is almost valid.
 func TestDecodingOfDamagedText(t *testing.T) {
 	t.Parallel()
 	eachSeed(t, 3, func(r *rand.Rand) error {
@@ -222,8 +222,8 @@ func TestDecodingOfDamagedText(t *testing.T) {
 	})
 }
 
-// FuzzDecodeJSON compares the decoders on arbitrary input, and checks that unknown members are
-// preserved.
+// FuzzDecodeJSON compares DecodeJSON with encoding/json on arbitrary input, and checks that
+// unknown members are preserved.
 func FuzzDecodeJSON(f *testing.F) {
 	type sample struct {
 		mixed
@@ -303,8 +303,8 @@ func TestLargeMaps(t *testing.T) {
 	}
 }
 
-// TestTurnsDoNotAllocate checks that taking a snapshot, checking a change and undoing it do not
-// allocate.
+// TestTurnsDoNotAllocate checks that no memory is allocated to take a snapshot, check a change or
+// undo a change.
 func TestTurnsDoNotAllocate(t *testing.T) {
 	type state struct {
 		Lines map[string]Left

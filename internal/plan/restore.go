@@ -5,8 +5,8 @@ import (
 	"unsafe"
 )
 
-// Restore resets the value at p to the state in the snapshot. It must be the same value that was
-// saved. It returns the same errors as [Snapshot.Clone].
+// Restore resets the value at p to the state in the snapshot. p must point to the same value that
+// was saved. Restore returns the same errors as [Snapshot.Clone].
 func (s *Snapshot) Restore(p unsafe.Pointer) error {
 	if s.rebuild {
 		return s.Clone(p)
@@ -15,8 +15,8 @@ func (s *Snapshot) Restore(p unsafe.Pointer) error {
 	return nil
 }
 
-// restoreBlock writes a block back to its address. It does not write to memory that has not
-// changed, because other goroutines may be reading that memory.
+// restoreBlock writes a block back to the address that the block was copied from. Memory that has
+// not changed is not written, because other goroutines may be reading that memory.
 func (s *Snapshot) restoreBlock(n *node, p unsafe.Pointer, b block) {
 	if b.count > 0 && !n.sameAll(p, b.values, b.count) {
 		n.moveAll(p, b.values, b.count)
@@ -80,9 +80,9 @@ func (s *Snapshot) restoreMap(n *node, saved unsafe.Pointer, was block) {
 	}
 }
 
-// Clone replaces the value at p with a copy of the snapshot that shares no mutable memory. It does
-// not read the original value, which a handler may still be changing. It returns an [*Error] if an
-// opaque part cannot be decoded, and the value at p is then incomplete.
+// Clone replaces the value at p with a copy of the snapshot that shares no mutable memory. Clone
+// does not read the original value, which a handler may still be changing. Clone returns an
+// [*Error] if an opaque part cannot be decoded, and the value at p is then incomplete.
 func (s *Snapshot) Clone(p unsafe.Pointer) error {
 	n := s.plan.root
 	n.move(p, s.root)

@@ -59,7 +59,7 @@ func depthOf(b []byte) int {
 // JSON.
 func ValidJSON(b []byte) bool { return json.Valid(b) && utf8.Valid(b) && depthOf(b) <= maxDepth }
 
-// pair is a member of an object. Its slices point into the object's text.
+// pair is a member of a JSON object. The pair's slices point into the object's text.
 type pair struct {
 	name          string
 	quoted, value []byte

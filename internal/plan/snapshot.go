@@ -6,16 +6,18 @@ import (
 	"unsafe"
 )
 
-// Snapshot holds a copy of a value at one point in time. It is not safe for concurrent use.
+// Snapshot holds a copy of a value at one point in time. A Snapshot is not safe for concurrent
+// use.
 type Snapshot struct {
 	plan *Plan
-	// root is the shallow copy of the value. The blocks that it refers to start at index 0.
+	// root is the shallow copy of the value. The blocks that this copy refers to start at index 0.
 	root   unsafe.Pointer
 	blocks []block
 	// encodings holds the encodings of the opaque values.
 	encodings []byte
-	// rebuild is true if the value has opaque parts or cleared fields. Restore must replace those,
-	// and cannot do so in place, because the value may share that memory with other values.
+	// rebuild is true if the value has opaque parts or cleared fields. Restore must replace such
+	// parts and fields, and cannot do so in place, because the value may share their memory with
+	// other values.
 	rebuild bool
 
 	slabs  []slab  // indexed by node ID
@@ -25,11 +27,11 @@ type Snapshot struct {
 // block is the shallow copy of a pointer's target, a slice's elements or a map's entries.
 type block struct {
 	values, keys unsafe.Pointer
-	// count is the number of values. For an opaque value it is the length of its encoding,
-	// or -1 for the zero value.
+	// count is the number of values. For an opaque value, count is the length of the value's
+	// encoding, or -1 for the zero value.
 	count int
-	// first is the index of the first block that the values refer to. For an opaque value it is
-	// the start of its encoding.
+	// first is the index of the first block that the values refer to. For an opaque value, the
+	// field holds the offset at which the value's encoding starts.
 	first int
 }
 
@@ -47,7 +49,7 @@ func (s *Snapshot) allocate(n *node, count int) unsafe.Pointer {
 		s.slabs = append(s.slabs, make([]slab, n.id+1-len(s.slabs))...)
 	}
 	b := &s.slabs[n.id]
-	if b.used+count > b.size { // allocate a new slab; existing blocks keep the old one alive
+	if b.used+count > b.size { // allocate a new slab; existing blocks keep the old slab alive
 		b.size, b.used = max(count, 2*b.size), 0
 		b.data = reflect.MakeSlice(reflect.SliceOf(n.typ), b.size, b.size).UnsafePointer()
 	}
@@ -66,8 +68,8 @@ func (s *Snapshot) reset() {
 	}
 }
 
-// Save overwrites the snapshot with a copy of the value at p. It returns an [*Error] if the value
-// has a cycle or an opaque part that cannot be encoded.
+// Save overwrites the snapshot with a copy of the value at p. Save returns an [*Error] if the
+// value has a cycle or an opaque part that cannot be encoded.
 func (s *Snapshot) Save(p unsafe.Pointer) error {
 	n := s.plan.root
 	if n.move(s.root, p); n.plain {
@@ -77,7 +79,7 @@ func (s *Snapshot) Save(p unsafe.Pointer) error {
 	return s.save(n, p, s.reserve(n.refs), 0)
 }
 
-// reserve adds blocks, which hold stale data, and returns the index of the first.
+// reserve adds blocks, which hold stale data, and returns the index of the first new block.
 func (s *Snapshot) reserve(count int) int {
 	first := len(s.blocks)
 	s.blocks = slices.Grow(s.blocks, count)[:first+count]
@@ -157,7 +159,7 @@ func (s *Snapshot) saveEach(n *node, p unsafe.Pointer, count, ref, depth int) er
 }
 
 // saveTargets is a fast path of saveEach for pointers to plain values, such as the repeated fields
-// of messages. A tight loop lets the processor overlap their cache misses.
+// of messages. A tight loop lets the processor overlap the cache misses of following the pointers.
 func (s *Snapshot) saveTargets(n *node, pointers []unsafe.Pointer, ref int) {
 	if len(pointers) == 0 {
 		return

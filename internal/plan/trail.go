@@ -7,14 +7,15 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// trail summarizes the chain of references that a walk has followed to its current value. It finds
-// a cycle after a few rounds, in constant memory, as Brent's algorithm does: it remembers one
-// reference of the chain, and replaces it at growing distances.
+// trail summarizes the chain of references that a walk has followed to reach the current value. A
+// trail finds a cycle after a few rounds, in constant memory, as Brent's algorithm does: the trail
+// remembers one reference of the chain, and replaces that reference at growing distances.
 type trail struct {
 	length int
-	// next is the chain length at which the remembered reference is replaced. It grows by half
-	// instead of doubling. With doubling, a cycle of two or four references would always be marked
-	// at the same position, and that position may be a map entry that is visited in random order.
+	// next is the chain length at which the remembered reference is replaced. This length grows by
+	// half each time instead of doubling. With doubling, a cycle of two or four references would
+	// always be marked at the same position, and that position may be a map entry that is visited
+	// in random order.
 	next int
 	mark reference
 }
@@ -38,8 +39,8 @@ func referenceAt(n *node, p unsafe.Pointer) reference {
 	}
 }
 
-// follow adds a reference to the trail. The caller restores the earlier trail when it has finished
-// with the reference's target.
+// follow adds a reference to the trail. The caller restores the earlier trail after it has
+// finished with the reference's target.
 func (t *trail) follow(r reference) error {
 	if t.length++; r == t.mark || t.length > maxReferences {
 		return tooDeep()

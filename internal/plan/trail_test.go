@@ -28,8 +28,9 @@ type tree struct {
 	Row      []tree
 }
 
-// TestCyclesAreFoundEarly checks that a walk detects a cycle long before it reaches the depth
-// limit. Following the cycle up to that limit would cost thousands of times the size of the value.
+// TestCyclesAreFoundEarly checks that a walk detects a cycle long before the walk reaches the
+// depth limit. Following the cycle up to that limit would cost as much as walking the value
+// thousands of times.
 func TestCyclesAreFoundEarly(t *testing.T) {
 	t.Parallel()
 	p := plan.Of(reflect.TypeFor[tree]())

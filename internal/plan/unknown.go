@@ -9,16 +9,16 @@ import (
 	"strings"
 )
 
-// Unknown holds the members of a JSON value that its Go type does not have, so that they can be
-// written back. It is immutable. A nil *Unknown is empty.
+// Unknown holds the members of a JSON value for which the Go type has no fields, so that those
+// members can be written back. An Unknown is immutable. A nil *Unknown is empty.
 //
-// A member stays with the struct in which it was found. A struct in a map is identified by its
-// key. A struct in a slice or array has no identity, so it keeps its unknown members only while it
-// is unchanged.
+// An unknown member stays with the struct in which it was found. A struct in a map is identified
+// by its key. A struct in a slice or array has no identity, so such a struct keeps its unknown
+// members only while the struct is unchanged.
 type Unknown struct {
 	members []pair
-	// children is indexed by the name of a member, or by the encoding of an element. Equal
-	// elements share an entry, in which they are listed in order.
+	// children is indexed by the name of a member, or by the encoding of an array element. Equal
+	// elements share one map entry, which lists the elements in order.
 	children map[string][]*Unknown
 	// checkNames is true if the value has a marshaler, which may later write a member with the
 	// same name as an unknown member.
@@ -117,10 +117,10 @@ func (p *Plan) recode(n *node, b []byte) []byte {
 	return b
 }
 
-// ignoredMembers returns the members of an object that a struct's unmarshaler does not use. It
-// finds them by decoding with and without each member. Keeping a member that is used would be
-// harmful, because an unmarshaler that converts an old member would convert it again on every
-// load.
+// ignoredMembers returns the members of an object that a struct's unmarshaler does not use. The
+// method finds those members by decoding with and without each member. Writing back a member that
+// the unmarshaler does use would be harmful, because an unmarshaler that converts an old member
+// would convert the member again on every load.
 func (p *Plan) ignoredMembers(n *node, b []byte) (ignored []pair) {
 	all := splitObject(b)
 	if n.typ.Kind() != reflect.Struct || len(all) == 0 {
@@ -147,7 +147,8 @@ func (p *Plan) ignoredMembers(n *node, b []byte) (ignored []pair) {
 	return ignored
 }
 
-// Nested reports whether some members are below the top level. [Unknown.Merge] may drop those.
+// Nested reports whether some unknown members are below the top level. [Unknown.Merge] may drop
+// such nested members.
 func (u *Unknown) Nested() bool { return u != nil && len(u.children) > 0 }
 
 // Names returns the distinct names of the members, sorted.
@@ -168,8 +169,8 @@ func (u *Unknown) Names() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// Merge adds the unknown members to the JSON that [Plan.AppendJSON] has written at b[start:]. It
-// also returns the members that it added. Members whose struct no longer exists are dropped.
+// Merge adds the unknown members to the JSON that [Plan.AppendJSON] has written at b[start:].
+// Merge also returns the members that it added. Members whose struct no longer exists are dropped.
 func (u *Unknown) Merge(b []byte, start int) ([]byte, *Unknown) {
 	if u == nil {
 		return b, nil
@@ -225,7 +226,8 @@ func (u *Unknown) appendMerged(b, value []byte) ([]byte, *Unknown) {
 
 // Renamed looks in valid JSON for a sign that a field has been renamed since the JSON was written.
 // The sign is an object that has a non-zero unknown member, and also lacks one of the members that
-// its struct declares. It returns the quoted names of those two members, or empty strings.
+// the object's struct declares. Renamed returns the quoted names of the unknown member and the
+// missing member, or empty strings.
 func (p *Plan) Renamed(b []byte) (unknown, missing string) {
 	return p.renamed(p.root, bytes.TrimSpace(b), 0)
 }

@@ -14,9 +14,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// AppendMessage appends the wire format of a protobuf message. It writes the same bytes as package
-// proto does in deterministic mode, but in one pass, and it sorts maps without allocating. It
-// returns an [*Error] if the message is invalid.
+// AppendMessage appends the wire format of a protobuf message. AppendMessage writes the same bytes
+// as package proto does in deterministic mode, but takes only one pass and sorts maps without
+// allocating. AppendMessage returns an [*Error] if the message is invalid.
 func (p *Plan) AppendMessage(b []byte, message unsafe.Pointer) ([]byte, error) {
 	e := encoder{plan: p}
 	b, err := e.message(b, p.root, message)
@@ -96,7 +96,7 @@ func (e *encoder) message(b []byte, n *node, p unsafe.Pointer) (_ []byte, err er
 	return b, nil
 }
 
-// wireField appends a field unless it is absent.
+// wireField appends a field unless the field is absent.
 func (e *encoder) wireField(b []byte, w *wireField, n *node, p unsafe.Pointer) ([]byte, error) {
 	present := false
 	switch n.kind {
@@ -172,7 +172,7 @@ func appendNumber(b []byte, w *wireField, n *node, p unsafe.Pointer) []byte {
 }
 
 // setLength replaces the placeholder byte at the given index with the length of everything after
-// it.
+// that byte.
 func setLength(b []byte, start int) []byte {
 	size := len(b) - start - 1
 	if size < 0x80 {

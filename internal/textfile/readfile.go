@@ -14,8 +14,9 @@ func tooLarge(path string) error {
 	return fmt.Errorf("%s is too large: limit %d MiB", path, MaxFileBytes>>20)
 }
 
-// ReadFile is like [os.ReadFile] for a user-supplied path, which may be a huge file or an endless
-// device. It fails after [MaxFileBytes], and does not convert the encoding.
+// ReadFile is like [os.ReadFile] for a user-supplied path, which may name a huge file or an
+// endless device. ReadFile fails if there are more than [MaxFileBytes] bytes, and does not convert
+// the encoding.
 func ReadFile(path string) ([]byte, error) {
 	f, err := os.Open(path) //nolint:gosec // the user's own file
 	if err != nil {
@@ -29,8 +30,8 @@ func ReadFile(path string) ([]byte, error) {
 	return text, err
 }
 
-// CheckSize rejects a file of more than [MaxFileBytes] before a library reads it. It leaves all
-// other errors to that library.
+// CheckSize rejects a file larger than [MaxFileBytes], and is called before a library reads the
+// file. Reporting any other problem with the file is left to that library.
 func CheckSize(path string) error {
 	if info, err := os.Stat(path); err == nil && info.Size() > MaxFileBytes {
 		return tooLarge(path)

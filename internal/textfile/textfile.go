@@ -57,8 +57,8 @@ func decodeExactly(name string, e encoding.Encoding, text []byte) ([]byte, error
 	if err != nil {
 		return nil, fmt.Errorf("the text is not %s: %w", name, err)
 	}
-	// The decoder silently replaces invalid input with U+FFFD. Detect that by encoding the result
-	// again and comparing it with the input.
+	// The decoder silently replaces invalid input with U+FFFD. Detect such replacements by
+	// encoding the result again and comparing the bytes with the input.
 	if back, err := e.NewEncoder().Bytes(decoded); err != nil || !bytes.Equal(back, text) {
 		return nil, fmt.Errorf("the text starts as %s, but contains invalid sequences", name)
 	}
@@ -97,8 +97,8 @@ func valid(text []byte) ([]byte, error) {
 // readerBlock is the number of bytes that a Reader converts at a time.
 const readerBlock = 64 << 10
 
-// Reader converts a stream in the same way as [UTF8], except that it passes invalid UTF-8 through
-// unchanged.
+// Reader converts a stream in the same way as the function [UTF8], except that Reader passes
+// invalid UTF-8 through unchanged.
 type Reader struct {
 	in      *bufio.Reader
 	begun   bool

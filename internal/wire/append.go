@@ -12,8 +12,8 @@ func appendTag(b []byte, field protowire.Number, typ protowire.Type) []byte {
 	return append(b, byte(field)<<3|byte(typ)) //nolint:gosec // fields are below 16
 }
 
-// appendUint appends a varint field. It omits zero, as protobuf does for fields with implicit
-// presence.
+// appendUint appends a varint field. A zero value is omitted, as protobuf does for fields with
+// implicit presence.
 func appendUint(b []byte, field protowire.Number, v uint64) []byte {
 	if v == 0 {
 		return b
@@ -42,8 +42,9 @@ func begin(b []byte, field protowire.Number) (_ []byte, start int) {
 	return b, len(b)
 }
 
-// end finishes a nested message by writing its length. The function begin reserved one byte for
-// the length, so end shifts the contents if the length needs more bytes.
+// end finishes a nested message by writing the message's length. Only one byte was reserved for
+// the length when the message was started, so the contents are shifted if the length needs more
+// bytes.
 func end(b []byte, start int) []byte {
 	n := len(b) - start
 	if n < 1<<7 {

@@ -41,16 +41,16 @@ type Batch struct {
 	Session, Hops uint32
 }
 
-// BeginBatchRequest starts a request within a batch. Call [End] to finish it.
+// BeginBatchRequest starts a request within a batch. Call [End] to finish the request.
 func BeginBatchRequest(b []byte) (_ []byte, start int) { return begin(b, batchRequests) }
 
 // End finishes a nested message. The argument start is the offset that the matching Begin function
 // returned.
 func End(b []byte, start int) []byte { return end(b, start) }
 
-// EndAhead is like End for a message whose last bytes have not been appended yet. The argument
-// more is the exact number of bytes that the caller will still append. Writing the length first
-// avoids shifting those bytes.
+// EndAhead is like End for a message whose last bytes have not been appended yet. The last
+// argument is the exact number of bytes that the caller will still append. Writing the length
+// first avoids shifting those bytes.
 func EndAhead(b []byte, start, more int) []byte { return endAhead(b, start, more) }
 
 // AppendBatch appends the header of a batch. The caller then appends each request between
@@ -119,9 +119,9 @@ func ReadBatch(b []byte, into *Batch) error {
 	return c.err
 }
 
-// readCommon is the fast path of ReadBatch. It decodes b for as long as the fields are in the
-// order that AppendBatch writes for a single method, and returns the remaining bytes. If a field
-// occurs again in those bytes, the later value wins.
+// readCommon is the fast path of ReadBatch. readCommon decodes b for as long as the fields are in
+// the order that AppendBatch writes for a single method, and returns the remaining bytes. If a
+// field occurs again in the remaining bytes, the later value wins.
 func (in *Batch) readCommon(b []byte) []byte {
 	var shard, timeout uint64
 	for field, to := range [...]*uint64{&in.ID, &shard, &in.Number, &in.Settled, &in.SettledOther, &timeout} {
@@ -168,7 +168,7 @@ func AppendLater(b []byte, index uint32) []byte {
 }
 
 // BatchReply is a decoded StreamBatchReply. The reply to operation i is Replies[i], unless i
-// appears in Errors or Later.
+// appears in the field Errors or the field Later.
 type BatchReply struct {
 	ID      uint64
 	Replies [][]byte

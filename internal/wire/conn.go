@@ -22,32 +22,34 @@ const (
 	kindPong  = 4
 )
 
-// lingerTime limits how long End waits for the peer to read the end of the stream. Closing a
-// connection that has unread input resets it, which would discard data that is still in flight.
+// lingerTime limits how long Conn.End waits for the peer to read the end of the stream. End has to
+// wait because closing a connection that has unread input causes a TCP reset, which would discard
+// data that is still in flight.
 const lingerTime = time.Second
 
 // ConnConfig holds the limits of a connection. A zero duration means no limit.
 type ConnConfig struct {
-	// Context supplies the values of the stream's context, and may be nil. Its cancellation is
-	// ignored.
+	// Context supplies the values of the stream's context, and may be nil. Canceling this context
+	// has no effect on the stream.
 	Context context.Context //nolint:containedctx // returned by Stream.Context
-	// MaxFrame is the size of the largest accepted frame, in bytes. It is required.
+	// MaxFrame is the size of the largest accepted frame, in bytes. This field is required.
 	MaxFrame int
 	// WriteTimeout is how long the peer may take to accept each 64 KiB chunk of a write before the
 	// connection is closed. The effective timeout may be up to 50% longer.
 	WriteTimeout time.Duration
-	// KeepAlive is how long a client may be silent before the node pings it. If the client stays
-	// silent for another KeepAlive, it is disconnected. A client that is reading the data sent to
-	// it does not count as silent. Only the node's end uses KeepAlive.
+	// KeepAlive is how long a client may be silent before the node sends a ping. If the client
+	// stays silent for the same duration again, the node disconnects it. A client that is reading
+	// the node's data does not count as silent. Only the node's end of the connection uses
+	// KeepAlive.
 	KeepAlive time.Duration
 }
 
-// OnIdle sets a function that Recv calls when a client has been silent for KeepAlive. It must be
-// called before the first Recv.
+// OnIdle sets a function that Recv calls when a client has been silent for the duration KeepAlive.
+// OnIdle must be called before the first Recv.
 func (f *Conn) OnIdle(idle func()) { f.idle = idle }
 
-// Conn is one end of a stream that runs over a dedicated connection. It implements Stream. The
-// slice returned by Recv is valid until the next call.
+// Conn is one end of a stream that runs over a dedicated connection. Conn implements Stream. The
+// slice returned by Recv is valid until the next call to Recv.
 type Conn struct {
 	conn      net.Conn
 	keepAlive time.Duration
@@ -61,7 +63,7 @@ type Conn struct {
 
 	receiving sync.Mutex // guards the fields below
 	in        reader
-	asked     time.Time // time of the last ping, which is unanswered if this time is after in.heard
+	asked     time.Time // time of the last ping; the ping is unanswered if this time is later than Conn.in.heard
 	pings     int       // number of unanswered pings
 }
 
@@ -80,8 +82,8 @@ func newConn(c net.Conn, cfg ConnConfig) *Conn {
 	return f
 }
 
-// Dial opens a stream as a client on a new connection. It returns [ErrUnsupported] if the peer
-// speaks another protocol, or does not respond before ctx ends or the timeout expires. It closes
+// Dial opens a stream as a client on a new connection. Dial returns [ErrUnsupported] if the peer
+// speaks another protocol, or does not respond before ctx ends or the timeout expires. Dial closes
 // the connection on failure.
 func Dial(ctx context.Context, c net.Conn, timeout time.Duration, cfg ConnConfig) (*Conn, error) {
 	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
@@ -220,9 +222,9 @@ func (f *Conn) pong() {
 
 var errSilent = errors.New("wire: client did not respond to a ping")
 
-// silent handles a read timeout: it pings the client, or fails if a ping is already outstanding. A
-// client that is making progress in reading a frame is not silent, and a ping would be queued
-// behind that frame anyway.
+// silent handles a read timeout by pinging the client, and fails if a ping is already outstanding.
+// A client that is making progress in reading a frame does not count as silent and is not pinged.
+// A ping would be queued behind that frame anyway.
 func (f *Conn) silent(now time.Time) error {
 	since := f.in.heard
 	for _, t := range []time.Time{f.asked, f.out.progress()} {
@@ -268,8 +270,8 @@ func (f *Conn) Interrupt() {
 	_ = f.conn.SetReadDeadline(time.Unix(1, 0)) // fails only if the connection is closed, and then Recv fails anyway
 }
 
-// End sends the end of the stream with reason e, which may be nil. It closes the connection once
-// the client has closed its end, or after a second.
+// End sends the end of the stream with reason e, which may be nil. End closes the connection once
+// the client has closed its side, or after a second.
 func (f *Conn) End(e *failure.Error) {
 	defer f.Close()
 	f.ending.Store(true)

@@ -129,8 +129,8 @@ func TestFramesArrive(t *testing.T) {
 // header returns a record header.
 func header(kind byte, size uint32) []byte { return binary.BigEndian.AppendUint32([]byte{kind}, size) }
 
-// TestNoMemoryBeforeTheBytes checks that announcing a record's length allocates no memory, whether
-// the length is accepted or rejected.
+// TestNoMemoryBeforeTheBytes checks that the receiver allocates no memory for a record when only
+// the record's length has arrived, whether the length is accepted or rejected.
 func TestNoMemoryBeforeTheBytes(t *testing.T) {
 	const limit = 512 << 20
 	for _, tt := range []struct {
@@ -215,7 +215,7 @@ func TestEndOfTheBytes(t *testing.T) {
 }
 
 // TestEndComesBehindTheAnswers checks that the client receives all replies before the end of the
-// stream, even if it keeps sending.
+// stream, even if the client keeps sending.
 func TestEndComesBehindTheAnswers(t *testing.T) {
 	t.Parallel()
 	for _, why := range []*failure.Error{nil, failure.New(failure.Stopping, "it ends"), failure.New(failure.Limit, "not text: \xff")} {
@@ -243,8 +243,8 @@ func TestEndComesBehindTheAnswers(t *testing.T) {
 	}
 }
 
-// TestSilentClientIsPingedAndCutOff checks that a client stays connected if it answers pings, and
-// is disconnected after twice the KeepAlive if it does not.
+// TestSilentClientIsPingedAndCutOff checks that a client that answers pings stays connected, and
+// that a client that does not answer is disconnected after twice the KeepAlive duration.
 func TestSilentClientIsPingedAndCutOff(t *testing.T) {
 	t.Parallel()
 	const keepAlive = 20 * time.Second

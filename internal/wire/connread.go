@@ -14,7 +14,8 @@ import (
 
 const headerSize = 5
 
-// reader splits incoming bytes into records. It holds a buffer only while there is data to read.
+// reader splits incoming bytes into records. A reader holds a buffer only while there is data to
+// read.
 type reader struct {
 	conn  net.Conn
 	raw   syscall.RawConn // nil if the connection does not support non-blocking reads
@@ -22,20 +23,20 @@ type reader struct {
 	heard time.Time // when data last arrived
 
 	buf        *[]byte // nil while no data is buffered
-	begin, end int     // the range of buf that the next method has not returned yet
+	begin, end int     // the range of buf that reader.next has not returned yet
 	need       int     // size of the record being read
-	last       int     // size of the previous record, used to predict the next
+	last       int     // size of the previous record, used to predict the size of the next record
 
 	tryRead func(fd uintptr, p []byte) (int, error)
-	// The field try holds the attempt method, bound once to avoid allocations. n and err are the
-	// result of its last call.
+	// reader.try holds the method value reader.attempt, bound once to avoid allocations. The
+	// fields n and err are the result of the last call to that method.
 	try func(fd uintptr) bool
 	n   int
 	err error
 }
 
-// next returns the next record, which is valid until the following call. It may be called again
-// after a timeout.
+// next returns the next record, which is valid until the following call. The method may be called
+// again after a timeout.
 func (r *reader) next() (kind byte, rest []byte, err error) {
 	for {
 		if ok, err := r.whole(); err != nil {

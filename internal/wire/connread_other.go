@@ -6,7 +6,7 @@ import "net"
 
 func (*reader) readsBy(net.Conn) {}
 
-// read reads once. On this platform it holds a buffer while it blocks.
+// read reads once. On this platform the reader holds a buffer while the read blocks.
 func (r *reader) read() error {
 	r.hold()
 	r.n, r.err = r.conn.Read((*r.buf)[r.end:])

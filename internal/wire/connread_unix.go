@@ -26,8 +26,8 @@ func (r *reader) read() error {
 	return r.err
 }
 
-// attempt tries a non-blocking read. If no data is available, it returns false, and releases the
-// buffer if the buffer is empty.
+// attempt tries a non-blocking read. If no data is available, attempt returns false, and releases
+// the buffer if the buffer is empty.
 func (r *reader) attempt(fd uintptr) bool {
 	r.hold()
 	r.n, r.err = r.tryRead(fd, (*r.buf)[r.end:])
@@ -43,15 +43,16 @@ func (r *reader) attempt(fd uintptr) bool {
 // TryReader is a connection that implements its own non-blocking read, such as a TLS connection.
 type TryReader interface {
 	syscall.Conn
-	// TryRead behaves like the function TryRead. It is called from the callback passed to
-	// RawConn.Read, with that callback's descriptor.
+	// TryRead behaves like the package-level function TryRead. The method is called from the
+	// callback passed to RawConn.Read, with that callback's descriptor.
 	TryRead(fd uintptr, p []byte) (int, error)
 }
 
-// TryRead reads the available data without blocking. It fails with EAGAIN if there is none.
+// TryRead reads the available data without blocking, and fails with EAGAIN if no data is
+// available.
 func TryRead(fd uintptr, p []byte) (int, error) {
-	// This uses package syscall instead of x/sys/unix, because the race detector sees a write in
-	// package net as happening before a read only if the read goes through package syscall.
+	// Use package syscall instead of x/sys/unix. The race detector knows that a write in package
+	// net happens before the matching read only if the read goes through package syscall.
 	n, err := syscall.Read(int(fd), p)
 	for errors.Is(err, syscall.EINTR) {
 		n, err = syscall.Read(int(fd), p)

@@ -13,8 +13,8 @@ import (
 // is not disconnected because a record is large.
 const writeChunk = 64 << 10
 
-// untimedChunk is the chunk size if there is no write timeout. It lets a client write a full frame
-// with one system call.
+// untimedChunk is the chunk size if there is no write timeout. This size lets a client write a
+// full frame with one system call.
 const untimedChunk = 256 << 10
 
 // writer sends records, one at a time.
@@ -28,8 +28,8 @@ type writer struct {
 	ponging atomic.Bool
 
 	mu sync.Mutex // guards the fields below
-	// due is the connection's current write deadline. It is extended only occasionally, because
-	// setting a deadline costs as much as a short write.
+	// due is the connection's current write deadline. The deadline is extended only occasionally,
+	// because setting a deadline costs as much as a short write.
 	due    time.Time
 	failed error
 	ended  bool // the end record was sent, so nothing may follow

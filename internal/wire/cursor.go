@@ -16,15 +16,15 @@ const (
 // cursor iterates over the fields of an encoded message.
 type cursor struct {
 	rest []byte
-	// These describe the current field: its tag (field number and wire type), and its value as a
-	// number or as bytes.
+	// These fields describe the current protobuf field: its tag (field number and wire type), and
+	// its value as a number or as bytes.
 	tag    uint64
 	number uint64
 	value  []byte
-	err    error // set if next stopped on malformed input
+	err    error // set if cursor.next stopped on malformed input
 }
 
-// next advances to the next field. It returns false at the end of the message or on malformed
+// next advances to the next field, and returns false at the end of the message or on malformed
 // input.
 func (c *cursor) next() bool {
 	b := c.rest
@@ -47,7 +47,7 @@ func (c *cursor) next() bool {
 	return c.any()
 }
 
-// any is the slow path of next, which handles every field encoding.
+// any is the slow path of cursor.next, and handles every field encoding.
 func (c *cursor) any() bool {
 	var n int
 	if c.rest[0] < 1<<7 {

@@ -7,8 +7,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// AppendEnd appends the reason for ending a stream, or nothing if e is nil. It is used by
-// transports that have no status of their own.
+// AppendEnd appends the reason for ending a stream, or nothing if e is nil. AppendEnd is for
+// transports that, unlike gRPC, cannot end a stream with a status.
 func AppendEnd(b []byte, e *failure.Error) []byte {
 	if e == nil {
 		return b
@@ -22,7 +22,7 @@ func AppendEnd(b []byte, e *failure.Error) []byte {
 	return out
 }
 
-// ReadEnd decodes the reason for ending a stream. It returns nil if no reason was given.
+// ReadEnd decodes the reason for ending a stream. ReadEnd returns nil if no reason was given.
 func ReadEnd(b []byte) (*failure.Error, error) {
 	if len(b) == 0 {
 		return nil, nil

@@ -28,7 +28,7 @@ func AppendRefSession(b []byte, shard, ref uint32, id string) []byte {
 // AppendNode announces that the sender is the cluster node with the given name.
 func AppendNode(b []byte, name string) []byte { return appendBytes(b, requestNode, name) }
 
-// AppendLeave cancels a waiting operation whose client may retry it later.
+// AppendLeave cancels a waiting operation that the client may retry later.
 func AppendLeave(b []byte, id uint64) []byte {
 	return protowire.AppendVarint(appendTag(b, requestLeaves, protowire.VarintType), id)
 }

@@ -22,8 +22,8 @@ func (r *refusals) Reply(_ uint64, _ uint32, _ []byte, e *failure.Error) error {
 	return nil
 }
 
-// TestOwnerTravels checks that an error carries the shard's owner, and that a raw reply decodes
-// like any other.
+// TestOwnerTravels checks that an error carries the shard's owner, and that a reply written by
+// AppendRawReply decodes like any other reply.
 func TestOwnerTravels(t *testing.T) {
 	t.Parallel()
 	o := failure.Owner{Shard: 3, Node: "n1", Addr: "10.0.0.1:7411", Epoch: 1<<64 - 1}

@@ -285,8 +285,8 @@ func TestUnknownReasonKeepsItsPromise(t *testing.T) {
 	}
 }
 
-// FuzzReadRequest checks that if package proto accepts an input, ReadRequest decodes it to the
-// same message.
+// FuzzReadRequest checks that ReadRequest and package proto decode an input to the same message,
+// if package proto accepts the input.
 func FuzzReadRequest(f *testing.F) {
 	for _, n := range []int{1, 200} {
 		b, _ := request(f, n)

@@ -16,13 +16,13 @@ type GRPCFrame struct {
 }
 
 // NewGRPCFrame copies b into a frame for sending. The frame uses a pooled buffer, which
-// [GRPCCodec] releases after gRPC has sent it.
+// [GRPCCodec] releases after gRPC has sent the frame.
 func NewGRPCFrame(b []byte) *GRPCFrame {
 	return &GRPCFrame{Bytes: append((*mem.DefaultBufferPool().Get(len(b)))[:0], b...)}
 }
 
-// GRPCCodec is gRPC's protobuf codec, extended to pass a [GRPCFrame] through unchanged. It uses
-// generated code for pages of keys, which are large and are produced only by nodes.
+// GRPCCodec is gRPC's protobuf codec, extended to pass a [GRPCFrame] through unchanged. GRPCCodec
+// uses generated code for pages of keys, which are large and are produced only by nodes.
 type GRPCCodec struct{ encoding.CodecV2 }
 
 // NewGRPCCodec returns a GRPCCodec.

@@ -2,13 +2,14 @@ package wire
 
 import "fmt"
 
-// Cluster nodes use this metadata to verify that they have reached the intended node. Clients do
-// not send it.
+// Cluster nodes use these headers to verify that they have reached the intended node. Clients do
+// not send these headers.
 const (
 	// HeaderTo holds the [Identity] of the node that a request is addressed to. Any other node
 	// rejects the request.
 	HeaderTo = "quern-to-bin"
-	// HeaderBy holds the [Identity] of the node that responds to a request with HeaderTo.
+	// HeaderBy holds the [Identity] of the responding node. A node sends this header only if the
+	// request had the header HeaderTo.
 	HeaderBy = "quern-by-bin"
 )
 
@@ -20,7 +21,7 @@ func Identity(cluster []byte, node string) string {
 	return string(append(b, node...))
 }
 
-// DescribeIdentity formats an identity for error messages. It accepts malformed input.
+// DescribeIdentity formats an identity for error messages, even if the identity is malformed.
 func DescribeIdentity(identity string) string {
 	if identity == "" || len(identity) <= int(identity[0]) {
 		return "an unknown node"

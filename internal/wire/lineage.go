@@ -6,9 +6,10 @@ import (
 )
 
 // A replicated store that is recovered from one replica needs a new ID, so that members of the
-// former store cannot join it. To clients it is still the same cluster, with the same sessions.
-// The new ID therefore starts with the same prefix as the former ID. This prefix is called the
-// lineage. Nodes compare whole IDs, and clients compare only the lineage.
+// former store cannot join the recovered store. To clients, the recovered store is still the same
+// cluster, with the same sessions. The new ID therefore starts with the same prefix as the former
+// ID. This prefix is called the lineage. Nodes compare whole IDs, and clients compare only the
+// lineage.
 
 // lineageBytes is the length of the lineage prefix of an ID.
 const lineageBytes = 8

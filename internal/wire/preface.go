@@ -30,8 +30,8 @@ func preface() []byte {
 	return append(b, version)[:prefaceSize]
 }
 
-// ReadPreface reads the rest of a preface whose first byte has already been read. It returns as
-// soon as it sees an unexpected byte.
+// ReadPreface reads the rest of a preface whose first byte has already been read. ReadPreface
+// fails as soon as it sees an unexpected byte.
 func ReadPreface(r io.Reader) error {
 	b := make([]byte, prefaceSize)
 	b[0] = FirstByte

@@ -53,7 +53,7 @@ const (
 )
 
 // AppendOperation appends an operation with the given request message, ignoring o.Request. If the
-// message cannot be encoded, it appends nothing and returns an error.
+// message cannot be encoded, AppendOperation appends nothing and returns an error.
 func AppendOperation(b []byte, o *Operation, request proto.Message) ([]byte, error) {
 	whole, start := begin(b, requestOperations)
 	whole = appendUint(whole, operationID, o.ID)
@@ -102,7 +102,8 @@ func appendSession(b []byte, field protowire.Number, shard uint32, id string, cl
 
 // AppendOpen requests a new session for a shard.
 func AppendOpen(b []byte, shard uint32) []byte {
-	// The field is unpacked so that it can be appended repeatedly. Decoders accept both forms.
+	// The repeated field is not packed, so that values can be appended one at a time. Decoders
+	// accept both the packed and the unpacked form.
 	return protowire.AppendVarint(appendTag(b, requestOpen, protowire.VarintType), uint64(shard))
 }
 
@@ -127,13 +128,14 @@ type RequestVisitor interface {
 	// Operations receives the number of operations in the frame, before the first call to
 	// Operation.
 	Operations(n int) error
-	// Operation receives one operation. It may retain the bytes of o.Request, but not o itself.
+	// Operation receives one operation. The method may retain the bytes of o.Request, but not o
+	// itself.
 	Operation(o *Operation) error
-	// Column receives an encoded StreamColumn, after all operations of the frame. It must not
-	// retain the bytes.
+	// Column receives an encoded StreamColumn, after all operations of the frame. The method must
+	// not retain the bytes.
 	Column(encoded []byte) error
 	// Batch receives an encoded batch for ReadBatch, after all operations and columns of the
-	// frame. It must not retain the bytes.
+	// frame. The method must not retain the bytes.
 	Batch(encoded []byte) error
 	Ping(n uint64) error
 	// Cancel and Leave are called after all operations of the frame.
@@ -141,14 +143,14 @@ type RequestVisitor interface {
 	Leave(id uint64) error
 	// Node is called if the sender announces that it is a cluster node.
 	Node(name string) error
-	// Token receives the client's token. It is called before the frame's operations, but possibly
-	// after its sessions.
+	// Token receives the client's token. The method is called before the frame's operations are
+	// visited, but possibly after the frame's sessions.
 	Token(token []byte) error
 }
 
-// ReadRequest decodes a client's frame and passes its parts to v. A malformed frame is detected
-// before the first operation is visited, except for errors inside an operation, column, batch or
-// list of cancellations.
+// ReadRequest decodes a client's frame and passes the frame's parts to v. A malformed frame is
+// detected before the first operation is visited, except for errors inside an operation, column,
+// batch or list of cancellations.
 func ReadRequest(b []byte, v RequestVisitor) error {
 	operations, columns, batches, cancels := 0, 0, 0, 0
 	c := cursor{rest: b}
@@ -293,9 +295,9 @@ func readPart(c *cursor, v RequestVisitor) error {
 	return nil
 }
 
-// readCommon is the fast path of readOperation. It decodes b for as long as the fields are in the
-// order that AppendOperation writes, and returns the remaining bytes. If a field occurs again in
-// those bytes, the later value wins.
+// readCommon is the fast path of readOperation. readCommon decodes b for as long as the fields are
+// in the order that AppendOperation writes, and returns the remaining bytes. If a field occurs
+// again in the remaining bytes, the later value wins.
 func (o *Operation) readCommon(b []byte) []byte {
 	var n int
 	if o.ID, n = shortUint(b, operationID); n == 0 {
@@ -323,7 +325,7 @@ func (o *Operation) readCommon(b []byte) []byte {
 	return b[n:]
 }
 
-// shortUint decodes the given varint field at the start of b. It returns n = 0 if b starts with
+// shortUint decodes the given varint field at the start of b. The result n is 0 if b starts with
 // another field, or if the value has more than three bytes.
 func shortUint(b []byte, field byte) (v uint64, n int) {
 	switch {

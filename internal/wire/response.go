@@ -67,8 +67,8 @@ func AppendSessionAnswer(b []byte, shard uint32, id string, closed bool, e *fail
 }
 
 // AppendReply appends the reply to an operation. If id identifies a batch, index selects the
-// operation within it. If the message cannot be encoded, AppendReply appends nothing and returns
-// an error.
+// operation within the batch. If the message cannot be encoded, AppendReply appends nothing and
+// returns an error.
 func AppendReply(b []byte, id uint64, index uint32, reply proto.Message) ([]byte, error) {
 	whole, start := begin(b, responseReplies)
 	whole = appendUint(whole, replyID, id)
@@ -164,7 +164,7 @@ type ResponseVisitor interface {
 	// Session receives the result of opening or closing a session. e is nil on success.
 	Session(shard uint32, id []byte, closed bool, e *failure.Error) error
 	// Reply receives the encoded reply message or the error of an operation. If id identifies a
-	// batch, index selects the operation within it.
+	// batch, index selects the operation within the batch.
 	Reply(id uint64, index uint32, reply []byte, e *failure.Error) error
 	// Batch receives an encoded batch reply for ReadBatchReply.
 	Batch(encoded []byte) error

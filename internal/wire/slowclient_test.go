@@ -19,8 +19,8 @@ func (l slowLink) Read(p []byte) (int, error) {
 }
 
 // TestSlowClientIsNotSilent checks that a client is not pinged while it is still reading large
-// frames, even if that takes longer than KeepAlive. A chunk takes 80 ms, and a frame takes more
-// than a second.
+// frames, even if the reading takes longer than KeepAlive. In this test, reading a chunk takes 80
+// ms, and reading a frame takes more than a second.
 func TestSlowClientIsNotSilent(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, slowClient)
@@ -48,7 +48,7 @@ func slowClient(t *testing.T) {
 			}
 		}
 	}()
-	// This fires after all frames and a few pings.
+	// This timer fires after all frames and a few pings have been sent.
 	lasts := time.AfterFunc(10*time.Second, func() { _ = near.Send([]byte("x")) })
 	defer lasts.Stop()
 	if got, err := far.Recv(); string(got) != "x" || err != nil {
@@ -80,7 +80,7 @@ func pingThatWaits(t *testing.T) {
 		<-waits.C
 		close(pinged)
 	})
-	far.OnIdle(once) // runs just before the ping is written, and delays it
+	far.OnIdle(once) // the callback runs just before the ping is written, and delays the ping
 	ended := make(chan error, 1)
 	go func() {
 		<-pinged

@@ -30,10 +30,10 @@ const (
 	// HeaderHops is a request header with the number of nodes that have forwarded a watch, in
 	// decimal.
 	HeaderHops = "quern-hops"
-	// HeaderReason is a failure's reason. It is sent only over HTTP.
+	// HeaderReason is a failure's reason. This header is sent only over HTTP.
 	HeaderReason = "quern-reason"
-	// HeaderCode is the refusal code with which a kind has refused a command. It is sent only over
-	// HTTP.
+	// HeaderCode is the refusal code with which a kind has refused a command. This header is sent
+	// only over HTTP.
 	HeaderCode = "quern-code"
 	// HeaderKey is the grain's key in a call made through the stubs of a user-defined service. A
 	// non-ASCII key is sent under the same name with the suffix -bin.
@@ -49,8 +49,8 @@ const metadataOutcome = "outcome"
 // Code returns the failure's canonical status code.
 func Code(e *failure.Error) codes.Code { return codes.Code(e.Reason.Code()) }
 
-// Details returns the status details for a failure, which carry everything except its code and
-// message.
+// Details returns the status details for a failure. The details carry everything except the
+// failure's code and message.
 func Details(e *failure.Error) []proto.Message {
 	details := []proto.Message{&errdetails.ErrorInfo{
 		Reason:   e.Reason.String(),
@@ -66,10 +66,10 @@ func Details(e *failure.Error) []proto.Message {
 	return details
 }
 
-// isNewReason reports whether r is unknown to 0.1.0 clients, which would assume that the outcome
-// is unknown and retry. Those clients take the reason from the last ErrorInfo of a status, or from
-// the code of a stream error. For a new reason, the node puts UNKNOWN_METHOD in both places,
-// because those clients treat it as permanent.
+// isNewReason reports whether r is unknown to 0.1.0 clients. Given an unknown reason, such a
+// client would assume that the outcome is unknown and retry. A 0.1.0 client takes the reason from
+// the last ErrorInfo of a status, or from the code of a stream error. For a new reason, the node
+// puts UNKNOWN_METHOD in both places, because 0.1.0 clients treat UNKNOWN_METHOD as permanent.
 func isNewReason(r failure.Reason) bool { return r == failure.Denied || r == failure.Unauthenticated }
 
 // Status converts a failure to a gRPC status. The failure's cause is not included.
@@ -88,11 +88,11 @@ func StatusWithCode(e *failure.Error, code codes.Code) *status.Status {
 	return status.FromProto(p)
 }
 
-// FromStatus returns the failure that a status carries. It returns false if there is none, which
-// means that the status did not come from Quern.
+// FromStatus returns the failure that a status carries. FromStatus returns false if the status
+// carries no failure, which means that the status did not come from Quern.
 //
-// A reason from a newer peer that this build does not know is replaced by a known reason with the
-// same guarantees; see Fallback.
+// If a newer peer sends a reason that this build does not know, the reason is replaced by a known
+// reason with the same guarantees; see Fallback.
 func FromStatus(st *status.Status) (*failure.Error, bool) {
 	info, retry := parseDetails(st.Proto().GetDetails())
 	if info == nil {
@@ -162,9 +162,9 @@ func Fallback(code uint32, outcomeUnknown bool) failure.Reason {
 }
 
 // Recorded reports whether r is a reason with which a kind refuses an operation. The shard records
-// such a refusal under the operation's sequence number or idempotency key, so it is the result of
-// every attempt. Any other failure applies to only one attempt, and an earlier attempt may still
-// arrive and be applied.
+// such a refusal under the operation's sequence number or idempotency key, so every attempt of the
+// operation gets the same refusal. Any other failure applies to only one attempt, and an earlier
+// attempt may still arrive and be applied.
 func Recorded(r failure.Reason) bool {
 	switch r {
 	case failure.Limit, failure.Overflow, failure.ConditionFailed, failure.NotHolder, failure.InvalidField, failure.InvalidKey,

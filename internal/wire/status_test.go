@@ -71,8 +71,8 @@ func TestStatusesOfOthers(t *testing.T) {
 }
 
 // TestRefusalsForClientsOfTheFirstRelease checks that 0.1.0 clients neither retry a denied request
-// nor treat it as applied. They read the last ErrorInfo of a status and the code of a stream
-// error.
+// nor treat the request as applied. Such clients read the last ErrorInfo of a status and the code
+// of a stream error.
 func TestRefusalsForClientsOfTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	for _, reason := range []failure.Reason{failure.Denied, failure.Unauthenticated} {

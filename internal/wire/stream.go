@@ -9,10 +9,10 @@ type Stream interface {
 	Context() context.Context
 	// Send sends a frame. It does not retain b.
 	Send(b []byte) error
-	// Recv returns the next frame, which is valid until the following call. It returns io.EOF when
-	// the peer has finished sending.
+	// Recv returns the next frame, which is valid until the following call. Recv returns io.EOF
+	// when the peer has finished sending.
 	Recv() ([]byte, error)
-	// Close aborts the stream, so that Send and Recv fail. It may be called more than once, from
-	// any goroutine.
+	// Close aborts the stream, so that Send and Recv fail. Close may be called more than once,
+	// from any goroutine.
 	Close()
 }
