@@ -28,16 +28,15 @@ type badDays struct {
 	good    string // n1's address
 }
 
-// waits is used in place of an expected exit code. It means that the program should keep waiting,
-// and should exit with 0 on SIGTERM.
+// waits is used in place of an expected exit code. This value means that the program should keep
+// waiting, and should exit with 0 on SIGTERM.
 const waits = -1
 
-// This is the number of counters on the healthy node. They are spread over many
-// shards.
+// This is the number of counters on the healthy node. The counters are spread over many shards.
 const there = uint32(64)
 
-// TestBadDays starts nodes that cannot work. Each must report the reason, and must not harm the
-// healthy node.
+// TestBadDays starts nodes that cannot work. Each such node must report the reason, and must not
+// harm the healthy node.
 func TestBadDays(t *testing.T) {
 	t.Parallel()
 	b := newBadDays(t)
@@ -111,13 +110,13 @@ func newBadDays(t *testing.T) *badDays {
 	return b
 }
 
-// denying starts a Consul agent that denies every request, and returns its address.
+// denying starts a Consul agent that denies every request, and returns the agent's address.
 func denying(t *testing.T) string {
 	t.Helper()
 	return testservice.Consul(t, consulproc.Options{Config: `acl { enabled = true default_policy = "deny" }`}).Addr()
 }
 
-// start starts a node of the cluster "c" with its own data directory.
+// start starts a node of the cluster "c" in a separate data directory.
 func (b *badDays) start(t *testing.T, folder string, args ...string) *clusterproc.Process {
 	t.Helper()
 	return b.startAs(t, clockOff{}, binary, folder, args...)
@@ -138,7 +137,7 @@ func (b *badDays) startAs(t *testing.T, clock clockOff, program, folder string, 
 	return p
 }
 
-// expect starts a node, and checks its exit code and its error message.
+// expect starts a node, and checks the node's exit code and error message.
 func (b *badDays) expect(t *testing.T, code int, says string, args ...string) {
 	t.Helper()
 	p := b.start(t, strings.ReplaceAll(t.Name(), "/", "-"), args...)
@@ -180,7 +179,8 @@ func until(t *testing.T, p *clusterproc.Process, done func() bool) {
 	}
 }
 
-// newer checks that a node refuses to join a cluster whose record has a newer protocol version.
+// newer checks that a node refuses to join a cluster whose cluster record has a newer protocol
+// version.
 func (b *badDays) newer(t *testing.T) {
 	t.Helper()
 	const record = `{"format":1,"protocol":%d,"cluster_id":"6f2e0a3c-1a54-4f0e-9e0b-0d0c7c5a7b11","shards":256,"lock_delay_ms":2000,"base_epoch":"1"}`

@@ -15,8 +15,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// These are the commits of the releases. The tests build programs from them, so they need a clone
-// with the full history.
+// These are the commits of the releases. The tests build programs from these commits, and so need
+// a clone with the full history.
 const firstRelease, lastRelease = "f27e645", "0fd7b4d"
 
 // These are the file names of the programs that build creates.
@@ -43,8 +43,8 @@ var programs = []struct {
 	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestPayments"}},
 }
 
-// build builds the programs that the selected tests need. It runs before all tests, because
-// compiling would distort their time measurements.
+// build builds the programs that the selected tests need. The builds run before all tests, because
+// compiling would distort the tests' time measurements.
 func build(folder string) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()

@@ -34,7 +34,7 @@ func (c clockOff) command(t *testing.T, program string, args []string) *exec.Cmd
 	return cmd
 }
 
-// clockOff starts a node whose clock differs from the database's. The node must log the
+// clockOff starts a node whose clock differs from the database's clock. The node must log the
 // difference, acquire no shards, forward calls, and exit cleanly on SIGTERM.
 func (b *badDays) clockOff(t *testing.T, off time.Duration) {
 	t.Helper()
@@ -65,7 +65,7 @@ func (b *badDays) clockOff(t *testing.T, off time.Duration) {
 
 // TestClocksApart checks that no shard gets two owners if the nodes' clocks are an hour apart.
 // With the memory store, a node never compares its clock with any other clock, and measures its
-// leases only on its own.
+// leases only with its own clock.
 func TestClocksApart(t *testing.T) {
 	beside(t)
 	apart := []clockOff{{}, {wall: time.Hour}, {wall: -time.Hour}}

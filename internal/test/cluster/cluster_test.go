@@ -21,8 +21,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// testCluster is a cluster under load, into which a test injects faults. It is not safe for
-// concurrent use.
+// testCluster is a cluster under load, into which a test injects faults. A testCluster is not safe
+// for concurrent use.
 type testCluster struct {
 	t       *testing.T // the test or subtest that is running
 	chance  *rand.Rand
@@ -49,9 +49,10 @@ type setting struct {
 	consul     bool // run one Consul server outside all sides
 	servers    bool // run one Consul server on each side
 	rate       int  // total operations per second, or 0 for no load
-	// clocks holds each node's clock offset, or is nil if all clocks are correct.
+	// clocks holds each node's clock offset, and is nil if all clocks are correct.
 	clocks []clockOff
-	// program creates a node's command. If it is nil, the nodes run the binary under test.
+	// program creates a node's command. If the function is nil, the nodes run the binary under
+	// test.
 	program func(side int, args []string) *exec.Cmd
 }
 
@@ -249,8 +250,8 @@ func (w *testCluster) settle() {
 	}
 }
 
-// settled reports whether status shows a balanced cluster. It counts shards by node name, because
-// a process that has exited may remain a member for a while.
+// settled reports whether the given status shows a balanced cluster. Shards are counted by node
+// name, because a process that has exited may remain a member for a while.
 func (w *testCluster) settled(status *quernv1.ClusterServiceStatusResponse) bool {
 	shards := make(map[int]uint32)
 	for _, n := range status.GetNodes() {
@@ -276,22 +277,22 @@ func (w *testCluster) check(err error) {
 	}
 }
 
-// observed is filled in by an event, and tells the method run how to check the results.
+// observed is filled in by an event, and tells testCluster.run how to check the results.
 type observed struct {
 	// from is the time from which pauses are measured. Zero means the start of the window.
 	from int64
-	// apart is the number of a side whose clients could not reach a working node, or 0 if there is
-	// none.
+	// apart is the number of a side (a node's machine) whose clients could not reach a working
+	// node, or 0 if there is none.
 	apart int
-	// back is the number of a node that must serve again, or 0 if there is none. Its deadline is
-	// the sum of the fields since and within.
+	// back is the number of a node that must serve again, or 0 if there is none. The node's
+	// deadline is observed.since plus observed.within.
 	back   int
 	since  int64
 	within time.Duration
 	// longer is added to the event's bound on how long a key may be unavailable.
 	longer time.Duration
-	// healing is also added to that bound, but only for operations after the time in the field
-	// since.
+	// healing is also added to the event's bound, but only for operations after the time
+	// observed.since.
 	healing time.Duration
 	// spared, if not nil, reports whether a key's owner was unaffected by the event.
 	spared func(key uint32) bool
@@ -332,8 +333,8 @@ func (w *testCluster) run(t *testing.T, e event) {
 	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool { return int(op.Side) != o.apart })
 	bound := e.bound + o.longer
 	if o.healing > 0 {
-		// An operation that was due shortly before the fault was healed may get its reply
-		// afterwards.
+		// An operation that was due shortly before the fault was healed may get its reply only
+		// after the fault has been healed.
 		before := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool {
 			return int(op.Side) != o.apart && (op.End < o.since || op.Due < o.since-int64(bound))
 		})
@@ -492,7 +493,7 @@ func (w *testCluster) present() int {
 	return node
 }
 
-// places returns the node that writes the placement, or 0 if it is unknown.
+// places returns the node that writes the placement, or 0 if that node is unknown.
 func (w *testCluster) places() int {
 	w.t.Helper()
 	if w.consul == nil {
@@ -508,7 +509,7 @@ func (w *testCluster) places() int {
 	return 0
 }
 
-// placer returns the node that writes the placement, or a random node if there is none.
+// placer returns the node that writes the placement, or a random node if no such node is known.
 func (w *testCluster) placer() int {
 	if node := w.places(); node != 0 {
 		return node

@@ -51,7 +51,7 @@ func TestShared(t *testing.T) {
 		{"cut from everything", takeover, cutFromEverything},
 		{"lock keys deleted by hand", takeover, func(w *testCluster, o *observed) {
 			before = w.snapshot()
-			deleteLocks(w, o) // this raises the shards' epochs
+			deleteLocks(w, o) // deleting the locks raises the shards' epochs
 		}},
 		{"Consul restored, the snapshot's holders there", takeover, func(w *testCluster, o *observed) { w.restore(before, o) }},
 		{"Consul emptied", takeover, emptyConsul},
@@ -71,8 +71,8 @@ func TestMemory(t *testing.T) {
 	})
 }
 
-// TestMemoryHandedOver checks that nodes with the memory store transfer their states when they
-// hand over shards.
+// TestMemoryHandedOver checks that nodes with the memory store transfer the grains' states when
+// shards move to another node.
 func TestMemoryHandedOver(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
@@ -86,9 +86,9 @@ func TestMemoryHandedOver(t *testing.T) {
 	})
 }
 
-// TestThreeServers runs a Consul server next to each node, and cuts the Consul leader and its node
-// off from the others. The long version also cuts off a follower in the same way, and kills the
-// Consul leader.
+// TestThreeServers runs a Consul server next to each node, and cuts the Consul leader and the node
+// next to it off from the other servers and nodes. The long version also cuts off a Consul
+// follower in the same way, and kills the Consul leader.
 func TestThreeServers(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, servers: true, rate: 1200})
@@ -134,7 +134,8 @@ func killLeader(w *testCluster, _ *observed) {
 }
 
 // leaderless measures the longest time for which Consul rejects writes after a partitioned server
-// has reconnected. That server may have a higher term, which forces a new election.
+// has reconnected. The reconnected server may have a higher Raft term, which forces a new
+// election.
 func (w *testCluster) leaderless(node int) (longest time.Duration) {
 	w.t.Helper()
 	for until := clusterproc.Now() + int64(takeover); clusterproc.Now() < until; hold(w.t, 50*time.Millisecond) {
@@ -146,8 +147,8 @@ func (w *testCluster) leaderless(node int) (longest time.Duration) {
 	return longest
 }
 
-// all runs the events in order. It stops after an event that did not run to its end, because
-// the cluster is then in an unknown state.
+// all runs the events in order. The remaining events are skipped after an event that did not run
+// to its end, because the cluster is then in an unknown state.
 func (w *testCluster) all(events []event) {
 	t := w.t
 	for _, e := range events {
@@ -188,7 +189,8 @@ func cutFromConsul(w *testCluster, o *observed) {
 	w.heal(node, clusterproc.Authority)
 }
 
-// stopConsul kills the only Consul server and later restarts it, and checks that no shard moves.
+// stopConsul kills the only Consul server and later restarts the server, and checks that no shard
+// moves.
 func stopConsul(w *testCluster, _ *observed) {
 	before := w.owners()
 	w.consul.Kill()
@@ -210,7 +212,7 @@ func (w *testCluster) owners() map[string]string {
 	return owners
 }
 
-// sameOwners checks that every counter has the owner that it had before.
+// sameOwners checks that every counter still has the owner that the given map lists.
 func (w *testCluster) sameOwners(before map[string]string) {
 	w.t.Helper()
 	var moved []string
@@ -225,7 +227,7 @@ func (w *testCluster) sameOwners(before map[string]string) {
 }
 
 // killWithoutConsul kills a node while Consul is down. The other nodes cannot take over until
-// Consul returns, so pauses are measured from the time of its return.
+// Consul returns, so pauses are measured from the time at which Consul returns.
 func killWithoutConsul(w *testCluster, o *observed) {
 	node := w.any()
 	o.apart = node
@@ -264,7 +266,8 @@ func terminate(w *testCluster, o *observed) {
 	w.settle()
 }
 
-// restartAll restarts the nodes one at a time. In the long version, it does so twice.
+// restartAll restarts the nodes one at a time. With the build tag long, each node is restarted
+// twice.
 func restartAll(w *testCluster, _ *observed) {
 	rounds := 1
 	if long {
@@ -292,7 +295,8 @@ func drain(w *testCluster, _ *observed) {
 	}
 }
 
-// drainAndUncordon moves all shards off a node, and then lets it take its share again.
+// drainAndUncordon moves all shards off a node, and then lets the node take its share of the
+// shards again.
 func (w *testCluster) drainAndUncordon(node int) {
 	w.t.Helper()
 	by := w.readers[node%w.nodes]
@@ -312,7 +316,7 @@ func (w *testCluster) drainAndUncordon(node int) {
 	w.settle()
 }
 
-// kill kills a node, and waits until the others have taken over its shards.
+// kill kills a node, and waits until the other nodes have taken over the killed node's shards.
 func kill(w *testCluster, o *observed, node int) {
 	o.apart = node
 	w.cluster.Node(node).Kill()
@@ -322,7 +326,8 @@ func kill(w *testCluster, o *observed, node int) {
 	w.settle()
 }
 
-// join starts the node that is down. The clients on its side cannot be served until it is ready.
+// join starts the node that is down. The clients on that node's side cannot be served until the
+// node is ready.
 func join(w *testCluster, o *observed) {
 	o.apart = w.away
 	w.start(w.away)
@@ -372,7 +377,8 @@ func deleteLocks(w *testCluster, _ *observed) {
 	hold(w.t, takeover)
 }
 
-// emptyConsul erases all of Consul's data. Pauses are measured from when it accepts writes again.
+// emptyConsul erases all of Consul's data. Pauses are measured from the time at which Consul
+// accepts writes again.
 func emptyConsul(w *testCluster, o *observed) {
 	w.check(w.consul.Empty(soon(w.t)))
 	o.from = clusterproc.Now()
@@ -393,7 +399,8 @@ func (w *testCluster) restore(snapshot []byte, o *observed) {
 	hold(w.t, max(fault, takeover))
 }
 
-// restartPostgres restarts PostgreSQL, and extends the bound by the time that the restart takes.
+// restartPostgres restarts PostgreSQL, and extends the allowed pause by the time that the restart
+// takes.
 func restartPostgres(w *testCluster, o *observed) {
 	began := clusterproc.Now()
 	w.check(w.pg.Stop())

@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 )
 
-// TestJoinBesideAMillionCounters adds a fourth node to a cluster with a million counters. The node
-// must get its share of the shards quickly, with little effect on latency.
+// TestJoinBesideAMillionCounters adds a fourth node to a cluster with a million counters. The new
+// node must get its share of the shards quickly, with little effect on latency.
 func TestJoinBesideAMillionCounters(t *testing.T) {
 	const newcomer, counters, together = 4, 1_000_000, 10_000
 	w := newTestCluster(t, setting{nodes: newcomer, postgres: true, consul: true, rate: 1500})
@@ -56,8 +56,9 @@ func TestJoinBesideAMillionCounters(t *testing.T) {
 	}
 }
 
-// slowest returns the p99 latency of the calls that were due in the given time range. It ignores
-// the clients on the new node's side, which had no node to call before the new node started.
+// slowest returns the p99 latency of the calls that were due in the given time range. The clients
+// on the new node's side are ignored, because they had no node to call before the new node
+// started.
 func slowest(ops []clusterproc.Op, from, to int64) time.Duration {
 	var took []int64
 	for i := range ops {

@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 )
 
-// load controls the loaders of all sides. It is not safe for concurrent use.
+// load controls the loaders of all sides. A load is not safe for concurrent use.
 type load struct {
 	t       *testing.T // the test or subtest that is running
 	folder  string
@@ -120,7 +120,7 @@ func (l *load) file(side int) string {
 	return filepath.Join(l.folder, fmt.Sprintf("ops%d-%d", l.windows, side+1))
 }
 
-// begin starts a window of load. The method end finishes it and returns its operations.
+// begin starts a window of load. load.end finishes the window and returns the window's operations.
 func (l *load) begin() {
 	l.t.Helper()
 	l.windows++

@@ -28,7 +28,7 @@ const (
 	// acquiring it.
 	lockTTL = 3 * time.Second
 	// opTimeout is the timeout of an operation. grace is how long the operations in flight may
-	// continue after a window ends.
+	// continue after a window of load ends.
 	opTimeout = 8 * time.Second
 	grace     = time.Second
 	// maxOutstanding limits a loader's operations in flight. At the limit, the loader skips
@@ -140,8 +140,8 @@ func (l *loader) begin(file string) (stop func() error) {
 	}
 }
 
-// run sends operations at a fixed rate until quit is closed, regardless of how long earlier ones
-// take. It returns once every operation has finished or been canceled.
+// run sends operations at a fixed rate until the given channel is closed, regardless of how long
+// earlier operations take. The method returns once every operation has finished or been canceled.
 func (l *loader) run(quit <-chan struct{}) {
 	random := rand.New(rand.NewPCG(l.config.Seed, l.owners.Add(1)))
 	every := time.Second / time.Duration(l.config.Rate)
@@ -184,8 +184,8 @@ func (l *loader) run(quit <-chan struct{}) {
 	}
 }
 
-// do performs one operation. If a counter operation fails, do keeps reading the counter until a
-// read succeeds or the window ends. That shows how long the key was unavailable.
+// do performs one operation. If a counter operation fails, the method keeps reading the counter
+// until a read succeeds or the window ends. These reads show how long the key was unavailable.
 func (l *loader) do(ctx context.Context, c *client.Client, op clusterproc.Op) {
 	for answered := false; !answered && ctx.Err() == nil; {
 		answered = l.once(ctx, c, op)
@@ -193,7 +193,7 @@ func (l *loader) do(ctx context.Context, c *client.Client, op clusterproc.Op) {
 	}
 }
 
-// once makes one attempt. It returns false if a counter operation failed.
+// once makes one attempt. The result is false if a counter operation failed.
 func (l *loader) once(ctx context.Context, c *client.Client, op clusterproc.Op) bool {
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
@@ -213,8 +213,8 @@ func (l *loader) once(ctx context.Context, c *client.Client, op clusterproc.Op) 
 	}
 }
 
-// counter makes one counter call. It reads the reply only on success, because the client may still
-// be using it after a failure.
+// counter makes one counter call. The reply is read only on success, because the client may still
+// be using the reply message after a failure.
 func (l *loader) counter(ctx context.Context, c *client.Client, op clusterproc.Op, call *handles.Operation, reply interface{ GetValue() int64 }) bool {
 	call.Key = counterKey(op.Key)
 	err := c.Invoke(ctx, call)
@@ -265,7 +265,7 @@ func (l *loader) note(op clusterproc.Op) {
 	l.ops = append(l.ops, op)
 }
 
-// saw records op's send time if op is the latest operation to which its node has replied.
+// saw records op's send time if op is the latest operation to which the serving node has replied.
 func (l *loader) saw(op clusterproc.Op) {
 	if int(op.Node) >= len(l.seen) {
 		return

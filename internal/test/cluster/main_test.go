@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// roleEnv turns the test binary into a loader. Its value is the loader's configuration.
+	// roleEnv is the environment variable that turns the test binary into a loader. The variable's
+	// value is the loader's configuration.
 	roleEnv = "QUERN_CLUSTERFAULT_LOADER"
 	// binaryEnv names a prebuilt binary to test. shiftedEnv names a prebuilt binary that was built
 	// with the tag shiftedclock.
@@ -22,19 +23,20 @@ const (
 	shiftedEnv = "QUERN_CLUSTERFAULT_SHIFTED"
 	// builtEnv names the directory with the other programs that the tests start.
 	builtEnv = "QUERN_CLUSTERFAULT_BUILT"
-	// seedEnv reproduces a schedule. Set it to the seed that a test logged.
+	// seedEnv is the environment variable that reproduces a schedule of faults. Set the variable
+	// to the seed that a test logged.
 	seedEnv = "QUERN_CLUSTERFAULT_SEED"
 	// proxiesEnv makes the tests use proxies instead of network namespaces.
 	proxiesEnv = "QUERN_CLUSTERFAULT_PROXIES"
 	// logsEnv is the directory for the logs of failed tests. The default is the temporary
 	// directory.
 	logsEnv = "QUERN_CLUSTERFAULT_LOGS"
-	// patience is the timeout of every wait. It is far longer than any wait should take.
+	// patience is the timeout of every wait. The timeout is far longer than any wait should take.
 	patience = 2 * time.Minute
 )
 
-// binary is the program under test. shifted is the same program, but its wall clock is ahead of
-// the machine's by the duration in SHIFTED_CLOCK.
+// binary is the program under test. The variable shifted names a build of the same program whose
+// wall clock is ahead of the machine's clock by the duration in SHIFTED_CLOCK.
 var binary, shifted string
 
 // built is the directory that contains the [programs] that the selected tests need.
@@ -94,7 +96,8 @@ func keepEnv(name string) bool {
 		name == "QUERN_REQUIRE_SERVICES" || name == "QUERN_POSTGRES_BIN" || name == "QUERN_TEST_POSTGRES"
 }
 
-// chance returns a random number generator. It logs the seed, which seedEnv can set.
+// chance returns a random number generator. The seed is logged, and can be set through the
+// environment variable seedEnv.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()
 	seed := uint64(time.Now().UnixNano())
@@ -108,7 +111,8 @@ func chance(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, seed))
 }
 
-// beside runs a test in parallel with others, except in the long version, which measures time.
+// beside runs a test in parallel with other tests, except with the build tag long, because the
+// tests then measure time.
 func beside(t *testing.T) {
 	t.Helper()
 	if !long {

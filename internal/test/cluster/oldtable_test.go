@@ -13,7 +13,7 @@ import (
 )
 
 // TestOldTable prevents a client from refreshing its routing table, and then restarts every node.
-// The client's operations must still succeed, and each must be applied once.
+// The client's operations must still succeed, and each operation must be applied once.
 func TestOldTable(t *testing.T) {
 	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, consul: true, rate: 300})
@@ -61,7 +61,7 @@ func TestOldTable(t *testing.T) {
 	}
 }
 
-// addAll increments every counter, and checks that each reaches want.
+// addAll increments every counter, and checks that each counter reaches the given value.
 func addAll(t *testing.T, c *client.Client, want int64) {
 	t.Helper()
 	b := handles.NewBatch(c)
@@ -79,9 +79,9 @@ func addAll(t *testing.T, c *client.Client, want int64) {
 	}
 }
 
-// path is a proxy between a client and a node. It always forwards the client's stream. It also
-// forwards unary calls, which the client uses to fetch its routing table, but only until the
-// method silence is called.
+// path is a proxy between a client and a node. The proxy always forwards the client's stream. The
+// proxy also forwards unary calls, which the client uses to fetch its routing table, but only
+// until path.silence is called.
 type path struct {
 	lis     net.Listener
 	to      string
@@ -90,7 +90,7 @@ type path struct {
 
 	mu     sync.Mutex // guards the fields below
 	silent bool
-	asked  int // the number of connections refused since silence was called
+	asked  int // the number of connections refused since path.silence was called
 	calls  []net.Conn
 }
 

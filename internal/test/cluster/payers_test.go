@@ -22,8 +22,8 @@ import (
 
 const (
 	// payers is the number of goroutines that make payments, and accountsEach is the number of
-	// accounts that each of them owns. Every account pays the accounts that follow it, and payees
-	// is the number of those accounts.
+	// accounts that each goroutine owns. Every account pays the accounts that come next in
+	// numerical order, and the constant payees says how many accounts it pays.
 	payers, accountsEach, payees = 32, 4, 4
 	allAccounts                  = payers * accountsEach
 	bankShards                   = 64
@@ -42,15 +42,16 @@ type life struct {
 	number        int // counts the processes of that node
 }
 
-// tenure identifies a shard's ownership by one process, which may span several epochs.
+// tenure identifies a period in which one process owns a shard. The period may span several
+// epochs.
 type tenure struct {
 	life
 
 	shard uint32
 }
 
-// bank is a cluster whose accounts pay each other. The payers' goroutines call pay and Invoke, and
-// the test's goroutine calls all other methods.
+// bank is a cluster whose accounts pay each other. The payers' goroutines call the methods pay and
+// Invoke, and the test's goroutine calls all other methods.
 type bank struct {
 	*testCluster
 
@@ -109,8 +110,8 @@ func (b *bank) stopPayers() {
 	b.paying.Wait()
 }
 
-// pay makes the next payment of a pair. It retries under the same idempotency key until the
-// payment is acknowledged, so no payment is left with an unknown outcome.
+// pay makes the next payment of a pair. The call is retried under the same idempotency key until
+// the payment is acknowledged, so no payment is left with an unknown outcome.
 func (b *bank) pay(ctx context.Context, p pair) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -173,8 +174,8 @@ func (b *bank) returns() (all []tenure) {
 
 // excused returns the accounts whose payments may have been lost or repeated because of the known
 // bug in the last release; see TestRollingUpgrade. The bug can strike when a shard returns to a
-// process that runs that release. An account is excused if this has happened to its own shard, or
-// to the shard of an account that pays it.
+// process that runs that release. An account is excused if its own shard, or the shard of one of
+// its payers, has returned to such a process.
 func (b *bank) excused() map[string]bool {
 	excused := make(map[string]bool)
 	for _, t := range b.returns() {
@@ -190,8 +191,8 @@ func (b *bank) excused() map[string]bool {
 	return excused
 }
 
-// acknowledged returns the number of acknowledged payments for each pair. It ends the test if a
-// payer has failed.
+// acknowledged returns the number of acknowledged payments for each pair. The test fails
+// immediately if a payer has failed.
 func (b *bank) acknowledged() map[pair]int64 {
 	b.t.Helper()
 	b.mu.Lock()
@@ -209,7 +210,7 @@ func (b *bank) total() (sum int64) {
 	return sum
 }
 
-// awaitPayments waits until n more payments have been acknowledged. It cannot wait forever,
+// awaitPayments waits until n more payments have been acknowledged. The wait cannot last forever,
 // because a payer that gets no reply fails the test.
 func (b *bank) awaitPayments(n int64) {
 	b.t.Helper()
@@ -218,8 +219,8 @@ func (b *bank) awaitPayments(n int64) {
 	}
 }
 
-// audit waits until all payments that were acknowledged before the call have arrived. It
-// ends the test if one arrives twice, out of order or not at all.
+// audit waits until all payments that were acknowledged before the call have arrived. The test
+// fails immediately if a payment arrives twice, out of order or not at all.
 func (b *bank) audit() {
 	b.t.Helper()
 	acked := b.acknowledged()

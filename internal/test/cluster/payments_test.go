@@ -25,8 +25,8 @@ func TestPayments(t *testing.T) {
 			for end := time.Now().Add(*paymentsFor); time.Now().Before(end) || kills == 0; {
 				b.awaitPayments(100)
 				// Every fourth fault is a kill. Drains are more frequent because they return
-				// shards to a process that has owned them before. Such a process may still have
-				// stale state for them.
+				// shards to a process that has owned those shards before. Such a process may still
+				// have stale state for the shards.
 				if (drains+kills)%4 < 3 {
 					b.drainAndUncordon(b.any())
 					drains++
@@ -46,7 +46,8 @@ func TestPayments(t *testing.T) {
 	}
 }
 
-// crash kills a node and starts it again, either at once or after the others have taken over.
+// crash kills a node and starts it again, either immediately or after the other nodes have taken
+// over.
 func (b *bank) crash(node int) {
 	b.t.Helper()
 	b.cluster.Node(node).Kill()
@@ -59,14 +60,14 @@ func (b *bank) crash(node int) {
 }
 
 // TestRollingUpgrade upgrades three replicated nodes from the last release to the current code,
-// one at a time, and then downgrades them again. Meanwhile, accounts pay each other with messages.
-// With every mix of versions, each acknowledged payment must arrive once and in order.
+// one at a time, and then downgrades the nodes again. Meanwhile, accounts pay each other with
+// messages. With every mix of versions, each acknowledged payment must arrive once and in order.
 //
 // Release 0.2.0 (0fd7b4d) has a bug that can lose messages if a shard returns to a process that
-// owned it before. To avoid the bug, the nodes are restarted strictly in turn. A process then hands
-// shards only to a node that has just started, and the process is replaced before that node could
-// hand them back. If a shard returns anyway, for example after a lost lease, the payments to and
-// from its accounts are no longer checked.
+// owned the shard before. To avoid the bug, the nodes are restarted strictly in turn. A process
+// then hands shards only to a node that has just started, and the process is replaced before that
+// node could hand the shards back. If a shard returns anyway, for example after a lost lease, the
+// payments to and from that shard's accounts are no longer checked.
 func TestRollingUpgrade(t *testing.T) {
 	b := newBank(t, setting{replicated: true}, releasedBank)
 	b.awaitPayments(1000)
@@ -104,7 +105,7 @@ func newBank(t *testing.T, s setting, program string) *bank {
 	s.nodes, s.consul = len(b.programs), true
 	s.program = func(node int, args []string) *exec.Cmd {
 		b.beginLife(clusterproc.Name(node), b.programs[node])
-		// Drop "serve", because the program has no subcommands. Use few shards, so that each
+		// Drop "serve", because the program has no subcommands. Use few shards, so that each shard
 		// carries many messages.
 		cmd := exec.CommandContext(t.Context(), filepath.Join(built, b.programs[node]), append(args[1:], "--shards", strconv.Itoa(bankShards))...)
 		cmd.Env = clusterproc.Environ()
@@ -118,7 +119,7 @@ func newBank(t *testing.T, s setting, program string) *bank {
 	return b
 }
 
-// restart starts a stopped node, and waits until it has its share of the shards.
+// restart starts a stopped node, and waits until the node has its share of the shards.
 func (b *bank) restart(node int) {
 	b.t.Helper()
 	b.start(node)

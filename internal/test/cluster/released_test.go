@@ -60,7 +60,7 @@ func TestReleased(t *testing.T) {
 }
 
 // TestReleasedMemory checks that shards on the memory store can move to and from a node of the
-// first release, although that release does not accept transferred states.
+// first release, although the first release does not accept transferred states.
 func TestReleasedMemory(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, consul: true, program: func(side int, args []string) *exec.Cmd {
@@ -85,8 +85,8 @@ func TestReleasedMemory(t *testing.T) {
 	}
 }
 
-// exact starts a client that checks every reply, on the first node's side. It returns a function
-// that stops the client.
+// exact starts a client that checks every reply, on the first node's side. The returned function
+// stops the client.
 func (w *testCluster) exact(program string, args ...string) (end func()) {
 	w.t.Helper()
 	in, out, err := os.Pipe()

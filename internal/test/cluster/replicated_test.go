@@ -91,8 +91,8 @@ func (w *testCluster) votes() {
 	}
 }
 
-// cutFromPeers separates a node from the other nodes but not from Consul. The node must release
-// its shards.
+// cutFromPeers separates a node from the other nodes but not from Consul. The separated node must
+// release its shards.
 func cutFromPeers(w *testCluster, o *observed) {
 	node := w.any()
 	o.apart = node
@@ -102,8 +102,8 @@ func cutFromPeers(w *testCluster, o *observed) {
 	w.heal(node, clusterproc.Peers)
 }
 
-// killAll kills all nodes at once, as a power failure would. The cluster must recover as soon as
-// two of them have restarted.
+// killAll kills all nodes at the same time, as a power failure would. The cluster must recover as
+// soon as two nodes have restarted.
 func killAll(w *testCluster, o *observed) {
 	for node := 1; node <= w.nodes; node++ {
 		w.cluster.Node(node).Kill()

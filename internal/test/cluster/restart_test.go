@@ -45,7 +45,8 @@ func (w *restartCluster) restart() {
 	w.check(w.cluster.Ready(soon(w.t), restarted))
 }
 
-// readWithin reads keys from all shards, and fails the test if that takes longer than bound.
+// readWithin reads keys from all shards, and fails the test if the reads take longer than the
+// given duration.
 func (w *restartCluster) readWithin(bound time.Duration) {
 	w.t.Helper()
 	began := time.Now()
@@ -68,7 +69,8 @@ func (w *restartCluster) settleWithin(since time.Time, bound time.Duration) {
 }
 
 // TestRestartedNodeIsReachedWhileConsulIsFrozen checks that nodes do not adopt the address of a
-// killed process when they exchange routes. Consul keeps listing that process for another minute.
+// killed process when they exchange routes. Consul keeps listing the killed process for another
+// minute.
 func TestRestartedNodeIsReachedWhileConsulIsFrozen(t *testing.T) {
 	w := newRestartCluster(t)
 	w.newPorts = true
@@ -85,9 +87,9 @@ func TestRestartedNodeIsReachedWhileConsulIsFrozen(t *testing.T) {
 	w.check(w.consul.Signal(syscall.SIGCONT))
 }
 
-// TestRestartAfterConsulWasRestored checks that a node starts even if a restored snapshot lists
-// its previous process as a healthy member. That process keeps its locks until its session
-// expires.
+// TestRestartAfterConsulWasRestored checks that a node starts even if a restored Consul snapshot
+// lists the node's previous process as a healthy member. The previous process keeps its locks
+// until its Consul session expires.
 func TestRestartAfterConsulWasRestored(t *testing.T) {
 	const bound = 40 * time.Second
 	for _, name := range []string{"same port", "new port", "no restart"} {

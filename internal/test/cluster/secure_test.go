@@ -29,7 +29,7 @@ import (
 )
 
 // secured is a running cluster on which an operator enables TLS and access control. The secrets of
-// its nodes and clients are all in one directory.
+// the cluster's nodes and clients are all in one directory.
 type secured struct {
 	t         *testing.T
 	folder    string
@@ -87,8 +87,8 @@ func (s *secured) query(statements ...string) {
 	}
 }
 
-// newCertificate replaces the certificate that all nodes share. They present it to each other, to
-// clients, and to Consul and PostgreSQL.
+// newCertificate replaces the certificate that all nodes share. The nodes present this certificate
+// to each other, to clients, and to Consul and PostgreSQL.
 func (s *secured) newCertificate() {
 	s.t.Helper()
 	s.authority.Issue(s.t, certs.NodeName("c"), "127.0.0.1").Write(s.t, s.folder, "node")
@@ -135,7 +135,7 @@ func (s *secured) dial(o client.Options) *client.Client {
 	return c
 }
 
-// tls returns a client configuration that trusts the certificate authorities in the file ca.
+// tls returns a client configuration that trusts the certificate authorities in the given file.
 func (s *secured) tls(ca string) *tls.Config {
 	s.t.Helper()
 	config, err := client.TLSFiles(s.file(ca), "", "")
@@ -229,7 +229,7 @@ func (s *secured) settle() {
 }
 
 // users is a set of goroutines that each increment their own counter, so a lost or repeated write
-// shows immediately. They also hold a lock for as long as they use the same client.
+// shows immediately. The goroutines also hold a lock for as long as they use the same client.
 type users struct {
 	s      *secured
 	name   string
@@ -262,7 +262,7 @@ func (u *users) turn(to *client.Client) {
 	}
 }
 
-// held checks that the lock was never lost, and releases it.
+// held checks that the lock was never lost, and releases the lock.
 func (u *users) held() {
 	u.s.t.Helper()
 	if u.lease == nil {
@@ -363,8 +363,8 @@ func TestSecured(t *testing.T) {
 	u.leave()
 }
 
-// replaceSecrets rotates the nodes' Consul token, their PostgreSQL password and the users' token,
-// and revokes the old ones.
+// replaceSecrets rotates the nodes' Consul token, the nodes' PostgreSQL password and the users'
+// token, and revokes the old secrets.
 func (s *secured) replaceSecrets(u *users) {
 	s.t.Helper()
 	next := testservice.ConsulToken(s.t, s.consul)
@@ -385,8 +385,9 @@ func (s *secured) replaceSecrets(u *users) {
 	s.heard("access file loaded and enforced", func() { s.allow(true, "token-of-the-user-2") })
 }
 
-// replaceAuthority rotates the certificate authority. It makes every party trust a second
-// authority, reissues all certificates with it, and then removes the first one.
+// replaceAuthority rotates the certificate authority. The method makes every party trust a second
+// authority, reissues all certificates with the second authority, and then removes the first
+// authority.
 func (s *secured) replaceAuthority() {
 	s.t.Helper()
 	const anew = "certificates reloaded"

@@ -13,10 +13,11 @@ import (
 	"github.com/quern-io/quern/serve"
 )
 
-// versionEnv turns the test binary into a node of the shop. Its value is the version to run.
+// versionEnv is the environment variable that turns the test binary into a node of the shop. The
+// variable's value is the version to run.
 const versionEnv = "QUERN_CLUSTERFAULT_VERSION"
 
-// These are the versions of the shop. Each includes the changes of the earlier ones.
+// These are the versions of the shop. Each version includes the changes of the earlier versions.
 const (
 	first      = 1 + iota
 	withField  // adds a state field that counts the adds made by this and later versions
@@ -25,7 +26,8 @@ const (
 	withUpgrade
 )
 
-// oldCart is the state of a cart in the first version, and cart is its state in later versions.
+// oldCart is the state of a cart in the first version, and the type cart is the state in later
+// versions.
 type (
 	oldCart struct{ Things int64 }
 	cart    struct{ Things, Newer, Notes int64 }

@@ -45,8 +45,8 @@ func newShop(t *testing.T) *shop {
 	return s
 }
 
-// leave stops a node gracefully, so that the others take its shards. The method enter restarts it
-// with a given version.
+// leave stops a node gracefully, so that the other nodes take its shards. shop.enter restarts the
+// node with a given version.
 func (s *shop) leave(node int) {
 	s.t.Helper()
 	code, err := s.cluster.Node(node).Stop(soon(s.t))
@@ -105,7 +105,7 @@ const shopKeys = 24
 
 // bought records the results of one type of purchase for one key.
 type bought struct {
-	acked, newer int64 // the number of acknowledged calls, and how many of them a version with the new field handled
+	acked, newer int64 // the number of acknowledged calls, and how many of those calls were handled by a version with the new field
 	unknown      int64
 	seen         added // the highest values in any reply
 }
@@ -145,7 +145,7 @@ func (s *shop) open() *customers {
 	return c
 }
 
-// buy makes one call. The call may fail only if some node's version does not support it yet.
+// buy makes one call. The call may fail only if some node's version does not support the call yet.
 func (c *customers) buy(p *purchase, key, id string) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -169,7 +169,7 @@ func (c *customers) buy(p *purchase, key, id string) {
 	case !due && p.early != 0 && errors.Is(err, p.early) && failure.OutcomeOf(err) == failure.NotDone:
 		c.early[p.name]++
 	case !due && p.early != 0 && errors.Is(err, failure.OutcomeUnknown):
-		b.unknown++ // one attempt was lost when its node died, and the retry reached an owner that lacks the method
+		b.unknown++ // one attempt was lost when the node handling it died, and the retry reached an owner that lacks the method
 	default:
 		c.wrong[p.name+": "+err.Error()]++
 	}
@@ -234,7 +234,8 @@ func TestUpgradeOfKinds(t *testing.T) {
 	if long {
 		steps = nil
 		for version := withField; version <= withKind; version++ {
-			// The first node is also killed once, so that older code takes over its grains.
+			// The first node is also killed once, so that older code takes over that node's
+			// grains.
 			steps = append(steps, step{1, version, false}, step{1, version, true}, step{2, version, false}, step{3, version, false})
 		}
 	}
@@ -257,8 +258,8 @@ func TestUpgradeOfKinds(t *testing.T) {
 
 // tooNew stops the only node that has been upgraded to store carts with a higher state version.
 // The other nodes cannot read the carts that this node stored. Calls to those carts must fail with
-// a retryable error whose outcome is not done. They must succeed once the other nodes have been
-// upgraded too.
+// a retryable error whose outcome is not done. The calls must succeed once the other nodes have
+// been upgraded too.
 func (s *shop) tooNew() {
 	t := s.t
 	t.Helper()

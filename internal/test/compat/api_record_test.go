@@ -26,15 +26,15 @@ import (
 const module = "github.com/quern-io/quern"
 
 // promised lists the packages that programs import. The generated code in the directory messages
-// is omitted, because the compatibility check of the protocol already covers it.
+// is omitted, because the compatibility check of the protocol already covers that code.
 var promised = []string{".", "client", "handles", "failure", "keyspace"}
 
 // promisedLater lists the packages that the second release added for programs to import.
 var promisedLater = []string{"grains", "grains/grainstest", "serve"}
 
 // generated is the directory of the packages that protoc-gen-quern has written. A test of the
-// generator ensures that these packages match its current output, so their API is representative
-// of all generated code.
+// generator ensures that these packages match the generator's current output, so their API is
+// representative of all generated code.
 const (
 	generated       = "cmd/protoc-gen-quern/testdata"
 	generatedSuffix = "_quern.pb.go"
@@ -102,8 +102,8 @@ func TestRecordAPI(t *testing.T) {
 	}
 }
 
-// copyGenerated copies the released generator's output, and returns the directories of its
-// packages.
+// copyGenerated copies the released generator's output, and returns the directories of the
+// generated packages.
 func copyGenerated(t *testing.T) (directories []string) {
 	t.Helper()
 	files, err := fs.Glob(os.DirFS(filepath.Join(tree, generated)), "*/*"+generatedSuffix)
@@ -130,7 +130,7 @@ type api struct {
 	generic *types.TypeParamList
 }
 
-// declare writes a declaration, unless it refers to an internal or unexported name.
+// declare writes a declaration, unless the declaration refers to an internal or unexported name.
 func (a *api) declare(as string, of ...any) {
 	imports := make(map[string]bool)
 	spell := func(t types.Type) string {
@@ -167,7 +167,7 @@ func (a *api) declare(as string, of ...any) {
 }
 
 // instantiate instantiates a generic type or function with its own type parameters, and returns
-// the result and its name. It returns any other type unchanged.
+// the result and the result's name. A type that is not generic is returned unchanged.
 func (a *api) instantiate(t types.Type, name string) (types.Type, string) {
 	generic, ok := t.(interface{ TypeParams() *types.TypeParamList })
 	if !ok || generic.TypeParams().Len() == 0 {
@@ -212,7 +212,7 @@ func (a *api) object(o types.Object, name string) {
 }
 
 // defined writes declarations that use the fields and methods of a type. For an interface, the
-// argument implemented is true if programs implement the interface.
+// bool argument is true if programs implement the interface.
 func (a *api) defined(t types.Type, name string, implemented bool) {
 	switch under := t.Underlying().(type) {
 	case *types.Struct:

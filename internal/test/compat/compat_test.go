@@ -38,8 +38,8 @@ type pair struct {
 // members are the names of the nodes of the replicated store.
 var members = []string{"n1", "n2", "n3"}
 
-// TestEmbedded opens each of a release's data directories twice. The second time checks the data
-// that the current code wrote the first time.
+// TestEmbedded opens each of a release's data directories twice. The second run checks the data
+// that the current code wrote in the first run.
 func TestEmbedded(t *testing.T) {
 	eachRelease(t, releases(t), func(t *testing.T, r release) {
 		t.Helper()
@@ -54,8 +54,8 @@ func TestEmbedded(t *testing.T) {
 	})
 }
 
-// TestCluster loads a release's PostgreSQL schema and Consul keys. It opens them first as a single
-// node, and then as a cluster member.
+// TestCluster loads a release's PostgreSQL schema and Consul keys. The data is opened first by a
+// single node, and then by a cluster member.
 func TestCluster(t *testing.T) {
 	eachRelease(t, releases(t), func(t *testing.T, r release) {
 		t.Helper()
@@ -73,14 +73,14 @@ func TestCluster(t *testing.T) {
 }
 
 // TestReplicatedStore starts three members on the data directories that a release's members left
-// when they were killed.
+// behind when those members were killed.
 func TestReplicatedStore(t *testing.T) {
 	eachRelease(t, laterReleases(t), func(t *testing.T, r release) {
 		t.Helper()
 		consul, data := r.consul(t, "replicated-consul.json"), r.unpack(t, "replicated.tar.gz")
 		nodes, errs := make([]*quern.Node, len(members)), make([]error, len(members))
 		var group sync.WaitGroup
-		for i, name := range members { // start them concurrently, because each member waits for a majority
+		for i, name := range members { // start the members concurrently, because each member waits for a majority
 			group.Go(func() {
 				nodes[i], errs[i] = openNode(t, quern.Config{DataDir: filepath.Join(data, name), Node: name, Consul: consul, Cluster: cluster})
 			})
@@ -142,7 +142,7 @@ func madeNow(t *testing.T, export []byte) []byte {
 	})
 }
 
-// withNode opens a node, calls each step with its address, and closes it.
+// withNode opens a node, calls each step with the node's address, and closes the node.
 func withNode(t *testing.T, cfg quern.Config, steps ...func(t *testing.T, addr string)) {
 	t.Helper()
 	cfg.Node = "released" // under any other name, the node would wait for the recorded node to stop

@@ -18,15 +18,16 @@ import (
 )
 
 // conversation is a recording of the requests that a client sent to a node over a stream, and of
-// their replies.
+// the node's replies.
 type conversation struct {
 	Sessions []session `json:"sessions"`
-	// Writes holds the recorded writes. Each has either a sequence number in a session or an
+	// Writes holds the recorded writes. Each write has either a sequence number in a session or an
 	// idempotency key, so a retry gets the original reply.
 	Writes []operation `json:"writes"`
 	// Reads holds the recorded reads, which were sent after all writes.
 	Reads []operation `json:"reads"`
-	// Notebooks holds the grains of a user-defined kind, by key. The first release has none.
+	// Notebooks holds the grains of a user-defined kind, by key. The first release has no such
+	// grains.
 	Notebooks map[string]shown `json:"notebooks,omitempty"`
 
 	protocol *protoregistry.Files
@@ -134,8 +135,8 @@ func stream(t *testing.T, addr string) quernv1.GrainService_StreamClient {
 	return s
 }
 
-// ask sends operations in one frame and returns them with their results. Like a client, it retries
-// while a shard has no owner or its store is unavailable.
+// ask sends operations in one frame and returns the operations with their results. Like a client,
+// ask retries while a shard has no owner or its store is unavailable.
 func (c *conversation) ask(t *testing.T, addr string, sessions []session, operations []operation) []operation {
 	t.Helper()
 	for {
@@ -182,7 +183,7 @@ func (c *conversation) once(t *testing.T, addr string, sessions []session, opera
 }
 
 // check repeats the recorded operations against a node, and expects the recorded results. The
-// writes are all retries, so check changes nothing and can be called again.
+// writes are all retries, so the method changes nothing and can be called again.
 func (c *conversation) check(t *testing.T, addr string) {
 	t.Helper()
 	for _, part := range []struct {
@@ -204,10 +205,10 @@ func (c *conversation) check(t *testing.T, addr string) {
 	}
 }
 
-// same compares two messages of the same type. It ignores a lock's waiters, because a waiter that
-// does not reconnect loses its position. Fields that hold a remaining time may differ by up to an
-// hour, because the shard has run since the recording, and because leases start over after a
-// restart.
+// same compares two messages of the same type. The comparison ignores a lock's waiters, because a
+// waiter that does not reconnect loses its position. Fields that hold a remaining time may differ
+// by up to an hour, because the shard has run since the recording, and because leases start over
+// after a restart.
 func same(got, want protoreflect.Message) bool {
 	const most = 3600
 	ok := true

@@ -1,10 +1,10 @@
 // Package compat tests that Quern stays compatible with every release. Programs written for a
-// release must still compile, and its commands and routes must still exist. A node must open the
-// release's data, and give its clients the same replies.
+// release must still compile, and the release's commands and routes must still exist. A node must
+// open the release's data, and give the release's clients the same replies.
 //
-// "make released" records a release, using programs that are built from its commit. It writes
-// api_RELEASE_test.go, which uses everything that programs can import or generate. It also writes
-// these files in testdata/releases/RELEASE:
+// "make released" records a release, using programs that are built from the release's commit. The
+// make target writes api_RELEASE_test.go, which uses everything that programs can import or
+// generate. The target also writes these files in testdata/releases/RELEASE:
 //
 //	proto.binpb              the protocol, for "make breaking"
 //	generated/               the output of protoc-gen-quern, which "make breaking" compiles
@@ -24,12 +24,12 @@
 //	replicated-consul.json   their Consul keys
 //
 // The data contains counters, locks, map entries, sessions and stored results. From the second
-// release on, it also contains grains of the kinds in testdata/notes, with reminders and with
-// messages that are paused, were refused or have failed. The tests resume the grains and check
-// that each message arrives once.
+// release on, the data also contains grains of the kinds in testdata/notes, with reminders and
+// with messages that are paused, were refused or have failed. The tests resume the grains and
+// check that each message arrives once.
 //
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the
-// tests run. The export is an exception: it was written with a correct clock, so the test that
-// imports it first shifts its timestamps to the present.
+// tests run. The export is an exception: it was written with a correct clock, so the test shifts
+// the export's timestamps to the present before importing the file.
 package compat

@@ -18,7 +18,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// These are keys of notebooks. The first of them sends all the messages.
+// These are keys of notebooks. The first notebook sends all the messages.
 const sender, friend, stranger = "ann", "bob", "eve"
 
 // distant is the name of a reminder that is due in a year.
@@ -34,7 +34,7 @@ var delivered = map[string][]string{
 	notebook.Broken: {"failed", "behind the failed one"},
 }
 
-// shown is a notebook's state and pending messages, as a node reports them.
+// shown is a notebook's state and pending messages, as a node reports both.
 type shown struct {
 	Notes    []string  `json:"notes,omitempty"`
 	Messages []message `json:"messages,omitempty"`
@@ -52,8 +52,8 @@ type message struct {
 	DueAt  time.Time `json:"due_at,omitzero"`
 }
 
-// String omits the fields that may change while a message is pending: its ID, which an import
-// reassigns, and the status and time of its next attempt.
+// String omits the fields that may change while a message is pending: the message's ID, which an
+// import reassigns, and the status and time of the next delivery attempt.
 func (m message) String() string {
 	text := fmt.Sprintf("%s from %s to %s", m.Method, m.From, m.To)
 	if m.Name != "" {
@@ -65,8 +65,8 @@ func (m message) String() string {
 	return text
 }
 
-// summary returns the notes by key, and a sorted list of all pending messages. It ignores which
-// notebook holds a message, because an export moves messages to their recipients.
+// summary returns the notes by key, and a sorted list of all pending messages. The list ignores
+// which notebook holds a message, because an export moves messages to their recipients.
 func summary(notebooks map[string]shown) (notes map[string][]string, waiting []string) {
 	notes = make(map[string][]string)
 	for key, s := range notebooks {
@@ -130,7 +130,7 @@ func repeatable(t *testing.T, c *client.Client) {
 }
 
 // checkGrains checks that the grains of user-defined kinds match the recording. The grains were
-// paused when they were recorded, so no message may have been delivered since then.
+// paused when the recording was made, so no message may have been delivered since then.
 func (c *conversation) checkGrains(t *testing.T, addr string) {
 	t.Helper()
 	node := dial(t, addr)
@@ -145,8 +145,8 @@ func (c *conversation) checkGrains(t *testing.T, addr string) {
 	}
 }
 
-// deliver resumes the grains and retries the refused message. It checks that each message arrives
-// once and in order, and that only the distant reminder remains.
+// deliver resumes the grains and retries the refused message. The method checks that each message
+// arrives once and in order, and that only the distant reminder remains.
 func (c *conversation) deliver(t *testing.T, addr string) {
 	t.Helper()
 	if c.Notebooks == nil {

@@ -31,19 +31,19 @@ import (
 
 const (
 	shards = 8
-	// ahead is the offset of the recording node's clock, 50 years. It keeps the data from expiring
-	// before the tests run.
+	// ahead is the offset of the recording node's clock, 50 years. The offset keeps the data from
+	// expiring before the tests run.
 	ahead = "438000h"
 )
 
 // scripts/released.sh sets these environment variables.
 var (
-	// The variable recorded names the release that is being recorded, and tree is the directory
-	// with its source.
+	// The variable recorded names the release that is being recorded, and the variable tree is the
+	// directory with that release's source.
 	recorded, tree = release(os.Getenv("RELEASED_NAME")), os.Getenv("RELEASED_TREE")
-	// program is that release's quern binary. writer is a node binary built from that release,
-	// whose clock is offset by SHIFTED_CLOCK. The writer serves the kinds in package notebook if
-	// the release supports user-defined kinds.
+	// program is the quern binary of the release being recorded. writer is a node binary built
+	// from that release, whose clock is offset by SHIFTED_CLOCK. The writer serves the kinds in
+	// package notebook if the release supports user-defined kinds.
 	program, writer = os.Getenv("RELEASED_QUERN"), os.Getenv("RELEASED_WRITER")
 )
 
@@ -77,7 +77,7 @@ func TestRecordEmbedded(t *testing.T) {
 }
 
 // TestRecordExport writes export.json and export.jsonl. The clock is not shifted, because epochs
-// are derived from it, and an import may reject epochs from the distant future.
+// are derived from the clock, and an import may reject epochs from the distant future.
 func TestRecordExport(t *testing.T) {
 	if recorded == first {
 		return
@@ -87,8 +87,8 @@ func TestRecordExport(t *testing.T) {
 	recorded.write(t, "export.jsonl", []byte(run(t, program, "export", "--addr", addr)))
 }
 
-// TestRecordReplicated writes replicated.json. It also saves the data directories and Consul keys
-// that three members leave when all of them are killed.
+// TestRecordReplicated writes replicated.json. The test also saves the data directories and Consul
+// keys that three members leave behind when all three are killed.
 func TestRecordReplicated(t *testing.T) {
 	if recorded == first {
 		return
@@ -120,8 +120,8 @@ func TestRecordReplicated(t *testing.T) {
 	pack(t, data, "replicated.tar.gz")
 }
 
-// TestRecordCluster writes postgres.json and postgres.sql, using a single node. It then lets a
-// cluster member take over the store, and writes consul.json.
+// TestRecordCluster writes postgres.json and postgres.sql, using a single node. The test then lets
+// a cluster member take over the store, and writes consul.json.
 func TestRecordCluster(t *testing.T) {
 	server := testservice.Postgres(t)
 	t.Setenv("SHIFTED_CLOCK", ahead)
@@ -195,7 +195,7 @@ func save(t *testing.T, name string, v any) {
 	recorded.write(t, name, append(text, '\n'))
 }
 
-// record runs the conversation with a node and saves it to the named file.
+// record runs the conversation with a node and saves the conversation to the named file.
 func record(t *testing.T, addr, name string) {
 	t.Helper()
 	c := recorded.newConversation(t)
@@ -226,8 +226,8 @@ func record(t *testing.T, addr, name string) {
 }
 
 // recordGrains creates messages in every state: delivered, refused, failed, waiting for a method
-// that does not exist yet, paused, and scheduled as reminders. It returns the notebooks as the
-// node reports them.
+// that does not exist yet, paused, and scheduled as reminders. recordGrains returns the notebooks
+// as the node reports them.
 func recordGrains(t *testing.T, c *client.Client) map[string]shown {
 	t.Helper()
 	repeatable(t, c)

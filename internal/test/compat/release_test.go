@@ -20,13 +20,14 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// patience is the timeout of every wait. It is far longer than any wait should take.
+// patience is the timeout of every wait. The timeout is far longer than any wait should take.
 const patience = time.Minute
 
 // release is the name of a release, and of its directory in testdata/releases.
 type release string
 
-// first is the first release. It has no user-defined kinds, replicated store, backups or exports.
+// first is the first release. That release has no user-defined kinds, replicated store, backups or
+// exports.
 const first release = "f27e645"
 
 var releasesDir = filepath.Join("testdata", "releases")
@@ -129,7 +130,7 @@ func run(t *testing.T, program string, args ...string) string {
 	return string(out)
 }
 
-// start starts a program as a node, which is killed when the test ends.
+// start starts a program as a node. The node is killed when the test ends.
 func start(t *testing.T, program, data string, args ...string) *nodeproc.Process {
 	t.Helper()
 	p, err := nodeproc.Serve(program, data, append(args, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")...)
@@ -147,7 +148,7 @@ func ready(t *testing.T, p *nodeproc.Process) nodeproc.Node {
 	return node
 }
 
-// eventually polls until check returns nil.
+// eventually polls until the given function returns nil.
 func eventually(t *testing.T, check func() error) {
 	t.Helper()
 	poll := time.NewTicker(50 * time.Millisecond)

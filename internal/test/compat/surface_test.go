@@ -89,9 +89,9 @@ func commandLine(t *testing.T, program, tree string) (lines []string) {
 	return slices.Compact(lines)
 }
 
-// routes starts a program as a node. It sends an empty request to each method of the release's
-// protocol, and to the HTTP paths that are not methods. It returns a line with the status of each
-// response.
+// routes starts a program as a node. The method then sends an empty request to each method of the
+// release's protocol, and to the HTTP paths that are not methods. The result has one line with the
+// status of each response.
 func (r release) routes(t *testing.T, program string) (lines []string) {
 	t.Helper()
 	node := ready(t, start(t, program, t.TempDir(), "--shards", "2"))

@@ -14,8 +14,8 @@ var pictures = flag.String("pictures", "", "folder for pictures of the console")
 
 const mostWork = 200 * time.Millisecond
 
-// audit runs the checks that every view must pass. It checks the view that the browser currently
-// shows.
+// audit runs the checks that every view must pass. The checks apply to the view that the browser
+// currently shows.
 func (b *browser) audit(view string) {
 	b.Helper()
 	if n := b.run(`() => document.querySelectorAll("main img, main script, main b").length`); n != "0" {
@@ -26,9 +26,9 @@ func (b *browser) audit(view string) {
 	b.auditAccessibility(view)
 }
 
-// auditWork measures the CPU time to render the view from scratch. It takes the minimum of several
-// attempts, because an attempt may also include the time to handle responses that happen to arrive
-// during it.
+// auditWork measures the CPU time to render the view from scratch. The result is the minimum of
+// several attempts, because an attempt may also include the time to handle responses that happen
+// to arrive during that attempt.
 func (b *browser) auditWork(view string) {
 	b.Helper()
 	least := time.Hour

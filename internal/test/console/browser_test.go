@@ -22,8 +22,8 @@ const patience = 2 * time.Minute
 
 type object = map[string]any
 
-// browser controls one tab of a headless Chromium, using the DevTools protocol over a pipe. It is
-// not safe for concurrent use.
+// browser controls one tab of a headless Chromium, using the DevTools protocol over a pipe. A
+// browser is not safe for concurrent use.
 type browser struct {
 	*testing.T
 
@@ -89,7 +89,7 @@ type result struct {
 	}
 }
 
-// call calls a DevTools method. It fails the test if the page has reported any errors since the
+// call calls a DevTools method. The test fails if the page has reported any errors since the
 // previous call.
 func (b *browser) call(method string, params object) result {
 	b.Helper()

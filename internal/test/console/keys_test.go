@@ -106,8 +106,8 @@ func TestKeyPages(t *testing.T) {
 	b.shows("main", "The lock is free")
 }
 
-// TestRights checks that the page shows and changes only the data that its user has rights to, and
-// that a page from another site cannot change anything.
+// TestRights checks that the page shows and changes only the data that the signed-in user has
+// rights to, and that a page from another site cannot change anything.
 func TestRights(t *testing.T) {
 	t.Parallel()
 	b := newBrowser(t)

@@ -38,15 +38,15 @@ type tally struct {
 	Unknown int64 `json:"unknown"`
 	// Seen is the highest value in any reply.
 	Seen int64 `json:"seen"`
-	// Refused is the sum of the deltas that were reported as not done, by error message. It helps
-	// to explain a value that is too high.
+	// Refused is the sum of the deltas that were reported as not done, by error message. The sums
+	// help to explain a value that is too high.
 	Refused map[string]int64 `json:"refused,omitempty"`
 	// Spans holds the value before and after each acknowledged add. Not every type of client
-	// process records them.
+	// process records spans.
 	Spans []span `json:"spans,omitempty"`
 }
 
-// adding is a function that adds delta to a key and returns the new value. If id is not empty, it
+// adding is a function that adds delta to a key and returns the new value. If id is not empty, id
 // is the idempotency key.
 type adding func(ctx context.Context, c *client.Client, key, id string, delta int64) (int64, error)
 
@@ -70,8 +70,8 @@ type adder struct {
 	ids    int               // guarded by mu
 }
 
-// adderMain is the main function of an adder process. It adds until stdin is closed, and prints a
-// line for each acknowledged add. It then prints its tallies.
+// adderMain is the main function of an adder process. The process increments counters until stdin
+// is closed, and prints a line for each acknowledged add. The process then prints its tallies.
 func adderMain(to adding) int {
 	stop := make(chan struct{})
 	go func() {
@@ -128,7 +128,8 @@ func (a *adder) work(chance *rand.Rand) {
 	}
 }
 
-// addOnce retries an add with the same idempotency key until it succeeds or the adder is stopped.
+// addOnce retries an add with the same idempotency key until the add succeeds or the adder is
+// stopped.
 func (a *adder) addOnce(key string, delta int64) {
 	a.mu.Lock()
 	a.ids++
@@ -181,7 +182,7 @@ func (a *adder) record(key string, delta, value int64, err error) {
 	}
 }
 
-// pause waits briefly before a retry. It returns false if the adder has been stopped.
+// pause waits briefly before a retry. The result is false if the adder has been stopped.
 func (a *adder) pause() bool {
 	timer := time.NewTimer(5 * time.Millisecond)
 	defer timer.Stop()

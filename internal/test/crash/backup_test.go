@@ -85,13 +85,13 @@ func quern(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// traffic is a set of goroutines that increment their own counters and make payments until stop is
-// closed.
+// traffic is a set of goroutines that increment their own counters and make payments until the
+// channel traffic.stop is closed.
 type traffic struct {
 	stop  chan struct{}
 	group sync.WaitGroup
-	// acked is each counter's last acknowledged value, and paid is the number of acknowledged
-	// payments.
+	// acked is each counter's last acknowledged value, and the field paid is the number of
+	// acknowledged payments.
 	acked [4]atomic.Int64
 	paid  atomic.Int64
 }
@@ -123,9 +123,9 @@ func startTraffic(t *testing.T, c *client.Client) *traffic {
 	return l
 }
 
-// TestRestoreBackup backs up a node under load, kills the node, deletes its data directory and
-// restores the backup. Every write that was acknowledged before the last backup must be present,
-// and no payment may be debited without being credited.
+// TestRestoreBackup backs up a node under load, kills the node, deletes the node's data directory
+// and restores the backup. Every write that was acknowledged before the last backup must be
+// present, and no payment may be debited without being credited.
 func TestRestoreBackup(t *testing.T) {
 	t.Parallel()
 	data, backups := dataFolder(t), filepath.Join(t.TempDir(), "backups")
@@ -222,7 +222,7 @@ func TestOthersGoOn(t *testing.T) {
 	held := acquire(old, "held")
 	passed := acquire(old, "passed")
 	quern(t, "backup", "--addr", args[1])
-	// None of this is in the backup.
+	// None of the following changes is in the backup.
 	count(old, "visits", 2000)
 	young := dial(t, args[1])
 	count(young, "visits", 50)

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// mountedEnv is set in the test process that runs in its own mount namespace.
+	// mountedEnv is an environment variable that is set in the test process that runs in its own
+	// mount namespace.
 	mountedEnv = "QUERN_CRASHTEST_MOUNTED"
 	diskMiB    = 384
 	service    = "small disk (tmpfs)"
@@ -48,7 +49,7 @@ func TestNodeOnFullDisk(t *testing.T) {
 	testservice.Used(t, service, strconv.Itoa(diskMiB)+" MiB")
 }
 
-// TestMountProbe is run by TestNodeOnFullDisk to find out whether it can mount a disk.
+// TestMountProbe is run by TestNodeOnFullDisk to find out whether a disk can be mounted.
 func TestMountProbe(t *testing.T) {
 	if os.Getenv(mountedEnv) == "" {
 		t.Skip("a part of TestNodeOnFullDisk")
@@ -57,7 +58,7 @@ func TestMountProbe(t *testing.T) {
 }
 
 // inNamespace returns a command that runs this test binary in a new mount namespace. If the user
-// is not root, the command also gets a user namespace in which it is root.
+// is not root, the command also gets a user namespace in which the command runs as root.
 func inNamespace(t *testing.T, args ...string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
@@ -136,7 +137,7 @@ func fullDisk(t *testing.T) {
 	stop(t, node)
 }
 
-// checkReadsGoOn checks that the existing keys can still be read, and so can a new key.
+// checkReadsGoOn checks that both the existing keys and a new key can still be read.
 func checkReadsGoOn(t *testing.T, l *load) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -175,8 +176,8 @@ func fill(t *testing.T, path string) {
 	}
 }
 
-// load increments the same keys as the adders, but from this process. It keeps going when writes
-// are rejected.
+// load increments the same keys as the adders, but from this process. The load continues when
+// writes are rejected.
 type load struct {
 	client  *client.Client
 	stop    chan struct{}

@@ -31,13 +31,13 @@ type game interface {
 	start(ctx context.Context, t *testing.T, c *client.Client)
 	// play performs one operation. The argument id is unique to that operation.
 	play(ctx context.Context, t *testing.T, c *client.Client, id string, chance *rand.Rand)
-	// count returns the actual and the expected quantity. The actual one may be too low while
+	// count returns the actual and the expected quantity. The actual quantity may be too low while
 	// messages are in flight.
 	count(ctx context.Context, t *testing.T, c *client.Client) (got, want int64)
 }
 
-// TestKillExamples repeatedly kills the examples whose grains send messages, while clients use
-// them. Nothing that a message carries may be lost or duplicated.
+// TestKillExamples repeatedly kills the example programs whose grains send messages, while clients
+// call those programs. Nothing that a message carries may be lost or duplicated.
 func TestKillExamples(t *testing.T) {
 	t.Parallel()
 	for name, g := range map[string]game{"bank": &banking{charged: make(map[string]int64)}, "cart": new(shopping)} {
@@ -130,8 +130,8 @@ func awaitCount(ctx context.Context, t *testing.T, c *client.Client, g game) {
 	}
 }
 
-// answered retries a call until its outcome is known. It returns nil or the handler's refusal, and
-// fails the test on any other error that is not retryable.
+// answered retries a call until the call's outcome is known. The result is nil or the handler's
+// refusal. Any other error that is not retryable fails the test.
 func answered(ctx context.Context, t *testing.T, call func(ctx context.Context) error) error {
 	t.Helper()
 	for {
@@ -150,7 +150,7 @@ func answered(ctx context.Context, t *testing.T, call func(ctx context.Context) 
 	}
 }
 
-// banking tops up accounts from cards, and transfers the money between them.
+// banking tops up accounts from cards, and transfers the money between the accounts.
 type banking struct {
 	mu        sync.Mutex
 	charged   map[string]int64 // by idempotency key; guarded by mu

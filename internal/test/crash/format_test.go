@@ -10,7 +10,8 @@ import (
 // version matches the version in a data directory's FORMAT file.
 var version = regexp.MustCompile(`"version": *\d+`)
 
-// raiseFormat makes a stopped node's data directory look as if a later version had written it.
+// raiseFormat makes a stopped node's data directory look as if a later version of Quern had
+// written the directory.
 func raiseFormat(t *testing.T, data string) {
 	t.Helper()
 	path := filepath.Join(data, "FORMAT")

@@ -13,7 +13,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// TestHistoriesAreNoticed injects bugs into the node, and checks that each makes a history
+// TestHistoriesAreNoticed injects bugs into the node, and checks that each bug makes a history
 // non-linearizable.
 func TestHistoriesAreNoticed(t *testing.T) {
 	t.Parallel()
@@ -32,7 +32,7 @@ func TestHistoriesAreNoticed(t *testing.T) {
 	})
 }
 
-// ungated is a store that claims not to be durable, so replies do not wait for its commits.
+// ungated is a store that claims not to be durable, so replies do not wait for commits.
 type ungated struct{ storage.Store }
 
 func (u ungated) Info() storage.Info {
@@ -55,7 +55,7 @@ func (l *lagging) Commit(ctx context.Context, batches []storage.Batch) []storage
 	return l.Store.Commit(ctx, batches)
 }
 
-// brokenKind wraps a kind and injects the bugs that its fields select.
+// brokenKind wraps a kind and injects the bugs that the wrapper's fields select.
 type brokenKind struct {
 	actors.Kind
 

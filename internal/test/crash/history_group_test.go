@@ -20,7 +20,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
 )
 
-// groupSeedEnv makes TestGroupHistories run a single seed and log its steps.
+// groupSeedEnv is the environment variable that makes TestGroupHistories run a single seed and log
+// the steps.
 const groupSeedEnv = "QUERN_CRASHTEST_GROUP_SEED"
 
 // groupCount is the number of key groups.
@@ -71,7 +72,7 @@ func (h *groups) work(i int, r *rand.Rand) {
 func (w *groupWorker) text() string { return fmt.Sprintf("%s.%d.%d", w.name, w.n, w.r.Uint32()) }
 
 // record adds a step to the history. If the step failed because of a condition or a bound, that
-// failure is recorded as its result, and the model checks it.
+// failure is recorded as the step's result, which the model checks.
 func (w *groupWorker) record(tag string, call int64, s groupStep, err error) {
 	end := w.tick()
 	switch place := placeOf(err); {
@@ -166,8 +167,8 @@ func (w *groupWorker) entry(ctx context.Context, tag string) {
 	}
 }
 
-// lock tries to acquire a lock, runs a transaction while holding the lock, and releases it.
-// Sometimes it then runs another transaction with the stale token.
+// lock tries to acquire a lock, runs a transaction while holding the lock, and releases the lock.
+// Sometimes the worker then runs another transaction with the stale token.
 func (w *groupWorker) lock(ctx context.Context, tag string) {
 	lock, owner, call := w.client.Lock(groupKey(tag, ofLock, 0)), w.text(), w.tick()
 	g, err := lock.Grant(ctx, handles.LockOptions{Owner: owner, TTL: 24 * time.Hour, Wait: -1})
@@ -269,9 +270,9 @@ func (w *groupWorker) condition(x *handles.Txn, tag string) (c groupCondition) {
 	return c
 }
 
-// operation adds the ith operation to a transaction, alternating between counters and entries. It
-// also returns a function that reads the operation's result. If snapshot is true, the operation is
-// a read.
+// operation adds the ith operation to a transaction, alternating between counters and entries. The
+// returned function reads the operation's result. If the argument snapshot is true, the operation
+// is a read.
 func (w *groupWorker) operation(x *handles.Txn, tag string, i int, snapshot bool) (groupOperation, func(*groupOperation) error) {
 	o := groupOperation{kind: ofCounter, key: i / 2}
 	if i%2 == 1 {
@@ -345,7 +346,7 @@ func (h *groups) judge(t *testing.T) (wrong []string) {
 	return wrong
 }
 
-// groupHistory runs a simulation and checks the results that its clients received.
+// groupHistory runs a simulation and checks the results that the simulation's clients received.
 func groupHistory(t *testing.T, seed uint64, b breaks) (h *groups, wrong []string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -380,7 +381,7 @@ func TestGroupHistories(t *testing.T) {
 	})
 }
 
-// summary counts the steps by type, which reveals a run in which nothing happened.
+// summary counts the steps by type. The counts reveal a run in which nothing happened.
 func (h *groups) summary() string {
 	var all, transactions, conditions, operations, unknown int
 	for _, steps := range h.steps {

@@ -16,7 +16,7 @@ import (
 )
 
 // TestGroupHistoriesAreNoticed injects bugs that break the atomicity of transactions, and checks
-// that each makes a history non-linearizable.
+// that each bug makes a history non-linearizable.
 func TestGroupHistoriesAreNoticed(t *testing.T) {
 	t.Parallel()
 	noticed(t, map[string]breaks{
@@ -64,8 +64,8 @@ func loseHalf(steps []actors.Step) []actors.Step {
 }
 
 // apart splits a commit into two halves. One half has the records of each group's second counter
-// and second map entry, and is returned as rest. The other half has all other records. The last
-// result is true if some batch has records in both halves.
+// and second map entry, and is returned as the second result. The other half has all other
+// records. The last result is true if some batch has records in both halves.
 func apart(batches []storage.Batch) (first, rest []storage.Batch, both bool) {
 	first, rest = slices.Clone(batches), slices.Clone(batches)
 	for i, b := range batches {
@@ -82,8 +82,8 @@ func apart(batches []storage.Batch) (first, rest []storage.Batch, both bool) {
 	return first, rest, both
 }
 
-// splitting is a store that writes a commit in two halves, with enough time between them for a
-// power cut.
+// splitting is a store that writes a commit in two halves, with enough time between the halves for
+// a power cut.
 type splitting struct{ storage.Store }
 
 func (s splitting) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {

@@ -6,7 +6,7 @@ import "github.com/quern-io/quern/handles"
 // one lock.
 const groupKeys = 2
 
-// groupState is the state of a group of keys. They are in the same shard, so transactions can
+// groupState is the state of a group of keys. The keys are in the same shard, so a transaction can
 // change them together.
 type groupState struct {
 	counters [groupKeys]int64
@@ -24,7 +24,7 @@ const (
 )
 
 // groupStep is a transaction. A single operation is represented as a transaction without
-// conditions. If the transaction was rejected, either the field condition or the field operation
+// conditions. If the transaction was rejected, either groupStep.condition or groupStep.operation
 // holds the 1-based position of the cause. Otherwise both fields are 0.
 type groupStep struct {
 	unknown   bool
@@ -49,7 +49,7 @@ type groupCondition struct {
 	is      handles.Comparison // the comparison, for a counter
 	value   int64
 	number  uint64 // an entry's version, or a lock's token
-	present int    // for an entry: 1 if it must exist, -1 if it must not, 0 if its version must equal the field number
+	present int    // for an entry: 1 if it must exist, -1 if it must not, 0 if its version must equal the value of the field named number
 }
 
 // groupModel applies a step atomically, and reports whether the step's result is valid.
@@ -80,7 +80,7 @@ func groupModel(g groupState, s groupStep) (groupState, bool) {
 }
 
 // holds reports whether a condition holds. A version that no client has seen never matches,
-// because no client can have put it in a condition.
+// because no client can have put that version in a condition.
 func (g groupState) holds(c groupCondition) bool {
 	switch {
 	case c.kind == ofLock:

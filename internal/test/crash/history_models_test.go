@@ -8,8 +8,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// step is one operation in a history, with its request and its result. If the field unknown is
-// true, the operation may or may not have been applied, and the models ignore its result.
+// step is one operation in a history, with its request and its result. If step.unknown is true,
+// the operation may or may not have been applied, and the models ignore the result.
 type step struct {
 	name    string
 	unknown bool
@@ -57,8 +57,8 @@ func counterModel(v int64, s step) (int64, bool) {
 	}
 }
 
-// entryState is a map entry. Its version is 0 if the entry does not exist. If a put with an
-// unknown outcome wrote the entry, the version is the constant unseen.
+// entryState is a map entry. The version is 0 if the entry does not exist. If a put with an
+// unknown outcome wrote the entry, the version is the constant named unseen.
 type entryState struct {
 	top, version uint64
 	text         string
@@ -66,7 +66,7 @@ type entryState struct {
 
 const unseen = ^uint64(0)
 
-// seen reports whether the entry can have the given version, and returns its state in that case.
+// seen reports whether the entry can have the given version, and returns the entry's state if so.
 func (e entryState) seen(version uint64) (entryState, bool) {
 	if e.version == unseen && version > e.top {
 		e.version, e.top = version, version
@@ -113,14 +113,14 @@ func entryModel(e entryState, s step) (entryState, bool) {
 }
 
 // lockState is a lock. If the holder has not learned of the grant yet, the token is the constant
-// unseen.
+// named unseen.
 type lockState struct {
 	top, token    uint64
 	holder, queue string
 }
 
-// granted reports whether the lock can be held with the given token, and returns its state in that
-// case.
+// granted reports whether the lock can be held with the given token, and returns the lock's state
+// if so.
 func (l lockState) granted(token uint64) (lockState, bool) {
 	if l.token == unseen && token > l.top {
 		l.token, l.top = token, token
@@ -146,7 +146,7 @@ func (l lockState) has(owner string) bool {
 	return l.holder == owner || slices.Contains(strings.Fields(l.queue), owner)
 }
 
-// lockModel models both the holder and the queue. It requires that all outcomes are known.
+// lockModel models both the holder and the queue. The model requires that all outcomes are known.
 func lockModel(l lockState, s step) (lockState, bool) {
 	switch s.name {
 	case "queue up":
@@ -182,8 +182,8 @@ func lockModel(l lockState, s step) (lockState, bool) {
 	}
 }
 
-// looseLockModel models only the holder. It is for histories in which waiters can lose their
-// position in the queue, or be granted the lock while they are disconnected.
+// looseLockModel models only the holder. This model is for histories in which waiters can lose
+// their position in the queue, or be granted the lock while they are disconnected.
 func looseLockModel(l lockState, s step) (lockState, bool) {
 	switch {
 	case s.name == "granted" && s.unknown:

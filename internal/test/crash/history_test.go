@@ -23,7 +23,8 @@ import (
 )
 
 const (
-	// historySeedEnv makes TestHistories run a single seed and log its steps.
+	// historySeedEnv is the environment variable that makes TestHistories run a single seed and
+	// log the steps.
 	historySeedEnv = "QUERN_CRASHTEST_HISTORY_SEED"
 
 	historyOps   = 14 // per worker
@@ -31,9 +32,9 @@ const (
 )
 
 // histories records the results that a simulation's clients receive, and uses porcupine to check
-// that they are linearizable (Herlihy and Wing). Results are linearizable if some sequential order
-// of the operations explains all of them. histories is also the workload for locks with waiters.
-// The workload of type groups covers the other operations.
+// that the results are linearizable (Herlihy and Wing). Results are linearizable if some
+// sequential order of the operations explains all the results. The type histories is also the
+// workload for locks with waiters. The workload of type groups covers the other operations.
 type histories struct {
 	simulation *simulation
 	// strict is true if the network is reliable and the clients have long timeouts. No waiter then
@@ -55,7 +56,7 @@ func (h *histories) tick() int64 {
 	return h.now
 }
 
-// record adds a step, with the argument call as its start time. A step with an unknown outcome may
+// record adds a step, whose start time is the second argument. A step with an unknown outcome may
 // take effect at any later time. A step that was reported as not done is omitted.
 func (h *histories) record(key string, call int64, s step, err error) {
 	end := h.tick()
@@ -132,7 +133,7 @@ func (h *histories) lock(ctx context.Context, c *client.Client, key, owner strin
 }
 
 // take requests a lock, and retries with the same owner until the outcome is known. If the owner
-// loses its position in the meantime, it joins the queue again.
+// loses its position in the queue in the meantime, the owner joins the queue again.
 func (h *histories) take(ctx context.Context, lock handles.Lock, key string, o handles.LockOptions) (token uint64, held bool) {
 	call, began := h.tick(), time.Now()
 	g, err := lock.Grant(ctx, o)
@@ -157,14 +158,14 @@ func (h *histories) take(ctx context.Context, lock handles.Lock, key string, o h
 	return g.Token, g.Held && err == nil
 }
 
-// patienceIsOver reports whether ctx's deadline has been reached. It allows a small margin,
-// because the shard rounds times to whole milliseconds.
+// patienceIsOver reports whether ctx's deadline has been reached. The comparison allows a small
+// margin, because the shard rounds times to whole milliseconds.
 func patienceIsOver(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
 	return ok && time.Until(deadline) < time.Millisecond
 }
 
-// abandon gives up on an Acquire with an unknown outcome. Until the owner releases the lock, it
+// abandon gives up on an Acquire with an unknown outcome. Until the owner calls Release, the owner
 // may be either waiting for the lock or holding it.
 func (h *histories) abandon(lock handles.Lock, key string, call int64, owner string) {
 	ctx, cancel := context.WithTimeout(context.Background(), patient)
@@ -196,8 +197,8 @@ func (h *histories) look(ctx context.Context, lock handles.Lock, key string) {
 	h.record(key, call, s, err)
 }
 
-// check implements workload. The linearizability check runs later in judge, outside the bubble,
-// because its timeout needs real time.
+// check implements workload. The linearizability check runs later in the method judge, outside the
+// synctest bubble, because the check's timeout needs real time.
 func (h *histories) check() []string { return slices.Clone(h.odd) }
 
 // checkTime limits the linearizability check. In the rare case that the check takes longer, the
@@ -242,7 +243,7 @@ func newHistories(t *testing.T, seed uint64, b breaks) *simulation {
 }
 
 // TestHistories runs lock clients against a node that loses power, over a reliable or a faulty
-// network, and checks that their history is linearizable.
+// network, and checks that the clients' history is linearizable.
 func TestHistories(t *testing.T) {
 	t.Parallel()
 	eachSeed(t, historySeedEnv, 60, 24, historyRun)
@@ -260,8 +261,8 @@ func historyRun(t *testing.T, seed uint64, loud bool) {
 	}
 }
 
-// print logs the steps of the keys whose histories are not linearizable. If its last argument is
-// true, it logs the steps of every key.
+// print logs the steps of the keys whose histories are not linearizable. If the last argument is
+// true, the steps of every key are logged.
 func (h *histories) print(t *testing.T, all bool) {
 	t.Helper()
 	for key, steps := range h.steps {
@@ -274,7 +275,7 @@ func (h *histories) print(t *testing.T, all bool) {
 	}
 }
 
-// history runs a simulation and checks the results that its clients received.
+// history runs a simulation and checks the results that the simulation's clients received.
 func history(t *testing.T, seed uint64, b breaks) (h *histories, wrong []string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

@@ -34,7 +34,7 @@ func TestKill(t *testing.T) {
 	early := 0
 	for kill := range kills {
 		if kill%4 == 3 {
-			// Kill the node during startup, while it recovers from the previous kill.
+			// Kill the node during startup, while the node recovers from the previous kill.
 			killWhileStarting(node, chance)
 			early++
 		} else {
@@ -74,8 +74,8 @@ func killWhileStarting(node *nodeproc.Process, chance *rand.Rand) {
 	node.Kill()
 }
 
-// checkTallys compares every key's value with the clients' tallies. It returns the sums of the
-// acknowledged deltas and of those with an unknown outcome.
+// checkTallys compares every key's value with the clients' tallies. The results are the sum of the
+// acknowledged deltas and the sum of the deltas with an unknown outcome.
 func checkTallys(t *testing.T, c *client.Client, known map[string]tally) (acked, unknown int64) {
 	t.Helper()
 	return checkTallysBy(t, readCounter(c), known)
@@ -144,9 +144,9 @@ func pause(ctx context.Context) {
 	}
 }
 
-// TestIdempotencyKeys sends each add from two clients at once with the same idempotency key, kills
-// the node meanwhile, and sends the add again afterwards. Each add must be applied once, and all
-// callers must get the same result.
+// TestIdempotencyKeys sends each add from two clients at the same time with the same idempotency
+// key, kills the node meanwhile, and sends the add again afterwards. Each add must be applied
+// once, and all callers must get the same result.
 func TestIdempotencyKeys(t *testing.T) {
 	t.Parallel()
 	rounds, perRound := 8, 60
@@ -218,7 +218,7 @@ func TestIdempotencyKeys(t *testing.T) {
 	stop(t, node)
 }
 
-// addUntilAnswered retries an add with the same idempotency key until it succeeds.
+// addUntilAnswered retries an add with the same idempotency key until the add succeeds.
 func addUntilAnswered(ctx context.Context, t *testing.T, c *client.Client, key, id string, delta int64) int64 {
 	t.Helper()
 	for {

@@ -28,8 +28,8 @@ const (
 	bankRole = "bank"
 )
 
-// purse is a kind whose state is a Go struct. Its coins always add up to its cents, so a partially
-// written state is detectable.
+// purse is a kind whose state is a Go struct. A purse's coins always add up to the purse's balance
+// in cents, so a partially written state is detectable.
 type purse struct {
 	Cents int64
 	Coins map[string]int64
@@ -62,8 +62,8 @@ func (p *purse) TakeOut(t *grains.Turn, cents int64) (int64, error) {
 
 func (p *purse) Look(*grains.View, struct{}) (purse, error) { return *p, nil }
 
-// accounts is a kind whose state is a protobuf message. The methods that it inherits from the
-// embedded interface are never called.
+// accounts is a kind whose state is a protobuf message. The methods that the type inherits from
+// the embedded interface are never called.
 type accounts struct{ bankv1.AccountGrain }
 
 func (accounts) Deposit(a *bankv1.AccountState, _ *grains.Turn, in *bankv1.DepositRequest) (*bankv1.Balance, error) {
@@ -133,10 +133,10 @@ func readCents(c *client.Client) reading {
 	}
 }
 
-// TestKillKinds repeatedly kills a node with user-defined kinds, and sometimes its PostgreSQL
-// server, while client processes make payments. Every acknowledged payment must be applied exactly
-// once. A payment with an idempotency key must always get the same result, even if that result is
-// a refusal.
+// TestKillKinds repeatedly kills a node with user-defined kinds, and sometimes the node's
+// PostgreSQL server, while client processes make payments. Every acknowledged payment must be
+// applied exactly once. A payment with an idempotency key must always get the same result, even if
+// that result is a refusal.
 func TestKillKinds(t *testing.T) {
 	t.Parallel()
 	for _, store := range []string{"embedded", "postgres"} {
@@ -187,8 +187,8 @@ func killKinds(t *testing.T, store string) { //nolint:thelper // this is the bod
 	stop(t, node)
 }
 
-// orders are payments with idempotency keys. Two clients send each order, and retry it until they
-// get a result.
+// orders are payments with idempotency keys. Two clients send each order, and retry the order
+// until they get a result.
 type orders struct {
 	seed    uint64
 	done    chan struct{}
@@ -229,7 +229,7 @@ func (o *orders) order(number int) (key string, delta int64) {
 	return fmt.Sprintf("order:%d", chance.IntN(4)), chance.Int64N(41) - 20
 }
 
-// give retries an order until it gets a result, and returns the result.
+// give retries an order until the node replies, and returns the result.
 func (o *orders) give(t *testing.T, c *client.Client, number int) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -253,7 +253,7 @@ func (o *orders) give(t *testing.T, c *client.Client, number int) string {
 	}
 }
 
-// finish stops the orders, sends all of them once more, and checks the results and the balances.
+// finish stops the orders, sends every order once more, and checks the results and the balances.
 func (o *orders) finish(t *testing.T, c *client.Client) {
 	t.Helper()
 	close(o.done)

@@ -26,9 +26,10 @@ const (
 	roleEnv = "QUERN_CRASHTEST_ROLE"
 	// binaryEnv names a prebuilt binary to test.
 	binaryEnv = "QUERN_CRASHTEST_BINARY"
-	// seedEnv reproduces a run. Set it to the seed that a test logged.
+	// seedEnv is the environment variable that reproduces a run. Set the variable to the seed that
+	// a test logged.
 	seedEnv = "QUERN_CRASHTEST_SEED"
-	// patience is the timeout of every wait. It is far longer than any wait should take.
+	// patience is the timeout of every wait. The timeout is far longer than any wait should take.
 	patience = 3 * time.Minute
 )
 
@@ -75,7 +76,7 @@ func keepEnv(name string) bool {
 }
 
 // build builds the binary once. If the tests run with the race detector, so does the binary, and a
-// race in a node fails the test that started it.
+// race in a node fails the test that started the node.
 var build = sync.OnceValues(func() (string, error) {
 	if path := os.Getenv(binaryEnv); path != "" {
 		return path, nil
@@ -95,7 +96,7 @@ func binary(t *testing.T) string {
 }
 
 // serve starts a node on a data directory. By default, the node uses the embedded store and free
-// ports. It is killed when the test ends.
+// ports. The node is killed when the test ends.
 func serve(t *testing.T, data string, args ...string) *nodeproc.Process {
 	t.Helper()
 	all := []string{"serve", "--data", data, "--store", "embedded", "--http", "127.0.0.1:0"}
@@ -137,7 +138,7 @@ func ready(t *testing.T, p *nodeproc.Process) nodeproc.Node {
 	return n
 }
 
-// stop sends SIGTERM to the node and checks that it exits cleanly.
+// stop sends SIGTERM to the node and checks that the node exits cleanly.
 func stop(t *testing.T, p *nodeproc.Process) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -177,9 +178,9 @@ func dialWith(t *testing.T, addr string, o client.Options) *client.Client {
 }
 
 // addr returns an unused loopback address on which a server can listen again after a restart. The
-// port is below the ephemeral range, so no client takes it while the server is down. On Linux, the
-// host is chosen at random from the 16 million loopback addresses, so no other server takes the
-// address either.
+// port is below the ephemeral range, so no client takes the port while the server is down. On
+// Linux, the host is chosen at random from the 16 million loopback addresses, so no other server
+// takes the address either.
 func addr(t *testing.T, chance *rand.Rand) string {
 	t.Helper()
 	low := 32768
@@ -209,7 +210,8 @@ func addr(t *testing.T, chance *rand.Rand) string {
 	return ""
 }
 
-// chance returns a random number generator. It logs the seed, which seedEnv can set.
+// chance returns a random number generator. The seed is logged, and can be set through the
+// environment variable seedEnv.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()
 	seed := uint64(time.Now().UnixNano())

@@ -13,8 +13,8 @@ import (
 )
 
 // refused checks a node that must fail to start. The node must exit with the given code, and print
-// each of the given strings to stderr. It must not print a stack trace, write to stdout or leave a
-// node.json.
+// each of the given strings to stderr. The node must not print a stack trace, write to stdout or
+// leave a node.json.
 func refused(t *testing.T, p *nodeproc.Process, data string, code int, says ...string) {
 	t.Helper()
 	if got := exit(t, p); got != code {
@@ -73,8 +73,8 @@ func TestReadOnlyFolder(t *testing.T) {
 	refused(t, serve(t, data), data, 1, data)
 }
 
-// TestForeignFolder checks that a node rejects a directory with unrelated files, and leaves it
-// unchanged.
+// TestForeignFolder checks that a node rejects a directory with unrelated files, and leaves the
+// directory unchanged.
 func TestForeignFolder(t *testing.T) {
 	t.Parallel()
 	data := dataFolder(t)
@@ -121,7 +121,7 @@ func TestOtherShards(t *testing.T) {
 }
 
 // TestFolderInUse checks that a second node on the same directory fails to start, and does not
-// harm the first.
+// harm the first node.
 func TestFolderInUse(t *testing.T) {
 	t.Parallel()
 	data := dataFolder(t)
@@ -147,8 +147,8 @@ func TestFolderInUse(t *testing.T) {
 	stop(t, node)
 }
 
-// TestTermTwice checks that a second SIGTERM ends the process without waiting for the graceful
-// shutdown, and that no acknowledged write is lost.
+// TestTermTwice checks that a second SIGTERM makes the process exit without waiting for the
+// graceful shutdown, and that no acknowledged write is lost.
 func TestTermTwice(t *testing.T) {
 	t.Parallel()
 	data := dataFolder(t)

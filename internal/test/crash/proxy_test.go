@@ -11,10 +11,11 @@ import (
 	"time"
 )
 
-// silence is how long a connection stays open after the proxy has started to discard its data.
+// silence is how long a connection stays open after the proxy has started to discard the
+// connection's data.
 const silence = 4 * time.Second
 
-// proxy forwards connections from clients to a node and injects network faults. It delays
+// proxy forwards connections from clients to a node and injects network faults. The proxy delays
 // connections, cuts them, half-closes them, or silently discards their data. The faults derive
 // from a seed.
 type proxy struct {
@@ -29,7 +30,7 @@ type proxy struct {
 	done  map[string]int // the number of injected faults, by type
 }
 
-// startProxy starts a proxy on a free port. It runs until the test ends.
+// startProxy starts a proxy on a free port. The proxy runs until the test ends.
 func startProxy(t *testing.T, to string, chance *rand.Rand) *proxy {
 	t.Helper()
 	var config net.ListenConfig
@@ -65,8 +66,8 @@ func (p *proxy) accept() {
 // fault is the fault that is planned for one connection.
 type fault struct {
 	what  string
-	up    bool          // whether it affects the direction from the client to the node
-	bytes int           // the number of bytes after which it occurs
+	up    bool          // whether the fault affects the direction from the client to the node
+	bytes int           // the number of bytes after which the fault occurs
 	delay time.Duration // the maximum delay of each chunk
 }
 
@@ -93,7 +94,7 @@ func (p *proxy) String() string {
 	return fmt.Sprintf("%d connections, %v", p.conns, p.done)
 }
 
-// serve forwards one connection until it ends.
+// serve forwards one connection until the connection ends.
 func (p *proxy) serve(near *net.TCPConn) {
 	defer near.Close()
 	conn, err := net.Dial("tcp", p.to) //nolint:noctx // dialing loopback does not block
@@ -135,8 +136,8 @@ func (p *proxy) serve(near *net.TCPConn) {
 	both.Wait()
 }
 
-// carry copies one direction until it ends or the fault occurs. It reports whether the other
-// direction may continue.
+// carry copies one direction of a connection until the data ends or the fault occurs. The result
+// reports whether the other direction may continue.
 func (p *proxy) carry(from, to *net.TCPConn, f fault) bool {
 	passed, buffer := 0, make([]byte, 4096)
 	for {

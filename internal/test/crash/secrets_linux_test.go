@@ -37,7 +37,7 @@ type confidants struct {
 	secrets  []string
 }
 
-// These are the secrets that the tests use. None of them may occur in any other text.
+// These are the secrets that the tests use. No secret may occur by chance in any other text.
 const (
 	goodPassword  = "hush-a-right-one"
 	wrongPassword = "hush-a-wrong-one"
@@ -250,7 +250,7 @@ func (c *confidants) callers(t *testing.T) {
 	file := testcert.Replace(t, c.file("access.yaml"), []byte(text))
 	p := c.start(t, append(os.Environ(), "QUERN_LOG_LEVEL=debug"), "--store", "memory", "--access", file)
 	n := ready(t, p)
-	broken := strings.Replace(text, stands, token, 1) // the token itself instead of its hash
+	broken := strings.Replace(text, stands, token, 1) // the token itself instead of the token's hash
 	for _, call := range []struct {
 		says    string
 		environ []string
@@ -267,7 +267,7 @@ func (c *confidants) callers(t *testing.T) {
 	} {
 		cmd := exec.CommandContext(t.Context(), binary(t), call.args...)
 		cmd.Env = append(append(os.Environ(), "QUERN_ADDR="+n.GRPC), call.environ...)
-		out, _ := cmd.CombinedOutput() // the output shows whether it failed as expected
+		out, _ := cmd.CombinedOutput() // the output shows whether the command failed as expected
 		if !strings.Contains(string(out), call.says) {
 			t.Errorf("%v says %s, want %q", call.args, out, call.says)
 		}

@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// batchEnd intercepts the completion of a batch before the server is told of it. When the batch
-// completes, batchEnd first restores the batch's original completer.
+// batchEnd intercepts the completion of a batch before the server is told of the completion. When
+// the batch completes, batchEnd first restores the batch's original completer.
 type batchEnd struct {
 	of   *op.Commands
 	done op.Completer
@@ -65,7 +65,7 @@ func (r *faultRunner) Run(c *op.Commands) (done bool, err error) {
 	return done, err
 }
 
-// noteBatch records the replies to a batch's writes. The argument first holds the session and
+// noteBatch records the replies to a batch's writes. The second argument holds the session and
 // sequence number of the first write.
 func (f *firstAnswers) noteBatch(c *op.Commands, first handles.Session, encoded []byte, err error) {
 	if first.ID == "" || err != nil {
@@ -87,8 +87,8 @@ func (f *firstAnswers) noteBatch(c *op.Commands, first handles.Session, encoded 
 	}
 }
 
-// batches wraps a backend, including its support for batches. It can count the commands that run
-// inline, and corrupt the session fields of each batch.
+// batches wraps a backend, including its support for batches. The wrapper can count the commands
+// that run inline, and corrupt the session fields of each batch.
 type batches struct {
 	server.Backend
 
@@ -161,8 +161,8 @@ func TestStreamFaultsAtOnce(t *testing.T) {
 }
 
 // TestBatchFaultsAreNoticed corrupts the session fields of batches, and checks that the simulation
-// detects the corruption. It covers both inline batches and those that pass through the output
-// gate.
+// detects the corruption. The test covers both inline batches and batches that pass through the
+// output gate.
 func TestBatchFaultsAreNoticed(t *testing.T) {
 	t.Parallel()
 	spoilt := func(spoil func(*op.Commands)) breaks {

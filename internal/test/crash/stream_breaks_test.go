@@ -19,7 +19,7 @@ import (
 )
 
 // sickStore is a store that sometimes rejects a commit or reports an unknown outcome. A node must
-// tolerate both.
+// tolerate both faults.
 type sickStore struct {
 	storage.Store
 
@@ -66,9 +66,10 @@ func (s *sickStore) Commit(ctx context.Context, batches []storage.Batch) []stora
 	return verdicts
 }
 
-// The remaining types inject bugs, to check that the tests would detect them.
+// The remaining types inject bugs, to check that the tests would detect such bugs.
 
-// renumbering is a backend that gives a retry a different sequence number from its first attempt.
+// renumbering is a backend that gives a retry a different sequence number than the first attempt
+// had.
 type renumbering struct {
 	server.Backend
 
@@ -103,7 +104,7 @@ func (f forgetting) Submit(op *handles.Operation, deadline time.Time, done op.Co
 }
 
 // hasty is a backend that occasionally marks a sequence number as settled before the client has
-// settled it.
+// settled that number.
 type hasty struct{ server.Backend }
 
 func (h hasty) Submit(op *handles.Operation, deadline time.Time, done op.Completer) {
@@ -113,8 +114,9 @@ func (h hasty) Submit(op *handles.Operation, deadline time.Time, done op.Complet
 	h.Backend.Submit(op, deadline, done)
 }
 
-// parting is a store that does not commit stored results together with their states. In every
-// second commit, it drops the results, or delays them until the shard's next commit.
+// parting is a store that does not commit stored results together with the states that they belong
+// to. In every second commit, the store drops the results, or delays them until the shard's next
+// commit.
 type parting struct {
 	storage.Store
 

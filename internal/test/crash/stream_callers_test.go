@@ -17,8 +17,8 @@ type callers struct {
 	ledger *ledger
 	keys   int
 	key    func(int) string
-	// patient is a timeout that is long enough for every operation to get through. If the field
-	// sure is true, an add with that timeout must succeed.
+	// patient is a timeout that is long enough for every operation to get through. If callers.sure
+	// is true, an add with that timeout must succeed.
 	patient time.Duration
 	sure    bool
 	// acked, if not nil, is called for each acknowledged add.
@@ -66,8 +66,8 @@ func (o *callers) addOne(ctx context.Context, c *client.Client, r *rand.Rand, su
 	o.ended(key, delta, floor, value, err, sure)
 }
 
-// addOnce sends an add with an idempotency key and then sends it again, as a program would that
-// does not know the result. Both attempts must get the same result, and the add must be applied
+// addOnce sends an add with an idempotency key and then sends the add again, like a program that
+// has not learned the result. Both attempts must get the same result, and the add must be applied
 // once.
 func (o *callers) addOnce(ctx context.Context, c *client.Client, r *rand.Rand) {
 	key, delta := o.any(r), 1+r.Int64N(9)

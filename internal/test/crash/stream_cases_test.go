@@ -64,7 +64,7 @@ type withheld struct {
 
 func (w withheld) Completed(epoch uint64, err error) { w.keeper.pass(epoch, err, w.done) }
 
-// pass delivers a reply, or queues it while replies are being held back.
+// pass delivers a reply, or queues the reply while replies are being held back.
 func (k *keeper) pass(epoch uint64, err error, done op.Completer) {
 	k.mu.Lock()
 	hold := k.hold
@@ -121,8 +121,8 @@ func (s *singleClient) value(want int64) {
 }
 
 // loseReply starts an add, lets the node apply it, and then breaks the stream before the reply is
-// sent. It then calls the given function, lets the client reconnect, and returns the result of the
-// add.
+// sent. loseReply then calls the given function, lets the client reconnect, and returns the result
+// of the add.
 func (s *singleClient) loseReply(meanwhile func()) (int64, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 24*time.Hour)
 	defer cancel()
@@ -184,8 +184,8 @@ func TestLostReply(t *testing.T) {
 }
 
 // TestLostSession checks operations whose session no longer exists. If the operation is a retry,
-// it gets an unknown outcome and is not applied again. If it is a first attempt, the client
-// transparently sends it in a new session.
+// the operation gets an unknown outcome and is not applied again. If the operation is a first
+// attempt, the client transparently sends the operation in a new session.
 func TestLostSession(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(*singleClient){

@@ -11,14 +11,15 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// faultSeedEnv makes TestStreamFaults run a single seed and log its events.
+// faultSeedEnv is the environment variable that makes TestStreamFaults run a single seed and log
+// the events.
 const faultSeedEnv = "QUERN_CRASHTEST_FAULT_SEED"
 
 // TestStreamFaults runs clients over a faulty network against a node that loses power, and checks
-// every add against the outcome that its caller got. An acknowledged add is applied once, an add
-// with an unknown outcome at most once, and a rejected add never. A retry gets the first result,
-// whether it uses a session or an idempotency key. A caller with a long timeout always learns the
-// outcome unless its session is lost.
+// every add against the outcome that the add's caller got. An acknowledged add is applied once, an
+// add with an unknown outcome at most once, and a rejected add never. A retry gets the first
+// result, whether the retry uses a session or an idempotency key. A caller with a long timeout
+// always learns the outcome unless the caller's session is lost.
 func TestStreamFaults(t *testing.T) {
 	t.Parallel()
 	eachSeed(t, faultSeedEnv, 300, 40, faultRun)
@@ -38,7 +39,7 @@ func troubleOf(seed uint64) trouble {
 }
 
 // TestStreamFaultsAreNoticed injects bugs into the node, and checks that the simulations of
-// TestStreamFaults detect them.
+// TestStreamFaults detect each bug.
 func TestStreamFaultsAreNoticed(t *testing.T) {
 	t.Parallel()
 	noticed(t, map[string]breaks{
@@ -62,8 +63,8 @@ func TestStreamFaultsAreNoticed(t *testing.T) {
 	})
 }
 
-// noticed runs a subtest for each of the given bugs. It checks that, with the bug injected, the
-// given simulation reports a violation for at least one of the first 60 seeds.
+// noticed runs a subtest for each of the given bugs. Each subtest checks that, with the bug
+// injected, the given simulation reports a violation for at least one of the first 60 seeds.
 func noticed(t *testing.T, ways map[string]breaks, run func(t *testing.T, seed uint64, b breaks) (wrong []string)) {
 	t.Helper()
 	const enough = 60
@@ -87,9 +88,9 @@ func liveInBubble(t *testing.T, seed uint64, r trouble, b breaks) (wrong []strin
 	return wrong
 }
 
-// eachSeed runs a test in parallel for several seeds. The argument all is the number of seeds by
-// default, and the argument short is the number with -short. If the environment variable named by
-// env holds a seed, only that seed runs, and the test's argument loud is true.
+// eachSeed runs a test in parallel for several seeds. The two integer arguments are the number of
+// seeds by default and the number of seeds with -short. If the environment variable named by env
+// holds a seed, only that seed runs, and the test function's bool argument is true.
 func eachSeed(t *testing.T, env string, all, short uint64, run func(t *testing.T, seed uint64, loud bool)) {
 	t.Helper()
 	if testing.Short() {
@@ -111,7 +112,7 @@ func eachSeed(t *testing.T, env string, all, short uint64, run func(t *testing.T
 	}
 }
 
-// faultRun runs a simulation and reports its violations.
+// faultRun runs a simulation and reports the violations that the simulation found.
 func faultRun(t *testing.T, seed uint64, loud bool) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

@@ -54,8 +54,8 @@ func (l *ledger) floor(key string) int64 {
 	return l.entry(key).highest
 }
 
-// add records the result of an add. The argument floor is what the method floor returned when the
-// add started.
+// add records the result of an add. The argument floor is the value that ledger.floor returned
+// when the add started.
 func (l *ledger) add(key string, delta, floor, value int64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,8 +77,8 @@ func (l *ledger) add(key string, delta, floor, value int64, err error) {
 	}
 }
 
-// read records the result of a read. The argument floor is what the method floor returned when the
-// read started.
+// read records the result of a read. The argument floor is the value that ledger.floor returned
+// when the read started.
 func (l *ledger) read(key string, floor, value int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

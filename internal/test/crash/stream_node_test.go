@@ -32,8 +32,8 @@ import (
 // faultShards is the number of shards in a simulated node.
 const faultShards = 4
 
-// breaks injects bugs into a node by wrapping its components, to check that the tests detect them.
-// Nil fields have no effect.
+// breaks injects bugs into a node by wrapping the node's components, to check that the tests
+// detect the bugs. Nil fields have no effect.
 type breaks struct {
 	store func(storage.Store) storage.Store
 	kind  func(actors.Kind) actors.Kind
@@ -189,14 +189,14 @@ func (b *faultBackend) CloseSession(shard uint32, id string, done func(uint64, e
 }
 
 // firstAnswers records the first reply for each session and sequence number, across restarts of
-// the node. It reports any later reply that differs.
+// the node. The recorder reports any later reply that differs.
 type firstAnswers struct {
 	mu      sync.Mutex // guards the fields below
 	first   map[handles.Session]string
 	repeats int
 	wrong   []string
-	// deaf is true after the node has crashed. Its replies then reach no client, so they are
-	// ignored.
+	// deaf is true after the node has crashed. The node's replies then reach no client, so they
+	// are ignored.
 	deaf bool
 }
 
@@ -208,7 +208,8 @@ func (f *firstAnswers) setDeaf(deaf bool) {
 	f.deaf = deaf
 }
 
-// recording is a completer that records an operation's reply before passing it to the server.
+// recording is a completer that records an operation's reply before passing the reply to the
+// server.
 type recording struct {
 	to    *firstAnswers
 	op    *handles.Operation

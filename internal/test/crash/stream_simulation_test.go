@@ -26,7 +26,7 @@ const (
 	patient = 20 * time.Minute
 )
 
-// trouble lists the faults that a simulation injects in addition to the network's.
+// trouble lists the faults that a simulation injects in addition to the network's faults.
 type trouble struct {
 	// These fields say how many times the node crashes, restarts and forgets a session, and how
 	// many clients are closed while in use.
@@ -49,7 +49,7 @@ type trouble struct {
 func (r trouble) keepsSessions() bool { return r.forgets == 0 && r.closes == 0 && !r.idles }
 
 // simulation is a set of clients and their workers, a faulty network, and a node that occasionally
-// loses power. It runs in a synctest bubble.
+// loses power. A simulation runs in a synctest bubble.
 type simulation struct {
 	t       *testing.T
 	seed    uint64
@@ -65,7 +65,8 @@ type simulation struct {
 	callers callers
 	clients [simClients]atomic.Pointer[client.Client]
 	stats   client.Stats // totals of the closed clients; used only by the test's goroutine
-	// load is the clients' workload. If it is nil, they make adds that the ledger checks.
+	// load is the clients' workload. If the field is nil, the clients make adds that the ledger
+	// checks.
 	load workload
 }
 
@@ -136,7 +137,7 @@ func (w *simulation) crash() {
 	disk := w.disk.CrashClone(vfs.CrashCloneCfg{
 		UnsyncedDataPercent: w.rand.IntN(101), RNG: rand.New(rand.NewPCG(w.rand.Uint64(), 1)),
 	})
-	w.net.Serve(nil) // End the streams only after copying the disk, because the node then cancels their waiting calls.
+	w.net.Serve(nil) // End the streams only after copying the disk, because ending a stream makes the node cancel the stream's waiting calls, which changes the disk.
 	w.node.stop(w.t)
 	w.disk = disk
 }
@@ -162,7 +163,7 @@ func pauseFor(d time.Duration) {
 	time.Sleep(d)
 }
 
-// run runs the whole simulation and returns its violations.
+// run runs the whole simulation and returns the violations that were found.
 func (w *simulation) run() []string {
 	var workers sync.WaitGroup
 	for i := range simClients * simWorkers {
@@ -228,7 +229,7 @@ func (w *simulation) disturb() {
 	}
 }
 
-// forget makes the node forget a recent session, as if it had expired.
+// forget makes the node forget a recent session, as if the session had expired.
 func (w *simulation) forget() {
 	known := w.net.Sessions()
 	if len(known) == 0 {

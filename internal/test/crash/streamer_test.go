@@ -20,10 +20,10 @@ const (
 	streamerWorkers = 8
 )
 
-// TestKillThroughFaults repeatedly kills a node while client processes use it through a proxy that
-// breaks their connections. The effect of every add must match the outcome that its caller got. A
-// caller with a long timeout must always learn the outcome, because sessions survive both kills
-// and broken connections.
+// TestKillThroughFaults repeatedly kills a node while client processes call the node through a
+// proxy that breaks their connections. The effect of every add must match the outcome that the
+// add's caller got. A caller with a long timeout must always learn the outcome, because sessions
+// survive both kills and broken connections.
 func TestKillThroughFaults(t *testing.T) {
 	t.Parallel()
 	kills := 6
@@ -59,8 +59,8 @@ func TestKillThroughFaults(t *testing.T) {
 	stop(t, node)
 }
 
-// streamerMain is the main function of a client process. It runs operations until stdin is closed,
-// and then prints its tallies. It reports violations in the Refused field.
+// streamerMain is the main function of a client process. The process runs operations until stdin
+// is closed, and then prints its tallies. Violations are reported in the field tally.Refused.
 func streamerMain() int {
 	stop := make(chan struct{})
 	go func() {
@@ -98,7 +98,7 @@ func streamerMain() int {
 	return 0
 }
 
-// stream runs operations until stop is closed.
+// stream runs operations until the given channel is closed.
 func stream(stop <-chan struct{}, o *callers, c *client.Client, r *rand.Rand) {
 	for {
 		o.operate(c, r)

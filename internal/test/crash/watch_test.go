@@ -28,7 +28,7 @@ type printed struct {
 }
 
 // lastEvent waits until a watch's last line satisfies the given predicate, and returns that line.
-// It also checks that all lines are in order.
+// lastEvent also checks that all lines are in order.
 func lastEvent(t *testing.T, p *nodeproc.Process, right func(printed) bool) printed {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -64,7 +64,7 @@ func lastEvent(t *testing.T, p *nodeproc.Process, right func(printed) bool) prin
 }
 
 // TestWatchOverKills checks that the watch commands continue when their node is killed and
-// restarted, and that every value they have printed survives the kill.
+// restarted, and that every value the commands have printed survives the kill.
 func TestWatchOverKills(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

@@ -53,8 +53,8 @@ func guardedNode(t *testing.T, path string) *quern.Node {
 	return n
 }
 
-// TestSecretsAreReplaced rotates a token while a program uses it. No operation may fail or be
-// applied twice, and the program's watch must continue.
+// TestSecretsAreReplaced rotates a token while a program uses the token. No operation may fail or
+// be applied twice, and the program's watch must continue.
 func TestSecretsAreReplaced(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "access.yaml")
@@ -332,7 +332,7 @@ func TestClusterEnforcesRights(t *testing.T) {
 
 // TestNoWayRoundByNodeWithoutFile covers a node without an access file that joins just as the
 // cluster starts to enforce rights. The node must not forward calls, because the nodes that
-// receive them would assume that it had checked the caller's rights.
+// receive forwarded calls would assume that the forwarding node had checked the caller's rights.
 func TestNoWayRoundByNodeWithoutFile(t *testing.T) {
 	t.Parallel()
 	consul := testservice.Consul(t, consulproc.Options{})

@@ -18,8 +18,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// reopen opens a restored store. It checks that the grains are paused, and that the epoch of the
-// key's shard is higher than the given epoch.
+// reopen opens a restored store. The function checks that the grains are paused, and that the
+// epoch of the key's shard is higher than the given epoch.
 func reopen(t *testing.T, cfg quern.Config, key string, before uint64) *quern.Node {
 	t.Helper()
 	node, err := quern.Open(t.Context(), cfg)
@@ -36,8 +36,8 @@ func reopen(t *testing.T, cfg quern.Config, key string, before uint64) *quern.No
 	return node
 }
 
-// TestNodeBackup backs up an embedded node and restores it in another directory. Pending messages
-// must arrive once the grains are resumed.
+// TestNodeBackup backs up an embedded node and restores the backup in another directory. Pending
+// messages must arrive once the grains are resumed.
 func TestNodeBackup(t *testing.T) {
 	t.Parallel()
 	cfg := quern.Config{DataDir: filepath.Join(t.TempDir(), "data"), Kinds: []*grains.Kind{purses()}}

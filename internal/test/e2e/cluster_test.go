@@ -24,7 +24,7 @@ import (
 
 const clusterPatience = 5 * time.Minute
 
-// openCluster opens a cluster of nodes named n1, n2 and so on, and waits until they own all
+// openCluster opens a cluster of nodes named n1, n2 and so on, and waits until the nodes own all
 // shards.
 func openCluster(tb testing.TB, nodes int, store string, kinds ...*grains.Kind) []*quern.Node {
 	tb.Helper()
@@ -195,7 +195,7 @@ func metric(t *testing.T, set *metrics.Set, name string) int {
 }
 
 // TestLeavingNode checks that a closing node hands its shards to the other nodes, and that no
-// acknowledged write is lost on a shared store.
+// acknowledged write is lost if the nodes share a store.
 func TestLeavingNode(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -271,8 +271,8 @@ func TestLeavingNode(t *testing.T) {
 	}
 }
 
-// TestNameTaken checks that a second node with the same name fails to start, and that its error
-// identifies the first node.
+// TestNameTaken checks that a second node with the same name fails to start, and that the second
+// node's error identifies the first node.
 func TestNameTaken(t *testing.T) {
 	t.Parallel()
 	consul := testservice.Consul(t, consulproc.Options{})
@@ -311,7 +311,7 @@ func (u untilSaid) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// TestNoConsul checks that Open waits for Consul until its context ends.
+// TestNoConsul checks that Open waits for Consul until the context passed to Open ends.
 func TestNoConsul(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())

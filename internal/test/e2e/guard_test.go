@@ -17,8 +17,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// allWays opens a node. It returns the node and three ways to call it: in process, over a stream,
-// and with unary calls.
+// allWays opens a node. The results are the node and three ways to call the node: in process, over
+// a stream, and with unary calls.
 func allWays(t *testing.T) (*quern.Node, map[string]handles.Batcher) {
 	t.Helper()
 	node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"})

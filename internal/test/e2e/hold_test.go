@@ -66,8 +66,8 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// TestHoldWhenTheNodeStops checks that the Hold call ends, and that the lock is free after a
-// restart.
+// TestHoldWhenTheNodeStops checks that the Hold call ends when the node stops, and that the lock
+// is free after a restart.
 func TestHoldWhenTheNodeStops(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

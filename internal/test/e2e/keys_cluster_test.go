@@ -13,8 +13,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestKeysWhileANodeLeaves checks that each key is listed once, even if the node that lists them
-// closes partway through and hands over its shards.
+// TestKeysWhileANodeLeaves checks that each key is listed once, even if the node that lists the
+// keys closes partway through and hands over its shards.
 func TestKeysWhileANodeLeaves(t *testing.T) {
 	t.Parallel()
 	for name, store := range map[string]string{"postgres": testservice.Postgres(t).URL(), "memory": quern.StoreMemory} {
@@ -72,7 +72,7 @@ func TestKeysInMemoryOfNodes(t *testing.T) {
 	}
 	defer func() { _ = c.Close() }()
 	var want []string
-	for i := range 2000 { // more keys per shard than fit in one reply from its owner
+	for i := range 2000 { // more keys per shard than fit in one reply from the shard's owner
 		want = append(want, fmt.Sprintf("%04d{%d}", i, i%10))
 	}
 	if _, err := handles.AddMany(ctx, c, want, nil); err != nil {

@@ -33,9 +33,9 @@ func openNode(t *testing.T, config quern.Config) *quern.Node {
 	return n
 }
 
-// TestKeysAreListed lists the keys of three kinds and compares them with the expected keys, while
-// other keys are being created and deleted. It runs on every store, both in process and through a
-// client.
+// TestKeysAreListed lists the keys of three kinds and compares the lists with the expected keys,
+// while other keys are being created and deleted. The test runs on every store, both in process
+// and through a client.
 func TestKeysAreListed(t *testing.T) {
 	t.Parallel()
 	for store, config := range map[string]quern.Config{

@@ -13,8 +13,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// BenchmarkKinds compares user-defined kinds with the built-in counter. It uses one in-process
-// caller and the memory store.
+// BenchmarkKinds compares user-defined kinds with the built-in counter. The benchmark uses one
+// in-process caller and the memory store.
 func BenchmarkKinds(b *testing.B) {
 	node, err := quern.Open(b.Context(), quern.Config{Store: quern.StoreMemory, Kinds: []*grains.Kind{accounts(), tallies()}})
 	if err != nil {
@@ -41,7 +41,8 @@ func BenchmarkKinds(b *testing.B) {
 	}
 }
 
-// BenchmarkKindsOverNetwork compares the same kinds over a stream, with 64 and 1,000 callers.
+// BenchmarkKindsOverNetwork compares the kinds of BenchmarkKinds over a stream, with 64 and 1,000
+// callers.
 func BenchmarkKindsOverNetwork(b *testing.B) {
 	node, err := quern.Open(b.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Kinds: []*grains.Kind{accounts(), tallies()}})
 	if err != nil {

@@ -154,8 +154,8 @@ func useKinds(t *testing.T, to handles.Invoker, key string, round int64) {
 	want("look", told.GetValue(), 5*(round+1), err)
 }
 
-// postToKinds calls a kind whose state is a Go struct over HTTP, as curl would. It expects the
-// grains to be in the states in which useKinds left them.
+// postToKinds makes HTTP calls, as curl would, to a kind whose state is a Go struct. The grains
+// must be in the states in which the function useKinds left them.
 func postToKinds(t *testing.T, addr string, balance int64) {
 	t.Helper()
 	for _, call := range []struct {
@@ -226,9 +226,9 @@ func stubsOfKinds(t *testing.T, addr string, count int64) {
 	}
 }
 
-// TestErrorsOfHandlers checks how a handler's error reaches its caller, in process and over the
-// network. A nil *failure.Error means success, and a refusal is recognized only if it is not
-// wrapped.
+// TestErrorsOfHandlers checks how a handler's error reaches the caller, in process and over the
+// network. A nil *failure.Error means success, and a refusal is recognized only if the refusal is
+// not wrapped in another error.
 func TestErrorsOfHandlers(t *testing.T) {
 	t.Parallel()
 	var none *failure.Error

@@ -11,8 +11,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// BenchmarkLock acquires and releases locks in process. Its 64 callers either have a lock each, or
-// contend for the same one.
+// BenchmarkLock acquires and releases locks in process. The 64 callers either have a lock each, or
+// contend for the same lock.
 func BenchmarkLock(b *testing.B) {
 	for name, key := range map[string]func(int) string{
 		"own":       func(i int) string { return "k" + strconv.Itoa(i) },

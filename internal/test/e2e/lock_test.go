@@ -27,7 +27,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// lockNode opens a node. For each transport, it returns a function that creates lock handles.
+// lockNode opens a node. For each transport, lockNode returns a function that creates lock
+// handles.
 func lockNode(t *testing.T, cfg quern.Config) (*quern.Node, map[string]func(key string) quern.Lock) {
 	t.Helper()
 	cfg.Listen, cfg.HTTP = "127.0.0.1:0", "127.0.0.1:0"
@@ -149,8 +150,8 @@ func TestGivenUpWaitLeavesTheQueue(t *testing.T) {
 }
 
 // TestWaitersLeaveTheWindowAlone checks that waiters do not count against a stream's window, which
-// limits its operations in flight. Even with more waiters than the window allows, the holder can
-// renew and release on the same stream.
+// limits the stream's operations in flight. Even with more waiters than the window allows, the
+// holder can renew and release on the same stream.
 func TestWaitersLeaveTheWindowAlone(t *testing.T) {
 	t.Parallel()
 	const n = 6000
@@ -368,9 +369,9 @@ func TestLockRefusals(t *testing.T) {
 	}
 }
 
-// TestLongWaitHoldsUpNobody checks that a waiting call does not block its session. While the call
-// waits, the test completes more acquires than fit in the session's window. The waiter must keep
-// its position.
+// TestLongWaitHoldsUpNobody checks that a waiting call does not block the other calls of the same
+// session. While the call waits, the test completes more acquires than fit in the session's
+// window. The waiter must keep its position in the queue.
 func TestLongWaitHoldsUpNobody(t *testing.T) {
 	t.Parallel()
 	node, _ := lockNode(t, quern.Config{Store: quern.StoreMemory})
@@ -413,8 +414,8 @@ func TestLongWaitHoldsUpNobody(t *testing.T) {
 }
 
 // TestWaitsUnderOneID checks that the node closes a stream on which several waiting calls use the
-// same ID. If the node allowed that, only the last of those calls would be canceled when the
-// stream ends.
+// same ID. If the node allowed such duplicate IDs, only the last of those calls would be canceled
+// when the stream ends.
 func TestWaitsUnderOneID(t *testing.T) {
 	t.Parallel()
 	node, _ := lockNode(t, quern.Config{Store: quern.StoreMemory})

@@ -91,8 +91,8 @@ func TestLockGuardsOnEveryWay(t *testing.T) {
 	}
 }
 
-// TestGuardedLease checks that a lease is lost as soon as its guard is rejected as stale, and that
-// its holder can still release the lock.
+// TestGuardedLease checks that a lease is lost as soon as the lease's guard is rejected as stale,
+// and that the lease's holder can still release the lock.
 func TestGuardedLease(t *testing.T) {
 	t.Parallel()
 	node, ways := allWays(t)

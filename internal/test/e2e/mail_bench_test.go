@@ -16,7 +16,7 @@ import (
 const spreads = 10
 
 // BenchmarkSend compares messages between grains with plain writes, using 64 callers and 1,000
-// grains. It measures until the last message has been applied.
+// grains. The measurement lasts until the last message has been applied.
 func BenchmarkSend(b *testing.B) {
 	put := grains.Write[int64, int64]("Pot", "Put")
 	pass := grains.Write[string, int64]("Pot", "Pass")

@@ -81,7 +81,7 @@ func again(t *testing.T, call func() error) {
 	}
 }
 
-// payAround makes each purse pay the others, and pay the closed purse once.
+// payAround makes each purse pay the other purses, and pay the closed purse once.
 func payAround(t *testing.T, nodes []*quern.Node) {
 	t.Helper()
 	var all sync.WaitGroup
@@ -107,7 +107,7 @@ func payAround(t *testing.T, nodes []*quern.Node) {
 	all.Wait()
 }
 
-// awaitPayments waits until all payments have arrived, and checks that none was lost or
+// awaitPayments waits until all payments have arrived, and checks that no payment was lost or
 // duplicated.
 func awaitPayments(t *testing.T, node *quern.Node) {
 	t.Helper()
@@ -169,7 +169,7 @@ func TestPaymentsArriveOnce(t *testing.T) {
 	}
 }
 
-// TestMessagesBesideABrokenHandler checks that a message is retried if its handler calls
+// TestMessagesBesideABrokenHandler checks that a message is retried if the message's handler calls
 // runtime.Goexit. The other messages in the same delivery batch must be applied once, even after a
 // restart.
 func TestMessagesBesideABrokenHandler(t *testing.T) {
@@ -278,8 +278,8 @@ func TestMessagesWaitForTheirHandler(t *testing.T) {
 	}
 }
 
-// await polls until happened returns true. The timeout is long enough for the race detector on a
-// busy machine.
+// await polls until the given function returns true. The timeout is long enough for the race
+// detector on a busy machine.
 func await(t *testing.T, happened func() bool) {
 	t.Helper()
 	poll.Within(t, 10*time.Minute, "the condition holds", happened)
@@ -305,8 +305,8 @@ func TestPaymentsBetweenNodes(t *testing.T) {
 	awaitPayments(t, nodes[0])
 }
 
-// TestPaymentsWhileNodesLeave moves shards while messages are in flight, and checks that none is
-// lost or duplicated.
+// TestPaymentsWhileNodesLeave moves shards while messages are in flight, and checks that no
+// message is lost or duplicated.
 func TestPaymentsWhileNodesLeave(t *testing.T) {
 	t.Parallel()
 	nodes := openCluster(t, 3, testservice.Postgres(t).URL(), purses())
@@ -330,8 +330,8 @@ func TestPaymentsWhileNodesLeave(t *testing.T) {
 	awaitPayments(t, nodes[0])
 }
 
-// TestHotReceiver makes many grains send messages to one grain at once. That grain must receive
-// all messages, in each sender's order, and reply to them.
+// TestHotReceiver makes many grains send messages to one grain at the same time. The receiving
+// grain must receive all messages, in each sender's order, and reply to each message.
 func TestHotReceiver(t *testing.T) {
 	t.Parallel()
 	const senders, each = 50, 100
@@ -387,8 +387,8 @@ func TestHotReceiver(t *testing.T) {
 }
 
 // TestMessagesWaitForTheirKind sends messages to a kind that no node serves. The messages must
-// wait, and arrive once a node serves the kind. That must also work if the kind is stored under a
-// different name.
+// wait, and arrive once a node serves the kind. The messages must also arrive if the kind is
+// stored under a different name.
 func TestMessagesWaitForTheirKind(t *testing.T) {
 	t.Parallel()
 	type order struct{ Cents int64 }

@@ -74,7 +74,7 @@ func openSession(t *testing.T, engine *node.Node, key string) handles.Session {
 }
 
 // TestAddManyTouchesEachKeyByItself checks that each key of a bulk add succeeds or fails
-// independently. It uses keys in many shards, through both Invoke and Submit.
+// independently. The test uses keys in many shards, through both Invoke and Submit.
 func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 	t.Parallel()
 	engine := openEngine(t)
@@ -134,7 +134,7 @@ func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 }
 
 // TestAddManyInASession checks that a bulk add uses one sequence number in its session, and that
-// its stored result includes the failures of individual keys.
+// the bulk add's stored result includes the failures of individual keys.
 func TestAddManyInASession(t *testing.T) {
 	t.Parallel()
 	engine := openEngine(t)
@@ -154,7 +154,7 @@ func TestAddManyInASession(t *testing.T) {
 		if f := got.GetFailures(); len(f) != 2 || f[0].GetIndex() != 1 || f[0].GetReason() != "OVERFLOW" || f[1].GetIndex() != 2 || f[1].GetReason() != "INVALID_KEY" {
 			t.Errorf("failures %v", f)
 		}
-		if _, err := handles.NewCounter(engine, "{x}full").Set(t.Context(), 0); err != nil { // remove the cause of the failure, which a retry must still report
+		if _, err := handles.NewCounter(engine, "{x}full").Set(t.Context(), 0); err != nil { // remove the cause of the failure; a retry must still report the stored failure
 			t.Fatal(err)
 		}
 	}

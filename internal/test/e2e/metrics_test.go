@@ -222,7 +222,8 @@ func histogramQuantile(q float64, bounds, counts []float64) float64 {
 	return low + (bounds[i]-low)*(rank-below)/(counts[i]-below)
 }
 
-// TestClientsCountTogether checks that clients that share a metrics set add up their counts in it.
+// TestClientsCountTogether checks that a metrics set that several clients share holds the sums of
+// their counts.
 func TestClientsCountTogether(t *testing.T) {
 	t.Parallel()
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0"})
@@ -252,8 +253,8 @@ func TestClientsCountTogether(t *testing.T) {
 	}
 }
 
-// TestMetricsOfMessages checks the metrics for a message that is applied, one that is refused
-// without an OnRefusal handler, one that fails, and one that is paused.
+// TestMetricsOfMessages checks the metrics for four messages: one is applied, one is refused
+// without an OnRefusal handler, one fails, and one is paused.
 func TestMetricsOfMessages(t *testing.T) {
 	t.Parallel()
 	node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), HTTP: "127.0.0.1:0", Kinds: []*grains.Kind{grains.New("Purse",

@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/internal/machine"
 )
 
-// passWays is a client that calls only the first of two nodes. The field direct lists keys that
-// the first node owns. The field passed lists keys whose calls that node must forward.
+// passWays is a client that calls only the first of two nodes. passWays.direct lists keys that the
+// first node owns. passWays.passed lists keys whose calls the first node must forward.
 type passWays struct {
 	client         *client.Client
 	direct, passed []string
@@ -82,8 +82,8 @@ func boolInt(b bool) int {
 }
 
 // BenchmarkPassedOn measures the total CPU time that the client and both nodes spend on an add in
-// a session, either sent directly to the owner or forwarded. Rounds of the two cases alternate,
-// and the reported ratios are quantiles over pairs of adjacent rounds.
+// a session. The add is either sent directly to the owner or forwarded. Rounds of the two cases
+// alternate, and the reported ratios are quantiles over pairs of adjacent rounds.
 func BenchmarkPassedOn(b *testing.B) {
 	w := passing(b)
 	for _, load := range []struct{ callers, batch int }{{1, 1}, {16, 1}, {64, 1}, {1, 16}, {16, 16}, {64, 16}, {1, 100}, {16, 100}} {

@@ -11,8 +11,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// expireAround creates a counter in each purse's shard and waits for it to expire. That proves
-// that all of those shards have processed their timers.
+// expireAround creates a counter in each purse's shard and waits for each counter to expire. The
+// expiry proves that all of those shards have processed their timers.
 func expireAround(t *testing.T, node *quern.Node) {
 	t.Helper()
 	for i := range purseCount {
@@ -59,7 +59,7 @@ func checkPaused(t *testing.T, node *quern.Node) {
 }
 
 // TestPausedGrains checks that calls and expiry keep working while grains are paused, but that no
-// message arrives until they are resumed, even after a restart.
+// message arrives until the grains are resumed, even after a restart.
 func TestPausedGrains(t *testing.T) {
 	t.Parallel()
 	for _, store := range []string{quern.StoreMemory, quern.StoreEmbedded} {

@@ -88,7 +88,7 @@ func TestPostgresIsAway(t *testing.T) {
 				t.Fatal(err)
 			}
 			back := leave(t, server)
-			// This write is in flight when the node detects the outage, so it may have been
+			// This write is in flight when the node detects the outage, so the write may have been
 			// applied.
 			if _, err := node.Counter("known").Add(t.Context(), 1); err == nil {
 				t.Error("added without a store")

@@ -17,8 +17,8 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// owner is a runtime on a shared PostgreSQL store. Its clock is stopped, so its leases never
-// expire.
+// owner is a runtime on a shared PostgreSQL store. The runtime's clock is stopped, so its leases
+// never expire.
 type owner struct {
 	*actors.Runtime
 
@@ -73,8 +73,8 @@ func (o *owner) take(t *testing.T, epoch uint64) {
 	o.Serve(actors.Lease{Shard: 0, Epoch: epoch, Time: raised[0].Time, Until: math.MaxInt64})
 }
 
-// TestOwnersOfOneShardOnPostgres makes three nodes take a shard from each other. Their clocks are
-// stopped, so none of them notices that its lease has expired. The store must fence the stale
+// TestOwnersOfOneShardOnPostgres makes three nodes take a shard from each other. The nodes' clocks
+// are stopped, so no node notices that its lease has expired. The store must fence the stale
 // commits, so that each acknowledged Add is applied exactly once.
 func TestOwnersOfOneShardOnPostgres(t *testing.T) {
 	t.Parallel()

@@ -41,8 +41,9 @@ func TestPostgresNode(t *testing.T) {
 	}
 }
 
-// TestRefusedStartLeavesNoSchema checks that a node does not create the schema if its start fails
-// because a port is in use. Once the schema exists, the number of shards can no longer be changed.
+// TestRefusedStartLeavesNoSchema checks that a node does not create the schema if the node fails
+// to start because a port is in use. Once the schema exists, the number of shards can no longer be
+// changed.
 func TestRefusedStartLeavesNoSchema(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -67,7 +68,7 @@ func TestRefusedStartLeavesNoSchema(t *testing.T) {
 }
 
 // TestNodeThatLostItsStore gives a node's database lock to a second node. The first node must stop
-// serving from its memory, and must be fenced once it can reach the store again.
+// serving from its memory, and must be fenced once the first node can reach the store again.
 func TestNodeThatLostItsStore(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -120,8 +121,8 @@ func TestNodeThatLostItsStore(t *testing.T) {
 	if err := second.Close(t.Context()); err != nil {
 		t.Error(err)
 	}
-	// The first node has been waiting for the store since it lost the lock. It rejects its queued
-	// calls every 5 s while it waits, so one retry may be needed.
+	// The first node has been waiting for the store since it lost the lock. While waiting, the
+	// first node rejects its queued calls every 5 s, so one retry may be needed.
 	got, err := first.Counter("k").Get(t.Context())
 	if errors.Is(err, failure.StoreUnavailable) {
 		got, err = first.Counter("k").Get(t.Context())

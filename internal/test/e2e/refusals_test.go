@@ -52,13 +52,14 @@ const (
 	year = 365 * 24 * time.Hour
 )
 
-// lockRefusals returns invalid requests for three locks, whose fencing tokens are its arguments:
+// lockRefusals returns invalid requests for three locks, whose fencing tokens are the function's
+// arguments:
 //
 //   - held is the token with which the owner "me" holds the lock "k".
 //   - gone is the token of the lock "gone", which has been released.
 //   - shared is the token with which "me" shares the lock "{k}shared" with another owner.
 //
-// The first and the last token differ because their locks are in the same shard.
+// The tokens of "k" and "{k}shared" differ because the two locks are in the same shard.
 func lockRefusals(held, gone, shared uint64) map[string]refusal {
 	ttl, long := durationpb.New(hour), strings.Repeat("x", 129)
 	return map[string]refusal{
@@ -116,8 +117,8 @@ func times(n int, o *quernv1.TransactionOperation) (all []*quernv1.TransactionOp
 	return all
 }
 
-// transactionRefusals returns invalid transactions. All but the empty one begin with an add to the
-// counter {k}n.
+// transactionRefusals returns invalid transactions. Every transaction except the empty one begins
+// with an add to the counter {k}n.
 func transactionRefusals(held uint64) map[string]refusal {
 	commit := func(reason failure.Reason, conditions []*quernv1.TransactionCondition, more ...*quernv1.TransactionOperation) refusal {
 		return commitOf(&quernv1.TransactionServiceCommitRequest{

@@ -22,7 +22,8 @@ import (
 
 const trioKeys = 3000
 
-// addToAll increments counters in all shards, and checks that each reaches want.
+// addToAll increments counters in all shards, and checks that each counter reaches the given
+// value.
 func (w *trio) addToAll(want int64) {
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)
@@ -44,7 +45,7 @@ func (w *trio) addToAll(want int64) {
 
 // TestReplicatedBackup checks that one node's backup contains the writes that all nodes have
 // acknowledged. The restored directory starts a new cluster, which rejects the data directories of
-// the old one.
+// the old cluster.
 func TestReplicatedBackup(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
@@ -78,7 +79,7 @@ func TestReplicatedBackup(t *testing.T) {
 }
 
 // TestDamagedReplica damages a node's data directory. The node must never serve wrong data, and
-// must rebuild its replica, whether it detects the damage at startup or during a read.
+// must rebuild its replica, whether the node detects the damage at startup or during a read.
 func TestDamagedReplica(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
@@ -138,7 +139,8 @@ func overwrite(t *testing.T, pattern string) {
 	}
 }
 
-// listAll waits until a node can list the counters from its replica, and checks that each is 1.
+// listAll waits until a node can list the counters from its replica, and checks that each counter
+// is 1.
 func (w *trio) listAll(by string) {
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)

@@ -87,8 +87,8 @@ func TestWatchAndHoldOverDrains(t *testing.T) {
 	}
 }
 
-// TestRemove checks that, when a stopped voter is removed, a fourth node becomes a voter in its
-// place. The cluster can then survive the loss of another node.
+// TestRemove checks that, when a stopped voter is removed, a fourth node becomes a voter in place
+// of the removed node. The cluster can then survive the loss of another node.
 func TestRemove(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)

@@ -101,10 +101,10 @@ func (w *trio) dial() *client.Client {
 	return c
 }
 
-// TestReplicatedCluster starts three nodes with empty directories, which together form a durable
-// store. One node is stopped and restarted twice, first with its data and then with an empty
-// directory. When another node stops after that, the restarted node must be able to form a
-// majority with the remaining one.
+// TestReplicatedCluster starts three nodes with empty directories. The nodes together form a
+// durable store. One node is stopped and restarted twice, first with its data and then with an
+// empty directory. When another node then stops, the restarted node must be able to form a
+// majority with the remaining node.
 func TestReplicatedCluster(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
@@ -150,7 +150,7 @@ func TestReplicatedCluster(t *testing.T) {
 	}
 	// Stop all nodes, and start them again.
 	w.close("n2")
-	if err := w.nodes["n3"].Close(ctx); err != nil { // no majority is left to confirm its shutdown
+	if err := w.nodes["n3"].Close(ctx); err != nil { // no majority is left to confirm this node's shutdown
 		t.Log(err)
 	}
 	delete(w.nodes, "n3")
@@ -160,7 +160,7 @@ func TestReplicatedCluster(t *testing.T) {
 }
 
 // TestReplicatedRefusals checks the errors of nodes that cannot join. If a node's settings
-// conflict with the cluster's, the error must name both settings.
+// conflict with the cluster's settings, the error must name both settings.
 func TestReplicatedRefusals(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
@@ -310,7 +310,7 @@ func (w *trio) lose(names ...string) {
 	}
 }
 
-// end closes all nodes. It only logs errors, because the last nodes have no majority to confirm
+// end closes all nodes. Errors are only logged, because the last nodes have no majority to confirm
 // their shutdown.
 func (w *trio) end() {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.Context()), clusterPatience)

@@ -36,7 +36,7 @@ func TestClientFollowsRecoveredStore(t *testing.T) {
 	w.close("n2")
 	w.close("n3")
 
-	// Without a majority these writes stay in flight. Some may reach the log of n1.
+	// Without a majority these writes stay in flight. Some of the writes may reach the log of n1.
 	var writers sync.WaitGroup
 	var done, unknown atomic.Int64
 	for range 8 {

@@ -64,8 +64,8 @@ func TestSlowCallsBlockNoOthers(t *testing.T) {
 }
 
 // TestSlowCallsMove checks that slow calls move with their grains. If a node cancels a handler
-// while closing, the call must restart on the new owner with the same call ID, and be applied
-// once.
+// while the node is closing, the call must restart on the new owner with the same call ID, and be
+// applied once.
 func TestSlowCallsMove(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

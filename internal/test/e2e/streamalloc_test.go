@@ -9,7 +9,7 @@ import (
 )
 
 // TestStreamAllocates checks that an add to a resident key allocates only once on its way from the
-// batch to the shard and back. The one allocation is for the request's optional field delta. Keys
+// batch to the shard and back. The one allocation is for the request's optional field Delta. Keys
 // need no allocation, because they are not copied out of their frames. The test is skipped with
 // the race detector, which makes sync.Pool drop items.
 func TestStreamAllocates(t *testing.T) {

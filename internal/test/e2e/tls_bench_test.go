@@ -16,9 +16,9 @@ import (
 	"github.com/quern-io/quern/internal/machine"
 )
 
-// BenchmarkTLS runs 50 callers with batches of 16 operations. It alternates between plain text and
-// TLS, so that other load on the machine affects both equally. It reports the median throughput
-// and CPU time per operation with TLS, as ratios to plain text.
+// BenchmarkTLS runs 50 callers with batches of 16 operations. The benchmark alternates between
+// plain text and TLS, so that other load on the machine affects both cases equally. The benchmark
+// reports the median throughput and CPU time per operation with TLS, as ratios to plain text.
 func BenchmarkTLS(b *testing.B) {
 	const callers, batch = 50, 16
 	dir := certified(b, "")

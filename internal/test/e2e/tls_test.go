@@ -41,8 +41,8 @@ func secure(cfg quern.Config, dir string) quern.Config {
 }
 
 // TestClusterOverTLS checks that nodes authenticate each other regardless of their addresses, that
-// they forward operations and watches, and that a client finds the owners over TLS. In the mixed
-// cluster, one node has no TLS, and the others also allow plain text.
+// the nodes forward operations and watches, and that a client finds the owners over TLS. In the
+// mixed cluster, one node has no TLS, and the other nodes also allow plain text.
 func TestClusterOverTLS(t *testing.T) {
 	t.Parallel()
 	consul := testservice.Consul(t, consulproc.Options{})

@@ -98,8 +98,8 @@ func (c *crowd) come(t *testing.T, ctx context.Context, addr string, streams, ea
 	senders.Wait()
 }
 
-// alongside increments unrelated counters in the background. The returned function stops it and
-// returns the number of adds. A failed add fails the test.
+// alongside increments unrelated counters in the background. The returned function stops the
+// increments and returns the number of adds. A failed add fails the test.
 func alongside(t *testing.T, c *client.Client) (stop func() int) {
 	t.Helper()
 	end, done := make(chan struct{}), make(chan int)
@@ -123,7 +123,7 @@ func alongside(t *testing.T, c *client.Client) (stop func() int) {
 	}
 }
 
-// fallsBack waits until the node's heap has shrunk to the given size. That can take a while,
+// fallsBack waits until the node's heap has shrunk to the given size. The wait can take a while,
 // because an idle Go process collects garbage only every two minutes.
 func fallsBack(t *testing.T, addr string, bound int) {
 	t.Helper()
@@ -140,7 +140,7 @@ func fallsBack(t *testing.T, addr string, bound int) {
 	}
 }
 
-// allocated returns the size of a node's heap, according to its metrics.
+// allocated returns the size of a node's heap, according to the node's metrics.
 func allocated(t *testing.T, addr string) int {
 	t.Helper()
 	q, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/metrics", nil)

@@ -29,8 +29,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// neighbourEnv turns the test binary into the misbehaving client that the variable names. The
-// client calls the node at neighbourAddrEnv until it is killed.
+// neighbourEnv is the environment variable that turns the test binary into the misbehaving client
+// that the variable names. The client runs until it is killed, and calls the node whose address is
+// in the variable neighbourAddrEnv.
 const (
 	neighbourEnv     = "QUERN_TEST_NEIGHBOUR"
 	neighbourAddrEnv = "QUERN_TEST_NEIGHBOUR_ADDR"
@@ -111,8 +112,8 @@ func get(id uint64) *quernv1.StreamOperation {
 	return &quernv1.StreamOperation{Id: id, Method: 1, Request: b}
 }
 
-// floods sends frames over the given number of connections as fast as the node accepts them, and
-// reads the replies. It reconnects if the node closes a connection.
+// floods sends frames over the given number of connections as fast as the node accepts the frames,
+// and reads the replies. The client reconnects if the node closes a connection.
 func floods(addr string, connections int, next func(id uint64) *quernv1.GrainServiceStreamRequest) error {
 	fmt.Println(begun)
 	for range connections {
@@ -151,8 +152,8 @@ func flood(addr string, next func(id uint64) *quernv1.GrainServiceStreamRequest)
 
 // starved is the p99 latency above which the well-behaved clients count as starved. The slowdown
 // that each misbehaving client causes is only logged, for docs/benchmarks.md. The test sets no
-// limit on it, because the node and all clients share a few CPUs, so the slowdown mostly reflects
-// the operating system's scheduling.
+// limit on the slowdown, because the node and all clients share a few CPUs, so the slowdown mostly
+// reflects the operating system's scheduling.
 const starved = 50 * time.Millisecond
 
 // TestNeighbours runs each misbehaving client in its own process, at the lowest CPU priority.
@@ -203,7 +204,7 @@ func TestNeighbours(t *testing.T) {
 }
 
 // neighbour starts a misbehaving client, and waits until it is running. The returned function
-// kills it.
+// kills the client.
 func neighbour(t *testing.T, kind, addr string) (stop func()) {
 	t.Helper()
 	program, err := os.Executable()

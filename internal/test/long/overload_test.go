@@ -20,9 +20,9 @@ import (
 )
 
 // TestTwiceTheSaturatingLoad runs twice as many callers as a node admits, for a minute. The node's
-// memory must stay flat, and the node must reject the excess calls as not done. Its CPU time per
-// add may be at most 25% higher than at peak throughput. The test does not check the throughput
-// itself, which depends mostly on how much of the machine the callers use.
+// memory must stay flat, and the node must reject the excess calls as not done. The node's CPU
+// time per add may be at most 25% higher than at peak throughput. The test does not check the
+// throughput itself, which depends mostly on how much of the machine the callers use.
 func TestTwiceTheSaturatingLoad(t *testing.T) {
 	const (
 		admitted    = 16_384 // server.Config.MaxInFlight
@@ -97,8 +97,8 @@ type load struct {
 	overloaded, failed atomic.Int64
 }
 
-// run keeps callers busy for d and returns the adds per second. A rejected caller waits for about
-// as long as the error's RetryAfter.
+// run keeps callers busy for the duration d and returns the adds per second. A rejected caller
+// waits for about as long as the error's RetryAfter.
 func (l *load) run(t *testing.T, callers int, d time.Duration, sample func()) float64 {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)

@@ -17,8 +17,9 @@ import (
 	"github.com/quern-io/quern/internal/machine"
 )
 
-// TestAMillionReminders schedules a million reminders for the same time. While they wait, they
-// must use almost no memory or CPU. Each must then run once, without stalling other calls.
+// TestAMillionReminders schedules a million reminders for the same time. While the reminders wait,
+// they must use almost no memory or CPU. Each reminder must then run once, without stalling other
+// calls.
 func TestAMillionReminders(t *testing.T) {
 	const count = 1_000_000
 	var woken, wrong atomic.Int64
@@ -55,7 +56,7 @@ func TestAMillionReminders(t *testing.T) {
 		all.Wait()
 	}
 	idle := func() time.Duration { // returns the CPU time used per second
-		debug.FreeOSMemory() // do this now, so that the Go runtime does not do it during the measurement
+		debug.FreeOSMemory() // return memory to the operating system now, so that the Go runtime does not do so during the measurement
 		cpu := machine.CPUTime()
 		time.Sleep(2 * time.Second)
 		return (machine.CPUTime() - cpu) / 2
@@ -64,7 +65,7 @@ func TestAMillionReminders(t *testing.T) {
 	setAll(0)
 	due, before := time.Now().Add(3*time.Since(began)+30*time.Second), int64(inUse())
 	setAll(due.Unix())
-	if left := time.Until(due); left < 21*time.Second { // an inbox stays in memory for 10 s after a change, and for 10 s before it is due
+	if left := time.Until(due); left < 21*time.Second { // an inbox stays in memory for 10 s after a change, and for 10 s before one of its reminders is due
 		t.Fatalf("setting them took so long that they are due in %v", left)
 	}
 	time.Sleep(time.Until(due) - 8*time.Second)

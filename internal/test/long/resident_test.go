@@ -69,8 +69,8 @@ func TestFiveMillionCounters(t *testing.T) {
 
 func key(i int) string { return "many:" + strconv.Itoa(i) }
 
-// parallel calls op for each number in the range. It uses many callers, so that they share
-// commits.
+// parallel calls op for each number in the range. The calls come from many goroutines, so that the
+// writes share commits.
 func parallel(t *testing.T, from, to int, op func(i int) error) {
 	t.Helper()
 	var next atomic.Int64

@@ -21,10 +21,10 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// TestTransferOfAMillionKeys exports keys under load, and imports them into a node on PostgreSQL
-// with a different number of shards. The import runs three times. The test interrupts the first
-// import by killing the command, and the second by killing the receiving node. After the third
-// import, both nodes must have the same keys.
+// TestTransferOfAMillionKeys exports keys under load, and imports the keys into a node on
+// PostgreSQL with a different number of shards. The import runs three times. The test interrupts
+// the first import by killing the command, and the second import by killing the receiving node.
+// After the third import, both nodes must have the same keys.
 func TestTransferOfAMillionKeys(t *testing.T) {
 	const counters, others = 850_000, 50_000 // plain counters, and keys of each other sort: entries, locks, and counters with a stored result
 	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
@@ -138,7 +138,7 @@ func under(t *testing.T, all ...*client.Client) {
 			callers.Go(func() {
 				for at := 0; ctx.Err() == nil; at++ {
 					_, err := c.Counter(fmt.Sprint("other/", i, at%1000)).Add(ctx, 1)
-					if err != nil { // its node was killed
+					if err != nil { // the client's node was killed
 						return
 					}
 				}
@@ -152,7 +152,7 @@ func under(t *testing.T, all ...*client.Client) {
 }
 
 // equalFiles checks that two exports are equal except for their first and last lines, and returns
-// the number of lines that it compared.
+// the number of lines that were compared.
 func equalFiles(t *testing.T, first, second string) (n int) {
 	t.Helper()
 	open := func(path string) *bufio.Scanner {

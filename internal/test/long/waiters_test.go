@@ -114,9 +114,9 @@ func (c *crowd) read(ctx context.Context, stream grpc.ServerStreamingClient[quer
 	}
 }
 
-// waiting returns the number of waiters for a held lock. It reads the number from a failed attempt
-// to acquire the lock. That is cheaper than Get, which lists the waiters. It retries the attempt,
-// because a shard is briefly overloaded while many waiters arrive or leave.
+// waiting returns the number of waiters for a held lock. The number is read from a failed attempt
+// to acquire the lock. Such an attempt is cheaper than Get, which lists the waiters. The attempt
+// is retried, because a shard is briefly overloaded while many waiters arrive or leave.
 func waiting(t *testing.T, lock handles.Lock) int {
 	t.Helper()
 	for {
@@ -148,7 +148,7 @@ func (c *crowd) settled(t *testing.T, lock handles.Lock) (waiters int) {
 	}
 }
 
-// handOver releases the lock the given number of times, and checks that it goes to the first
+// handOver releases the lock the given number of times, and checks that the lock goes to the first
 // waiter each time.
 func handOver(t *testing.T, lock handles.Lock, times int) {
 	t.Helper()
@@ -240,8 +240,8 @@ func TestMoreWaitersThanAStreamTakes(t *testing.T) {
 	}
 }
 
-// inUse returns the heap size after two garbage collections. It needs two because objects in a
-// sync.Pool survive the first.
+// inUse returns the heap size after two garbage collections. Two collections are needed because
+// objects in a sync.Pool survive the first.
 func inUse() uint64 {
 	runtime.GC()
 	runtime.GC()

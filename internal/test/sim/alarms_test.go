@@ -11,9 +11,10 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// alarms is the workload for reminders. It checks that a canceled or replaced reminder never runs,
-// even if it was already due. It also checks that a runaway (an endless chain of reminders without
-// delay) does not starve its shard, and that a reminder does not wait behind a failing message.
+// alarms is the workload for reminders. The workload checks that a canceled or replaced reminder
+// never runs, even if it was already due. The workload also checks that a runaway (an endless
+// chain of reminders without delay) does not starve its shard, and that a reminder does not wait
+// behind a failing message.
 type alarms struct{ world *world }
 
 const (
@@ -21,7 +22,7 @@ const (
 	// runawayChain is the number of consecutive reminders at which the nodes start to throttle a
 	// runaway. starvingTurns is the number of turns within one millisecond at which a runaway
 	// counts as starving its shard. The bubble's clock advances only when the shard is idle, so
-	// that many turns mean that the shard is never idle.
+	// such a large number of turns means that the shard is never idle.
 	runawayChain, starvingTurns = 100, 2000
 )
 
@@ -68,7 +69,8 @@ func alarmKind() *grains.Kind {
 		grains.OnRead(showAlarm, func(a *alarm, _ *grains.View, _ none) (alarm, error) { return *a, nil }))
 }
 
-// arm sets the reminder. For every third order, it also cancels the reminder in the same turn.
+// arm sets the reminder. For every third order, the method also cancels the reminder in the same
+// turn.
 func (a *alarm) arm(t *grains.Turn, o alarmOrder) {
 	a.Armed = o.ID
 	tick.Send(t, t.Key(), o, grains.At(t.Now().Add(o.From)), grains.Named("tick"))
@@ -108,10 +110,10 @@ func (a *alarm) spin(t *grains.Turn, o alarmOrder) {
 	}
 }
 
-// try sends three messages to its own grain. The first, called a step, keeps failing until it
-// times out. The second waits behind the step. The third is a reminder that signals the timeout.
-// Without the timeout, the second message would overtake the step after ten failures, but those
-// take much longer than the timeout.
+// try sends three messages to the sending grain itself. The first message, called a step, keeps
+// failing until it times out. The second message waits behind the step. The third is a reminder
+// that signals the timeout. Without the timeout, the second message would overtake the step after
+// ten failures, but ten failures take much longer than the timeout.
 func (a *alarm) try(t *grains.Turn, o alarmOrder) {
 	a.Trying = append(a.Trying, o.ID)
 	tryStep.Send(t, t.Key(), o)

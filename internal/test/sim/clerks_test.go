@@ -11,25 +11,25 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// clerks is the workload for slow handlers that fail and that call each other. It checks that a
-// write made by such a handler is applied exactly once, or not at all if the handler's caller was
-// told that the call was not done. It also checks that messages whose handlers deadlock are
-// eventually applied.
+// clerks is the workload for slow handlers that fail and that call each other. The workload checks
+// that a write made by such a handler is applied exactly once, or not at all if the handler's
+// caller was told that the call was not done. The workload also checks that messages whose
+// handlers deadlock are eventually applied.
 type clerks struct {
 	world *world
-	keys  []string // each round uses new keys, so that a restore does not affect them
+	keys  []string // each round uses new keys, so that a restore does not affect the round's keys
 	round int
 
-	mu    sync.Mutex     // guards calls
+	mu    sync.Mutex     // guards the field calls
 	calls map[int]result // the results of calls to runErrand, by ID
 }
 
-// clerk is the state of the kind Clerk. Its fields hold the IDs of errands.
+// clerk is the state of the kind Clerk. The fields hold the IDs of errands.
 type clerk struct {
 	// Stamps lists the errands for which other clerks' handlers wrote to this clerk.
 	Stamps []int
-	// Sent lists the errands that this clerk sent as messages. Returned lists those that were
-	// refused because their recipients had too long a backlog.
+	// Sent lists the errands that this clerk sent as messages. Returned lists the errands that
+	// were refused because their recipients had too long a backlog.
 	Sent, Returned []int
 	// Done lists the errands that this clerk finished.
 	Done []int

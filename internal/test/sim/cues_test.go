@@ -14,20 +14,21 @@ import (
 )
 
 // cues are the messages that a node logs when it begins a transition. Transitions are short, so a
-// randomly timed fault rarely hits one. A cue that is listed twice is chosen twice as often.
+// randomly timed fault rarely hits a transition. A cue that is listed twice is chosen twice as
+// often.
 var cues = []string{"changing replica role", "changing replica role", "leader", "sending snapshot to replica", "wrote a new placement", "node state changed"}
 
 // cuePatience is the maximum time that an event waits for its cue.
 const cuePatience = 8 * time.Second
 
 // prompter holds back events until their cues are logged. Each time that a node logs a cue, the
-// prompter releases one event that is waiting for it.
+// prompter releases one event that is waiting for that cue.
 type prompter struct {
 	mu      sync.Mutex
 	waiting map[string][]chan struct{} // by cue, in the order of arrival
 }
 
-// await waits until a node logs cue, or until cuePatience has passed.
+// await waits until a node logs the given cue, or until the timeout cuePatience has passed.
 func (p *prompter) await(cue string) {
 	came := make(chan struct{})
 	p.mu.Lock()

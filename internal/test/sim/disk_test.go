@@ -35,7 +35,7 @@ type disk struct {
 }
 
 // mount is one process's view of a disk. After a crash, the disk continues with a copy of the
-// files, so the crashed process can no longer change it.
+// files, so the crashed process can no longer change the disk.
 type mount struct {
 	fs    vfs.FS
 	files *vfs.MemFS
@@ -78,7 +78,8 @@ func (d *disk) mount() *mount {
 	return m
 }
 
-// crash detaches a process from the disk, and keeps the given percentage of its unsynced writes.
+// crash detaches a process from the disk, and keeps the given percentage of the process's unsynced
+// writes.
 func (d *disk) crash(of *mount, unsyncedPercent int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -100,7 +101,8 @@ func (d *disk) hiccup() time.Duration {
 	return oneOf(d.dice, 0, 0, 0, 0, d.dice.upTo(15*time.Second))
 }
 
-// after arranges for trap to be called just before the nth modifying operation from now.
+// after arranges for the given function to be called just before the nth modifying operation from
+// now.
 func (m *mount) after(n int, trap func()) {
 	m.trap.Store(&trap)
 	m.fuse.Store(int64(n))

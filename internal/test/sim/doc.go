@@ -1,28 +1,28 @@
 // Package sim simulates whole clusters under random faults, to find bugs that no hand-written
 // scenario covers.
 //
-// Three to five real nodes and their Go clients run in one testing/synctest bubble. They use the
-// fake Consul from cluster/clustertest, the network from memnet, and in-memory disks. One
+// Three to five real nodes and their Go clients run in one testing/synctest bubble. The nodes use
+// the fake Consul from cluster/clustertest, the network from memnet, and in-memory disks. One
 // simulated minute takes a few seconds.
 //
 // # A run
 //
 // A seed determines a plan, which consists of settings, often extreme ones, and a schedule of
-// faults. Each plan uses only a few kinds of faults, so that they overlap often (Groce et al.,
-// "Swarm Testing", ISSTA 2012). Half of the faults are held back until a node logs the start of a
-// transition, such as a Raft membership change.
+// faults. Each plan uses only a few kinds of faults, so that those faults overlap often (Groce et
+// al., "Swarm Testing", ISSTA 2012). Half of the faults are held back until a node logs the start
+// of a transition, such as a Raft membership change.
 //
 // While the schedule runs, clients use counters, map entries, transactions, locks, watches and
-// reminders. They also call handlers that change a grain's state and then refuse the call, and they
-// make accounts pay each other with messages. In a third of the plans, the clients stop before the
-// faults do, because traffic can hide a bug by repairing its effects.
+// reminders. The clients also call handlers that change a grain's state and then refuse the call,
+// and make accounts pay each other with messages. In a third of the plans, the clients stop before
+// the faults do, because traffic can hide a bug by repairing the bug's effects.
 //
 // After the last fault, everything must make progress again within a time limit. The run then
 // checks the guarantees against the histories, the accounts and the replicas. If the plan included
-// a backup, the cluster is then restored from it and runs a second schedule.
+// a backup, the cluster is then restored from that backup and runs a second schedule.
 //
 // The faults stay within the assumptions of docs/guarantees.md. In particular, the operator
-// replaces a disk or removes a node only if the cluster's status shows that this is safe.
+// replaces a disk or removes a node only if the cluster's status shows that doing so is safe.
 //
 // # Reproducing a failure
 //
@@ -30,7 +30,7 @@
 //	make sim SEED=17    # repeat one seed until it fails
 //
 // A seed determines the settings and the schedule, but not the order in which goroutines run. Each
-// seed runs in its own process, so a panic or a hang affects only that seed. If a seed fails, its
+// seed runs in its own process, so a panic or a hang affects only that seed. If a seed fails, the
 // nodes' logs are kept in a file.
 //
 // # The model
@@ -40,10 +40,10 @@
 // seeds make one of the store's rare steps hang at random, like the "buggify" points in
 // FoundationDB's simulation.
 //
-// A pause blocks a process's I/O while its timers keep running. A crash blocks its I/O
-// permanently, and gives the next process a copy of the disk that lacks some or all of the
-// unsynced writes.
+// A pause blocks a process's I/O while the process's timers keep running. A crash blocks the
+// process's I/O permanently, and gives the next process a copy of the disk that lacks some or all
+// of the unsynced writes.
 //
 // PostgreSQL, TLS, HTTP, clock skew and TCP flow control are not simulated. Package
-// internal/test/cluster tests those with real processes.
+// internal/test/cluster tests these aspects with real processes.
 package sim

@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// fault is a kind of event. Its function inject returns when the fault is over, and reports
+// fault is a kind of event. The function fault.inject returns when the fault is over, and reports
 // whether the fault could be injected.
 type fault struct {
 	name   string
 	inject func(strike) bool
 }
 
-// strike is an event together with the machines that it affects.
+// strike is an event together with the machines that the event affects.
 type strike struct {
 	*world
 	event
@@ -84,7 +84,7 @@ func (s strike) during(level *atomic.Int32) bool {
 	return s.until(func() { level.Add(-1) })
 }
 
-// down ends a machine's process with the given function, and starts a new process when the fault
+// down stops a machine's process with the given function, and starts a new process when the fault
 // is over.
 func (s strike) down(m *machine, stop func(*process)) bool {
 	if !m.busy.try() {
@@ -160,8 +160,8 @@ func (w *world) addresses(except ...string) []string {
 	return slices.DeleteFunc(all, func(ip string) bool { return slices.Contains(except, ip) })
 }
 
-// cutBetween cuts the links from one group of machines to another. If its last argument is true,
-// it also cuts the links in the reverse direction.
+// cutBetween cuts the links from one group of machines to another. If the last argument is true,
+// the links in the reverse direction are cut too.
 func (s strike) cutBetween(from, to []string, both bool) (heals []func()) {
 	breaks := !s.chance(9, 4)
 	for _, a := range from {
@@ -193,8 +193,8 @@ func (s strike) cutOneWay() bool {
 	return s.until(s.cutBetween(from, to, false)...)
 }
 
-// rejectOneWay makes messages get lost in one direction only. A cut cannot do that, because it
-// either just delays messages or breaks both directions.
+// rejectOneWay makes messages get lost in one direction only. Cutting a link cannot have that
+// effect, because a cut either just delays messages or breaks both directions.
 func (s strike) rejectOneWay() bool {
 	var heals []func()
 	from, to := s.oneWay()
@@ -207,7 +207,7 @@ func (s strike) rejectOneWay() bool {
 }
 
 // isolate separates a node from the other nodes, and sometimes from Consul. Clients can still
-// reach it.
+// reach the node.
 func (s strike) isolate() bool {
 	heals := s.cutBetween([]string{s.victim.ip}, s.addresses(append([]string{s.victim.ip}, clientIPs...)...), true)
 	if s.chance(0, 2) {
@@ -230,9 +230,9 @@ func (s strike) slowNetwork() bool {
 	return s.until(heals...)
 }
 
-// breakConnections repeatedly resets a node's connections, losing the data in flight. Sometimes it
-// resets only the connections that the node opened, so that its peers' own connections show no
-// sign of the loss.
+// breakConnections repeatedly resets a node's connections, losing the data in flight. Sometimes
+// only the connections that the node opened are reset, so that the connections that the peers
+// opened show no sign of the loss.
 func (s strike) breakConnections() bool {
 	d := newDice(uint64(s.variant), 0)
 	for end := time.Now().Add(s.lasts); time.Now().Before(end); pass(time.Millisecond + d.upTo(300*time.Millisecond)) {
@@ -291,7 +291,7 @@ func (s strike) emptyConsul() bool {
 	return true
 }
 
-// restoreConsul takes a snapshot, and restores it when the fault is over.
+// restoreConsul takes a snapshot of Consul, and restores the snapshot when the fault is over.
 func (s strike) restoreConsul() bool {
 	snapshot := s.consul.Snapshot()
 	if s.chance(0, 2) {
@@ -309,7 +309,7 @@ func (s strike) cutConsul() bool {
 	return s.until(p.loseConsul())
 }
 
-// loseConsul makes the process's requests to Consul fail until heal is called.
+// loseConsul makes the process's requests to Consul fail until the returned function is called.
 func (p *process) loseConsul() (heal func()) {
 	p.consul.Cut()
 	return func() {

@@ -10,16 +10,16 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// ledger is the workload for the kinds in program_test.go. It checks that money is conserved, that
-// messages between two grains arrive once and in order, that reminders run once and never early,
-// and that callers get correct outcomes.
+// ledger is the workload for the kinds in program_test.go. The workload checks that money is
+// conserved, that messages between two grains arrive once and in order, that reminders run once
+// and never early, and that callers get correct outcomes.
 type ledger struct {
 	world                     *world
 	accounts, vaults, tellers []string
 
 	mu sync.Mutex // guards the fields below
-	// The map orders holds the results of calls to accounts, and the map forwards holds the
-	// results of calls to tellers. Both are keyed by ID.
+	// ledger.orders holds the results of calls to accounts, and ledger.forwards holds the results
+	// of calls to tellers. Both maps are keyed by ID.
 	orders, forwards map[int]result
 }
 
@@ -120,7 +120,7 @@ func (l *ledger) check(c *client.Client) bool {
 	return !l.world.failed()
 }
 
-// read returns the states of all grains, and reports any violations that their handlers have
+// read returns the states of all grains, and reports any violations that the grains' handlers have
 // recorded.
 func (l *ledger) read(ctx context.Context, c *client.Client) (map[string]account, error) {
 	states := make(map[string]account)
@@ -140,7 +140,7 @@ func (l *ledger) read(ctx context.Context, c *client.Client) (map[string]account
 }
 
 // underWay returns nil if all messages and reminders have arrived and the balances add up to zero.
-// Otherwise its error describes one discrepancy.
+// Otherwise the error describes one discrepancy.
 func underWay(states map[string]account) error {
 	total, deposited := int64(0), make(map[int]bool)
 	for _, a := range states {
@@ -170,8 +170,8 @@ func underWay(states map[string]account) error {
 	return nil
 }
 
-// checkOutcomes compares the outcome that each caller got with the number of times that its
-// operation was applied.
+// checkOutcomes compares the outcome that each caller got with the number of times that the
+// caller's operation was applied.
 func (l *ledger) checkOutcomes(results map[int]result, counts map[int]int) {
 	for id, r := range results {
 		switch n := counts[id]; {

@@ -22,7 +22,8 @@ var (
 	clientOptions = []client.Options{{}, {OneNode: true}, {GRPC: true}, {Unary: true}}
 )
 
-// workload is one way of using the cluster, together with checks of its guarantees.
+// workload is one way of using the cluster, together with checks of the guarantees that apply to
+// that use.
 type workload interface {
 	// begin prepares a round, and returns the number of workers to start.
 	begin() (workers int)
@@ -101,7 +102,8 @@ func (l *load) stop() bool {
 	return finished && w.eventually("every client and every node reaches every shard", l.reachAll)
 }
 
-// reachAll writes to each shard through one of the clients, and reads from it through every node.
+// reachAll writes to each shard through one of the clients, and reads from each shard through
+// every node.
 func (l *load) reachAll(ctx context.Context) error {
 	keys, members := keyOfEachShard(l.world.shards, len(l.clients)), l.world.members()
 	errs := make([]error, len(keys))
@@ -182,7 +184,7 @@ func (k *worker) attempt(call func(context.Context) error) result {
 }
 
 // write performs a write. Half of the writes get an idempotency key, and are retried until their
-// outcome is known. For the other half, the given function receives an empty key.
+// outcome is known. For the other half, the given function receives an empty idempotency key.
 func (k *worker) write(call func(ctx context.Context, key string) error) result {
 	if k.oneIn(2) {
 		return k.attempt(func(ctx context.Context) error { return call(ctx, "") })
@@ -197,9 +199,9 @@ func (k *worker) write(call func(ctx context.Context, key string) error) result 
 	return last
 }
 
-// insist retries a write with the same idempotency key until it succeeds or its handler refuses
-// it. No other error ends the retries, because such an error does not reveal whether an earlier
-// attempt was applied.
+// insist retries a write with the same idempotency key until the write succeeds or the handler
+// refuses it. No other error ends the retries, because such an error does not reveal whether an
+// earlier attempt was applied.
 func (k *worker) insist(key string, call func(ctx context.Context, key string) error) result {
 	for {
 		r := k.attempt(func(ctx context.Context) error { return call(ctx, key) })

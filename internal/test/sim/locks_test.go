@@ -9,14 +9,15 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// locks is the workload for one lock and the map entry that it guards. It checks that the lock has
-// one holder at a time, and that fencing tokens and versions increase, even across a restore.
+// locks is the workload for one lock and the map entry that the lock guards. The workload checks
+// that the lock has one holder at a time, and that fencing tokens and versions increase, even
+// across a restore.
 type locks struct {
 	world *world
 
 	mu sync.Mutex // guards the fields below
-	// holder is the latest lease that was still valid when its caller got it. It is nil once that
-	// lease is released.
+	// holder is the latest lease that was still valid when its caller got it. The field is nil
+	// once that lease is released.
 	holder *handles.Lease
 	// token and version are the highest values that any caller has received.
 	token, version uint64
@@ -53,7 +54,7 @@ func (l *locks) leave(lease *handles.Lease) {
 	}
 }
 
-// enter checks a new lease. The argument before is the highest token that had been received when
+// enter checks a new lease. The second argument is the highest token that had been received when
 // the lease was requested.
 func (l *locks) enter(lease *handles.Lease, before uint64) {
 	l.mu.Lock()

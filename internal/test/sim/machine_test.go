@@ -21,11 +21,12 @@ const (
 	backupDir = "/backups"
 )
 
-// machine is a computer that runs one node, restarting it as a new process after each fault.
+// machine is a computer that runs one node. The node is restarted as a new process after each
+// fault.
 type machine struct {
 	world    *world
 	name, ip string
-	member   atomic.Bool // whether its node belongs to the cluster
+	member   atomic.Bool // whether the machine's node belongs to the cluster
 	// busy is held by whichever fault is currently stopping or starting the machine's process.
 	busy claim
 	// upgraded is true if the next process will run the newer program.
@@ -69,7 +70,7 @@ func (m *machine) join(upgraded bool) {
 	m.start()
 }
 
-// last returns the machine's latest process, which may have ended.
+// last returns the machine's latest process, which may have exited.
 func (m *machine) last() *process {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -94,8 +95,8 @@ func (m *machine) leads() bool {
 	return slices.ContainsFunc(store.Members(), func(r replicated.Member) bool { return r.Leads && r.ID == store.Member() })
 }
 
-// start starts a new process. It does not wait for the node, which may not become ready until
-// other nodes start.
+// start starts a new process. The method does not wait for the node, which may not become ready
+// until other nodes start.
 func (m *machine) start() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -150,8 +151,8 @@ func (p *process) restart() {
 	}
 }
 
-// before is the hook that runs ahead of each step of the replicated store. It delays the step to
-// simulate disk latency, disk faults and pauses.
+// before is the hook that runs ahead of each step of the replicated store. The hook delays the
+// step to simulate disk latency, disk faults and pauses.
 func (p *process) before(step replicated.Step) {
 	if step == replicated.StepSave {
 		pass(p.disk.saveTime())
@@ -167,7 +168,7 @@ func (p *process) before(step replicated.Step) {
 	}
 }
 
-// pause blocks the process's I/O until resume is called.
+// pause blocks the process's I/O until the returned function is called.
 func (p *process) pause() (resume func()) {
 	p.paused.Add(1)
 	p.consul.Stall()
@@ -180,13 +181,14 @@ func (p *process) pause() (resume func()) {
 	}
 }
 
-// crash ends the process immediately. The given percentage of its unsynced writes survives.
+// crash kills the process immediately. The given percentage of the process's unsynced writes
+// survives.
 func (p *process) crash(unsyncedPercent int) {
 	if p.dead.Swap(true) {
 		return
 	}
-	// Disconnect the process before copying the disk. Otherwise it could acknowledge a write that
-	// is not in the copy.
+	// Disconnect the process before copying the disk. Otherwise the process could acknowledge a
+	// write that is not in the copy.
 	p.host.Kill()
 	p.consul.Cut()
 	p.disk.crash(p.files, unsyncedPercent)
@@ -197,7 +199,8 @@ func (p *process) crash(unsyncedPercent int) {
 	}()
 }
 
-// terminate stops the process as SIGTERM does, and kills it if that takes too long.
+// terminate stops the process as SIGTERM does, and kills the process if the shutdown takes too
+// long.
 func (p *process) terminate() {
 	p.cancel()
 	stopped := make(chan struct{})
@@ -230,8 +233,9 @@ type authority struct{ *clustertest.Client }
 func (authority) Watch(context.Context) {}
 func (authority) Close()                {}
 
-// watchedLog is a log handler that passes cues to the waiting events. It reports a violation if a
-// message is one of those in the variable defects. It discards the output of a crashed process.
+// watchedLog is a log handler that passes cues to the waiting events. The handler reports a
+// violation if a message is listed in the variable defects. The handler discards the output of a
+// crashed process.
 type watchedLog struct {
 	slog.Handler
 

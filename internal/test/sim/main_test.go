@@ -70,7 +70,7 @@ func TestSimulation(t *testing.T) {
 }
 
 // runHere runs one seed and then exits the process, because the goroutines of crashed nodes would
-// keep the bubble from ending.
+// keep the synctest bubble from ending.
 func runHere(t *testing.T, seed uint64) {
 	t.Helper()
 	present := time.Now().Add(time.Minute)
@@ -107,7 +107,7 @@ func endWithStacks(why string) {
 	os.Exit(1)
 }
 
-// campaign runs each seed in its own process, and sums up their reports.
+// campaign runs each seed in its own process, and sums up the seeds' reports.
 type campaign struct {
 	*testing.T
 

@@ -17,8 +17,8 @@ import (
 // operatorPatience is how long the operator waits for the cluster's status to allow the next step.
 const operatorPatience = 15 * time.Second
 
-// operator maintains the cluster as the manual describes. It bases its decisions only on the
-// cluster's status.
+// operator maintains the cluster as the manual describes. The operator bases its decisions only on
+// the cluster's status.
 type operator struct {
 	world *world
 	// busy is held while disks are replaced or the number of nodes changes.
@@ -46,7 +46,7 @@ func (o *operator) ask(preferred *machine) *node.Node {
 	return nil
 }
 
-// order sets the state of the named node. It preferably sends the request to the node on the given
+// order sets the state of the named node. The request is preferably sent to the node on the given
 // machine.
 func (o *operator) order(via *machine, name, state string) error {
 	n := o.ask(via)
@@ -61,8 +61,8 @@ func (o *operator) order(via *machine, name, state string) error {
 }
 
 // settled succeeds if a node's status lists exactly the current members, with the right number of
-// voters. It also removes any listed node that has left permanently, because restoring Consul can
-// bring such nodes back into the status.
+// voters. The method also removes any listed node that has left permanently, because restoring
+// Consul can bring such nodes back into the status.
 func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterServiceStatusResponse, error) {
 	n := o.ask(via)
 	if n == nil {
@@ -100,8 +100,8 @@ func summary(status *quernv1.ClusterServiceStatusResponse) (text string) {
 	return text
 }
 
-// awaitSettled waits until the status shows that the cluster can tolerate the loss of a disk. It
-// returns false on a timeout.
+// awaitSettled waits until the status shows that the cluster can tolerate the loss of a disk. The
+// result is false on a timeout.
 func (o *operator) awaitSettled(via *machine) bool {
 	return poll(operatorPatience, 20*time.Millisecond, o.settledAt(via)) == nil
 }
@@ -113,8 +113,8 @@ func (o *operator) settledAt(via *machine) func(context.Context) error {
 	}
 }
 
-// healthy succeeds if all members are running and report a healthy cluster. It uncordons any nodes
-// that were left cordoned or draining.
+// healthy succeeds if all members are running and report a healthy cluster. The method also
+// uncordons any nodes that were left cordoned or draining.
 func (o *operator) healthy(ctx context.Context) error {
 	for _, m := range o.world.members() {
 		if m.running() == nil {
@@ -137,8 +137,8 @@ func (o *operator) healthy(ctx context.Context) error {
 }
 
 // drain drains or cordons a node temporarily, so that its shards later return to the same process.
-// If the argument forget is true, or if uncordoning fails, the node stays cordoned until the
-// method healthy uncordons it.
+// If the argument forget is true, or if uncordoning fails, the node stays cordoned until
+// operator.healthy uncordons it.
 func (o *operator) drain(m, via *machine, lasts time.Duration, cordon, forget bool) bool {
 	state := "draining"
 	if cordon {
@@ -153,7 +153,7 @@ func (o *operator) drain(m, via *machine, lasts time.Duration, cordon, forget bo
 }
 
 // replaceDisks replaces the disk of one machine, or of two machines in turn. Before each
-// replacement, it waits until the status allows it.
+// replacement, the operator waits until the cluster's status shows that losing a disk is safe.
 func (o *operator) replaceDisks(first, second *machine, downtime time.Duration, both bool) bool {
 	if !o.busy.try() {
 		return false
@@ -179,7 +179,7 @@ func (o *operator) replaceDisk(m, via *machine, downtime time.Duration) bool {
 	return true
 }
 
-// resize adds one or two nodes, or permanently removes one.
+// resize adds one or two nodes, or permanently removes one node.
 func (o *operator) resize(m *machine, grow, two bool) bool {
 	if !o.busy.try() {
 		return false
@@ -207,7 +207,7 @@ func (o *operator) resize(m *machine, grow, two bool) bool {
 	o.world.log.Info("the operator retires a node", "node", m.name)
 	m.last().terminate()
 	m.member.Store(false)
-	o.awaitSettled(m) // This also removes the node from the cluster.
+	o.awaitSettled(m) // This call also removes the node from the cluster.
 	return true
 }
 
@@ -226,7 +226,7 @@ func (o *operator) finishUpgrade() bool {
 	return true
 }
 
-// takeBackup tells a node to write a backup, and copies the backup off its disk.
+// takeBackup tells a node to write a backup, and copies the backup off the node's disk.
 func (o *operator) takeBackup(m *machine) bool {
 	p, b := m.last(), &backup{files: vfs.NewMem(), step: o.world.steps.Load()}
 	n := p.node.Load()

@@ -27,8 +27,8 @@ type plan struct {
 	// round, which runs only if a backup was taken.
 	schedule, afterRestore []event
 	// idleFrom, if not zero, is the time in the first round at which the clients stop. The cluster
-	// must then recover without any calls from them. Such calls cause traffic between the nodes,
-	// which could mask a bug.
+	// must then recover without any calls from the clients. Such calls cause traffic between the
+	// nodes, which could mask a bug.
 	idleFrom time.Duration
 }
 
@@ -54,11 +54,11 @@ type settings struct {
 type event struct {
 	at, lasts time.Duration
 	kind      *fault
-	// cue, if not empty, delays the event until a node logs this message. The delay is at most
-	// cuePatience.
+	// cue, if not empty, delays the event until a node logs the message in this field. The delay
+	// is at most the timeout cuePatience.
 	cue string
-	// The fields node and other select two different nodes among the members at the time of the
-	// event. If the field leader is true, the first of the two is the Raft leader instead.
+	// event.node and event.other select two different nodes among the members at the time of the
+	// event. If event.leader is true, the first of the two nodes is the Raft leader instead.
 	node, other int
 	leader      bool
 	// variant seeds the fault's remaining random choices.
@@ -141,7 +141,7 @@ func drawKinds(d dice) (kinds []*fault) {
 				kinds = append(kinds, oneOf(d, family...))
 			}
 		}
-		if operations := families[len(families)-1]; d.oneIn(2) { // Operator actions change the cluster the most, so they get an extra chance to be chosen.
+		if operations := families[len(families)-1]; d.oneIn(2) { // Operator actions change the cluster more than other faults do, so operator actions get an extra chance to be chosen.
 			kinds = append(kinds, oneOf(d, operations...))
 		}
 	}
@@ -149,8 +149,8 @@ func drawKinds(d dice) (kinds []*fault) {
 }
 
 // drawSchedule draws events of a few kinds. Events of the same kind are similar: most have about
-// the same duration, and they may all hit the same machine, so that the other machines keep a
-// majority.
+// the same duration, and all events of a kind may hit the same machine, so that the other machines
+// keep a majority.
 func drawSchedule(d dice, length time.Duration) (events []event) {
 	type habit struct {
 		scale time.Duration

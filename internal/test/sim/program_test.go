@@ -32,7 +32,7 @@ type account struct {
 	// have not returned yet.
 	Declining int
 	// Wired holds the IDs of the payments that this grain handed to a teller. Deposits holds the
-	// IDs of the payments that tellers delivered to it.
+	// IDs of the payments that tellers delivered to this grain.
 	Wired, Deposits []int
 	// Reminders holds the due time of each pending reminder.
 	Reminders map[int]time.Time
@@ -192,14 +192,15 @@ func (a *account) wire(t *grains.Turn, o order) (none, error) {
 	return none{}, nil
 }
 
-// forwardRefused refunds a wire transfer that a teller has refused. A teller refuses messages if
-// its backlog has grown too long because its inner calls keep failing.
+// forwardRefused refunds a wire transfer that a teller has refused. A teller refuses messages when
+// its backlog has grown too long, which happens if the teller's own calls to other grains keep
+// failing.
 func (a *account) forwardRefused(t *grains.Turn, r grains.Refused[order]) error {
 	_, err := a.deposit(t, r.In)
 	return err
 }
 
-// forward is a slow handler with an inner call. Clients also call it directly.
+// forward is a slow handler that calls another grain. Clients also call this handler directly.
 func (a *account) forward(t *grains.SlowTurn, o order) (none, error) {
 	work := time.NewTimer(o.Takes)
 	defer work.Stop()
@@ -230,7 +231,8 @@ func (a *account) remind(t *grains.Turn, o order) (none, error) {
 }
 
 func (a *account) ring(t *grains.Turn, id int) (none, error) {
-	// The grain's clock counts whole milliseconds, so it may be slightly ahead of the machine's.
+	// The grain's clock counts whole milliseconds, so that clock may be slightly ahead of the
+	// machine's clock.
 	switch due, set := a.Reminders[id]; {
 	case !set:
 		a.wrong("reminder %d came twice, or was never set", id)

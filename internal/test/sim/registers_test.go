@@ -17,8 +17,8 @@ import (
 // with a new one, because each such write may double the work of the linearizability check.
 const maxUnknown = 3
 
-// registers is the workload for counters, map entries and transactions. It checks that their
-// history is linearizable.
+// registers is the workload for counters, map entries and transactions. The workload checks that
+// the history of those operations is linearizable.
 type registers struct {
 	world *world
 
@@ -40,9 +40,9 @@ type values [3]int64
 
 const entry = 2
 
-// access is an operation on a group. The first two values in the field change are added to the
-// counters, and the third replaces the map entry unless it is zero. The operation then reads the
-// values that are selected in the field sees.
+// access is an operation on a group. The first two values in access.change are added to the
+// counters, and the third value, if not zero, replaces the map entry. The operation then reads the
+// values that are selected in access.sees.
 type access struct {
 	change values
 	sees   [3]bool
@@ -74,7 +74,7 @@ func (r *registers) begin() int {
 	return 3
 }
 
-// group returns the open group with the given index, and replaces it first if necessary.
+// group returns the open group with the given index, and replaces the group first if necessary.
 func (r *registers) group(place int) *group {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -145,14 +145,14 @@ func (g *group) transact(ctx context.Context, txn *handles.Txn, n int64) (seen v
 	return seen, nil
 }
 
-// number returns the number in a map entry, or zero if it is absent.
+// number returns the number in a map entry, or zero if the entry is absent.
 func number(v handles.MapValue) int64 {
 	n, _ := strconv.ParseInt(string(v.Value), 10, 64)
 	return n
 }
 
-// record adds an operation to a group's history. It omits an operation that was reported as not
-// done, so the check fails if that operation had any effect.
+// record adds an operation to a group's history. An operation that was reported as not done is
+// omitted, so the check fails if that operation had any effect.
 func (r *registers) record(g *group, a access, seen values, res result) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -14,8 +14,8 @@ import (
 )
 
 // shelves is the workload for states that contain a map, a slice and a time. Every write modifies
-// all three in place. Many writes are then refused, fail, or leave a value that cannot be stored.
-// Those writes must leave no trace, and the others must survive every restart.
+// all three values in place. Many writes are then refused, fail, or leave a value that cannot be
+// stored. Those writes must leave no trace, and the successful writes must survive every restart.
 type shelves struct {
 	world *world
 
@@ -30,7 +30,7 @@ const (
 )
 
 // shelf stores its history redundantly in three fields, so a field that was not rolled back
-// contradicts the others.
+// contradicts the other two fields.
 type shelf struct {
 	Log     []stocking
 	Bins    map[int]*bin

@@ -34,8 +34,8 @@ type world struct {
 	machines []*machine
 	operator operator
 	prompter prompter
-	// steps is a logical clock that counts the calls and returns of operations. It orders events
-	// that have the same time on the bubble's clock.
+	// steps is a logical clock that counts the calls and returns of operations. This clock orders
+	// events that have the same time on the bubble's clock.
 	steps      atomic.Int64
 	operations atomic.Int64
 	storming   atomic.Bool
@@ -85,7 +85,8 @@ func (w *world) run() {
 	}
 }
 
-// round runs a schedule under load, and then runs all checks. It reports whether they passed.
+// round runs a schedule under load, and then runs all checks. The result reports whether the
+// checks passed.
 func (w *world) round(l *load, schedule []event) bool {
 	l.start()
 	w.storm(schedule)
@@ -101,7 +102,7 @@ func (w *world) round(l *load, schedule []event) bool {
 		w.checkReplicasEqual()
 }
 
-// storm injects the faults of a schedule, and returns when the last one is over.
+// storm injects the faults of a schedule, and returns when the last fault is over.
 func (w *world) storm(schedule []event) {
 	w.storming.Store(true)
 	defer w.storming.Store(false)
@@ -154,8 +155,8 @@ func (w *world) failed() bool {
 	return len(w.violations) > 0
 }
 
-// eventually waits until check succeeds, and records a violation if that takes longer than
-// progressBound. It returns false if the run has had any violation.
+// eventually waits until the given function succeeds, and records a violation if the wait takes
+// longer than progressBound. The result is false if the run has had any violation.
 func (w *world) eventually(what string, check func(context.Context) error) bool {
 	logged := time.Now()
 	err := poll(progressBound, 250*time.Millisecond, func(ctx context.Context) error {
@@ -203,8 +204,8 @@ func (w *world) logger(who string) *slog.Logger {
 // pass sleeps in simulated time.
 func pass(d time.Duration) { time.Sleep(d) }
 
-// claim gives one fault at a time exclusive access to a resource. Unlike a mutex, it does not stop
-// the bubble's clock while a goroutine waits for it.
+// claim gives one fault at a time exclusive access to a resource. Unlike a mutex, a claim does not
+// stop the synctest bubble's clock while a goroutine waits for the claim.
 type claim chan struct{}
 
 func newClaim() claim { return make(claim, 1) }

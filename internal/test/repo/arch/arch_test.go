@@ -18,9 +18,9 @@ import (
 // root is the module's root, relative to this directory.
 const root = "../../../.."
 
-// layers lists, for each top-level directory, the parts of this module that its non-test code may
-// import. A directory may always import its own packages, and those listed in the variable
-// everywhere.
+// layers lists, for each top-level directory, the parts of this module that the directory's
+// non-test code may import. A directory may always import its own packages, and the packages
+// listed in the variable named everywhere.
 var layers = map[string][]string{
 	"docs":     {},
 	"failure":  {},
@@ -53,7 +53,7 @@ var layers = map[string][]string{
 var everywhere = []string{"failure", "internal", "keyspace"}
 
 // confined lists packages that only certain directories may import. Each path includes its
-// subdirectories. Paths in this module are relative to its root.
+// subdirectories. Paths in this module are relative to the module's root.
 var confined = []struct {
 	path string
 	to   []string
@@ -83,7 +83,8 @@ var confined = []struct {
 	{"testing", []string{"cluster/clustertest", "storage/storagetest", "grains/grainstest", "internal/test"}, "it is only for tests and test support"},
 }
 
-// barred lists imports that are forbidden in one directory, although they are allowed elsewhere.
+// barred lists imports that are forbidden in one directory, although the same imports are allowed
+// elsewhere.
 var barred = []struct {
 	folder string
 	paths  []string
@@ -111,8 +112,8 @@ var unlinked = map[string][]string{
 	"serve":   {"bench", "client"},
 }
 
-// TestLayering checks the import rules. It parses the files itself instead of running "go list",
-// so that a changed import invalidates the test cache.
+// TestLayering checks the import rules. The test parses the files itself instead of running "go
+// list", so that a changed import invalidates the test cache.
 func TestLayering(t *testing.T) {
 	t.Parallel()
 
@@ -212,7 +213,7 @@ func checkBarred(t *testing.T, from, imp string) {
 }
 
 // readImports returns the imports of each directory's non-test code. Paths in this module are
-// relative to its root, and the root itself is ".".
+// relative to the module's root, and the root itself is ".".
 func readImports(t *testing.T) map[string][]string {
 	t.Helper()
 	module := modulePath(t)
@@ -267,7 +268,8 @@ func importsOf(t *testing.T, specs []*ast.ImportSpec, module string) []string {
 }
 
 // reachable returns the packages that the given package imports, directly or through other
-// packages of this module. It maps each package to the chain of imports that leads to it.
+// packages of this module. The result maps each package to the chain of imports that leads to that
+// package.
 func reachable(imports map[string][]string, from string) map[string][]string {
 	chains := map[string][]string{from: {from}}
 	for queue := []string{from}; len(queue) > 0; queue = queue[1:] {
@@ -309,8 +311,8 @@ func modulePath(t *testing.T) string {
 }
 
 // ours reports whether imp is in this module. readImports has removed the module path from imp, so
-// ours looks at the first path element. This works because no external import starts with the name
-// of one of our directories.
+// this function looks at the first path element. The first element is enough because no external
+// import starts with the name of one of our directories.
 func ours(imp string) bool {
 	_, ok := layers[top(imp)]
 	return ok
@@ -321,8 +323,8 @@ func top(path string) string {
 	return first
 }
 
-// under reports whether path equals prefix or is inside it. The prefix "." matches only the root
-// package.
+// under reports whether path equals prefix or is inside the directory prefix. The prefix "."
+// matches only the root package.
 func under(path, prefix string) bool {
 	return path == prefix || strings.HasPrefix(path, prefix+"/")
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // TestParts enforces the rules for the parts of a shard. The package comment of actors states
-// those rules. The test finds the parts in the code, so a new part is checked as soon as it is
-// added to the shard.
+// those rules. The test finds the parts in the code, so a new part is checked as soon as the part
+// is added to the shard.
 func TestParts(t *testing.T) {
 	t.Parallel()
 
@@ -24,7 +24,7 @@ func TestParts(t *testing.T) {
 	checkPosts(t, p)
 }
 
-// checkFields checks that only the files of a part touch its fields.
+// checkFields checks that only the files of a part access that part's fields.
 func checkFields(t *testing.T, p *actorsPackage) {
 	t.Helper()
 	owners, names := p.fieldOwners(t), make(map[string]bool)
@@ -100,8 +100,8 @@ func loadActors(t *testing.T) *actorsPackage {
 	return p
 }
 
-// sourceImports are the packages whose generic code returns types of package actors. Loading
-// only these keeps the test fast, even if the build cache is empty.
+// sourceImports are the packages whose generic code returns types of package actors. Loading only
+// these packages keeps the test fast, even if the build cache is empty.
 var sourceImports = map[string]bool{"cmp": true, "iter": true, "maps": true, "slices": true, "sync/atomic": true}
 
 // fewImports is an importer that imports the packages in sourceImports, and fails for all others.

@@ -39,7 +39,7 @@ var (
 )
 
 // rules returns the rules in deploy/alerts.yaml and their names. To make the alerts fire quickly,
-// it removes the "for" clauses and shortens all ranges to 10 seconds.
+// the function removes the "for" clauses and shortens all ranges to 10 seconds.
 func rules(t *testing.T) (text []byte, names map[string]bool) {
 	t.Helper()
 	text = []byte(read(t, "../../../../deploy/alerts.yaml"))
@@ -86,8 +86,8 @@ func room(t *testing.T) int64 {
 	return int64(disk.Bavail) * disk.Bsize
 }
 
-// openLone opens a single node with a low resident limit. Its certificate and its user's access
-// both expire soon.
+// openLone opens a single node with a low resident limit. The node's certificate and the user in
+// the node's access file both expire soon.
 func openLone(t *testing.T) (node *quern.Node, access string) {
 	t.Helper()
 	folder := t.TempDir()
@@ -115,8 +115,8 @@ func openMember(t *testing.T) member {
 	return m
 }
 
-// openReplicas opens a replicated cluster of three nodes, closes one of them, and returns one of
-// the others.
+// openReplicas opens a replicated cluster of three nodes, closes one node, and returns one of the
+// two running nodes.
 func openReplicas(t *testing.T, consul string) *quern.Node {
 	t.Helper()
 	var nodes [3]*quern.Node
@@ -174,8 +174,8 @@ func TestAlertsFire(t *testing.T) {
 	}
 	testcert.Replace(t, access, []byte("users: nobody knows"))
 	m.turnClock(t)
-	// These causes are repeated until their alerts fire. The other conditions persist by
-	// themselves.
+	// The following faults are repeated until their alerts fire. The conditions of the other
+	// alerts persist by themselves.
 	keys := 0
 	causes := map[string]func(context.Context) error{
 		"QuernDefect":       func(ctx context.Context) error { _, err := breaks.Call(ctx, lone, "k", 0); return err },

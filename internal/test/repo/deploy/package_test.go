@@ -10,8 +10,9 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// TestPackage builds the Debian package around a stub that only prints a version. It installs the
-// package in a temporary directory, verifies the systemd unit, and purges the package.
+// TestPackage builds the Debian package around a stub that only prints a version. The test
+// installs the package in a temporary directory, verifies the systemd unit, and purges the
+// package.
 func TestPackage(t *testing.T) {
 	t.Parallel()
 	for _, tool := range []string{"dpkg-deb", "dpkg", "deb-systemd-helper", "systemd-sysusers", "systemd-analyze"} {

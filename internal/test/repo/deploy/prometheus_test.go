@@ -47,7 +47,7 @@ func (o *output) String() string {
 }
 
 // start starts a server that evaluates rules and scrapes the nodes' HTTP addresses. Each node is a
-// separate job, so the rules treat it as a separate cluster.
+// separate job, so the rules treat each node as a separate cluster.
 func start(t *testing.T, rules []byte, nodes ...string) *prometheus {
 	t.Helper()
 	program, err := nodeproc.Find("prometheus", "prometheus")
@@ -80,7 +80,7 @@ func start(t *testing.T, rules []byte, nodes ...string) *prometheus {
 			return false
 		}
 		p.url = "http://" + found[1]
-		return strings.Contains(said.String(), "Server is ready") // Prometheus listens before it is ready, so check its log
+		return strings.Contains(said.String(), "Server is ready") // Prometheus listens before it is ready, so check the log for readiness
 	})
 	version, _ := exec.CommandContext(t.Context(), program, "--version").CombinedOutput()
 	first, _, _ := strings.Cut(string(version), "\n")

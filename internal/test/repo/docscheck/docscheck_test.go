@@ -38,7 +38,7 @@ var (
 )
 
 // TestReferences checks that every Go file mentioned in a document exists. If the document also
-// names an identifier in that file, the file must declare it.
+// names an identifier in that file, the file must declare the identifier.
 func TestReferences(t *testing.T) {
 	t.Parallel()
 	for _, doc := range documents(t) {
@@ -73,7 +73,7 @@ func checkReference(t *testing.T, doc, file, name, method string) {
 	t.Errorf("%s names %s in %s, which does not declare it", doc, name, file)
 }
 
-// locate returns the files to which a path in a document can refer. It tries the path relative to
+// locate returns the files to which a path in a document can refer. The path is tried relative to
 // the root, then relative to the document, and then as a suffix of any path.
 func locate(t *testing.T, doc, file string) []string {
 	t.Helper()
@@ -116,8 +116,8 @@ func declares(t *testing.T, file, name, method string) bool {
 	return false
 }
 
-// specifies reports whether s declares a type, constant or variable with the given name. If member
-// is not empty, s must declare a type with that field or interface method.
+// specifies reports whether s declares a type, constant or variable with the given name. If the
+// argument member is not empty, s must declare a type with that field or interface method.
 func specifies(s ast.Spec, name, member string) bool {
 	switch s := s.(type) {
 	case *ast.TypeSpec:
@@ -216,8 +216,8 @@ func TestMakeHelp(t *testing.T) {
 }
 
 // TestLongTests checks the test names that the Makefile reserves for "make test-long". Each name
-// must match exactly one test. .ci/run skips tests by name, so it would also skip a test with the
-// same name in another package.
+// must match exactly one test. .ci/run skips tests by name, so the script would also skip a test
+// with the same name in another package.
 func TestLongTests(t *testing.T) {
 	t.Parallel()
 	declared, test := make(map[string][]string), regexp.MustCompile(`(?m)^func (Test\w+)\(`)

@@ -14,7 +14,8 @@ import (
 const engineNotice = "It is part of Quern's engine; programs do not import it."
 
 // TestEnginePackagesAreLabeled checks that the first paragraph of each engine package's comment
-// tells users not to import it. Internal packages are exempt because the compiler protects them.
+// tells users not to import the package. Internal packages are exempt because the compiler already
+// prevents such imports.
 func TestEnginePackagesAreLabeled(t *testing.T) {
 	t.Parallel()
 	packages, err := manual.Packages(root)
@@ -37,7 +38,7 @@ func TestEnginePackagesAreLabeled(t *testing.T) {
 	}
 }
 
-// packageComment returns the comment of the package in dir, or "" if it has none.
+// packageComment returns the comment of the package in dir, or "" if the package has no comment.
 func packageComment(t *testing.T, dir string) string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(root, dir, "*.go"))

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestForms tests the patterns for references and make commands. If they matched nothing, the
-// other tests would pass without checking anything.
+// TestForms tests the patterns for references and make commands. If the patterns matched nothing,
+// the other tests would pass without checking anything.
 func TestForms(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string][]string{

@@ -1,5 +1,5 @@
-// Package listings runs the listings in the manual exactly as they are written. Each section runs
-// in an empty directory, and a listing's language determines how it is tested:
+// Package listings runs the listings in the manual exactly as they are written. Each section of a
+// page runs in an empty directory, and a listing's language determines how the listing is tested:
 //
 //   - sh is run by bash. A command that runs until Ctrl-C is interrupted at the end of its
 //     section. If a section does not start its own node, it uses a node that is shared by the
@@ -14,8 +14,8 @@
 //     the tests in cluster/consul must cover.
 //
 // docs/start.md runs as a whole, in one shell and one directory. If a listing on that page begins
-// with a file name, it is saved to that file. A text listing is the expected output of the
-// preceding commands.
+// with a file name, the listing is saved to that file. A text listing is the expected output of
+// the preceding commands.
 //
 // The listings use fixed ports, so the tests run in their own network namespace.
 package listings

@@ -26,13 +26,14 @@ import (
 
 const (
 	root = "../../../.."
-	// binaryEnv holds the path of the quern binary, which is built before the tests enter their
-	// network namespace.
+	// binaryEnv is the environment variable that holds the path of the quern binary, which is
+	// built before the tests enter their network namespace.
 	binaryEnv = "LISTINGS_BINARY"
 	aNode     = "bin/quern serve --data ./quern-data\n"
-	// prelude runs before each listing. It stubs out make, and makes curl fail on HTTP errors. It
-	// also wraps the go command, which then runs in the module's root but writes binaries to the
-	// section's bin directory. "go run" thus runs the program in the section's directory.
+	// prelude runs before each listing. The prelude replaces make with a stub, and makes curl fail
+	// on HTTP errors. The prelude also wraps the go command, which then runs in the module's root
+	// but writes binaries to the section's bin directory. "go run" thus runs the program in the
+	// section's directory.
 	prelude = `PATH=$PWD/installed:$PWD/bin:$PWD/.tools/grpcurl/bin:$PATH
 make() { :; }
 curl() { command curl -sSf "$@"; }
@@ -56,9 +57,9 @@ var (
 
 func TestMain(m *testing.M) { os.Exit(enter(m)) }
 
-// enter runs the tests in their own network namespace if the machine allows it.
+// enter runs the tests in their own network namespace if the machine allows namespaces.
 func enter(m *testing.M) int {
-	_ = os.Unsetenv("QUERN_ADDR") // if it stayed set, the listings would wait for the developer's own node
+	_ = os.Unsetenv("QUERN_ADDR") // if the variable stayed set, the listings would wait for the developer's own node
 	if clusterproc.Entered() {
 		if err := clusterproc.Begin(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -157,7 +158,8 @@ type sharedNode struct {
 	running *process
 }
 
-// run starts the node if its argument is true. Otherwise it stops the node to free its ports.
+// run starts the node if the argument is true, and otherwise stops the node to free the node's
+// ports.
 func (n *sharedNode) run(wanted bool) {
 	n.t.Helper()
 	switch {
@@ -191,8 +193,8 @@ func newSection(t *testing.T) *section {
 	return s
 }
 
-// shell runs a listing to completion. If the listing runs until Ctrl-C, shell only waits for it to
-// start.
+// shell runs a listing to completion. If the listing runs until Ctrl-C, the method only waits for
+// the listing to start.
 func (s *section) shell(t *testing.T, text string) {
 	t.Helper()
 	for _, m := range target.FindAllStringSubmatch(text, -1) {
@@ -232,8 +234,8 @@ func (s *section) begin(t *testing.T, text string) *process {
 	return l
 }
 
-// session runs the lines of a console listing that start with "$ ", and compares their output with
-// the other lines. An ellipsis matches any text.
+// session runs the lines of a console listing that start with "$ ", and compares the commands'
+// output with the listing's other lines. An ellipsis matches any text.
 func (s *section) session(t *testing.T, text string) {
 	t.Helper()
 	var commands, prints string
@@ -256,7 +258,7 @@ func (s *section) session(t *testing.T, text string) {
 type process struct {
 	cmd    *exec.Cmd
 	text   string
-	output strings.Builder // owned by the reading goroutine until silent is closed
+	output strings.Builder // owned by the reading goroutine until the channel process.silent is closed
 	begun  chan struct{}   // closed when a node is ready or a watch has printed a line
 	silent chan struct{}   // closed when all processes have closed their output
 }
@@ -295,8 +297,8 @@ func start(t *testing.T, folder, text string) *process {
 	return l
 }
 
-// end sends the given signal to the listing's processes, unless the signal is 0. It waits for the
-// listing to exit, and kills any remaining child processes.
+// end sends the given signal to the listing's processes, unless the signal is 0. The method then
+// waits for the listing to exit, and kills any remaining child processes.
 func (l *process) end(t *testing.T, by syscall.Signal) {
 	t.Helper()
 	group := -l.cmd.Process.Pid
@@ -359,7 +361,8 @@ func (s *section) program(t *testing.T, text string) {
 }
 
 // configure checks an HCL listing. If the listing is a configuration, a Consul agent must start
-// with it. If it contains ACL rules, they must appear in the tests of cluster/consul.
+// with that configuration. If the listing contains ACL rules, the rules must appear in the tests
+// of cluster/consul.
 func configure(t *testing.T, text string) {
 	t.Helper()
 	if !strings.Contains(text, "policy =") {
@@ -374,8 +377,8 @@ func configure(t *testing.T, text string) {
 	}
 }
 
-// administrator starts an empty PostgreSQL server at the default address, and connects as its
-// superuser.
+// administrator starts an empty PostgreSQL server at the default address, and connects as the
+// server's superuser.
 func administrator(t *testing.T) *pgx.Conn {
 	t.Helper()
 	server := testservice.Postgres(t)
@@ -404,7 +407,7 @@ func administrator(t *testing.T) *pgx.Conn {
 	return conn
 }
 
-// relay forwards a connection to a Unix socket until either side closes it.
+// relay forwards a connection to a Unix socket until either side closes the connection.
 func relay(from net.Conn, socket string) {
 	defer from.Close()
 	to, err := new(net.Dialer).DialContext(context.Background(), "unix", socket)

@@ -14,7 +14,7 @@ import (
 )
 
 // clonePrelude replaces "git clone" with a link to this module, and takes dependencies from the
-// module cache. If Python is not installed, it uses the one in .tools.
+// module cache. If Python is not installed, the prelude uses the Python in .tools.
 const clonePrelude = `export GOPROXY=off GOSUMDB=off
 git() { ln -s "$LISTINGS_ROOT" quern; }
 go() { command go "${@/=..\/quern/=$LISTINGS_ROOT}"; }
@@ -25,7 +25,7 @@ type -P python3 >/dev/null || python3() { "$LISTINGS_ROOT/.tools/grpcio/python" 
 var fileName = regexp.MustCompile(`^(?://|#) (\w+\.\w+)\n`)
 
 // TestStart follows docs/start.md in one shell, as a reader would. A text listing is the expected
-// output of the shell listing before it.
+// output of the preceding shell listing.
 func TestStart(t *testing.T) {
 	needNetwork(t)
 	if _, err := consulproc.Find(); err != nil {

@@ -10,7 +10,8 @@ import (
 // title matches the number and title of a decision record.
 var title = regexp.MustCompile(`\A# (\d{4}): (.+)\n`)
 
-// decisionTable returns a table of the records in docs/adr. Its links are relative to docs.
+// decisionTable returns a table of the records in docs/adr. The table's links are relative to the
+// directory docs.
 func decisionTable(s *source) (string, error) {
 	files, err := filepath.Glob(filepath.Join(s.root, "docs/adr/*.md"))
 	if err != nil {

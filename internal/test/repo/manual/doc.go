@@ -4,7 +4,7 @@
 //	<!-- generated: NAME -->
 //	<!-- end -->
 //
-// "make docs" writes the table between them, and internal/test/repo/docscheck fails if a table is
-// out of date. To add a table, add a function to [tables]. The function reads the code through a
-// [source].
+// "make docs" writes the table between these two lines, and internal/test/repo/docscheck fails if
+// a table is out of date. To add a table, add a function to [tables]. The function reads the code
+// through a [source].
 package manual

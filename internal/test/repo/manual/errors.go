@@ -17,7 +17,7 @@ type reasonText struct {
 }
 
 // reasons describes every reason in package failure. Reasons with an unknown outcome come first,
-// then the retryable ones, and then the final ones.
+// then the retryable reasons, and then the final reasons.
 var reasons = []reasonText{
 	{failure.OutcomeUnknown, "The reply was lost, or the node or a slow handler failed partway through.", "Retry with the same idempotency key."},
 	{failure.DeadlineExceeded, "Your deadline passed before the reply arrived.", "Retry with the same idempotency key and a longer timeout."},

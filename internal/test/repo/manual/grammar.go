@@ -77,8 +77,8 @@ func commandTable(s *source) (string, error) {
 	return table(rows...), nil
 }
 
-// flagTable returns a table of the flags of all commands except serve. Each row lists the commands
-// that accept the flag.
+// flagTable returns a table of the flags of all commands except "quern serve". Each row lists the
+// commands that accept the flag.
 func flagTable(s *source) (string, error) {
 	root, err := s.grammar()
 	if err != nil {
@@ -131,8 +131,8 @@ func namesOf(commands []*kong.Node) string {
 	return strings.Join(names, ", ")
 }
 
-// settingTable returns a table of the flags of serve, with their environment variables and
-// defaults. The flags are also the keys of the configuration file.
+// settingTable returns a table of the flags of the command serve, with their environment variables
+// and defaults. The flags are also the keys of the configuration file.
 func settingTable(s *source) (string, error) {
 	root, err := s.grammar()
 	if err != nil {
@@ -162,8 +162,8 @@ func flagText(f *kong.Flag) string {
 var inHelp = regexp.MustCompile(`^(.*) \(default:? (.*)\)\.$`)
 
 // defaultOf returns a flag's help text and its default. If the default is not a literal value, the
-// help text ends with a description of it. defaultOf then removes that description from the help
-// text, and returns it as the default.
+// help text ends with a description of the default. defaultOf then removes that description from
+// the help text, and returns the description as the default.
 func defaultOf(f *kong.Flag) (help, preset string) {
 	if m := inHelp.FindStringSubmatch(f.Help); m != nil {
 		return m[1] + ".", m[2]

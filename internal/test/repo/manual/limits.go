@@ -53,7 +53,7 @@ var bounds = []struct {
 	{"time that a client leaves replies unread", "server", "defaultWriteTimeout", duration, "the connection is closed"},
 }
 
-// limitTable returns a table of the limits and the effect of exceeding each.
+// limitTable returns a table of the limits and the effect of exceeding each limit.
 func limitTable(s *source) (string, error) {
 	rows := [][]string{{"", "limit", "if exceeded"}}
 	for _, b := range bounds {
@@ -86,8 +86,8 @@ func count(n int64) string {
 	return fmt.Sprintf("%s,%03d", count(n/1000), n%1000)
 }
 
-// duration formats nanoseconds in days or hours if they divide evenly, and as a time.Duration
-// otherwise.
+// duration formats a number of nanoseconds in days or hours if it is a whole number of days or
+// hours, and as a time.Duration otherwise.
 func duration(n int64) string {
 	const day = 24 * time.Hour
 	switch d := time.Duration(n); {

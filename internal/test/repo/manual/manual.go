@@ -25,16 +25,16 @@ var tables = map[string]func(*source) (string, error){
 	"go-put":          fieldTable("handles", "PutOptions"),
 }
 
-// Generated matches a table including its markers, and captures its name and content.
+// Generated matches a table including its markers, and captures the table's name and content.
 var Generated = regexp.MustCompile(`(?ms)^<!-- generated: ([\w-]+) -->\n(.*?)^<!-- end -->$`)
 
-// Writer generates the tables in a module's pages. It is not safe for concurrent use.
+// Writer generates the tables in a module's pages. A Writer is not safe for concurrent use.
 type Writer struct{ source *source }
 
 // New returns a Writer for the module in the directory root.
 func New(root string) *Writer { return &Writer{newSource(root)} }
 
-// Fill returns page with all of its tables regenerated.
+// Fill returns the given page with all of its tables regenerated.
 func (w *Writer) Fill(page string) (string, error) {
 	var failed error
 	filled := Generated.ReplaceAllStringFunc(page, func(old string) string {

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// A Group is a section of the package table. Its value is the section's heading.
+// A Group is a section of the package table. The Group's value is the section's heading.
 type Group string
 
 // The groups of the package table.
@@ -84,7 +84,8 @@ var predicate = regexp.MustCompile(`^(?:Package|Command) \S+ (.*?)(?:\.|:.*)$`)
 // links removes the brackets of doc links.
 var links = strings.NewReplacer("[", "", "]", "")
 
-// packageTable returns one table for each group, which lists its packages with their synopses.
+// packageTable returns one table for each group. The table lists the group's packages with their
+// synopses.
 func packageTable(s *source) (string, error) {
 	packages, err := Packages(s.root)
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 // module is the path of the module whose code is read.
 const module = "github.com/quern-io/quern"
 
-// source looks up the module's types and constants, including unexported ones, by parsing its
-// files. It is fast because it does not build anything.
+// source looks up the module's types and constants, including unexported ones, by parsing the
+// module's files. The lookups are fast because nothing is built.
 type source struct {
 	root     string
 	files    *token.FileSet

@@ -25,14 +25,15 @@ type Config struct {
 	Command func(side int, args []string) *exec.Cmd
 	// Folder is the directory for the nodes' data directories and logs.
 	Folder string
-	// Name is the cluster's name. It is empty if the nodes run without Consul.
+	// Name is the cluster's name. The name is empty if the nodes run without Consul.
 	Name string
-	// Consul dials Consul from this process. It is nil if Name is empty, or if each side has its
-	// own agent at LocalConsul.
+	// Consul dials Consul from this process. The Dialer is nil if the field Name is empty, or if
+	// each side has its own agent at the address LocalConsul.
 	Consul Dialer
 	// LocalConsul is the address of the Consul agent on each node's own side.
 	LocalConsul string
-	// Postgres dials PostgreSQL from this process. It is nil if the nodes use another store.
+	// Postgres dials PostgreSQL from this process. The Dialer is nil if the nodes use another
+	// store.
 	Postgres Dialer
 	// Replicated selects the replicated store, with a replica in each node's data directory. If
 	// neither Replicated nor Postgres is set, the nodes use the memory store.
@@ -52,7 +53,7 @@ type Cluster struct {
 	nodes  []*Process
 }
 
-// NewCluster makes Consul and PostgreSQL reachable from all sides. It does not start any node.
+// NewCluster makes Consul and PostgreSQL reachable from all sides. No node is started yet.
 func NewCluster(c Config) (*Cluster, error) {
 	all := &Cluster{config: c, nodes: make([]*Process, c.Nodes)}
 	for i := range c.Nodes {
@@ -82,7 +83,7 @@ func NewCluster(c Config) (*Cluster, error) {
 // Name returns the name of the node with the given number. Numbers start at 1.
 func Name(node int) string { return "n" + strconv.Itoa(node) }
 
-// Number is the inverse of [Name]. It returns 0 if name is not a node's name.
+// Number is the inverse of [Name]. Number returns 0 if the argument is not a node's name.
 func Number(name string) int {
 	if len(name) < 2 || name[0] != 'n' {
 		return 0
@@ -94,8 +95,8 @@ func Number(name string) int {
 	return n
 }
 
-// Args returns a node's command-line arguments. Config.Args come last, so they override the
-// others.
+// Args returns a node's command-line arguments. Config.Args come last, so they override the other
+// arguments.
 func (c *Cluster) Args(node int) []string {
 	n := c.config.Network
 	listen := n.Listen(node)

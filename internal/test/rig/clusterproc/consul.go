@@ -17,8 +17,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
-// Consul is a private single-server Consul. It runs outside the nodes' sides of the network. Its
-// methods must not be called concurrently.
+// Consul is a private single-server Consul. The server runs outside the nodes' sides of the
+// network. The methods of Consul must not be called concurrently.
 type Consul struct {
 	p      *consulproc.Process
 	folder string
@@ -36,12 +36,12 @@ func (c *Consul) Log() string { return c.p.Log() }
 // Kill kills the agent.
 func (c *Consul) Kill() { c.p.Kill() }
 
-// Signal sends a signal to the agent: SIGSTOP freezes it, and SIGCONT lets it continue.
+// Signal sends a signal to the agent: SIGSTOP freezes the agent, and SIGCONT resumes it.
 func (c *Consul) Signal(sig os.Signal) error { return c.p.Signal(sig) }
 
-// Empty kills the agent, deletes its data and starts it again. It returns once the agent accepts
-// writes. The node ID is kept, because with a new ID the agent would conflict with its own entry
-// in a restored snapshot.
+// Empty kills the agent, deletes its data and starts the agent again. Empty returns once the agent
+// accepts writes. The node ID is kept, because with a new ID the agent would conflict with its own
+// entry in a restored snapshot.
 func (c *Consul) Empty(ctx context.Context) error {
 	c.p.Kill()
 	kept, err := os.ReadDir(c.folder)
@@ -56,7 +56,7 @@ func (c *Consul) Empty(ctx context.Context) error {
 	return c.Again(ctx)
 }
 
-// Again restarts a killed agent and waits until it accepts writes.
+// Again restarts a killed agent and waits until the agent accepts writes.
 func (c *Consul) Again(ctx context.Context) error {
 	next, err := c.p.Again(ctx)
 	if err != nil {

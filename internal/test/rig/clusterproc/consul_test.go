@@ -55,8 +55,8 @@ func TestConsul(t *testing.T) {
 	has()
 }
 
-// TestServers isolates the leader of three servers. The other two must keep accepting writes, and
-// the isolated server must not.
+// TestServers isolates the leader of three servers. The other two servers must keep accepting
+// writes, and the isolated server must not accept any.
 func TestServers(t *testing.T) {
 	t.Parallel()
 	if !clusterproc.Entered() {

@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// interfaces configures the network interfaces in the namespace of the thread that opened it.
+// interfaces configures the network interfaces in the namespace of the thread that opened the
+// netlink handle.
 type interfaces struct{ *netlink.Handle }
 
 func openInterfaces() (interfaces, error) {
@@ -30,8 +31,8 @@ type end struct {
 	mac  net.HardwareAddr
 }
 
-// pair creates a veth pair with one end in this namespace, and the other in the namespace with the
-// given file descriptor.
+// pair creates a veth pair with one end in this namespace, and the other end in the namespace with
+// the given file descriptor.
 func (i interfaces) pair(here, there end, namespace int) error {
 	return explain("veth "+here.name, i.LinkAdd(&netlink.Veth{
 		LinkAttrs: netlink.LinkAttrs{Name: here.name, HardwareAddr: here.mac, TxQLen: -1},
@@ -39,7 +40,7 @@ func (i interfaces) pair(here, there end, namespace int) error {
 	}))
 }
 
-// change calls do with the named interface.
+// change calls the given function with the named interface.
 func (i interfaces) change(name string, do func(netlink.Link) error) error {
 	l, err := i.LinkByName(name)
 	if err == nil {

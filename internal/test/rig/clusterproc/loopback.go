@@ -88,7 +88,7 @@ func (n *loopback) Offer(side int, over Link, dial Dialer) (string, error) {
 	return lis.Addr().String(), nil
 }
 
-// Run just calls f. On this network, the method started assigns each process to its side.
+// Run just calls f. On this network, loopback.started assigns each process to its side.
 func (*loopback) Run(_ int, f func()) { f() }
 
 func (n *loopback) started(side, pid int) {

@@ -17,15 +17,16 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// enteredEnv is set in a process that runs in its own network namespace.
+// enteredEnv is an environment variable that is set in a process that runs in its own network
+// namespace.
 const enteredEnv = "QUERN_CLUSTERPROC_ENTERED"
 
 // Entered reports whether this process was started by [Enter].
 func Entered() bool { return os.Getenv(enteredEnv) != "" }
 
-// Enter runs this program again with the same arguments in a new network namespace, waits for it,
-// and returns its exit code. It fails if the process may not create a namespace or configure the
-// interfaces in it.
+// Enter runs this program again with the same arguments in a new network namespace, waits for the
+// child process, and returns the child's exit code. Enter fails if the process lacks the
+// permission to create a namespace or to configure the namespace's interfaces.
 func Enter(env ...string) (code int, err error) {
 	if os.Getuid() != 0 {
 		return 0, fmt.Errorf("clusterproc: namespaces: %w", os.ErrPermission)
@@ -40,7 +41,7 @@ func Enter(env ...string) (code int, err error) {
 	cmd := entering(program, os.Args[1:]...)
 	cmd.Env = append(cmd.Env, env...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	// The child is killed when the thread that started it exits.
+	// The child is killed when the thread that started the child exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Run(); cmd.ProcessState == nil {
@@ -60,7 +61,7 @@ func entering(program string, args ...string) *exec.Cmd {
 }
 
 // Begin brings up the loopback interface of the new namespace. A program started by [Enter] must
-// call it first. If Enter started the program only to probe for namespace support, Begin exits
+// call Begin first. If Enter started the program only to probe for namespace support, Begin exits
 // after a successful probe.
 func Begin() error {
 	n, err := openInterfaces()
@@ -83,8 +84,8 @@ func Begin() error {
 	return nil
 }
 
-// networks counts the networks in this process, so that each gets unique interface names and
-// addresses.
+// networks counts the networks in this process, so that each network gets unique interface names
+// and addresses.
 var networks atomic.Int32
 
 // namespaces is a Network of network namespaces. The bridge, the relays and the far end of each
@@ -311,8 +312,8 @@ type side struct {
 	inside    interfaces // the interfaces in the namespace
 }
 
-// newSide creates an empty namespace. It exists until its thread and all processes started in it
-// have exited.
+// newSide creates an empty namespace. The namespace exists until the side's thread and all
+// processes started in the namespace have exited.
 func newSide() (*side, error) {
 	s := &side{calls: make(chan func())}
 	ready := make(chan error)

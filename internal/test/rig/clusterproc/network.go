@@ -28,12 +28,12 @@ func (l Link) String() string {
 }
 
 // Network connects the nodes to each other and to their services. The nodes' sides are numbered
-// from 1, and side 0 is the calling process. Its methods may be called concurrently.
+// from 1, and side 0 is the calling process. The methods of a Network may be called concurrently.
 type Network interface {
 	// Kind describes how links are cut, for use in logs.
 	Kind() string
 	// Listen returns the address on which a side's node must listen. Clients on the same side can
-	// reach it even if all links are cut.
+	// reach that address even if all links are cut.
 	Listen(side int) string
 	// Advertise returns the address at which other sides reach a side's node.
 	Advertise(side int) string
@@ -42,7 +42,7 @@ type Network interface {
 	Offer(side int, over Link, dial Dialer) (addr string, err error)
 	// Run calls f on a side's thread. Processes and sockets that f creates belong to that side.
 	Run(side int, f func())
-	// Cut blocks all traffic on the given links of a side, and Heal unblocks it.
+	// Cut blocks all traffic on the given links of a side, and Heal unblocks the traffic.
 	Cut(side int, links Link) error
 	Heal(side int, links Link) error
 	// Close releases the network's resources in this process.

@@ -17,8 +17,9 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// roleEnv turns the test binary into an echo server that listens on the variable's value. If the
-// variable is set but empty, the binary is an echo client.
+// roleEnv is the environment variable that turns the test binary into an echo server. The
+// variable's value is the address to listen on. If the variable is set but empty, the binary is an
+// echo client.
 const roleEnv = "QUERN_CLUSTERPROC_ROLE"
 
 func TestMain(m *testing.M) {
@@ -67,7 +68,7 @@ func echo(lis net.Listener) {
 }
 
 // ask reads a timeout and an address from each line of stdin, and prints whether an echo server at
-// that address replied in time. It reuses its connections.
+// that address replied in time. Connections are reused.
 func ask() int {
 	conns := make(map[string]net.Conn)
 	answers := make(map[string]*bufio.Reader)
@@ -186,7 +187,7 @@ func cuts(t *testing.T, n clusterproc.Network) {
 		}
 		asking = append(asking, start(t, n, side, ""))
 	}
-	// A way is a path to or from side 1, and the link that it depends on.
+	// A way is a path to or from side 1, and the link that the path depends on.
 	type way struct {
 		from talker
 		to   string

@@ -34,23 +34,23 @@ type Op struct {
 	Kind    Kind
 	Outcome Outcome
 	// Side is the client's side of the network. The field Only is true if the client knows just
-	// the node on its own side, and false if it knows all nodes.
+	// the node on its own side, and false if the client knows all nodes.
 	Side uint8
 	Only bool
-	// Node is the number of the node that replied, or 0 if it is unknown.
+	// Node is the number of the node that replied, or 0 if the node is unknown.
 	Node uint8
 	// Key identifies a counter or a lock.
 	Key   uint32
 	Shard uint32
-	// Epoch is 0 if it is unknown.
+	// Epoch is 0 if the epoch is unknown.
 	Epoch uint64
 	Value int64
-	// Due is the operation's scheduled start, Sent is its actual start, and End is when it
-	// returned.
+	// Due is the operation's scheduled start, Sent is the actual start, and End is when the
+	// operation returned.
 	Due, Sent, End int64
 }
 
-// OpWriter encodes operations to a stream. It is not safe for concurrent use.
+// OpWriter encodes operations to a stream. An OpWriter is not safe for concurrent use.
 type OpWriter struct{ b *bufio.Writer }
 
 // NewOpWriter returns an OpWriter that writes to w.

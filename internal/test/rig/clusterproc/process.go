@@ -9,17 +9,17 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// Process is a program that runs on one side of the network and logs to a file. Its methods may be
-// called concurrently.
+// Process is a program that runs on one side of the network and logs to a file. The methods of a
+// Process may be called concurrently.
 type Process struct {
 	*nodeproc.Life
 
 	log string
 }
 
-// Start starts a command on a side. Its stderr is appended to the file log, and so is its stdout
-// unless cmd.Stdout is set. On platforms that support it, the command is killed when this process
-// exits for any reason.
+// Start starts a command on a side. The command's stderr is appended to the given log file, and so
+// is stdout unless cmd.Stdout is set. On platforms with a parent-death signal, the command is
+// killed when this process exits for any reason.
 func Start(n Network, side int, cmd *exec.Cmd, log string) (*Process, error) {
 	out, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) //nolint:gosec // the caller's file
 	if err != nil {
@@ -39,7 +39,7 @@ func Start(n Network, side int, cmd *exec.Cmd, log string) (*Process, error) {
 		l.started(side, cmd.Process.Pid)
 		return p, nil
 	}
-	// The process is killed when the thread that started it exits. That does not happen early,
+	// The process is killed when the thread that started it exits. The thread does not exit early,
 	// because a side's thread runs until the network is closed.
 	n.Run(side, func() { err = cmd.Start() })
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 )
 
 // TestProcessOutlivesTheCaller checks that a process survives the exit of the thread that called
-// Start. This needs care, because Linux kills the process when the thread that forked it exits.
+// Start. Start must take care to keep the process alive, because Linux kills the process when the
+// forking thread exits.
 func TestProcessOutlivesTheCaller(t *testing.T) {
 	t.Parallel()
 	n, err := Loopback(1)

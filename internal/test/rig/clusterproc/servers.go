@@ -16,7 +16,7 @@ import (
 const ServerAddr = "127.0.0.1:8500"
 
 // Servers is a Consul cluster with one server on each side. The servers communicate over the Peers
-// links. They all listen on the same ports, so they need a network of namespaces.
+// links. All servers listen on the same ports, so they need a network of namespaces.
 type Servers struct {
 	network   Network
 	start     func(side int) (*Process, error)

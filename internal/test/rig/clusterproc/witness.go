@@ -12,8 +12,8 @@ import (
 // use.
 type Witness struct {
 	// Durable is true if acknowledged writes must survive the loss of the node that owns their
-	// shard. If it is false, a new owner may start with empty state, and the missing writes do not
-	// count as lost.
+	// shard. If Durable is false, a new owner may start with empty state, and the missing writes
+	// do not count as lost.
 	Durable bool
 	// TTL is the lease duration with which clients acquire locks.
 	TTL time.Duration
@@ -47,7 +47,7 @@ type (
 // Verdict is the result of checking one window.
 type Verdict struct {
 	// Ops is the number of counter and lock operations that were started. Acked, Refused and
-	// Unknown count them by outcome.
+	// Unknown count those operations by outcome.
 	Ops, Acked, Refused, Unknown int
 	// Lost is the number of acknowledged adds that are missing. Doubled is the number of adds that
 	// no acknowledged or unknown operation accounts for.
@@ -73,7 +73,7 @@ func (v *Verdict) add(kind, format string, args ...any) {
 // "two holders", "lost" or "doubled".
 func (v *Verdict) Broken(kind string) int { return v.wrong[kind] }
 
-// Judge checks the operations of one window, which may be in any order. The map after holds the
+// Judge checks the operations of one window, which may be in any order. The map argument holds the
 // counters' values at the end of the window.
 func (w *Witness) Judge(ops []Op, after map[uint32]int64) Verdict {
 	if w.owners == nil {
@@ -285,8 +285,8 @@ type Pause struct {
 }
 
 // LongestPause returns the longest interval between the time at which an operation was due and the
-// next successful reply for its key. It considers only the counter operations that the given
-// filter accepts. No interval starts earlier than the time in the argument from.
+// next successful reply for the same key. LongestPause considers only the counter operations that
+// the given filter accepts. No interval starts earlier than the time given as the second argument.
 func LongestPause(ops []Op, from int64, of func(*Op) bool) Pause {
 	type times struct{ due, answered []int64 }
 	keys := make(map[uint32]*times)
@@ -327,8 +327,8 @@ func LongestPause(ops []Op, from int64, of func(*Op) bool) Pause {
 	return longest
 }
 
-// FirstAnswer returns the time of a node's first successful reply, or 0 if there is none. It
-// ignores operations that were sent before the given time.
+// FirstAnswer returns the time of a node's first successful reply, or 0 if there is none.
+// Operations that were sent before the given time are ignored.
 func FirstAnswer(ops []Op, node uint8, since int64) int64 {
 	first := int64(0)
 	for i := range ops {

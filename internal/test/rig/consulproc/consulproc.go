@@ -2,7 +2,7 @@
 // that need to query, stop or restore a real one.
 //
 // The agent listens on free loopback ports, and is either a single server or a client of such a
-// server. On platforms that support it, the agent is killed when the process that started it
+// server. On platforms with a parent-death signal, the agent is killed when its parent process
 // exits.
 package consulproc
 
@@ -26,8 +26,8 @@ import (
 )
 
 const (
-	// attempts is the maximum number of attempts that Start makes. It retries if another process
-	// takes one of the chosen ports before the agent binds it.
+	// attempts is the maximum number of attempts that Start makes. Start retries if another
+	// process takes one of the chosen ports before the agent binds that port.
 	attempts = 3
 	// stopTimeout is how long Stop waits before it kills the agent.
 	stopTimeout = 10 * time.Second
@@ -42,7 +42,7 @@ type Options struct {
 	// Dir is the data directory. An agent that is restarted with the same Dir keeps its data. If
 	// Dir is empty, the agent runs in memory and starts faster.
 	Dir string
-	// Join, if not nil, makes the agent a client of that server. It requires Dir.
+	// Join, if not nil, makes the agent a client of that server. Dir must then be set too.
 	Join *Process
 	// Config is optional additional configuration, in HCL or JSON.
 	Config string
@@ -75,8 +75,8 @@ type Process struct {
 	policies atomic.Int64
 }
 
-// Find returns the path of the consul binary. It searches PATH first, and then the directory into
-// which scripts/consul.sh downloads it.
+// Find returns the path of the consul binary. Find searches PATH first, and then the directory
+// into which scripts/consul.sh downloads the binary.
 func Find() (string, error) {
 	path, err := nodeproc.Find("consul", "consul")
 	if err != nil {
@@ -102,8 +102,8 @@ func Version(ctx context.Context, binary string) (text string, major, minor int,
 	return string(found[1]), major, minor, nil
 }
 
-// Start starts an agent and waits until it has a leader. ctx limits only the startup, and the
-// agent keeps running after ctx ends.
+// Start starts an agent and waits until the agent knows a Consul leader. ctx limits only the
+// startup, and the agent keeps running after ctx ends.
 func Start(ctx context.Context, o Options) (*Process, error) {
 	_, major, minor, err := Version(ctx, o.Binary)
 	if err != nil {
@@ -170,8 +170,8 @@ func start(o Options, tlsPort bool) (*Process, error) {
 	return p, p.run()
 }
 
-// Again restarts an agent that has exited, with the same ports and data. It waits until the agent
-// has a leader.
+// Again restarts an agent that has exited, with the same ports and data. The method waits until
+// the agent knows a Consul leader.
 func (p *Process) Again(ctx context.Context) (*Process, error) {
 	<-p.Exited()
 	next := &Process{binary: p.binary, args: p.args, name: p.name, addr: p.addr, secure: p.secure, gossip: p.gossip, acl: p.acl}
@@ -193,7 +193,8 @@ func (p *Process) run() (err error) {
 }
 
 // ready waits until the agent serves a consistent read. A read in any other consistency mode would
-// not do, because a newly elected leader may return stale data until it has applied its log.
+// not be enough, because a newly elected leader may return stale data until it has applied its
+// log.
 func (p *Process) ready(ctx context.Context) error {
 	return p.Until(ctx, func() bool { return p.answers(ctx) })
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // TestRestart checks that an agent with a data directory keeps its data when it is killed, and
-// that Stop ends the process.
+// that Stop makes the process exit.
 func TestRestart(t *testing.T) {
 	t.Parallel()
 	first := testservice.Consul(t, consulproc.Options{Dir: t.TempDir()})

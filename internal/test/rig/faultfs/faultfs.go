@@ -22,7 +22,7 @@ type tapFS struct {
 var ErrShort = errors.New("short write")
 
 // ErrLost makes a sync fail as a real fsync does. The dirty pages are marked clean, so no later
-// sync of the file writes them.
+// sync of the file writes those pages.
 var ErrLost = errors.New("sync lost pages")
 
 // Wrap returns a file system that calls the given hook before every modifying operation. If the

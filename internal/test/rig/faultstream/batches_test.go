@@ -13,8 +13,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestBatchComesAgain checks that a batch is replayed as single operations, that its writes keep
-// their sequence numbers, and that rejected operations are omitted.
+// TestBatchComesAgain checks that a batch is replayed as single operations, that the batch's
+// writes keep their sequence numbers, and that rejected operations are omitted.
 func TestBatchComesAgain(t *testing.T) {
 	t.Parallel()
 	r := newRecord()

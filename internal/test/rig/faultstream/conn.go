@@ -58,7 +58,7 @@ func (c serverEnd) Send(b []byte) error {
 }
 
 // seize copies a frame and overwrites the original. Send takes ownership of its buffer, so
-// overwriting the buffer exposes any sender that wrongly keeps using it.
+// overwriting the buffer exposes any sender that wrongly keeps using the buffer.
 func seize(b []byte) []byte {
 	mine := append(make([]byte, 0, len(b)), b...)
 	for i := range b {

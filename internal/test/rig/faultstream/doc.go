@@ -1,9 +1,9 @@
 // Package faultstream carries frame streams between clients and one server in memory, and injects
-// network faults into them. All faults derive from a seed, and their schedule can be printed. The
-// package is meant to run in a testing/synctest bubble.
+// network faults into the streams. All faults derive from a seed, and the schedule of faults can
+// be printed. The package is meant to run in a testing/synctest bubble.
 //
-// A stream is reliable: its frames arrive intact, in order and once. If a frame is lost, so are
-// all frames after it. The faults are:
+// A stream is reliable: its frames arrive intact, in order and once. If a frame is lost, all later
+// frames are lost too. The faults are:
 //
 //   - Delay: a frame arrives late, or the stream stalls for seconds.
 //   - Flow control: a sender blocks while too many frames are in flight.
@@ -16,8 +16,8 @@
 //   - Failed open: a stream is refused, opens slowly, or never gets the server's greeting.
 //
 // A client's frames may also be replayed, immediately or much later. Frames refer to methods and
-// sessions that were declared earlier on their stream. A replay therefore opens a new stream,
+// sessions that were declared earlier on the same stream. A replay therefore opens a new stream,
 // repeats those declarations, and then sends the frames. The server's replies are discarded.
 // Operations that the server rejected as not done are not replayed. The server would treat such a
-// replay as a new attempt, and may legitimately apply it.
+// replay as a new attempt, and may legitimately apply the operation.
 package faultstream

@@ -17,7 +17,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// echo is a server that replies to every operation and records its ID.
+// echo is a server that replies to every operation and records the operation's ID.
 type echo struct {
 	mu   sync.Mutex
 	seen [][]uint64 // guarded by mu; the operations' IDs, by stream
@@ -73,9 +73,8 @@ func TestFaults(t *testing.T) {
 	for name, test := range map[string]struct {
 		steps []step
 		tail  time.Duration
-		// The field got lists the replies that the client receives, and the field end describes
-		// how the stream ends. The field seen lists the operations that the server eventually
-		// receives.
+		// These three fields hold the replies that the client receives, a description of how the
+		// stream ends, and the operations that the server eventually receives.
 		got, end, seen string
 	}{
 		"nothing":               {got: "1 2 3 4 5", end: "silence", seen: "[[1 2 3 4 5]]"},
@@ -111,7 +110,8 @@ func TestFaults(t *testing.T) {
 }
 
 // matches reports whether the operations that the server has seen are the expected ones. In the
-// expected string, the word "again" matches any second stream that repeats part of the first.
+// expected string, the word "again" matches any second stream that repeats part of the first
+// stream.
 func matches(seen, want string) bool {
 	first, again := strings.CutSuffix(want, " again]")
 	if !again {
@@ -121,7 +121,7 @@ func matches(seen, want string) bool {
 	return ok && rest != "]]" && strings.Contains(first, strings.TrimSuffix(rest, "]]"))
 }
 
-// drive sends five operations in sequence and closes the stream. It returns the IDs of the
+// drive sends five operations in sequence and closes the stream. The results are the IDs of the
 // replies, and how the stream ended.
 func drive(t *testing.T, n *Network, p *plan) (got, end string) {
 	t.Helper()
@@ -168,8 +168,8 @@ func drive(t *testing.T, n *Network, p *plan) (got, end string) {
 	return strings.Join(all, " "), "silence"
 }
 
-// TestSilence checks that a silenced server keeps receiving operations, but that its replies reach
-// neither existing nor new streams until Serve is called again.
+// TestSilence checks that a silenced server keeps receiving operations, but that the server's
+// replies reach neither existing nor new streams until Serve is called again.
 func TestSilence(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -244,8 +244,8 @@ func TestSenderLosesItsBuffer(t *testing.T) {
 	}
 }
 
-// TestPlansComeFromTheSeed checks that a seed determines its plan, and that the plans include
-// every kind of fault.
+// TestPlansComeFromTheSeed checks that a seed determines the plan of faults, and that the plans
+// include every kind of fault.
 func TestPlansComeFromTheSeed(t *testing.T) {
 	t.Parallel()
 	var all strings.Builder

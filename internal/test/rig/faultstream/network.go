@@ -21,7 +21,7 @@ var (
 // notes is the maximum number of lines in the log that Schedule returns.
 const notes = 4000
 
-// Network connects clients to one server. Its methods may be called concurrently.
+// Network connects clients to one server. The methods of a Network may be called concurrently.
 type Network struct {
 	seed    uint64
 	faults  Faults
@@ -46,14 +46,14 @@ type Session struct {
 	ID    string
 }
 
-// New returns a network without a server. Call Close to stop its goroutines.
+// New returns a network without a server. Call Close to stop the network's goroutines.
 func New(seed uint64, f Faults) *Network {
 	return &Network{seed: seed, faults: f, start: time.Now(), closed: make(chan struct{}), open: make(map[*conn]struct{})}
 }
 
-// Serve attaches a server. For each stream, serve is called in a new goroutine with the server's
-// end. If serve is nil, the server is detached: all streams are cut, and the frames in flight are
-// lost.
+// Serve attaches a server. For each stream, the given function is called in a new goroutine with
+// the server's end of the stream. If the function is nil, the server is detached: all streams are
+// cut, and the frames in flight are lost.
 func (n *Network) Serve(serve func(wire.Stream) error) {
 	n.mu.Lock()
 	n.serve, n.silent = serve, false
@@ -98,7 +98,7 @@ func (n *Network) Close() {
 	n.running.Wait()
 }
 
-// spawn runs f in a goroutine that Close waits for. It returns false if the network is closed.
+// spawn runs f in a goroutine that Close waits for. The result is false if the network is closed.
 func (n *Network) spawn(f func()) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -133,7 +133,7 @@ func (c clientEnd) end() {
 	}
 }
 
-// pause waits for d. It fails if ctx ends or the network is closed first.
+// pause waits for the duration d. The wait fails if ctx ends or the network is closed first.
 func (n *Network) pause(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -166,7 +166,7 @@ func (n *Network) newStream(ctx context.Context) (*conn, error) {
 	return c, nil
 }
 
-// begin hands a stream to the server. It returns false if no server is attached.
+// begin hands a stream to the server. The result is false if no server is attached.
 func (n *Network) begin(c *conn) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -65,7 +65,7 @@ func (p *pipe) hold(d time.Duration) {
 }
 
 // release delays the packets in flight until d has passed, and then ends the pipe. Packets that
-// were held back by the method silence are delivered too.
+// were held back by pipe.silence are delivered too.
 func (p *pipe) release(d time.Duration) {
 	p.change(func() {
 		due := time.Now().Add(d)
@@ -132,8 +132,8 @@ func (p *pipe) recv() ([]byte, error) {
 	}
 }
 
-// next returns a frame that has arrived. If there is none, it returns the time until the next one
-// arrives, or 0 if that is unknown.
+// next returns a frame that has arrived. If no frame has arrived, the method returns the time
+// until the next frame arrives, or 0 if that time is unknown.
 func (p *pipe) next() (b []byte, wait time.Duration, changed <-chan struct{}, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -31,7 +31,7 @@ type fate uint8
 
 const (
 	done    fate = iota + 1 // applied, or possibly applied
-	notDone                 // rejected; only the client may retry it
+	notDone                 // rejected; only the client may retry the operation
 )
 
 // kept is the number of recent frames that can be replayed.
@@ -70,7 +70,8 @@ func (r *record) sent(b []byte) {
 	}
 }
 
-// fold adds m's method and session declarations to base, because later frames refer to them.
+// fold adds m's method and session declarations to the frame base, because later frames refer to
+// the declarations.
 func fold(base, m *quernv1.GrainServiceStreamRequest) {
 	base.Methods = append(base.Methods, m.GetMethods()...)
 	for _, s := range m.GetSessions() {
@@ -89,8 +90,8 @@ func (r *record) answered(b []byte) []Session {
 	return v.opened
 }
 
-// answers is the visitor that processes a frame from the server. It runs while the record's mutex
-// is held.
+// answers is the visitor that processes a frame from the server. The visitor runs while the
+// record's mutex is held.
 type answers struct {
 	record *record
 	opened []Session
@@ -131,8 +132,8 @@ func (r *record) broke() {
 	r.broken = true
 }
 
-// again returns the frames to replay, starting at a random one. They are preceded by a frame with
-// the declarations that they refer to.
+// again returns the frames to replay, starting at a random frame. The result begins with an extra
+// frame, which holds the declarations that the replayed frames refer to.
 func (r *record) again(chance *rand.Rand) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()

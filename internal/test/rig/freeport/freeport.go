@@ -1,8 +1,8 @@
 // Package freeport finds unused loopback ports for servers that cannot listen on port 0.
 //
 // The ports lie below the range that the system assigns to outgoing connections, so a server that
-// restarts finds its port free again. They are not reserved, so another process can still take
-// one before the caller uses it.
+// restarts finds its port free again. The ports are not reserved, so another process can still
+// take a port before the caller uses it.
 package freeport
 
 import (
@@ -16,7 +16,7 @@ import (
 
 const (
 	host = "127.0.0.1"
-	// lowest is the lowest port to choose. Well-known services use the ports below it.
+	// lowest is the lowest port to choose. Well-known services use lower ports.
 	lowest = 10_000
 	// maxFailures is the number of ports that may turn out to be in use before Ports gives up.
 	maxFailures = 100
@@ -67,7 +67,7 @@ func Addr(tb testing.TB) string {
 
 func address(port string) string { return net.JoinHostPort(host, port) }
 
-// hold binds port for TCP and UDP until release is called.
+// hold binds the given port for TCP and UDP until the returned function is called.
 func hold(port string) (release func(), err error) {
 	tcp, err := net.Listen("tcp", address(port)) //nolint:noctx // binding does not block
 	if err != nil {
@@ -81,8 +81,8 @@ func hold(port string) (release func(), err error) {
 	return func() { _, _ = tcp.Close(), udp.Close() }, nil
 }
 
-// firstEphemeral returns the first port that the system assigns to outgoing connections. It
-// returns Linux's default if the setting is unknown or leaves too few ports to choose from.
+// firstEphemeral returns the first port that the system assigns to outgoing connections. The
+// result is Linux's default if the setting is unknown or leaves too few ports to choose from.
 func firstEphemeral() int {
 	var first int
 	text, _ := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range") // only Linux has the file

@@ -85,8 +85,8 @@ func (c *conn) Read(p []byte) (int, error) {
 	}
 }
 
-// tryRead reads the data that has arrived. If there is none, it returns the time at which to
-// retry, or the zero time if the caller must wait for a signal.
+// tryRead reads the data that has arrived. If no data has arrived, tryRead returns the time at
+// which to retry, or the zero time if the caller must wait for a signal.
 func (c *conn) tryRead(p []byte) (n int, again time.Time, err error) {
 	c.host.network.mu.Lock()
 	defer c.host.network.mu.Unlock()
@@ -130,7 +130,8 @@ func (c *conn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// send queues a segment for the peer and returns its arrival time. The caller holds the mutex.
+// send queues a segment for the peer and returns the segment's arrival time. The caller holds the
+// mutex.
 func (c *conn) send(data []byte) time.Time {
 	arrives := time.Now().Add(c.host.network.transit(link{c.host.ip, c.peer.host.ip}))
 	if to := c.peer; !to.closed {
@@ -170,7 +171,7 @@ func (c *conn) RemoteAddr() net.Addr { return c.peer.addr }
 
 // SetDeadline implements net.Conn.
 func (c *conn) SetDeadline(t time.Time) error {
-	_ = c.SetWriteDeadline(t) // It never fails.
+	_ = c.SetWriteDeadline(t) // SetWriteDeadline never fails.
 	return c.SetReadDeadline(t)
 }
 

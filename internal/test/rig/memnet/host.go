@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Host is one process on a machine. Its methods may be called concurrently.
+// Host is one process on a machine. The methods of a Host may be called concurrently.
 type Host struct {
 	network *Network
 	ip      string
@@ -21,15 +21,15 @@ type Host struct {
 // Host starts a process on the machine with this IP address.
 func (n *Network) Host(ip string) *Host { return &Host{network: n, ip: ip} }
 
-// Pause holds back everything that the process sends and receives until resume is called. Its
-// machine still accepts connections and keeps them alive.
+// Pause holds back everything that the process sends and receives until the returned function is
+// called. The process's machine still accepts connections and keeps them alive.
 func (h *Host) Pause() (resume func()) {
 	h.network.change(func() { h.pauses++ })
 	return func() { h.network.change(func() { h.pauses-- }) }
 }
 
-// Kill ends the process. Its listeners and connections are closed, and it cannot open new ones.
-// Its peers still receive the data that it has already written.
+// Kill terminates the process. The process's listeners and connections are closed, and the process
+// cannot open new ones. Peers still receive the data that the process has already written.
 func (h *Host) Kill() {
 	n := h.network
 	n.change(func() {
@@ -50,8 +50,8 @@ func (h *Host) Kill() {
 // paused reports whether the process's traffic is held back. The caller holds the network's mutex.
 func (h *Host) paused() bool { return h.pauses > 0 && !h.ended }
 
-// Dial connects to an address. It blocks while a link between the machines is cut, and fails with
-// ECONNREFUSED if the address has no listener.
+// Dial connects to an address. Dial blocks while a link between the machines is cut, and fails
+// with ECONNREFUSED if the address has no listener.
 func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
@@ -95,8 +95,8 @@ func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 	return near, nil
 }
 
-// Listen listens on an address with a fixed port. It fails with EADDRINUSE if the address already
-// has a listener.
+// Listen listens on an address with a fixed port. Listen fails with EADDRINUSE if the address
+// already has a listener.
 func (h *Host) Listen(_ context.Context, addr string) (net.Listener, error) {
 	at, err := netip.ParseAddrPort(addr)
 	n := h.network

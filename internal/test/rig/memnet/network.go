@@ -17,12 +17,12 @@ import (
 // KeepAlive is how long a connection survives if the other machine does not acknowledge anything.
 const KeepAlive = 3 * time.Second
 
-// Network connects machines. Its methods may be called concurrently.
+// Network connects machines. The methods of a Network may be called concurrently.
 type Network struct {
 	latency time.Duration
 
 	// mu guards the fields below and the fields of all hosts, listeners and connections. No
-	// goroutine blocks while holding it.
+	// goroutine blocks while holding mu.
 	mu        sync.Mutex
 	random    *rand.Rand
 	listeners map[string]*listener // by address
@@ -59,9 +59,9 @@ func (n *Network) change(f func()) {
 	}
 }
 
-// Cut holds back everything that one machine sends to another until heal is called. New
-// connections hang in both directions. If the argument breaks is true, existing connections
-// between the two machines break after [KeepAlive].
+// Cut holds back everything that one machine sends to another until the returned function is
+// called. New connections hang in both directions. If the bool argument is true, existing
+// connections between the two machines break after [KeepAlive].
 func (n *Network) Cut(from, to string, breaks bool) (heal func()) {
 	l := link{from, to}
 	n.change(func() { n.cuts[l]++ })
@@ -76,8 +76,9 @@ func (n *Network) Cut(from, to string, breaks bool) (heal func()) {
 	}
 }
 
-// Reject breaks the connections that one machine has opened to another, and refuses new ones until heal is
-// called, as a firewall does. Connections that the other machine opens work in both directions.
+// Reject breaks the connections that one machine has opened to another, and refuses new
+// connections until the returned function is called, as a firewall does. Connections that the
+// second machine opens work in both directions.
 func (n *Network) Reject(from, to string) (heal func()) {
 	l := link{from, to}
 	n.change(func() {
@@ -91,7 +92,7 @@ func (n *Network) Reject(from, to string) (heal func()) {
 	return func() { n.change(func() { n.rejects[l]-- }) }
 }
 
-// Delay adds d to the latency from one machine to another until heal is called.
+// Delay adds d to the latency from one machine to another until the returned function is called.
 func (n *Network) Delay(from, to string, d time.Duration) (heal func()) {
 	l := link{from, to}
 	n.change(func() { n.delays[l] += d })

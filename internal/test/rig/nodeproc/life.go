@@ -11,12 +11,12 @@ import (
 	"time"
 )
 
-// Life tracks a started process until it exits. Its methods may be called concurrently.
+// Life tracks a started process until it exits. The methods of a Life may be called concurrently.
 type Life struct {
 	cmd    *exec.Cmd
 	said   func() string
 	exited chan struct{}
-	code   int // valid when exited is closed
+	code   int // valid when the channel Life.exited is closed
 }
 
 // Live tracks a command that has already been started. The given function must return the
@@ -27,9 +27,9 @@ func Live(cmd *exec.Cmd, said func() string) *Life {
 	return l
 }
 
-// StartTied starts a command on a thread that stays alive until the command exits. This is
-// necessary with [EndWithParent], which kills a process as soon as the thread that started it
-// exits.
+// StartTied starts a command on a thread that stays alive until the command exits. Such a thread
+// is necessary with [EndWithParent], which kills a process as soon as the thread that started the
+// process exits.
 func StartTied(cmd *exec.Cmd, said func() string) (*Life, error) {
 	l, started := newLife(cmd, said), make(chan error)
 	go func() {
@@ -57,7 +57,8 @@ func (l *Life) wait() {
 	l.code = ExitCode(l.cmd.ProcessState)
 }
 
-// Until polls ready until it returns true. It fails if the process exits or ctx ends first.
+// Until polls the given function until the function returns true. The wait fails if the process
+// exits or ctx ends first.
 func (l *Life) Until(ctx context.Context, ready func() bool) error {
 	pause := time.Millisecond
 	poll := time.NewTicker(pause)
@@ -82,7 +83,7 @@ func (l *Life) PID() int { return l.cmd.Process.Pid }
 // Exited returns a channel that is closed when the process has exited.
 func (l *Life) Exited() <-chan struct{} { return l.exited }
 
-// Signal sends a signal to the process. It returns nil if the process has already exited.
+// Signal sends a signal to the process. Signal returns nil if the process has already exited.
 func (l *Life) Signal(s os.Signal) error {
 	if err := l.cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("nodeproc: signal: %w", err)
@@ -92,12 +93,12 @@ func (l *Life) Signal(s os.Signal) error {
 
 // Kill sends SIGKILL to the process and waits for it to exit.
 func (l *Life) Kill() {
-	_ = l.Signal(syscall.SIGKILL) // it may have exited already
+	_ = l.Signal(syscall.SIGKILL) // the process may have exited already
 	<-l.exited
 }
 
-// Stop sends SIGTERM to the process, waits for it to exit, and returns its exit code. If ctx ends
-// first, Stop kills the process and returns the context's error.
+// Stop sends SIGTERM to the process, waits for the process to exit, and returns the exit code. If
+// ctx ends first, Stop kills the process and returns the context's error.
 func (l *Life) Stop(ctx context.Context) (int, error) {
 	if err := l.Signal(syscall.SIGTERM); err != nil {
 		return 0, err
@@ -117,7 +118,7 @@ func (l *Life) Wait(ctx context.Context) (int, error) {
 	}
 }
 
-// ExitCode returns a process's exit code, or 128+N if signal N terminated it.
+// ExitCode returns a process's exit code, or 128+N if signal N terminated the process.
 func ExitCode(s *os.ProcessState) int {
 	if w, ok := s.Sys().(syscall.WaitStatus); ok && w.Signaled() {
 		return 128 + int(w.Signal())

@@ -19,14 +19,14 @@ import (
 // maxPause is the longest interval between two readiness checks.
 const maxPause = 20 * time.Millisecond
 
-// built is the path of a prebuilt binary that several test packages share. It was built with the
-// same flags as the tests. If built is empty, each package builds its own binary.
+// built is the path of a prebuilt binary that several test packages share. The binary was built
+// with the same flags as the tests. If the path is empty, each package builds its own binary.
 var built = os.Getenv("QUERN_TEST_BINARY")
 
-// Build builds the quern binary in the given directory and returns its path. If a suitable
-// prebuilt binary exists, Build returns that path instead. The binary uses the race detector if
-// race is true and the caller itself was built with it. Build runs the go command, so the working
-// directory must be inside the module.
+// Build builds the quern binary in the given directory and returns the binary's path. If a
+// suitable prebuilt binary exists, Build returns that path instead. The binary uses the race
+// detector if the argument race is true and the caller itself was built with the race detector.
+// Build runs the go command, so the working directory must be inside the module.
 func Build(ctx context.Context, folder string, race bool, tags ...string) (string, error) {
 	race = race && raced
 	if (race || !raced) && len(tags) == 0 && built != "" {
@@ -45,7 +45,8 @@ func Build(ctx context.Context, folder string, race bool, tags ...string) (strin
 	return binary, nil
 }
 
-// Process is a started program whose output is captured. Its methods may be called concurrently.
+// Process is a started program whose output is captured. The methods of a Process may be called
+// concurrently.
 type Process struct {
 	*Life
 
@@ -54,15 +55,15 @@ type Process struct {
 	stderr output
 }
 
-// Start starts a binary with the given arguments. It does not wait for the program to become
-// ready, so the caller can kill it during startup.
+// Start starts a binary with the given arguments. Start does not wait for the program to become
+// ready, so the caller can kill the program during startup.
 func Start(binary string, args ...string) (*Process, error) {
 	//nolint:noctx,gosec // the caller chose the program, and stops it with a signal
 	return Run(exec.Command(binary, args...), "")
 }
 
-// Run is like [Start], but takes a command. If the command runs a node, for example one with
-// user-defined kinds, data must be the node's data directory.
+// Run is like [Start], but takes a command. If the command runs a node, for example a node with
+// user-defined kinds, the argument data must be the node's data directory.
 func Run(cmd *exec.Cmd, data string) (*Process, error) {
 	p := &Process{data: data}
 	cmd.Stdout, cmd.Stderr = &p.stdout, &p.stderr
@@ -89,10 +90,10 @@ type Node struct {
 	PID  int    `json:"pid"`
 }
 
-// ErrExited is returned by Ready and Until if the process exits before it is ready.
+// ErrExited is returned by the methods Ready and Until if the process exits before it is ready.
 var ErrExited = errors.New("nodeproc: the process exited")
 
-// Ready waits until the node accepts calls. It ignores a node.json that another process left
+// Ready waits until the node accepts calls. Ready ignores a node.json that another process left
 // behind.
 func (p *Process) Ready(ctx context.Context) (n Node, err error) {
 	started := p.Until(ctx, func() bool {

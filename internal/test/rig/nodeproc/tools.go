@@ -25,7 +25,7 @@ func Tools() string {
 // ErrMissing is returned by Find if the program is not installed.
 var ErrMissing = errors.New("nodeproc: program not found on PATH or in .tools")
 
-// Find returns the path of a program. It searches PATH first, and then the given subdirectory of
+// Find returns the path of a program. Find searches PATH first, and then the given subdirectory of
 // [Tools].
 func Find(program, folder string) (string, error) {
 	if path, err := exec.LookPath(program); err == nil {

@@ -27,17 +27,17 @@ type Bouncer struct {
 	process   *nodeproc.Life
 }
 
-// StartBouncer starts PgBouncer in front of server and waits until it accepts connections. Each
-// setting is a line of pgbouncer.ini, such as "pool_mode=session". Close the Bouncer before the
-// server.
+// StartBouncer starts PgBouncer in front of the given server and waits until PgBouncer accepts
+// connections. Each setting is a line of pgbouncer.ini, such as "pool_mode=session". Close the
+// Bouncer before the server.
 func StartBouncer(ctx context.Context, server *Server, settings ...string) (*Bouncer, error) {
 	program, root, err := findBouncer()
 	if err != nil {
 		return nil, err
 	}
 	b := &Bouncer{server: server, libraries: "LD_LIBRARY_PATH="} // use the system's libraries
-	// Use the server's directory, because the user that runs the server can access it, and the
-	// function sweep cleans it up.
+	// Use the server's directory, because the user that runs the server can access that directory,
+	// and the function sweep cleans the directory up.
 	if b.home, err = os.MkdirTemp(server.home, "bouncer"); err != nil {
 		return nil, fmt.Errorf("pgproc: %w", err)
 	}
@@ -67,7 +67,8 @@ func StartBouncer(ctx context.Context, server *Server, settings ...string) (*Bou
 	return b, nil
 }
 
-// configure writes PgBouncer's configuration files. They let [Role] connect without a password.
+// configure writes PgBouncer's configuration files. The configuration lets the user [Role] connect
+// without a password.
 func (b *Bouncer) configure(settings []string) error {
 	text := fmt.Sprintf(`[databases]
 * = host=%s port=5432

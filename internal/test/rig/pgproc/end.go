@@ -43,7 +43,7 @@ func unprivileged() (*syscall.Credential, error) {
 	return nil, errors.New("pgproc: PostgreSQL cannot run as root, and neither of the users postgres and nobody exists")
 }
 
-// Kill simulates a crash by killing all of the server's processes at once.
+// Kill simulates a crash by killing all of the server's processes at the same time.
 func (s *Server) Kill() error {
 	if s.process == nil {
 		return nil
@@ -52,9 +52,9 @@ func (s *Server) Kill() error {
 	// Freeze the server first, so that it cannot fork after its children have been listed.
 	stop(pid)
 	children := childrenOf(pid)
-	_ = syscall.Kill(pid, syscall.SIGKILL) // fails only if it has already exited
+	_ = syscall.Kill(pid, syscall.SIGKILL) // fails only if the process has already exited
 	for _, child := range children {
-		_ = syscall.Kill(child, syscall.SIGKILL) // as above
+		_ = syscall.Kill(child, syscall.SIGKILL) // fails only if the child has already exited
 	}
 	<-s.process.Exited()
 	s.process = nil
@@ -62,7 +62,7 @@ func (s *Server) Kill() error {
 }
 
 // await waits for the processes to exit, so that none of them is still attached to the server's
-// shared memory when it restarts.
+// shared memory when the server restarts.
 func (s *Server) await(pids []int) error {
 	deadline := time.Now().Add(stopTimeout)
 	tick := time.NewTicker(pollEvery)
@@ -151,17 +151,17 @@ func stop(pid int) {
 	}
 }
 
-// Pause freezes all of the server's processes until resume is called.
+// Pause freezes all of the server's processes until the returned function is called.
 func (s *Server) Pause() (resume func()) {
 	pid := s.process.PID()
-	stop(pid) // so that it cannot fork any more children
+	stop(pid) // so that the server cannot fork any more children
 	all := append([]int{pid}, childrenOf(pid)...)
 	for _, child := range all[1:] {
 		stop(child)
 	}
 	return func() {
 		for _, pid := range all {
-			_ = syscall.Kill(pid, syscall.SIGCONT) // fails only if it has already exited
+			_ = syscall.Kill(pid, syscall.SIGCONT) // fails only if the process has already exited
 		}
 	}
 }
@@ -186,7 +186,7 @@ func (s *Server) forgetMemory() {
 		return
 	}
 	if id, err := strconv.Atoi(fields[1]); err == nil {
-		_, _ = unix.SysvShmCtl(id, unix.IPC_RMID, nil) // fails if it has already been removed
+		_, _ = unix.SysvShmCtl(id, unix.IPC_RMID, nil) // fails if the segment has already been removed
 	}
 }
 
@@ -205,8 +205,8 @@ func (s *Server) CPU() time.Duration {
 	return time.Duration(ticks) * time.Second / ticksPerSecond
 }
 
-// cpuTicks returns a process's CPU time in clock ticks. If children is true, it includes the
-// children that have exited.
+// cpuTicks returns a process's CPU time in clock ticks. If the bool argument is true, the result
+// includes the time of child processes that have exited.
 func cpuTicks(pid int, children bool) int64 {
 	text, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {

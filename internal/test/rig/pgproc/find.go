@@ -39,8 +39,8 @@ func find() (string, error) {
 	return "", ErrMissing
 }
 
-// findBouncer returns the path of pgbouncer. If a script downloaded it, root is the directory into
-// which it was unpacked.
+// findBouncer returns the path of pgbouncer. If a script downloaded pgbouncer, the result root is
+// the directory into which the download was unpacked.
 func findBouncer() (program, root string, err error) {
 	if path, err := exec.LookPath("pgbouncer"); err == nil {
 		return path, "", nil

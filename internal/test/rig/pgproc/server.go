@@ -29,7 +29,7 @@ const (
 	startTimeout = 60 * time.Second
 )
 
-// Server is a private PostgreSQL server. Its methods must not be called concurrently.
+// Server is a private PostgreSQL server. The methods of a Server must not be called concurrently.
 type Server struct {
 	home     string
 	bin      string
@@ -39,7 +39,7 @@ type Server struct {
 	process  *nodeproc.Life // nil while the server is stopped
 }
 
-// Start creates a server with an empty database named Role, and waits until it accepts
+// Start creates a server with an empty database named Role, and waits until the server accepts
 // connections. Each setting is a postgresql.conf parameter, such as "max_connections=20".
 // Connections over the Unix socket need no password, except for the role "locked".
 func Start(ctx context.Context, settings ...string) (*Server, error) {
@@ -96,8 +96,8 @@ func (s *Server) initialize(ctx context.Context) error {
 }
 
 // copyFrom copies the data directory from a template, which the first server of a test run
-// creates. A copy takes a twentieth of the CPU time of initialize. As a side effect, all servers
-// in the run have the same system identifier.
+// creates. A copy takes a twentieth of the CPU time of Server.initialize. As a side effect, all
+// servers in the run have the same system identifier.
 func (s *Server) copyFrom(ctx context.Context, template string) error {
 	lock, err := os.Create(template + ".lock") //nolint:gosec // the test run chose the path
 	if err != nil {
@@ -128,7 +128,7 @@ func copyFolder(ctx context.Context, from, to string) error {
 }
 
 // adopt reads the server's version. If the unprivileged user cannot access the installation, for
-// example because it is in /root, adopt copies it first.
+// example because it is in /root, adopt first copies the installation.
 func (s *Server) adopt(ctx context.Context) error {
 	out, err := s.run(ctx, "postgres", "--version")
 	if errors.Is(err, os.ErrPermission) {
@@ -211,7 +211,7 @@ func urlOf(folder, role, password, database string, parameters []string) string 
 	return u.String()
 }
 
-// Start restarts the server after Kill or Stop, and waits until it accepts connections.
+// Start restarts the server after Kill or Stop, and waits until the server accepts connections.
 func (s *Server) Start(ctx context.Context) error {
 	if s.process != nil {
 		return errors.New("pgproc: the server is already running")
@@ -247,7 +247,7 @@ func launch(cmd *exec.Cmd, log func() string) (*nodeproc.Life, error) {
 	return nodeproc.StartTied(cmd, log)
 }
 
-// ready waits until the server's lock file shows that it accepts connections.
+// ready waits until the server's lock file shows that the server accepts connections.
 func (s *Server) ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -281,7 +281,7 @@ func (s *Server) Log() string {
 
 // StartAs creates a signal file with the given name in a stopped server's data directory, and
 // starts the server. With standby.signal, the server becomes a standby without a primary. With
-// recovery.signal, it starts a new timeline, as it would after a promotion.
+// recovery.signal, the server starts a new timeline, as it would after a promotion.
 func (s *Server) StartAs(ctx context.Context, signal string) error {
 	path := filepath.Join(s.data(), signal)
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
@@ -309,8 +309,8 @@ func (s *Server) Write(name string, text []byte) error {
 	return os.Rename(path+".new", path)
 }
 
-// Reload makes a running server reload its configuration and certificates. They apply to
-// connections that are opened after Reload returns.
+// Reload makes a running server reload its configuration and certificates. The reloaded settings
+// apply to connections that are opened after Reload returns.
 func (s *Server) Reload(ctx context.Context) error {
 	const words = "received SIGHUP, reloading configuration files"
 	before := strings.Count(s.Log(), words)

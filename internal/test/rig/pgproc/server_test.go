@@ -14,8 +14,9 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// TestServerLeavesNothing kills, restarts and stops a server. It checks that the server's
-// directory is removed, along with a directory left by an earlier server whose owner has exited.
+// TestServerLeavesNothing kills, restarts and stops a server. The test checks that the server's
+// directory is removed, along with a directory left by an earlier server whose owning process has
+// exited.
 func TestServerLeavesNothing(t *testing.T) {
 	gone := exec.CommandContext(t.Context(), "true")
 	if err := gone.Run(); err != nil {

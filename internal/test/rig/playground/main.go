@@ -1,6 +1,6 @@
-// Command playground runs a local cluster for "make cluster". It starts three nodes, Consul and
-// PostgreSQL, none of which is reachable from other machines. When it exits, it stops them and
-// removes their data.
+// Command playground runs a local cluster for "make cluster". The command starts three nodes,
+// Consul and PostgreSQL, none of which is reachable from other machines. Before exiting, the
+// command stops those processes and removes their data.
 package main
 
 import (
@@ -23,8 +23,8 @@ import (
 
 const (
 	nodes = 3
-	// startTimeout limits the startup of the whole cluster, and stopTimeout the shutdown of one
-	// node.
+	// startTimeout limits the startup of the whole cluster, and stopTimeout limits the shutdown of
+	// one node.
 	startTimeout = time.Minute
 	stopTimeout  = 30 * time.Second
 )
@@ -82,7 +82,7 @@ func run(ctx context.Context, quern string) (err error) {
 	return nil
 }
 
-// start starts a node and waits until it has joined the cluster.
+// start starts a node and waits until the node has joined the cluster.
 func start(ctx context.Context, quern, folder string, n int, store, consul string) (*nodeproc.Life, error) {
 	logFile := filepath.Join(folder, fmt.Sprintf("n%d.log", n))
 	out, err := os.Create(logFile) //nolint:gosec // the path is trusted
@@ -110,7 +110,7 @@ func start(ctx context.Context, quern, folder string, n int, store, consul strin
 	return node, nil
 }
 
-// end stops a node gracefully, so that it hands over its shards.
+// end stops a node gracefully, so that the node hands over its shards.
 func end(node *nodeproc.Life) {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()

@@ -24,8 +24,8 @@ func Until(ctx context.Context, done func() bool) error {
 	return nil
 }
 
-// Within is like [Until], but fails the test if the function has not returned true within timeout.
-// The failure message is "timed out waiting until" followed by condition.
+// Within is like [Until], but fails the test if the function has not returned true within the
+// timeout. The failure message is "timed out waiting until" followed by the argument condition.
 func Within(tb testing.TB, timeout time.Duration, condition string, done func() bool) {
 	tb.Helper()
 	// Ignore the cancellation of the test's context, which has already ended if a cleanup function

@@ -25,7 +25,7 @@ type Machine interface {
 }
 
 // Test runs each file that matches pattern on a new machine, and compares the output with the
-// file. With the -rewrite flag, it updates the file instead.
+// file. With the -rewrite flag, Test updates the file instead.
 func Test(t *testing.T, pattern string, start func(*testing.T) Machine) {
 	t.Helper()
 	files, err := filepath.Glob(pattern)

@@ -1,5 +1,5 @@
-// Package testcert creates certificate authorities and valid or expired certificates for tests. It
-// also replaces files atomically, as an operator would to rotate them.
+// Package testcert creates certificate authorities and valid or expired certificates for tests.
+// The package also replaces files atomically, as an operator would to rotate certificates.
 package testcert
 
 import (
@@ -13,7 +13,7 @@ import (
 
 const valid = 24 * time.Hour
 
-// Authority is a certificate authority. Its methods may be called concurrently.
+// Authority is a certificate authority. The methods of an Authority may be called concurrently.
 type Authority struct {
 	pair *certs.Pair
 	// PEM is the authority's own certificate.
@@ -40,7 +40,7 @@ func (a *Authority) Issue(tb testing.TB, hosts ...string) Pair {
 	return a.issue(tb, valid, hosts)
 }
 
-// Ending is like Issue, but the certificate is in the last quarter of its lifetime.
+// Ending is like the method Issue, but the certificate is in the last quarter of its lifetime.
 func (a *Authority) Ending(tb testing.TB, hosts ...string) Pair {
 	tb.Helper()
 	return a.issue(tb, time.Hour, hosts)
@@ -84,7 +84,7 @@ func (p Pair) Write(tb testing.TB, folder, name string) (cert, key string) {
 	return Replace(tb, filepath.Join(folder, name+".crt"), p.Cert), Replace(tb, filepath.Join(folder, name+".key"), p.Key)
 }
 
-// Replace atomically creates or replaces a file, and returns its path.
+// Replace atomically creates or replaces a file, and returns the file's path.
 func Replace(tb testing.TB, path string, text []byte) string {
 	tb.Helper()
 	next := path + ".new"

@@ -8,12 +8,12 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 )
 
-// consulStart is the timeout for starting an agent. That takes a second on an idle machine, but
-// much longer on a busy one.
+// consulStart is the timeout for starting an agent. Starting takes a second on an idle machine,
+// but much longer on a busy one.
 const consulStart = time.Minute
 
-// Consul starts a private Consul agent that is killed when the test ends. It calls [Lacking] if
-// Consul is not installed.
+// Consul starts a private Consul agent that is killed when the test ends. The function calls
+// [Lacking] if Consul is not installed.
 func Consul(tb testing.TB, o consulproc.Options) *consulproc.Process {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), consulStart)
@@ -31,7 +31,7 @@ func Consul(tb testing.TB, o consulproc.Options) *consulproc.Process {
 	if err != nil {
 		tb.Fatalf("consul %s did not start: %v", version, err)
 	}
-	tb.Cleanup(p.Kill) // its data is no longer needed
+	tb.Cleanup(p.Kill) // the agent's data is no longer needed
 	Used(tb, "consul", version)
 	return p
 }

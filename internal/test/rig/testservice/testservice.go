@@ -38,16 +38,16 @@ func Lacking(tb testing.TB, name, why string) {
 	tb.Skipf("REAL SERVICE LACKING: %s: %s", name, why)
 }
 
-// Impossible skips the test because this machine cannot provide a service. It skips even if
-// services are required.
+// Impossible skips the test because this machine cannot provide a service. The test is skipped
+// even if services are required.
 func Impossible(tb testing.TB, name, why string) {
 	tb.Helper()
 	note(tb, "lacked", name, why+" (not possible on this machine)")
 	tb.Skipf("REAL SERVICE NOT POSSIBLE HERE: %s: %s", name, why)
 }
 
-// note appends one line to the report. It uses a single short write in append mode, so lines from
-// different processes do not interleave.
+// note appends one line to the report. The line is written with a single short write in append
+// mode, so lines from different processes do not interleave.
 func note(tb testing.TB, verb, name, detail string) {
 	tb.Helper()
 	path := os.Getenv(reportEnv)

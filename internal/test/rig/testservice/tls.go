@@ -18,8 +18,8 @@ import (
 )
 
 // PostgresTLS starts a private PostgreSQL server that also listens on TCP port 5432, at the host
-// address that it returns. TCP clients need TLS, a certificate signed by the given authority, and
-// a password.
+// address that the function returns. TCP clients need TLS, a certificate signed by the given
+// authority, and a password.
 func PostgresTLS(tb testing.TB, authority *testcert.Authority, settings ...string) (server *pgproc.Server, host string) {
 	tb.Helper()
 	// Give each server its own loopback address.
@@ -39,9 +39,9 @@ func PostgresTLS(tb testing.TB, authority *testcert.Authority, settings ...strin
 	return server, host
 }
 
-// ConsulTLS starts a private Consul agent that requires ACL tokens. Its HTTPS interface also
-// requires client certificates signed by the given authority. The agent reads consul-ca.crt,
-// consul.crt and consul.key from the given directory, and reloads them on SIGHUP.
+// ConsulTLS starts a private Consul agent that requires ACL tokens. The agent's HTTPS interface
+// also requires client certificates signed by the given authority. The agent reads consul-ca.crt,
+// consul.crt and consul.key from the given directory, and reloads these files on SIGHUP.
 func ConsulTLS(tb testing.TB, authority *testcert.Authority, folder string) *consulproc.Process {
 	tb.Helper()
 	files := &consulproc.TLS{Clients: true, CA: testcert.Replace(tb, filepath.Join(folder, "consul-ca.crt"), authority.PEM)}
@@ -49,8 +49,8 @@ func ConsulTLS(tb testing.TB, authority *testcert.Authority, folder string) *con
 	return Consul(tb, consulproc.Options{Dir: filepath.Join(folder, "consul"), ACL: true, TLS: files})
 }
 
-// ReloadConsul makes an agent reload its files, and waits until it presents a certificate signed
-// by the given authority.
+// ReloadConsul makes an agent reload its files, and waits until the agent presents a certificate
+// signed by the given authority.
 func ReloadConsul(tb testing.TB, p *consulproc.Process, of *testcert.Authority) {
 	tb.Helper()
 	if err := p.Signal(syscall.SIGHUP); err != nil {

@@ -1,5 +1,5 @@
-// Command bank is a node that serves the kind in package ledger. The tests build it against both
-// the current code and a release.
+// Command bank is a node that serves the kind in package ledger. The tests build this command
+// against both the current code and a release.
 package main
 
 import (

@@ -1,12 +1,13 @@
 // Command exact is a client that knows the correct reply to each of its writes, which is the
-// previous reply plus one. It therefore detects writes that were lost or applied twice, and
-// retries that got a different reply. It uses only the API of the first release, so that it also
-// builds against that release.
+// previous reply plus one. The client therefore detects writes that were lost or applied twice,
+// and retries that got a different reply. The source uses only the API of the first release, so
+// that it also builds against that release.
 //
 //	exact ADDRESSES [one]
 //
-// It runs until its standard input is closed, and then prints the number of writes. With "one", it
-// sends all calls to the given nodes instead of to the owners, so the nodes have to forward them.
+// The client runs until its standard input is closed, and then prints the number of writes. With
+// the argument "one", the client sends all calls to the given nodes instead of to the owners, so
+// the given nodes have to forward the calls.
 package main
 
 import (
@@ -86,7 +87,7 @@ var sorts = map[string]func(c *client.Client, own string, n int64) error{
 		if err != nil {
 			return err
 		}
-		got, err := c.Map(own).Get(context.Background()) // the version differs if the put was applied twice
+		got, err := c.Map(own).Get(context.Background()) // the version is not the expected one if the put was applied twice
 		return expect(int64(got.Version), int64(version), err)
 	},
 	"bulk": func(c *client.Client, own string, n int64) error {

@@ -1,5 +1,5 @@
-// Command notes is the node that writes a release's data. "make released" builds it against that
-// release.
+// Command notes is the node that writes a release's data. "make released" builds this command
+// against the release being recorded.
 package main
 
 import (

@@ -1,6 +1,6 @@
 // Package ledger defines a kind whose grains pay each other with messages. The payments from one
-// account to another are numbered from 1, so the payee can detect one that is lost, repeated or
-// out of order.
+// account to another are numbered from 1, so the payee can detect a payment that is lost, repeated
+// or out of order.
 package ledger
 
 import (
@@ -25,7 +25,7 @@ type payment struct {
 }
 
 var (
-	// Pay sends a payment to the account that the request names, and returns its number.
+	// Pay sends a payment to the account that the request names, and returns the payment's number.
 	Pay = grains.Write[string, int64]("Account", "Pay")
 	// Get returns the state.
 	Get = grains.Read[struct{}, Account]("Account", "Get")

@@ -1,4 +1,4 @@
-// Package notebook defines the user-defined kinds in the recorded data. One uses Go types and
+// Package notebook defines the user-defined kinds in the recorded data. One kind uses Go types and
 // sends messages, and the other uses protobuf messages.
 package notebook
 
@@ -18,7 +18,8 @@ type Notebook struct{ Notes []string }
 // Letter asks a notebook to send a note.
 type Letter struct {
 	To, Note string
-	// Name, if not empty, makes the message a reminder that is due after the duration After.
+	// Name, if not empty, makes the message a reminder that is due after the duration in the field
+	// After.
 	Name  string
 	After time.Duration
 	// New, if true, addresses the note to a method that does not exist in the program that records
@@ -27,7 +28,7 @@ type Letter struct {
 }
 
 // Closed and Broken are the keys of two special notebooks. In the program that records the data,
-// Closed refuses all notes, and the handler fails for Broken.
+// the notebook Closed refuses all notes, and the handler of the notebook Broken fails.
 const Closed, Broken = "closed", "broken"
 
 // ErrClosed is the refusal of the notebook Closed.
@@ -38,14 +39,14 @@ var (
 	Note = grains.Write[string, int]("Notebook", "Note")
 	// Send sends a note as a message.
 	Send = grains.Write[Letter, struct{}]("Notebook", "Send")
-	// Add adds to a meter and returns its value.
+	// Add adds to a meter and returns the meter's value.
 	Add = grains.Write[*wrapperspb.Int64Value, *wrapperspb.Int64Value]("Meter", "Add")
 
 	newNote = grains.Write[string, int]("Notebook", "NewNote")
 )
 
-// Kinds returns the kinds. If recording is true, their handlers leave messages pending for every
-// possible reason. Otherwise they accept all messages.
+// Kinds returns the kinds. If the argument is true, the kinds' handlers leave messages pending for
+// every possible reason. Otherwise the handlers accept all messages.
 func Kinds(recording bool) []*grains.Kind {
 	note := func(n *Notebook, t *grains.Turn, text string) (int, error) {
 		switch {
