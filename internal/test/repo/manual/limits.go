@@ -23,7 +23,7 @@ var bounds = []struct {
 	{"name of a kind", "grains", "maxNameBytes", size, "the node does not start"},
 	{"total size of the messages that one turn sends", "grains", "MaxSentBytes", size, "`HANDLER_FAILED`"},
 	{"name of a message", "grains", "MaxMessageName", size, "`HANDLER_FAILED`"},
-	{"waiting messages per grain", "actors", "mailLimit", count, "`OVERLOADED`"},
+	{"waiting messages that one grain has sent", "actors", "mailLimit", count, "`OVERLOADED`"},
 	{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
 	{"keys in one `AddMany`", "handles", "MaxManyKeys", count, "`INVALID_FIELD`"},
 	{"transaction", "grains", "MaxTransactionBytes", size, "`LIMIT`"},
