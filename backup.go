@@ -16,38 +16,39 @@ type RestoreOptions = node.RestoreOptions
 // the node keeps serving. The backup is a consistent snapshot as of one commit, and contains every
 // write that was acknowledged before the call. Table files that are already in the previous backup
 // in dir are hard-linked instead of copied. An interrupted backup cannot be restored, but the next
-// backup resumes it.
+// backup continues where the interrupted one stopped.
 func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 	return n.engine.Backup(ctx, dir)
 }
 
-// BackupData is like [Node.Backup], for the data directory of a node that is not running. If
-// progress is not nil, it is called periodically with the number of bytes written so far and the
-// total.
+// BackupData is like [Node.Backup], for the data directory of a node that is not running. If the
+// callback progress is not nil, it is called periodically with the number of bytes written so far
+// and the total.
 func BackupData(ctx context.Context, data, dir string, progress func(done, total int64)) (Backup, error) {
 	return node.BackupData(ctx, data, dir, progress)
 }
 
-// RestoreData creates a data directory at the path data by restoring a backup. The argument from
-// names either one backup or a directory of backups, of which the newest is used. RestoreData
-// reads the whole backup first and reports any damaged files. The data directory must be empty or
-// not exist.
+// RestoreData creates a data directory at the path data by restoring a backup. The second argument
+// is the path of either one backup or a directory of backups, of which the newest is used.
+// RestoreData reads the whole backup first and reports any damaged files. The data directory must
+// be empty or not exist.
 //
 // The restored store's epochs, and therefore its fencing tokens and versions, are higher than any
-// that the lost store could have reached. To ensure this, RestoreData waits 3 s and relies on the
-// system clock, as docs/backup.md describes. Messages and reminders stay paused until
-// [Node.ResumeGrains] is called.
+// that the lost store could have reached. To ensure that the epochs are higher, RestoreData waits
+// 3 s and relies on the system clock, as docs/backup.md describes. Messages and reminders stay
+// paused until [Node.ResumeGrains] is called.
 //
-// To recover a cluster that has lost the majority of its replicas, set both arguments, from and
-// data, to the data directory of a surviving node. RestoreData then starts a new store from that
-// node's replica, which may lack the most recently acknowledged writes.
+// To recover a cluster that has lost the majority of its replicas, set both path arguments to the
+// data directory of a surviving node. RestoreData then starts a new store from that node's
+// replica, which may lack the most recently acknowledged writes.
 func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Backup, error) {
 	return node.RestoreData(ctx, from, data, o)
 }
 
-// RestoredPostgres prepares a PostgreSQL store for use after it was restored with psql or another
-// tool. It checks the tables and, like [RestoreData], raises the epochs and pauses messages and
-// reminders. No node may be using the store. It returns the number of records in the store.
+// RestoredPostgres prepares a PostgreSQL store for use after the database was restored with psql
+// or another tool. RestoredPostgres checks the tables and, like [RestoreData], raises the epochs
+// and pauses messages and reminders. No node may be using the store. RestoredPostgres returns the
+// number of records in the store.
 func RestoredPostgres(ctx context.Context, store string) (records int64, err error) {
 	return node.RestoredPostgres(ctx, store)
 }

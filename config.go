@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/internal/node"
 )
 
-// Values of Config.Store. It can also be the URL of a PostgreSQL server.
+// Values of Config.Store. That field can also be the URL of a PostgreSQL server.
 const (
 	// StoreMemory keeps state in memory. The state is lost when the process exits.
 	StoreMemory = node.StoreMemory
@@ -17,7 +17,7 @@ const (
 	StoreEmbedded = node.StoreEmbedded
 	// StoreReplicated keeps state on the disks of a cluster's nodes, in their Config.DataDir.
 	// Every node holds a full replica, and a write is acknowledged once a majority of the voters
-	// has it on disk.
+	// has the write on disk.
 	StoreReplicated = node.StoreReplicated
 )
 
@@ -34,19 +34,20 @@ var ErrConfig = node.ErrConfig
 // value selects a sensible default.
 type Config struct {
 	// DataDir is the directory that holds the embedded store, or this node's replica of the
-	// replicated store. It is created if it does not exist; otherwise it must be empty or contain
-	// a node's data. Only one process can use it at a time.
+	// replicated store. The directory is created if it does not exist. An existing directory must
+	// be empty or contain a node's data. Only one process can use the directory at a time.
 	DataDir string
 	// Store selects where state is kept: [StoreEmbedded], [StoreReplicated], [StoreMemory], or a
 	// PostgreSQL URL such as postgres://user@host/database?schema=NAME. The default is
 	// StoreReplicated if Consul is set, and StoreEmbedded otherwise. StoreEmbedded cannot be used
-	// with Consul, because no other node could take over its shards.
+	// with Consul, because no other node could take over the shards that are stored on one node's
+	// disk.
 	Store string
 	// Reads selects how a node ensures that its replies are not stale. With [ReadsLeased], the
 	// default, the node replies from memory while it holds the lease on the key's shard. With
 	// [ReadsConfirmed], the store confirms every reply, which requires the replicated or the
 	// PostgreSQL store. Use ReadsConfirmed on machines that may be paused, or restored from a
-	// snapshot, in a way that their clocks do not reflect.
+	// snapshot, without their clocks counting the time that has passed.
 	Reads string
 	// Listen is the HOST:PORT of the gRPC listener, to which package client connects. By default a
 	// standalone node has no gRPC listener, and a node with Consul listens on 127.0.0.1:0. Port 0
@@ -55,19 +56,20 @@ type Config struct {
 	// HTTP is the HOST:PORT of the listener for JSON, gRPC-Web, metrics and health checks. By
 	// default there is no HTTP listener. Port 0 selects a free port.
 	HTTP string
-	// Advertise is the HOST:PORT at which clients and other nodes can reach the gRPC listener. It
-	// defaults to the listener's own address.
+	// Advertise is the HOST:PORT at which clients and other nodes can reach the gRPC listener. The
+	// default is the listener's own address.
 	Advertise string
-	// Consul is the HOST:PORT or URL of a Consul agent. Setting it makes the node join a cluster.
-	// If it is empty, the node runs standalone. Prefer the agent on the same machine, and never
-	// use a load balancer in front of several agents. The token and TLS settings come from the
-	// same environment variables that Consul's own tools use, such as CONSUL_HTTP_TOKEN.
+	// Consul is the HOST:PORT or URL of a Consul agent. Setting this field makes the node join a
+	// cluster. If the field is empty, the node runs standalone. Prefer the agent on the same
+	// machine, and never use a load balancer in front of several agents. The token and TLS
+	// settings come from the same environment variables that Consul's own tools use, such as
+	// CONSUL_HTTP_TOKEN.
 	Consul string
-	// Cluster is the name of the cluster to join if Consul is set. It consists of 1 to 40
+	// Cluster is the name of the cluster to join if Consul is set. The name consists of 1 to 40
 	// lower-case letters, digits and hyphens, and must not begin or end with a hyphen.
 	Cluster string
-	// Node is the node's name, which defaults to the host name. It consists of 1 to 255 printable
-	// ASCII characters without spaces.
+	// Node is the node's name, which defaults to the host name. The name consists of 1 to 255
+	// printable ASCII characters without spaces.
 	Node string
 	// Access is the path of the access file, which defines who may do what through the gRPC and
 	// HTTP listeners. The file is reloaded when it changes; docs/access.md describes its format.
@@ -83,15 +85,15 @@ type Config struct {
 	TLSCert, TLSKey string
 	// TLSCA is the file with the certificate authorities that are trusted to sign the certificates
 	// of clients and of other nodes. The nodes of a cluster have certificates for the name
-	// node.CLUSTER.quern.internal. "quern cert" creates all of these files.
+	// node.CLUSTER.quern.internal. "quern cert" creates the files for TLSCert, TLSKey and TLSCA.
 	TLSCA string
 	// AllowPlaintext makes the listeners accept plain-text connections as well as TLS, even from
 	// other nodes.
 	AllowPlaintext bool
 	// Shards is the number of shards in a new store, a power of two up to 65,536. The default is
 	// 256, or 64 for the embedded store and for a memory store without Listen. With fewer shards,
-	// each batch holds more operations. The number cannot be changed later: Open fails if an
-	// existing store has a different number, unless Shards is 0.
+	// each batch holds more operations. The number of shards cannot be changed later: Open fails
+	// if an existing store has a different number, unless Shards is 0.
 	Shards uint32
 	// ResidentLimit is the maximum number of grains to keep in memory. Beyond the limit, the least
 	// recently used grains are evicted and are loaded again when they are next called. The default
@@ -103,8 +105,8 @@ type Config struct {
 	// disables the check.
 	MinFreeBytes int64
 	// BackupDir is the directory under which remote callers may ask the node to write backups of
-	// the store in DataDir. If it is empty, remote callers cannot request backups. [Node.Backup]
-	// can write to any directory.
+	// the store in DataDir. If this field is empty, remote callers cannot request backups.
+	// [Node.Backup] can write to any directory.
 	BackupDir string
 	// Kinds are the user-defined kinds of grains that the node serves; see package grains.
 	Kinds []*grains.Kind

@@ -24,6 +24,6 @@
 //	case errors.Is(err, quern.Limit):
 //		// The operation was rejected and changed nothing.
 //	case quern.OutcomeOf(err) == quern.OutcomeUnknown:
-//		// It may have been applied. Retry with the same idempotency key.
+//		// The operation may have been applied. Retry with the same idempotency key.
 //	}
 package quern

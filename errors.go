@@ -12,8 +12,8 @@ type Reason = failure.Reason
 // Outcome indicates whether a failed operation may have changed anything.
 type Outcome = failure.Outcome
 
-// The outcomes of a failed operation. NotDone means that it changed nothing, and OutcomeUnknown
-// means that it may have been applied.
+// The outcomes of a failed operation. NotDone means that the operation changed nothing, and
+// OutcomeUnknown means that the operation may have been applied.
 const (
 	NotDone        = failure.NotDone
 	OutcomeUnknown = failure.Unknown

@@ -57,12 +57,13 @@ func (n *Node) Lock(key string) Lock { return handles.NewLock(n.engine, key) }
 // Map returns a handle to the map entry with the given key. It does no I/O.
 func (n *Node) Map(key string) MapEntry { return handles.NewMapEntry(n.engine, key) }
 
-// Txn returns an empty transaction on the keys of one shard. key can be any key in that shard,
-// such as the tag that the transaction's keys share.
+// Txn returns an empty transaction on the keys of one shard. The argument can be any key in that
+// shard, such as the tag that the transaction's keys share.
 func (n *Node) Txn(key string) *Txn { return handles.NewTxn(n.engine, key) }
 
 // Invoke implements handles.Invoker. It runs an operation on the key's shard, whether this node or
-// another one owns it. Programs call it indirectly, through handles and grain methods.
+// another node owns that shard. Programs call Invoke indirectly, through handles and grain
+// methods.
 func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 	return n.engine.Invoke(ctx, op)
 }
@@ -78,13 +79,13 @@ func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.eng
 func (n *Node) Shards() uint32 { return n.engine.Shards() }
 
 // Status lists the nodes of the cluster, with the kinds that each node serves and the number of
-// shards that it owns. It never fails.
+// shards that each node owns. Status never fails.
 func (n *Node) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
 	return n.engine.Status(ctx)
 }
 
-// Where returns the shard of a key and the node that owns it. It fails with INVALID_KEY if the key
-// is invalid, and with NOT_OWNER or MOVING while no node owns the shard.
+// Where returns the shard of a key and the node that owns the shard. Where fails with INVALID_KEY
+// if the key is invalid, and with NOT_OWNER or MOVING while no node owns the shard.
 func (n *Node) Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error) {
 	return n.engine.Where(ctx, key)
 }
@@ -111,19 +112,20 @@ func (n *Node) ResumeGrains(ctx context.Context) error { return n.engine.ResumeG
 // Name returns the node's name.
 func (n *Node) Name() string { return n.engine.Name() }
 
-// GRPCAddr returns the HOST:PORT of the gRPC listener, which can be passed to client.Dial. It is
-// empty if the node has no gRPC listener.
+// GRPCAddr returns the HOST:PORT of the gRPC listener, which can be passed to client.Dial. The
+// result is empty if the node has no gRPC listener.
 func (n *Node) GRPCAddr() string { return n.engine.GRPCAddr() }
 
-// HTTPAddr returns the HOST:PORT of the HTTP listener. It is empty if Config.HTTP is empty.
+// HTTPAddr returns the HOST:PORT of the HTTP listener. The result is empty if Config.HTTP is
+// empty.
 func (n *Node) HTTPAddr() string { return n.engine.HTTPAddr() }
 
 // Metrics returns the set that holds the node's metrics.
 func (n *Node) Metrics() *metrics.Set { return n.engine.Metrics() }
 
 // Close shuts the node down gracefully. It first waits for running slow handlers, for up to 80% of
-// the time that remains until ctx's deadline. It then rejects new operations, finishes those in
-// progress and stops the node. If ctx is done first, the remaining operations fail with an unknown
-// outcome and Close returns an error. If Close is called again, it waits for the first Close to
-// finish and returns the same error.
+// the time that remains until ctx's deadline. Close then rejects new operations, finishes the
+// operations in progress and stops the node. If ctx is done first, the remaining operations fail
+// with an unknown outcome and Close returns an error. If Close is called again, it waits for the
+// first Close to finish and returns the same error.
 func (n *Node) Close(ctx context.Context) error { return n.engine.Close(ctx) }

@@ -65,7 +65,7 @@ func TestOtherShardCountIsRefused(t *testing.T) {
 	}
 }
 
-// TestBusyPortUndoesTheStart checks that Open releases the data directory if it fails because a
+// TestBusyPortUndoesTheStart checks that Open releases the data directory if Open fails because a
 // port is in use.
 func TestBusyPortUndoesTheStart(t *testing.T) {
 	t.Parallel()
@@ -126,8 +126,8 @@ func TestSameHandleHereAndThere(t *testing.T) {
 
 // TestAddAllocatesNothing checks that an add does not allocate on its way from the handle to the
 // shard and back. The race detector makes pools drop items, which causes 0.9 allocations per add.
-// One real allocation per add would raise that figure to 1.9, so the test's limit lies between the
-// two.
+// One real allocation per add would raise that figure to 1.9, so the test's limit lies between 0.9
+// and 1.9.
 func TestAddAllocatesNothing(t *testing.T) {
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory})
 	if err != nil {
@@ -155,7 +155,7 @@ func TestAddAllocatesNothing(t *testing.T) {
 
 // TestClientOutlivesAReleasedNodeInMemory checks that a memory store with a listener has 256
 // shards by default, as in the released versions. A client rejects a node whose number of shards
-// differs from that of the first node it connected to.
+// differs from the number on the first node that the client connected to.
 func TestClientOutlivesAReleasedNodeInMemory(t *testing.T) {
 	t.Parallel()
 	n, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0"})

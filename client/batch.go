@@ -16,13 +16,13 @@ import (
 type batch struct {
 	stream    *stream
 	shard     uint32
-	single    bool   // holds one call, which is sent as an operation instead of a batch
+	single    bool   // the batch holds one call, which is sent as a plain operation
 	id        uint64 // id on the stream; 0 until the batch is sent
 	calls     []*call
 	remaining int // calls without a reply
-	// first is the sequence number of the first write, and generation identifies the session that
-	// assigned it. The other writes have consecutive numbers. first is 0 until the batch is sent,
-	// unless its calls already had numbers.
+	// The field first is the sequence number of the batch's first write, and the field generation
+	// identifies the session that assigned that number. The other writes have consecutive numbers.
+	// The field first is 0 until the batch is sent, unless the batch's calls already had numbers.
 	first      uint64
 	generation uint32
 	writes     uint32
@@ -34,7 +34,7 @@ type batch struct {
 
 const (
 	// batchCalls is the maximum number of calls in a batch. It bounds the work that a shard does
-	// at once.
+	// for one batch.
 	batchCalls = 256
 	// batchBytes is the maximum total size of the requests in a batch.
 	batchBytes = 64 << 10
@@ -149,7 +149,7 @@ func (c *call) leaveBatch() {
 	c.batch = nil
 }
 
-// filter removes each call from an unsent batch unless the function stays returns true for it.
+// filter removes each call from an unsent batch unless the callback returns true for that call.
 func (b *batch) filter(stays func(*call) bool) {
 	all := slices.Clone(b.calls)
 	clear(b.calls)
@@ -311,8 +311,8 @@ func (c *call) message() []byte {
 	return b[1:]
 }
 
-// bound finishes the frame if it has become too large. If b alone exceeds the node's frame limit,
-// bound fails its calls.
+// bound finishes the frame if it has become too large. If the batch b alone exceeds the node's
+// frame limit, the calls in b fail.
 func (st *stream) bound(b *batch, before int) {
 	limit := int(st.hello.GetMaxFrameBytes())
 	n := st.out.len()
@@ -330,7 +330,7 @@ func (st *stream) bound(b *batch, before int) {
 		st.out.operations = append(st.out.operations, last...)
 		return
 	}
-	for _, c := range b.calls { // exactly one call, because fits limits the size of larger batches
+	for _, c := range b.calls { // exactly one call, because batch.fits keeps batches of several calls small
 		c.leaveBatch()
 		err := failure.New(failure.Limit, "operation is too large: %d bytes, node's limit %d", len(last), limit)
 		if c.maybeApplied && c.method.Write {

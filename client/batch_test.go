@@ -62,9 +62,9 @@ func (s *fakeStream) answer(b *quernv1.StreamBatch, answers ...any) {
 	})
 }
 
-// together starts one caller per context while the stream is busy sending another addition, so
-// that their calls share the next frame. The callers add 1, 2, 3 and so on to the keys a, b, c. It
-// returns the resulting batch, whose sequence numbers start at 3.
+// The helper together starts one caller per context while the stream is busy sending another
+// addition, so that their calls share the next frame. The callers add 1, 2, 3 and so on to the
+// keys a, b, c. The helper returns the resulting batch, whose sequence numbers start at 3.
 func together(t *testing.T, ctxs ...context.Context) (*fakeNode, *client.Client, *fakeStream, *quernv1.StreamBatch, []<-chan result) {
 	t.Helper()
 	g := newFakeNode(t)
@@ -155,8 +155,8 @@ func TestAnswerThatWaits(t *testing.T) {
 	})
 }
 
-// TestLostAnswerOfABatch checks that each addition is resent with its original number. A call
-// whose caller has given up is not resent and has an unknown outcome.
+// TestLostAnswerOfABatch checks that each addition is resent with its original sequence number. A
+// call whose caller has given up is not resent and has an unknown outcome.
 func TestLostAnswerOfABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -186,8 +186,8 @@ func TestLostAnswerOfABatch(t *testing.T) {
 	})
 }
 
-// TestOneOfABatchFails checks that only the call with a retryable error is retried, with its
-// original number.
+// TestOneOfABatchFails checks that only the call with a retryable error is retried, and that the
+// retry has the original sequence number.
 func TestOneOfABatchFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -347,7 +347,7 @@ func TestMethodsOfABatch(t *testing.T) {
 }
 
 // TestQueueBeyondTheNumbersOfASession checks that all calls that waited for a stream are sent,
-// even if there are more of them than fit in the session's window.
+// even if the session's window is too small to hold them all.
 func TestQueueBeyondTheNumbersOfASession(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

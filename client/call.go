@@ -38,8 +38,8 @@ type call struct {
 	next   *call // the next call in a callList
 	method *handles.Method
 	number uint64
-	// generation identifies the session that assigned number. The number is meaningless in a later
-	// session.
+	// generation identifies the session that assigned the call's sequence number. That number is
+	// meaningless in a later session.
 	generation uint32
 	listed     bool // the call is in a callList
 	err        error
@@ -69,14 +69,15 @@ type group struct {
 	// requests holds the encoded requests, each framed as in a batch, and replies holds the
 	// encoded replies.
 	requests, replies []byte
-	// deadline is the caller's deadline, or zero if it has none. retryUntil is the retry deadline,
-	// after which no attempt starts.
+	// deadline is the caller's deadline, or zero if the caller has none. retryUntil is the retry
+	// deadline, after which no attempt starts.
 	deadline, retryUntil time.Time
 	remaining            int  // calls that have not completed
 	turn                 uint // selects the stream; see engine.nextTurn
 	wake                 chan struct{}
 	addOne               quernv1.CounterServiceAddRequest // see compact
-	// reusable is true if no timer or batch will refer to the calls once all have completed.
+	// reusable is true if no timer or batch will refer to the calls once all the calls have
+	// completed.
 	reusable bool
 }
 
@@ -96,7 +97,7 @@ func (g *group) add(i int, op *handles.Operation, shards uint32) error {
 }
 
 // compact returns an equivalent but smaller request. A request that adds 1 can omit the delta
-// field, which takes the node longer to decode than all the other fields.
+// field. The node needs more time to decode that field than to decode all the other fields.
 func (g *group) compact(request proto.Message) proto.Message {
 	q, ok := request.(*quernv1.CounterServiceAddRequest)
 	if !ok || q.Delta == nil || *q.Delta != 1 || q.Min != nil || q.Max != nil || q.Saturate || q.Guard != nil || q.IdempotencyKey != "" {
@@ -108,7 +109,7 @@ func (g *group) compact(request proto.Message) proto.Message {
 
 // deliver copies the call's result into the operation.
 func (c *call) deliver(op *handles.Operation) {
-	op.Err, op.Method = c.err, c.method // if the node required another method, the next call uses it too
+	op.Err, op.Method = c.err, c.method // if the node required another method, the next call uses that method too
 	if c.origin != nil {
 		op.Origin = *c.origin
 	}
@@ -186,7 +187,7 @@ func (l *callList) pop() *call {
 	return c
 }
 
-// remove removes the calls for which the function drop returns true.
+// remove removes the calls for which the callback returns true.
 func (l *callList) remove(drop func(*call) bool) {
 	all := *l
 	*l = callList{}

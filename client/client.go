@@ -73,9 +73,10 @@ var (
 
 // Dial connects to a node and returns once the connection is established. target is the HOST:PORT
 // of the node's gRPC listener, or a comma-separated list of such addresses in one cluster. The
-// client uses the first address that responds, and fails over to another if it loses that node.
+// client uses the first address that responds, and fails over to another address if it loses the
+// connection to that node.
 //
-// Dial retries until ctx is done. The error that it then returns names the addresses and wraps
+// Dial retries until ctx is done. The error that Dial then returns names the addresses and wraps
 // both ctx's error and [ErrUnreachable].
 func Dial(ctx context.Context, target string) (*Client, error) {
 	return DialWith(ctx, target, Options{})
@@ -132,7 +133,8 @@ func (c *Client) start(ctx context.Context) error {
 // stream opens the first stream, and starts the goroutines that keep all streams open.
 func (c *Client) stream(ctx context.Context, open func(index int) opener) error {
 	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	// The streams outlive ctx, but until the first one is open, canceling ctx aborts the attempt.
+	// The streams outlive ctx, but canceling ctx before the first stream is open aborts the
+	// attempt to open it.
 	stop := context.AfterFunc(ctx, cancel)
 	first := open(0).dial(life)
 	for pause := minBackoff; c.again(first.err) && sleep(life, pause); pause = min(2*pause, maxBackoff) {
@@ -173,7 +175,7 @@ func (c *Client) stream(ctx context.Context, open func(index int) opener) error 
 	return nil
 }
 
-// again reports whether to retry opening the first stream after err.
+// The method again reports whether to retry opening the first stream after err.
 func (c *Client) again(err error) bool {
 	return err != nil && !c.options.FailFast && !errors.Is(err, errHello) && !errors.Is(err, failure.Unauthenticated) && status.Code(err) != codes.Unimplemented
 }
@@ -272,8 +274,8 @@ func (c *Client) unreachable() error {
 
 // Close closes the client's sessions and connections, and waits for its goroutines to exit.
 // Operations in flight fail with an unknown outcome. Once the node has confirmed that a session is
-// closed, none of its operations can take effect later. Close takes up to a second if the node
-// does not respond. If Close is called again, it returns the same error.
+// closed, none of the session's operations can take effect later. Close takes up to a second if
+// the node does not respond. If Close is called again, it returns the same error.
 func (c *Client) Close() error {
 	c.closing.Do(func() {
 		c.closed.Store(true)
@@ -311,8 +313,8 @@ func (c *Client) Counter(key string) handles.Counter { return handles.NewCounter
 // Lock returns a handle to the lock with the given key. It does no I/O.
 func (c *Client) Lock(key string) handles.Lock { return handles.NewLock(c, key) }
 
-// Txn returns an empty transaction on the keys of one shard. key can be any key in that shard,
-// such as the tag that the transaction's keys share.
+// Txn returns an empty transaction on the keys of one shard. The argument can be any key in that
+// shard, such as the tag that the transaction's keys share.
 func (c *Client) Txn(key string) *handles.Txn { return handles.NewTxn(c, key) }
 
 // Map returns a handle to the map entry with the given key. It does no I/O.
@@ -346,7 +348,7 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c, err
 }
 
-// closeConn closes the connection, so that the next stream uses a new one.
+// closeConn closes the connection, so that the next stream uses a new connection.
 func (d *dialer) closeConn() {
 	d.mu.Lock()
 	defer d.mu.Unlock()

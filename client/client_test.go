@@ -78,8 +78,8 @@ func deadAddr(t *testing.T) string {
 }
 
 // inTime runs the given function with a deadline. If the function reports that it did not get far
-// enough before the deadline, which can happen on a busy machine, inTime repeats it with a longer
-// deadline. It returns the last error.
+// enough before the deadline, which can happen on a busy machine, inTime runs the function again
+// with a longer deadline. inTime returns the last error.
 func inTime(t *testing.T, call func(context.Context) (enough bool, err error)) error {
 	t.Helper()
 	for bound := 50 * time.Millisecond; ; bound *= 2 {

@@ -29,7 +29,7 @@ type dialled struct {
 	err    error
 }
 
-// dial opens a stream and reads its hello.
+// dial opens a stream and reads the node's hello message.
 func (o opener) dial(ctx context.Context) dialled {
 	f, err := o(ctx)
 	if err != nil {
@@ -95,7 +95,7 @@ func (e *engine) runStream(ctx context.Context, index int, d dialled) error {
 // taken over the address of a former member, and would apply any operation that it is sent. A
 // store that was recovered from one of its replicas counts as the same cluster. The sessions in
 // such a store are consistent with the grains' states, so a retried call is either applied exactly
-// once or rejected because its session is unknown.
+// once, or rejected because the store does not know the call's session.
 func (e *engine) verifyCluster(hello *quernv1.StreamHello) error {
 	switch {
 	case hello.GetShards() != e.shards:
@@ -120,7 +120,8 @@ func (e *engine) onDialError(err error) {
 	}
 }
 
-// redial opens a stream. While it waits, it fails the calls whose retry deadline passes.
+// redial opens a stream. While redial waits for the stream, it fails the calls whose retry
+// deadline passes.
 func (e *engine) redial(ctx context.Context, open opener) dialled {
 	ctx, cancel := context.WithCancel(ctx)
 	result := make(chan dialled, 1)
@@ -188,9 +189,9 @@ func (e *engine) expireWaiting() {
 
 var streamDesc = grpc.StreamDesc{StreamName: "Stream", ServerStreams: true, ClientStreams: true}
 
-// opener returns the function that opens the stream with the given index to an address passed to
-// Dial. The stream uses a plain TCP connection, or gRPC if Options.GRPC is set or the node does
-// not support the framed protocol.
+// opener returns the function that opens the stream with the given index. That stream leads to one
+// of the addresses passed to Dial. The stream uses a plain TCP connection, or gRPC if Options.GRPC
+// is set or the node does not support the framed protocol.
 func (c *Client) opener(index int) opener {
 	return func(ctx context.Context) (wire.Stream, error) {
 		if c.options.GRPC {

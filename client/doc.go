@@ -1,6 +1,6 @@
 // Package client connects Go programs to a Quern node or cluster. [Dial] returns a [Client], which
 // offers the same counters, locks, map entries and transactions as an embedded node. Package
-// handles documents them.
+// handles documents those types.
 //
 //	c, err := client.Dial(ctx, "127.0.0.1:7411")
 //	if err != nil {
@@ -19,11 +19,11 @@
 // sequence number in a session on the key's shard, and the node stores the result in case the
 // write is retried (as in RIFL, Lee et al., SOSP 2015). A session lasts for an hour after its last
 // use, and survives node restarts if the store is durable. A retry that arrives after the session
-// has expired is not applied. It fails with OUTCOME_UNKNOWN, because the first attempt may have
-// been applied.
+// has expired is not applied. Such a retry fails with OUTCOME_UNKNOWN, because the first attempt
+// may have been applied.
 //
-// An idempotency key (handles.Counter.IdempotencyKey) gives the same protection to retries that
-// your program makes itself, for example after it restarts.
+// An idempotency key (handles.Counter.IdempotencyKey) also prevents a write from being applied
+// twice if your program retries the write itself, for example after the program restarts.
 //
 // # Errors
 //
@@ -33,26 +33,27 @@
 //   - UNREACHABLE: no node could be reached, and nothing was sent. The error wraps
 //     [ErrUnreachable].
 //   - OUTCOME_UNKNOWN: the operation was sent, but the client received no reply that shows whether
-//     it was applied.
+//     the operation was applied.
 //   - DEADLINE_EXCEEDED and CANCELED: the caller's context is done, and the operation may have
 //     been applied. The error wraps the context's error.
 //
 // # Batching
 //
 // The client combines the operations of concurrent callers into shared messages, but never delays
-// an operation to do so. A single caller can send many operations together with handles.Batch or
-// handles.AddMany.
+// an operation to wait for other operations. A single caller can send many operations together
+// with handles.Batch or handles.AddMany.
 //
 // # Watches
 //
-// A watch, such as handles.Counter.Watch, survives broken connections and node restarts. It ends
-// when its context is done, or if the node rejects it before the first event.
+// A watch, such as handles.Counter.Watch, survives broken connections and node restarts. The watch
+// ends when its context is done, or if the node rejects the watch before the first event.
 //
 // # Connections
 //
 // The client keeps one TCP connection to the gRPC port of the first address that responds, and one
-// to each other node of the cluster that owns shards. It replaces a broken connection, with a
-// backoff from 20 ms to 1 s. If the node is silent for a second while a reply is outstanding, the
-// client pings it. The client drops the connection unless the node responds within 2 s. The client
-// sends operations only to nodes of the cluster that it first connected to.
+// connection to each other node of the cluster that owns shards. The client replaces a broken
+// connection, with a backoff from 20 ms to 1 s. If the node is silent for a second while a reply
+// is outstanding, the client pings the node. The client drops the connection unless the node
+// responds within 2 s. The client sends operations only to nodes of the cluster that it first
+// connected to.
 package client

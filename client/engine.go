@@ -21,9 +21,10 @@ type engine struct {
 	groups  groupPool
 
 	mu sync.Mutex // guards the fields below
-	// streams holds nil for a stream that is down. The first ownStreams entries, called the
-	// client's own streams, lead to the addresses passed to Dial. The rest lead to shard owners.
-	// The field turn selects one of the client's own streams; see nextTurn.
+	// streams holds nil for a stream that is down. The slice starts with the client's own streams,
+	// which lead to the addresses passed to Dial; the field ownStreams is their number. The
+	// remaining streams lead to shard owners. The field turn selects one of the client's own
+	// streams; see nextTurn.
 	streams    []*stream
 	ownStreams int
 	turn       uint
@@ -49,8 +50,8 @@ type engine struct {
 
 // Stats holds a client's counters since it was created.
 type Stats struct {
-	// Operations is the number of completed operations, and Failed is how many of them returned an
-	// error.
+	// Operations is the number of completed operations, and Failed is the number of completed
+	// operations that returned an error.
 	Operations, Failed uint64
 	// Retries is the number of attempts beyond the first attempt of each operation.
 	Retries uint64
@@ -153,9 +154,9 @@ func (e *engine) abandonGroup(ctx context.Context, g *group) {
 	<-g.wake        // does not block, because all calls have completed
 }
 
-// abandon fails a call without waiting for the node's reply. If the call was already sent, its
-// sequence number is settled only when that reply arrives, and the call's group must not be
-// reused.
+// abandon fails a call without waiting for the node's reply. If the call was already sent, the
+// call's sequence number is settled only when the node's reply arrives, and the call's group must
+// not be reused.
 func (e *engine) abandon(c *call, err error) {
 	before := c.state
 	switch {
@@ -187,8 +188,8 @@ func (e *engine) removeWaiting(g *group) {
 	}
 }
 
-// begin sends a call, or queues it if it has to wait. The caller of begin, and of the methods
-// below, must hold mu.
+// begin sends a call, or queues the call if it cannot be sent yet. The caller of begin, and of the
+// methods below, must hold mu.
 func (e *engine) begin(c *call) {
 	switch {
 	case e.closed:
@@ -203,7 +204,7 @@ func (e *engine) begin(c *call) {
 
 // ensureNumber checks that a call can get a sequence number in the session on its shard. It
 // returns false if the call has to wait for a number or has failed. A blocking call gets its
-// number here; other calls get theirs when their batch is sent.
+// number here; other calls get their numbers when their batch is sent.
 func (e *engine) ensureNumber(c *call) bool {
 	s := e.sessions[c.shard]
 	if s == nil {
@@ -234,7 +235,8 @@ func (e *engine) ensureNumber(c *call) bool {
 	return false
 }
 
-// open requests a session unless one is open or has been requested.
+// open asks the node to open the session s, unless s is already open or has already been
+// requested.
 func (e *engine) open(s *session) {
 	st := e.owner(s.shard)
 	if st == nil {
@@ -254,14 +256,14 @@ func (e *engine) dispatch(c *call) {
 	}
 }
 
-// sharedFrame is the size up to which callers keep adding to one stream's next frame. Beyond it,
-// they use another stream.
+// sharedFrame is the size up to which callers keep adding to one stream's next frame. Once the
+// frame is larger, callers use another stream.
 const sharedFrame = 16 << 10
 
 // nextTurn selects the stream for a group. It keeps selecting the same stream as long as that
-// stream's next frame is partly filled and still small. Otherwise it moves on in round-robin
-// order. For both the client and the node, handling a frame costs more than handling a typical
-// operation, so using several streams pays off only under load.
+// stream's next frame is partly filled and still small. Otherwise nextTurn selects the next stream
+// in round-robin order. For both the client and the node, handling a frame costs more than
+// handling a typical operation, so using several streams pays off only under load.
 func (e *engine) nextTurn() uint {
 	n := uint(e.ownStreams)
 	if n == 0 {
@@ -274,7 +276,7 @@ func (e *engine) nextTurn() uint {
 }
 
 // pickStream returns a stream with room for c, preferring the stream that nextTurn selected for
-// c's group. It returns a stream to a stopping node only if there is no alternative.
+// c's group. pickStream returns a stream to a stopping node only if there is no alternative.
 func (e *engine) pickStream(c *call) *stream {
 	var last *stream
 	n := uint(e.ownStreams)
@@ -371,8 +373,8 @@ func (e *engine) onBatchReply(b *batch, st *stream, replies [][]byte) {
 	if !b.calls[0].waits {
 		st.outstanding -= len(b.calls)
 	}
-	// The calls are no longer in the CPU cache. A loop this short lets the CPU fetch many of them
-	// in parallel.
+	// The calls are no longer in the CPU cache. This loop is kept short so that the CPU can fetch
+	// many calls from memory in parallel.
 	for _, c := range b.calls {
 		if c.state != callInBatch { // the call was abandoned, and was counted as completed then
 			e.stats.Operations--
@@ -413,8 +415,8 @@ func (e *engine) answer(c *call, err error) {
 	}
 }
 
-// settle marks a call's sequence number as settled, which means that no caller needs its result
-// any more.
+// settle marks a call's sequence number as settled, which means that no caller needs the call's
+// result any more.
 func (e *engine) settle(c *call) {
 	s := c.session
 	if s == nil || c.number == 0 || c.generation != s.generation {

@@ -12,7 +12,7 @@ import (
 var errClosed = failure.New(failure.Canceled, "the client is closed")
 
 // errSessionGone is the error of a call that may have been applied in a session that has since
-// expired. Resending it in a new session could apply it twice.
+// expired. If the call were resent in a new session, it could be applied twice.
 var errSessionGone = failure.New(failure.SessionExpired, "the session has expired")
 
 // onSession handles the node's reply to a request to open or close a session.
@@ -72,9 +72,9 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 // renumber gives the oldest unsettled call a new sequence number if that call alone keeps the
 // session's window from advancing. Without renumbering, a call that waits a long time for a lock
 // would block all later calls. The call is resent to the same owner with its new number, so that
-// it keeps its position in the lock's queue, and the request with the old number is then canceled.
-// Calls to slow handlers are not renumbered, because the handler would run twice. Such calls have
-// a time limit anyway.
+// the call keeps its position in the lock's queue, and the request with the old number is then
+// canceled. Calls to slow handlers are not renumbered, because the handler would run twice. Such
+// calls have a time limit, so they cannot block the window for long.
 func (e *engine) renumber(s *session) {
 	all := &s.waits
 	low := all.settled + 1
@@ -152,7 +152,7 @@ func (e *engine) endCalls() {
 	e.giveUpAll(errClosed) // removing calls from batches may have requeued other calls
 }
 
-// closeSessions asks the node to close all sessions, and reports whether there were any. The
+// closeSessions asks the node to close all sessions, and reports whether any session was open. The
 // caller must hold mu.
 func (e *engine) closeSessions(st *stream) bool {
 	for _, s := range e.sessions {

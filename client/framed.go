@@ -14,7 +14,7 @@ const (
 	// headStart is how long the client waits for one address before it also tries the next.
 	headStart = 250 * time.Millisecond
 	// answerTimeout bounds the wait for the response to the preface, the bytes that start the
-	// framed protocol. A server that does not support the protocol usually rejects it or
+	// framed protocol. A server that does not support the protocol usually rejects the preface or
 	// disconnects immediately.
 	answerTimeout = 3 * time.Second
 )

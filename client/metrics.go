@@ -7,7 +7,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 )
 
-// Stats returns the client's current counters. They are always 0 if Options.Unary is set.
+// Stats returns the client's current counters. The counters are always 0 if Options.Unary is set.
 func (c *Client) Stats() Stats {
 	if c.engine == nil {
 		return Stats{}
@@ -17,7 +17,8 @@ func (c *Client) Stats() Stats {
 	return c.engine.stats
 }
 
-// clientMetrics lists the client metrics. Each is the sum over all clients that share a set.
+// clientMetrics lists the client metrics. Each metric is the sum over all clients that share a
+// set.
 var clientMetrics = []struct {
 	name  string
 	value func(Stats) uint64

@@ -29,20 +29,21 @@ type Options struct {
 	// its context is done.
 	FailFast bool
 	// Patience is the retry timeout for operations whose context has no deadline. The default is
-	// 10 s. It does not interrupt an attempt that a node is working on. With a negative value, the
-	// client makes a single attempt and does not wait for an unreachable node, regardless of the
-	// context's deadline.
+	// 10 s. This timeout does not interrupt an attempt that a node is working on. With a negative
+	// value, the client makes a single attempt and does not wait for an unreachable node,
+	// regardless of the context's deadline.
 	Patience time.Duration
 	// Connections is the number of connections to the node that Dial connects to. The default is
-	// 1. A few more connections let that node use more of its cores for one busy client.
+	// 1. With a few more connections, that node can use more of its CPU cores to serve one busy
+	// client.
 	Connections int
 	// Dial opens a connection to the HOST:PORT of a node, for example through a tunnel. By default
 	// the client dials TCP.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// TLS is the TLS configuration for all connections, or nil for plain text. Every node's
-	// certificate must match its ServerName; the certificates of a cluster's nodes all have the
-	// name node.CLUSTER.quern.internal. If ServerName is empty, the host of each node's address is
-	// used. [TLSFiles] builds a configuration from files.
+	// certificate must match the configuration's ServerName; the certificates of a cluster's nodes
+	// all have the name node.CLUSTER.quern.internal. If ServerName is empty, the host of each
+	// node's address is used. [TLSFiles] builds a configuration from files.
 	TLS *tls.Config
 	// Unary sends each operation as a separate gRPC call, which suits programs that make one call
 	// and exit. A write whose outcome is unknown is not retried.
@@ -52,7 +53,8 @@ type Options struct {
 	// connection to each owner. GRPC and Unary imply OneNode.
 	OneNode bool
 	// GRPC sends operations over a gRPC stream. By default the client uses a lighter protocol on
-	// the same port, and falls back to gRPC only if a proxy or an older node does not support it.
+	// the same port, and falls back to gRPC only if a proxy or an older node does not support the
+	// lighter protocol.
 	GRPC bool
 	// Token returns the token with which the client authenticates. By default there is no token.
 	// The client calls Token every second, so that a running program picks up a new token. Token
@@ -60,17 +62,17 @@ type Options struct {
 	// returns a function that reads the token from a file.
 	Token func() (string, error)
 	// PlaintextToken allows sending the token to other machines without TLS. Anyone on the network
-	// path can then read it.
+	// path can then read the token.
 	PlaintextToken bool
-	// Metrics is the set in which the client registers its quern_client_* metrics. By default they
-	// are not registered. The counts of clients that share a set are added up.
+	// Metrics is the set in which the client registers its quern_client_* metrics. By default the
+	// metrics are not registered. The counts of clients that share a set are added up.
 	Metrics *metrics.Set
 	// Hooks holds the functions that the client calls when it connects, disconnects or retries.
 	Hooks Hooks
 }
 
-// Hooks are functions that the client calls when certain events occur. Any of them may be nil.
-// They must not block and must not call the client.
+// Hooks are functions that the client calls when certain events occur. Any hook may be nil. Hooks
+// must not block and must not call the client.
 type Hooks struct {
 	// Connected is called with the node's name when a stream to that node is established.
 	Connected func(node string)

@@ -33,8 +33,8 @@ func (e *engine) onError(c *call, err *failure.Error) {
 }
 
 // sendSlow resends a call whose method turned out to have a slow handler. The call is resent as
-// WriteSlow, with a number from the sequence for blocking calls. Its old number can be settled,
-// because the shard did not start the call.
+// WriteSlow, with a number from the sequence for blocking calls. The call's old number can be
+// settled, because the shard did not start the call.
 func (e *engine) sendSlow(c *call) {
 	e.settle(c)
 	c.method, c.waits, c.maybeApplied = handles.GrainWriteSlow, true, false
@@ -101,8 +101,9 @@ func (e *engine) retried(c *call, err error) {
 	}
 }
 
-// after schedules f to run, with mu held, once the pause has elapsed. f does not run if the engine
-// has been closed by then. c is the call that is waiting for f, or nil if f opens a session.
+// The method after schedules f to run, with mu held, once the pause has elapsed. f does not run if
+// the engine has been closed by then. c is the call that is waiting for f, or nil if f opens a
+// session.
 func (e *engine) after(pause time.Duration, c *call, f func()) {
 	var t *time.Timer
 	t = time.AfterFunc(pause, func() {

@@ -10,10 +10,10 @@ import (
 )
 
 // This file implements routing. Any node accepts any operation and forwards it to the shard's
-// owner. To save that hop, the client sends operations directly to the owners. When a reply comes
-// from a different node than the one that the client called, the client fetches the cluster's
-// routing table. It then keeps a stream to each owner, in addition to its own streams, which lead
-// to the addresses passed to Dial.
+// owner. To avoid the forwarding, the client sends operations directly to the owners. When a reply
+// comes from a different node than the one that the client called, the client fetches the
+// cluster's routing table. The client then keeps a stream to each owner, in addition to the
+// client's own streams, which lead to the addresses passed to Dial.
 
 const (
 	// routesTimeout bounds one fetch of the routing table.
@@ -28,7 +28,7 @@ type routes struct {
 	nodes   map[string]*ownerNode // by name
 	spare   []int                 // free indexes in engine.streams
 	version uint64
-	// stale signals that the table needs an update. It has a buffer of one.
+	// stale signals that the table needs an update. The channel has a capacity of one.
 	stale chan struct{}
 }
 
@@ -63,7 +63,8 @@ func (e *engine) owner(shard uint32) *stream {
 }
 
 // noteOwner handles a reply that came from a different node than the one that the client called.
-// It refreshes the routing table unless the table already has that owner.
+// noteOwner refreshes the routing table unless the table already lists the replying node as the
+// shard's owner.
 func (e *engine) noteOwner(shard uint32, node string, epoch uint64) {
 	if len(e.routes.shards) > 0 {
 		if r := e.routes.shards[shard]; r.owner != nil && r.owner.node == node && r.epoch >= epoch {

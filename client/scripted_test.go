@@ -22,7 +22,7 @@ type fakeNode struct {
 	window  uint32
 	batches bool // whether the node accepts batches
 	streams chan *fakeStream
-	// refuse, if set, is the error that opening a stream returns.
+	// The field refuse, if set, is the error that opening a stream returns.
 	mu      sync.Mutex
 	refuse  error  // guarded by mu
 	cluster []byte // guarded by mu
@@ -40,7 +40,7 @@ type fakeStream struct {
 	cancel context.CancelFunc
 	in     chan *quernv1.GrainServiceStreamRequest
 	out    chan []byte
-	// hold blocks Send while it is not nil.
+	// While the channel hold is not nil, Send blocks.
 	hold chan struct{}
 }
 

@@ -10,7 +10,8 @@ type session struct {
 	id    string
 	// generation changes each time the session is opened or lost.
 	generation uint32
-	// nonBlocking is the sequence for most operations. Blocking operations use the other sequence.
+	// nonBlocking is the sequence for most operations. The field waits is the sequence for
+	// blocking operations.
 	nonBlocking, waits sequence
 	// opener is the stream on which the session was requested.
 	opener *stream
@@ -18,11 +19,11 @@ type session struct {
 	failures int
 }
 
-// sequence allocates the sequence numbers of a session. A number is settled once its caller has
-// the result or has given up.
+// sequence allocates the sequence numbers of a session. A number is settled once the caller of the
+// numbered call has the result or has given up.
 type sequence struct {
-	// last is the highest number allocated. The field settled is the number up to which all
-	// numbers are settled.
+	// The field last is the highest number allocated. The field settled is the number up to which
+	// all numbers are settled.
 	last, settled uint64
 	// open counts the sequence numbers that are not settled yet.
 	open int
@@ -30,8 +31,8 @@ type sequence struct {
 	reserved uint64
 	// waiting holds the calls that are waiting for a number.
 	waiting callList
-	// marks is a bitmap of the numbers that were settled out of order. It is indexed by number
-	// modulo the window size.
+	// marks is a bitmap of the numbers that were settled out of order. The bitmap is indexed by
+	// the sequence number modulo the window size.
 	marks [sessionWindow / 64]uint64
 }
 
@@ -48,7 +49,7 @@ func (s *session) wanted() bool {
 	return s.nonBlocking.waiting.first != nil || s.waits.waiting.first != nil
 }
 
-// remove removes the waiting calls for which the function drop returns true.
+// remove removes the waiting calls for which the callback returns true.
 func (s *session) remove(drop func(*call) bool) {
 	s.nonBlocking.waiting.remove(drop)
 	s.waits.waiting.remove(drop)
@@ -71,7 +72,8 @@ func (s *sequence) remaining() uint32 {
 	return uint32(sessionWindow - s.reserved - min(s.last-s.settled, sessionWindow-s.reserved))
 }
 
-// take allocates n consecutive numbers and returns the first. It may use reserved slots.
+// take allocates n consecutive numbers and returns the first. The numbers may occupy reserved
+// slots of the window.
 func (s *sequence) take(n uint32) uint64 {
 	first := s.last + 1
 	s.last += uint64(n)
@@ -92,7 +94,8 @@ func (s *sequence) settleRange(first uint64, n uint32) (room bool) {
 	return s.settle(s.settled + 1)
 }
 
-// settle marks a number as settled, and reports whether that made room in the window.
+// settle marks a number as settled, and reports whether settling the number made room in the
+// window.
 func (s *sequence) settle(n uint64) bool {
 	if n <= s.settled || n > s.last {
 		return false
@@ -121,7 +124,7 @@ func (s *sequence) marked(n uint64) bool {
 	return s.marks[n%sessionWindow/64]&(1<<(n%64)) != 0
 }
 
-// forget resets the session, because the shard no longer knows it.
+// forget resets the session, because the shard no longer knows the session.
 func (s *session) forget() {
 	s.state, s.id, s.opener = sessionNone, "", nil
 	s.generation++
@@ -131,8 +134,8 @@ func (s *session) forget() {
 
 func (s *sequence) forget() { *s = sequence{waiting: s.waiting, reserved: s.reserved} }
 
-// settledFor returns the settled field of each of the session's two sequences, first the sequence
-// that c uses and then the other.
+// settledFor returns the numbers up to which the session's two sequences are settled. The first
+// result is for the sequence that c uses, and the second is for the other sequence.
 func (s *session) settledFor(c *call) (own, other uint64) {
 	if c.waits {
 		return s.waits.settled, s.nonBlocking.settled

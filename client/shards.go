@@ -3,7 +3,7 @@ package client
 import "github.com/quern-io/quern/handles"
 
 // shardSet is a set of shards. It is a bitmap because each stream has several sets and every
-// operation reads them.
+// operation reads those sets.
 type shardSet []uint64
 
 func newShardSet(shards uint32) shardSet { return make(shardSet, (shards+63)/64) }
@@ -20,14 +20,14 @@ type owners struct{ last []*handles.Origin }
 // unknownOrigin is the origin of a shard for which no node has replied yet.
 var unknownOrigin = new(handles.Origin)
 
-// streamOwners is one stream's view of the shard owners. If a shard is in the set s.common, its
-// owner is stored in owners.last. Otherwise its owner is stored in the map s.own.
+// streamOwners is one stream's view of the shard owners. If a shard is in the set s.common, the
+// shard's owner is stored in owners.last. Otherwise the shard's owner is stored in the map s.own.
 type streamOwners struct {
 	common shardSet
 	own    map[uint32]*handles.Origin
 }
 
-// of returns the node that serves a shard according to stream s.
+// The method named "of" returns the node that serves a shard according to stream s.
 func (o *owners) of(s *streamOwners, shard uint32) *handles.Origin {
 	if s.common.has(shard) {
 		return o.last[shard]

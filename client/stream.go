@@ -26,8 +26,8 @@ const (
 	watchEvery  = 500 * time.Millisecond
 )
 
-// stream is one stream to a node, from the node's hello until it ends. Its fields are guarded by
-// engine.mu, except for those that one of the stream's goroutines owns.
+// stream is one stream to a node, from the node's hello message until the stream ends. The fields
+// are guarded by engine.mu, except for the fields that one of the stream's goroutines owns.
 type stream struct {
 	engine    *engine
 	frames    wire.Stream
@@ -47,7 +47,8 @@ type stream struct {
 	cancels    []uint64 // ids of the batches to cancel with the next frame
 	// outstanding is the number of non-blocking calls without a reply.
 	outstanding int
-	// pending holds the batches for the next frame, and bytes is their approximate encoded size.
+	// The field pending holds the batches for the next frame, and the field bytes is their
+	// approximate encoded size.
 	pending, sparePending []*batch
 	bytes                 int
 	head                  wire.Batch // header of the batch that is being encoded
@@ -73,11 +74,11 @@ func (o *outgoing) len() int { return len(o.head) + len(o.operations) + len(o.la
 
 const (
 	// keptBuffer is the size of the largest frame buffer that is recycled. keptBuffers is the
-	// number of buffers that a client keeps in addition to one per stream.
+	// number of buffers that a client keeps in addition to one buffer per stream.
 	keptBuffer  = 256 << 10
 	keptBuffers = 16
-	// fullFrame is the size at which a frame is finished, so that the node can process it while
-	// the next one is being built.
+	// fullFrame is the size at which a frame is finished, so that the node can process that frame
+	// while the next frame is being built.
 	fullFrame = 64 << 10
 )
 
@@ -170,7 +171,8 @@ func (st *stream) ref(m *handles.Method) uint32 {
 	return n
 }
 
-// announceSession sends the node the id of a session before the first operation that uses it.
+// announceSession sends the node the id of a session before the first operation that uses the
+// session.
 func (st *stream) announceSession(s *session) {
 	if st.announced.has(s.shard) {
 		return

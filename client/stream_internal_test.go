@@ -11,7 +11,7 @@ import (
 )
 
 // TestIdleStreamKeepsNoLargeBuffer checks that a stream does not retain the buffer of a large
-// frame after sending it.
+// frame after sending the frame.
 func TestIdleStreamKeepsNoLargeBuffer(t *testing.T) {
 	t.Parallel()
 	st := newStream(&engine{shards: 1}, 0, nil, &quernv1.StreamHello{})
@@ -93,7 +93,7 @@ func TestOwnersOfStreams(t *testing.T) {
 }
 
 // TestFramesFitTheNode checks that no frame exceeds the node's limit, however much is pending. An
-// oversized frame would end the stream with all of its calls.
+// oversized frame would end the stream and interrupt all of the stream's calls.
 func TestFramesFitTheNode(t *testing.T) {
 	t.Parallel()
 	const shards = 256
@@ -173,8 +173,8 @@ func TestFramesFitTheNode(t *testing.T) {
 	})
 }
 
-// TestAbandonedCallsAreNotQueued checks that none of a caller's retries are sent after it gives
-// up. The risk is that removing the first retry from its batch requeues the others.
+// TestAbandonedCallsAreNotQueued checks that none of a caller's retries are sent after the caller
+// gives up. The risk is that removing the first retry from its batch requeues the other retries.
 func TestAbandonedCallsAreNotQueued(t *testing.T) {
 	t.Parallel()
 	e := newEngine(Options{})

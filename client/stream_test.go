@@ -222,8 +222,8 @@ func TestRefusalOfARepeatPromisesNothing(t *testing.T) {
 	})
 }
 
-// TestGivenUpIsSettled checks that the number of an abandoned call is settled when its reply
-// arrives, and not earlier.
+// TestGivenUpIsSettled checks that the number of an abandoned call is settled when the call's
+// reply arrives, and not earlier.
 func TestGivenUpIsSettled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -502,8 +502,8 @@ func TestAnotherCluster(t *testing.T) {
 	})
 }
 
-// TestTwoConnections checks that two connections share their sessions, and that calls move to the
-// other connection if one breaks.
+// TestTwoConnections checks that two connections share their sessions, and that if one connection
+// breaks, its calls move to the remaining connection.
 func TestTwoConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

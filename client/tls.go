@@ -15,10 +15,10 @@ import (
 )
 
 // TLSFiles returns a TLS configuration for [Options] that loads its certificates from PEM files,
-// and reloads them when the files are replaced. ca holds the certificate authorities that sign the
-// nodes' certificates; "system" or an empty string selects this machine's trusted authorities.
-// cert and key are the client's own certificate and private key, and must be either both set or
-// both empty. TLSFiles returns an error if a file cannot be loaded.
+// and reloads them when the files are replaced. The file ca holds the certificate authorities that
+// sign the nodes' certificates; "system" or an empty string selects this machine's trusted
+// authorities. The files cert and key hold the client's own certificate and private key, and must
+// be either both set or both empty. TLSFiles returns an error if a file cannot be loaded.
 func TLSFiles(ca, cert, key string) (*tls.Config, error) {
 	files, err := certs.Load(certs.Files{Cert: cert, Key: key, CA: ca})
 	if err != nil {
@@ -50,8 +50,8 @@ func (c *Client) secure(ctx context.Context, conn net.Conn, addr string, protoco
 }
 
 // speaksFrames reports whether the TLS handshake allows a framed stream. For plain text, or a
-// proxy that negotiates no protocol, it returns true, and the server's response to the preface
-// then shows whether it supports frames.
+// proxy that negotiates no protocol, speaksFrames returns true, and the server's response to the
+// preface then shows whether the server supports frames.
 func speaksFrames(conn net.Conn) bool {
 	secured, ok := conn.(*tls.Conn)
 	return !ok || secured.ConnectionState().NegotiatedProtocol != "h2"
@@ -96,7 +96,7 @@ func (g grpcCredentials) ClientHandshake(ctx context.Context, authority string, 
 }
 
 // grpcConn records whether the node accepted the client's certificate and, if not, why. gRPC
-// itself does not report this information.
+// itself does not report why a certificate was rejected.
 type grpcConn struct {
 	*tls.Conn
 

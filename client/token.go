@@ -44,7 +44,7 @@ type tokens struct {
 }
 
 // get returns the current token, or an empty string if the client has none. If fetching a new
-// token fails, it returns the previous one.
+// token fails, get returns the previous token.
 func (t *tokens) get() (string, error) {
 	if t.ask == nil {
 		return "", nil
@@ -67,7 +67,7 @@ func (t *tokens) get() (string, error) {
 	return t.last, nil
 }
 
-// checkToken validates a token. Its errors never include the token.
+// checkToken validates a token. The errors of checkToken never include the token.
 func checkToken(token string) error {
 	for _, c := range []byte(token) {
 		if c <= ' ' || c > '~' {
@@ -110,12 +110,12 @@ func (t callToken) GetRequestMetadata(context.Context, ...string) (map[string]st
 	return map[string]string{wire.HeaderAuthorization: "Bearer " + token}, nil
 }
 
-// RequireTransportSecurity implements credentials.PerRPCCredentials. It returns false because
-// checkPlaintext enforces the policy.
+// RequireTransportSecurity implements credentials.PerRPCCredentials. It returns false, because
+// checkPlaintext decides whether the token may be sent without TLS.
 func (callToken) RequireTransportSecurity() bool { return false }
 
 // sendToken sends the client's token on this stream if the token has changed. A new token is sent
-// on all other streams as well, because the old one may soon be revoked.
+// on all other streams as well, because the old token may soon be revoked.
 func (st *stream) sendToken() {
 	e := st.engine
 	e.tokens.sending.Lock()

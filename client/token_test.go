@@ -14,7 +14,7 @@ import (
 
 // TestTokenIsShown checks that the token is sent in the first frame, and that a changed token is
 // sent within two seconds. If the token is temporarily unavailable, the client keeps the previous
-// one.
+// token.
 func TestTokenIsShown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -87,7 +87,7 @@ func (c *Client) Status(ctx context.Context) (*quernv1.ClusterServiceStatusRespo
 	return out, nil
 }
 
-// Where returns the shard of a key and the node that owns it.
+// Where returns the shard of a key and the node that owns the shard.
 func (c *Client) Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error) {
 	if !utf8.ValidString(key) {
 		return nil, failure.New(failure.InvalidKey, "the key is not valid UTF-8")
@@ -122,13 +122,15 @@ func (c *Client) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) 
 	return out, c.ask(ctx, quernv1.KeyService_Get_FullMethodName, in, out)
 }
 
-// ExportKeys returns a page of stored keys with all of their data. It is used by quern export.
+// ExportKeys returns a page of stored keys with all of their data. The command "quern export" uses
+// this method.
 func (c *Client) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	out := new(quernv1.TransferServiceExportResponse)
 	return out, c.ask(ctx, quernv1.TransferService_Export_FullMethodName, in, out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 }
 
-// CompareKeys reports what an import of the same keys would do. It is used by quern import.
+// CompareKeys reports what an import of the same keys would do. The command "quern import" uses
+// this method.
 func (c *Client) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
 	out := new(quernv1.TransferServiceCompareResponse)
 	return out, c.ask(ctx, quernv1.TransferService_Compare_FullMethodName, in, out)
@@ -146,8 +148,8 @@ func (c *Client) ResumeGrains(ctx context.Context) error {
 	return c.ask(ctx, quernv1.MaintenanceService_ResumeGrains_FullMethodName, &quernv1.MaintenanceServiceResumeGrainsRequest{}, new(quernv1.MaintenanceServiceResumeGrainsResponse))
 }
 
-// Backup starts a backup on the node, or polls one that is in progress, and returns its progress;
-// see MaintenanceService.
+// Backup starts a backup on the node, or polls a backup that is already running, and returns the
+// backup's progress; see MaintenanceService.
 func (c *Client) Backup(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
 	out := new(quernv1.MaintenanceServiceBackupResponse)
 	return out, c.ask(ctx, quernv1.MaintenanceService_Backup_FullMethodName, in, out)

@@ -39,7 +39,7 @@ func (c *Client) Watch(ctx context.Context, w *handles.Watch) error {
 }
 
 // watchKnown is like watchOnce, but handles token rotation. If the node rejects the watch's token
-// and the client has since obtained a new one, it returns a retryable error.
+// and the client has since obtained a new token, watchKnown returns a retryable error.
 func (c *Client) watchKnown(ctx context.Context, w *handles.Watch) error {
 	before, _ := c.tokens.get()
 	err := c.watchOnce(ctx, w)
@@ -163,8 +163,8 @@ func (c *Client) watchFailure(ctx context.Context, err error) error {
 	if st.Code() == codes.Unimplemented {
 		// A Quern node would have included a reason. The peer is therefore either a different kind
 		// of server, which is not worth waiting for, or a proxy with a temporary problem. Return
-		// OUTCOME_UNKNOWN, so that the watch is restarted only if it has already delivered an
-		// event.
+		// OUTCOME_UNKNOWN, so that the watch is restarted only if the watch has already delivered
+		// an event.
 		return failure.Wrap(err, failure.OutcomeUnknown, "no Quern node responds at %s: %s", c.addrs, st.Message())
 	}
 	return failure.Wrap(&unreachable{err: err}, failure.Unreachable, "the stream from %s broke: %s", c.addrs, st.Message())

@@ -14,7 +14,7 @@ import (
 )
 
 // noWay imitates a proxy that has no upstream. It responds to a watch with one event, followed by
-// an error that has no Quern reason. For every other watch, it sends only the error.
+// an error that has no Quern reason. For every second watch, noWay sends only the error.
 type noWay struct {
 	quernv1.UnimplementedCounterServiceServer
 	watches atomic.Int64

@@ -49,10 +49,10 @@ type Error struct {
 	// RetryAfter is how long to wait before the next attempt. It is 0 if the caller may choose the
 	// delay, or if a retry cannot help.
 	RetryAfter time.Duration
-	// Owner is the node that owns the key's shard, if the responding node knows it. Otherwise it
-	// is nil.
+	// Owner is the node that owns the key's shard, or nil if the responding node does not know the
+	// owner.
 	Owner *Owner
-	// Cause is the underlying error, if any. It is not sent over the network.
+	// Cause is the underlying error, if any. The cause is not sent over the network.
 	Cause error
 
 	refusal *refusal // set if Reason is Refused; a pointer keeps Error comparable
@@ -62,7 +62,7 @@ type Error struct {
 type Owner struct {
 	Shard uint32
 	// Node is the owner's name, Addr is the HOST:PORT of its gRPC listener, and Epoch is the epoch
-	// in which it owns the shard.
+	// in which that node owns the shard.
 	Node, Addr string
 	Epoch      uint64
 }
@@ -106,7 +106,7 @@ func (e *Error) Error() string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Cause }
 
-// Is reports whether target is the error's [Reason] or its [Refusal]. This makes both
+// Is reports whether target is the error's [Reason] or its [Refusal]. As a result, both
 // errors.Is(err, failure.Overloaded) and errors.Is(err, bank.NoFunds) work.
 func (e *Error) Is(target error) bool {
 	switch t := target.(type) {
@@ -127,7 +127,7 @@ func (e *Error) Retryable() bool { return e.Reason.Retryable() }
 
 // OutcomeOf returns the outcome of the operation that returned err. It returns NotDone if err is
 // nil or guarantees that nothing was changed. It returns Unknown for errors that did not come from
-// Quern, such as transport errors, because they guarantee nothing.
+// Quern, such as transport errors, because such errors guarantee nothing.
 func OutcomeOf(err error) Outcome {
 	if err == nil {
 		return NotDone

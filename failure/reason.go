@@ -31,14 +31,14 @@ const (
 	// FencedToken means that a later holder of the lock has already written the key. Stop the work
 	// that the lock protects.
 	FencedToken
-	// CrossShard means that the keys of a transaction are in different shards. Give them a common
-	// tag, such as {user42}.
+	// CrossShard means that the keys of a transaction are in different shards. Give the keys a
+	// common tag, such as {user42}.
 	CrossShard
 	// IDReused means that the idempotency key was already used for a different request. Use a new
 	// idempotency key for each write.
 	IDReused
 	// SessionExpired means that the shard no longer knows the client's session. Package client
-	// handles this automatically.
+	// handles this error automatically.
 	SessionExpired
 	// UnknownKind means that the node that owns the key does not serve this kind. Correct the
 	// name, or run the program that defines the kind on every node.
@@ -60,10 +60,10 @@ const (
 	// StoreUnavailable means that the store cannot currently be read. Retry the call.
 	StoreUnavailable
 	// HandlerFailed means that a grain's handler panicked or returned an error other than a
-	// [Refusal]. Its changes were rolled back.
+	// [Refusal]. The handler's changes were rolled back.
 	HandlerFailed
-	// OutcomeUnknown means that the operation may have been applied. Retry it with the same
-	// idempotency key, or read the state to find out.
+	// OutcomeUnknown means that the operation may have been applied. Retry the operation with the
+	// same idempotency key, or read the state to find out whether the operation was applied.
 	OutcomeUnknown
 	// DeadlineExceeded means that the caller's deadline passed before the reply arrived. The
 	// operation may have been applied.
@@ -80,10 +80,10 @@ const (
 	// call. Send a message instead of making a call.
 	Deadlock
 	// Slow means that the method has a slow handler and must be called through
-	// GrainService.WriteSlow. Package client handles this automatically.
+	// GrainService.WriteSlow. Package client handles this error automatically.
 	Slow
-	// Unauthenticated means that the node could not identify the caller, or that it requires TLS
-	// and was called in plain text. The message says what is missing.
+	// Unauthenticated means that the node could not identify the caller, or that the node requires
+	// TLS and was called in plain text. The message says what is missing.
 	Unauthenticated
 	// Denied means that the caller lacks a required right. The message names the right.
 	Denied
@@ -175,8 +175,8 @@ func (r Reason) row() row {
 	return table[r]
 }
 
-// ParseReason returns the reason that has the given name on the wire, and reports whether there is
-// one.
+// ParseReason returns the reason that has the given name on the wire, and reports whether such a
+// reason exists.
 func ParseReason(name string) (Reason, bool) {
 	for r := range reasonCount {
 		if table[r].name == name {

@@ -13,7 +13,7 @@ import (
 //
 // A handler returns the constant itself, or adds a message with [Refusal.Refuse]. The grain's
 // state is left unchanged, and a retry with the same idempotency key gets the same refusal.
-// Callers test for it with errors.Is(err, bank.NoFunds).
+// Callers test for the refusal with errors.Is(err, bank.NoFunds).
 type Refusal string //nolint:errname // a refusal is an expected result
 
 // Error implements error.
@@ -41,7 +41,7 @@ type refusal struct {
 
 // With returns a copy of a refusal with an additional machine-readable detail, which callers read
 // with [Error.Details]. The names code, outcome, shard, node, addr and epoch are reserved. If e is
-// not a refusal, With returns it unchanged.
+// not a refusal, With returns e unchanged.
 func (e *Error) With(name, value string) *Error {
 	if e.refusal == nil {
 		return e
@@ -54,8 +54,8 @@ func (e *Error) With(name, value string) *Error {
 	return &c
 }
 
-// Refusal returns the refusal with which the handler rejected the call. It is empty unless the
-// reason is [Refused].
+// Refusal returns the refusal with which the handler rejected the call. The result is empty unless
+// the reason is [Refused].
 func (e *Error) Refusal() Refusal {
 	if e.refusal == nil {
 		return ""

@@ -20,8 +20,8 @@ const (
 	cleanupTimeout = 5 * time.Second
 )
 
-// handler is the [Invoker] through which a grain's slow handler makes calls. Its ID stays the same
-// if the handler runs again.
+// handler is the [Invoker] through which a grain's slow handler makes calls. The result of ID
+// stays the same if the slow handler runs again.
 type handler interface{ ID() string }
 
 func (o LockOptions) withDefaults(to Invoker) LockOptions {
@@ -64,12 +64,12 @@ func (l Lock) Try(ctx context.Context, o LockOptions) (*Lease, error) {
 // INVALID_FIELD if the current holders or waiters use a different number of permits, or if the
 // owner already has the lock in the other mode (shared or exclusive).
 //
-// Acquire keeps waiting if a node fails, and usually keeps its position in the queue. It loses its
-// position if the connection breaks.
+// Acquire keeps waiting if a node fails, and usually keeps its position in the queue. The caller
+// loses its position if the connection breaks.
 //
 // If ctx is done or the outcome is unknown, Acquire may have obtained the lock without knowing it,
-// so it releases the lock in the background. It skips this release if the options name an owner,
-// because that owner may hold the lock through another call.
+// so Acquire releases the lock in the background. Acquire skips this release if the options name
+// an owner, because that owner may hold the lock through another call.
 func (l Lock) Acquire(ctx context.Context, o LockOptions) (*Lease, error) {
 	_, named := l.to.(handler)
 	named = named || o.Owner != ""
@@ -150,8 +150,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 }
 
 // releaseAbandoned releases the lock in case the owner holds it, or removes the owner from the
-// queue. It retries until it gets a definite result. This is best effort: if it fails, the lease
-// expires on its own.
+// queue. It retries until it gets a definite result. The release is best effort: if it fails, the
+// lease expires on its own.
 func (l Lock) releaseAbandoned(ctx context.Context, o LockOptions) {
 	ctx, cancel := context.WithTimeout(ctx, min(o.TTL, cleanupTimeout))
 	defer cancel()

@@ -14,8 +14,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestAcquire gives Acquire late replies, lost replies and errors. It checks in which cases
-// Acquire retries, and in which it releases the lock.
+// TestAcquire gives Acquire late replies, lost replies and errors. The test checks in which cases
+// Acquire retries, and in which cases Acquire releases the lock.
 func TestAcquire(t *testing.T) {
 	t.Parallel()
 	held := func(a *quernv1.LockServiceAcquireResponse) error {

@@ -23,7 +23,7 @@ type call[Q, R any] struct {
 	request Q
 	reply   R
 	// The request's optional fields point to these copies, because the caller's variables may
-	// change while the shard is still reading them.
+	// change while the shard is still reading the request.
 	delta, low, high int64
 	lock             *durations // nil until a lock request needs it
 }
@@ -67,7 +67,7 @@ func (p *pool[Q, R, PQ, PR]) get(key, once string) *call[Q, R] {
 }
 
 // put recycles a call that succeeded. A failed call must not be recycled, because the shard may
-// still be using its request and reply.
+// still be using the call's request and reply.
 func (p *pool[Q, R, PQ, PR]) put(c *call[Q, R]) { p.calls.Put(c) }
 
 func (c *call[Q, R]) invoke(ctx context.Context, to Invoker) error {

@@ -46,9 +46,9 @@ var (
 // Counter is a handle to a counter, which is a signed 64-bit integer stored under a key. A counter
 // that was never written, was reset or has expired reads as 0.
 //
-// Node.Counter and Client.Counter return a Counter. Its methods return errors of type
-// *failure.Error. Each method documents the reasons that are specific to it, and package failure
-// documents the reasons that any call can return.
+// Node.Counter and Client.Counter return a Counter. A Counter's methods return errors of type
+// *failure.Error. Each method documents the failure reasons that are specific to that method, and
+// package failure documents the reasons that any call can return.
 type Counter struct {
 	to    Invoker
 	key   string
@@ -70,10 +70,10 @@ func (c Counter) Once(id string) Counter {
 }
 
 // IdempotencyKey returns a handle whose writes carry the idempotency key id, which makes them safe
-// to retry. id is 1 to 128 bytes long and identifies the write, as an order number does. If the
-// same write is repeated with the same id within 24 hours, it changes nothing and returns the
-// original result, even if that was a rejection. A different write with the same id fails with
-// ID_REUSED.
+// to retry. The id is 1 to 128 bytes long and identifies the write, as an order number does. If
+// the same write is repeated with the same id within 24 hours, the repeated write changes nothing
+// and returns the original result, even if that result was a rejection. A different write with the
+// same id fails with ID_REUSED.
 func (c Counter) IdempotencyKey(id string) Counter { return c.Once(id) }
 
 // Add adds delta and returns the new value. It fails with OVERFLOW if the result does not fit in
@@ -173,7 +173,7 @@ func (c Counter) GetAndSet(ctx context.Context, value int64) (int64, error) {
 }
 
 // CompareAndSet replaces the value if it equals expected, and keeps any expiry. It returns the
-// counter's value after the call and whether it was replaced.
+// counter's value after the call and reports whether the value was replaced.
 func (c Counter) CompareAndSet(ctx context.Context, expected, value int64) (int64, bool, error) {
 	k := counterSwaps.get(c.key, c.once)
 	k.request.Key, k.request.IdempotencyKey, k.request.Guard = c.key, c.once, c.guard.message()

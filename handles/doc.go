@@ -6,14 +6,14 @@
 //	lease, err := node.Lock("nightly").Acquire(ctx, handles.LockOptions{})
 //
 // An embedded node and a network client both implement [Invoker] and return the same handles. A
-// function that takes an Invoker or a handle therefore works with either one, and a test can pass
-// it a fake.
+// function that takes an Invoker or a handle therefore works with both a node and a client, and a
+// test can pass the function a fake.
 //
 // A key is 1 to 512 bytes of UTF-8. Handles are small values that can be copied freely and used
 // from any number of goroutines. A handle does no I/O until one of its methods is called, and a
 // call returns once its result is durable.
 //
 // [Lock.Acquire] starts a goroutine that renews the [Lease] until the lease ends. If Acquire is
-// abandoned, a goroutine spends up to 5 s releasing the lock, in case the call obtained it.
-// Nothing else in this package runs in the background.
+// abandoned, a goroutine spends up to 5 s releasing the lock, in case the abandoned call obtained
+// the lock. Nothing else in this package runs in the background.
 package handles

@@ -59,11 +59,11 @@ type CounterEvent struct {
 //	}
 //
 // The watch continues until ctx is done or the loop exits, even if nodes restart or the counter
-// moves to another node. Every value that it yields is durable. If changes occur faster than the
-// loop consumes them, the loop sees only the latest one.
+// moves to another node. Every value that the watch yields is durable. If changes occur faster
+// than the loop consumes them, the loop sees only the latest change.
 //
-// An error ends the watch. Its reason is CANCELED or DEADLINE_EXCEEDED if ctx is done, STOPPING if
-// the embedded node is closed, and OVERLOADED if there are too many watchers.
+// An error ends the watch. The error's reason is CANCELED or DEADLINE_EXCEEDED if ctx is done,
+// STOPPING if the embedded node is closed, and OVERLOADED if there are too many watchers.
 func (c Counter) Watch(ctx context.Context) iter.Seq2[CounterEvent, error] {
 	return watch(ctx, c.to, CounterWatch, c.key, func(m *quernv1.CounterServiceWatchResponse) CounterEvent {
 		e := m.GetEvent()
@@ -83,7 +83,7 @@ type MapEvent struct {
 func (m MapEntry) Watch(ctx context.Context) iter.Seq2[MapEvent, error] {
 	return watch(ctx, m.to, MapWatch, m.key, func(m *quernv1.MapServiceWatchResponse) MapEvent {
 		e := m.GetEvent()
-		// On an embedded node the event shares its bytes with the entry, so copy them.
+		// On an embedded node the event shares its bytes with the entry, so copy the bytes.
 		return MapEvent{placeOf(m), MapValue{bytes.Clone(e.GetValue()), e.GetVersion(), e.GetTtl().AsDuration()}}
 	})
 }

@@ -10,16 +10,18 @@ const KindGrain = "grain"
 // send several keys of a shard under one sequence number.
 const KindMany = "many"
 
-// GrainState is a built-in method that reads a grain's state. Every user-defined kind has it.
+// GrainState is a built-in method that reads a grain's state. Every user-defined kind has this
+// method.
 const GrainState = "$state"
 
 // GrainDelete is a built-in method that deletes a grain whose state cannot be read. Every
-// user-defined kind has it. It fails with CONDITION_FAILED for any other grain.
+// user-defined kind has this method. It fails with CONDITION_FAILED for a grain whose state can be
+// read.
 const GrainDelete = "$delete"
 
-// These built-in methods manage a grain's pending messages. Every user-defined kind has them.
-// GrainMessages lists the messages; GrainRetry and GrainDrop take a message's id. Their requests
-// and replies are JSON.
+// These built-in methods manage a grain's pending messages. Every user-defined kind has these
+// methods. GrainMessages lists the messages; GrainRetry and GrainDrop take a message's id. The
+// requests and replies of all three methods are JSON.
 const (
 	GrainMessages = "$messages"
 	GrainRetry    = "$retry"

@@ -4,14 +4,15 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Guard rejects writes from a program that has lost a lock but does not know it yet. It consists
-// of the lock's key and the holder's fencing token; see [Lease.Guard]. A key remembers the highest
-// token with which it has been written, and rejects a write that has a lower token with
-// FENCED_TOKEN. The key and the lock can be in different shards.
+// Guard rejects writes from a program that has lost a lock but has not noticed the loss yet. A
+// Guard consists of the lock's key and the holder's fencing token; see [Lease.Guard]. The key that
+// a guarded write changes remembers the highest token with which it has been written, and rejects
+// a write that has a lower token with FENCED_TOKEN. The key and the lock can be in different
+// shards.
 //
 // A key remembers the tokens of up to 16 locks. To make room for another lock, the key forgets a
-// lock that has not guarded any write for 7 days. If there is no such lock, the write fails with
-// OVERLOADED.
+// lock that has not guarded any write for 7 days. If all 16 locks have guarded a write within that
+// time, the write fails with OVERLOADED.
 type Guard struct {
 	// Lock is the lock's key.
 	Lock string
@@ -27,8 +28,8 @@ func (g *Guard) message() *quernv1.Guard {
 	return &quernv1.Guard{Lock: g.Lock, Token: g.Token}
 }
 
-// Guard is for the engine; programs do not need it. It returns the request's guard, or nil if it
-// has none.
+// Guard is for the engine; programs do not need it. It returns the request's guard, or nil if the
+// request has no guard.
 func (op *Operation) Guard() *Guard {
 	if !op.Method.Write {
 		return nil

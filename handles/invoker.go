@@ -13,7 +13,8 @@ import (
 type Invoker interface {
 	// Invoke runs op and returns once its result is durable and op.Reply is filled in. An error is
 	// either a *failure.Error or the context's error. After an error, op.Request and op.Reply may
-	// still be in use and must not be touched again. After a success they belong to the caller.
+	// still be in use and must not be touched again. After a success, the request and reply belong
+	// to the caller.
 	Invoke(ctx context.Context, op *Operation) error
 }
 
@@ -22,7 +23,7 @@ type Batcher interface {
 	Invoker
 	// InvokeAll runs ops concurrently, in no particular order. It returns once every operation has
 	// completed. If an operation fails, its Err field holds the error that Invoke would have
-	// returned. It does not retain ops after it returns.
+	// returned. InvokeAll does not retain ops after it returns.
 	InvokeAll(ctx context.Context, ops []*Operation)
 }
 
@@ -64,27 +65,28 @@ type Operation struct {
 	// requires, for example GrainWrite with GrainWriteSlow.
 	Method *Method
 	Key    string
-	// IdempotencyKey makes a write safe to retry. If it is empty, a retry applies the write again.
+	// IdempotencyKey makes a write safe to retry. Without an idempotency key, a retry applies the
+	// write again.
 	IdempotencyKey string
 	// Request is the method's request message, with its key and idempotency key set.
 	Request proto.Message
 	// Reply is an empty reply message of the method, which Invoke fills in.
 	Reply proto.Message
-	// Origin identifies the node that executed the operation. Invoke fills in the fields that it
-	// knows, even if the operation fails.
+	// Origin identifies the node that executed the operation. Invoke fills in the fields of Origin
+	// that are known, even if the operation fails.
 	Origin Origin
-	// Placed indicates that Origin.Shard is already set to the key's shard, so it need not be
-	// computed again.
+	// Placed indicates that Origin.Shard is already set to the key's shard, so the shard need not
+	// be computed again.
 	Placed bool
 	// Err is the operation's error, which InvokeAll sets.
 	Err error
 	// Session, if set, gives the operation a sequence number in a session on the key's shard. A
 	// retry with the same number returns the original result.
 	Session Session
-	// Memo caches the shard's lookup of Session. It may be nil.
+	// Memo caches the shard's lookup of Session. Memo may be nil.
 	Memo *Memo
 	// Passage is set if the operation arrived over the network and its reply can be relayed in
-	// encoded form. Otherwise it is nil.
+	// encoded form. Otherwise Passage is nil.
 	Passage *Passage
 	// KeptFor is for the engine; programs do not need it. It identifies the message whose handler
 	// is making the write. The result is retained for as long as that message is pending.
@@ -94,12 +96,13 @@ type Operation struct {
 // Passage is for the engine; programs do not need it. It holds the encoded form and the forwarding
 // state of an operation that may be forwarded to another node.
 type Passage struct {
-	// Request is the encoded request. It is valid until Submit, SubmitList or SubmitWait returns.
+	// Request is the encoded request. The bytes are valid until Submit, SubmitList or SubmitWait
+	// returns.
 	Request []byte
 	// Deprecated: Unread has no effect.
 	Unread bool
-	// Reply, if not nil, is the encoded reply, and takes the place of Operation.Reply. It is valid
-	// until Completed returns.
+	// Reply, if not nil, is the encoded reply, and takes the place of Operation.Reply. The bytes
+	// are valid until Completed returns.
 	Reply []byte
 	// Hops is the number of nodes that have forwarded the operation.
 	Hops uint32
@@ -110,7 +113,8 @@ type Passage struct {
 }
 
 // MayWait is for the engine; programs do not need it. It reports whether the operation can block
-// on other operations, which is the case if its method can block and its request asks to wait.
+// on other operations, which is the case if the operation's method can block and the request asks
+// to wait.
 func (o *Operation) MayWait() bool {
 	if !o.Method.Waits || o.Method == GrainWriteSlow {
 		return o.Method.Waits
@@ -133,14 +137,14 @@ type Session struct {
 	// numbered in a separate sequence.
 	Waits bool
 	// SettledOther is like Settled, for the session's other sequence. A session has one sequence
-	// for blocking operations and one for the rest.
+	// for blocking operations and another for all other operations.
 	SettledOther uint64
 }
 
 // Memo is for the engine; programs do not need it. It caches a shard's lookup of a session, so
 // that later operations that carry the same Memo can skip the lookup. The zero value is ready to
-// use. A Memo belongs to the shard while one of those operations is in progress, and must be used
-// for only one session.
+// use. A Memo belongs to the shard while an operation that carries the Memo is in progress, and
+// must be used for only one session.
 type Memo struct {
 	// Found is private to the shard.
 	Found any
@@ -148,7 +152,7 @@ type Memo struct {
 
 // Origin identifies the node that executed an operation.
 type Origin struct {
-	// Node is the name of the shard's owner, or empty if it is unknown.
+	// Node is the name of the shard's owner, or empty if the owner is unknown.
 	Node string
 	// Shard is the key's shard.
 	Shard uint32

@@ -15,7 +15,7 @@ type KeyLister interface {
 
 // KeyOptions configure [Keys].
 type KeyOptions struct {
-	// Prefix restricts the listing to keys that begin with it.
+	// Prefix restricts the listing to keys that begin with this string.
 	Prefix string
 	// Values includes each key's value in the listing.
 	Values bool
@@ -26,8 +26,8 @@ type KeyOptions struct {
 // KindTransfer is the kind of [ImportKeys].
 const KindTransfer = "transfer"
 
-// ImportKeys is the method that writes keys that were exported from another store. It is used by
-// quern import.
+// ImportKeys is the method that writes keys that were exported from another store. The command
+// "quern import" uses this method.
 var ImportKeys = &Method{Kind: KindTransfer, Name: "Import", Procedure: quernv1.TransferService_Import_FullMethodName, Write: true}
 
 // keyPage is the default page size. It is large because every page has to read all shards.
@@ -43,8 +43,8 @@ const keyPage = 10_000
 //		fmt.Println(k.GetKey(), k.GetCounter().GetValue())
 //	}
 //
-// Each page reflects the data that was durable while it was read. A key that exists for the whole
-// iteration is yielded exactly once. An error ends the iteration.
+// Each page reflects the data that was durable while the page was read. A key that exists for the
+// whole iteration is yielded exactly once. An error ends the iteration.
 func Keys(ctx context.Context, of KeyLister, kind string, o KeyOptions) iter.Seq2[*quernv1.ListedKey, error] {
 	size := uint32(keyPage)
 	if o.PageSize > 0 {

@@ -25,9 +25,9 @@ const maxLeaseMargin = 500 * time.Millisecond
 //
 // A lease is valid for its TTL, measured from the start of the last successful renewal, minus a
 // safety margin. The margin is a tenth of the TTL, up to 500 ms. The node starts measuring the TTL
-// only when it receives the request, which is later, so network delay does not affect safety. A
-// renewal is sent after a third of the TTL and times out after another third. The clocks of this
-// machine and the node must run at nearly the same rate.
+// only when it receives the renewal request, which is later than the holder starts measuring, so
+// network delay does not affect safety. A renewal is sent after a third of the TTL and times out
+// after another third. The clocks of this machine and the node must run at nearly the same rate.
 type Lease struct {
 	lock  Lock
 	token uint64
@@ -77,17 +77,17 @@ func (l *Lease) TTL() time.Duration { return l.ttl }
 // only at its next renewal.
 func (l *Lease) Lost() <-chan struct{} { return l.lost }
 
-// Until returns the time at which the lease ends unless it is renewed. Each renewal moves that
-// time forward. Work that takes a while to stop should begin stopping before then.
+// Until returns the time at which the lease ends unless it is renewed. Each renewal makes that
+// time later. Work that takes a while to stop should begin stopping before the returned time.
 func (l *Lease) Until() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.mu.until
 }
 
-// Err returns a *failure.Error that explains why the lease was lost. Its reason is NOT_HOLDER if
-// the lock was taken away, and FENCED_TOKEN if the handle's guard was rejected. Err returns nil
-// while the lease is held and after Release.
+// Err returns a *failure.Error that explains why the lease was lost. The error's reason is
+// NOT_HOLDER if the lock was taken away, and FENCED_TOKEN if the handle's guard was rejected. Err
+// returns nil while the lease is held and after Release.
 func (l *Lease) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -114,10 +114,10 @@ func (l *Lease) Release(ctx context.Context) error {
 	return err
 }
 
-// Leave stops the renewals but keeps the lock held for d, at most 24 h, instead of releasing it.
-// No other owner can acquire the lock during that time, even if this process exits. If Leave
-// fails, the lock is freed when the lease expires. Release can still be called to free the lock
-// early.
+// Leave stops the renewals but keeps the lock held for the duration d, at most 24 h, instead of
+// releasing the lock. No other owner can acquire the lock during that time, even if this process
+// exits. If Leave fails, the lock is freed when the lease expires. Release can still be called to
+// free the lock early.
 func (l *Lease) Leave(ctx context.Context, d time.Duration) error {
 	l.end(nil)
 	l.stop()
@@ -202,8 +202,8 @@ func (l *Lease) keep(ctx context.Context, started, trusted time.Time) {
 	}
 }
 
-// expiredError returns the error for a lease that could not be renewed in time. last is the error
-// of the last attempt, if any.
+// expiredError returns the error for a lease that could not be renewed in time. The argument is
+// the error of the last attempt, if any.
 func (l *Lease) expiredError(last error) error {
 	if last == nil {
 		return failure.New(failure.OutcomeUnknown, "the lease (TTL %v) was not renewed in time: the node did not respond", l.ttl)
@@ -211,7 +211,7 @@ func (l *Lease) expiredError(last error) error {
 	return failure.Wrap(last, failure.OutcomeUnknown, "the lease (TTL %v) was not renewed in time; the last attempt failed: %v", l.ttl, last)
 }
 
-// trust records and returns the time until which the lease is valid. Its argument is the time at
+// trust records and returns the time until which the lease is valid. The argument is the time at
 // which the last successful grant or renewal was requested.
 func (l *Lease) trust(started time.Time) time.Time {
 	until := started.Add(l.ttl - min(l.ttl/10, maxLeaseMargin))

@@ -15,7 +15,7 @@ import (
 
 const leaseTTL = 10 * time.Second
 
-// lockScript is a fake Invoker. The test provides its replies to lock calls.
+// lockScript is a fake Invoker. The test supplies the replies that the fake gives to lock calls.
 type lockScript struct {
 	acquire func(ctx context.Context, q *quernv1.LockServiceAcquireRequest, a *quernv1.LockServiceAcquireResponse) error
 	renew   func(ctx context.Context) error
@@ -141,8 +141,9 @@ func TestLeaseIsLostBeforeItsEnd(t *testing.T) {
 		name string
 		// renew handles the nth attempt, starting at 1.
 		renew func(ctx context.Context, n int) error
-		// The field after is the number of the last successful attempt (0 for Acquire). The field
-		// lost is the time from the start of that attempt to the loss of the lease.
+		// The field named "after" is the number of the last successful attempt (0 for Acquire).
+		// The field named "lost" is the time from the start of that attempt to the loss of the
+		// lease.
 		after  int
 		lost   time.Duration
 		reason failure.Reason

@@ -10,7 +10,7 @@ import (
 )
 
 // TestLeaseTellsUntilWhen checks that Until advances with each successful renewal, and that the
-// lease is lost at that time if no renewal succeeds.
+// lease is lost at the time that Until returned if no renewal succeeds.
 func TestLeaseTellsUntilWhen(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

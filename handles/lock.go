@@ -36,11 +36,11 @@ var (
 //
 // [Lock.Acquire] waits for the lock and returns a [Lease], which renews itself. [Lock.Try] does
 // not wait. Use the methods that take a fencing token if the lock must stay held after the process
-// that acquired it has exited.
+// that acquired the lock has exited.
 //
-// Node.Lock and Client.Lock return a Lock. Its methods return errors of type *failure.Error. Each
-// method documents the reasons that are specific to it, and package failure documents the reasons
-// that any call can return.
+// Node.Lock and Client.Lock return a Lock. A Lock's methods return errors of type *failure.Error.
+// Each method documents the failure reasons that are specific to that method, and package failure
+// documents the reasons that any call can return.
 type Lock struct {
 	to    Invoker
 	key   string
@@ -69,11 +69,11 @@ type LockOptions struct {
 	// Wait is how long to wait for the lock. Zero means until the context is done, and a negative
 	// value means not at all.
 	Wait time.Duration
-	// Shared requests the lock in shared mode, in which several owners can hold it at once, like a
-	// read lock.
+	// Shared requests the lock in shared mode, in which several owners can hold the lock at the
+	// same time, like a read lock.
 	Shared bool
-	// Permits is the number of exclusive owners that can hold the lock at once. The default is 1.
-	// All holders and waiters must use the same number.
+	// Permits is the number of exclusive owners that can hold the lock at the same time. The
+	// default is 1. All holders and waiters must use the same number of permits.
 	Permits uint32
 	// Owner is the holder's name, 1 to 128 bytes long. By default each call uses a random name,
 	// except that a call from a grain's handler uses the handler's ID. An owner that already holds
@@ -97,8 +97,8 @@ type LockGrant struct {
 }
 
 // Grant sends a single request for the lock. The caller is responsible for renewing and releasing
-// the lock, and for retrying with the same owner if the outcome is unknown. [Lock.Acquire] does
-// all of that automatically.
+// the lock, and for retrying with the same owner if the outcome is unknown. [Lock.Acquire] renews
+// and retries automatically.
 func (l Lock) Grant(ctx context.Context, o LockOptions) (LockGrant, error) {
 	o = o.withDefaults(l.to)
 	return l.grant(ctx, o, o.remainingWait(ctx, time.Now()))
@@ -156,10 +156,11 @@ func (l Lock) release(ctx context.Context, token uint64, owner string) error {
 	return nil
 }
 
-// ForceRelease takes the lock away from all holders, grants it to the next waiter, and returns the
-// number of holds that it ended. The former holders find out at their next renewal; until then,
-// only a [Guard] stops their writes. reason must be 1 to 512 bytes long. The node logs the reason
-// if the request arrives over HTTP or as a unary gRPC call, as requests from the quern command do.
+// ForceRelease takes the lock away from all holders, grants the lock to the next waiter, and
+// returns the number of holds that were ended. The former holders learn of the loss at their next
+// renewal; until then, only a [Guard] stops their writes. The reason must be 1 to 512 bytes long.
+// The node logs the reason if the request arrives over HTTP or as a unary gRPC call, as requests
+// from the quern command do.
 func (l Lock) ForceRelease(ctx context.Context, reason string) (int, error) {
 	k := lockForces.get(l.key, "")
 	k.request.Key, k.request.Guard, k.request.Reason = l.key, l.guard.message(), reason
@@ -173,14 +174,14 @@ func (l Lock) ForceRelease(ctx context.Context, reason string) (int, error) {
 
 // LockInfo describes the holders and waiters of a lock.
 type LockInfo struct {
-	// Permits is the number of exclusive owners that can hold the lock at once. It is 0 if the
-	// lock has no holders and no waiters.
+	// Permits is the number of exclusive owners that can hold the lock at the same time. It is 0
+	// if the lock has no holders and no waiters.
 	Permits uint32
 	// Holds and Waiters are the numbers of holders and waiters.
 	Holds, Waiters int
 	// Holders lists the first 1,000 holders, oldest first.
 	Holders []LockHolder
-	// Queue lists the owner names of the first 1,000 waiters, starting with the next one to get
+	// Queue lists the owner names of the first 1,000 waiters, starting with the next waiter to get
 	// the lock.
 	Queue []string
 }

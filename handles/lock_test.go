@@ -47,7 +47,7 @@ func (n *lockNode) turn(resumed bool) *actors.Turn {
 	}.Turn()
 }
 
-// after ends a turn by waking the blocked calls that can proceed and setting the timer.
+// The method after ends a turn by waking the blocked calls that can proceed and setting the timer.
 func (n *lockNode) after() {
 	for _, owner := range n.woken {
 		for _, c := range n.parked[owner] {
@@ -178,7 +178,8 @@ func (n *lockNode) cancel(op *handles.Operation, owner string) {
 	n.after()
 }
 
-// section is the critical section that the lock protects. It tracks who is inside.
+// section is the critical section that the lock protects. It tracks which callers are inside the
+// critical section.
 type section struct {
 	mu                sync.Mutex
 	readers, writers  int
@@ -218,7 +219,7 @@ func (c *section) leave(shared bool) {
 
 // TestLockExcludes has many callers take turns holding a lock, with a lossy network and a crashing
 // node. A holder leaves the critical section when its Lost channel is closed. Only current holders
-// may ever be inside it.
+// may ever be inside the critical section.
 func TestLockExcludes(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -269,7 +270,7 @@ func TestLockExcludes(t *testing.T) {
 	}
 }
 
-// visit holds the lock for a while, or until it is lost.
+// visit holds the lock for a while, or until the lease is lost.
 func visit(ctx context.Context, t *testing.T, to handles.Invoker, c *section, o handles.LockOptions, stay time.Duration) {
 	t.Helper()
 	l, err := handles.NewLock(to, "k").Acquire(ctx, o)

@@ -14,11 +14,12 @@ import (
 const MaxManyKeys = 10_000
 
 // AddMany adds deltas[i] to the counter keys[i], or adds 1 to each counter if deltas is nil. It
-// returns the new values in the order of the keys. It is much cheaper than calling [Counter.Add]
-// for each key. The Invoker is a node or a client.
+// returns the new values in the order of the keys. AddMany is much cheaper than calling
+// [Counter.Add] for each key. The Invoker is a node or a client.
 //
-// The additions are independent. If some of them fail, the others still take effect, and AddMany
-// returns a [*ManyError]. Any other error is a *failure.Error that applies to the whole call.
+// The additions are independent. If some additions fail, the other additions still take effect,
+// and AddMany returns a [*ManyError]. Any other error is a *failure.Error that applies to the
+// whole call.
 func AddMany(ctx context.Context, to Invoker, keys []string, deltas []int64) ([]int64, error) {
 	reply := &quernv1.CounterServiceAddManyResponse{}
 	op := &Operation{
@@ -42,8 +43,8 @@ func AddMany(ctx context.Context, to Invoker, keys []string, deltas []int64) ([]
 	return reply.GetValues(), all
 }
 
-// AddFailure converts the error of the key at index into an entry of an AddMany reply. It is for
-// implementations of [Invoker].
+// AddFailure converts the error of the key at index into an entry of an AddMany reply. AddFailure
+// is for implementations of [Invoker].
 func AddFailure(index int, err error) *quernv1.AddManyFailure {
 	f := &quernv1.AddManyFailure{Index: uint32(index), Message: err.Error(), Unknown: failure.OutcomeOf(err) == failure.Unknown}
 	if e, ok := errors.AsType[*failure.Error](err); ok {

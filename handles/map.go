@@ -36,13 +36,13 @@ var (
 // stored under a key. Each change gives the entry a higher version, even if the entry is created
 // again after it was deleted or has expired. An entry that does not exist has version 0.
 //
-// Node.Map and Client.Map return a MapEntry. Its methods return errors of type *failure.Error.
-// Each method documents the reasons that are specific to it, and package failure documents the
-// reasons that any call can return.
+// Node.Map and Client.Map return a MapEntry. A MapEntry's methods return errors of type
+// *failure.Error. Each method documents the failure reasons that are specific to that method, and
+// package failure documents the reasons that any call can return.
 //
-// Do not modify a value that you pass to a method until the method returns. If it returns an
-// error, never modify the value again, because it may still be in use. Values that methods return
-// belong to the caller.
+// Do not modify a value that you pass to a method until the method returns. If the method returns
+// an error, never modify the value again, because the value may still be in use. Values that
+// methods return belong to the caller.
 type MapEntry struct {
 	to    Invoker
 	key   string
@@ -79,12 +79,12 @@ type PutOptions struct {
 	//	_, err = entry.Put(ctx, value, handles.PutOptions{ExpectedVersion: &v.Version})
 	ExpectedVersion *uint64
 	// IfVersion is like ExpectedVersion, except that 0 means no condition. ExpectedVersion takes
-	// precedence if both are set.
+	// precedence if both fields are set.
 	IfVersion uint64
-	// IfAbsent requires that the entry does not exist. It cannot be combined with a nonzero
+	// IfAbsent requires that the entry does not exist. IfAbsent cannot be combined with a nonzero
 	// version.
 	IfAbsent bool
-	// TTL is the time after which the entry expires, at most 3650 days. If it is 0, the entry
+	// TTL is the time after which the entry expires, at most 3650 days. If TTL is 0, the entry
 	// never expires and any earlier expiry is cleared.
 	TTL time.Duration
 }
@@ -93,7 +93,7 @@ type PutOptions struct {
 func (o PutOptions) put(q *quernv1.MapServicePutRequest) {
 	q.IfAbsent = o.IfAbsent
 	if o.ExpectedVersion != nil {
-		version := *o.ExpectedVersion // copy it, because the caller may change its variable
+		version := *o.ExpectedVersion // copy the version, because the caller may change its variable
 		q.IfVersion = &version
 	} else if version := o.IfVersion; version != 0 {
 		q.IfVersion = &version
@@ -112,7 +112,7 @@ func (m MapEntry) Put(ctx context.Context, value []byte, o PutOptions) (version 
 	if err := k.invoke(ctx, m.to); err != nil {
 		return 0, err
 	}
-	version, k.request.Value = k.reply.GetVersion(), nil // clear the value, so that the pooled call does not retain it
+	version, k.request.Value = k.reply.GetVersion(), nil // clear the value, so that the pooled call does not retain the value's bytes
 	mapPuts.put(k)
 	return version, nil
 }
@@ -137,7 +137,7 @@ func (m MapEntry) Get(ctx context.Context) (MapValue, error) {
 	if err := k.invoke(ctx, m.to); err != nil {
 		return MapValue{}, err
 	}
-	// On an embedded node the reply shares its bytes with the entry, so copy them.
+	// On an embedded node the reply shares its bytes with the entry, so copy the bytes.
 	v := MapValue{Value: bytes.Clone(k.reply.GetValue()), Version: k.reply.GetVersion(), TTL: k.reply.GetTtl().AsDuration()}
 	k.reply.Value = nil
 	mapGets.put(k)
@@ -167,8 +167,8 @@ func (m MapEntry) delete(ctx context.Context, version *uint64) (bool, error) {
 
 // CompareAndSwap sets the value if the entry has the expected version, and keeps any expiry. An
 // expected version of 0 requires that the entry does not exist. CompareAndSwap returns the entry's
-// version after the call and whether the value was set; a version mismatch is not an error. It
-// fails with LIMIT if the value is larger than 64 KiB.
+// version after the call and whether the value was set; a version mismatch is not an error.
+// CompareAndSwap fails with LIMIT if the value is larger than 64 KiB.
 func (m MapEntry) CompareAndSwap(ctx context.Context, expected uint64, value []byte) (version uint64, swapped bool, err error) {
 	k := mapSwaps.get(m.key, m.once)
 	k.request.Key, k.request.IdempotencyKey, k.request.Guard = m.key, m.once, m.guard.message()

@@ -29,7 +29,7 @@ type (
 )
 
 // MapPut adds a [MapEntry.Put] without options to the batch. The result holds the new version. Do
-// not modify value until Do returns, and never modify it after an error.
+// not modify the value until Do returns. If the put fails, never modify the value again.
 func (b *Batch) MapPut(key string, value []byte) MapAnswer {
 	s := b.puts.next()
 	s.request, s.reply = quernv1.MapServicePutRequest{Key: key, Value: value}, quernv1.MapServicePutResponse{}
@@ -73,7 +73,7 @@ func (a MapAnswer) Once(id string) MapAnswer {
 }
 
 // IdempotencyKey sets the idempotency key of a put in a batch; see [Counter.IdempotencyKey]. Call
-// it before [Batch.Do].
+// this method before [Batch.Do].
 func (a MapAnswer) IdempotencyKey(id string) MapAnswer { return a.Once(id) }
 
 // Version returns the entry's version, or the operation's error. The version is 0 if the entry
@@ -97,7 +97,7 @@ func (a MapAnswer) Value() (MapValue, error) {
 		return MapValue{}, err
 	}
 	m, _ := a.op.Reply.(*quernv1.MapServiceGetResponse)
-	// On an embedded node the reply shares its bytes with the entry, so copy them.
+	// On an embedded node the reply shares its bytes with the entry, so copy the bytes.
 	return MapValue{Value: bytes.Clone(m.GetValue()), Version: version, TTL: m.GetTtl().AsDuration()}, nil
 }
 

@@ -31,7 +31,7 @@ func TestBatchOfMapEntries(t *testing.T) {
 }
 
 // TestBatchLeavesValuesOfFailedPutsAlone checks that a failed put keeps its value, because the
-// shard may still be reading it.
+// shard may still be reading the value.
 func TestBatchLeavesValuesOfFailedPutsAlone(t *testing.T) {
 	t.Parallel()
 	s := newStore()

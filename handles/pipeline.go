@@ -9,8 +9,8 @@ import (
 )
 
 // Batch sends many operations in one message and waits for all of them. The operations are
-// independent: they run in no particular order, and the failure of one does not affect the others.
-// Use a [Txn] if you need atomicity.
+// independent: they run in no particular order, and the failure of one operation does not affect
+// the others. Use a [Txn] if you need atomicity.
 //
 //	b := handles.NewBatch(node)
 //	views := b.CounterAdd("page:42", 1)
@@ -41,7 +41,7 @@ type CounterAnswer struct{ op *Operation }
 // CounterResult is an alias for CounterAnswer.
 type CounterResult = CounterAnswer
 
-// errNotSent is the error that an operation reports until Do has sent it.
+// errNotSent is the error that an operation reports until Do has sent the operation.
 var errNotSent = failure.New(failure.InvalidField, "the batch was not sent")
 
 // Each of these types bundles an operation with its request and reply.
@@ -103,8 +103,9 @@ func (b *Batch) add(op *Operation) {
 func (b *Batch) Len() int { return len(b.ops) }
 
 // Do sends the operations that were added since the last call to Do, and waits for all of them to
-// finish. If any fail, Do returns an error that wraps one of their errors, preferring one with an
-// unknown outcome. Each result also reports its own error.
+// finish. If any operations fail, Do returns an error that wraps the error of one failed
+// operation, preferably an operation whose outcome is unknown. Each result also reports its own
+// error.
 func (b *Batch) Do(ctx context.Context) error {
 	ops := b.ops[b.sent:]
 	b.sent = len(b.ops)
@@ -139,8 +140,8 @@ func (b *Batch) Reset() {
 	b.ops, b.sent = b.ops[:0], 0
 }
 
-// reusable reports whether an operation's request and reply can be reused. After an error they may
-// still be in use.
+// reusable reports whether an operation's request and reply can be reused. After an error, the
+// request and reply may still be in use.
 func reusable(op *Operation) bool {
 	return op.Err == nil || op.Err == error(errNotSent) //nolint:errorlint // compares identity, not the reason
 }
@@ -157,7 +158,7 @@ func (a CounterAnswer) Once(id string) CounterAnswer {
 }
 
 // IdempotencyKey sets the idempotency key of a write in a batch; see [Counter.IdempotencyKey].
-// Call it before [Batch.Do].
+// Call this method before [Batch.Do].
 func (a CounterAnswer) IdempotencyKey(id string) CounterAnswer { return a.Once(id) }
 
 // Value returns the counter's value, or the operation's error.
@@ -197,7 +198,7 @@ func (s *slots[S]) next() *S {
 }
 
 // reset makes all slots available again. Objects for which the callback returns false are replaced
-// with new ones.
+// with new objects.
 func (s *slots[S]) reset(reuse func(*S) bool) {
 	for i, one := range s.all[:s.used] {
 		if !reuse(one) {

@@ -10,8 +10,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// store is a fake Batcher that holds counters. Its hook fail can make an operation return an
-// error.
+// store is a fake Batcher that holds counters. Its hook, the field named "fail", can make an
+// operation return an error.
 type store struct {
 	values map[string]int64
 	entry  []byte // the only map entry
@@ -119,7 +119,7 @@ func TestBatchTellsWhatFailed(t *testing.T) {
 }
 
 // TestBatchLeavesWhatFailedAlone checks that the request and reply of a failed operation are not
-// reused, because a shard may still be using them.
+// reused, because a shard may still be using those messages.
 func TestBatchLeavesWhatFailedAlone(t *testing.T) {
 	t.Parallel()
 	s := newStore()

@@ -30,13 +30,13 @@ var TransactionCommit = &Method{
 //	err := txn.Commit(ctx)
 //	n, err := remaining.Value()
 //
-// All keys must be in the same shard. Keys with the same tag (the part in braces) always are.
-// Without a common tag, Commit usually fails with CROSS_SHARD.
+// All keys must be in the same shard. Keys with the same tag (the part in braces) are always in
+// the same shard. Without a common tag, Commit usually fails with CROSS_SHARD.
 //
 // The conditions are checked before the first operation, and each operation sees the effects of
-// the earlier ones. A transaction that only reads gets a consistent snapshot. A transaction can
-// have up to 128 conditions and 128 operations, and its request and its reply can each be up to 1
-// MiB.
+// the earlier operations. A transaction that only reads gets a consistent snapshot. A transaction
+// can have up to 128 conditions and 128 operations, and its request and its reply can each be up
+// to 1 MiB.
 //
 // A Txn can be committed only once and is not safe for concurrent use.
 type Txn struct {
@@ -48,8 +48,8 @@ type Txn struct {
 	sent    bool
 }
 
-// NewTxn returns an empty transaction on a node, a client or another [Invoker]. key can be any key
-// in the shard, such as the tag that the transaction's keys share.
+// NewTxn returns an empty transaction on a node, a client or another [Invoker]. The key argument
+// can be any key in the transaction's shard, such as the tag that the transaction's keys share.
 func NewTxn(to Invoker, key string) *Txn {
 	t := &Txn{to: to}
 	t.request.Key = key
@@ -94,8 +94,8 @@ func (t *Txn) IfCounter(key string, is Comparison, value int64) *Txn {
 	}})
 }
 
-// IfVersion adds the condition that the map entry has the given version. 0 requires that the entry
-// does not exist.
+// IfVersion adds the condition that the map entry has the given version. A version of 0 requires
+// that the entry does not exist.
 func (t *Txn) IfVersion(key string, version uint64) *Txn {
 	return t.entry(&quernv1.MapCondition{Key: key, Expected: &quernv1.MapCondition_Version{Version: version}})
 }
@@ -166,7 +166,7 @@ func (t *Txn) CounterExpire(key string, ttl time.Duration) CounterAnswer {
 }
 
 // MapPut adds a [MapEntry.Put] to the transaction. The result holds the new version. Do not modify
-// value until Commit returns, and never modify it after an error.
+// the value until Commit returns. If Commit fails, never modify the value again.
 func (t *Txn) MapPut(key string, value []byte, o PutOptions) MapAnswer {
 	q := &quernv1.MapServicePutRequest{Key: key, Value: value}
 	o.put(q)
@@ -180,7 +180,7 @@ func (t *Txn) MapGet(key string) MapAnswer {
 }
 
 // MapDelete adds a [MapEntry.Delete] to the transaction. The result holds the version of the
-// deleted entry, or 0 if it did not exist.
+// deleted entry, or 0 if the entry did not exist.
 func (t *Txn) MapDelete(key string) MapAnswer {
 	q := &quernv1.MapServiceDeleteRequest{Key: key}
 	return MapAnswer{t.put(&quernv1.TransactionOperation{Operation: &quernv1.TransactionOperation_MapDelete{MapDelete: q}})}

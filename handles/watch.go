@@ -21,8 +21,8 @@ const WatchHeartbeat = 10 * time.Second
 // Watcher is an [Invoker] that can watch keys. Nodes and clients implement it.
 type Watcher interface {
 	// Watch calls w.Each with the key's current state and then with its changes, until ctx is done
-	// or w.Each returns an error. It restarts the watch after a temporary interruption. It returns
-	// the error from w.Each unchanged; any other error is a *failure.Error.
+	// or w.Each returns an error. Watch restarts the watch after a temporary interruption. Watch
+	// returns the error from w.Each unchanged; any other error is a *failure.Error.
 	Watch(ctx context.Context, w *Watch) error
 }
 
@@ -39,14 +39,15 @@ type WatchMethod struct {
 type Watch struct {
 	Method *WatchMethod
 	Key    string
-	// Idle, if not 0, enables heartbeats: the Each callback receives one whenever there has been
-	// no event for this long.
+	// Idle, if not 0, enables heartbeats: the Each callback receives a heartbeat whenever there
+	// has been no event for the duration Idle.
 	Idle time.Duration
 	// Each receives the events one at a time, in ascending order of their [Place]. Changes that
-	// occur while the callback runs are coalesced, so its next call gets only the latest change.
+	// occur while the callback runs are coalesced, so the next call of the callback gets only the
+	// latest change.
 	Each func(*Event) error
-	// Origin identifies the node that serves the watch. Its known fields are filled in before Each
-	// is called.
+	// Origin identifies the node that serves the watch. The fields of Origin that are known are
+	// filled in before Each is called.
 	Origin Origin
 	// Hops is the number of nodes that have forwarded the watch.
 	Hops uint32
@@ -61,7 +62,7 @@ type WatchMessage interface {
 }
 
 // Event is for implementations of [Watcher]. It represents one change to a key and is shared by
-// all watchers of that key. It is immutable and safe for concurrent use.
+// all watchers of that key. An Event is immutable and safe for concurrent use.
 type Event struct {
 	message   WatchMessage
 	heartbeat func() *Event
@@ -137,11 +138,11 @@ const (
 	maxWatchPause = time.Second
 )
 
-// Rewatch is for implementations of [Watcher]. It runs the watch by calling the function passed as
-// once, and calls that function again each time the watch is interrupted. Rewatch stops when ctx
-// is done, w.Each returns an error, the initial request is rejected, or the callback final
-// classifies the error as permanent. w.Each receives no heartbeats, and each event that it
-// receives is later than the previous one.
+// Rewatch is for implementations of [Watcher]. It runs the watch by calling the function in the
+// third argument, and calls that function again each time the watch is interrupted. Rewatch stops
+// when ctx is done, w.Each returns an error, the initial request is rejected, or the callback in
+// the last argument classifies the error as permanent. w.Each receives no heartbeats, and each
+// event that w.Each receives is later than the previous event.
 func Rewatch(ctx context.Context, w *Watch, once func(context.Context, *Watch) error, final func(error) bool) error {
 	var last *Event
 	var eachErr error // the error that Each returned
@@ -173,8 +174,8 @@ func Rewatch(ctx context.Context, w *Watch, once func(context.Context, *Watch) e
 }
 
 // shouldRewatch reports whether to restart a watch that ended with err. If the watch has not
-// delivered any event yet, it is restarted only for errors that a short wait or another node would
-// resolve.
+// delivered any event yet, the watch is restarted only for errors that a short wait or another
+// node would resolve.
 func shouldRewatch(err error, begun bool) bool {
 	e, ok := errors.AsType[*failure.Error](err)
 	if !ok {
@@ -191,7 +192,7 @@ func shouldRewatch(err error, begun bool) bool {
 }
 
 // backOff waits for the given pause or for err's RetryAfter, whichever is longer. It adds jitter,
-// so that watchers do not all reconnect at once. It returns false if ctx is done first.
+// so that watchers do not all reconnect at the same time. It returns false if ctx is done first.
 func backOff(ctx context.Context, pause time.Duration, err error) bool {
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		pause = max(pause, min(e.RetryAfter, maxWatchPause))
@@ -207,7 +208,7 @@ func backOff(ctx context.Context, pause time.Duration, err error) bool {
 }
 
 // WatchEnded is for implementations of [Watcher]. It returns the error for a watch whose context
-// is done. If the context's cause is a *failure.Error, it returns that error.
+// is done. If the context's cause is a *failure.Error, WatchEnded returns that error.
 func WatchEnded(ctx context.Context) error {
 	cause := context.Cause(ctx)
 	if e, ok := errors.AsType[*failure.Error](cause); ok {
@@ -244,7 +245,8 @@ func watch[M WatchMessage, E any](ctx context.Context, to Invoker, method *Watch
 }
 
 // Place is the revision of an event. It orders the events of one key, first by Epoch and then by
-// Sequence. It increases with each event, even across restarts and moves of the key's shard.
+// Sequence. The revision increases with each event, even across restarts and moves of the key's
+// shard.
 type Place struct{ Epoch, Sequence uint64 }
 
 // Revision is an alias for Place.

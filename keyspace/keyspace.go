@@ -3,7 +3,7 @@
 // seldom need this package.
 //
 // The mapping from keys to shards never changes, because nodes, clients and stored data must all
-// agree on it.
+// use the same mapping.
 package keyspace
 
 import (
@@ -30,9 +30,9 @@ const (
 	MaxShards = 1 << 16
 )
 
-// Tag returns the part of a key that determines its shard. That is the text inside the first
-// non-empty pair of braces, such as user42 in {user42}:quota, or the whole key if it has no such
-// pair. Keys with the same tag share a shard, regardless of their kinds.
+// Tag returns the part of a key that determines its shard. That part is the text inside the first
+// non-empty pair of braces, such as user42 in {user42}:quota, or the whole key if the key has no
+// such pair. Keys with the same tag share a shard, regardless of their kinds.
 func Tag(key string) string {
 	if plain(key) {
 		return key
@@ -81,8 +81,8 @@ func load(s string) uint64 {
 }
 
 // Shard returns the shard of a key: the XXH64 hash of its tag, with seed 0, modulo the number of
-// shards. That number must be a power of two. The function never changes, because stored data
-// depends on it.
+// shards. The number of shards must be a power of two. The function never changes, because stored
+// data depends on the function's results.
 func Shard(key string, shards uint32) uint32 {
 	return uint32(xxhash.Sum64String(Tag(key))) & (shards - 1)
 }

@@ -31,7 +31,7 @@ func TestTag(t *testing.T) {
 }
 
 // TestShardNeverChanges pins the shards of some keys, because existing data directories depend on
-// them.
+// the mapping from keys to shards.
 func TestShardNeverChanges(t *testing.T) {
 	t.Parallel()
 	for key, want := range map[string]uint32{
