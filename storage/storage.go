@@ -4,28 +4,29 @@ package storage
 
 import "context"
 
-// Store holds the state of all shards. It knows nothing about kinds: a record is a key and a
+// Store holds the state of all shards. A Store knows nothing about kinds: a record is a key and a
 // value, both opaque bytes, and belongs to one shard. All methods may be called concurrently,
 // except that at most one Commit per shard may be in progress at a time.
 //
 // For each shard, a store keeps a row with the highest epoch ever raised, the incarnation (the id
-// of the process) that raised it, and the shard's clock at its last commit.
+// of the process) that raised that epoch, and the shard's clock at the last commit.
 type Store interface {
 	// Info describes the store. The result does not change while the store is open.
 	Info() Info
 
-	// Raise raises the epochs of the given shards and makes them durable before it returns. The
-	// results are in the order of the requests. An error applies to the whole call and leaves the
-	// outcome of every request unknown. A request for a shard that does not exist causes such an
-	// error.
+	// Raise raises the epochs of the given shards and makes the new epochs durable before
+	// returning. The results are in the order of the requests. An error applies to the whole call
+	// and leaves the outcome of every request unknown. A request for a shard that does not exist
+	// causes such an error.
 	Raise(ctx context.Context, requests []Raise) ([]Raised, error)
 
-	// Read looks up keys in one shard. For each key that has a record, it passes the key's index
-	// in keys and the record's value to the callback. The value is valid only during that call.
+	// Read looks up keys in one shard. For each key that has a record, Read passes the key's index
+	// in the slice and the record's value to the callback. The value is valid only during that
+	// call of the callback.
 	//
-	// Read sees every commit that was acknowledged before it began, and never sees data that no
-	// Commit acknowledged. If Read returns because ctx is done, the store may go on using the keys
-	// for a while, so the caller must not modify them.
+	// Read sees every commit that was acknowledged before the read began, and never sees data that
+	// no Commit acknowledged. If Read returns because ctx is done, the store may go on using the
+	// keys for a while, so the caller must not modify the keys.
 	Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error
 
 	// Scan calls yield for each record of one shard with from <= key < to, in key order, until
@@ -36,7 +37,7 @@ type Store interface {
 
 	// Commit makes the records of many shards durable and returns one verdict per batch, in order.
 	// The records of one shard are written atomically. The store keeps no reference to batches
-	// after it returns. A batch with epoch 0 is always fenced.
+	// after Commit returns. A batch with epoch 0 is always fenced.
 	Commit(ctx context.Context, batches []Batch) []Verdict
 
 	// Close releases all resources. It waits for a Commit in progress as long as ctx allows. After
@@ -50,8 +51,8 @@ type Witness interface {
 
 	// Confirm returns one verdict per shard, in order. The verdict is Done if, at some moment
 	// during the call, the shard had exactly the given epoch in the authoritative copy of the
-	// store, as opposed to a stale replica. It is Fenced if the shard had a different epoch, and
-	// Refused if the epoch could not be determined. Each shard may appear only once.
+	// store, as opposed to a stale replica. The verdict is Fenced if the shard had a different
+	// epoch, and Refused if the epoch could not be determined. Each shard may appear only once.
 	Confirm(ctx context.Context, epochs []ShardEpoch) []Verdict
 }
 
@@ -96,7 +97,7 @@ type Raise struct {
 // retried compare-and-set, which is granted although the row is already up to
 // date.
 //
-// The store must keep the row locked from the time it reads the row until it has written it.
+// The store must keep the row locked from reading the row until after writing the row.
 //
 // The results must stay the same across releases: replicas of different versions apply the same
 // raft log, and would diverge if their results differed.
@@ -110,14 +111,14 @@ func (r *Raise) Decide(epoch uint64, incarnation [16]byte) (granted, changed boo
 
 // Raised is the result of one Raise. It describes the shard's row after the request.
 type Raised struct {
-	// OK reports whether the epoch was raised. If it was not, Epoch is the conflicting epoch.
+	// OK reports whether the epoch was raised. If OK is false, Epoch is the conflicting epoch.
 	OK bool
 	// Epoch is the row's epoch.
 	Epoch uint64
 	// Time is the shard's clock at its last commit, in Unix milliseconds.
 	Time int64
 	// Err is set if the request was rejected because the store may have lost acknowledged commits.
-	// It is nil for a conflicting epoch.
+	// Err is nil for a conflicting epoch.
 	Err error
 }
 
@@ -136,7 +137,7 @@ type Batch struct {
 // Record is one key to write or to delete.
 type Record struct {
 	Key []byte
-	// Value is the new value. It may be empty.
+	// Value is the new value. The value may be empty.
 	Value []byte
 	// Delete removes the key; Value is ignored.
 	Delete bool

@@ -13,9 +13,9 @@ import (
 	"github.com/quern-io/quern/storage/internal/states"
 )
 
-// Commit appends the batches to the journal, in a single frame if they fit. It syncs the journal
-// and then makes the batches visible to readers. Once the append has begun, ctx is ignored, so a
-// disk that hangs blocks the call.
+// Commit appends the batches to the journal, in a single frame if the batches fit in one. Commit
+// syncs the journal and then makes the batches visible to readers. Once the append has begun, ctx
+// is ignored, so a disk that hangs blocks the call.
 //
 // A Fenced verdict carries ErrFenced, and an Unclear verdict carries ErrBroken. A Refused verdict
 // carries ErrClosed, ErrBroken, ErrDiskFull, ErrGrow, ErrBehind, ErrTooLarge, ErrShard or the
@@ -92,8 +92,8 @@ func notGrown(err error) error {
 }
 
 // choose takes batches from the start of the list until the frame is full, and sets the verdicts
-// of those that cannot be written. It returns how many batches it took, and an upper bound on the
-// encoded size of the writable ones.
+// of the batches that cannot be written. It returns the number of batches taken, and an upper
+// bound on the encoded size of the writable batches.
 func (s *Store) choose(batches []storage.Batch, verdicts []storage.Verdict) (n, size int) {
 	for n < len(batches) {
 		b := &batches[n]
@@ -125,8 +125,8 @@ func (s *Store) settle(verdicts []storage.Verdict, status storage.Status, err er
 	}
 }
 
-// append seals a frame that was built in the active tail's memory, makes it durable, and applies
-// it. s.write must be held.
+// append seals a frame that was built in the active tail's memory, makes the frame durable, and
+// applies the frame to the tail. s.write must be held.
 func (s *Store) append(g *generation, active *states.Tail, frame []byte) error {
 	start := time.Now()
 	g.journal.Seal(frame)
@@ -158,7 +158,8 @@ func (s *Store) show(active *states.Tail, frame []byte) error {
 }
 
 // freezeIfFull starts a checkpoint if the active tail is large enough. A failure does not affect
-// the current caller; freeze saves the error for makeRoom. s.write must be held.
+// the current caller; the method freeze saves the error, and makeRoom reports it later. s.write
+// must be held.
 func (g *generation) freezeIfFull() {
 	if g.Active().Bytes() >= g.s.o.TailBytes && !g.Frozen() && !g.Fence().Up() {
 		_ = g.freeze()
@@ -167,14 +168,14 @@ func (g *generation) freezeIfFull() {
 
 // Raise raises epochs with a single append. It returns ErrClosed, ErrBroken, ErrDiskFull, ErrGrow,
 // ErrBehind, ErrShard or the context's error. After ErrBroken the epochs may have been raised;
-// after any other error they were not.
+// after any other error, no epoch was raised.
 func (s *Store) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
 	for i := range requests {
 		if requests[i].Shard >= s.info.Shards {
 			return nil, fmt.Errorf("%w: shard %d, shard count %d", ErrShard, requests[i].Shard, s.info.Shards)
 		}
 	}
-	// Raises have a higher limit on the tail's size than commits do. They must succeed even while
+	// A raise may grow the tail further than a commit may. Raises must succeed even while
 	// checkpoints fail, because a shard cannot be read again until its epoch has been raised.
 	g, err := s.lockWrite(ctx, 3*s.o.TailBytes)
 	if err != nil {
@@ -196,13 +197,13 @@ func (s *Store) Raise(ctx context.Context, requests []storage.Raise) ([]storage.
 	return nil, fmt.Errorf("%w: %w", ErrBroken, err)
 }
 
-// decide computes the results of the requests and builds a frame with the changed rows. It does
-// not check the free space, because a node must be able to raise epochs to start on a full disk.
-// s.write must be held.
+// decide computes the results of the requests and builds a frame with the changed rows. The method
+// does not check the free space, because a node must be able to raise epochs to start on a full
+// disk. s.write must be held.
 func (s *Store) decide(g *generation, requests []storage.Raise) ([]storage.Raised, []byte) {
 	frame := g.Active().Room(journal.HeaderSize + len(requests)*payload.RowEntrySize)[:journal.HeaderSize]
 	raised := make([]storage.Raised, len(requests))
-	// If a shard appears twice, the second request must see the effect of the first.
+	// If a shard appears twice, the second request must see the effect of the first request.
 	changed := make(map[uint32]payload.Row, len(requests))
 	for i := range requests {
 		q := &requests[i]

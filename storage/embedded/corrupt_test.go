@@ -50,8 +50,8 @@ func lastByte(b []byte) int {
 	return len(b)
 }
 
-// flipped opens a copy of the directory with one byte of the journal modified, and returns how
-// many of the five commits are present.
+// The helper flipped opens a copy of the directory with one byte of the journal modified, and
+// returns how many of the five commits are present.
 func flipped(t *testing.T, disk *vfs.MemFS, path string, content []byte, at int, bit byte, hooks embedded.Hooks) (int, error) {
 	t.Helper()
 	fs := disk.CrashClone(vfs.CrashCloneCfg{})
@@ -198,8 +198,8 @@ func dirSize(t *testing.T, fs vfs.FS, dir string) (size int64) {
 	return size
 }
 
-// TestVerdictsOfOneCall checks that a batch that cannot be written does not affect the others, and
-// that a commit larger than a frame is split.
+// TestVerdictsOfOneCall checks that a batch that cannot be written does not affect the other
+// batches, and that a commit larger than a frame is split.
 func TestVerdictsOfOneCall(t *testing.T) {
 	t.Parallel()
 	s, err := embedded.Open(t.Context(), embedded.Options{

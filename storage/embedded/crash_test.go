@@ -40,8 +40,9 @@ func (s shardState) equal(o shardState) bool {
 // history records the acknowledged and the pending operations.
 type history struct {
 	mu sync.Mutex
-	// acked is the state that the acknowledged operations produce. The field perhaps is the state
-	// that also includes the pending operation, or one that ended as Unclear.
+	// acked is the state that the acknowledged operations produce. The field named "perhaps" is
+	// the state that also includes the pending operation, or an operation whose verdict was
+	// Unclear.
 	acked, perhaps [crashShards]shardState
 }
 
@@ -239,8 +240,8 @@ func stateOf(ctx context.Context, s *embedded.Store, shard uint32) (shardState, 
 	return state, nil
 }
 
-// cutter simulates a power failure just before the n-th file operation, by copying the disk as a
-// crash would leave it.
+// cutter simulates a power failure just before the n-th file operation, by copying the disk in the
+// state that a crash would leave.
 type cutter struct {
 	disk *vfs.MemFS
 	rng  *rand.Rand
@@ -261,7 +262,7 @@ func (c *cutter) before(string, string) error {
 	return nil
 }
 
-// cut takes the copy. It locks the history, so that nothing is acknowledged between copying the
+// cut copies the disk. It locks the history, so that nothing is acknowledged between copying the
 // history and copying the disk. c.mu must be held.
 func (c *cutter) cut() {
 	c.hist.mu.Lock()
@@ -271,7 +272,7 @@ func (c *cutter) cut() {
 	c.after = c.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: c.rng})
 }
 
-// finish cuts the power now if that has not happened yet.
+// finish cuts the power now unless the power has already been cut.
 func (c *cutter) finish() (*vfs.MemFS, *history) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -289,9 +290,9 @@ func (c *cutter) happened() bool {
 
 var crashOptions = embedded.Options{Dir: "/data", Shards: crashShards, CacheBytes: 1 << 20, TailBytes: 1500, GrowBytes: 700}
 
-// crashRun writes to a store, cuts the power and checks what remains. It does so three times on
-// the same disk. A cut can hit creation, a commit, a rotation, a checkpoint, or the recovery from
-// the previous cut.
+// crashRun writes to a store, cuts the power and checks what remains. It repeats these steps three
+// times on the same disk. A cut can hit creation, a commit, a rotation, a checkpoint, or the
+// recovery from the previous cut.
 func crashRun(ctx context.Context, seed uint64, hooks embedded.Hooks) error {
 	rng := rand.New(rand.NewPCG(seed, 7))
 	disk, hist := vfs.NewCrashableMem(), newHistory()
@@ -335,7 +336,7 @@ func maxTime(h *history) int64 {
 	return slices.MaxFunc(h.perhaps[:], func(a, b shardState) int { return int(a.time - b.time) }).time
 }
 
-// verify opens a copy of the disk and compares it with the history.
+// verify opens a copy of the disk and compares the copy with the history.
 func verify(ctx context.Context, disk *vfs.MemFS, hist *history, hooks embedded.Hooks) (err error) {
 	o := crashOptions.WithHooks(hooks)
 	o.FS = disk.CrashClone(vfs.CrashCloneCfg{})
@@ -384,7 +385,7 @@ func TestPowerCut(t *testing.T) {
 	}
 }
 
-// TestPowerCutNotices injects bugs into the store, and checks that crashRun catches them.
+// TestPowerCutNotices injects bugs into the store, and checks that crashRun catches those bugs.
 func TestPowerCutNotices(t *testing.T) {
 	t.Parallel()
 	for name, hooks := range map[string]embedded.Hooks{

@@ -11,27 +11,27 @@
 //	LOCK                  held by the process that uses the directory
 //	journal/00000042.log  frames of commits and raises; files are numbered consecutively
 //	journal/next.tmp      a journal file that has not been published yet
-//	journal/spare.tmp     an obsolete journal file that will be reused for the next one
+//	journal/spare.tmp     an obsolete journal file that will be reused as the next file
 //	states/               Pebble v2, format major version FormatValueSeparation
 //	snapshot.tmp/         a snapshot for a backup; its FORMAT is named FORMAT.snapshot
 //	restore.tmp/          an unfinished restore
 //
-// FORMAT marks a directory as a data directory. Renaming it into place is the last step of
+// FORMAT marks a directory as a data directory. Renaming that file into place is the last step of
 // creating the directory. Each journal file is written and synced before it is published under its
 // final name, so every published file has an intact header.
 //
 // # Life of a commit
 //
 // Recent changes are kept in memory, in a structure called the active tail. A commit is a single
-// frame for all of its shards. It is built in the active tail and costs one write and one
-// fdatasync, after which its records become visible. When the active tail holds TailBytes of
-// frames, it is frozen and a new journal file is started. A checkpoint then writes the frozen tail
-// into Pebble and deletes the older journal files. Package storage/internal/states describes how
-// tails are read and checkpointed.
+// frame for all of its shards. The frame is built in the active tail and costs one write and one
+// fdatasync, after which the commit's records become visible. When the active tail holds TailBytes
+// of frames, that tail is frozen and a new journal file is started. A checkpoint then writes the
+// frozen tail into Pebble and deletes the older journal files. Package storage/internal/states
+// describes how tails are read and checkpointed.
 //
-// Snapshots are taken by the goroutine that writes into Pebble. It waits until Pebble has
-// everything that was committed when the snapshot was requested. Before it writes any later
-// commit, it has Pebble hard-link its tables into another directory.
+// Snapshots are taken by the goroutine that writes into Pebble. That goroutine waits until Pebble
+// has everything that was committed when the snapshot was requested. Before the goroutine writes
+// any later commit, it makes Pebble hard-link Pebble's table files into another directory.
 //
 // # Journal format
 //
@@ -51,15 +51,15 @@
 // The batches of the failed append are Unclear. While the store is broken, Read, Scan, Raise and
 // Commit wait as long as their context allows; Commit then returns Refused.
 //
-// A goroutine opens the next generation, and retries with backoff until it succeeds. It takes the
-// same steps as Open:
+// A goroutine opens the next generation, and retries with backoff until it succeeds. The goroutine
+// takes the same steps as Open:
 //
 //  1. Open Pebble and read the rows and the journal position. Make Pebble write and sync a new
-//     MANIFEST, because after a failed sync the old one may exist only in the page cache.
+//     MANIFEST, because after a failed sync the old MANIFEST may exist only in the page cache.
 //  2. Replay the journal from that position.
-//  3. Write the rows and the tail to a new, rewritten journal file, sync it, publish it, and
-//     sync the directory. After a failed sync, the kernel treats the old file's pages as clean
-//     although they are not on disk, so they must be written again from memory.
+//  3. Write the rows and the tail to a new, rewritten journal file, sync that file, publish it,
+//     and sync the directory. After a failed sync, the kernel treats the old file's pages as clean
+//     although those pages are not on disk, so their data must be written again from memory.
 //  4. Delete the older files and resume serving.
 //
 // No read is served between the failure and step 4. Afterwards, an Unclear batch is either
@@ -74,17 +74,17 @@
 //     refused, the store stays open, and a later write tries again.
 //   - Writing or syncing a frame fails, or publishing a file fails: the verdict is Unclear and the
 //     store recovers. If a full disk is the cause, the store stays broken, even for reads, until
-//     there is space for the rewritten file. The reserve makes this rare.
-//   - A Pebble flush or compaction fails: Pebble retries it, at most every 50 ms. Commits continue
-//     until the active tail reaches twice TailBytes, and are then refused with ErrBehind. If less
-//     than an eighth of the reserve is free, Pebble is not allowed to create tables, so that space
-//     remains for its MANIFEST.
+//     there is space for the rewritten file. The reserve of free space makes this case rare.
+//   - A Pebble flush or compaction fails: Pebble retries the operation, at most every 50 ms.
+//     Commits continue until the active tail reaches twice TailBytes, and are then refused with
+//     ErrBehind. If less than an eighth of the reserve is free, Pebble is not allowed to create
+//     tables, so that space remains for Pebble's MANIFEST.
 //   - Pebble hits an error that would normally end the process: the store recovers. See
 //     package states.
-//   - A table is corrupt: reads that need it fail, and other reads succeed. Recovery does not
-//     help.
-//   - A sync hangs: its Commit hangs, and every later Commit, Raise and Close blocks until its
-//     context ends. Reads continue and do not see the pending commit.
+//   - A table is corrupt: reads that need the table fail, and other reads succeed. Recovery does
+//     not help.
+//   - A sync hangs: the Commit that started the sync hangs, and every later Commit, Raise and
+//     Close blocks until its context ends. Reads continue and do not see the pending commit.
 //
 // The callbacks of Scan and Read may call the store.
 //
@@ -95,12 +95,12 @@
 //
 //   - A tail holds at most 2T+F bytes of frames, plus up to T bytes of raises. There are two
 //     tails, one active and one frozen. Their hash tables add 21 to 43 bytes per distinct key, and
-//     another 8 bytes per key once the shard has been scanned. With the defaults, that is about
-//     128 MiB at worst and typically 32 to 64 MiB.
-//   - The journal consists of at most three files of that size, including the spare, plus one
-//     growth step. A recovery adds one more file.
-//   - A recovery reads at most two of these files and writes at most one record for each distinct
-//     key in them. With the defaults, that takes about a second on a 200 MB/s disk.
+//     another 8 bytes per key once the shard has been scanned. With the defaults, the two tails
+//     use about 128 MiB at worst and typically 32 to 64 MiB.
+//   - The journal consists of at most three files, including the spare file, each at most as large
+//     as a tail, plus one growth step. A recovery adds one more file.
+//   - A recovery reads at most two journal files and writes at most one record for each distinct
+//     key in those files. With the defaults, a recovery takes about a second on a 200 MB/s disk.
 //   - An encoded batch is limited to MaxBatchBytes and a frame to MaxFrameBytes. Larger
 //     commits are split into several frames.
 //   - Pebble uses a block cache of CacheBytes, at most 1,000 open files, and memtables of 8 MiB

@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/states"
 )
 
-// Errors returned by Open. Each is wrapped in a message that names the directory and says what to
-// do.
+// Errors returned by Open. Each error is wrapped in a message that names the directory and says
+// what to do.
 var (
 	// ErrForeign means that the directory is neither empty nor a data directory of this store.
 	ErrForeign = datadir.ErrForeign
@@ -35,32 +35,33 @@ var (
 
 // Errors returned by a running store.
 var (
-	// ErrClosed means that the store was closed. It is terminal.
+	// ErrClosed means that the store was closed. A retry cannot succeed.
 	ErrClosed = failure.NewCause(failure.Stopping, "embedded: store is closed")
 	// ErrDiskFull means that the free space is below Options.MinFreeBytes, or that the file system
 	// is out of space. Nothing was written, and writes resume automatically when space is
-	// available. Open can also return this error. It is retryable.
+	// available. Open can also return this error. The error is retryable.
 	ErrDiskFull = files.ErrFull
 	// ErrBroken means that a write or a sync failed and the store is being reopened. In an Unclear
-	// verdict the records may have been written; otherwise nothing was written. It is retryable.
+	// verdict the records may have been written; otherwise nothing was written. The error is
+	// retryable.
 	ErrBroken = failure.NewCause(failure.StoreUnavailable, "embedded: store is recovering from a failed write")
 	// ErrBehind means that the state database is failing or not keeping up, and the tail has
-	// reached its limit. Nothing was written. It is retryable.
+	// reached its limit. Nothing was written. The error is retryable.
 	ErrBehind = failure.NewCause(failure.Overloaded, "embedded: checkpoints are falling behind")
 	// ErrGrow means that the journal file could not be extended. Nothing was written. If the disk
-	// is full, the error also matches ErrDiskFull. It is retryable.
+	// is full, the error also matches ErrDiskFull. The error is retryable.
 	ErrGrow = journal.ErrGrow
 	// ErrTooLarge means that the batch is larger than Options.MaxBatchBytes. A retry with the same
 	// batch cannot succeed.
 	ErrTooLarge = failure.NewCause(failure.Limit, "embedded: batch is too large")
-	// ErrShard means that the shard does not exist. It is terminal.
+	// ErrShard means that the shard does not exist. A retry cannot succeed.
 	ErrShard = failure.NewCause(failure.Internal, "embedded: no such shard")
 	// ErrFenced means that the shard has a different epoch. A retry with the same epoch cannot
 	// succeed.
 	ErrFenced = errors.New("embedded: shard has a different epoch")
 )
 
-// behind wraps a checkpoint error in ErrBehind.
+// The function behind wraps a checkpoint error in ErrBehind.
 func behind(err error) error {
 	if errors.Is(err, states.ErrBehind) {
 		return fmt.Errorf("%w: %w", ErrBehind, err)
@@ -76,6 +77,6 @@ func advised(err error) error {
 	return err
 }
 
-// causeOf returns err as a log attribute. It logs only the message, because Pebble's errors would
-// otherwise print their stack traces.
+// causeOf returns err as a log attribute. The attribute holds only the message, because Pebble's
+// errors would otherwise print their stack traces.
 func causeOf(err error) slog.Attr { return slog.String("err", err.Error()) }

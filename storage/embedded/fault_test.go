@@ -103,7 +103,7 @@ func (r *rig) commit(key, value string) storage.Verdict {
 	}}})[0]
 }
 
-// must retries a commit until it is no longer refused.
+// The helper named "must" retries a commit until the commit is no longer refused.
 func (r *rig) must(key, value string) {
 	r.Helper()
 	v := r.commit(key, value)
@@ -117,7 +117,7 @@ func (r *rig) must(key, value string) {
 }
 
 // get returns the value of key. The method commit always writes a second key with the same value,
-// and get checks that the two still match.
+// and get checks that the two keys still have the same value.
 func (r *rig) get(s *embedded.Store, key string) string {
 	r.Helper()
 	var got [2]string
@@ -137,7 +137,7 @@ func (r *rig) wantValue(key string, want ...string) {
 	r.Errorf("%q holds %q, want one of %q", key, got, want)
 }
 
-// once returns a rule that fails the first matching operation.
+// The helper named "once" returns a rule that fails the first matching operation.
 func once(op string, where func(string) bool, err error) func(string, string) error {
 	var done atomic.Bool
 	return func(o, path string) error {
@@ -192,7 +192,8 @@ func TestFailedAppend(t *testing.T) {
 }
 
 // lostPages makes a commit, loses the pages of the next append in a failed sync, and makes another
-// commit. It then cuts the power and returns the value that is on disk for the last commit's key.
+// commit. The helper then cuts the power and returns the value that is on disk for the last
+// commit's key.
 func lostPages(t *testing.T, hooks embedded.Hooks) string {
 	t.Helper()
 	r := newRig(t, embedded.Options{}.WithHooks(hooks))
@@ -347,7 +348,7 @@ func TestNoSpaceToGrow(t *testing.T) {
 	full := errors.New("unset")
 	r.fs.set(func(op, path string) error {
 		// Fail every write that needs new blocks. The file is extended before frames are written,
-		// so only extending it needs new blocks.
+		// so only the writes that extend the file need new blocks.
 		if op == "write" && inJournal(path) {
 			return full
 		}
@@ -466,7 +467,7 @@ func TestFaultStorm(t *testing.T) {
 }
 
 // readBeside keeps reading all shards until stop is called. A read that began before a failure
-// must finish on the next generation.
+// must finish on the store's next generation, that is, after the recovery.
 func readBeside(t *testing.T, s *embedded.Store) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())

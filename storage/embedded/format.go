@@ -31,7 +31,7 @@ func inspect(o *Options) (datadir.State, error) {
 	return 0, datadir.NotOurs(o.Dir, names)
 }
 
-// create initializes an empty or unfinished directory.
+// create initializes a directory that is empty or whose creation was interrupted.
 func (s *Store) create() error {
 	if s.o.Shards == 0 {
 		s.o.Shards = defaultShards

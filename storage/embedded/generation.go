@@ -12,8 +12,9 @@ import (
 	"github.com/quern-io/quern/storage/internal/states"
 )
 
-// generation is one opening of the journal and the state database. A failed write ends it, and
-// recovery opens the next one. The fence stops an ended generation from modifying files.
+// generation is one opening of the journal and the state database. A failed write ends the
+// generation, and recovery opens the next generation. The fence stops an ended generation from
+// modifying files.
 type generation struct {
 	*states.DB
 
@@ -56,8 +57,8 @@ func newGeneration(s *Store) *generation {
 }
 
 // openGeneration opens the directory and replays the journal. It writes the changes that Pebble
-// lacks to a new journal file, which it syncs before returning. The rows that it finds replace
-// Store.rows. Store.write must be held.
+// lacks to a new journal file, and syncs that file before returning. The shard rows found in the
+// directory replace Store.rows. Store.write must be held.
 func (s *Store) openGeneration() (g *generation, err error) {
 	g = newGeneration(s)
 	defer func() {
@@ -116,8 +117,8 @@ func (g *generation) rewrite(old *states.Tail, rows []payload.Row, position uint
 		return nil, err
 	}
 	s.o.hooks.at("rewritten")
-	// A file that cannot be deleted is harmless: it is older than a rewritten file, so it is never
-	// read again. The next opening retries the deletion.
+	// A file that cannot be deleted is harmless: the rewritten file replaces all older files, so
+	// they are never read again. The next generation retries the deletion.
 	g.directory.Clear(found.all)
 	return w.tail, nil
 }
@@ -180,8 +181,8 @@ func (w *rewriter) finish(frame []byte) error {
 	return err
 }
 
-// closeFiles closes the journal and the state database, which must no longer be in use. It returns
-// when Pebble has closed or has failed fatally.
+// closeFiles closes the journal and the state database, which must no longer be in use. closeFiles
+// returns when Pebble has closed or has failed fatally.
 func (g *generation) closeFiles() error {
 	err := g.Close()
 	if g.journal != nil {
@@ -191,8 +192,8 @@ func (g *generation) closeFiles() error {
 }
 
 // freeze hands the active tail to the checkpointer and starts a new tail with a new journal file.
-// After a failure, it keeps returning the same error until freezeRetry has elapsed, and only then
-// tries again. Store.write must be held, and there must be no frozen tail.
+// After a failure, freeze keeps returning the same error until freezeRetry has elapsed, and only
+// then tries again. Store.write must be held, and there must be no frozen tail.
 func (g *generation) freeze() error {
 	if time.Now().Before(g.nextFreeze) {
 		return g.freezeErr

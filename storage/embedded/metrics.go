@@ -32,6 +32,6 @@ func newStoreMetrics(set *metrics.Set) *storeMetrics {
 // while nothing is written.
 func (*storeMetrics) room(set *metrics.Set, room func() float64) {
 	const name = "quern_store_free_bytes"
-	set.UnregisterMetric(name) // an earlier store may have registered it in this set
+	set.UnregisterMetric(name) // an earlier store may have registered the gauge in this set
 	set.NewGauge(name, room)
 }

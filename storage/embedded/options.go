@@ -32,26 +32,27 @@ type Options struct {
 	// directory, or 64 for a new directory. Open returns ErrShards if the directory has a
 	// different number.
 	Shards uint32
-	// ClusterID is the id for a new store. If it is zero, a random id is used.
+	// ClusterID is the id for a new store. If ClusterID is zero, a random id is used.
 	ClusterID [16]byte
 	// BeforeCreate, if set, is called before anything is written for a new store, that is, if the
-	// directory is missing or contains no store. If it returns an error, Open returns that error.
+	// directory is missing or contains no store. If BeforeCreate returns an error, Open returns
+	// that error.
 	BeforeCreate func() error
 	// Logger receives state changes at the Info and Error levels, and Pebble's own messages at
 	// Debug. Nil disables logging.
 	Logger *slog.Logger
-	// FS is the file system. Nil means the operating system's.
+	// FS is the file system. Nil means the operating system's file system.
 	FS vfs.FS
-	// Metrics receives the store's metrics. If it is nil, they are not exported.
+	// Metrics receives the store's metrics. If this field is nil, the metrics are not exported.
 	Metrics *metrics.Set
 
 	// TailBytes is the amount of journal data after which the next checkpoint starts. Commits wait
-	// at twice this size. The default is 32 MiB, but at most 1/64 of the memory that this process
-	// may use.
+	// for a checkpoint once the data reaches twice this size. The default is 32 MiB, but at most
+	// 1/64 of the memory that this process may use.
 	TailBytes int64
-	// MinFreeBytes is the free space below which commits are refused with ErrDiskFull. The reserve
-	// lets checkpoints and compactions finish their work. The default is 256 MiB, but at most an
-	// eighth of the disk. A negative value disables the check.
+	// MinFreeBytes is the free space below which commits are refused with ErrDiskFull. This
+	// reserve of free space lets checkpoints and compactions finish their work. The default is
+	// 256 MiB, but at most an eighth of the disk. A negative value disables the check.
 	MinFreeBytes int64
 	// MaxBatchBytes limits the encoded size of one shard's batch. The default is 16 MiB.
 	MaxBatchBytes int
@@ -59,8 +60,8 @@ type Options struct {
 	// frames. A value below MaxBatchBytes is increased to MaxBatchBytes. The default is 64 MiB.
 	MaxFrameBytes int
 	// GrowBytes is how much a journal file grows at a time. The new space is filled with zeros
-	// before frames are written to it, which makes syncs cheaper. The default is 1 MiB. A negative
-	// value disables the zero-filling.
+	// before frames are written there, because overwriting existing blocks makes syncs cheaper.
+	// The default is 1 MiB. A negative value disables the zero-filling.
 	GrowBytes int64
 	// CacheBytes is the size of Pebble's block cache. The default is 64 MiB, but at most 1/32 of
 	// the memory that this process may use.
@@ -72,7 +73,8 @@ type Options struct {
 	hooks *hooks
 }
 
-// hooks inject bugs into the store. Tests set them to prove that they would catch such bugs.
+// hooks inject bugs into the store. Tests set the hooks to prove that the tests would catch such
+// bugs.
 type hooks struct {
 	// skipSync makes the store acknowledge commits without syncing them.
 	skipSync bool

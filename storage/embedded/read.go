@@ -17,9 +17,9 @@ func (s *Store) Read(ctx context.Context, shard uint32, keys [][]byte, found fun
 	return s.reader(ctx).Read(shard, keys, found)
 }
 
-// reader returns a Reader that retries on the next generation if the current one fails during the
-// read. The retry is needed because the next generation deletes files that the failed generation
-// may still be reading.
+// reader returns a Reader that retries on the next generation if the current generation fails
+// during the read. The retry is needed because the next generation deletes files that the failed
+// generation may still be reading.
 func (s *Store) reader(ctx context.Context) states.Reader {
 	return func(from func(d *states.DB) error) error {
 		for {

@@ -17,8 +17,8 @@ func (s *Store) supervise() {
 	}
 }
 
-// failed marks the store as broken because of err, if g is the current generation. It does not
-// block and may be called while Pebble holds its locks.
+// The method failed marks the store as broken because of err, if g is the current generation. The
+// method does not block and may be called while Pebble holds its locks.
 func (s *Store) failed(g *generation, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -34,8 +34,8 @@ func (s *Store) failed(g *generation, err error) {
 	}
 }
 
-// recover replaces the failed generation with a new one. It retries until it succeeds or the store
-// is closed.
+// recover replaces the failed generation with a new generation. The method retries until it
+// succeeds or the store is closed.
 func (s *Store) recover() {
 	s.mu.Lock()
 	old := s.mu.gen
@@ -85,7 +85,8 @@ func (s *Store) install(g *generation) {
 	if recovered {
 		s.o.Logger.Info("store recovered")
 	}
-	// Store.failed ignores failures that occur before g is installed, so check for one now.
+	// Store.failed ignores failures that occur before g is installed, so check for such a failure
+	// now.
 	if err := g.Failure(); err != nil {
 		s.failed(g, err)
 	}

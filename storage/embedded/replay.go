@@ -13,10 +13,11 @@ import (
 type replayed struct {
 	// next is the sequence number after the last intact frame.
 	next uint64
-	// last is the last file, and end is the offset after its last intact frame.
+	// The field last is the last journal file, and the field end is the offset after its last
+	// intact frame.
 	last journal.File
 	end  int64
-	// all holds the paths of all journal files.
+	// The field all holds the paths of all journal files.
 	all []string
 }
 
@@ -62,8 +63,8 @@ func (r *replayer) run() (replayed, error) {
 }
 
 // needed returns the files that must be replayed. It omits files that a rewritten file replaces,
-// and files whose changes are all in the state database. It checks that the remaining files
-// continue where the state database ends.
+// and files whose changes are all in the state database. The method checks that the remaining
+// files continue where the state database ends.
 func (r *replayer) needed(all []journal.File) ([]journal.File, error) {
 	for i, f := range slices.Backward(all) {
 		if f.Rewritten {
@@ -87,9 +88,9 @@ func (r *replayer) needed(all []journal.File) ([]journal.File, error) {
 	return all, nil
 }
 
-// file applies the frames of one file. The argument until is the first sequence number of the next
-// file, or 0 if f is the last file. It returns the sequence number and the offset that follow the
-// last intact frame.
+// file applies the frames of one file. The argument named "until" is the first sequence number of
+// the next file, or 0 if f is the last file. The method returns the sequence number and the offset
+// that follow the last intact frame.
 func (r *replayer) file(f journal.File, until uint64) (uint64, int64, error) {
 	data, err := files.Read(r.directory.FS, f.Path, -1)
 	if err != nil {

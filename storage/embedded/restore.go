@@ -18,10 +18,10 @@ const restoreDir = "restore.tmp"
 // files.
 var ErrNotEmpty = errors.New("embedded: directory is not empty")
 
-// Restore creates a data directory. It calls fill to put the files of a [Snapshot] into a
-// temporary directory, which may still contain the files of an interrupted restore. If fill is
-// nil, the store starts empty. Restore then opens the store and passes it to prepare, before any
-// node can use it.
+// Restore creates a data directory. It calls the function fill to put the files of a [Snapshot]
+// into a temporary directory, which may still contain the files of an interrupted restore. If fill
+// is nil, the store starts empty. Restore then opens the store and passes the store to the
+// function prepare, before any node can use the store.
 //
 // The target becomes a data directory only when the restore has completed. Restore returns
 // ErrNotEmpty, ErrLocked, ErrUnwritable, or an error from Open, fill, prepare or the file system.
@@ -73,7 +73,7 @@ func Restore(ctx context.Context, o Options, fill func(dir string) error, prepar
 }
 
 // clearForRestore checks that the target directory holds nothing except the files of an
-// interrupted restore, and prepares dir for a new one.
+// interrupted restore, and prepares dir for a new restore.
 func clearForRestore(o *Options, dir string) error {
 	names, err := o.FS.List(o.Dir)
 	if err != nil {

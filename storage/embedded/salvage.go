@@ -18,8 +18,8 @@ import (
 )
 
 // Salvage copies everything that can be read from a snapshot's tables into a store that no node
-// has used yet. It reports each damaged part to the callback bad. Records that were stored in
-// those parts may be missing afterwards, or have an older value.
+// has used yet. Salvage reports each damaged part to the callback named "bad". Records that were
+// stored in those parts may be missing afterwards, or have an older value.
 func Salvage(ctx context.Context, fsys vfs.FS, dir string, into storage.Store, bad func(error)) error {
 	dir = fsys.PathJoin(dir, statesDir)
 	names, err := fsys.List(dir)
@@ -172,8 +172,8 @@ func (t *table) next() bool {
 // salvageBatch is the approximate size of the batches that Salvage commits.
 const salvageBatch = 512 << 10
 
-// salvager writes records into a store. They arrive in Pebble's key order: first the rows of all
-// shards, then their records.
+// salvager writes records into a store. The records arrive in Pebble's key order: first the rows
+// of all shards, then the shards' records.
 type salvager struct {
 	ctx    context.Context //nolint:containedctx // the salvager lives for one call
 	into   storage.Store

@@ -23,8 +23,8 @@ var ErrSnapshot = errors.New("embedded: another backup is in progress")
 // Snapshot is a copy of the store as it was after one commit.
 type Snapshot struct {
 	// Dir is a data directory whose format file is named SnapshotFormat, so that no node can use
-	// it directly. Its tables are hard links to the store's tables, which are immutable. Its other
-	// files are not synced. Close removes the directory.
+	// the directory directly. The tables in the directory are hard links to the store's tables,
+	// which are immutable. The other files are not synced. Close removes the directory.
 	Dir string
 	// Reserve is the number of bytes on the disk that must stay free for the store.
 	Reserve uint64
@@ -57,7 +57,8 @@ type SnapshotSource struct {
 	Dir     string
 	Info    storage.Info
 	Reserve uint64
-	// States hard-links the state database into dir and returns its position.
+	// States hard-links the state database into dir and returns the sequence number of the last
+	// change that the database includes.
 	States func(ctx context.Context, dir string) (position uint64, err error)
 	// Closed is called when the snapshot has been removed or has failed.
 	Closed func()
@@ -96,8 +97,8 @@ func (n *Snapshot) fill(ctx context.Context) error {
 	return files.WriteSynced(fsys, fsys.PathJoin(n.Dir, SnapshotFormat), content)
 }
 
-// snapshotStates makes Pebble write a snapshot to dir. It returns the last sequence number that
-// the snapshot includes.
+// snapshotStates makes Pebble write a snapshot to dir. The method returns the last sequence number
+// that the snapshot includes.
 func (s *Store) snapshotStates(ctx context.Context, dir string) (position uint64, err error) {
 	for {
 		// Wait for an empty active tail, so that every commit is in the frozen tail or in Pebble.

@@ -22,16 +22,16 @@ type Store struct {
 	metrics *storeMetrics
 	lock    io.Closer
 
-	// write is a lock that is acquired by sending a value. It must be held to append to the
-	// journal or to replace the generation. It also guards rows and the fields marked "writer
-	// only".
+	// The channel write is a lock that is acquired by sending a value. The lock must be held to
+	// append to the journal or to replace the generation. The lock also guards the field rows and
+	// the fields marked "writer only".
 	write chan struct{}
 	rows  []payload.Row
 
 	// snapshots holds a value while a snapshot is open.
 	snapshots chan struct{}
 
-	// broken holds at most one signal for the supervisor.
+	// The channel broken holds at most one signal for the supervisor.
 	broken chan struct{}
 	// These channels are closed, respectively, when Close is called, when the supervisor exits,
 	// and when the shutdown is complete.
@@ -44,7 +44,7 @@ type Store struct {
 		phase phase
 		gen   *generation
 		cause error // why the store is broken
-		// changed is closed and replaced whenever the phase changes.
+		// The channel changed is closed and replaced whenever the phase changes.
 		changed chan struct{}
 	}
 }
@@ -142,8 +142,8 @@ func asFull(err error) error {
 // Info describes the store.
 func (s *Store) Info() storage.Info { return s.info }
 
-// acquire returns the generation to read from. While the store is broken, it waits as long as ctx
-// allows. The caller must call Release on the result.
+// acquire returns the generation to read from. While the store is broken, acquire waits as long as
+// ctx allows. The caller must call Release on the result.
 func (s *Store) acquire(ctx context.Context) (*generation, error) {
 	for {
 		s.mu.Lock()
@@ -167,7 +167,7 @@ func (s *Store) acquire(ctx context.Context) (*generation, error) {
 	}
 }
 
-// retire closes a generation once its last reader has released it.
+// retire closes a generation once the last reader has released that generation.
 func (s *Store) retire(g *generation) {
 	g.retired = true
 	s.retiring.Add(1)
@@ -182,7 +182,8 @@ func (s *Store) closeRetired(g *generation) {
 	g.Fence().Raise()
 }
 
-// why returns the error to report when ctx is done while a caller waits for the store.
+// The method named "why" returns the error to report when ctx is done while a caller waits for the
+// store.
 func (s *Store) why(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -200,9 +201,9 @@ func (s *Store) change(p phase) {
 	s.metrics.open.Set(map[bool]float64{true: 1}[p == phaseOpen])
 }
 
-// lockWrite acquires s.write and returns the generation to write to, once its active tail is
-// smaller than limit. If it returns ErrClosed, ErrBroken, ErrBehind or the context's error,
-// s.write is not held.
+// lockWrite acquires s.write and returns the generation to write to, once that generation's active
+// tail is smaller than limit. If lockWrite returns ErrClosed, ErrBroken, ErrBehind or the
+// context's error, s.write is not held.
 func (s *Store) lockWrite(ctx context.Context, limit int64) (*generation, error) {
 	for {
 		select {
@@ -245,7 +246,7 @@ func (g *generation) stopped(p phase) <-chan struct{} {
 }
 
 // makeRoom ensures that the active tail is smaller than limit. If the caller must first wait for a
-// checkpoint, makeRoom returns a channel to wait on. If checkpoints are failing, it returns
+// checkpoint, makeRoom returns a channel to wait on. If checkpoints are failing, makeRoom returns
 // ErrBehind. s.write must be held.
 func (g *generation) makeRoom(limit int64) (wait <-chan struct{}, err error) {
 	if g.Active().Bytes() < limit {

@@ -7,15 +7,15 @@ import (
 )
 
 // Copy produces a copy of a shard for the shard's next owner. It produces the copy part by part
-// while commits continue; a record that changes after it was copied is sent again. A Copy is not
+// while commits continue; a record that changes after being copied is sent again. A Copy is not
 // safe for concurrent use.
 type Copy struct {
 	sh   *shard
 	part Part // the move and the number of the next part
 
-	// These fields are guarded by sh.mu. last is the last key that the ordered pass has copied,
-	// and walked is set when that pass is complete. The set changed holds the keys that were
-	// written after the pass had copied or skipped them.
+	// These fields are guarded by sh.mu. The field last is the last key that the pass through the
+	// keys in order has copied, and the field walked is set when that pass is complete. The field
+	// changed holds the keys that were written after the pass had gone past those keys.
 	last    string
 	begun   bool
 	walked  bool
@@ -24,8 +24,8 @@ type Copy struct {
 	rest storage.Record
 }
 
-// Copy starts copying a shard for the given move, and abandons any earlier copy of that shard. It
-// panics if the shard does not exist.
+// Copy starts copying a shard for the given move, and abandons any earlier copy of that shard.
+// Copy panics if the shard does not exist.
 func (s *Store) Copy(shard uint32, move [16]byte) *Copy {
 	sh := &s.shards[shard]
 	sh.mu.Lock()
@@ -34,9 +34,10 @@ func (s *Store) Copy(shard uint32, move [16]byte) *Copy {
 	return sh.copy
 }
 
-// Next returns the next part, of about size bytes, and the number of records known to remain. The
-// caller must not modify the part. By setting frozen, the caller promises that there will be no
-// more commits. In that case, the part that completes the copy is marked as the last one.
+// Next returns the next part, of about the given size in bytes, and the number of records known to
+// remain. The caller must not modify the part. By setting the argument frozen, the caller promises
+// that there will be no more commits. In that case, the part that completes the copy is marked as
+// the last part.
 func (c *Copy) Next(size int, frozen bool) (p Part, remaining int) {
 	c.sh.mu.Lock()
 	defer c.sh.mu.Unlock()
@@ -67,7 +68,8 @@ func (c *Copy) Walked() bool {
 	return c.walked
 }
 
-// add adds a record, or as much of it as fits, to p, and returns how many more bytes fit in p.
+// add adds a record, or as much of the record as fits, to p, and returns how many more bytes fit
+// in p.
 func (c *Copy) add(p *Part, r storage.Record, size int) int {
 	c.rest = storage.Record{}
 	if len(r.Value) > size {
@@ -95,7 +97,7 @@ func (c *Copy) walk(p *Part, size int) {
 	c.walked = true
 }
 
-// again copies the records that changed after walk had copied them.
+// The method named "again" copies the records that have changed since the method walk copied them.
 func (c *Copy) again(p *Part, size int) {
 	for key := range c.changed {
 		if size <= 0 {
@@ -117,7 +119,7 @@ func (c *Copy) noteWrite(key []byte) {
 	}
 }
 
-// Close ends the copy, so that commits no longer track changes for it.
+// Close ends the copy, so that commits no longer track changes for the copy.
 func (c *Copy) Close() {
 	c.sh.mu.Lock()
 	defer c.sh.mu.Unlock()

@@ -40,14 +40,14 @@ type shard struct {
 	// written is the epoch of the last commit, or 0 if there was none or the state was discarded.
 	written uint64
 	// records maps keys to values. A value is replaced rather than modified, so a reader may use
-	// it after releasing mu.
+	// the value after releasing mu.
 	records map[string]*[]byte
-	// order holds the sorted keys for Scan; it is nil until a scan needs it. Many shards are
-	// rarely scanned, so order is dropped when more than half of the keys were added since the
-	// last Scan.
+	// The field order is a sorted index of the keys for Scan, and is nil until a scan needs the
+	// index. Many shards are rarely scanned, so the index is dropped when more than half of the
+	// keys were added since the last Scan.
 	order     *btreemap.BTreeMap[string, struct{}]
 	unscanned int // new keys since the last Scan
-	// copy is the copy being made for the shard's next owner. It is usually nil.
+	// copy is the copy being made for the shard's next owner. The field is usually nil.
 	copy *Copy
 
 	incoming incoming
@@ -55,8 +55,8 @@ type shard struct {
 
 var _ storage.Store = (*Store)(nil)
 
-// New returns an empty store with the given number of shards and a fresh
-// cluster id. It does no I/O; Close is not needed to free it.
+// New returns an empty store with the given number of shards and a fresh cluster id. It does no
+// I/O; the store's memory is freed even without a call to Close.
 func New(shards uint32) *Store {
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails (documented since Go 1.24)
@@ -135,8 +135,8 @@ func (s *Store) Scan(
 		return err
 	}
 	start := btreemap.GE(string(from))
-	// Start with a small page and double it, because most callers want either a few records or all
-	// of them.
+	// Start with a small page and double the page size each time, because most callers want either
+	// a few records or all records.
 	for size := 4; ; size = min(2*size, 1024) {
 		page := s.shards[shard].page(start, to, size)
 		for _, r := range page {
@@ -173,7 +173,8 @@ func (sh *shard) page(start btreemap.LowerBound[string], to []byte, size int) []
 	return page
 }
 
-// orderDegree is the degree of the B-tree of keys. A node holds up to twice that many keys.
+// orderDegree is the degree of the B-tree of keys. A node of the tree holds up to twice that many
+// keys.
 const orderDegree = 32
 
 func (sh *shard) sort() {
@@ -253,7 +254,7 @@ func (sh *shard) noteNew(key string) {
 }
 
 // Written returns the epoch of the last commit to a shard's state, or 0 if the shard has no state.
-// It panics if the shard does not exist.
+// Written panics if the shard does not exist.
 func (s *Store) Written(shard uint32) uint64 {
 	sh := &s.shards[shard]
 	sh.mu.RLock()
@@ -261,8 +262,9 @@ func (s *Store) Written(shard uint32) uint64 {
 	return sh.written
 }
 
-// Empty discards the state of a shard but keeps its row. Commits under the row's epoch still
-// succeed afterwards, so raise the epoch first. Empty panics if the shard does not exist.
+// Empty discards the state of a shard but keeps the shard's row, which holds the epoch. Commits
+// under the row's epoch still succeed afterwards, so raise the epoch first. Empty panics if the
+// shard does not exist.
 func (s *Store) Empty(shard uint32) {
 	sh := &s.shards[shard]
 	sh.mu.Lock()

@@ -41,7 +41,7 @@ func BenchmarkCommit(b *testing.B) {
 }
 
 // BenchmarkTimers models a shard with timers for many grains: each commit moves one timer, and
-// each scan reads the first few.
+// each scan reads the first few timers.
 func BenchmarkTimers(b *testing.B) {
 	const grains = 20_000
 	s := memory.New(1)

@@ -11,7 +11,8 @@ import (
 // ErrPart means that a part of a copy arrived out of sequence.
 var ErrPart = errors.New("memory: part of a shard copy is out of sequence")
 
-// copyTimeout is how long a received copy is kept while it waits for its next part or for Install.
+// copyTimeout is how long a received copy is kept if neither the next part arrives nor Install is
+// called.
 const copyTimeout = time.Minute
 
 // Part is one part of a shard's copy; see [Copy].
@@ -29,8 +30,8 @@ type Part struct {
 	Clock int64
 }
 
-// incoming holds the copy of a shard that another node is sending. It does not affect the shard's
-// state until Install.
+// incoming holds the copy of a shard that another node is sending. The copy does not affect the
+// shard's state until Install is called.
 type incoming struct {
 	mu   sync.Mutex
 	copy *received
@@ -96,8 +97,8 @@ func (c *received) add(p *Part) {
 }
 
 // Install replaces the state of a shard with the copy that was made for the given move, and
-// returns the shard's clock. ok is false if there is no such copy or it is incomplete. The caller
-// must have raised the shard's epoch and must not be serving the shard yet.
+// returns the shard's clock. ok is false if there is no such copy or the copy is incomplete. The
+// caller must have raised the shard's epoch and must not be serving the shard yet.
 func (s *Store) Install(shard uint32, move [16]byte) (clock int64, ok bool) {
 	sh := &s.shards[shard]
 	in := &sh.incoming

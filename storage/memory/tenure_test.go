@@ -7,8 +7,8 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// TestWritten checks that Written returns the epoch of the last commit, even an empty one, and 0
-// after the state is discarded.
+// TestWritten checks that Written returns the epoch of the last commit, even if that commit was
+// empty, and returns 0 after the state is discarded.
 func TestWritten(t *testing.T) {
 	t.Parallel()
 	id := [16]byte{7}

@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// BenchmarkCommit commits 40-byte records across 256 shards. It either writes the same keys in
-// every commit or draws them from a set of a million.
+// BenchmarkCommit commits 40-byte records across 256 shards. The benchmark either writes the same
+// keys in every commit or draws the keys from a set of a million.
 func BenchmarkCommit(b *testing.B) {
 	server := testservice.Postgres(b, "shared_buffers=256MB", "max_wal_size=4GB")
 	for _, n := range []int{1, 100, 10_000} {

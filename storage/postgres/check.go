@@ -12,7 +12,7 @@ import (
 var ErrHalf = errors.New("postgres: restore is incomplete")
 
 // Check verifies tables that another tool has restored, and returns the number of records. If
-// something is missing, it returns an ErrHalf that describes the problem.
+// something is missing, Check returns an ErrHalf that describes the problem.
 func (s *Store) Check(ctx context.Context) (records int64, err error) {
 	const query = `SELECT (SELECT count(*) FROM pg_constraint c JOIN pg_namespace n ON n.oid = c.connamespace WHERE c.contype = 'p' AND n.nspname = $1),
 	(SELECT count(*) FROM %[1]s.shards WHERE shard >= 0 AND shard < $2),

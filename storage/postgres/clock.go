@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Clock returns the server's time at some moment during the call. It does not retry, so that the
-// call stays short. It returns the same errors as [Store.Read].
+// Clock returns the server's time at some moment during the call. Clock does not retry, so that
+// the call stays short. Clock returns the same errors as [Store.Read].
 func (s *Store) Clock(ctx context.Context) (time.Time, error) {
 	if err := s.begin(ctx); err != nil {
 		return time.Time{}, err

@@ -10,7 +10,8 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// TestClock compares the server's clock with the test's, since both run on the same machine.
+// TestClock compares the server's clock with the test's clock, since the server and the test run
+// on the same machine.
 func TestClock(t *testing.T) {
 	t.Parallel()
 	s := open(t, postgres.Options{URL: testservice.Postgres(t).URL(schema())})

@@ -27,14 +27,15 @@ func (it *item) settle(status storage.Status, err error) {
 	*it.verdict, it.settled = storage.Verdict{Status: status, Err: err}, true
 }
 
-// Commit writes all batches in one transaction, which locks the rows of their shards before it
-// checks the epochs and holds the locks until it ends. Commit skips a batch if the batch is
-// fenced, or if another transaction keeps its row locked for longer than Options.LockTimeout.
+// Commit writes all batches in one transaction. The transaction locks the rows of the batches'
+// shards before checking the epochs, and holds the locks until the transaction ends. Commit skips
+// a batch if the batch is fenced, or if another transaction keeps the row of the batch's shard
+// locked for longer than Options.LockTimeout.
 //
 // If the server rejects a record, Commit splits the batches into separate transactions until the
 // offending batch is alone; that batch is Refused with ErrRecord. If the server is unreachable,
 // Commit retries for Options.Patience and then returns Refused with ErrUnavailable for all
-// batches. A batch is Unclear if its COMMIT was sent but not confirmed.
+// batches. A batch is Unclear if the COMMIT for that batch was sent but not confirmed.
 func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
 	verdicts := make([]storage.Verdict, len(batches))
 	items := make([]*item, 0, len(batches))
@@ -60,7 +61,7 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 	return verdicts
 }
 
-// prepare sorts a batch's records, or sets its verdict if the batch is invalid.
+// prepare sorts a batch's records, or sets the batch's verdict if the batch is invalid.
 func (s *Store) prepare(it *item) {
 	if err := s.check(it.batch.Shard); err != nil {
 		it.settle(storage.Refused, err)
@@ -145,7 +146,7 @@ func (s *Store) transact(ctx context.Context, conn *pgx.Conn, items []*item) err
 // rollback ends a transaction that is still open, so that its connection can be reused.
 func (s *Store) rollback(ctx context.Context, conn *pgx.Conn) {
 	if !conn.IsClosed() && conn.PgConn().TxStatus() != 'I' {
-		_, _ = conn.Exec(ctx, "rollback") // if this fails, the connection is discarded
+		_, _ = conn.Exec(ctx, "rollback") // if the rollback fails, the connection is discarded
 	}
 }
 
@@ -241,9 +242,9 @@ func (s *Store) write(ctx context.Context, conn *pgx.Conn, items []*item) error 
 	return nil
 }
 
-// unanswered handles an error that arrives before the reply to COMMIT. If the server rejected a
-// statement and the transaction is in the failed state, nothing was written, because the server
-// skips the remaining statements. Otherwise the transaction may have committed.
+// The method unanswered handles an error that arrives before the reply to COMMIT. If the server
+// rejected a statement and the transaction is in the failed state, nothing was written, because
+// the server skips the remaining statements. Otherwise the transaction may have committed.
 func (s *Store) unanswered(conn *pgx.Conn, items []*item, err error) error {
 	if refused(err) && conn.PgConn().TxStatus() == 'E' {
 		return err
@@ -255,8 +256,8 @@ func (s *Store) unanswered(conn *pgx.Conn, items []*item, err error) error {
 }
 
 // notCommitted reports whether an error in reply to COMMIT proves that the transaction was rolled
-// back. On some PostgreSQL-compatible databases, a transaction may have committed despite any
-// other error.
+// back. On some PostgreSQL-compatible databases, some errors in reply to COMMIT can occur even
+// though the transaction has committed.
 func notCommitted(err error) bool {
 	code := sqlState(err)
 	return refused(err) && (code == codeSerialization || code == codeDeadlock) || blamesRecords(err)
@@ -312,8 +313,9 @@ func (s *Store) queueTimes(b *pgx.Batch, items []*item) {
 	b.Queue(s.sql.touch, shards, times)
 }
 
-// blame returns an error that names the record that the server rejects. It uses a binary search
-// for the shortest prefix of the batch that fails; the last record of that prefix is the culprit.
+// blame returns an error that names the record that the server rejects. The method uses a binary
+// search for the shortest prefix of the batch that fails; the last record of that prefix is the
+// culprit.
 func (s *Store) blame(ctx context.Context, it *item, refusal error) error {
 	low, high := 0, len(it.sets) // the culprit's index is in the range [low, high]
 	for low < high {

@@ -15,11 +15,11 @@ var _ storage.Witness = (*Store)(nil)
 // errWarned means that a commit's wait for a synchronous standby was interrupted.
 var errWarned = errors.New("postgres: the server sent a warning during the commit")
 
-// Confirm implements [storage.Witness] in one round trip. It locks the rows FOR SHARE and commits.
-// A standby cannot take such a lock, and a primary that has lost its synchronous standbys cannot
-// complete the commit, so neither can confirm an epoch. Confirm waits for commits and raises in
-// progress. If another transaction locks a row for longer than Options.LockTimeout, only that
-// shard is Refused.
+// Confirm implements [storage.Witness] in one round trip. Confirm locks the shards' rows FOR SHARE
+// and commits. A standby cannot take such a lock, and a primary that has lost its synchronous
+// standbys cannot complete the commit, so neither kind of server can confirm an epoch. Confirm
+// waits for commits and raises in progress. If another transaction locks a row for longer than
+// Options.LockTimeout, only that row's shard is Refused.
 func (s *Store) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
 	verdicts := make([]storage.Verdict, len(epochs))
 	err := s.do(ctx, func(ctx context.Context, conn *pgx.Conn) error {
@@ -43,7 +43,7 @@ func (s *Store) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []stor
 	return verdicts
 }
 
-// confirm returns the epochs of the rows that it was able to lock.
+// confirm returns the epochs of the rows that could be locked.
 func (s *Store) confirm(ctx context.Context, conn *pgx.Conn, epochs []storage.ShardEpoch, query string) (map[uint32]uint64, error) {
 	defer s.rollback(ctx, conn)
 	shards := make([]int32, len(epochs))

@@ -22,12 +22,13 @@ type facts struct {
 	// process is the id of the server process for this session. Some compatible databases have no
 	// such process and report 0 or -1.
 	process int64
-	// timeline identifies the history that the server is writing: its system identifier and its
-	// WAL timeline. It is empty for compatible databases that have no timelines.
+	// timeline identifies the history that the server is writing: the server's system identifier
+	// and WAL timeline. The field is empty for compatible databases that have no timelines.
 	timeline string
 }
 
-// Some compatible databases lack these settings; the query then returns NULL for them.
+// Some compatible databases lack these settings; the query then returns NULL for the missing
+// settings.
 const (
 	factsQuery = `SELECT current_setting('server_version_num'), pg_is_in_recovery(),
 	current_setting('fsync', true), current_setting('synchronous_commit', true), pg_backend_pid()`
@@ -50,14 +51,14 @@ func (f facts) check() error {
 	return nil
 }
 
-// Under these keys, a connection's custom data records its timeline and whether it goes through a
-// pooler.
+// Under these keys, a connection's custom data records the server's timeline and whether the
+// connection goes through a pooler.
 const (
 	timelineKey = "quern line"
 	pooledKey   = "quern pooled"
 )
 
-// validate checks each new connection. If it fails, the next host in the URL is tried.
+// validate checks each new connection. If the check fails, the next host in the URL is tried.
 func (s *Store) validate(ctx context.Context, conn *pgconn.PgConn) error {
 	if err := s.set(ctx, conn); err != nil {
 		return fmt.Errorf("postgres: session settings: %w", err)
@@ -117,7 +118,7 @@ func timelineOf(conn *pgx.Conn) string {
 }
 
 // afterConnect verifies that a new connection has a server session to itself, even behind a
-// pooler, and that it leads to the store that Open found.
+// pooler, and that the connection leads to the store that Open found.
 func (s *Store) afterConnect(ctx context.Context, conn *pgx.Conn) error {
 	s.logins.accepted(ctx, conn.Config().Password)
 	if err := s.keeps(ctx, conn); err != nil {
@@ -140,7 +141,7 @@ func (s *Store) afterConnect(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// where returns the hosts in the URL, for use in messages.
+// The method named "where" returns the hosts in the URL, for use in messages.
 func (s *Store) where() string {
 	cfg := s.pool.Config().ConnConfig
 	hosts := []string{cfg.Host}

@@ -20,13 +20,13 @@ import (
 	"github.com/quern-io/quern/storage/storagetest"
 )
 
-// waiting reports whether a session is waiting for an advisory lock.
+// The helper waiting reports whether a session is waiting for an advisory lock.
 func waiting(t *testing.T, url string) bool {
 	t.Helper()
 	return is(t, url, `SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted)`)
 }
 
-// is returns the result of a boolean query.
+// The helper named "is" returns the result of a boolean query.
 func is(t *testing.T, url, question string) bool {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), url)
@@ -39,8 +39,8 @@ func is(t *testing.T, url, question string) bool {
 	return conn.QueryRow(t.Context(), question).Scan(&yes) == nil && yes
 }
 
-// chance returns a random number generator. Its seed is logged, and QUERN_POSTGRES_SEED overrides
-// it.
+// chance returns a random number generator. The seed is logged, and can be set with
+// QUERN_POSTGRES_SEED.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()
 	seed := rand.Uint64()
@@ -54,9 +54,9 @@ func chance(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, seed))
 }
 
-// writer writes to a shard as its owner would. An acknowledged commit must be present. An unclear
-// commit must be either completely present or absent, and must stay that way once the epoch has
-// been raised.
+// writer writes to a shard as the shard's owner would. An acknowledged commit must be present. An
+// unclear commit must be either completely present or absent, and must stay that way once the
+// epoch has been raised.
 type writer struct {
 	store    storage.Store
 	shard    uint32
@@ -136,8 +136,8 @@ func (w *writer) expect(ctx context.Context, low, high int) error {
 	}
 }
 
-// storm writes to every shard and verifies the results, while it repeatedly calls the given
-// function to inject a fault.
+// storm writes to every shard and verifies the results. Meanwhile, storm repeatedly calls the
+// given function to inject a fault.
 func storm(t *testing.T, url string, rounds int, fault func()) {
 	t.Helper()
 	o := postgres.Options{URL: url, Patience: 200 * time.Millisecond, Timeout: 2 * time.Second}

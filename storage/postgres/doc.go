@@ -1,8 +1,8 @@
 // Package postgres stores state in PostgreSQL, or in a distributed engine that is compatible with
 // its protocol and SQL. It is part of Quern's engine; programs do not import it.
 //
-// An acknowledged commit is as durable as the server's synchronous_commit setting makes it, and is
-// at least on the server's own disk.
+// An acknowledged commit is as durable as the server's synchronous_commit setting specifies, and
+// is at least on the server's own disk.
 //
 // # Tables
 //
@@ -14,8 +14,8 @@
 //	shards  one row per shard: epoch, incarnation and time of the last commit
 //	states  (shard, key) → value, as bytea, because a key may contain U+0000
 //
-// The first node to open an empty schema creates the tables. It does so in one transaction under
-// an advisory lock, so several nodes may start at once.
+// The first node to open an empty schema creates the tables. The node creates the tables in one
+// transaction under an advisory lock, so several nodes may start at the same time.
 //
 // # Life of a commit
 //
@@ -24,16 +24,16 @@
 //	begin; lock the shards' rows in order, FOR NO KEY UPDATE
 //	upsert; delete; update the rows' times; commit
 //
-// If a batch's epoch differs from the epoch in its shard's row, the batch is skipped and its
-// verdict is Fenced. No one can raise the epoch between that check and the end of the transaction,
-// because a raise takes the same row lock. Either the raise waits for the commit, or the commit
-// waits for the raise and then sees the new epoch. A plain SELECT, or FOR KEY SHARE, would let an
-// old owner commit after the new owner has loaded the state.
+// If a batch's epoch differs from the epoch in the row of the batch's shard, the batch is skipped
+// and gets the verdict Fenced. No one can raise the epoch between that check and the end of the
+// transaction, because a raise takes the same row lock. Either the raise waits for the commit, or
+// the commit waits for the raise and then sees the new epoch. A plain SELECT, or FOR KEY SHARE,
+// would let an old owner commit after the new owner has loaded the state.
 //
 // A failure affects as few batches as possible:
 //
-//   - If another transaction locks a row for longer than LockTimeout, that shard is Refused
-//     and the others commit.
+//   - If another transaction locks a row for longer than LockTimeout, that row's shard is Refused
+//     and the other shards commit.
 //   - If the server rejects a record, the commit is bisected until the record's shard is in a
 //     transaction by itself. That shard is Refused, with an error that names the record.
 //   - If COMMIT was not sent, or the server reports a rollback, the commit is retried for
@@ -43,25 +43,25 @@
 //
 // # Reads
 //
-// At most two read round trips are in flight, not counting slow ones. Reads that arrive in the
-// meantime are batched into the next round trip, up to 1,024 records. That round trip has one
-// query for all keys, one for each page of a scan, and one for the rows of the shards. If the
-// server cannot read something, only the caller that asked for it gets an error.
+// At most two read round trips are in flight, not counting slow round trips. Reads that arrive in
+// the meantime are batched into the next round trip, up to 1,024 records. That round trip has one
+// query for all keys, one query for each page of a scan, and one query for the rows of the shards.
+// If the server cannot read a record, only the caller that asked for that record gets an error.
 //
 // # Server checks
 //
 // Every new connection must lead to a primary of version 13 or newer with fsync and
-// synchronous_commit enabled. Otherwise it is rejected and the next host in the URL is tried.
-// Every commit checks fsync again, and synchronous_commit is pinned for the session. Compatible
-// databases must support advisory locks. A database without WAL positions, such as Amazon Aurora,
-// has no timelines, so the timeline check below does not apply to it.
+// synchronous_commit enabled. Otherwise the connection is rejected and the next host in the URL is
+// tried. Every commit checks fsync again, and synchronous_commit is pinned for the session.
+// Compatible databases must support advisory locks. A database without WAL positions, such as
+// Amazon Aurora, has no timelines, so the timeline check below does not apply to such a database.
 //
-// A server that was promoted or restored may lack acknowledged commits. To detect this, the store
-// remembers the epoch of each shard that it has raised, along with the server's system identifier
-// and timeline. A commit, read, scan or compare-and-set fails with ErrTimeline if the timeline has
-// changed, and with ErrBackwards if the row's epoch is lower. Either error stops the shard. A
-// raise without a compare-and-set, as a single node makes at startup, skips these checks and
-// trusts the server's current data.
+// A server that was promoted or restored may lack acknowledged commits. To detect such a loss, the
+// store remembers each epoch that it has raised, along with the server's system identifier and
+// timeline. A commit, read, scan or compare-and-set fails with ErrTimeline if the timeline has
+// changed, and with ErrBackwards if the epoch in the shard's row is lower than the remembered
+// epoch. Either error stops the shard. A raise without a compare-and-set, as a single node makes
+// at startup, skips these checks and trusts the server's current data.
 //
 // # Logins
 //
@@ -72,9 +72,9 @@
 //
 // # A single node
 //
-// Without Consul, only one node may use a schema. It holds an advisory lock on a dedicated
-// connection, and regularly asks the server whether it still has the lock. Each such check is
-// called a proof:
+// Without Consul, only one node may use a schema. That node holds an advisory lock on a dedicated
+// connection, and regularly asks the server whether the connection still has the lock. Each such
+// check is called a proof:
 //
 //	         proof every 0.5 s, or when another connection is lost
 //	held ──no reply for 2 s, or not held──► lost ──OnLost──► waiting ──acquired──► held
@@ -83,37 +83,37 @@
 // nothing until it has reacquired the lock and raised the epoch with a compare-and-set.
 //
 // If the previous owner did not shut down cleanly, a new owner waits 3 s, which is long enough for
-// a live owner to notice its loss. OnProof tells the owner how long it may serve: 2.7 s from the
-// start of the proof. An owner whose process or machine was suspended therefore serves nothing
-// until its next proof.
+// a live owner to notice that it has lost the lock. OnProof tells the owner how long the owner may
+// serve: 2.7 s from the start of the proof. An owner whose process or machine was suspended
+// therefore serves nothing until its next proof.
 //
 // If the server does not know that the connection was lost, the old session keeps the lock. TCP
 // retransmits the closing packet with exponential backoff, so once a network outage ends, the
 // packet can be delayed for as long as the outage lasted. A proxy may also keep the session open
 // by itself. For these reasons, all sessions that one node opens for the lock also share a second
 // advisory lock with a unique key. A new session terminates the other holders of that lock before
-// it requests the main lock. This is safe because the node has already abandoned those sessions
-// and called OnLost. The main lock then goes to the next session in the queue, as after any other
-// loss.
+// it requests the main lock. Terminating those sessions is safe because the node has already
+// abandoned those sessions and called OnLost. The main lock then goes to the next session in the
+// queue, as after any other loss.
 //
 // # Members of a cluster
 //
 // With Consul, any number of nodes may use a schema. Leases decide which node owns each shard, and
 // the epochs in the store fence any node that wrongly believes it is the owner. Every connection
 // of a member holds the single-node advisory lock in shared mode. Once a member has raised an
-// epoch, it refuses further raises if the server's timeline changes or the row's epoch has
+// epoch, the member refuses further raises if the server's timeline changes or the row's epoch has
 // decreased. Only a restart of the member resets this check.
 //
-// The server releases advisory locks only when it has ended the session. Close waits for the
-// sessions to end, for at most 2 s in each of its steps, so that the next process to open the
-// store finds it unlocked.
+// The server releases advisory locks only after the session has ended. Close waits for the
+// sessions to end, for at most 2 s in each step of closing, so that the next process to open the
+// store finds the locks released.
 //
 // # Bounds
 //
 //   - A node uses up to 16 connections (pool_max_conns in the URL), and a single node uses one
-//     more for its lock. A server with the default of 100 connections therefore supports at most
-//     six members. A member keeps 6 connections open from startup (pool_min_conns increases that
-//     number).
+//     more connection for its lock. A server with the default of 100 connections therefore
+//     supports at most six members. A member keeps 6 connections open from startup (pool_min_conns
+//     increases that number).
 //   - An attempt takes at most Options.Timeout (10 s), and retries extend a call by at most
 //     Options.Patience (5 s).
 //   - A key is limited to 2,600 bytes, so that it fits in an index entry, and a value to

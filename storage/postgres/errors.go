@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// Errors returned by Open. Each is wrapped in a message that says what to do.
+// Errors returned by Open. Each error is wrapped in a message that says what to do.
 var (
 	// ErrURL means that the URL is invalid.
 	ErrURL = errors.New("postgres: bad URL")
@@ -25,12 +25,12 @@ var (
 	ErrNewer = errors.New("postgres: schema has a newer format")
 	// ErrShards means that the schema was created with a different number of shards.
 	ErrShards = errors.New("postgres: wrong number of shards")
-	// ErrUnfit means that the server, or a pooler in front of it, does not provide persistent
-	// sessions or working advisory locks.
+	// ErrUnfit means that the server, or a pooler in front of the server, does not provide
+	// persistent sessions or working advisory locks.
 	ErrUnfit = errors.New("postgres: server lacks a required feature")
 	// ErrTooOld means that the server is older than PostgreSQL 13.
 	ErrTooOld = errors.New("postgres: server is too old")
-	// ErrTaken means that another node is using the store in a way that excludes this one.
+	// ErrTaken means that another node is using the store in a way that excludes this node.
 	ErrTaken = errors.New("postgres: store is in use by another node")
 	// ErrCluster means that the schema belongs to another cluster.
 	ErrCluster = errors.New("postgres: store belongs to another cluster")
@@ -39,12 +39,12 @@ var (
 // Errors returned by Open and by a running store.
 var (
 	// ErrUnavailable means that the server is unreachable or temporarily not working. Nothing was
-	// done, unless the error is in an Unclear verdict. It is retryable.
+	// done, unless the error is in an Unclear verdict. The error is retryable.
 	ErrUnavailable = failure.NewCause(failure.StoreUnavailable, "postgres: server is not available")
-	// ErrStandby means that the server is not a primary. It is retryable.
+	// ErrStandby means that the server is not a primary. The error is retryable.
 	ErrStandby = failure.NewCause(failure.StoreUnavailable, "postgres: server is a standby")
-	// ErrUnsafe means that the server runs with fsync=off or synchronous_commit=off, so it may
-	// lose acknowledged commits. Nothing was done.
+	// ErrUnsafe means that the server runs with fsync=off or synchronous_commit=off, so the server
+	// may lose acknowledged commits. Nothing was done.
 	ErrUnsafe = failure.NewCause(failure.StoreUnavailable, "postgres: server may lose acknowledged commits")
 	// ErrOtherCluster means that the schema's cluster id has changed since the store was opened.
 	// Retries fail until the store is reopened.
@@ -53,26 +53,26 @@ var (
 
 // Errors returned by a running store.
 var (
-	// ErrClosed means that the store was closed. It is terminal.
+	// ErrClosed means that the store was closed. A retry cannot succeed.
 	ErrClosed = failure.NewCause(failure.Stopping, "postgres: store is closed")
-	// ErrFull means that the server is out of disk space or memory. Nothing was written. It is
-	// retryable.
+	// ErrFull means that the server is out of disk space or memory. Nothing was written. The error
+	// is retryable.
 	ErrFull = failure.NewCause(failure.Overloaded, "postgres: server is out of disk space or memory")
-	// ErrRecord means that a record was rejected; the message names the record. Nothing in its
-	// shard's batch was written. It is terminal.
+	// ErrRecord means that a record was rejected; the message names the record. Nothing in the
+	// batch that contains the record was written. A retry cannot succeed.
 	ErrRecord = failure.NewCause(failure.Limit, "postgres: record refused")
-	// ErrShard means that the shard does not exist. It is terminal.
+	// ErrShard means that the shard does not exist. A retry cannot succeed.
 	ErrShard = failure.NewCause(failure.Internal, "postgres: no such shard")
 	// ErrFenced means that the shard has a different epoch. A retry with the same epoch cannot
 	// succeed.
 	ErrFenced = errors.New("postgres: shard has a different epoch")
-	// ErrBackwards means that the shard's stored epoch is lower than one that this process has
-	// raised. Either the database was restored from a backup, or a server that lacked commits took
-	// over. Retries fail until the shard is claimed again.
+	// ErrBackwards means that the shard's stored epoch is lower than an epoch that this process
+	// has raised. Either the database was restored from a backup, or a server that lacked commits
+	// took over. Retries fail until the shard is claimed again.
 	ErrBackwards = failure.NewCause(failure.StoreUnavailable, "postgres: the store has reverted to an earlier state")
 	// ErrTimeline means that the server's timeline has changed since the shard's epoch was raised.
-	// A standby was promoted, and it may lack the latest commits. Retries fail until the shard is
-	// claimed again.
+	// A standby was promoted, and that server may lack the latest commits. Retries fail until the
+	// shard is claimed again.
 	ErrTimeline = failure.NewCause(failure.StoreUnavailable, "postgres: the server is on another timeline")
 )
 

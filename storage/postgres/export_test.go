@@ -12,7 +12,7 @@ const TakeoverDelay = takeoverDelay
 const RowLock = rowLock
 
 // WithRowLock returns o with a different lock on the shards' rows, and with a function that is
-// called when a commit has locked them.
+// called when a commit has locked those rows.
 func WithRowLock(o Options, lock string, locked func()) Options {
 	o.hooks.rowLock, o.hooks.locked = lock, locked
 	return o
@@ -26,7 +26,7 @@ func WithSent(o Options, sent func()) Options {
 }
 
 // WithReading returns o with a function that is called before each read round trip, with the
-// number of callers that share it.
+// number of callers that share the round trip.
 func WithReading(o Options, reading func(callers int)) Options {
 	o.hooks.reading = reading
 	return o

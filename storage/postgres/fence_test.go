@@ -63,10 +63,10 @@ func eventually(t *testing.T, so func() bool) {
 	poll.Within(t, 30*time.Second, "the condition holds", so)
 }
 
-// TestOwnersRace pauses a commit of the old owner between its epoch check and its writes, while
-// the new owner raises the epoch and loads the state. The state that the new owner loads must be
-// the final state. The test also runs with locks that are too weak, to show that it would catch a
-// violation.
+// TestOwnersRace pauses a commit of the old owner between the commit's epoch check and the
+// commit's writes, while the new owner raises the epoch and loads the state. The state that the
+// new owner loads must be the final state. The test also runs with locks that are too weak, to
+// show that the test would catch a violation.
 func TestOwnersRace(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -137,8 +137,8 @@ func race(t *testing.T, server *pgproc.Server, lock string) (loaded, left string
 	return loaded, get(t, next, 1, "k")
 }
 
-// TestRecordIsRefusedAlone checks that a rejected record affects only its own shard in a commit of
-// many shards.
+// TestRecordIsRefusedAlone checks that a rejected record affects only the record's own shard in a
+// commit of many shards.
 func TestRecordIsRefusedAlone(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -252,8 +252,8 @@ func TestOtherTimeline(t *testing.T) {
 	wantCommit(t, s, batch(1, 8, "k", "v"), storage.Done, nil)
 }
 
-// stopped checks that every operation on shard 1 under the given epoch fails with the expected
-// error.
+// The helper stopped checks that every operation on shard 1 under the given epoch fails with the
+// expected error.
 func stopped(t *testing.T, s storage.Store, epoch uint64, want error) {
 	t.Helper()
 	wantCommit(t, s, batch(1, epoch, "k", "v"), storage.Fenced, want)

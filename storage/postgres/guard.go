@@ -18,8 +18,8 @@ import (
 //
 // If the previous owner did not shut down cleanly, the next owner waits for takeoverDelay. By then
 // a running owner has noticed the loss, and a suspended owner's last proof has expired. A proof is
-// valid for trustTime, measured from its start. trustTime is a tenth shorter than takeoverDelay,
-// to allow for clock drift.
+// valid for trustTime, measured from the start of the proof. trustTime is a tenth shorter than
+// takeoverDelay, to allow for clock drift.
 const (
 	proofEvery    = 500 * time.Millisecond
 	proofTimeout  = 2 * time.Second
@@ -125,12 +125,12 @@ const granted = `locktype = 'advisory' AND granted
 
 // terminateLostSessions terminates the sessions that this guard has abandoned but that are still
 // open on the server. After a network outage, the server may learn of a closed connection only
-// after a delay as long as the outage. It may never learn of it if a proxy keeps its own
-// connection open.
+// after a delay as long as the outage. If a proxy keeps its own connection to the server open, the
+// server may never learn that the client has gone.
 //
-// The sessions are recognized by a shared advisory lock that, like the main lock, lasts as long as
-// the session. If the server does not let this role terminate sessions, the guard has to wait for
-// them to end.
+// The abandoned sessions are recognized by a shared advisory lock that, like the main lock, lasts
+// as long as the session. If the server does not let this role terminate sessions, the guard has
+// to wait for the abandoned sessions to end.
 func (g *guard) terminateLostSessions(ctx context.Context, conn *pgx.Conn) error {
 	if _, err := conn.Exec(ctx, `SELECT pg_advisory_lock_shared($1)`, g.mark); err != nil {
 		return err
@@ -150,18 +150,18 @@ func (g *guard) terminateLostSessions(ctx context.Context, conn *pgx.Conn) error
 	return nil
 }
 
-// shared reports whether members of a cluster hold the lock. A single node must not queue behind
-// them, because the server grants locks in order, and the waiting node would block every member
-// that connects later.
+// shared reports whether members of a cluster hold the lock. A single node must not queue for the
+// lock behind the members, because the server grants locks in order, and the waiting node would
+// block every member that connects later.
 func (g *guard) shared(ctx context.Context, conn *pgx.Conn, key int64) (has bool, err error) {
 	const query = `SELECT EXISTS (SELECT FROM pg_locks WHERE mode = 'ShareLock' AND ` + granted + `)`
 	err = conn.QueryRow(ctx, query, key).Scan(&has)
 	return has, err
 }
 
-// awaitPreviousOwner waits until the previous owner must have noticed its loss, unless that owner
-// shut down cleanly. The previous owner stays recorded until the wait is over, so a node that is
-// disconnected while waiting has to start the wait again.
+// awaitPreviousOwner waits until the previous owner must have noticed that it has lost the lock,
+// unless that owner shut down cleanly. The previous owner stays recorded until the wait is over,
+// so a node that is disconnected while waiting has to start the wait again.
 func (g *guard) awaitPreviousOwner(ctx context.Context, conn *pgx.Conn) error {
 	s := g.store
 	var alone bool
@@ -217,11 +217,11 @@ func (g *guard) run(ctx context.Context) {
 		g.mu.Lock()
 		close(g.held)
 		g.mu.Unlock()
-		g.suspect() // the node cannot serve until the next proof, so make one now
+		g.suspect() // the node cannot serve until the next proof, so start a proof now
 	}
 }
 
-// due waits until the next proof is due. It returns false if ctx ends first.
+// due waits until the next proof is due. The method returns false if ctx ends first.
 func (g *guard) due(ctx context.Context) bool {
 	timer := time.NewTimer(proofEvery)
 	defer timer.Stop()
@@ -278,7 +278,7 @@ func (g *guard) prove(ctx context.Context) error {
 	return nil
 }
 
-// wait blocks until the lock is held. It returns ErrUnavailable after Options.Patience.
+// wait blocks until the lock is held. The method returns ErrUnavailable after Options.Patience.
 func (g *guard) wait(ctx context.Context) error {
 	g.mu.Lock()
 	held := g.held
@@ -302,7 +302,7 @@ func (g *guard) wait(ctx context.Context) error {
 	}
 }
 
-// stop waits until run has released the lock and exited.
+// stop waits until the method run has released the lock and exited.
 func (g *guard) stop() { g.group.Wait() }
 
 // release clears the recorded owner and closes the connection, so that the next owner need not
@@ -313,7 +313,7 @@ func (g *guard) release(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), proofTimeout)
 	defer cancel()
-	_, _ = g.conn.Exec(ctx, g.store.sql.disown, g.owner[:]) // if this fails, the next owner waits briefly
+	_, _ = g.conn.Exec(ctx, g.store.sql.disown, g.owner[:]) // if the statement fails, the next owner waits briefly
 	closeConn(ctx, g.conn)
 }
 

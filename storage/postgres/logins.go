@@ -14,8 +14,8 @@ import (
 
 // logins holds the credentials for new connections. Password and certificate files are read again
 // for each connection. An operator cannot change a password on the server and in the file at the
-// same instant, so while the two differ, connections alternate between the password in the file
-// and the last one that the server accepted.
+// same instant, so while the two passwords differ, connections alternate between the password in
+// the file and the last password that the server accepted.
 type logins struct {
 	options Options
 
@@ -27,7 +27,7 @@ type logins struct {
 }
 
 // renew copies the current credentials from the files into the configuration of a new connection.
-// It implements pgxpool.Config.BeforeConnect.
+// The method implements pgxpool.Config.BeforeConnect.
 func (l *logins) renew(ctx context.Context, cfg *pgx.ConnConfig) error {
 	fresh, _, err := l.options.parse()
 	l.mu.Lock()
@@ -71,7 +71,8 @@ func (l *logins) accepted(ctx context.Context, password string) {
 	}
 }
 
-// failed records a failed connection attempt. It logs the reason if the operator needs to act.
+// failed records a failed connection attempt. The method logs the reason if the operator needs to
+// act.
 func (l *logins) failed(ctx context.Context, err error) {
 	failed, ok := errors.AsType[*pgconn.ConnectError](err)
 	if !ok {
@@ -87,7 +88,8 @@ func (l *logins) failed(ctx context.Context, err error) {
 	}
 }
 
-// warnOnce logs a warning unless it repeats the previous one. l.mu must be held.
+// warnOnce logs a warning unless the warning is the same as the previous warning. l.mu must be
+// held.
 func (l *logins) warnOnce(ctx context.Context, message string, err error) {
 	if l.lastLogged != message {
 		l.lastLogged = message

@@ -94,7 +94,7 @@ func (l *lockedLog) String() string {
 }
 
 // TestReplacedLogins replaces the password and the certificates while a store commits and reads
-// continuously and its connections are repeatedly terminated. No call may be refused.
+// continuously and the store's connections are repeatedly terminated. No call may be refused.
 func TestReplacedLogins(t *testing.T) {
 	t.Parallel()
 	g := newGuarded(t)

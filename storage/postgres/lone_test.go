@@ -47,8 +47,8 @@ func TestSecondLoneNodeIsRefused(t *testing.T) {
 	}
 }
 
-// delays returns a logger, and a function that reports whether a store has logged that it waits
-// for the previous owner.
+// delays returns a logger, and a function that reports whether a store has logged that the store
+// is waiting for the previous owner.
 func delays() (log *slog.Logger, waited func() bool) {
 	var told lockedBuffer
 	return slog.New(slog.NewTextHandler(&told, nil)), func() bool { return strings.Contains(told.String(), "was not stopped cleanly") }
@@ -72,9 +72,9 @@ func (b *lockedBuffer) String() string {
 	return b.text.String()
 }
 
-// TestLostLock terminates the session that holds the lock. The owner must be notified and must
-// reacquire the lock before it raises an epoch. The shard then still has the owner's epoch,
-// because no other node took over.
+// TestLostLock terminates the session that holds the lock. The owner must be notified, and must
+// reacquire the lock before raising an epoch. The shard then still has the owner's epoch, because
+// no other node took over.
 func TestLostLock(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -95,9 +95,9 @@ func TestLostLock(t *testing.T) {
 	}
 }
 
-// TestLockLostToAnother lets a second node take the lock that the first has lost. The second node
-// must wait until the first has noticed the loss. The first must raise no epoch until the second
-// has closed, and must then find that its epoch is out of date.
+// TestLockLostToAnother lets a second node take the lock that the first node has lost. The second
+// node must wait until the first node has noticed the loss. The first node must raise no epoch
+// until the second node has closed, and must then find that its own epoch is out of date.
 func TestLockLostToAnother(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -13,17 +13,19 @@ import (
 
 const (
 	// maxReaders limits the number of read round trips in flight. Reads that arrive in the
-	// meantime are batched into the next one. A node that takes over many shards reads hundreds of
-	// keys at once, and a round trip costs the server more than the keys in it.
+	// meantime are batched into the next round trip. A node that takes over many shards reads
+	// hundreds of keys at the same time, and the overhead of a round trip costs the server more
+	// than looking up the keys.
 	maxReaders = 2
 	// A round trip that takes longer than slowTrip stops counting against maxReaders, so that
-	// others can overtake it. At most maxSlowReaders round trips are exempt in this way.
+	// other round trips can overtake the slow one. At most maxSlowReaders round trips are exempt
+	// in this way.
 	slowTrip       = 100 * time.Millisecond
 	maxSlowReaders = 6
 	// maxBatchRecords limits the number of records that the lookups of one round trip may request.
 	maxBatchRecords = 1024
 	// sharedTimeout limits a round trip that several lookups share, because one slow lookup must
-	// not hold up the others.
+	// not hold up the other lookups.
 	sharedTimeout = time.Second
 )
 
@@ -31,8 +33,8 @@ const (
 var errSlow = errors.New("postgres: batched reads timed out")
 
 // lookup is one caller's read of a shard: either the values of some keys, or one page of records.
-// The reader goroutine fills in the result and then closes done, even if the caller has stopped
-// waiting.
+// The reader goroutine fills in the result and then closes the channel done, even if the caller
+// has stopped waiting.
 type lookup struct {
 	shard uint32
 	keys  [][]byte
@@ -46,8 +48,8 @@ type lookup struct {
 	err    error
 	done   chan struct{}
 
-	// abandoned is set if the caller has stopped waiting. The flag alone is set if the lookup must
-	// not share a round trip. Both flags are guarded by lookups.mu.
+	// abandoned is set if the caller has stopped waiting. The flag named "alone" is set if the
+	// lookup must not share a round trip. Both flags are guarded by lookups.mu.
 	abandoned, alone bool
 }
 
@@ -66,7 +68,7 @@ type record struct{ key, value []byte }
 type lookups struct {
 	mu      sync.Mutex
 	waiting []*lookup
-	running int // reader goroutines, not counting slow ones
+	running int // reader goroutines, not counting those in a slow round trip
 	slow    int // reader goroutines in a slow round trip
 	ended   bool
 	readers sync.WaitGroup
@@ -92,7 +94,8 @@ func (s *Store) lookup(ctx context.Context, l *lookup) error {
 	}
 }
 
-// ask queues a lookup for the reader goroutines. It returns false if they have been shut down.
+// ask queues a lookup for the reader goroutines. It returns false if the readers have been shut
+// down.
 func (s *Store) ask(l *lookup) bool {
 	l.done = make(chan struct{})
 	all := &s.lookups
@@ -117,7 +120,7 @@ func (l *lookups) end() {
 	l.readers.Wait()
 }
 
-// take returns the next batch of waiting lookups. If it returns nil, the calling reader is no
+// take returns the next batch of waiting lookups. If take returns nil, the calling reader is no
 // longer counted as running and must exit.
 func (l *lookups) take() []*lookup {
 	l.mu.Lock()
@@ -177,8 +180,8 @@ func (s *Store) runBatch(group []*lookup) {
 	}
 }
 
-// trip makes one round trip. If the round trip is slow, it stops counting against maxReaders, so
-// that other readers can start.
+// trip makes one round trip. A slow round trip stops counting against maxReaders, so that other
+// readers can start.
 func (s *Store) trip(group []*lookup) error {
 	var over, slow bool
 	all := &s.lookups

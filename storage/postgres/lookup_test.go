@@ -17,7 +17,7 @@ import (
 
 // TestLookupsAreBatched starts reads while two round trips are in flight, and checks that those
 // reads are batched into shared round trips. Each caller must get its own results, and a caller
-// that gives up must not delay the others.
+// that gives up must not delay the other callers.
 func TestLookupsAreBatched(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -67,7 +67,7 @@ func TestLookupsAreBatched(t *testing.T) {
 }
 
 // TestUnreadableRecord checks that an unreadable record causes an error only for the caller that
-// asked for it, even in a shared round trip.
+// asked for that record, even in a shared round trip.
 func TestUnreadableRecord(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -102,7 +102,7 @@ func TestUnreadableRecord(t *testing.T) {
 		all.Go(func() { wants(t, s, 0, "good") })
 		all.Go(func() { wants(t, s, 1, "good") })
 		all.Go(func() { fails(0, postgres.ErrUnavailable, "bad") })
-		all.Go(func() { fails(2, postgres.ErrShard, "good") }) // its row has been deleted
+		all.Go(func() { fails(2, postgres.ErrShard, "good") }) // the row of shard 2 has been deleted
 	}
 	awaitWaiting(t, s, 4*rounds)
 	close(goOn)
@@ -110,7 +110,7 @@ func TestUnreadableRecord(t *testing.T) {
 }
 
 // TestSlowReads checks that a slow read blocks neither the reads that share its round trip nor
-// later ones, and that no connection other than its own is lost.
+// later reads, and that only the slow read's own connection is lost.
 func TestSlowReads(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -184,7 +184,7 @@ func fill(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 
 func value(shard uint32, key string) string { return fmt.Sprintf("%d/%s", shard, key) }
 
-// wants reads keys and checks their values. The key "none" must be missing.
+// The helper wants reads keys and checks their values. The key "none" must be missing.
 func wants(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 	t.Helper()
 	var asked [][]byte
@@ -203,7 +203,7 @@ func wants(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 	}
 }
 
-// scans checks that a shard contains exactly the given keys.
+// The helper scans checks that a shard contains exactly the given keys.
 func scans(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 	t.Helper()
 	var got, want []string

@@ -7,9 +7,9 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// join records the cluster's name in a schema that has none, or checks it against the recorded
-// name. A store that is opened without a cluster ignores the name; it is protected by the epochs
-// and the single-node lock instead.
+// join records the cluster's name in a schema that has no name recorded yet, or checks the
+// cluster's name against the recorded name. A store that is opened without a cluster ignores the
+// name; such a store is protected by the epochs and the single-node lock instead.
 func (s *Store) join(ctx context.Context, tx pgx.Tx) error {
 	if s.options.Cluster == "" {
 		return nil

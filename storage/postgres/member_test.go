@@ -11,7 +11,7 @@ import (
 )
 
 // TestMembersShareAStore checks that the members of one cluster can share a store, and that other
-// nodes cannot join them.
+// nodes cannot use that store at the same time.
 func TestMembersShareAStore(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -32,7 +32,8 @@ func TestMembersShareAStore(t *testing.T) {
 		t.Error(err)
 	}
 
-	// A single node can use the cluster's schema now, and it keeps members out.
+	// A single node can use the cluster's schema now, and members are rejected while the single
+	// node is running.
 	alone := open(t, lone)
 	defer func() { _ = alone.Close(context.WithoutCancel(t.Context())) }()
 	if _, err := postgres.Open(t.Context(), member); !errors.Is(err, postgres.ErrTaken) {
@@ -40,7 +41,8 @@ func TestMembersShareAStore(t *testing.T) {
 	}
 }
 
-// TestSchemaWithoutClusters checks that the cluster column is added to a schema that lacks it.
+// TestSchemaWithoutClusters checks that the cluster column is added to a schema that lacks the
+// column.
 func TestSchemaWithoutClusters(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

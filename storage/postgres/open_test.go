@@ -30,7 +30,7 @@ func admin(t *testing.T, server *pgproc.Server, statements ...string) {
 	}
 }
 
-// TestOpenTogether opens a new schema from many goroutines at once.
+// TestOpenTogether opens a new schema from many goroutines at the same time.
 func TestOpenTogether(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

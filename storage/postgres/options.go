@@ -24,8 +24,8 @@ const (
 	defaultMaxValue = 16 << 20
 	defaultConns    = 16
 	// warmConns is the number of connections that are opened in advance, for commits, raises and
-	// reads. Opening a connection takes the server longer than the work done on it, especially
-	// while a node is taking over shards.
+	// reads. Opening a connection takes the server longer than the work done on that connection,
+	// especially while a node is taking over shards.
 	warmConns          = 6
 	defaultPatience    = 5 * time.Second
 	defaultTimeout     = 10 * time.Second
@@ -44,11 +44,11 @@ const (
 
 // Options configure Open. Every field except URL may be left zero to get its default.
 type Options struct {
-	// URL names the server, database and role, in the form postgres://user@host/database. It
-	// accepts the parameters of libpq and pgxpool, and schema=NAME for the schema of Quern's
-	// tables ("quern" by default). If it lists several hosts, separated by commas, they are tried
-	// in turn to find the primary. A pooler between the node and the server must use session
-	// pooling.
+	// URL names the server, database and role, in the form postgres://user@host/database. The URL
+	// may have the parameters of libpq and pgxpool, and schema=NAME for the schema of Quern's
+	// tables ("quern" by default). If the URL lists several hosts, separated by commas, the hosts
+	// are tried in turn to find the primary. A pooler between the node and the server must use
+	// session pooling.
 	URL string
 	// Shards is the number of shards, a power of two. Zero means the number recorded in the
 	// schema, or 256 for a new schema. Open returns ErrShards if the schema has a different
@@ -58,18 +58,18 @@ type Options struct {
 	// cluster. The reservation is an advisory lock that lasts as long as its connection. Any other
 	// process that sets Lone is rejected with ErrTaken.
 	Lone bool
-	// Cluster is the name of the cluster whose members share the store. It is recorded in a new
-	// schema; Open returns ErrCluster if the schema has a different name. Cluster members and a
-	// single node cannot use the store at the same time; whichever comes second gets ErrTaken.
+	// Cluster is the name of the cluster whose members share the store. The name is recorded in a
+	// new schema; Open returns ErrCluster if the schema has a different name. Cluster members and
+	// a single node cannot use the store at the same time; whichever comes second gets ErrTaken.
 	Cluster string
-	// BeforeCreate, if set, is called before the tables are created. If it returns an error, Open
-	// returns that error.
+	// BeforeCreate, if set, is called before the tables are created. If BeforeCreate returns an
+	// error, Open returns that error.
 	BeforeCreate func() error
-	// OnLost is called when a single node has lost its lock, before it tries to reacquire it.
-	// Anything read earlier may be stale from then on. OnLost must not block. Raise waits until
-	// the lock is held again.
+	// OnLost is called when a single node has lost its lock, before the node tries to reacquire
+	// the lock. Anything read earlier may be stale from then on. OnLost must not block. Raise
+	// waits until the lock is held again.
 	OnLost func(err error)
-	// OnProof is called each time a single node has proved that it holds its lock. Its argument is
+	// OnProof is called each time a single node has proved that it holds its lock. The argument is
 	// the time, as measured by Clock, before which no other node can serve. OnProof must not
 	// block.
 	OnProof func(until time.Duration)
@@ -77,7 +77,7 @@ type Options struct {
 	Clock func() time.Duration
 	// Logger receives state changes. Nil disables logging.
 	Logger *slog.Logger
-	// Metrics receives the store's metrics. If it is nil, they are not exported.
+	// Metrics receives the store's metrics. If this field is nil, the metrics are not exported.
 	Metrics *metrics.Set
 
 	// Patience is how long a call keeps retrying while the server is unavailable. The default is 5
@@ -86,8 +86,8 @@ type Options struct {
 	// Timeout limits each attempt. A commit that was sent but not confirmed within this time is
 	// Unclear. The default is 10 s.
 	Timeout time.Duration
-	// LockTimeout is how long a commit waits for the rows of its shards before it skips those that
-	// other transactions have locked. The default is 2 s.
+	// LockTimeout is how long a commit waits for the rows of its shards before skipping the shards
+	// whose rows other transactions have locked. The default is 2 s.
 	LockTimeout time.Duration
 	// LockWait is how long Open waits for the single-node lock. The default is 5 s.
 	LockWait time.Duration
@@ -97,8 +97,8 @@ type Options struct {
 	hooks hooks
 }
 
-// hooks inject bugs into the store and observe it. Tests set them to prove that they would catch
-// such bugs.
+// hooks inject bugs into the store and observe the store. Tests set the hooks to prove that the
+// tests would catch such bugs.
 type hooks struct {
 	// rowLock replaces the lock that a commit takes on its shards' rows.
 	rowLock string
@@ -107,7 +107,7 @@ type hooks struct {
 	// sent, if not nil, is called before a commit reads the server's replies.
 	sent func()
 	// reading, if not nil, is called before each read round trip, with the number of callers that
-	// share it.
+	// share the round trip.
 	reading func(callers int)
 }
 
@@ -192,7 +192,7 @@ func (o Options) parse() (*pgxpool.Config, string, error) {
 	if attrs := query.Get("target_session_attrs"); !slices.Contains([]string{"", "any", "primary", "read-write"}, attrs) {
 		return nil, "", fmt.Errorf("%w: target_session_attrs=%s: Quern works only on the primary; remove this parameter", ErrURL, attrs)
 	}
-	query.Del("target_session_attrs") // validate checks every connection instead
+	query.Del("target_session_attrs") // Store.validate checks every connection instead
 	conns := query.Has("pool_max_conns")
 	u.RawQuery = query.Encode()
 	cfg, err := pgxpool.ParseConfig(u.String())
@@ -204,7 +204,7 @@ func (o Options) parse() (*pgxpool.Config, string, error) {
 	}
 	if o.Cluster != "" {
 		// Keep at least one connection, so that an idle member still holds the shared lock; see
-		// share.
+		// Store.share.
 		cfg.MinConns = max(cfg.MinConns, min(warmConns, cfg.MaxConns/2), 1)
 	}
 	if cfg.ConnConfig.ConnectTimeout == 0 {

@@ -17,10 +17,10 @@ type pooler struct {
 
 const keepSessions = "use session pooling (PgBouncer: pool_mode=session), or connect directly to the server"
 
-// keeps rejects a pooler that gives a session's server connection to other clients between
-// transactions, because the store's locks belong to sessions. A pooler is detected by a server
-// process id that differs from the one announced when connecting. Its pooling mode is tested only
-// once.
+// The method named "keeps" rejects a pooler that gives a session's server connection to other
+// clients between transactions, because the store's locks belong to sessions. A pooler is detected
+// by a server process id that differs from the id that was announced when connecting. The pooler's
+// mode is tested only once.
 func (s *Store) keeps(ctx context.Context, conn *pgx.Conn) error {
 	if pooled, _ := conn.PgConn().CustomData()[pooledKey].(bool); !pooled {
 		return nil
@@ -46,11 +46,11 @@ func (s *Store) keeps(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// apart reports whether each of two sessions stays on its own server process. It detects both ways
-// in which a pooler can share connections. If the pooler hands out the most recently used
-// connection, the second session gets the first session's process and holds it in a transaction.
-// If the pooler hands out connections in rotation, the process ids change from one query to the
-// next.
+// apart reports whether each of two sessions stays on its own server process. The function detects
+// both ways in which a pooler can share connections. If the pooler hands out the most recently
+// used connection, the second session gets the first session's process and holds that process in a
+// transaction. If the pooler hands out connections in rotation, the process ids change from one
+// query to the next.
 func apart(ctx context.Context, conn, other *pgx.Conn) (bool, error) {
 	var first [2]int
 	for round := range 4 {

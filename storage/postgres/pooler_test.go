@@ -35,8 +35,8 @@ func bouncer(t *testing.T, server *pgproc.Server, settings ...string) *pgproc.Bo
 }
 
 // commitWithoutStandby makes the server wait for a standby that does not exist, and returns the
-// first verdict for b that is not Done. It commits repeatedly, because the new setting takes
-// effect with a delay.
+// first verdict for b that is not Done. The helper commits repeatedly, because the new setting
+// takes effect with a delay.
 func commitWithoutStandby(t *testing.T, server *pgproc.Server, s storage.Store, b storage.Batch) <-chan storage.Verdict {
 	t.Helper()
 	admin(t, server, `ALTER SYSTEM SET synchronous_standby_names = 'nobody'`, `SELECT pg_reload_conf()`)
@@ -52,9 +52,9 @@ func commitWithoutStandby(t *testing.T, server *pgproc.Server, s storage.Store, 
 	return verdict
 }
 
-// TestCommitLostBehindAPooler stops the server when it has committed locally but is still waiting
-// for a standby, and so has not replied. PgBouncer then reports the lost connection with an error
-// of its own.
+// TestCommitLostBehindAPooler stops the server when the server has committed locally but is still
+// waiting for a standby, and so has not replied. PgBouncer then reports the lost connection with
+// an error of its own.
 func TestCommitLostBehindAPooler(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -16,15 +16,16 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// replaced returns SQL that replaces a built-in function with one that runs body.
+// The helper replaced returns SQL that replaces a built-in function with a function that runs
+// body.
 func replaced(signature, returns, body string) string {
 	name, _, _ := strings.Cut(signature, "(")
 	return `ALTER FUNCTION pg_catalog.` + signature + ` RENAME TO former_` + name + `;
 	CREATE FUNCTION pg_catalog.` + signature + ` RETURNS ` + returns + ` LANGUAGE plpgsql AS $$ BEGIN ` + body + ` END $$`
 }
 
-// TestOtherProducts imitates databases that speak PostgreSQL's protocol but lack some of its
-// functions. The store must either work or report what is missing.
+// TestOtherProducts imitates databases that speak PostgreSQL's protocol but lack some of
+// PostgreSQL's functions. The store must either work or report what is missing.
 func TestOtherProducts(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -71,7 +72,8 @@ func TestOtherProducts(t *testing.T) {
 	}
 }
 
-// uses opens a store, writes and reads. If want is not nil, it expects Open to fail instead.
+// The helper named "uses" opens a store, writes and reads. If want is not nil, the helper expects
+// Open to fail instead.
 func uses(t *testing.T, o postgres.Options, want error, says string) {
 	t.Helper()
 	s, err := postgres.Open(t.Context(), postgres.Hasty(o))
@@ -94,7 +96,7 @@ func uses(t *testing.T, o postgres.Options, want error, says string) {
 }
 
 // TestHostileRole gives the database role harmful default settings, and checks that the store
-// overrides them.
+// overrides those settings.
 func TestHostileRole(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -59,9 +59,10 @@ func (r *row) raise(q *storage.Raise) storage.Raised {
 	return storage.Raised{OK: granted, Epoch: r.epoch, Time: r.time}
 }
 
-// Raise raises epochs in one transaction. Its row locks wait for commits in progress, so a commit
-// from an earlier epoch lands either before the raise or not at all. If a single node has lost its
-// lock, Raise waits up to Options.Patience for it.
+// Raise raises epochs in one transaction. The transaction's row locks wait for commits in
+// progress, so a commit from an earlier epoch takes effect either before the raise or not at all.
+// If a single node has lost its lock, Raise waits up to Options.Patience for the node to reacquire
+// the lock.
 //
 // If the server's timeline has changed since a shard's last raise, or the shard's epoch has
 // decreased, commits may have been lost. Raise then rejects every compare-and-set and every raise
@@ -88,7 +89,7 @@ func (s *Store) Raise(ctx context.Context, requests []storage.Raise) ([]storage.
 	return raised, err
 }
 
-// raise needs only two round trips, which matters because a shard's takeover waits for it.
+// raise needs only two round trips, which matters because a shard's takeover waits for the raise.
 func (s *Store) raise(ctx context.Context, conn *pgx.Conn, requests []storage.Raise) ([]storage.Raised, error) {
 	defer s.rollback(ctx, conn)
 	rows, err := s.lockRows(ctx, conn, requests)
@@ -120,8 +121,8 @@ func (s *Store) raise(ctx context.Context, conn *pgx.Conn, requests []storage.Ra
 
 // lineage returns an error if an epoch must not be raised because the server may have lost
 // commits. A single node's first raise of a shard skips this check. A cluster member never skips
-// it, because members take over shards automatically, and a takeover must not resume a shard that
-// the check has stopped.
+// the check, because members take over shards automatically, and a takeover must not resume a
+// shard that the check has stopped.
 func (s *Store) lineage(q *storage.Raise, epoch uint64, timeline string) error {
 	if q.From == 0 && s.options.Cluster == "" {
 		return nil
@@ -188,7 +189,7 @@ func (s *Store) writeRows(ctx context.Context, conn *pgx.Conn, rows map[uint32]*
 	return conn.SendBatch(ctx, &b).Close()
 }
 
-// committed checks the server's reply to COMMIT.
+// The function committed checks the server's reply to COMMIT.
 func committed(tag pgconn.CommandTag) error {
 	if tag.String() != "COMMIT" {
 		return fmt.Errorf("postgres: the server replied %s to a commit", tag)

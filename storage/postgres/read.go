@@ -5,8 +5,8 @@ import (
 )
 
 // Read looks up keys in one shard. It returns ErrUnavailable, ErrShard, ErrClosed or the context's
-// error. If the server may have lost acknowledged commits of the shard, it returns ErrTimeline or
-// ErrBackwards. No connection is held while the callback runs.
+// error. If the server may have lost acknowledged commits of the shard, Read returns ErrTimeline
+// or ErrBackwards. No connection is held while the callback runs.
 func (s *Store) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
 	if err := s.check(shard); err != nil {
 		return err
@@ -29,8 +29,8 @@ const (
 	pageBytes = 4 << 20
 )
 
-// Scan calls yield in key order. It reads page by page, and each page is a separate snapshot. It
-// returns the same errors as Read. No connection is held while yield runs.
+// Scan calls yield in key order. Scan reads page by page, and each page is a separate snapshot.
+// Scan returns the same errors as Read. No connection is held while yield runs.
 func (s *Store) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
 	if err := s.check(shard); err != nil {
 		return err

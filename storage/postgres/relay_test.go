@@ -35,18 +35,18 @@ func refusal(localized, severity, code, text string) answer {
 	return answer{'E', body.Bytes()}
 }
 
-// relay sits between a store and its server, like a pooler. It parses the server's messages and
-// can replace them.
+// relay sits between a store and its server, like a pooler. The relay parses the server's messages
+// and can replace those messages.
 type relay struct {
 	to string
-	// each is a callback that receives all of the server's messages up to the next ReadyForQuery,
-	// and returns the messages to send instead. If it returns true as well, the connection is then
-	// closed. The callback is called from many goroutines.
+	// The field named "each" is a callback that receives all of the server's messages up to the
+	// next ReadyForQuery, and returns the messages to send instead. If the callback returns true
+	// as well, the connection is then closed. The callback is called from many goroutines.
 	each    func(said []answer) (instead []answer, end bool)
 	running sync.WaitGroup
 }
 
-// startRelay starts a relay and returns the URL that reaches the server through it.
+// startRelay starts a relay and returns the URL that reaches the server through the relay.
 func startRelay(t *testing.T, server *pgproc.Server, each func(said []answer) (instead []answer, end bool)) string {
 	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // loopback

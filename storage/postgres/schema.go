@@ -19,10 +19,10 @@ const (
 	formatHash    = "xxh64"
 )
 
-// rowLock is the lock that a commit takes on the rows of its shards. It must conflict with itself
-// and with the lock of a raise. With FOR KEY SHARE, or no lock, an old owner could commit after
-// the new owner has loaded the state. FOR SHARE is too weak because the commit goes on to update
-// the rows' time, so two transactions that shared the lock would deadlock.
+// rowLock is the lock that a commit takes on the rows of its shards. This lock mode must conflict
+// with itself and with the lock of a raise. With FOR KEY SHARE, or no lock, an old owner could
+// commit after the new owner has loaded the state. FOR SHARE is too weak because the commit goes
+// on to update the rows' time, so two transactions that shared the lock would deadlock.
 const rowLock = "FOR NO KEY UPDATE"
 
 // statements holds the store's SQL statements, with the schema name filled in.
@@ -39,8 +39,8 @@ type statements struct {
 	addCluster, name                  string
 }
 
-// newStatements builds the statements for a schema. The schema name has been validated, but it is
-// quoted because it may be an SQL keyword.
+// newStatements builds the statements for a schema. The schema name has been validated, but is
+// quoted because the name may be an SQL keyword.
 //
 // An epoch is an unsigned 64-bit number stored in a bigint, so its top bit appears as the sign.
 func newStatements(schema, rowLock string) statements {
@@ -79,7 +79,7 @@ func newStatements(schema, rowLock string) statements {
 		raise: `UPDATE ` + shards + ` s SET epoch = r.epoch, incarnation = r.incarnation
 	FROM unnest($1::integer[], $2::bigint[], $3::bytea[]) AS r(shard, epoch, incarnation) WHERE s.shard = r.shard`,
 		// Force one index lookup per key, even if the planner has no statistics for the table yet.
-		// With a plain join it might compare each key with the whole shard.
+		// With a plain join, the planner might compare each key with the whole shard.
 		read: `SELECT k.i, s.value FROM unnest($1::integer[], $2::bytea[]) WITH ORDINALITY AS k(shard, key, i)
 	CROSS JOIN LATERAL (SELECT value FROM ` + states + ` x WHERE x.shard = k.shard AND x.key = k.key LIMIT 1) s`,
 		epochs:     `SELECT shard, epoch FROM ` + shards + ` WHERE shard = ANY($1)`,
@@ -102,7 +102,7 @@ func (s *Store) advisory(what string) int64 {
 }
 
 // setUp creates the tables if they do not exist, and reads the store's metadata. An advisory lock
-// stops other nodes from doing so at the same time.
+// stops other nodes from creating the tables at the same time.
 func (s *Store) setUp(ctx context.Context, conn *pgx.Conn) error {
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, `SELECT pg_advisory_xact_lock($1)`, s.advisory("set-up")); err != nil {

@@ -18,8 +18,8 @@ import (
 const endTimeout = 2 * time.Second
 
 // sessions tracks the store's sessions that hold session-level locks. The server releases those
-// locks when it ends the session, which happens some time after the client has closed it. Until
-// then, the next process to open the store would find it locked.
+// locks when the session ends on the server, which happens some time after the client has closed
+// the connection. Until then, the next process to open the store would find the store locked.
 type sessions struct {
 	dial    pgconn.DialFunc
 	locking workers // counts the sessions that may hold a lock
@@ -34,8 +34,8 @@ func (s *sessions) connect(ctx context.Context, network, addr string) (net.Conn,
 	return &session{Conn: conn, of: s}, nil
 }
 
-// lock must be called before a connection requests a lock, because the lock may be granted even if
-// the reply is lost. It returns false if the store is closed.
+// The method lock must be called before a connection requests a lock, because the lock may be
+// granted even if the reply is lost. The method returns false if the store is closed.
 func (s *sessions) lock(conn *pgx.Conn) bool {
 	over := conn.PgConn().Conn()
 	if secure, ok := over.(*tls.Conn); ok {
@@ -52,8 +52,8 @@ func (s *sessions) lock(conn *pgx.Conn) bool {
 	return true
 }
 
-// wait blocks until the server has ended all sessions that held locks, or until endTimeout. It
-// ignores the cancellation of ctx.
+// wait blocks until the server has ended all sessions that held locks, or until endTimeout. The
+// method ignores the cancellation of ctx.
 func (s *sessions) wait(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
 	defer cancel()
@@ -61,7 +61,7 @@ func (s *sessions) wait(ctx context.Context) {
 }
 
 // session is a connection whose Close waits for the server to end the session, if the session may
-// hold a lock. The server closes its side after it has released all locks.
+// hold a lock. The server closes its side of the connection after releasing all locks.
 type session struct {
 	net.Conn
 

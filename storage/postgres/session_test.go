@@ -93,8 +93,8 @@ type latePath struct {
 	late    time.Duration
 	stop    chan struct{}
 	running sync.WaitGroup
-	// lives counts the simulated outages. Connections opened before the latest outage pass no more
-	// data to the server.
+	// The field lives counts the simulated outages. Connections opened before the latest outage
+	// pass no more data to the server.
 	lives atomic.Int32
 }
 

@@ -10,16 +10,17 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// setting is a parameter that is set in every session, if the server has it.
+// setting is a parameter that is set in every session, if the server supports that parameter.
 type setting struct {
 	name, value string
-	// needed means that the store relies on the setting. If any other setting is missing, the
-	// store is merely slower, or the server takes longer to notice a lost client.
+	// needed means that the store relies on the setting. If the server lacks a setting that is not
+	// marked as needed, the store is merely slower, or the server takes longer to notice a lost
+	// client.
 	needed bool
 }
 
-// settings returns the parameters that override the defaults of the server, database and role.
-// They are set after connecting, because poolers reject them as startup parameters.
+// settings returns the parameters that override the defaults of the server, database and role. The
+// parameters are set after connecting, because poolers reject them in the startup message.
 func (s *Store) settings() []setting {
 	ms := func(d time.Duration) string { return strconv.FormatInt(d.Milliseconds(), 10) }
 	return []setting{
@@ -51,13 +52,13 @@ func (s *Store) settings() []setting {
 }
 
 // keepSynchronous pins synchronous_commit to its current value for the session, so that a reload
-// of the server's configuration cannot change it after it was checked.
+// of the server's configuration cannot change the value after the store has checked it.
 const keepSynchronous = `SELECT set_config('synchronous_commit', current_setting('synchronous_commit', true), false)
 	WHERE current_setting('synchronous_commit', true) IS NOT NULL`
 
-// set configures a session. It needs one round trip unless the server rejects the value of a
-// setting. The statement timeout is set first, so that the role's own timeout cannot abort the
-// rest.
+// set configures a session. The method needs one round trip unless the server rejects the value of
+// a setting. The statement timeout is set first, so that the role's own timeout cannot abort the
+// remaining statements.
 func (s *Store) set(ctx context.Context, conn *pgconn.PgConn) error {
 	all := s.settings()
 	rows := make([]string, len(all))

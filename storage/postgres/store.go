@@ -28,7 +28,7 @@ type Store struct {
 	timeline atomic.Pointer[string]   // the server's timeline when this process first raised an epoch
 	guard    *guard                   // nil unless Options.Lone is set
 	closed   atomic.Bool
-	// quit cancels the calls still in progress when Close stops waiting for them.
+	// The context quit cancels the calls that are still in progress when Close stops waiting.
 	quit    context.Context //nolint:containedctx // it lasts as long as the store
 	cancel  context.CancelFunc
 	working workers
@@ -45,8 +45,8 @@ type Store struct {
 var _ storage.Store = (*Store)(nil)
 
 // Open connects to the server, creates the tables if they do not exist, and returns when the store
-// is ready. Several nodes may open a new schema at once. Open fails with one of this package's
-// errors, or if ctx ends.
+// is ready. Several nodes may open a new schema at the same time. Open fails with one of this
+// package's errors, or if ctx ends.
 func Open(ctx context.Context, o Options) (*Store, error) {
 	o = o.withDefaults()
 	cfg, schema, err := o.parse()
@@ -96,8 +96,8 @@ func (s *Store) start(ctx context.Context) error {
 // Info describes the store.
 func (s *Store) Info() storage.Info { return s.info }
 
-// do runs f on a connection. After a transient error, it retries on another connection for up to
-// Options.Patience, so f must be safe to run more than once.
+// The method named "do" runs f on a connection. After a transient error, the method retries on
+// another connection for up to Options.Patience, so f must be safe to run more than once.
 func (s *Store) do(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
 	if err := s.begin(ctx); err != nil {
 		return err
@@ -129,7 +129,7 @@ func (s *Store) persist(ctx context.Context, f func(ctx context.Context, conn *p
 	}
 }
 
-// failed returns the error to report for a call that ends with err.
+// The method failed returns the error to report for a call that ends with err.
 func (s *Store) failed(ctx context.Context, err error) error {
 	if s.quit.Err() != nil {
 		return ErrClosed
@@ -144,7 +144,7 @@ func (s *Store) failed(ctx context.Context, err error) error {
 	return err
 }
 
-// attempt runs f once. If the connection breaks, it is discarded.
+// attempt runs f once. A connection that breaks is discarded.
 func (s *Store) attempt(caller context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
 	ctx, cancel := context.WithTimeout(caller, s.options.Timeout)
 	defer cancel()
@@ -184,7 +184,7 @@ func (s *Store) dial(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error
 	return conn, err
 }
 
-// begin admits a call. If it succeeds, the caller must call s.working.done.
+// begin admits a call. If begin returns nil, the caller must call s.working.done.
 func (s *Store) begin(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -209,10 +209,10 @@ func (s *Store) check(shard uint32) error {
 	return nil
 }
 
-// Close waits for calls in progress as long as ctx allows, cancels the remaining ones, and closes
-// all connections. It then waits a few seconds at most for the server to end the connections'
-// sessions, so that the next process to open the store finds it unlocked. It returns an error only
-// if ctx ended first.
+// Close waits for calls in progress as long as ctx allows, cancels the remaining calls, and closes
+// all connections. Close then waits a few seconds at most for the server to end the connections'
+// sessions, so that the next process to open the store finds the locks released. Close returns an
+// error only if ctx ended first.
 func (s *Store) Close(ctx context.Context) error {
 	if s.closed.Swap(true) {
 		return nil

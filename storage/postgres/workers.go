@@ -5,7 +5,8 @@ import (
 	"sync"
 )
 
-// workers counts the calls in progress. It admits no new calls once wait has been called.
+// workers counts the calls in progress. No new calls are admitted once the method wait has been
+// called.
 type workers struct {
 	mu     sync.Mutex
 	n      int
@@ -34,7 +35,7 @@ func (w *workers) done() {
 	}
 }
 
-// wait blocks until no call is in progress or ctx ends. It must be called only once.
+// wait blocks until no call is in progress or ctx ends. The method must be called only once.
 func (w *workers) wait(ctx context.Context) error {
 	w.mu.Lock()
 	w.ending = true

@@ -49,16 +49,16 @@ func InspectIn(fs vfs.FS, dir string) (Folder, error) {
 	return Folder{Store: f.Store, Cluster: f.ClusterID(), Shards: f.Shards, Member: f.Member}, nil
 }
 
-// MakeDir creates a replica's directory if it is missing, and makes its path durable. It is for
-// callers that keep their own files there before the replica exists.
+// MakeDir creates a replica's directory if it is missing, and makes its path durable. MakeDir is
+// for callers that keep their own files in that directory before the replica exists.
 func MakeDir(fs vfs.FS, dir string) error { return files.MakeDir(fs, dir) }
 
 // Adopt converts a directory of the embedded store into the directory of a replica. The directory
 // may have been written by an earlier release or by a restore. The store keeps its id and its
-// shards. The replica is the only member of its group; SetMembers adds others, which then receive
-// a copy of the data.
+// shards. The replica is the only member of its group; SetMembers adds other replicas, which then
+// receive a copy of the data.
 //
-// If Adopt is interrupted, the directory is intact in either the old or the new form. Adopt
+// If Adopt is interrupted, the directory is intact in either its old or its new form. Adopt
 // returns errors from embedded.Open and from the file system.
 func Adopt(ctx context.Context, o Options, member uint64) error {
 	return o.withDefaults().dirOptions().adopt(ctx, member)
@@ -85,10 +85,10 @@ func (o dirOptions) adopt(ctx context.Context, member uint64) (err error) {
 	return o.refound(o.fs.PathJoin(snapshot.Dir, statesDir), identity{info.ClusterID, member, info.Shards})
 }
 
-// Recover is for a replica whose group has permanently lost its majority. It makes the replica's
-// directory the only member of a new store, whose cluster id must never have been used before. The
+// Recover is for a replica whose group has permanently lost its majority. Recover makes the
+// replica the only member of a new store, whose cluster id must never have been used before. The
 // new store has everything that this replica had, which may not include the last acknowledged
-// commits. If Recover is interrupted, the directory is intact in either the old or the new form.
+// commits. If Recover is interrupted, the directory is intact in either its old or its new form.
 func Recover(ctx context.Context, o Options, member uint64, cluster [16]byte) error {
 	return o.withDefaults().dirOptions().recoverStore(ctx, member, cluster)
 }
@@ -120,8 +120,8 @@ func (o dirOptions) recoverStore(ctx context.Context, member uint64, cluster [16
 	return o.refound(dir, identity{cluster, member, d.id.shards})
 }
 
-// applyLog applies all entries in a disk's log. Some of them may never have been committed, but
-// applying them is safe because their proposers were never told that they had failed.
+// applyLog applies all entries in a disk's log. Some of the entries may never have been committed.
+// Applying those entries is safe, because no proposer was ever told that its entry had failed.
 func applyLog(ctx context.Context, d disk) error {
 	last, err := d.LastIndex()
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 	"github.com/quern-io/quern/storage/internal/datadir"
 )
 
-// everything returns all records of a store or a disk, by shard and key.
+// The helper named "everything" returns all records of a store or a disk, by shard and key.
 func everything(t *testing.T, shards uint32, in interface {
 	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 },
@@ -39,9 +39,9 @@ func everything(t *testing.T, shards uint32, in interface {
 	return all
 }
 
-// cutOffs converts a directory and opens it, cutting the power before one of the file operations.
-// The second callback then reports whether the old or the new directory remains. cutOffs repeats
-// this for every eighth operation, starting at a random one.
+// cutOffs converts a directory and opens the result, cutting the power before one of the file
+// operations. The second callback then reports whether the old or the new directory remains.
+// cutOffs repeats these steps for every eighth operation, starting at a random operation.
 func cutOffs(t *testing.T, before *vfs.MemFS, change func(fs vfs.FS) error, look func(fs vfs.FS) (changed bool)) {
 	t.Helper()
 	left := [2]int{}
@@ -116,7 +116,7 @@ func checkDir(t *testing.T, fs vfs.FS, id identity, want map[string]string) {
 }
 
 // TestAdoptCutOff checks that a power failure leaves either the embedded store's directory or the
-// replica's, with all records.
+// replica's directory, with all records.
 func TestAdoptCutOff(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewCrashableMem()
@@ -260,8 +260,8 @@ func TestRecoverStore(t *testing.T) {
 	})
 }
 
-// TestRenewed hands a directory over to a new replica, which must receive the data from the
-// others.
+// TestRenewed hands a directory over to a new replica, which must receive the data from the other
+// replicas.
 func TestRenewed(t *testing.T) {
 	t.Parallel()
 	f := Founding{Cluster: [16]byte{1}, Shards: 4}

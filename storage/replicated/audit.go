@@ -12,11 +12,12 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Audit holds the data that a test needs to check a replica's invariants. In an idle group,
-// Running equals Stored on every replica. At any time, replicas with the same Applied have the
-// same Stored and the same Digest.
+// Audit holds the data that a test needs to check a replica's invariants. In an idle group, the
+// fields Running and Stored are equal on every replica. At any time, replicas that agree on the
+// field Applied also agree on the fields Stored and Digest.
 type Audit struct {
-	// Applied is the index of the last applied entry. Stored and Digest are as of that entry.
+	// Applied is the index of the last applied entry. The fields Stored and Digest are as of that
+	// entry.
 	Applied uint64
 	// Stored is the configuration that is saved in the state database.
 	Stored Configuration
@@ -52,8 +53,9 @@ func (c *core) configuration() Configuration {
 
 func sortedIDs(set map[uint64]struct{}) []uint64 { return slices.Sorted(maps.Keys(set)) }
 
-// Audit takes a checkpoint and reads all of this replica's data. It needs no majority and does not
-// block commits. It returns ErrClosed, ErrStopped, the context's error or a file system error.
+// Audit takes a checkpoint and reads all of this replica's data. Audit needs no majority and does
+// not block commits. Audit returns ErrClosed, ErrStopped, the context's error or a file system
+// error.
 func (s *Store) Audit(ctx context.Context) (_ Audit, err error) {
 	_, end, err := s.begin(ctx)
 	if err != nil {

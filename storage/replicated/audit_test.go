@@ -12,13 +12,14 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// tiny has limits so small that nearly every commit causes a checkpoint and fills the window.
+// The variable tiny holds limits so small that nearly every commit causes a checkpoint and fills
+// the window.
 var tiny = Limits{
 	TailBytes: 200, CacheBytes: 1, LogFileBytes: 1, LogKeepBytes: 1, InflightMessages: 1, InflightBytes: 1, AppendBytes: 100, ApplyBytes: 1,
 }
 
 // startDirs starts three founders on data directories in an in-memory file system, each with its
-// own limits. The stores use the disks that wrap returns.
+// own limits. The stores use the disks that the function wrap returns.
 func startDirs(t *testing.T, o Options, limits [3]Limits, wrap func(disk) disk) *trio {
 	t.Helper()
 	g := &trio{T: t, network: newNetwork()}
@@ -47,8 +48,9 @@ func (g *trio) audit(i int) Audit {
 	return a
 }
 
-// TestAudit checks that replicas have equal audits regardless of their limits, even after one has
-// received a snapshot. It also checks that changing a record or an epoch changes the digest.
+// TestAudit checks that replicas have equal audits regardless of their limits, even after one
+// replica has received a snapshot. The test also checks that changing a record or an epoch changes
+// the digest.
 func TestAudit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

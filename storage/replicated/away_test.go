@@ -21,7 +21,7 @@ type trio struct {
 	disks   []*memDisk
 	stores  []*Store
 	options Options
-	// ahead holds how far each replica's clock is ahead.
+	// The field ahead holds the offset that is added to each replica's clock.
 	ahead [5]atomic.Int64
 }
 
@@ -52,8 +52,8 @@ func (g *trio) start(i int) {
 	g.stores[i] = g.network.open(g, g.disks[i], o)
 }
 
-// join starts another replica on an empty disk. Like the founders, it has an id equal to its index
-// plus one.
+// join starts another replica on an empty disk. Like the founders, the new replica has an id equal
+// to its index plus one.
 func (g *trio) join() {
 	i := len(g.stores)
 	g.disks = append(g.disks, newMemDisk(identity{[16]byte{1}, uint64(i) + 1, storagetest.Shards}))
@@ -68,7 +68,8 @@ func (g *trio) setMembers(ids ...uint64) {
 	}
 }
 
-// roles waits for a leader and returns its index and the indexes of the two other founders.
+// roles waits for a leader and returns the leader's index and the indexes of the two other
+// founders.
 func (g *trio) roles() (leader, follower, third int) {
 	leader = g.leader()
 	return leader, (leader + 1) % 3, (leader + 2) % 3
@@ -80,7 +81,8 @@ func (g *trio) id(i int) uint64 { return g.stores[i].Member() }
 // pass lets virtual time pass.
 func pass(d time.Duration) { time.Sleep(d) }
 
-// write makes n commits to shard 1, whose epoch must be 1. Each is sent in a separate message.
+// write makes n commits to shard 1, whose epoch must be 1. Each commit is sent in a separate
+// message.
 func (g *trio) write(i, n int) {
 	g.Helper()
 	for k := range n {
@@ -101,7 +103,7 @@ func (g *trio) stall(i int) (resume func()) {
 	}
 }
 
-// restart crashes a replica and restarts it from the data that survives on its disk.
+// restart crashes a replica and restarts the replica from the data that survives on its disk.
 func (g *trio) restart(i int) {
 	if err := g.stores[i].Close(g.Context()); err != nil {
 		g.Error(err)
@@ -123,13 +125,13 @@ func (g *trio) commit(i int, shard uint32, epoch uint64, key, value string) stor
 	}})[0]
 }
 
-// read reads a key on a replica, which waits for a barrier unless it owns the shard.
+// read reads a key on a replica. The read waits for a barrier unless that replica owns the shard.
 func (g *trio) read(i int, shard uint32, key string) (value string, err error) {
 	err = g.stores[i].Read(g.Context(), shard, [][]byte{[]byte(key)}, func(_ int, v []byte) { value = string(v) })
 	return value, err
 }
 
-// leader waits until a majority agrees on a leader, and returns its index.
+// leader waits until a majority agrees on a leader, and returns the leader's index.
 func (g *trio) leader() int {
 	for {
 		time.Sleep(time.Second)
@@ -146,8 +148,8 @@ func (g *trio) leader() int {
 	}
 }
 
-// TestMajorityAway isolates a replica. Its calls must return within their timeout and with the
-// right verdict; later commits must be refused and never written.
+// TestMajorityAway isolates a replica. The isolated replica's calls must return within their
+// timeout and with the right verdict; later commits must be refused and never written.
 func TestMajorityAway(t *testing.T) {
 	t.Parallel()
 	for _, leads := range []bool{true, false} {
@@ -202,7 +204,7 @@ func TestMajorityAway(t *testing.T) {
 					t.Errorf("another's shard has %q, %v", value, err)
 				}
 
-				// The others continue, and the isolated replica then rejoins them.
+				// The other replicas continue, and the isolated replica then rejoins the group.
 				next := (own + 1) % 3
 				g.raise(next, 1, 10)
 				if v := g.commit(next, 1, 10, "k", "4"); v.Status != storage.Done {
@@ -220,7 +222,7 @@ func TestMajorityAway(t *testing.T) {
 	}
 }
 
-// TestLastOne checks that the last of three replicas acknowledges nothing until a second one
+// TestLastOne checks that the last of three replicas acknowledges nothing until a second replica
 // returns.
 func TestLastOne(t *testing.T) {
 	t.Parallel()
@@ -248,8 +250,8 @@ func TestLastOne(t *testing.T) {
 	})
 }
 
-// TestFilled checks that a replica that needs entries that the log has dropped gets a snapshot
-// while commits continue.
+// TestFilled checks that a replica gets a snapshot if it needs entries that the log has dropped,
+// and that commits continue meanwhile.
 func TestFilled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -306,7 +308,7 @@ func TestRestarts(t *testing.T) {
 }
 
 // TestLeaderEnds checks that commits on other replicas resume quickly after the leader is stopped
-// or killed. It checks the median pause, because an election may have a split vote.
+// or killed. The test checks the median pause, because an election may have a split vote.
 func TestLeaderEnds(t *testing.T) {
 	t.Parallel()
 	for _, killed := range []bool{false, true} {
@@ -468,7 +470,7 @@ func TestDisksFull(t *testing.T) {
 }
 
 // TestOneSync checks that a commit costs each replica one sync, whether the leader or a follower
-// proposes it.
+// proposes the commit.
 func TestOneSync(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

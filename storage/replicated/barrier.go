@@ -8,8 +8,8 @@ import (
 )
 
 // barrier lets a caller wait until this replica has applied every entry that was committed when
-// the wait began. A majority must confirm which entries those are. The channel done is closed when
-// the wait is over.
+// the wait began. A majority must confirm which entries those are. The channel in the field done
+// is closed when the wait is over.
 type barrier struct {
 	done      chan struct{}
 	abandoned atomic.Bool // the caller has stopped waiting
@@ -18,12 +18,13 @@ type barrier struct {
 func newBarrier() *barrier { return &barrier{done: make(chan struct{})} }
 
 // barriers sends the leader one ReadIndex request at a time (Raft thesis 6.4). Each request serves
-// all barriers that arrived before it was sent.
+// all barriers that arrived before the request was sent.
 type barriers struct {
 	waiting []*barrier
 	asked   []*barrier
-	// question is the id of the request in flight, which serves the barriers in the field asked.
-	// It starts at a random value, so that responses meant for an earlier process are ignored.
+	// The field question is the id of the request in flight, which serves the barriers in the
+	// field named "asked". The id starts at a random value, so that responses meant for an earlier
+	// process are ignored.
 	question   uint64
 	idleTicks  int // ticks since the request was sent
 	catchingUp []applyWait
@@ -40,7 +41,7 @@ const askTicks = 3
 
 func (bs *barriers) add(b *barrier) { bs.waiting = append(bs.waiting, b) }
 
-// ask sends the next request, unless one is already in flight.
+// ask sends the next request, unless a request is already in flight.
 func (bs *barriers) ask(raw *raft.RawNode) {
 	if len(bs.asked) > 0 {
 		return
@@ -70,7 +71,8 @@ func (bs *barriers) tick(raw *raft.RawNode) {
 	}
 }
 
-// answered handles a response to the request. The second argument is this replica's applied index.
+// The method answered handles a response to the request. The second argument is this replica's
+// applied index.
 func (bs *barriers) answered(s raft.ReadState, applied uint64) {
 	if len(s.RequestCtx) != 8 || binary.LittleEndian.Uint64(s.RequestCtx) != bs.question || len(bs.asked) == 0 {
 		return
@@ -80,7 +82,7 @@ func (bs *barriers) answered(s raft.ReadState, applied uint64) {
 	bs.reached(applied)
 }
 
-// reached releases the barriers whose index is at most the given applied index.
+// The method reached releases the barriers whose index is at most the given applied index.
 func (bs *barriers) reached(applied uint64) {
 	for len(bs.catchingUp) > 0 && bs.catchingUp[0].index <= applied {
 		for _, b := range bs.catchingUp[0].barriers {

@@ -26,8 +26,8 @@ const (
 )
 
 // BenchmarkBeside commits the same records in turn to one of three replicas on this machine, to an
-// embedded store and to PostgreSQL. It reports the median commit latency of each, and the
-// replicated store's speed relative to the others.
+// embedded store and to PostgreSQL. The benchmark reports the median commit latency of each store,
+// and the replicated store's speed relative to the other two stores.
 func BenchmarkBeside(b *testing.B) {
 	for _, processes := range []bool{false, true} {
 		for _, n := range []int{1, 10_000} {
@@ -114,8 +114,8 @@ func (m *benchMember) open(l net.Listener) (*Store, error) {
 	return s, nil
 }
 
-// runMember runs a replica in a child process. It inherits a listener, and exits when its standard
-// input is closed.
+// runMember runs a replica in a child process. The child process inherits a listener, and exits
+// when its standard input is closed.
 func runMember() error {
 	in := json.NewDecoder(os.Stdin)
 	var m benchMember

@@ -8,15 +8,15 @@ const catchUpBytes = 4 << 20
 // rationedLog is raft's view of the log. Raft reads old entries for lagging replicas on the
 // goroutine that also sends heartbeats. One acknowledgement can trigger a whole window of reads,
 // and every heartbeat response triggers an append; a replica that was suspended sends hundreds of
-// such responses at once. These reads are therefore rationed. If raft gets no entries, it sends an
-// empty append or none, and continues when the replica next responds.
+// such responses in a burst. Reads of old entries are therefore rationed. If raft gets no entries,
+// it sends an empty append or none, and continues when the replica next responds.
 type rationedLog struct {
 	disk
 
-	// applied points to core.applied. Later entries are never rationed, because raft must read
-	// them before they can be applied.
+	// The field applied points to core.applied. Entries after that index are never rationed,
+	// because raft must read an entry before the entry can be applied.
 	applied *uint64
-	// read counts the bytes of applied entries that were read since the last flush.
+	// The field read counts the bytes of applied entries that were read since the last flush.
 	read int64
 }
 

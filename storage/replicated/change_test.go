@@ -30,8 +30,8 @@ func (g *trio) outrun(leader int) {
 
 // TestGrowthBehindImage grows a group from three to five while one replica applies nothing. That
 // replica receives a snapshot while older membership changes are still waiting to be applied.
-// Those changes must not override the snapshot's configuration. If they did, both sides of a
-// partition would have a majority.
+// Those changes must not override the snapshot's configuration. If the old changes took effect,
+// both sides of a partition would have a majority.
 func TestGrowthBehindImage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -47,7 +47,7 @@ func TestGrowthBehindImage(t *testing.T) {
 		g.join()
 		g.join()
 		g.setMembers(all...)
-		pass(7 * time.Second) // both are now voters
+		pass(7 * time.Second) // both new replicas are now voters
 		g.outrun(leader)
 		resume()
 		pass(time.Minute)
@@ -103,7 +103,7 @@ func TestReplacementBehindImage(t *testing.T) {
 // votes reports whether a replica considers itself a voter.
 func (g *trio) votes(i int) bool { return slices.Contains(g.voters(i), g.id(i)) }
 
-// replace permanently disconnects a founder, and starts replica 4 to replace it.
+// replace permanently disconnects a founder, and starts replica 4 to replace that founder.
 func (g *trio) replace(lost int) {
 	g.network.cut(g.id(lost), true)
 	g.join()
@@ -113,7 +113,7 @@ func (g *trio) replace(lost int) {
 }
 
 // TestVotesMeansSafe replaces a follower's disk, and loses the leader's disk as soon as the new
-// replica reports that it votes. The two remaining replicas must keep working.
+// replica reports that it is a voter. The two remaining replicas must keep working.
 func TestVotesMeansSafe(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -133,9 +133,9 @@ func TestVotesMeansSafe(t *testing.T) {
 	})
 }
 
-// TestVotesWaitsForOtherVoters checks that a new replica does not report that it votes while
-// another voter could forget the change in a crash. The other voters must keep reporting that they
-// vote for the whole test.
+// TestVotesWaitsForOtherVoters checks that a new replica does not report itself as a voter while
+// another voter could forget the change in a crash. The other voters must keep reporting
+// themselves as voters throughout the test.
 func TestVotesWaitsForOtherVoters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

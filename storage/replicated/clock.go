@@ -11,9 +11,9 @@ import (
 const clockTimeout = time.Second
 
 // Clock returns the median of the voters' clocks, as of the midpoint of the call. With an even
-// number of clocks, it uses the earlier of the middle two. In a group of three, a node whose clock
-// is wrong can therefore detect the error. Clock returns ErrNoMajority, ErrClosed or the context's
-// error.
+// number of clocks, Clock uses the earlier of the middle two. In a group of three, a node whose
+// clock is wrong can therefore detect the error. Clock returns ErrNoMajority, ErrClosed or the
+// context's error.
 func (s *Store) Clock(ctx context.Context) (time.Time, error) {
 	ctx, end, err := s.begin(ctx)
 	if err != nil {
@@ -40,8 +40,8 @@ func (s *Store) Clock(ctx context.Context) (time.Time, error) {
 	return now.Add(time.Since(began)/2 + ahead[(len(ahead)-1)/2]), nil
 }
 
-// clocks returns how far each given replica's clock is ahead of the local one. It omits replicas
-// that do not respond before ctx ends.
+// clocks returns how far each given replica's clock is ahead of the local clock. The result omits
+// replicas that do not respond before ctx ends.
 func (t *transport) clocks(ctx context.Context, members []uint64) (ahead []time.Duration) {
 	answers := make(chan *frames, len(members))
 	for _, id := range members {

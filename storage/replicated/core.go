@@ -16,18 +16,19 @@ const (
 	// maxUncommittedBytes limits the entries that a leader has appended but not yet applied.
 	maxUncommittedBytes = 256 << 20
 	// abstainTicks is how long a replica refuses to vote after it starts. Within that time, a live
-	// leader reveals whether the replica's disk is an old copy. It is shorter than the election
-	// timeout, so it does not delay replicas that start together.
+	// leader reveals whether the replica's disk is an old copy. The period is shorter than the
+	// election timeout, so the refusal does not delay replicas that start together.
 	abstainTicks = electionTicks - 2
 	// When the leader's process has ended, its followers take turns to campaign. turnTicks is the
-	// delay between the campaigns of two followers, and turnsTicks the delay between two attempts
-	// by the same follower.
+	// delay between the campaigns of two followers, and turnsTicks is the delay between two
+	// attempts by the same follower.
 	turnTicks, turnsTicks = 2, 5
 )
 
-// core is a replica's raft logic, without I/O, clocks or goroutines. One goroutine feeds it
-// events, calls flush, and then carries out the resulting work. That goroutine must perform the
-// saves in order and apply the entries in order. It also sends the messages, which may be lost.
+// core is a replica's raft logic, without I/O, clocks or goroutines. One goroutine feeds events to
+// the core, calls flush, and then carries out the resulting work. That goroutine must perform the
+// saves in order and apply the entries in order. The same goroutine also sends the messages, which
+// may be lost.
 type core struct {
 	raw  *raft.RawNode
 	self uint64
@@ -40,26 +41,26 @@ type core struct {
 	votes      votes
 
 	term, leader uint64
-	// hard holds the term and the vote that have been saved or are queued for saving.
+	// The field hard holds the term and the vote that have been saved or are queued for saving.
 	hard *raftpb.HardState
-	// applied is the index of the last applied entry. appliedTerm is its term, or 0 until this
-	// process has applied one.
+	// The field applied is the index of the last applied entry. appliedTerm is that entry's term,
+	// or 0 until this process has applied an entry.
 	applied, appliedTerm uint64
 	// image is a received snapshot that raft has not accepted yet.
 	image received
-	// changing is the index of the last membership change that raft has handed out to be applied.
-	// A snapshot that arrives before that change has been applied is held in c.early.
+	// The field changing is the index of the last membership change that raft has handed out to be
+	// applied. A snapshot that arrives before that change has been applied is held in c.early.
 	changing uint64
 	early    *arrival
 
-	// saving is set while the disk is working on a save.
+	// The flag saving is set while the disk is working on a save.
 	saving   bool
 	saves    []*save
 	applies  []*applying
 	messages []*raftpb.Message
 
-	// last is the index of the last log entry. On the leader, owed lists the replicas that are
-	// waiting to learn the commit index, each with the index that it waits for.
+	// The field last is the index of the last log entry. On the leader, the field owed maps each
+	// replica that is waiting to learn the commit index to the index that the replica waits for.
 	last uint64
 	owed map[uint64]uint64
 
@@ -67,20 +68,20 @@ type core struct {
 	rationed rationedLog // raft reads the log through this wrapper
 	room     room
 	vacancy  vacancy
-	// heard holds the tick of each replica's last heartbeat response. The field since is the tick
-	// at which the leader or the term last changed.
+	// The field heard holds the tick of each replica's last heartbeat response. The field named
+	// "since" is the tick at which the leader or the term last changed.
 	heard map[uint64]int
 	since int
 	// turn is the number of ticks until this replica campaigns, after the leader's process has
 	// ended.
 	turn int
-	// age counts the ticks since the replica started. The field alone counts the ticks since this
-	// replica was last in contact with a majority.
+	// age counts the ticks since the replica started. The field named "alone" counts the ticks
+	// since this replica was last in contact with a majority.
 	age, alone int
 	// applyStalled is set while the state database accepts no entries. Appends are dropped
-	// meanwhile, because they would pile up in memory.
+	// meanwhile, because their entries would pile up in memory.
 	applyStalled bool
-	// old is set when the disk turns out to be an old copy. The replica must then stop.
+	// The flag old is set when the disk turns out to be an old copy. The replica must then stop.
 	old bool
 }
 
@@ -90,7 +91,7 @@ type arrival struct {
 	image   received
 }
 
-// applying is a batch of committed entries to apply, with their outcomes.
+// The type applying is a batch of committed entries to apply, with their outcomes.
 type applying struct {
 	entries   []*raftpb.Entry
 	responses []*raftpb.Message
@@ -163,12 +164,12 @@ func (c *core) step(m *raftpb.Message) {
 	var err error
 	switch m.GetType() {
 	case raftpb.MsgProp:
-		// Drop proposals that are meant for another term. Their sender will notice and propose
-		// them again.
+		// Drop proposals that are meant for another term. The sender will notice the change of
+		// term and send the proposals again.
 		if now := c.raw.BasicStatus(); now.RaftState == raft.StateLeader && now.GetTerm() == m.GetTerm() {
 			c.lead(now.GetTerm(), c.self)
 			err = c.admissions.admit(m, c.raw)
-			c.owed[m.GetFrom()] = math.MaxUint64 // addSave lowers this to the index of the last new entry
+			c.owed[m.GetFrom()] = math.MaxUint64 // addSave lowers this value to the index of the last new entry
 		}
 	case raftpb.MsgReadIndex:
 		if c.knowsCommitted() {
@@ -185,7 +186,8 @@ func (c *core) step(m *raftpb.Message) {
 		}
 	case raftpb.MsgHeartbeat:
 		// A heartbeat's commit index never exceeds the last index that this replica has
-		// acknowledged. If the log ends before the commit index, it has therefore lost entries.
+		// acknowledged. If the log ends before the commit index, the replica has therefore lost
+		// entries.
 		var last uint64
 		if last, err = c.disk.LastIndex(); err == nil && m.GetCommit() > last {
 			c.old = true
@@ -200,7 +202,7 @@ func (c *core) step(m *raftpb.Message) {
 		c.heard[m.GetFrom()], c.room.short[m.GetFrom()] = c.age, m.GetReject()
 		// If a replica lacks entries, raft responds with an append, which is empty if all entries
 		// were sent or the window is full. Only that append can reveal a lost message, so the
-		// filter c.needless must not drop it.
+		// filter c.needless must not drop the append.
 		if _, waits := c.owed[m.GetFrom()]; !waits {
 			c.owed[m.GetFrom()] = 0
 		}
@@ -213,7 +215,7 @@ func (c *core) step(m *raftpb.Message) {
 	}
 }
 
-// needless reports whether m can be dropped because it carries only the commit index, and its
+// needless reports whether m can be dropped because m carries only the commit index, and the
 // recipient is not waiting for that index. The next append or heartbeat will carry the index
 // anyway.
 func (c *core) needless(m *raftpb.Message) bool {
@@ -234,7 +236,7 @@ func (c *core) needless(m *raftpb.Message) bool {
 	return streams
 }
 
-// lost is called when messages to a replica may have been lost.
+// The method lost is called when messages to a replica may have been lost.
 func (c *core) lost(member uint64) {
 	c.raw.ReportUnreachable(member)
 	if member == c.leader {
@@ -242,13 +244,13 @@ func (c *core) lost(member uint64) {
 	}
 }
 
-// knowsCommitted reports whether this replica may answer ReadIndex requests or send them to its
-// leader. A new leader knows the commit index only after it has applied an entry of its own term
-// (Raft thesis 6.4). Package raft enforces this rule only if there are several voters.
+// knowsCommitted reports whether this replica may answer ReadIndex requests or send such requests
+// to its leader. A new leader knows the commit index only after it has applied an entry of its own
+// term (Raft thesis 6.4). Package raft enforces this rule only if there are several voters.
 func (c *core) knowsCommitted() bool { return c.leader != c.self || c.appliedTerm == c.term }
 
-// install passes a received snapshot, which m announces, to raft. It discards the snapshot if raft
-// does not need it.
+// install passes a received snapshot, which m announces, to raft. The snapshot is discarded if
+// raft does not need it.
 //
 // Raft adopts a snapshot's configuration immediately. A membership change that raft has already
 // handed out is older than the snapshot, and would wrongly be applied on top of that
@@ -344,9 +346,9 @@ func (c *core) take(ready raft.Ready) {
 			c.room.annotate(m, c.disk)
 			c.votes.annotate(m)
 			if m.GetType() == raftpb.MsgHeartbeat {
-				// Tell the recipient how long the leader has not heard from it or from a majority,
-				// whichever is longer. The value goes in RejectHint, which raft does not use in
-				// heartbeats.
+				// Tell the recipient how long ago the leader last heard from the recipient or from
+				// a majority, whichever is longer ago. The value goes in RejectHint, which raft
+				// does not use in heartbeats.
 				m.RejectHint = new(uint64(max(c.alone, c.silence(m.GetTo()))))
 				c.vacancy.annotate(m)
 			}

@@ -38,7 +38,7 @@ func flip(t *testing.T, fs vfs.FS, path string, at int64, bit int) {
 }
 
 // TestDamagedLog flips single bits in the log. An entry must be read either correctly or not at
-// all, and opening the log must fail if it lacks entries that the state database needs.
+// all, and opening the log must fail if the log lacks entries that the state database needs.
 func TestDamagedLog(t *testing.T) {
 	t.Parallel()
 	r, err := newLogRig(3, nil)
@@ -125,8 +125,8 @@ func (f *roomFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: f.free.Load(), TotalBytes: 1 << 40}, nil
 }
 
-// TestFullDirectory checks that as a disk fills up, it first refuses commits and later refuses log
-// entries, but always saves votes. Everything must resume when there is space again.
+// TestFullDirectory checks that as a disk fills up, the replica first refuses commits and later
+// refuses log entries, but always saves votes. Everything must resume when there is space again.
 func TestFullDirectory(t *testing.T) {
 	t.Parallel()
 	fs := &roomFS{FS: vfs.NewMem()}
@@ -173,7 +173,8 @@ func TestFullDirectory(t *testing.T) {
 	until("room", d.Room, false)
 }
 
-// FuzzLog opens arbitrary bytes as a log. That must not panic, and must return only known errors.
+// FuzzLog opens arbitrary bytes as a log. Opening the log must not panic, and must return only
+// known errors.
 func FuzzLog(f *testing.F) {
 	h := journal.Header{Rewritten: true, Number: 1, First: 1, Salt: 7}
 	whole := h.Encode()
@@ -233,7 +234,8 @@ func FuzzLogFrame(f *testing.F) {
 }
 
 // TestFilesLost removes or truncates each file and directory of the log and the state database in
-// turn. The replica must either find all its data, or report ErrCorrupt so that it is rebuilt.
+// turn. The replica must either find all its data, or report ErrCorrupt so that the replica is
+// rebuilt.
 func TestFilesLost(t *testing.T) {
 	t.Parallel()
 	r, err := newDiskRig(1, 7)

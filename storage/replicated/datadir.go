@@ -39,14 +39,14 @@ const (
 // its default.
 type dirOptions struct {
 	dir string
-	// fs is the file system. Nil means the operating system's.
+	// fs is the file system. Nil means the operating system's file system.
 	fs  vfs.FS
 	log *slog.Logger
 	// tailBytes is the amount of applied data after which a checkpoint starts.
 	tailBytes int64
 	// cacheBytes is the size of Pebble's block cache.
 	cacheBytes int64
-	// minFreeBytes is the reserve on the disk; see files.NewSpace.
+	// minFreeBytes is the reserve of free space on the disk; see files.NewSpace.
 	minFreeBytes int64
 	// retry is the delay between attempts to reopen Pebble after a failure.
 	retry time.Duration
@@ -96,15 +96,15 @@ type dirDisk struct {
 	space *files.Space
 	log   *entryLog
 
-	// applying is the mutex that must be held to modify the state or to replace db. The flag
-	// installing is set while a snapshot is being installed, including between attempts.
+	// The mutex applying must be held to modify the state or to replace db. The flag named
+	// "installing" is set while a snapshot is being installed, including between attempts.
 	applying   sync.Mutex
 	installing bool
-	// asking is a semaphore that is held while a goroutine waits for an image or a backup
-	// snapshot. It is not a mutex because that wait lasts for a whole checkpoint, and a goroutine
-	// blocked on a mutex stops the clock of a simulation.
+	// The field asking is a semaphore that is held while a goroutine waits for an image or a
+	// backup snapshot. The semaphore is not a mutex because that wait lasts for a whole
+	// checkpoint, and a goroutine blocked on a mutex stops the clock of a simulation.
 	asking chan struct{}
-	// arriving is a mutex that is held while a snapshot is being received.
+	// The mutex arriving is held while a snapshot is being received.
 	arriving sync.Mutex
 
 	broken, closing, supervised chan struct{}
@@ -114,7 +114,8 @@ type dirDisk struct {
 	// rows is guarded by d.applying. epochs mirrors the rows' epochs for other goroutines.
 	rows   []payload.Row
 	epochs []atomic.Uint64
-	// frozen is the position of the last checkpoint that was started. It is guarded by d.applying.
+	// The field frozen is the position of the last checkpoint that was started. The field is
+	// guarded by d.applying.
 	frozen uint64
 
 	mu      sync.RWMutex
@@ -126,7 +127,7 @@ type dirDisk struct {
 var _ disk = (*dirDisk)(nil)
 
 // createDir creates the directory of a new replica. If voters are given, the replica is a founder;
-// otherwise it waits to receive the data from the others.
+// otherwise the replica waits to receive the data from the other replicas.
 func createDir(o dirOptions, id identity, voters ...uint64) (err error) {
 	o = o.withDefaults()
 	if o.dir, err = datadir.Make(o.fs, o.dir); err != nil {
@@ -296,8 +297,8 @@ func metadata(p entryID, members *raftpb.ConfState) *raftpb.SnapshotMetadata {
 	return &raftpb.SnapshotMetadata{Index: &p.index, Term: &p.term, ConfState: members}
 }
 
-// Save implements disk. It refuses entries once half of the reserve is used, because Pebble needs
-// the other half. It still saves terms and votes.
+// Save implements disk. Save refuses entries once half of the reserve of free space is used,
+// because Pebble needs the other half. Save then still saves terms and votes.
 func (d *dirDisk) Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
 	size := int64(0)
 	for _, e := range entries {

@@ -26,7 +26,8 @@ type diskRig struct {
 	fail  atomic.Pointer[func(op, path string) error]
 	disk  *dirDisk
 	model *memDisk
-	// made holds the effects of each entry. An entry's data is its index in this slice.
+	// The field made holds the effects of each entry. An entry's data is the index of the entry's
+	// effects in this slice.
 	made []*effects
 	term uint64
 }
@@ -96,7 +97,7 @@ func (r *diskRig) save() error {
 	return r.both(func(d disk) error { return r.again(func() error { return d.Save(hard, []*raftpb.Entry{entry}, true) }) })
 }
 
-// again retries an operation after a disk failure, as a replica does.
+// The method named "again" retries an operation after a disk failure, as a replica does.
 func (r *diskRig) again(do func() error) error {
 	err := do()
 	for n := 0; err != nil && r.fail.Load() != nil && n < 1000; n++ {
@@ -139,7 +140,7 @@ func (r *diskRig) step() error {
 	return r.save()
 }
 
-// same compares the disk's whole state with the model's.
+// The method named "same" compares the disk's whole state with the model's state.
 func (r *diskRig) same() error {
 	if r.disk.Applied() != r.model.Applied() {
 		return fmt.Errorf("applied up to %d, want %d", r.disk.Applied(), r.model.Applied())
@@ -178,8 +179,8 @@ func (r *diskRig) crash() (err error) {
 	return errors.Join(old.Close(), r.apply(r.disk, r.model.Applied()), r.same())
 }
 
-// diskRun runs a random workload on a directory and then cuts the power. It does so three times.
-// The callback, if not nil, injects file errors.
+// diskRun runs a random workload on a directory and then cuts the power. It repeats these steps
+// three times. The callback, if not nil, injects file errors.
 func diskRun(seed uint64, fail func(op, path string) error) (err error) {
 	r, err := newDiskRig(seed, 7)
 	if err != nil {

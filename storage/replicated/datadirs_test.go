@@ -56,7 +56,8 @@ func TestAllDirectoriesKilled(t *testing.T) {
 }
 
 // TestDirectoriesFilled checks that two replicas catch up through snapshots while commits
-// continue: one that needs entries that the log has dropped, and one that has lost its directory.
+// continue. One replica needs entries that the log has dropped, and the other has lost its
+// directory.
 func TestDirectoriesFilled(t *testing.T) {
 	t.Parallel()
 	n := newNetwork()
@@ -93,7 +94,7 @@ func TestDirectoriesFilled(t *testing.T) {
 			}
 		}
 	}
-	// same compares a replica's copy with the latest commits.
+	// This function compares a replica's copy with the latest commits.
 	same := func(id uint64) {
 		t.Helper()
 		if err := stores[id].Ready(t.Context()); err != nil {

@@ -15,40 +15,41 @@ import (
 // have produced.
 //
 // One goroutine calls Save and Install, another calls Apply, and a third calls the methods of
-// raft.Storage. They run concurrently with each other and with readers. An entry is never modified
-// once it has been passed to the disk or returned by it.
+// raft.Storage. These three goroutines run concurrently with each other and with readers. An entry
+// is never modified once it has been passed to the disk or returned by the disk.
 type disk interface {
-	// Identity identifies the replica that the disk belongs to. It does not change.
+	// Identity identifies the replica that the disk belongs to. The result does not change.
 	Identity() identity
 
-	// Storage is the log as raft reads it. InitialState returns the configuration as of the last
-	// applied entry, and a commit index that is not below that entry's index. Snapshot returns
-	// only the metadata as of the last applied entry, because the contents are streamed
+	// Storage is the log in the form that raft reads. InitialState returns the configuration as of
+	// the last applied entry, and a commit index that is not below that entry's index. Snapshot
+	// returns only the metadata as of the last applied entry, because the contents are streamed
 	// separately. A corrupt entry is reported as ErrCompacted, so that raft sends a snapshot
 	// instead.
 	raft.Storage
 
 	// Save writes raft's hard state and entries. If sync is set, this save and all earlier saves
 	// are durable when Save returns. The new entries replace any existing entries with the same or
-	// higher indexes. A failed save may have been written; the caller repeats it until it
+	// higher indexes. A failed save may have been written; the caller repeats the save until it
 	// succeeds.
 	Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync bool) error
 
 	// Apply makes the effects of a committed entry visible to reads, atomically for each shard,
-	// and records the entry's index and term with them. It need not sync, because the log keeps
-	// the entry until its effects are durable.
+	// and records the entry's index and term together with the effects. Apply need not sync,
+	// because the log keeps the entry until the effects are durable.
 	Apply(index, term uint64, e *effects) error
 
 	// Release reports that raft considers the entries up to index applied. Raft may read later
-	// entries again even if they have taken effect, so the log must keep them.
+	// entries again even if those entries have taken effect, so the log must keep the later
+	// entries.
 	Release(index uint64)
 
 	// Row returns the shard's row as of the last Apply. Only the goroutine that calls Apply may
-	// use it.
+	// call Row.
 	Row(shard uint32) row
-	// Epoch returns the epoch of the shard's row. Any goroutine may call it.
+	// Epoch returns the epoch of the shard's row. Any goroutine may call Epoch.
 	Epoch(shard uint32) uint64
-	// Read and Scan work like those of storage.Store, as of the last Apply.
+	// Read and Scan work like the corresponding methods of storage.Store, as of the last Apply.
 	Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error
 	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 
@@ -65,27 +66,27 @@ type disk interface {
 	Applied() uint64
 
 	// Image opens a snapshot of the whole state as of the last Apply. The log entries after the
-	// snapshot are kept while it is open.
+	// snapshot are kept while the snapshot is open.
 	Image() (image, error)
-	// Hold keeps the log entries after index until release is called, within the same limits as an
-	// open image.
+	// Hold keeps the log entries after index until the returned function is called, within the
+	// same size limit that applies to an open image.
 	Hold(index uint64) (release func())
-	// Receive reads a snapshot from r and stores it next to the current state, which it does not
-	// modify. It returns when the snapshot is complete and durable. Install then atomically
-	// replaces the state and the log with the snapshot. A snapshot that is not installed must be
-	// closed.
+	// Receive reads a snapshot from r and stores the snapshot next to the current state, without
+	// modifying that state. Receive returns when the snapshot is complete and durable. Install
+	// then atomically replaces the state and the log with the snapshot. A snapshot that is not
+	// installed must be closed.
 	Receive(ctx context.Context, meta *raftpb.SnapshotMetadata, r io.Reader) (received, error)
 	Install(image received) error
 
 	Close() error
 }
 
-// identity is assigned to a disk when it is created.
+// identity is assigned to a disk when the disk is created.
 type identity struct {
 	// cluster is the store's id, which is the same for all replicas.
 	cluster [16]byte
-	// member is the replica's raft id. It is random, so a wiped disk becomes a different replica
-	// that has no vote.
+	// member is the replica's raft id. The id is random, so a wiped disk becomes a different
+	// replica that has no vote.
 	member uint64
 	shards uint32
 }
@@ -102,7 +103,7 @@ type image interface {
 	Meta() *raftpb.SnapshotMetadata
 }
 
-// received is an image that was received from another replica.
+// The type received is an image that was received from another replica.
 type received interface {
 	io.Closer
 	Meta() *raftpb.SnapshotMetadata
@@ -119,10 +120,10 @@ type row struct {
 type effects struct {
 	// rows holds the new rows of the shards whose raise was granted.
 	rows []shardRow
-	// batches holds the batches that were not fenced. They alias the entry's data, and each
-	// carries the new time for its shard's row.
+	// batches holds the batches that were not fenced. The batches alias the entry's data, and each
+	// batch carries the new time for its shard's row.
 	batches []payload.Batch
-	// members is the new configuration if the entry changed it, and nil otherwise.
+	// members is the new configuration if the entry changed the configuration, and nil otherwise.
 	members *raftpb.ConfState
 }
 

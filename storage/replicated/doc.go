@@ -5,19 +5,19 @@
 //
 // Identifiers in this package call a replica a member, and the content of a raft snapshot an
 // image. A replica is "filled" when it has caught up with the leader. The Snapshot method is
-// unrelated to raft's snapshots: it is for backups.
+// unrelated to raft's snapshots: that method is for backups.
 //
 // # Life of a commit
 //
-// All shards share one raft group (go.etcd.io/raft). A commit of many shards is one entry in its
-// log, and so is a raise of their epochs:
+// All shards share one raft group (go.etcd.io/raft). A commit of many shards is one entry in the
+// group's log, and so is a raise of many shards' epochs:
 //
 //	caller ─► proposal ─► leader ─► each replica's log ─► majority has it ─► applied locally ─► caller
 //
 // The leader writes its own log in parallel with the followers (Raft thesis 10.2.1). Entries that
-// arrive while a disk is busy go into its next write, so each replica needs at most one sync per
-// commit. A replica that is waiting for an entry is notified as soon as the entry is committed;
-// the others find out with the next append or heartbeat.
+// arrive while a disk is busy go into that disk's next write, so each replica needs at most one
+// sync per commit. A replica that is waiting for an entry is notified as soon as the entry is
+// committed; the other replicas find out with the next append or heartbeat.
 //
 // Every replica checks the epochs when it applies an entry, in log order. The verdict depends only
 // on the preceding entries, so all replicas reach the same verdict, and the proposing replica
@@ -27,35 +27,37 @@
 //
 // # Each proposal is applied once
 //
-// A replica sends its proposals to the leader as a numbered stream. It resends those that have had
-// no outcome for a while, and the leader accepts each number once, in order. The leader remembers
-// the numbers only for its term.
+// A replica sends its proposals to the leader as a numbered stream. The replica resends the
+// proposals that have had no outcome for a while, and the leader accepts each number once, in
+// order. The leader remembers the numbers only for its term.
 //
 // Proposals that a leader left unfinished are sent to the next leader, but only after the proposer
 // has applied an entry of a later term. Terms never decrease along the log, so a proposal that has
-// no outcome by then will never get one. None of this state needs to be on disk.
+// no outcome by then will never get an outcome. Neither the proposals' numbers nor the pending
+// proposals need to be on disk.
 //
-// A replica that installs a snapshot does not see the individual entries in it, so the proposals
-// that it had already sent are Unclear.
+// A replica that installs a snapshot does not see the individual entries that the snapshot covers,
+// so the proposals that the replica had already sent are Unclear.
 //
 // # Voters
 //
 // SetMembers declares which replicas belong to the cluster, and the leader changes the group to
-// match. All replicas hold a copy. Three of them vote, or five if there are at least five. A new
-// replica starts as a learner (Raft thesis 4.2.1) and may become a voter once it has all entries
-// that were committed when the leader last reviewed the membership. Votes are reassigned together,
-// in one joint change, and only to replicas that have caught up. A replica loses its vote as soon
-// as it leaves the cluster, or after it has been unreachable for Options.LostAfter.
+// match. All replicas hold a copy. Three replicas vote, or five if the cluster has at least five
+// replicas. A new replica starts as a learner (Raft thesis 4.2.1) and may become a voter once it
+// has all entries that were committed when the leader last reviewed the membership. Votes are
+// reassigned together, in one joint change, and only to replicas that have caught up. A replica
+// loses its vote as soon as it leaves the cluster, or after having been unreachable for
+// Options.LostAfter.
 //
 // A change takes effect on a replica once the replica has recorded on disk that the change is
-// committed. Until all replicas have done so, losing a second disk may leave the old voters
-// without a majority, which stops the group. Members therefore reports a new voter only when all
-// reachable voters have recorded on disk that the change is complete, and AwaitsVote returns true
-// until then. If the group does stop permanently, Failing returns ErrVotersGone.
+// committed. Until all replicas have made that record, losing a second disk may leave the old
+// voters without a majority, which stops the group. Members therefore reports a new voter only
+// when all reachable voters have recorded on disk that the change is complete, and AwaitsVote
+// returns true until then. If the group does stop permanently, Failing returns ErrVotersGone.
 //
 // A replica's id is random and is created with its directory. Only the voters of the latest
 // configuration are asked for votes, so a wiped directory, which has a new id, has no vote. Votes
-// and terms are synced before any other replica learns of them.
+// and terms are synced before they are sent to any other replica.
 //
 // A directory may also be an old copy of a replica's data. A live leader's heartbeats reveal that
 // the replica had acknowledged more entries than the copy contains, and the replica then stops
@@ -67,19 +69,20 @@
 //
 // Create makes the directories of a new store's founders, which start empty. Adopt takes over a
 // directory of the embedded store, and Recover takes over the directory of a replica whose group
-// has permanently lost its majority. Both create a group with one member, which then sends its
-// data to the others. Starting with one member ensures that replicas without the data cannot elect
-// a leader among themselves.
+// has permanently lost its majority. Adopt and Recover both create a group with one member, which
+// then sends its data to the replicas that join. Starting with one member ensures that replicas
+// without the data cannot elect a leader among themselves.
 //
 // Snapshot produces backups, which have the format of the embedded store.
 //
 // # Barriers
 //
-// Confirm always waits for a barrier. So does a read, unless this process was the last to raise
-// the shard's epoch. A barrier first asks the leader for its commit index (ReadIndex, Raft thesis
-// 6.4). The leader responds once it has confirmed that a majority still follows it and has applied
-// an entry of its own term. The call then waits until the local copy has reached that index. One
-// request is in flight at a time, and it serves all calls that arrived before it was sent.
+// Confirm always waits for a barrier. A read also waits for a barrier, unless this process was the
+// last to raise the shard's epoch. A barrier first asks the leader for its commit index
+// (ReadIndex, Raft thesis 6.4). The leader responds once it has applied an entry of its own term
+// and has confirmed that a majority still follows it. The call then waits until the local copy has
+// reached that index. One request is in flight at a time, and serves all calls that arrived before
+// that request was sent.
 //
 // # Connections
 //
@@ -87,51 +90,55 @@
 // describes the protocol. One connection carries appends and proposals, in order. A second
 // connection carries urgent messages, such as heartbeats, which must not wait behind appends. Raft
 // recovers from lost messages: a replica that lacks entries gets an append for each heartbeat that
-// it responds to. Reads of old entries are rationed, so that they do not delay heartbeats.
+// it responds to. Reads of old entries are rationed, so that those reads do not delay heartbeats.
 //
 // A replica that needs entries that the log no longer has is sent a snapshot of the whole state
-// over a separate connection, while commits continue. It stores the snapshot next to its current
-// state. It passes the complete snapshot to raft only after it has applied all membership changes
-// that raft has handed out. The leader keeps the log entries after the snapshot for another 30 s.
-// After a failed transfer, the leader backs off for between 0.5 s and 16 s.
+// over a separate connection, while commits continue. The receiving replica stores the snapshot
+// next to its current state. The replica passes the complete snapshot to raft only after applying
+// all membership changes that raft has handed out. The leader keeps the log entries after the
+// snapshot for another 30 s. After a failed transfer, the leader backs off for between 0.5 s and
+// 16 s.
 //
-// When a leader's process ends, its connections close, and its followers immediately take turns to
-// campaign. A leader that merely goes silent is detected later, by the election timeout. That
-// timeout is suspended while a replica waits for its own sync.
+// When a leader's process ends, the leader's connections close, and the followers immediately take
+// turns to campaign. A leader that merely goes silent is detected later, by the election timeout.
+// That timeout is suspended while a replica waits for its own sync.
 //
 // # Failure modes
 //
-//   - A replica has been unable to commit for 2 s: Failing reports that it cannot reach a
-//     majority or cannot write to its disk. Other nodes may then serve its shards.
+//   - A replica has been unable to commit for 2 s: Failing reports that the replica cannot reach a
+//     majority or cannot write to its disk. Other nodes may then serve the shards of that
+//     replica's node.
 //   - There is no majority: after Options.Patience, a commit that never reached a leader is
 //     Refused and will never be written. Any other commit is Unclear. Raises, confirmations
 //     and reads that need a barrier fail with ErrNoMajority.
-//   - A write fails or hangs: it is retried until it succeeds. In the meantime, the replica
-//     acknowledges and applies nothing, and transfers the leadership if it is the leader. The same
-//     happens after 4 s if the log can be written but the state database cannot.
+//   - A write fails or hangs: the write is retried until it succeeds. In the meantime, the replica
+//     acknowledges and applies nothing, and transfers the leadership if it is the leader. The
+//     replica behaves in the same way after 4 s if the log can be written but the state database
+//     cannot.
 //   - Disks are full: while a majority of the voters have no space beyond the reserve, commits
 //     are Refused with ErrDiskFull. Raises and reads continue.
 //   - A checksum in the log or the state database does not match, or a table is missing or
-//     truncated: the replica stops with ErrCorrupt, and Renew rebuilds it from the others. If
-//     only lagging replicas need the corrupt entries, they get a snapshot instead.
+//     truncated: the replica stops with ErrCorrupt, and Renew rebuilds the replica from the other
+//     replicas. If only lagging replicas need the corrupt entries, the lagging replicas get a
+//     snapshot instead.
 //   - The log contradicts the other replicas, or has entries from a later release: the replica
-//     stops with ErrStopped. Reopen restarts it on the same directory.
+//     stops with ErrStopped. Reopen restarts the replica on the same directory.
 //
 // # Goroutines
 //
 // One goroutine owns the raft state (core). The core has no I/O and no clock, so tests can run a
-// whole group step by step. A second goroutine writes the log and a third applies entries; each
-// handles one piece of work at a time.
+// whole group step by step. A second goroutine writes the log and a third applies entries; each of
+// the two handles one piece of work at a time.
 //
 // # Bounds
 //
 //   - A batch, like a log entry, is limited to 16 MiB. A larger commit is split into several
 //     entries.
-//   - A replica holds at most 256 MiB of pending proposals. Further ones are refused with
+//   - A replica holds at most 256 MiB of pending proposals. Further proposals are refused with
 //     ErrOverloaded.
 //   - At most 64 MiB are in flight to each other replica, and at most 16 MiB are applied at a
-//     time. A replica that accepts no data for 10 s is disconnected; it does not delay the
-//     others.
+//     time. A replica that accepts no data for 10 s is disconnected; such a replica does not delay
+//     the other replicas.
 //
 // Tests choose smaller bounds with Options.Limits, and compare replicas with Audit.
 package replicated

@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// A raft log entry starts with a header that gives its kind and its proposer:
+// A raft log entry starts with a header that gives the entry's kind and proposer:
 //
 //	0  1  'C' for a commit, 'R' for a raise
 //	1  8  origin: a random number that identifies the proposing process

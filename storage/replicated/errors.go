@@ -31,11 +31,12 @@ var (
 	// ErrDiskFull means that too few voters have free disk space.
 	ErrDiskFull = failure.NewCause(failure.Overloaded, "replicated: the disks of too many replicas are full")
 	// ErrStopped means that this replica has stopped, because its data is corrupt or its log
-	// contradicts the other replicas. The error that wraps it gives the reason.
+	// contradicts the other replicas. The error that wraps ErrStopped gives the reason.
 	ErrStopped = failure.NewCause(failure.StoreUnavailable, "replicated: this replica has stopped")
 	// ErrOldFolder is the reason for ErrStopped if the directory is an old copy: the leader knows
 	// that the replica had acknowledged more entries than the directory contains. The replica must
-	// never vote again. It must be replaced by a new one, which gets its data from the others.
+	// never vote again. The replica must be replaced by a new replica, which gets its data from
+	// the rest of the group.
 	ErrOldFolder = errors.New("replicated: the data directory is an old copy that lacks entries this replica has acknowledged")
 	// ErrCorrupt is the reason for ErrStopped if the data is corrupt. The message names the file.
 	ErrCorrupt = files.ErrCorrupt

@@ -17,8 +17,8 @@ const (
 	// The delay after a failed transfer doubles from minFillPause to maxFillPause, because each
 	// attempt costs the leader a checkpoint.
 	minFillPause, maxFillPause = 500 * time.Millisecond, 16 * time.Second
-	// durableTimeout is how long a replica may take to make a snapshot durable after receiving all
-	// of it.
+	// durableTimeout is how long a replica may take to make a snapshot durable after receiving the
+	// whole snapshot.
 	durableTimeout = time.Minute
 	// catchUpTime is how long the log entries after a snapshot are kept once the snapshot has been
 	// delivered.
@@ -43,7 +43,7 @@ func (t *transport) fill(m *raftpb.Message) {
 			status = raft.SnapshotFailure
 			t.log.Info("sending snapshot failed", slog.Uint64("member", to), slog.Any("err", err))
 		}
-		t.group.sleep(t.nextFillPause(to, err)) // this delays the next attempt, because raft waits for ReportSnapshot
+		t.group.sleep(t.nextFillPause(to, err)) // sleeping here delays the next attempt, because raft waits for ReportSnapshot
 		t.mu.Lock()
 		delete(t.filling, to)
 		t.mu.Unlock()
@@ -63,7 +63,7 @@ func (t *transport) nextFillPause(member uint64, err error) time.Duration {
 	return t.fillPause[member]
 }
 
-// sendImage sends a snapshot and waits until the replica has accepted it.
+// sendImage sends a snapshot and waits until the replica has accepted the snapshot.
 func (t *transport) sendImage(m *raftpb.Message) error {
 	f, err := t.open(context.Background(), connKey{m.GetTo(), carriesImage})
 	if err != nil {
@@ -92,7 +92,7 @@ func (t *transport) sendImage(m *raftpb.Message) error {
 	return nil
 }
 
-// writeImage writes the raft message m, followed by the snapshot that it announces.
+// writeImage writes the raft message m, followed by the snapshot that m announces.
 func writeImage(f *frames, m *raftpb.Message, i image) error {
 	// The image reflects the current state, which may be newer than the snapshot that raft asked
 	// for.
@@ -122,7 +122,7 @@ func writeImage(f *frames, m *raftpb.Message, i image) error {
 	return f.w.Flush()
 }
 
-// takeImage receives a snapshot, and passes it to raft once it is complete.
+// takeImage receives a snapshot, and passes the snapshot to raft once all of it has arrived.
 func (t *transport) takeImage(f *frames, from uint64) error {
 	m, err := f.readMessage()
 	if err != nil {

@@ -58,7 +58,7 @@ func (d plantedDisk) Apply(index, term uint64, e *effects) error {
 var shortLog = Limits{TailBytes: 100, LogFileBytes: 1, LogKeepBytes: 1}
 
 // TestImageFails checks that a leader backs off between failed snapshot transfers, and that the
-// replica catches up once one succeeds.
+// replica catches up once a transfer succeeds.
 func TestImageFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -82,7 +82,7 @@ func TestImageFails(t *testing.T) {
 }
 
 // TestLogKeptAfterImage commits while a replica installs a snapshot. The leader's log must keep
-// those entries, or the replica would need one snapshot after another.
+// the entries of those commits, or the replica would need one snapshot after another.
 func TestLogKeptAfterImage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -124,7 +124,8 @@ func TestLogKeptAfterImage(t *testing.T) {
 }
 
 // TestCutBehindRaft makes a checkpoint end in the middle of a batch of entries that are applied
-// together. Raft considers none of them applied yet, and reads them again before it campaigns.
+// together. Raft considers none of those entries applied yet, and reads the entries again before
+// it campaigns.
 func TestCutBehindRaft(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -136,8 +137,8 @@ func TestCutBehindRaft(t *testing.T) {
 		g.raise(leader, 1, 1)
 		pass(time.Second)
 
-		// The follower saves each entry in a separate file, and learns only later that they are
-		// committed.
+		// The follower saves each entry in a separate file, and learns only later that the entries
+		// are committed.
 		group, known := g.stores[leader].group, g.stores[leader].disk.Applied()
 		send := group.send
 		group.do(func(*core) {

@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// TestWindowFull fills the window of appends to a follower that cannot acknowledge them. The
-// follower must catch up afterwards, so that the group survives the loss of the third replica.
+// TestWindowFull fills the window of appends to a follower that cannot acknowledge the appends.
+// The follower must catch up afterwards, so that the group survives the loss of the third replica.
 func TestWindowFull(t *testing.T) {
 	t.Parallel()
 	for name, interrupt := range map[string]func(g *trio, leader, follower int){
@@ -105,9 +105,9 @@ func TestSlowElection(t *testing.T) {
 	}
 }
 
-// TestWaking lets a follower that has missed much of the log respond to many heartbeats at once,
-// as a process does after being suspended. For each response, raft reads entries from the log to
-// build an append, and the leader sends no heartbeats in the meantime, so the reads must be
+// TestWaking lets a follower that has missed much of the log respond to many heartbeats in a
+// burst, as a process does after being suspended. For each response, raft reads entries from the
+// log to build an append, and the leader sends no heartbeats in the meantime, so the reads must be
 // limited.
 func TestWaking(t *testing.T) {
 	t.Parallel()

@@ -13,8 +13,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// group runs a core. One goroutine owns the core, one writes the raft log, and one applies
-// entries.
+// group runs a core. One goroutine owns the core, a second writes the raft log, and a third
+// applies entries.
 type group struct {
 	// origin is a random number that identifies this process.
 	origin  uint64
@@ -30,25 +30,26 @@ type group struct {
 	messages  chan *raftpb.Message
 	proposals chan *proposal
 	barriers  chan *barrier
-	// calls carries functions to run on the goroutine that owns the core.
+	// The channel calls carries functions to run on the goroutine that owns the core.
 	calls chan func(*core)
 
 	toSave, saved    chan *save
 	toApply, applied chan *applying
 	applying         bool
-	// stuck counts the ticks that the current save has taken. The replica counts as failing once a
-	// save has taken failingTicks ticks, or once it has had no majority for that long.
+	// The field stuck counts the ticks that the current save has taken. The replica counts as
+	// failing once a save has taken the number of ticks in failingTicks, or once the replica has
+	// had no majority for that long.
 	stuck, failingTicks int
-	// stalled counts the ticks during which entries were waiting to be applied but the applied
-	// index stayed at stalledAt. Its limit is twice failingTicks, because a backup normally delays
-	// entries for the duration of one checkpoint.
+	// The field stalled counts the ticks during which entries were waiting to be applied but the
+	// applied index stayed at stalledAt. The limit for this count is twice failingTicks, because a
+	// backup normally delays entries for the duration of one checkpoint.
 	stalled   int
 	stalledAt uint64
 	failing   atomic.Pointer[error]
 	// diskErr is the error from the last disk write, or nil if that write succeeded.
 	diskErr atomic.Pointer[error]
 
-	// quit is closed to stop all goroutines, and err gives the reason.
+	// The channel quit is closed to stop all goroutines, and err gives the reason.
 	quit     chan struct{}
 	stopping sync.Once
 	err      error
@@ -63,7 +64,7 @@ const (
 	// stuckTicks is how long a save may take before a leader hands over the leadership.
 	stuckTicks = 2 * electionTicks
 	// failingAfter is how long a replica may be unable to commit before it reports that it is
-	// failing. Electing a new leader takes less time than that.
+	// failing. Electing a new leader takes less time than failingAfter.
 	failingAfter = 2 * time.Second
 )
 
@@ -99,7 +100,8 @@ func (g *group) start(tick time.Duration) {
 	})
 }
 
-// stop tells all goroutines to exit, with err as the reason. Use g.running to wait for them.
+// stop tells all goroutines to exit, with err as the reason. Use g.running to wait for the
+// goroutines to exit.
 func (g *group) stop(err error) {
 	g.stopping.Do(func() {
 		g.err = err
@@ -155,8 +157,8 @@ func (g *group) run(tick time.Duration) {
 // next hands out pending work or handles one event. It returns false when the group stops.
 func (g *group) next(tick <-chan time.Time) bool {
 	// A nil channel is never ready. Leaving these channels nil limits the work in progress to one
-	// save and one batch of entries to apply. It also prevents entries from being applied while a
-	// snapshot is being installed.
+	// save and one batch of entries to apply. Leaving a channel nil also prevents entries from
+	// being applied while a snapshot is being installed.
 	var toSave chan *save
 	var s *save
 	if c := g.core; !c.saving && len(c.saves) > 0 {
@@ -240,7 +242,7 @@ func (g *group) propose(p *proposal) {
 	}
 }
 
-// saveAll performs raft's saves, retrying each one until it succeeds.
+// saveAll performs raft's saves, retrying each save until it succeeds.
 func (g *group) saveAll() {
 	for {
 		select {
@@ -306,7 +308,8 @@ func (g *group) apply(a *applying) bool {
 	return true
 }
 
-// persist retries the given function until it succeeds. It returns false if the group stops first.
+// persist retries the given function until it succeeds. The result is false if the group stops
+// first.
 func (g *group) persist(what string, do func() error) bool {
 	for pause := minRetry; ; pause = min(2*pause, maxRetry) {
 		err := do()
@@ -322,7 +325,7 @@ func (g *group) persist(what string, do func() error) bool {
 	}
 }
 
-// sleep waits for d. It returns false if the group stops first.
+// sleep waits for d. The result is false if the group stops first.
 func (g *group) sleep(d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -353,8 +356,8 @@ func (g *group) changeMembers(change *raftpb.ConfChangeV2) *raftpb.ConfState {
 	return members
 }
 
-// ask runs the given function on the goroutine that owns the core, and returns its result. ok is
-// false if the group has stopped.
+// ask runs the given function on the goroutine that owns the core, and returns that function's
+// result. ok is false if the group has stopped.
 func ask[T any](g *group, call func(*core) T) (result T, ok bool) {
 	done := make(chan T, 1)
 	if !g.do(func(c *core) { done <- call(c) }) {
@@ -368,11 +371,11 @@ func ask[T any](g *group, call func(*core) T) (result T, ok bool) {
 	}
 }
 
-// do passes a function to the goroutine that owns the core. It returns false if the group has
-// stopped.
+// The method named "do" passes a function to the goroutine that owns the core. The result is false
+// if the group has stopped.
 func (g *group) do(call func(*core)) bool { return hand(g, g.calls, call) }
 
-// hand sends v to one of the group's goroutines. It returns false if the group stops first.
+// hand sends v to one of the group's goroutines. The result is false if the group stops first.
 func hand[T any](g *group, to chan<- T, v T) bool {
 	select {
 	case to <- v:
@@ -382,7 +385,7 @@ func hand[T any](g *group, to chan<- T, v T) bool {
 	}
 }
 
-// wait calls handOver to submit work to the group, and then waits until the channel done is
+// wait calls handOver to submit work to the group, and then waits until the given channel is
 // closed.
 func (g *group) wait(ctx context.Context, handOver func() bool, done <-chan struct{}) error {
 	if handOver() {

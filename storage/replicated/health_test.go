@@ -11,16 +11,16 @@ import (
 )
 
 // TestFailing checks that a replica that cannot commit reports a failure after 2 s, and that the
-// other replicas report none.
+// other replicas report no failure.
 func TestFailing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := startTrio(t, Options{})
 		leader := g.leader()
 		g.raise(leader, 1, 1)
-		// within checks that the given replica starts failing with the expected error after 2 to
-		// 3 s, and that no other replica fails within 5 s. An index of -1 means that no replica
-		// may fail.
+		// This function checks that the given replica starts failing with the expected error after
+		// 2 to 3 s, and that no other replica fails within 5 s. An index of -1 means that no
+		// replica may fail.
 		within := func(when string, own int, want error) {
 			t.Helper()
 			for began := time.Now(); time.Since(began) < 5*time.Second; time.Sleep(100 * time.Millisecond) {
@@ -107,7 +107,7 @@ func TestStatesStall(t *testing.T) {
 	})
 }
 
-// TestClock checks that Clock returns the median of three clocks, whichever one is wrong, and
+// TestClock checks that Clock returns the median of three clocks, whichever clock is wrong, and
 // fails without a majority.
 func TestClock(t *testing.T) {
 	t.Parallel()
@@ -162,8 +162,8 @@ func TestReasons(t *testing.T) {
 	})
 }
 
-// TestVotersGone replaces two of three disks at once. The remaining replica must report that
-// waiting will not help.
+// TestVotersGone replaces two of three disks at the same time. The remaining replica must report
+// that waiting will not help.
 func TestVotersGone(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

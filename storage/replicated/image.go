@@ -18,7 +18,7 @@ import (
 
 // An image is a sequence of pieces. Each piece has its length (4 bytes), the CRC-32C of its
 // content (4 bytes) and a payload of rows and records. The last piece contains only an end entry.
-// Pebble verifies its checksums when the records are read, so corrupt records are never sent.
+// Pebble verifies its own checksums when the records are read, so corrupt records are never sent.
 const (
 	pieceHeader = 8
 	maxPiece    = 1 << 30
@@ -143,7 +143,7 @@ type dirReceived struct {
 	d    *dirDisk
 	meta *raftpb.SnapshotMetadata
 	// decided means that the image has been renamed to arrivedDir, where the next start would find
-	// it.
+	// the image.
 	decided bool
 	close   sync.Once
 }
@@ -272,7 +272,8 @@ func (d *dirDisk) install(after entryID) error {
 	return nil
 }
 
-// moveArrived makes the image in arrivedDir the state database, unless that has already happened.
+// moveArrived makes the image in arrivedDir the state database, unless the image has already been
+// moved.
 func (d *dirDisk) moveArrived() error {
 	fs := d.o.fs
 	if _, err := fs.Stat(d.o.path(arrivedDir)); err != nil {

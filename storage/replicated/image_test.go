@@ -14,8 +14,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// filled runs a workload on a rig. It returns the rig, an image of its disk, and a copy of the
-// model at that point.
+// The helper filled runs a workload on a rig. It returns the rig, an image of the rig's disk, and
+// a copy of the model at that point.
 func filled(t *testing.T, seed uint64, steps int) (*diskRig, image, *memDisk) {
 	t.Helper()
 	r, err := newDiskRig(seed, 7)
@@ -57,7 +57,7 @@ func newcomer(t *testing.T, model *memDisk) *diskRig {
 }
 
 // TestImage transfers an image while commits continue, and checks that the receiver can continue
-// from it.
+// from the image.
 func TestImage(t *testing.T) {
 	t.Parallel()
 	from, i, then := filled(t, 1, 200)

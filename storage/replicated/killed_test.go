@@ -17,7 +17,7 @@ import (
 
 // hardware is the part of a replica that survives a crash of its machine.
 type hardware interface {
-	// open returns the disk as the next process finds it.
+	// open returns the disk in the state in which the next process would find it.
 	open(tb testing.TB) disk
 	// crash loses the data that was not synced.
 	crash()
@@ -41,8 +41,8 @@ func founders(tb testing.TB, n int, dirs bool) []hardware {
 	return machines
 }
 
-// TestAllKilled kills all replicas at once under load, twenty times. Every acknowledged commit
-// must survive.
+// TestAllKilled kills all replicas at the same time under load, twenty times. Every acknowledged
+// commit must survive.
 func TestAllKilled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -50,11 +50,12 @@ func TestAllKilled(t *testing.T) {
 	})
 }
 
-// load commits to every shard, as its owner, until the replicas are killed.
+// load commits to every shard, as the shard's owner, until the replicas are killed.
 type load struct {
 	*testing.T
 	stores []*Store
-	// dead is set before anything is killed. Results that callers get after that do not count.
+	// The flag dead is set before anything is killed. Results that callers get after the flag is
+	// set do not count.
 	dead  atomic.Bool
 	total atomic.Int64
 	// acked and tried are the last acknowledged and the last attempted value of each shard.
@@ -98,7 +99,8 @@ func killAll(t *testing.T, machines []hardware, rounds int) {
 	t.Logf("the last values are %v", l.acked)
 }
 
-// own takes over a shard on one of the replicas, checks its contents, and commits.
+// The method named "own" takes over a shard on one of the replicas, checks the shard's contents,
+// and commits.
 func (l *load) own(shard uint32, epoch uint64, most int64, enough chan<- struct{}) {
 	s := l.stores[(uint64(shard)+epoch)%uint64(len(l.stores))]
 	r, err := s.Raise(l.Context(), []storage.Raise{{Shard: shard, Epoch: epoch}})

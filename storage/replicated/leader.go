@@ -11,15 +11,16 @@ import (
 // This file decides when a replica campaigns or resigns, and tracks the current leader.
 
 // tickElection advances raft's clock and the countdown to this replica's turn to campaign. While
-// there is no leader, both stop advancing during a save. The reason is that a vote counts only
-// once it is synced, and a new campaign would cancel the campaign that is waiting for that sync.
+// there is no leader, the clock and the countdown stop advancing during a save. The reason is that
+// a vote counts only once it is synced, and a new campaign would cancel the campaign that is
+// waiting for that sync.
 func (c *core) tickElection() {
 	if c.leader == raft.None && c.saving {
 		return
 	}
 	c.raw.Tick()
 	if c.turn--; c.turn == 0 && c.leader == raft.None {
-		c.turn = turnsTicks // try again later: the others may not know yet that the leader is gone
+		c.turn = turnsTicks // try again later: the other replicas may not know yet that the leader is gone
 		if err := c.raw.Campaign(); err != nil {
 			c.log.Debug("campaign not started", slog.Any("err", err))
 		}
@@ -33,7 +34,7 @@ func (c *core) lead(term, leader uint64) {
 	}
 	if term != c.term {
 		c.admissions = admissions{}
-		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts another one
+		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts another election
 	}
 	c.heard, c.since = map[uint64]int{}, c.age
 	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
@@ -50,8 +51,8 @@ func (c *core) lead(term, leader uint64) {
 	c.term, c.leader = term, leader
 }
 
-// gone is called when a replica's process appears to have ended. If that replica was the leader,
-// its followers take turns to campaign without waiting for the election timeout.
+// The method gone is called when a replica's process appears to have exited. If that replica was
+// the leader, its followers take turns to campaign without waiting for the election timeout.
 func (c *core) gone(member uint64) {
 	if member != c.leader {
 		return
@@ -68,8 +69,8 @@ func (c *core) gone(member uint64) {
 	})
 }
 
-// resign transfers the leadership to the reachable voter with the longest log. It returns false if
-// this replica is not the leader or there is no such voter.
+// resign transfers the leadership to the reachable voter with the longest log. The result is false
+// if this replica is not the leader or there is no such voter.
 func (c *core) resign() bool {
 	if c.leader != c.self {
 		return false

@@ -19,8 +19,8 @@ type Limits struct {
 	// InflightMessages and InflightBytes limit the unacknowledged appends to each replica. The
 	// defaults are 256 and 64 MiB.
 	InflightMessages, InflightBytes uint32
-	// AppendBytes limits the size of an append with more than one entry. The default is 1 MiB. It
-	// is capped at InflightBytes.
+	// AppendBytes limits the size of an append with more than one entry. The default is 1 MiB. The
+	// value is capped at InflightBytes.
 	AppendBytes uint32
 	// ApplyBytes limits the total size of the entries that are applied together, unless a single
 	// entry is larger. The default is 16 MiB.

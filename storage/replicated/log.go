@@ -36,12 +36,12 @@ const (
 )
 
 // entryLog is the raft log, stored in journal files. Each save is a frame, which is synced before
-// the next one is written. Recent and unapplied entries are kept in memory. Older entries are read
-// from the files, using a sparse index of marks to find the frame to start at.
+// the next frame is written. Recent and unapplied entries are kept in memory. Older entries are
+// read from the files, using a sparse index of marks to find the frame to start at.
 //
 // After a failed write or sync, the next save first copies the last file. Reads of that file still
-// succeed from the page cache, but it is unknown how much of it is on disk. For the same reason,
-// the last file is also copied at every start.
+// succeed from the page cache, but it is unknown how much of the file is on disk. For the same
+// reason, the last file is also copied at every start.
 type entryLog struct {
 	o         logOptions
 	directory *journal.Directory
@@ -52,9 +52,11 @@ type entryLog struct {
 	buf     []byte
 
 	mu sync.Mutex
-	// hard is the latest hard state. It has been saved, or will be saved with the next entries.
+	// The field hard is the latest hard state. That state has been saved, or will be saved with
+	// the next entries.
 	hard hardState
-	// base is the last entry that has been dropped, and last is the last entry in the log.
+	// The field base is the last entry that has been dropped, and the field last is the last entry
+	// in the log.
 	base, last entryID
 	// terms holds the first entry of each term after base, in order.
 	terms []entryID
@@ -64,22 +66,24 @@ type entryLog struct {
 	recent     []*raftpb.Entry
 	recentSize int64
 	applied    uint64
-	// held lists the indexes of open snapshots; the entries after them are kept.
+	// The field held lists the indexes of open snapshots; the entries after those indexes are
+	// kept.
 	held []uint64
 }
 
-// logFile is one file of the log. Its field last identifies the entry that precedes the file's
-// first entry.
+// logFile is one file of the log. Its field named "last" identifies the entry that precedes the
+// file's first entry.
 type logFile struct {
 	journal.File
 
 	last entryID
-	// size and next are the offset and the sequence number that follow the last synced frame.
+	// The fields size and next are the offset and the sequence number that follow the last synced
+	// frame.
 	size int64
 	next uint64
 }
 
-// mark records that all entries from index onward are in this frame or later ones.
+// mark records that all entries from index onward are in this frame or later frames.
 type mark struct {
 	index uint64
 	file  *logFile
@@ -93,7 +97,7 @@ func newLog(directory *journal.Directory, o logOptions, log *slog.Logger, hard h
 	return l, l.begin(hard, after)
 }
 
-// begin replaces the log with an empty one that starts after the given entry.
+// begin replaces the log with an empty log that starts after the given entry.
 func (l *entryLog) begin(hard hardState, after entryID) error {
 	h := journal.Header{Rewritten: true, Number: 1, First: 1}
 	l.mu.Lock()
@@ -121,8 +125,8 @@ func (l *entryLog) begin(hard hardState, after entryID) error {
 	return nil
 }
 
-// restart is like begin, for an entry that is known to be committed. It keeps the term and the
-// vote.
+// restart is like begin, for an entry that is known to be committed. The new log keeps the term
+// and the vote.
 func (l *entryLog) restart(after entryID) error {
 	l.mu.Lock()
 	hard := l.hard
@@ -149,7 +153,7 @@ func (l *entryLog) addFile(f journal.File, after entryID) *logFile {
 	return file
 }
 
-// truncate forgets the entries after the given one. l.mu must be held.
+// truncate forgets the entries after the given entry. l.mu must be held.
 func (l *entryLog) truncate(last entryID) {
 	for n := len(l.terms); n > 0 && l.terms[n-1].index > last.index; n-- {
 		l.terms = l.terms[:n-1]
@@ -166,7 +170,7 @@ func (l *entryLog) truncate(last entryID) {
 
 func entrySize(e *raftpb.Entry) int64 { return int64(len(e.GetData())) + entryOverhead }
 
-// add registers the entries stored in the frame at off. l.mu must be held.
+// add registers the entries stored in the frame at the given offset. l.mu must be held.
 func (l *entryLog) add(entries []*raftpb.Entry, file *logFile, off int64, seq uint64) error {
 	first := entries[0].GetIndex()
 	if first <= l.base.index || first > l.last.index+1 {
@@ -189,7 +193,7 @@ func (l *entryLog) add(entries []*raftpb.Entry, file *logFile, off int64, seq ui
 	return nil
 }
 
-// termOf returns the term of an entry between base and last. l.mu must be held.
+// termOf returns the term of an entry between l.base and l.last. l.mu must be held.
 func (l *entryLog) termOf(index uint64) uint64 { return termAmong(l.terms, l.base, index) }
 
 func termAmong(terms []entryID, base entryID, index uint64) uint64 {
@@ -203,7 +207,8 @@ func termAmong(terms []entryID, base entryID, index uint64) uint64 {
 
 // forget drops applied entries from memory if the cache is too large. Dropping requires copying
 // the remaining entries, so forget does nothing until a quarter of the cached entries have been
-// applied. This matters right after a start, when none have been applied. l.mu must be held.
+// applied. That threshold matters right after a start, when no entries have been applied. l.mu
+// must be held.
 func (l *entryLog) forget() {
 	if l.recentSize <= l.o.recentBytes || l.recent[len(l.recent)/4].GetIndex() > l.applied {
 		return
@@ -258,9 +263,9 @@ func (l *entryLog) save(hard hardState, entries []*raftpb.Entry, sync bool) erro
 	}
 }
 
-// ready ensures that there is a file to write to. After a failure, it copies the last file. It
-// starts a new file if the current one is large enough, or if the new entries replace entries in
-// an earlier file.
+// The method ready ensures that there is a file to write to. After a failure, the method copies
+// the last file. The method starts a new file if the current file is large enough, or if the new
+// entries replace entries in an earlier file.
 func (l *entryLog) ready(hard hardState, last entryID, entries []*raftpb.Entry) error {
 	if l.journal == nil {
 		if err := l.renew(); err != nil {
@@ -325,7 +330,7 @@ func (l *entryLog) write(hard hardState, entries []*raftpb.Entry, size int) erro
 	return l.add(entries, file, off, seq)
 }
 
-// fail abandons the current file. Its contents are copied before anything else is written.
+// fail abandons the current file. The file's contents are copied before anything else is written.
 func (l *entryLog) fail() {
 	if l.journal != nil {
 		_ = l.journal.Close()
@@ -333,7 +338,8 @@ func (l *entryLog) fail() {
 	}
 }
 
-// renew copies the synced part of the last file to a new file, and continues writing there.
+// renew copies the synced part of the last file to a new file, and continues writing to the new
+// file.
 func (l *entryLog) renew() error {
 	l.mu.Lock()
 	old := l.files[len(l.files)-1]
@@ -364,13 +370,14 @@ func (l *entryLog) renew() error {
 	l.mu.Lock()
 	old.File = next.File()
 	l.mu.Unlock()
-	// If this fails, the file is never read again, and a later drop deletes it.
+	// If the removal fails, the file is never read again, and a later call to drop deletes the
+	// file.
 	_ = l.directory.FS.Remove(path)
 	return nil
 }
 
-// hold keeps the entries after index until release is called, unless the log grows beyond heldPart
-// times keepBytes.
+// hold keeps the entries after index until release is called, unless the log grows beyond the size
+// heldPart * keepBytes.
 func (l *entryLog) hold(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -387,16 +394,16 @@ func (l *entryLog) release(index uint64) {
 
 const heldPart = 4
 
-// drop deletes the oldest files until the log's size is within the limit keep. It deletes only
-// files whose entries are durable in the state database. The argument flushed is the index of the
-// last such entry.
+// drop deletes the oldest files until the log's size is within the limit in the argument keep. The
+// method deletes only files whose entries are durable in the state database. The argument flushed
+// is the index of the last such entry.
 func (l *entryLog) drop(flushed uint64, keep int64) {
 	if first := l.cut(flushed, keep); first > 0 {
 		l.directory.Drop(first)
 	}
 }
 
-// cut forgets the files that entryLog.drop should delete. It returns the number of the first
+// cut forgets the files that entryLog.drop should delete. The result is the number of the first
 // remaining file, or 0 if there is nothing to delete.
 func (l *entryLog) cut(flushed uint64, keep int64) uint64 {
 	l.mu.Lock()

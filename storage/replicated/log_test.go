@@ -268,8 +268,8 @@ func TestLongBacklog(t *testing.T) {
 }
 
 // TestCrashBehindANewFile models a follower that receives entries together with their commit
-// index, and crashes after starting a new file for them. The commit index in that file must not
-// make raft treat unwritten entries as committed.
+// index, and crashes after starting a new file for those entries. The commit index in that file
+// must not make raft treat unwritten entries as committed.
 func TestCrashBehindANewFile(t *testing.T) {
 	t.Parallel()
 	r, err := newLogRig(1, nil)

@@ -16,9 +16,9 @@ import (
 //	25  8  'S': index of the first entry, 0 for none; 'F': index of the last entry before the file
 //	33  8  'F': term of that entry
 //
-// The entries fill the rest of the frame. Each has its type (1 byte), its term and data length as
-// uvarints, and its data. These entries replace any earlier entries with the same or higher
-// indexes.
+// The entries fill the rest of the frame. Each entry consists of its type (1 byte), its term and
+// data length as uvarints, and its data. These entries replace any earlier entries with the same
+// or higher indexes.
 const (
 	frameSave = 'S'
 	frameFile = 'F'
@@ -99,8 +99,8 @@ func decodeEntries(b []byte, index uint64) (entries []*raftpb.Entry, err error) 
 // logFrame is a decoded frame. The entries' data aliases the encoded frame.
 type logFrame struct {
 	hard hardState
-	// begins means that the frame starts a file. The field last then identifies the entry that
-	// precedes the file's first entry.
+	// The flag begins means that the frame starts a file. The field named "last" then identifies
+	// the entry that precedes the file's first entry.
 	begins  bool
 	last    entryID
 	entries []*raftpb.Entry

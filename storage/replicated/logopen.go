@@ -12,9 +12,9 @@ import (
 
 // This file reads the log back from its files at startup.
 
-// openLog opens the log of a replica whose state database is at position. The entries after
-// position must be intact. If an earlier entry is corrupt, openLog discards the log up to the
-// corruption, because only lagging replicas would need that part.
+// openLog opens the log of a replica whose state database is at the given position. The entries
+// after that position must be intact. If an earlier entry is corrupt, openLog discards the log up
+// to the corruption, because only lagging replicas would need that part.
 func openLog(directory *journal.Directory, o logOptions, log *slog.Logger, position uint64) (*entryLog, error) {
 	l, damage, err := readLog(directory, o, log, position)
 	if err != nil {
@@ -31,8 +31,8 @@ func openLog(directory *journal.Directory, o logOptions, log *slog.Logger, posit
 	return l, l.renew()
 }
 
-// readLog reads all log files. If it had to discard a corrupt file and the files before it, the
-// result damage gives the reason.
+// readLog reads all log files. If readLog had to discard a corrupt file and all earlier files, the
+// result named "damage" gives the reason.
 func readLog(directory *journal.Directory, o logOptions, log *slog.Logger, position uint64) (l *entryLog, damage, err error) {
 	l = &entryLog{o: o, directory: directory, log: log, applied: position}
 	directory.Clear(nil)
@@ -68,8 +68,8 @@ func readLog(directory *journal.Directory, o logOptions, log *slog.Logger, posit
 	return l, damage, nil
 }
 
-// replay reads one file. The argument until is the first sequence number of the next file, or 0
-// for the last file.
+// replay reads one file. The argument named "until" is the first sequence number of the next file,
+// or 0 for the last file.
 func (l *entryLog) replay(f journal.File, until uint64) error {
 	data, err := files.Read(l.directory.FS, f.Path, -1)
 	if err != nil {

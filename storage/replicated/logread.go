@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/storage/internal/journal"
 )
 
-// This file serves raft's reads: recent entries from memory, and older ones from the files.
+// This file serves raft's reads: recent entries from memory, and older entries from the files.
 
 // lastIndex, firstIndex, term and entries implement the corresponding methods of raft.Storage.
 func (l *entryLog) lastIndex() uint64 {
@@ -38,7 +38,7 @@ func (l *entryLog) term(index uint64) (uint64, error) {
 }
 
 // entries returns consecutive entries from lo, up to but not including hi. It may return fewer
-// than requested.
+// entries than requested.
 func (l *entryLog) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	for {
 		l.mu.Lock()
@@ -85,7 +85,8 @@ type search struct {
 	lo, hi uint64
 	mark   mark
 	file   journal.File
-	// terms and base distinguish a current entry from an earlier one that it replaced.
+	// The fields terms and base distinguish a current entry from a replaced entry with the same
+	// index.
 	terms []entryID
 	base  entryID
 }
@@ -101,7 +102,7 @@ func (l *entryLog) find(lo, hi uint64) search {
 	return search{lo: lo, hi: hi, mark: l.marks[i], file: l.marks[i].file.File, terms: slices.Clone(l.terms), base: l.base}
 }
 
-// read returns as many entries from lo onward as maxSize allows, and at least one.
+// read returns as many entries from lo onward as maxSize allows, and at least one entry.
 func (s *search) read(directory *journal.Directory, maxSize uint64) (found []*raftpb.Entry, err error) {
 	r, err := directory.Read(s.file, s.mark.off, s.mark.seq)
 	if err != nil {

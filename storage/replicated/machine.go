@@ -10,8 +10,9 @@ import (
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 
-// machine is the replicated state machine, which turns committed entries into effects. Its
-// decisions depend only on the entries and the rows, so all replicas reach the same result.
+// machine is the replicated state machine, which turns committed entries into effects. The
+// machine's decisions depend only on the entries and the rows, so all replicas reach the same
+// result.
 type machine struct {
 	disk disk
 	// change applies a configuration change to raft and returns the new configuration, or nil if
@@ -19,7 +20,8 @@ type machine struct {
 	change func(*raftpb.ConfChangeV2) *raftpb.ConfState
 
 	effects effects
-	// changed holds, for each shard, the index of its row in effects.rows plus one, or 0.
+	// The field changed holds, for each shard, one plus the index of the shard's row in
+	// effects.rows, or 0 if the row is not in that list.
 	changed []int
 }
 
@@ -27,7 +29,7 @@ func newMachine(d disk, change func(*raftpb.ConfChangeV2) *raftpb.ConfState) *ma
 	return &machine{disk: d, change: change, changed: make([]int, d.Identity().shards)}
 }
 
-// outcome is the result of an entry. Only the entry's proposer needs it.
+// outcome is the result of an entry. Only the entry's proposer needs the outcome.
 type outcome struct {
 	header
 	verdicts []storage.Verdict
@@ -102,7 +104,8 @@ func (m *machine) raise(r *storage.Raise) storage.Raised {
 	} else {
 		now = m.disk.Row(r.Shard)
 	}
-	// Every granted request puts its row into the effects, even a retry that does not change it.
+	// Every granted request puts its row into the effects, even a retry that does not change the
+	// row.
 	granted, _ := r.Decide(now.epoch, now.incarnation)
 	if granted {
 		now.epoch, now.incarnation = r.Epoch, r.Incarnation

@@ -16,10 +16,11 @@ import (
 // up (filled) if it has every entry that was committed at the previous review.
 const checkTicks = 2 * electionTicks
 
-// membership is the state that the leader uses to decide which replicas hold a copy and which of
-// them vote.
+// membership is the state that the leader uses to decide which replicas hold a copy and which
+// replicas vote.
 type membership struct {
-	// wanted lists the replicas that belong to the cluster. It is nil until SetMembers is called.
+	// The field wanted lists the replicas that belong to the cluster. The list is nil until
+	// SetMembers is called.
 	wanted []uint64
 	// lostTicks is how long a voter may be unreachable before its vote goes to another replica.
 	lostTicks int
@@ -31,17 +32,18 @@ type membership struct {
 // Member describes one replica of the group.
 type Member struct {
 	ID uint64
-	// Votes and Leads give the replica's role. Votes is set for a new voter only once the group
-	// can rely on its vote.
+	// The fields Votes and Leads give the replica's role. Votes is set for a new voter only once
+	// the group can rely on its vote.
 	Votes, Leads bool
 	// Behind is the number of committed entries that the replica lacks, and Away is the time since
-	// it was last heard from. Only the leader knows these; on other replicas both are 0.
+	// the leader last heard from the replica. Only the leader knows these two values; on other
+	// replicas both fields are 0.
 	Behind uint64
 	Away   time.Duration
 }
 
-// Members returns the replicas of the group as this replica knows them, sorted by id. It returns
-// nil after Close.
+// Members returns the replicas of the group as far as this replica knows, sorted by id. Members
+// returns nil after Close.
 func (s *Store) Members() []Member {
 	members, _ := ask(s.group, func(c *core) []Member { return c.members(s.options.Tick) })
 	return members
@@ -73,8 +75,8 @@ type standing struct {
 	id uint64
 	// member is set if the replica is in the group, even if it is still catching up.
 	member, voter bool
-	// wanted is set if the replica belongs to the cluster. The flag lost is set if it has been
-	// unreachable for too long.
+	// The flag wanted is set if the replica belongs to the cluster. The flag lost is set if the
+	// replica has been unreachable for too long.
 	wanted, lost bool
 	// filled means that the replica has nearly all committed entries.
 	filled bool
@@ -106,8 +108,8 @@ var roles = map[raftpb.ConfChangeType]string{
 	raftpb.ConfChangeAddNode: "voter", raftpb.ConfChangeAddLearnerNode: "learner", raftpb.ConfChangeRemoveNode: "removed",
 }
 
-// checkMembership moves the group one step towards the wanted membership. The core calls it on
-// every tick.
+// checkMembership moves the group one step towards the wanted membership. The core calls this
+// method on every tick.
 func (c *core) checkMembership() {
 	ms := &c.membership
 	if ms.ticks++; ms.ticks < checkTicks || ms.wanted == nil {
@@ -122,8 +124,8 @@ func (c *core) checkMembership() {
 	ms.committed = now.GetCommit()
 	if len(now.Config.Voters[1]) > 0 {
 		// Raft proposes to leave a joint configuration only when it applies an entry, and that
-		// proposal may get dropped. Propose it again here. Raft ignores the duplicate if the first
-		// is still pending.
+		// proposal may get dropped. Repeat the proposal here. Raft ignores the duplicate if the
+		// first proposal is still pending.
 		_ = c.raw.ProposeConfChange(&raftpb.ConfChangeV2{})
 		return
 	}
@@ -160,9 +162,9 @@ func (c *core) standings(now *raft.Status) []standing {
 }
 
 // plan returns the next membership change. Every replica in the cluster gets a copy of the data.
-// Three replicas vote, or five if there are at least five, provided that enough replicas have
-// caught up. Votes are reassigned together, so that the number of voters stays odd, and no vote
-// goes to a replica that has not caught up. The standings must be sorted by id.
+// Three replicas vote, or five if the cluster has at least five replicas, provided that enough
+// replicas have caught up. Votes are reassigned together, so that the number of voters stays odd,
+// and no vote goes to a replica that has not caught up. The standings must be sorted by id.
 func plan(leader uint64, all []standing) []*raftpb.ConfChangeSingle {
 	var changes []*raftpb.ConfChangeSingle
 	change := func(what raftpb.ConfChangeType, id uint64) {

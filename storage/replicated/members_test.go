@@ -17,8 +17,8 @@ import (
 )
 
 // TestPlan describes each replica with letters: v is a voter, l a learner and n a new replica. A
-// suffix gives its state: "f" is caught up (filled), "x" is unreachable for too long, and "-" is
-// no longer in the cluster. The first replica is the leader.
+// suffix gives the replica's state: "f" is caught up (filled), "x" is unreachable for too long,
+// and "-" is no longer in the cluster. The first replica is the leader.
 func TestPlan(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ members, want string }{
@@ -46,7 +46,7 @@ func TestPlan(t *testing.T) {
 		{"vf vf vf vf vx", "l4 l5"},
 		{"vf vf vf vf v-", "l4 r5"},
 		{"vf vf vx vx v-", ""},
-		// A voter keeps its vote if no other replica can take it.
+		// A voter keeps its vote if no other replica can take the vote over.
 		{"vf vf v-", ""},
 		{"vf v- v-", ""},
 		{"vf vf vf l-", "r4"},
@@ -67,8 +67,8 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-// TestLostDirectory restarts a replica with an empty directory. It must catch up and take over its
-// predecessor's vote while commits continue.
+// TestLostDirectory restarts a replica with an empty directory. The new replica must catch up and
+// take over its predecessor's vote while commits continue.
 func TestLostDirectory(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -125,8 +125,8 @@ func TestLostDirectory(t *testing.T) {
 }
 
 // TestDirectoriesLostInTurn cuts the power and loses one of three directories. As soon as the
-// replacement votes, the test does the same with another directory. The group must survive each
-// time.
+// replacement votes, the test cuts the power again and loses another directory. The group must
+// survive each time.
 func TestDirectoriesLostInTurn(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -204,8 +204,8 @@ func TestAwayForLong(t *testing.T) {
 	})
 }
 
-// TestOldDirectory starts a replica on an old copy of its directory. It must stop as soon as it
-// hears from the leader, and must not vote before then.
+// TestOldDirectory starts a replica on an old copy of its directory. The replica must stop as soon
+// as it hears from the leader, and must not vote before then.
 func TestOldDirectory(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -221,7 +221,7 @@ func TestOldDirectory(t *testing.T) {
 			t.Error(err)
 		}
 
-		// Drive a core directly, to see how it responds to a candidate.
+		// Drive a core directly, to see how the core responds to a candidate.
 		c, err := newCore(copied.crash(), 1, Limits{}, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)

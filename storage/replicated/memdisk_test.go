@@ -27,11 +27,11 @@ type memDisk struct {
 	// synced is the log that survives a crash.
 	synced memLog
 	states memStates
-	// kept is the state that survives a crash. The log has all later entries.
+	// The field kept is the state that survives a crash. The log has all later entries.
 	kept memStates
-	// released is the last entry that the log may drop.
+	// The field released is the last entry that the log may drop.
 	released uint64
-	// changed is the index of the last membership change since the start.
+	// The field changed is the index of the last membership change since the start.
 	changed uint64
 	// fail is an optional hook that is called before each Save and Apply. Setting the field hang
 	// blocks each Save, and setting the field stall blocks each Apply.
@@ -91,7 +91,7 @@ func newMemDisk(id identity, voters ...uint64) *memDisk {
 	return d
 }
 
-// crash returns the disk as a replica would find it after a crash.
+// crash returns the disk in the state in which a replica would find it after a crash.
 func (d *memDisk) crash() *memDisk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -102,7 +102,7 @@ func (d *memDisk) crash() *memDisk {
 func (d *memDisk) knows() bool { return d.changed <= max(d.kept.Index, d.synced.hard.GetCommit()) }
 
 // checkpoint makes the state durable and drops the applied log entries, except for the given
-// number of most recent ones.
+// number of most recent entries.
 func (d *memDisk) checkpoint(keep uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -308,7 +308,7 @@ func (d *memDisk) Scan(ctx context.Context, shard uint32, from, to []byte, yield
 	return ctx.Err()
 }
 
-// memImage implements both image and received.
+// memImage implements the interfaces image and received.
 type memImage struct {
 	io.Reader
 	states memStates

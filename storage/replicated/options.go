@@ -15,12 +15,12 @@ import (
 type Options struct {
 	// Dir is the replica's data directory, ideally on a dedicated disk.
 	Dir string
-	// FS is the file system that holds Dir. Nil means the operating system's.
+	// FS is the file system that holds Dir. Nil means the operating system's file system.
 	FS vfs.FS
 	// Dial opens a connection to another replica, which must pass its end of the connection to
 	// Serve. The store closes the connection. Dial may be nil for a group with one member.
 	Dial func(ctx context.Context, member uint64) (net.Conn, error)
-	// MinFreeBytes is the reserve on the disk, as in embedded.Options.
+	// MinFreeBytes is the reserve of free space on the disk, as in embedded.Options.
 	MinFreeBytes int64
 	// Logger receives state changes at the Info and Error levels, and raft's own messages at
 	// Debug. Nil disables logging.
@@ -28,7 +28,7 @@ type Options struct {
 	// Patience is how long a call waits for a majority of the voters. The default is 5 s.
 	Patience time.Duration
 	// Tick is raft's unit of time. A leader sends a heartbeat on every tick, and followers
-	// campaign after 8 to 16 ticks without one. The default is 100 ms.
+	// campaign after 8 to 16 ticks without a heartbeat. The default is 100 ms.
 	Tick time.Duration
 	// LostAfter is how long a voter may be unreachable before another replica takes over its vote.
 	// The default is 10 minutes.
@@ -39,7 +39,7 @@ type Options struct {
 	// held, so a simulation may block in the hook to model a slow machine.
 	Before func(Step)
 
-	// now returns the time of day. Tests set it.
+	// The function now returns the time of day. Tests replace this function.
 	now func() time.Time
 }
 

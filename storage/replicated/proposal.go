@@ -8,9 +8,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// proposal is an entry that a caller is waiting for. The caller and the group agree on its fate
-// through the atomic state field, so either side can abandon the proposal without waiting for the
-// other.
+// proposal is an entry that a caller is waiting for. The caller and the group agree on the
+// proposal's fate through the atomic state field, so either side can abandon the proposal without
+// waiting for the other side.
 type proposal struct {
 	number  uint64
 	data    []byte
@@ -19,18 +19,20 @@ type proposal struct {
 	outcome outcome
 	err     error // ErrOverloaded or errSkipped
 
-	// term is the term of the leader that the proposal was sent to. Only the group uses it.
+	// term is the term of the leader that the proposal was sent to. Only the group uses this
+	// field.
 	term uint64
 }
 
 const (
-	// waiting means that no leader has the proposal, and no earlier copy of it can be committed.
+	// The state waiting means that no leader has the proposal, and no earlier copy of the proposal
+	// can be committed.
 	waiting int32 = iota
-	// sent means that the proposal was sent to a leader and may be in the log.
+	// The state sent means that the proposal was sent to a leader and may be in the log.
 	sent
-	// settled means that the outcome is known, or can never be known.
+	// The state settled means that the outcome is known, or can never be known.
 	settled
-	// abandoned means that the caller has stopped waiting.
+	// The state abandoned means that the caller has stopped waiting.
 	abandoned
 )
 
@@ -46,17 +48,17 @@ func (p *proposal) settle(o outcome, err error) {
 	}
 }
 
-// leave abandons the proposal on behalf of the caller and returns its previous state. A proposal
-// that was waiting will never be sent.
+// leave abandons the proposal on behalf of the caller and returns the proposal's previous state. A
+// proposal that was waiting will never be sent.
 func (p *proposal) leave() int32 { return p.state.Swap(abandoned) }
 
 // proposals holds this process's proposals that have no outcome yet.
 //
-// The leader of a term receives them as a numbered stream, and accepts each one only after its
-// predecessor. It is therefore safe to resend proposals that may have been lost. Proposals that a
-// leader left unfinished are sent to the next leader once this replica has applied an entry of a
-// later term. Terms never decrease along the log, so an entry of the old term that has not been
-// applied by then never will be.
+// The leader of a term receives the proposals as a numbered stream, and accepts each proposal only
+// after its predecessor. It is therefore safe to resend proposals that may have been lost.
+// Proposals that a leader left unfinished are sent to the next leader once this replica has
+// applied an entry of a later term. Terms never decrease along the log, so an entry of the old
+// term that has not been applied by then will never be applied.
 type proposals struct {
 	origin uint64
 	last   uint64 // the last number assigned
@@ -66,11 +68,11 @@ type proposals struct {
 	sent    []*proposal // in the order in which they were sent
 
 	// stream is the id of this term's stream, and position is the position of the last proposal in
-	// it.
+	// that stream.
 	stream, position uint64
 	term             uint64
 	// idleTicks counts the ticks in which no proposal of the stream was applied. The proposals are
-	// resent when it reaches resendAfter.
+	// resent when the count reaches resendAfter.
 	idleTicks, resendAfter int
 }
 
@@ -78,7 +80,7 @@ const (
 	// resendTicks is the initial number of ticks without progress after which all proposals are
 	// resent.
 	resendTicks = 5
-	// maxResendTicks limits that delay, which doubles with each resend.
+	// maxResendTicks limits the delay before a resend, which doubles with each resend.
 	maxResendTicks = 80
 	// maxWaitingBytes limits the total size of the pending proposals.
 	maxWaitingBytes = 256 << 20
@@ -126,7 +128,7 @@ func (ps *proposals) take() []*proposal {
 	ps.forget()
 	taken := make([]*proposal, 0, len(ps.waiting))
 	for _, p := range ps.waiting {
-		if !p.state.CompareAndSwap(waiting, sent) { // the caller has just abandoned it
+		if !p.state.CompareAndSwap(waiting, sent) { // the caller has just abandoned the proposal
 			ps.bytes -= len(p.data)
 			continue
 		}
@@ -139,15 +141,15 @@ func (ps *proposals) take() []*proposal {
 	return taken
 }
 
-// untake undoes the last take, because the leader did not accept the proposals.
+// untake undoes the last call to take, because the leader did not accept the proposals.
 func (ps *proposals) untake(taken []*proposal) {
 	ps.sent = ps.sent[:len(ps.sent)-len(taken)]
 	ps.position -= uint64(len(taken))
 	ps.waiting = append(ps.unsend(taken), ps.waiting...)
 }
 
-// unsend takes proposals that were lost, and returns those whose callers are still waiting, so
-// that they can be sent again.
+// unsend takes proposals that were lost, and returns the proposals whose callers are still
+// waiting, so that those proposals can be sent again.
 func (ps *proposals) unsend(lost []*proposal) []*proposal {
 	var again []*proposal
 	for _, p := range lost {
@@ -160,7 +162,8 @@ func (ps *proposals) unsend(lost []*proposal) []*proposal {
 	return again
 }
 
-// applied settles the proposal whose entry was applied, if this process made the proposal.
+// The method applied settles the proposal whose entry was applied, if this process made the
+// proposal.
 func (ps *proposals) applied(o outcome) {
 	if o.origin != ps.origin {
 		return
@@ -179,8 +182,8 @@ func (ps *proposals) applied(o outcome) {
 	}
 }
 
-// reached is called when an entry of the given term has been applied. Proposals of earlier terms
-// that still have no outcome were lost, and are queued again.
+// The method reached is called when an entry of the given term has been applied. Proposals of
+// earlier terms that still have no outcome were lost, and are queued again.
 func (ps *proposals) reached(term uint64) {
 	n := 0
 	for n < len(ps.sent) && ps.sent[n].term < term {
@@ -193,8 +196,8 @@ func (ps *proposals) reached(term uint64) {
 	ps.sent = ps.sent[n:]
 }
 
-// skipped is called when this replica has installed a snapshot, which may include any proposal
-// that was sent.
+// The method skipped is called when this replica has installed a snapshot, which may include any
+// proposal that was sent.
 func (ps *proposals) skipped() {
 	for _, p := range ps.sent {
 		ps.bytes -= len(p.data)
@@ -209,7 +212,7 @@ func (ps *proposals) skipped() {
 func (ps *proposals) resendSoon() { ps.idleTicks, ps.resendAfter = resendTicks, resendTicks }
 
 // overdue counts a tick. It returns the proposals that are due to be resent, and the stream
-// position of the first one.
+// position of the first such proposal.
 func (ps *proposals) overdue() (again []*proposal, first uint64) {
 	for len(ps.sent) > len(again) && ps.sent[len(ps.sent)-1-len(again)].term == ps.term {
 		again = ps.sent[len(ps.sent)-1-len(again):]
@@ -244,11 +247,12 @@ func (ps *proposals) messages(from, to uint64, list []*proposal, first uint64) [
 }
 
 // admissions maps each proposal stream to the position of the last proposal that the leader has
-// accepted from it. It lasts for one term, because each term has new streams.
+// accepted from that stream. The map lasts for one term, because each term has new streams.
 type admissions map[uint64]uint64
 
-// admit passes the proposals in a message to raft, skipping those that it has already accepted. If
-// an earlier proposal of the stream is missing, it drops the whole message.
+// admit passes the proposals in a message to raft, skipping the proposals that the leader has
+// already accepted. If an earlier proposal of the stream is missing, admit drops the whole
+// message.
 func (d admissions) admit(m *raftpb.Message, raw *raft.RawNode) error {
 	if len(m.GetContext()) != 8 || m.GetIndex() == 0 {
 		return errEntry

@@ -33,8 +33,8 @@ func stopped(o Options, why error) (*Store, error) {
 	return s, nil
 }
 
-// Reopen closes the replica and starts it again on the same directory, as a new process would. It
-// returns errors from Close and Open, and may be called again after an error.
+// Reopen closes the replica and starts it again on the same directory, as a new process would.
+// Reopen returns errors from Close and Open, and may be called again after an error.
 func (s *Store) Reopen(ctx context.Context) (*Store, error) {
 	if err := s.Close(ctx); err != nil {
 		return nil, err
@@ -43,9 +43,9 @@ func (s *Store) Reopen(ctx context.Context) (*Store, error) {
 }
 
 // Renew closes a replica whose data must no longer be used, and hands its directory over to a new
-// replica, which waits to receive the data from the others. This deletes everything in the
-// directory, so another replica must first prove that the group has a majority without this one.
-// Without that proof, Renew returns ErrNoMajority and may be called again.
+// replica, which waits to receive the data from the other replicas. Renew deletes everything in
+// the directory, so another replica must first prove that the group has a majority without the
+// closed replica. Without that proof, Renew returns ErrNoMajority and may be called again.
 func (s *Store) Renew(ctx context.Context, member uint64, others []uint64) (*Store, error) {
 	if err := s.Close(ctx); err != nil {
 		return nil, err

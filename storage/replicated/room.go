@@ -10,11 +10,13 @@ import (
 
 // room stops commits from using up the disk space that raises need. Each replica reports in its
 // heartbeat responses whether its disk is full, and the leader reports in its heartbeats whether
-// too many disks are full. Both use the Reject field, which raft does not use in those messages.
+// too many disks are full. Both reports use the Reject field, which raft does not use in those
+// messages.
 type room struct {
-	// full is set while commits are refused. It is atomic because callers' goroutines read it.
+	// The flag full is set while commits are refused. The flag is atomic because callers'
+	// goroutines read it.
 	full atomic.Bool
-	// short marks the replicas that have reported a full disk to the current leader.
+	// The field short marks the replicas that have reported a full disk to the current leader.
 	short map[uint64]bool
 }
 

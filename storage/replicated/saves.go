@@ -2,11 +2,11 @@ package replicated
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// This file turns raft's writes into saves, and merges them so that they share a sync.
+// This file turns raft's writes into saves, and merges the writes so that they share a sync.
 
 // save is data that must be on disk before its responses are delivered. If a save includes a
-// snapshot, the snapshot is installed before the rest is written, but only once all earlier
-// entries have been applied.
+// snapshot, the snapshot is installed before the rest of the save is written, but only once all
+// earlier entries have been applied.
 type save struct {
 	image     received
 	hard      *raftpb.HardState
@@ -15,9 +15,9 @@ type save struct {
 	responses []*raftpb.Message
 }
 
-// addSave merges a write into the save that has not started yet, so that both need only one sync.
-// A write that changes only the commit index needs no sync, so its responses are delivered as soon
-// as the earlier writes are done.
+// addSave merges a write into the save that has not started yet, so that the write and that save
+// share one sync. A write that changes only the commit index needs no sync, so its responses are
+// delivered as soon as the earlier writes are done.
 func (c *core) addSave(m *raftpb.Message) {
 	hard := c.hard
 	if m.Term != nil || m.Vote != nil || m.Commit != nil {
@@ -50,9 +50,9 @@ func (c *core) addSave(m *raftpb.Message) {
 	s.responses = append(s.responses, m.GetResponses()...)
 }
 
-// keepCommitted makes the commit index durable. It is called for a membership change, because a
-// replica that forgot the change in a restart would ask for votes from the old voters, which may
-// be gone permanently.
+// keepCommitted makes the commit index durable. The method is called for a membership change,
+// because a replica that forgot the change in a restart would ask for votes from the old voters,
+// which may be gone permanently.
 func (c *core) keepCommitted() {
 	if len(c.saves) == 0 {
 		c.saves = append(c.saves, &save{})
@@ -79,7 +79,7 @@ func (c *core) nextSave() *save {
 	return s
 }
 
-// saved is called when a save is completely on disk.
+// The method saved is called when a save is completely on disk.
 func (c *core) saved(s *save) {
 	c.saving = false
 	if s == c.votes.keeping {

@@ -35,14 +35,14 @@ type sim struct {
 	plant   plant
 	members []*simMember
 	flying  []*simMessage
-	// apart marks the replicas on one side of a network partition.
+	// The field apart marks the replicas on one side of a network partition.
 	apart  map[uint64]bool
 	owners [simShards]*simOwner
 	reader simReader
 	truth  [simShards]simTruth
-	// log records the entry at each index, as the first replica to apply it saw it.
+	// log records the entry at each index, as seen by the first replica that applied the entry.
 	log map[uint64]string
-	// numbered holds the index of each proposal that was applied.
+	// The field numbered holds the index of each proposal that was applied.
 	numbered map[header]uint64
 	acked    int
 	wrong    string
@@ -294,8 +294,8 @@ func (s *sim) work(m *simMember) {
 	}
 }
 
-// checkConfiguration compares raft's configuration with the one on disk, unless a snapshot is
-// waiting to be installed.
+// checkConfiguration compares raft's configuration with the configuration on disk, unless a
+// snapshot is waiting to be installed.
 func (s *sim) checkConfiguration(m *simMember) {
 	hasImage := func(s *save) bool { return s != nil && s.image != nil }
 	if hasImage(m.saving) || slices.ContainsFunc(m.core.saves, hasImage) {
@@ -395,7 +395,7 @@ func (s *sim) raise(shard uint32, o *simOwner) {
 	o.core.propose(o.proposal)
 }
 
-// settled checks a proposal's outcome, if it has one.
+// settled checks a proposal's outcome, if the outcome is known.
 func (s *sim) settled(shard uint32, o *simOwner) {
 	p := o.proposal
 	select {
@@ -432,9 +432,9 @@ func (s *sim) settled(shard uint32, o *simOwner) {
 	}
 }
 
-// checkStep advances the reader. Once its barrier has passed, its replica must have everything
-// that was acknowledged before the barrier began. The reader then starts a new barrier, as it also
-// does if its replica has crashed.
+// checkStep advances the reader. Once the reader's barrier has passed, the reader's replica must
+// have everything that was acknowledged before the barrier began. The reader then starts a new
+// barrier. The reader also starts a new barrier if its replica has crashed.
 func (s *sim) checkStep() {
 	r := &s.reader
 	if r.core != nil && r.core == r.member.core && s.rng.IntN(50) > 0 {
@@ -460,7 +460,7 @@ func (s *sim) checkStep() {
 
 func (s *sim) read(shard uint32, m *simMember) string { return m.disk.states.Records[shard]["last"] }
 
-// contains checks that value is the shard's latest value or one of its predecessors.
+// contains checks that value is the shard's latest value or one of the shard's earlier values.
 func (s *sim) contains(shard uint32, m *simMember, value, who string) {
 	records := m.disk.states.Records[shard]
 	seen := map[string]bool{}
@@ -573,7 +573,7 @@ func (s *sim) run(steps int) (wrong string) {
 	return s.wrong
 }
 
-// same lets the replicas settle and compares their copies.
+// The method named "same" lets the replicas settle and compares their copies.
 func (s *sim) same() bool {
 	for range 3000 {
 		s.tickAndWork()

@@ -8,8 +8,8 @@ import (
 )
 
 // Snapshot takes a snapshot for a backup. The snapshot includes every commit that any replica has
-// acknowledged. It has the format of the embedded store, so a restored backup can be used by a
-// single node or passed to Adopt. Snapshot does not block commits. It returns
+// acknowledged. The snapshot has the format of the embedded store, so a restored backup can be
+// used by a single node or passed to Adopt. Snapshot does not block commits. Snapshot returns
 // embedded.ErrSnapshot, ErrNoMajority, ErrClosed, the context's error or a file system error.
 func (s *Store) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 	bounded, end, err := s.begin(ctx)
@@ -32,7 +32,7 @@ func (s *Store) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 	})
 }
 
-// link creates a copy of the state database in dir, as of the last Apply, and returns its
+// link creates a copy of the state database in dir, as of the last Apply, and returns the copy's
 // position. The copy's tables are hard links to the replica's tables.
 func (d *dirDisk) link(ctx context.Context, dir string) (position uint64, err error) {
 	d.asking <- struct{}{}

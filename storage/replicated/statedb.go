@@ -14,7 +14,7 @@ import (
 )
 
 // openStates opens the state database and loads the rows, the configuration and the position from
-// it.
+// that database.
 func (d *dirDisk) openStates() (*states.DB, error) {
 	db, p, rows, err := d.openPebble()
 	if err != nil {
@@ -66,7 +66,7 @@ func (d *dirDisk) openPebble() (db *states.DB, p states.Position, rows []payload
 	return db, p, rows, db.Pin()
 }
 
-// supervise reopens Pebble whenever it fails.
+// supervise reopens Pebble whenever Pebble fails.
 func (d *dirDisk) supervise() {
 	defer close(d.supervised)
 	for {
@@ -83,7 +83,7 @@ func (d *dirDisk) supervise() {
 	}
 }
 
-// reopen replaces a failed Pebble instance. It returns false if it must be retried.
+// reopen replaces a failed Pebble instance. The result is false if the attempt must be repeated.
 func (d *dirDisk) reopen() bool {
 	d.applying.Lock()
 	defer d.applying.Unlock()
@@ -107,7 +107,8 @@ func (d *dirDisk) reopen() bool {
 	return true
 }
 
-// replace makes db the current database, and closes the previous one once its last reader is done.
+// replace makes db the current database, and closes the previous database once that database's
+// last reader is done.
 func (d *dirDisk) replace(db *states.DB) {
 	d.mu.Lock()
 	old := d.db
@@ -120,7 +121,7 @@ func (d *dirDisk) retire(db *states.DB) {
 	d.retiring.Add(1)
 	db.Retire(func() {
 		defer d.retiring.Done()
-		_ = db.Close() // all of its data is in the new database or in the log
+		_ = db.Close() // all data of the closed database is in the new database or in the log
 	})
 }
 
@@ -207,7 +208,8 @@ func (d *dirDisk) awaitCheckpoint() error {
 	return nil
 }
 
-// show adds effects to the tail, which makes them visible. d.applying must be held.
+// show adds effects to the tail, which makes the effects visible to reads. d.applying must be
+// held.
 func (d *dirDisk) show(e *effects) error {
 	size := len(e.rows) * payload.RowEntrySize
 	for i := range e.batches {
@@ -247,7 +249,7 @@ func (d *dirDisk) Applied() uint64 {
 	return d.applied.index
 }
 
-// acquire returns the database to read from. The caller must call Release on it.
+// acquire returns the database to read from. The caller must call Release on the result.
 func (d *dirDisk) acquire() *states.DB {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -255,8 +257,8 @@ func (d *dirDisk) acquire() *states.DB {
 	return d.db
 }
 
-// reader returns a Reader that retries on the next Pebble instance if the current one fails during
-// the read. The retry is needed because the next instance may delete files that the failed
+// reader returns a Reader that retries on the next Pebble instance if the current instance fails
+// during the read. The retry is needed because the next instance may delete files that the failed
 // instance is still reading.
 func (d *dirDisk) reader(ctx context.Context) states.Reader {
 	return func(from func(db *states.DB) error) error {

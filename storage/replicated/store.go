@@ -29,8 +29,8 @@ type Store struct {
 	group   *group
 	others  *transport
 
-	// raised holds, for each shard, the epoch that this process set with its last raise. While the
-	// row still has that epoch, all of the shard's commits come from this process.
+	// The field raised holds, for each shard, the epoch that this process set with its last raise.
+	// While the row still has that epoch, all of the shard's commits come from this process.
 	raised []atomic.Uint64
 
 	snapshotting sync.Mutex // held while a Snapshot is open
@@ -50,14 +50,15 @@ type Founding struct {
 	Cluster [16]byte
 	// Shards is the number of shards, a power of two.
 	Shards uint32
-	// Founders lists the store's initial replicas, and must be the same on each of them. A replica
-	// that joins later leaves it empty and receives the data from the others; see SetMembers.
+	// Founders lists the store's initial replicas, and must be the same on each of those replicas.
+	// A replica that joins later leaves the list empty and receives the data from the other
+	// replicas; see SetMembers.
 	Founders []uint64
 }
 
-// Create creates the directory of a new replica. The replica's id, member, must be random and must
-// never have been used before. A store may be founded only once, so a caller that sets f.Founders
-// must know that none of the founders already has data of that store.
+// Create creates the directory of a new replica. The argument member is the replica's id, which
+// must be random and must never have been used before. A store may be founded only once, so a
+// caller that sets f.Founders must know that none of the founders already has data of that store.
 func Create(o Options, member uint64, f Founding) error {
 	if err := checkMember(member); err != nil {
 		return err
@@ -79,7 +80,7 @@ func checkMember(id uint64) error {
 }
 
 // Open starts the replica whose directory Create has created. It does not wait for a leader. If
-// the log or the state database is corrupt, it returns a store that has already stopped; see
+// the log or the state database is corrupt, Open returns a store that has already stopped; see
 // [Store.Stopped].
 func Open(o Options) (*Store, error) {
 	d, err := openDir(o.withDefaults().dirOptions())
@@ -129,7 +130,7 @@ func open(d disk, options Options) (*Store, error) {
 }
 
 // Serve handles a connection that another replica has opened with its Dial, and returns when the
-// connection ends. It returns ErrPeer if the peer belongs to another store or meant to reach
+// connection ends. Serve returns ErrPeer if the peer belongs to another store or meant to reach
 // another replica.
 func (s *Store) Serve(conn net.Conn) error { return s.others.serve(conn) }
 
@@ -137,9 +138,10 @@ func (s *Store) Serve(conn net.Conn) error { return s.others.serve(conn) }
 func (s *Store) Member() uint64 { return s.others.id.member }
 
 // SetMembers tells the store which replicas belong to the cluster. The leader then changes the
-// group step by step. A new replica first catches up. It then becomes a voter if the group needs
-// more voters, or if a voter has left the cluster or has been unreachable for Options.LostAfter.
-// SetMembers must be called on every replica, and again whenever the list changes.
+// group step by step. A new replica first catches up. The new replica then becomes a voter if the
+// group needs more voters, or if a voter has left the cluster or has been unreachable for
+// Options.LostAfter. SetMembers must be called on every replica, and again whenever the list
+// changes.
 func (s *Store) SetMembers(ids []uint64) {
 	wanted := slices.Clone(ids)
 	s.group.do(func(c *core) { c.membership.wanted = wanted })
@@ -149,7 +151,7 @@ func (s *Store) SetMembers(ids []uint64) {
 func (s *Store) Info() storage.Info { return s.info }
 
 // Room returns the number of bytes that this replica can write before its disk counts as full, or
-// NaN if that is unknown.
+// NaN if the free space is unknown.
 func (s *Store) Room() float64 {
 	if d, ok := s.disk.(*dirDisk); ok {
 		return d.space.Room()
@@ -157,8 +159,8 @@ func (s *Store) Room() float64 {
 	return math.NaN()
 }
 
-// begin admits a call and limits it to Options.Patience. If it succeeds, the caller must call the
-// returned function when it is done.
+// begin admits a call and limits the call's duration to Options.Patience. If begin succeeds, the
+// caller must call the returned function when the call is complete.
 func (s *Store) begin(ctx context.Context) (bounded context.Context, end func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -173,8 +175,9 @@ func (s *Store) begin(ctx context.Context) (bounded context.Context, end func(),
 	return bounded, func() { cancel(); s.calls.Done() }, nil
 }
 
-// propose adds an entry to the log and waits until it has been applied locally. After an error,
-// the result unclear reports whether the entry may have been applied or may be applied later.
+// propose adds an entry to the log and waits until the entry has been applied locally. After an
+// error, the result named "unclear" reports whether the entry may have been applied or may be
+// applied later.
 func (s *Store) propose(ctx context.Context, p *proposal) (o outcome, unclear bool, err error) {
 	err = s.group.wait(ctx, func() bool { return handIn(ctx, s.group, s.group.proposals, p) }, p.done)
 	if err == nil {
@@ -201,9 +204,9 @@ func (s *Store) Ready(ctx context.Context) error {
 	return s.group.barrier(ctx)
 }
 
-// Failing returns nil if this replica can commit. If it has been unable to commit for more than 2
-// s, Failing returns ErrNoMajority or ErrDisk. If the replica has stopped, Failing returns the
-// reason.
+// Failing returns nil if this replica can commit. If the replica has been unable to commit for
+// more than 2 s, Failing returns ErrNoMajority or ErrDisk. If the replica has stopped, Failing
+// returns the reason.
 func (s *Store) Failing() error {
 	select {
 	case <-s.group.quit:
@@ -300,7 +303,7 @@ func (s *Store) check(b *storage.Batch) error {
 	return nil
 }
 
-// commit proposes batches as one entry of at most size bytes.
+// commit proposes batches as one entry of at most the given size in bytes.
 func (s *Store) commit(ctx context.Context, batches []storage.Batch, verdicts []storage.Verdict, size int) {
 	data := header{kind: kindCommit}.append(make([]byte, 0, size))
 	for i := range batches {

@@ -145,7 +145,7 @@ func (n *network) stall(member uint64, stalled bool) {
 	n.stalled[member] = stalled
 }
 
-// cut disconnects a replica from the network, or reconnects it.
+// cut disconnects a replica from the network, or reconnects the replica.
 func (n *network) cut(member uint64, away bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

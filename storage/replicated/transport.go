@@ -28,21 +28,21 @@ const (
 )
 
 // transport sends a replica's messages to the other replicas, and delivers incoming messages to
-// its group. It reports lost connections to raft.
+// its group. The transport also reports lost connections to raft.
 type transport struct {
 	id    identity
 	disk  disk
 	dial  func(ctx context.Context, member uint64) (net.Conn, error)
 	log   *slog.Logger
 	group *group
-	// now returns the time of day.
+	// The function now returns the time of day.
 	now func() time.Time
 
 	mu     sync.Mutex
 	queues map[connKey]chan *raftpb.Message
 	conns  map[net.Conn]struct{}
 	ended  bool
-	// filling marks the replicas to which a snapshot is being sent.
+	// The field filling marks the replicas to which a snapshot is being sent.
 	filling map[uint64]bool
 	// fillPause holds the latest backoff for each replica whose last snapshot transfer failed.
 	fillPause map[uint64]time.Duration
@@ -63,7 +63,7 @@ func newTransport(id identity, d disk, o *Options) *transport {
 	}
 }
 
-// send queues a message. The group's goroutine calls it.
+// send queues a message. The group's goroutine calls this method.
 func (t *transport) send(m *raftpb.Message) {
 	if t.dial == nil {
 		return
@@ -136,8 +136,8 @@ func (t *transport) process(key connKey) uint64 {
 // errUnreached means that a connection could not be opened.
 var errUnreached = errors.New("replicated: cannot reach the replica")
 
-// carryAll connects and sends m and the following messages until the connection fails. It returns
-// the id of the peer's process.
+// carryAll connects and sends m and the following messages until the connection fails. The result
+// is the id of the peer's process.
 func (t *transport) carryAll(key connKey, queue chan *raftpb.Message, m *raftpb.Message) (process uint64, err error) {
 	f, err := t.open(context.Background(), key)
 	if err != nil {
@@ -169,8 +169,8 @@ func (t *transport) carryAll(key connKey, queue chan *raftpb.Message, m *raftpb.
 	}
 }
 
-// pause waits before reconnecting. It drops the messages that arrive meanwhile, which would be
-// stale anyway.
+// pause waits before reconnecting. The method drops the messages that arrive meanwhile, which
+// would be stale anyway.
 func (t *transport) pause(queue chan *raftpb.Message) {
 	timer := time.NewTimer(reconnectPause)
 	defer timer.Stop()
@@ -194,7 +194,7 @@ func (t *transport) stopped() bool {
 	}
 }
 
-// open connects to a replica and verifies its identity.
+// open connects to a replica and verifies the replica's identity.
 func (t *transport) open(ctx context.Context, key connKey) (*frames, error) {
 	if t.dial == nil {
 		return nil, errUnreached
@@ -237,8 +237,8 @@ func (t *transport) greet(f *frames, key connKey) error {
 	return f.conn.SetDeadline(time.Time{})
 }
 
-// keep registers a connection until close is called for it. If the transport has ended, keep
-// closes the connection and returns false.
+// keep registers a connection until close is called for that connection. If the transport has
+// ended, keep closes the connection and returns false.
 func (t *transport) keep(conn net.Conn) bool {
 	t.mu.Lock()
 	ended := t.ended
@@ -250,8 +250,8 @@ func (t *transport) keep(conn net.Conn) bool {
 	return !ended
 }
 
-// close closes a connection without holding t.mu, which raft's goroutine needs to send. Closing a TLS connection
-// takes seconds if the peer reads nothing.
+// close closes a connection without holding t.mu, because raft's goroutine needs that mutex to
+// send messages. Closing a TLS connection takes seconds if the peer reads nothing.
 func (t *transport) close(conn net.Conn) {
 	t.mu.Lock()
 	delete(t.conns, conn)

@@ -17,8 +17,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 
-// TestSlowMember checks that a replica that reads nothing does not delay the others, and catches
-// up later.
+// TestSlowMember checks that a replica that reads nothing does not delay the other replicas, and
+// catches up later.
 func TestSlowMember(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -10,26 +10,27 @@ import (
 )
 
 // vacancy tracks whether a replica is still expected to become a voter. Only the leader knows
-// which replicas are reachable, so the leader tells each replica whether it will become a voter.
-// It uses the Vote field of its heartbeats, which raft leaves unused. A leader of an older release
-// does not set the field, which means that the replica will not become a voter.
+// which replicas are reachable, so the leader tells each replica whether that replica will become
+// a voter. The leader uses the Vote field of its heartbeats, which raft leaves unused. A leader of
+// an older release does not set the field, which means that the replica will not become a voter.
 type vacancy struct {
-	// spare counts, for each learner, the ticks during which the leader has not planned to make it
-	// a voter. The leader tells the learner so only after electionTicks, because the leader may
-	// not have heard yet from another replica that was just added.
+	// The field spare counts, for each learner, the ticks during which the leader has not planned
+	// to make that learner a voter. The leader tells a learner that it will not become a voter
+	// only after the count reaches electionTicks, because the leader may not have heard yet from
+	// another replica that was just added.
 	spare map[uint64]int
-	// decided is set once this replica is a voter or has been told that it will not become one. It
-	// stays set, so that a replica is not taken out of service when the group later needs another
-	// voter. It is atomic because callers' goroutines read it.
+	// The flag decided is set once this replica is a voter or has been told that it will not
+	// become a voter. The flag stays set, so that a replica is not taken out of service when the
+	// group later needs another voter. The flag is atomic because callers' goroutines read it.
 	decided atomic.Bool
 }
 
-// The values of a heartbeat's Vote field. They must not be modified.
+// The values of a heartbeat's Vote field. These values must not be modified.
 var voteInProspect, noVoteInProspect = new(uint64(1)), new(uint64(0))
 
-// AwaitsVote reports whether this replica is meant to become a voter but has not been one since it
-// was opened. It also returns true until a leader has told the replica whether it is meant to
-// vote. It does not block.
+// AwaitsVote reports whether this replica is meant to become a voter but has not been a voter
+// since the store was opened. AwaitsVote also returns true until a leader has told the replica
+// whether the replica is meant to vote. AwaitsVote does not block.
 func (s *Store) AwaitsVote() bool { return s.disk == nil || !s.group.core.vacancy.decided.Load() }
 
 func (v *vacancy) annotate(heartbeat *raftpb.Message) {
@@ -60,8 +61,9 @@ func (v *vacancy) tick(c *core) {
 	})
 }
 
-// wouldVote reports whether the leader's plan would make a learner a voter. It assumes that the
-// learner has caught up, and so has every replica that is reachable or has not been added yet.
+// wouldVote reports whether the leader's plan would make a learner a voter. The method assumes
+// that the following replicas have caught up: the learner, every reachable replica, and every
+// replica that has not been added yet.
 func (c *core) wouldVote(learner uint64) bool {
 	all := c.standings(new(c.raw.Status()))
 	for i := range all {

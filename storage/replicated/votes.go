@@ -11,26 +11,28 @@ import (
 )
 
 // votes tracks which voters the group can rely on. A new voter makes up for a lost disk only after
-// the joint configuration has ended and the other voters have recorded its end on disk. Until
-// then, they would still ask the old voters for votes after a restart.
+// the joint configuration has ended and the other voters have recorded the end of that
+// configuration on disk. Until then, the other voters would still ask the old voters for votes
+// after a restart.
 //
-// In the Commit field of its heartbeat responses, each replica reports an index: it has applied
-// the log up to that index, and all membership changes up to there are durable. In the Index field
-// of its heartbeats, the leader sends the lowest report among the reachable voters. Raft uses
-// neither field in those messages. A replica of an older release reports nothing, and the leader
-// does not wait for it.
+// In the Commit field of its heartbeat responses, each replica reports an index. The replica has
+// applied the log up to that index, and all membership changes up to that index are durable. In
+// the Index field of its heartbeats, the leader sends the lowest report among the reachable
+// voters. Raft uses neither field in those messages. A replica of an older release reports
+// nothing, and the leader does not wait for such a replica.
 type votes struct {
-	// keeping is the pending save that makes the last membership change durable, or nil.
+	// The field keeping is the pending save that makes the last membership change durable, or nil.
 	keeping *save
-	// known is the index that this replica reports. The field reports holds the indexes that the
-	// other replicas have reported, and agreed is the lowest reported index.
+	// The field known is the index that this replica reports. The field named "reports" holds the
+	// indexes that the other replicas have reported, and the field agreed is the lowest reported
+	// index.
 	known, agreed uint64
 	reports       map[uint64]uint64
-	// latest lists the voters as of the last applied entry. The field since is the index at which
-	// that list was first seen.
+	// The field latest lists the voters as of the last applied entry. The field named "since" is
+	// the index at which that list was first seen.
 	latest []uint64
 	since  uint64
-	// reliable is the last list of voters that all reachable voters have on disk.
+	// The field reliable is the last list of voters that all reachable voters have on disk.
 	reliable []uint64
 }
 

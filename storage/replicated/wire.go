@@ -25,21 +25,21 @@ import (
 //	11  5  zero
 //	16 16  cluster id
 //	32  8  id of the replica that opened the connection
-//	40  8  id of the replica that it is meant for
+//	40  8  id of the replica that the connection is meant for
 //	48  8  a random number that identifies the sending process
 //	56  8  the sender's time of day, in Unix nanoseconds
 //
-// The peer replies with a greeting of the same form, which has its own cluster id and, at offset
-// 40, its own replica id. If the peer is not the intended replica, it closes the connection after
-// replying.
+// The peer replies with a greeting of the same form, which holds the peer's cluster id and, at
+// offset 40, the peer's replica id. If the peer is not the intended replica, it closes the
+// connection after replying.
 //
-// Frames follow. Each has a length (4 bytes) and a CRC-32C (4 bytes), both little endian, and then
-// its content.
+// Frames follow. Each frame has a length (4 bytes) and a CRC-32C (4 bytes), both little endian,
+// and then its content.
 //
-//   - A message is one frame. It has three parts: a length (4 bytes), the raft message of that
-//     length without its entries, and the entries in the format of the log.
-//   - An image consists of the raft message that announces it, frames with its content, and an
-//     empty frame. The peer replies with one byte when it has accepted the image.
+//   - A message is one frame. The frame has three parts: a length (4 bytes), the raft message of
+//     that length without its entries, and the entries in the format of the log.
+//   - An image consists of the raft message that announces the image, frames with the image's
+//     content, and an empty frame. The peer replies with one byte when it has accepted the image.
 //   - A barrier has no frames. The peer replies with one byte when it has passed the barrier.
 const (
 	greetingMagic   = "\x89QRAFT\r\n"
@@ -56,8 +56,8 @@ const (
 )
 
 // The classes of traffic that a connection can carry. Appends and proposals share one connection,
-// which keeps them in order. Responses and heartbeats use another, so that they do not wait behind
-// a large append.
+// which keeps those messages in order. Responses and heartbeats use a second connection, so that
+// they do not wait behind a large append.
 const (
 	carriesUrgent  byte = 'U'
 	carriesLog     byte = 'L'
@@ -133,8 +133,8 @@ type frames struct {
 	timeout time.Duration
 	out     []byte
 	parts   [][]byte
-	// process identifies the peer's process, and the field ahead is the peer's clock minus the
-	// local clock.
+	// process identifies the peer's process, and the field named "ahead" is the peer's clock minus
+	// the local clock.
 	process uint64
 	ahead   time.Duration
 }
@@ -167,7 +167,8 @@ func (f *frames) write(parts ...[]byte) error {
 	return nil
 }
 
-// writeMessage writes a message. It modifies m temporarily, so no other goroutine may use m.
+// writeMessage writes a message. The method modifies m temporarily, so no other goroutine may use
+// m.
 func (f *frames) writeMessage(m *raftpb.Message) (err error) {
 	entries := m.GetEntries()
 	m.Entries = nil
@@ -177,8 +178,8 @@ func (f *frames) writeMessage(m *raftpb.Message) (err error) {
 		return err
 	}
 	binary.LittleEndian.PutUint32(f.out, uint32(len(f.out)-4))
-	// The entries' data is not copied. Their headers share one buffer, which is grown first so
-	// that it does not move.
+	// The entries' data is not copied. The entries' headers share one buffer, which is grown first
+	// so that later appends do not reallocate the buffer.
 	f.out = slices.Grow(f.out, len(entries)*entryOverhead)
 	begin := 0
 	for _, e := range entries {
@@ -232,7 +233,7 @@ func (f *frames) readMessage() (*raftpb.Message, error) {
 	return m, nil
 }
 
-// content reads the frames of an image, up to the empty frame that ends it.
+// content reads the frames of an image, up to the empty frame that ends the image.
 type content struct {
 	*frames
 	rest  []byte

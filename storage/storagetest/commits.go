@@ -118,7 +118,7 @@ func testCommitEmpty(f *fixture) {
 func testCommitLarge(f *fixture) {
 	f.raise(1, 1)
 	f.raise(2, 1)
-	// Commit many values of the largest size that a store must support, and many small ones.
+	// Commit many values of the largest size that a store must support, and many small values.
 	big := strings.Repeat("v", 64<<10)
 	want := map[string]string{}
 	var large, small []storage.Record
@@ -237,7 +237,7 @@ func testReopen(f *fixture) {
 }
 
 // testConcurrent runs one committer and one reader per shard. A committer must read its own
-// writes, and a reader must never see an older value after a newer one.
+// writes, and a reader must never see an older value after a newer value.
 func testConcurrent(f *fixture) {
 	const rounds = 60
 	var committers, readers sync.WaitGroup

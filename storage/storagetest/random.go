@@ -9,8 +9,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// model is a simple reference implementation of a store. It has its own copy of the epoch rule, so
-// that it checks storage.Raise.Decide independently.
+// model is a simple reference implementation of a store. The model has its own copy of the epoch
+// rule, so that the test checks storage.Raise.Decide independently.
 type model struct {
 	epoch       [Shards]uint64
 	incarnation [Shards][16]byte

@@ -43,8 +43,8 @@ func testScanOrderAndBounds(f *fixture) {
 	}
 }
 
-// testScanManyAgain scans many records repeatedly, and changes a few or many of them between
-// scans.
+// testScanManyAgain scans many records repeatedly, and changes a few or many of the records
+// between scans.
 func testScanManyAgain(f *fixture) {
 	f.raise(2, 1)
 	const keys = 3000
@@ -95,7 +95,7 @@ func testScanStops(f *fixture) {
 }
 
 // testScanDuringCommit commits from within a scan. For each key, the scan must see the value from
-// the start of the scan or a later one.
+// the start of the scan or a later value.
 func testScanDuringCommit(f *fixture) {
 	f.raise(2, 1)
 	const keys = 50

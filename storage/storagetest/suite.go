@@ -20,8 +20,8 @@ type Target struct {
 	Name    string
 	Durable bool
 	// New prepares empty storage with Shards shards, and returns a function that opens a store on
-	// it. The suite calls that function again only if the store is Durable, and only after closing
-	// the previous store. Failures are reported to t.
+	// that storage. The suite calls that function again only if the store is Durable, and only
+	// after closing the previous store. Failures are reported to t.
 	New func(t testing.TB) (open func(t testing.TB) storage.Store)
 	// Seed seeds the random test. Zero picks a random seed. The seed is logged.
 	Seed uint64

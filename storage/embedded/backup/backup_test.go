@@ -30,7 +30,7 @@ type rig struct {
 	epoch uint64
 }
 
-// brittle is a file system on which a test can make writes to the backups fail.
+// The type brittle is a file system on which a test can make writes to the backups fail.
 type brittle struct {
 	vfs.FS
 	fail atomic.Pointer[func(op, path string) error]
@@ -140,7 +140,7 @@ func (r *rig) backup() (*backup.Backup, int64) {
 	return made, added
 }
 
-// restore restores a backup into a data directory and opens it.
+// restore restores a backup into a data directory and opens the restored store.
 func (r *rig) restore(from, to string) (*embedded.Store, error) {
 	r.Helper()
 	b, err := backup.Find(r.fs, from)
@@ -216,8 +216,8 @@ func TestGenerations(t *testing.T) {
 	}
 }
 
-// TestOtherTables checks that two different tables with the same name are not treated as one.
-// After a restore, new tables reuse the names of unrelated tables in an earlier backup.
+// TestOtherTables checks that two different tables with the same name are not treated as the same
+// table. After a restore, new tables reuse the names of unrelated tables in an earlier backup.
 func TestOtherTables(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -239,7 +239,7 @@ func TestOtherTables(t *testing.T) {
 }
 
 // TestCutShort fails each operation of a backup in turn. A partial backup must never count as a
-// backup, and the next attempt must resume it.
+// backup, and the next attempt must resume the partial backup.
 func TestCutShort(t *testing.T) {
 	t.Parallel()
 	for _, links := range []bool{true, false} {
@@ -325,7 +325,7 @@ func TestDamage(t *testing.T) {
 	}
 }
 
-// flip flips a bit in the middle of a file. A second call undoes it.
+// flip flips a bit in the middle of a file. A second call restores the bit.
 func flip(t *testing.T, fs vfs.FS, path string) {
 	t.Helper()
 	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)

@@ -5,8 +5,8 @@
 //
 //	2026-01-31T03-00-00Z/   a backup, named after its start time
 //	  BACKUP                the manifest: the files below, with sizes and checksums
-//	  FORMAT.snapshot       the rest is a data directory, except for this file's name
-//	  journal/ states/
+//	  FORMAT.snapshot       the FORMAT file of the data directory, renamed
+//	  journal/ states/      the rest of the data directory
 //	unfinished/             an interrupted backup; the next backup reuses its files
 //	LOCK                    held by the process that is writing a backup
 //
@@ -15,12 +15,13 @@
 // The store never modifies a table file, so a table that the previous backup already contains is
 // hard-linked from there and costs neither time nor space. As in rsync, two tables count as the
 // same if they have the same name, size and modification time. Other tables are hard-linked from
-// the store if it is on the same disk, and copied otherwise. Each backup is self-contained, so any
-// of them can be deleted.
+// the store if the store is on the same disk as the backup, and copied otherwise. Each backup is
+// self-contained, so any backup can be deleted without harming the others.
 //
 // # BACKUP
 //
 // The manifest consists of JSON lines: a [header], an [entry] for each file that has been durably
-// stored, and a [footer], which is written only when all files are present. After that, the
-// directory gets its final name. Later versions of Quern read manifest version 1.
+// stored, and a [footer], which is written only when all files are present. Once the footer is
+// written, the backup's directory gets its final name. Later versions of Quern read manifest
+// version 1.
 package backup

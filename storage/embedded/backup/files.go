@@ -15,8 +15,8 @@ import (
 const chunk = 256 << 10
 
 // transfer reads the source file and returns the xxh64 of its content. If the destination path is
-// not empty, transfer also copies the file there and syncs the copy. After every chunk it calls
-// the callback, which may block to slow the transfer down.
+// not empty, transfer also copies the file to that path and syncs the copy. After every chunk,
+// transfer calls the callback, which may block to slow the transfer down.
 func transfer(ctx context.Context, fsys vfs.FS, from, to string, each func(n int64)) (sum uint64, err error) {
 	in, err := fsys.Open(from, vfs.SequentialReadsOption)
 	if err != nil {
@@ -28,8 +28,8 @@ func transfer(ctx context.Context, fsys vfs.FS, from, to string, each func(n int
 		if out, err = fsys.Create(to, vfs.WriteCategoryUnspecified); err != nil {
 			return 0, err
 		}
-		// Sync as we go. Otherwise the final sync would write everything at once and stall other
-		// syncs on the disk.
+		// Sync repeatedly while copying. Otherwise the final sync would write everything at once
+		// and stall other syncs on the disk.
 		out = vfs.NewSyncingFile(out, vfs.SyncingFileOptions{BytesPerSync: chunk})
 		defer func() { err = errors.Join(err, out.Close()) }()
 	}
@@ -65,8 +65,8 @@ func pathAt(fsys vfs.FS, dir, name string) string {
 	return fsys.PathJoin(append([]string{dir}, strings.Split(name, "/")...)...)
 }
 
-// clearSubdirs creates the subdirectories of a data directory and removes every file in them that
-// the given map does not list.
+// clearSubdirs creates the subdirectories of a data directory and removes from those
+// subdirectories every file that the given map does not list.
 func clearSubdirs(fsys vfs.FS, dir string, kept map[string]bool) error {
 	for _, subdir := range subdirs {
 		path := fsys.PathJoin(dir, subdir)

@@ -21,9 +21,10 @@ type Backup struct {
 	list *list
 }
 
-// Find returns the backup in dir or, if dir is not itself a backup, the newest backup below it. A
-// nil fsys means the operating system's file system. Find fails with ErrNone, ErrNewer or
-// ErrDamaged. With ErrDamaged it may also return the backup, so that the caller can salvage it.
+// Find returns the backup in dir or, if dir is not itself a backup, the newest backup inside dir.
+// A nil fsys means the operating system's file system. Find fails with ErrNone, ErrNewer or
+// ErrDamaged. With ErrDamaged, Find may also return the damaged backup, so that the caller can
+// salvage the readable data.
 func Find(fsys vfs.FS, dir string) (*Backup, error) {
 	if fsys == nil {
 		fsys = vfs.Default

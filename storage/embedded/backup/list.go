@@ -20,8 +20,8 @@ const (
 	unfinished = "unfinished"
 	lockFile   = "LOCK"
 	version    = 1
-	// nameForm is the time layout of a backup's name. It avoids characters that are special to
-	// file systems or to tar.
+	// nameForm is the time layout of a backup's name. The layout avoids characters that are
+	// special to file systems or to tar.
 	nameForm = "2006-01-02T15-04-05Z"
 )
 
@@ -54,8 +54,7 @@ type entry struct {
 	Changed int64 `json:"changed"`
 }
 
-// inside reports whether the entry names a file inside a data directory, so that its path cannot
-// escape.
+// inside reports whether the entry's path stays inside a data directory.
 func (e *entry) inside() bool {
 	subdir, name, found := strings.Cut(e.Name, "/")
 	if !found {
@@ -88,8 +87,8 @@ func (l *list) bytes() (n int64) {
 
 func sumText(sum uint64) string { return fmt.Sprintf("%016x", sum) }
 
-// readList reads the manifest of a backup. If the manifest is truncated, it returns the entries
-// that are complete.
+// readList reads the manifest of a backup. If the manifest is truncated, readList returns the
+// entries that are complete.
 func readList(fsys vfs.FS, dir string) (*list, error) {
 	path := fsys.PathJoin(dir, listFile)
 	f, err := fsys.Open(path)

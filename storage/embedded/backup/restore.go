@@ -40,9 +40,9 @@ func (b *Backup) Restore(ctx context.Context, dir string, progress func(Progress
 	return embedded.Restore(ctx, embedded.Options{Dir: dir, FS: b.fs}, fill, prepare)
 }
 
-// Salvage is like Restore, but for a damaged backup. It restores the data that can be read and
-// reports each damaged part to the callback bad. Records that were stored in those parts are
-// missing afterwards, or have an older value.
+// Salvage is like Restore, but for a damaged backup. Salvage restores the data that can be read
+// and reports each damaged part to the callback named "bad". Records that were stored in those
+// parts are missing afterwards, or have an older value.
 func (b *Backup) Salvage(ctx context.Context, dir string, bad func(error), prepare func(context.Context, storage.Store) error) error {
 	id, err := hex.DecodeString(b.list.Cluster)
 	if err != nil || len(id) != len(embedded.Options{}.ClusterID) {
@@ -57,8 +57,8 @@ func (b *Backup) Salvage(ctx context.Context, dir string, bad func(error), prepa
 	})
 }
 
-// fill puts the backup's files into dir. It keeps files that are already there and intact. Tables
-// are hard-linked if dir is on the same disk.
+// fill puts the backup's files into dir. It keeps intact files that are already in dir. Tables are
+// hard-linked if dir is on the same disk as the backup.
 func (b *Backup) fill(ctx context.Context, dir string, progress func(Progress)) error {
 	kept := make(map[string]bool, len(b.list.entries))
 	for _, e := range b.list.entries {

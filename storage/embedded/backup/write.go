@@ -39,7 +39,7 @@ type Store interface {
 type Options struct {
 	// Dir is the directory that holds the backups.
 	Dir string
-	// FS is the file system of Dir. Nil means the operating system's.
+	// FS is the file system of Dir. Nil means the operating system's file system.
 	FS vfs.FS
 	// Progress, if set, is called repeatedly while the backup runs.
 	Progress func(Progress)
@@ -54,11 +54,11 @@ type writer struct {
 	dir      string // the backup's directory; it is renamed at the end
 	snapshot *embedded.Snapshot
 	header   header
-	// had holds the tables that earlier backups already contain.
+	// The field had holds the tables that earlier backups already contain.
 	had  map[table]storedFile
 	list listWriter
-	// These fields count bytes: the total, those stored so far, and those reused from earlier
-	// backups.
+	// These fields count bytes: the total, the bytes stored so far, and the bytes reused from
+	// earlier backups.
 	size, done, kept int64
 	// added is the number of bytes that the previous backup did not contain.
 	added int64
@@ -117,14 +117,14 @@ func Write(ctx context.Context, s Store, o Options) (_ *Backup, added int64, err
 	return made, w.added, err
 }
 
-// findPrevious records the tables of the latest backup and of an interrupted one, if any.
+// findPrevious records the tables of the latest backup and of any interrupted backup.
 func (w *writer) findPrevious() error {
 	all, err := names(w.FS, w.Dir)
 	if err != nil {
 		return err
 	}
 	if len(all) > 0 { // keep the names in order even if the clock was set back
-		last, _ := time.Parse(nameForm, all[len(all)-1]) // cannot fail: the function names returns only valid names
+		last, _ := time.Parse(nameForm, all[len(all)-1]) // cannot fail: the list holds only valid backup names
 		if !w.header.MadeAt.After(last) {
 			w.header.MadeAt = last.Add(time.Second)
 		}
@@ -151,7 +151,7 @@ func (w *writer) findPrevious() error {
 	return nil
 }
 
-// write fills the backup's directory and gives it its final name.
+// write fills the backup's directory and gives the directory its final name.
 func (w *writer) write(ctx context.Context) error {
 	found, err := w.findFiles()
 	if err != nil {
@@ -223,7 +223,8 @@ func (w *writer) findFiles() (found []entry, err error) {
 
 func (w *writer) at(dir, name string) string { return pathAt(w.FS, dir, name) }
 
-// keep starts the manifest with the files that can be reused, and returns the remaining files.
+// The method keep starts the manifest with the files that can be reused, and returns the remaining
+// files.
 func (w *writer) keep(found []entry) (rest []entry, err error) {
 	temp := w.FS.PathJoin(w.dir, listTemp)
 	file, err := w.FS.Create(temp, vfs.WriteCategoryUnspecified)
@@ -249,8 +250,8 @@ func (w *writer) keep(found []entry) (rest []entry, err error) {
 	return rest, nil
 }
 
-// keeps links a file of an earlier backup into this one if necessary, and reports whether the file
-// is now present.
+// The method keeps hard-links a file of an earlier backup into the new backup if necessary, and
+// reports whether the file is now present.
 func (w *writer) keeps(p storedFile) bool {
 	path := w.at(w.dir, p.Name)
 	if p.dir != w.dir && w.FS.Link(w.at(p.dir, p.Name), path) != nil {
@@ -288,8 +289,8 @@ func (w *writer) fetch(ctx context.Context, e entry) error {
 	return w.list.add(e)
 }
 
-// rest throttles a gentle backup. It sleeps for three times as long as the writer has worked since
-// the last pause.
+// rest throttles a gentle backup. The method sleeps for three times as long as the writer has
+// worked since the last pause.
 func (w *writer) rest(ctx context.Context) {
 	if !w.Gentle {
 		return
@@ -304,7 +305,7 @@ func (w *writer) rest(ctx context.Context) {
 }
 
 // checkSpace returns ErrDiskFull if the given number of bytes does not fit on the disk. On the
-// store's own disk, the store's reserve must remain free as well.
+// store's own disk, the store's reserve of free space must remain free as well.
 func (w *writer) checkSpace(need int64) error {
 	usage, err := w.FS.GetDiskUsage(w.dir)
 	if err != nil {

@@ -88,8 +88,8 @@ func (f *Format) Encode() ([]byte, error) {
 	return append(b, '\n'), err
 }
 
-// decode parses and validates a format file. If the argument store is empty, any type of store is
-// accepted.
+// decode parses and validates a format file. If the argument that names the expected type of store
+// is empty, any type is accepted.
 func decode(path, store string, b []byte) (*Format, error) {
 	f := &Format{}
 	if err := json.Unmarshal(b, f); err != nil || f.Store == "" {
@@ -131,7 +131,8 @@ func IsAuxiliary(name string) bool {
 	return name == "node.json" || name == "replica.json" || name == "replica.json.new" || name == "lost+found" || name == lockFile
 }
 
-// Inspect returns the state of a directory and the names in it. It fails with ErrUnwritable.
+// Inspect returns the state of a directory and the names of the directory's entries. Inspect fails
+// with ErrUnwritable.
 func Inspect(fs vfs.FS, dir string) (State, []string, error) {
 	names, err := fs.List(dir)
 	switch {
@@ -154,7 +155,7 @@ func NotOurs(dir string, names []string) error {
 }
 
 // Lock locks the directory for this process. It waits briefly for a previous holder that is
-// exiting. It fails with ErrLocked or ErrUnwritable.
+// exiting. Lock fails with ErrLocked or ErrUnwritable.
 func Lock(fsys vfs.FS, dir string) (io.Closer, error) {
 	path := fsys.PathJoin(dir, lockFile)
 	lock, err := machine.TakeOver(func() (io.Closer, error) { return fsys.Lock(path) }, syscall.EAGAIN)
@@ -199,7 +200,7 @@ func ensure(fs vfs.FS, dir string) error {
 }
 
 // Create turns an empty or unfinished directory into a data directory. It creates the given
-// subdirectories and calls fill to populate them.
+// subdirectories and calls the function fill to populate those subdirectories.
 func Create(fs vfs.FS, dir string, f *Format, subdirs []string, fill func() error) error {
 	if err := begin(fs, dir, f); err != nil {
 		return err
@@ -218,7 +219,8 @@ func Create(fs vfs.FS, dir string, f *Format, subdirs []string, fill func() erro
 	return finish(fs, dir)
 }
 
-// begin writes the format file under its temporary name; finish renames it.
+// begin writes the format file under its temporary name. The function finish renames the file
+// later.
 func begin(fs vfs.FS, dir string, f *Format) error {
 	content, err := f.Encode()
 	if err != nil {
@@ -240,10 +242,11 @@ func finish(fs vfs.FS, dir string) error {
 	return files.SyncDir(fs, dir)
 }
 
-// Replace hands a data directory over to another store or another replica. It calls fill to build
-// the new subdirectories in a temporary directory, and then replaces the format file. The change
-// is atomic. Until the format file is replaced, the old data is in effect. Afterwards, Load moves
-// the new subdirectories into place. The caller must hold the lock.
+// Replace hands a data directory over to another store or another replica. Replace calls the
+// function fill to build the new subdirectories in a temporary directory, and then replaces the
+// format file. The change is atomic. Until the format file is replaced, the old data is in effect.
+// Afterwards, Load moves the new subdirectories into place. The caller must hold the directory's
+// lock.
 func Replace(fs vfs.FS, dir string, f *Format, fill func(in string) error) error {
 	in := fs.PathJoin(dir, replacement+f.sum())
 	if err := errors.Join(fs.RemoveAll(in), fs.MkdirAll(in, 0o750)); err != nil {
@@ -259,7 +262,7 @@ func Replace(fs vfs.FS, dir string, f *Format, fill func(in string) error) error
 }
 
 // Read reads the format file of a directory, which must belong to the given type of store. An
-// empty type matches any store. It returns ErrForeign, ErrNewer, ErrCorrupt or a file system
+// empty type matches any store. Read returns ErrForeign, ErrNewer, ErrCorrupt or a file system
 // error.
 func Read(fs vfs.FS, dir, store string) (*Format, error) {
 	path := fs.PathJoin(dir, FormatFile)
@@ -271,7 +274,7 @@ func Read(fs vfs.FS, dir, store string) (*Format, error) {
 }
 
 // Load is like Read, but it also completes a Replace and cleans up after an interrupted Create or
-// Replace. The caller must hold the lock.
+// Replace. The caller must hold the directory's lock.
 func Load(fs vfs.FS, dir, store string) (*Format, error) {
 	f, err := Read(fs, dir, store)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 
 // Fence can revoke write access to the disk from one generation of a store, that is, from one
 // opening of its files. Once the fence is raised, every operation of that generation that could
-// modify a file fails, so that its leftover goroutines cannot touch the files of the next
-// generation.
+// modify a file fails, so that the generation's leftover goroutines cannot touch the files of the
+// next generation.
 type Fence struct {
 	up atomic.Bool
 	// mu is read-locked by every operation that modifies the disk.
@@ -29,7 +29,7 @@ var ErrStopped = errors.New("storage: this part of the store was stopped")
 // NewFence returns a fence that is not raised.
 func NewFence() *Fence { return &Fence{raised: make(chan struct{})} }
 
-// Raise makes all later operations fail. It may be called more than once, but not concurrently.
+// Raise makes all later operations fail. Raise may be called more than once, but not concurrently.
 func (f *Fence) Raise() {
 	if f.up.CompareAndSwap(false, true) {
 		close(f.raised)
@@ -46,7 +46,7 @@ func (f *Fence) Drain() {
 	f.mu.Unlock()
 }
 
-// do runs op unless the fence is raised.
+// The method named "do" runs op unless the fence is raised.
 func (f *Fence) do(op func() error) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -58,9 +58,9 @@ func (f *Fence) do(op func() error) error {
 
 // errorPause is how long a failed operation waits before it returns its error to Pebble. Once the
 // fence is raised, stoppedPause applies instead. Pebble retries a failed flush or compaction
-// immediately, and keeps retrying until it is closed [source: pebble compaction.go, flush], so
-// without a delay it would spin. Pebble holds no lock during the file operations of flushes and
-// compactions.
+// immediately, and keeps retrying until the database is closed [source: pebble compaction.go,
+// flush], so without a delay Pebble would spin. Pebble holds no lock during the file operations of
+// flushes and compactions.
 const (
 	errorPause   = 50 * time.Millisecond
 	stoppedPause = 2 * time.Millisecond
@@ -88,7 +88,7 @@ func (f *Fence) Pause(err error) error {
 // FS returns a version of fs that the fence guards.
 func (f *Fence) FS(fs vfs.FS) vfs.FS { return &fencedFS{FS: fs, fence: f} }
 
-// SlowFS is like FS, but delays errors as Pause does. It is meant for Pebble.
+// SlowFS is like FS, but delays errors as Pause does. The result is meant for Pebble.
 func (f *Fence) SlowFS(fs vfs.FS) vfs.FS { return &fencedFS{FS: fs, fence: f, slow: true} }
 
 type fencedFS struct {

@@ -46,8 +46,8 @@ func SyncDir(fs vfs.FS, dir string) error {
 }
 
 // MakeDir creates dir if it is missing, and makes its whole path durable. If the path were not
-// durable, a power failure could lose a new directory together with the synced files in it.
-// MakeDir skips parents that this process may not read or that cannot be synced.
+// durable, a power failure could lose a new directory together with the synced files in that
+// directory. MakeDir skips parents that this process may not read or that cannot be synced.
 func MakeDir(fsys vfs.FS, dir string) error {
 	if err := fsys.MkdirAll(dir, 0o750); err != nil {
 		return err
@@ -115,7 +115,8 @@ func Read(fs vfs.FS, path string, limit int64) (b []byte, err error) {
 	return b, nil
 }
 
-// WriteSynced creates a file with the given content and syncs it. It does not sync the directory.
+// WriteSynced creates a file with the given content and syncs the file. WriteSynced does not sync
+// the directory.
 func WriteSynced(fs vfs.FS, path string, content []byte) error {
 	f, err := fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {

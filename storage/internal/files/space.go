@@ -60,7 +60,8 @@ func (s *Space) Room() float64 {
 	return max(0, float64(usage.AvailBytes)-float64(s.Reserve()))
 }
 
-// Check returns ErrFull if writing n more bytes would leave less than 1/part of the reserve free.
+// Check returns ErrFull if writing n more bytes would leave less free space than the reserve
+// divided by the argument part.
 func (s *Space) Check(n int64, part uint64) error {
 	if s.want < 0 {
 		return nil
@@ -85,9 +86,9 @@ func (s *Space) Check(n int64, part uint64) error {
 	return fmt.Errorf("%w: %d bytes free in %s, %d bytes reserved: free some disk space", ErrFull, s.free, s.dir, uint64(s.want)/part)
 }
 
-// logTransition logs when writes start to be refused and when space is available again. The second
-// message is logged only once the free space exceeds the reserve by an eighth, because the free
-// space fluctuates with each checkpoint. s.mu must be held.
+// logTransition logs when writes start to be refused and when space is available again. The
+// message that space is available again is logged only once the free space exceeds the reserve by
+// an eighth, because the free space fluctuates with each checkpoint. s.mu must be held.
 func (s *Space) logTransition(refused bool) {
 	switch {
 	case refused && !s.full:

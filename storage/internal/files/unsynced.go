@@ -2,9 +2,9 @@ package files
 
 import "github.com/cockroachdb/pebble/v2/vfs"
 
-// WithoutSyncs returns a version of fs whose syncs do nothing. It is for files that need not
-// survive a power failure, such as a snapshot's files. Syncing them would only delay the journal's
-// syncs.
+// WithoutSyncs returns a version of fs whose syncs do nothing. The result is for files that need
+// not survive a power failure, such as a snapshot's files. Syncing such files would only delay the
+// journal's syncs.
 func WithoutSyncs(fs vfs.FS) vfs.FS { return unsyncedFS{fs} }
 
 type unsyncedFS struct{ vfs.FS }

@@ -16,9 +16,9 @@ const (
 	nameSuffix = ".log"
 	// tempName is the name of a file that has not been published yet.
 	tempName = "next.tmp"
-	// spareName is the name of an obsolete file that will be reused for the next one. Its blocks
-	// are already allocated, so syncs need not update metadata. Its old frames are ignored,
-	// because their checksums use a different salt.
+	// spareName is the name of an obsolete file that will be reused as the next journal file. The
+	// file's blocks are already allocated, so syncs need not update metadata. The file's old
+	// frames are ignored, because their checksums use a different salt.
 	spareName = "spare.tmp"
 )
 
@@ -35,8 +35,8 @@ func parseName(name string) (uint64, bool) {
 	return n, err == nil && FileName(n) == name
 }
 
-// Directory holds the files of a journal. Its methods may be called concurrently with those of a
-// Journal that writes to it.
+// Directory holds the files of a journal. A Directory's methods may be called concurrently with
+// the methods of a Journal that writes to the directory.
 type Directory struct {
 	FS      vfs.FS
 	Dir     string
@@ -48,7 +48,8 @@ type Directory struct {
 	spare atomic.Bool
 }
 
-// Hooks inject bugs into a journal. Tests set them to prove that they would catch such bugs.
+// Hooks inject bugs into a journal. Tests set the hooks to prove that the tests would catch such
+// bugs.
 type Hooks struct {
 	// SkipSync disables the syncing of frames.
 	SkipSync bool
@@ -127,11 +128,11 @@ func (f *Directory) header(path string, number uint64) (Header, error) {
 }
 
 // Frames calls the callback for each intact frame in data, which must be the whole content of the
-// file. The callback also receives the offset at which the frame starts. The argument until is the
-// first sequence number of the next file, or 0 for the last file.
+// file. The callback also receives the offset at which the frame starts. The argument named
+// "until" is the first sequence number of the next file, or 0 for the last file.
 //
-// Frames returns the sequence number and the offset that follow the last intact frame. It fails
-// with the callback's error, or with ErrCorrupt for any damage that a power failure cannot
+// Frames returns the sequence number and the offset that follow the last intact frame. Frames
+// fails with the callback's error, or with ErrCorrupt for any damage that a power failure cannot
 // explain.
 func (f *Directory) Frames(file File, data []byte, until uint64, frame func(seq uint64, off int64, payload []byte) error) (uint64, int64, error) {
 	seq, off := file.First, int64(FirstFrame)
@@ -150,7 +151,7 @@ func (f *Directory) Frames(file File, data []byte, until uint64, frame func(seq 
 }
 
 // checkEnd distinguishes a torn append from corruption. Only the last append to the last file can
-// be torn, because each append was synced before the next one began.
+// be torn, because each append was synced before the next append began.
 func (f *Directory) checkEnd(file File, data []byte, seq uint64, off int64, until uint64) error {
 	if f.Lenient() {
 		return nil
@@ -167,8 +168,8 @@ func (f *Directory) checkEnd(file File, data []byte, seq uint64, off int64, unti
 	return nil
 }
 
-// Drop deletes the files whose numbers are below the given one, but may keep one as the spare
-// file. A file that cannot be deleted now is deleted by a later call.
+// Drop deletes the files whose numbers are below the given number, but may keep one of those files
+// as the spare file. A file that cannot be deleted now is deleted by a later call.
 func (f *Directory) Drop(number uint64) {
 	numbers, err := f.numbers()
 	if err != nil {
@@ -181,9 +182,9 @@ func (f *Directory) Drop(number uint64) {
 	}
 }
 
-// drop turns a file into the spare file or deletes it. The spare file may be reused only after its
-// rename is durable. Otherwise, after a power failure, the old name could refer to the new file's
-// content.
+// drop turns a file into the spare file or deletes the file. The spare file may be reused only
+// after the rename is durable. If the rename were not durable, then after a power failure, the old
+// name could refer to the new file's content.
 func (f *Directory) drop(path string) {
 	if f.spare.Load() || f.FS.Rename(path, f.path(spareName)) != nil {
 		_ = f.FS.Remove(path)

@@ -26,18 +26,18 @@
 //	20  4  zero
 //	24  8  xxh64 of bytes 0 to 24 and the file's salt
 //
-// The journal has its own framing, rather than Pebble's record package, so that it can distinguish
-// a torn append from corruption. An append starts only after the previous one was synced. A bad
-// frame can therefore be a torn append only if it is in the last file and is not followed by the
-// header of a later frame. Frame headers have their own checksum, so they can be recognized
-// without their payload, and the checksum is salted, so a user's value cannot imitate one. Any
-// other bad frame is reported as ErrCorrupt, with the file and offset. Damage that affects only
-// the last frame is indistinguishable from a torn append.
+// The journal has its own framing, rather than Pebble's record package, so that a replay can
+// distinguish a torn append from corruption. An append starts only after the previous append was
+// synced. A bad frame can therefore be a torn append only if that frame is in the last file and is
+// not followed by the header of a later frame. Frame headers have their own checksum, so a header
+// can be recognized without its payload. The checksum is salted, so a user's value cannot imitate
+// a frame header. Any other bad frame is reported as ErrCorrupt, with the file and offset. Damage
+// that affects only the last frame is indistinguishable from a torn append.
 //
 // A file is extended with zeros, one step at a time, before frames are written to the new space.
-// As a result, syncing a small frame changes neither the file's size nor its extents, and a full
-// disk is detected before a frame is started. For the same reason, an obsolete file is reused for
-// the next one; its old frames are ignored because they have a different salt. Each file is
-// written and synced before it is published under its final name, so every published file has an
-// intact header.
+// As a result, syncing a small frame changes neither the file's size nor the file's extents, and a
+// full disk is detected before a frame is started. To keep syncs cheap, an obsolete file is also
+// reused as the next file; the old frames in that file are ignored because they have a different
+// salt. Each file is written and synced before it is published under its final name, so every
+// published file has an intact header.
 package journal

@@ -36,7 +36,7 @@ type Header struct {
 	Number uint64
 	// First is the sequence number of the file's first frame.
 	First uint64
-	// Base is set in a rewritten file. It is the position of the state database that the file
+	// Base is set in a rewritten file. Base is the position of the state database that the file
 	// builds on; the file contains every later change.
 	Base uint64
 	// Salt is a random input to the checksum of each frame header, so that no other bytes, such as
@@ -122,9 +122,9 @@ func nextFrame(b []byte, seq, salt uint64) (payload []byte, ok bool) {
 	return payload, true
 }
 
-// laterFrame searches b for the header of a frame after seq, and returns its offset or -1. A frame
-// is appended only after the previous one was synced, so such a header proves that frame seq,
-// although damaged now, was once complete.
+// laterFrame searches b for the header of a frame after seq, and returns that header's offset or
+// -1. A frame is appended only after the previous frame was synced, so such a header proves that
+// the frame with the number seq, although damaged now, was once complete.
 func laterFrame(b []byte, seq, salt uint64) int {
 	var magic [4]byte
 	binary.LittleEndian.PutUint32(magic[:], frameMagic)

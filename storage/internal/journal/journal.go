@@ -33,16 +33,17 @@ type Journal struct {
 
 	file   vfs.File
 	header Header
-	// off is the offset of the next frame, and filled is the offset up to which the file has been
-	// written or zero-filled.
+	// The field off is the offset of the next frame, and the field filled is the offset up to
+	// which the file has been written or zero-filled.
 	off, filled int64
 	// next is the sequence number of the next frame.
 	next uint64
 }
 
 // Begin starts a new file. It fills in the cluster and the salt of h. The file keeps a temporary
-// name until Publish has synced its header, so every published file has an intact header. The file
-// is zero-filled in steps of grow bytes, or not at all if grow is negative.
+// name until Publish has synced the file's header, so every published file has an intact header.
+// The file is zero-filled in steps whose size in bytes is the argument grow, or not at all if that
+// argument is negative.
 func (f *Directory) Begin(h Header, grow int64) (*Journal, error) {
 	file, size, err := f.blank()
 	if err != nil {
@@ -71,8 +72,8 @@ func (f *Directory) Resume(file File, next uint64, end, grow int64) (*Journal, e
 	}, nil
 }
 
-// blank opens the temporary file for a new journal file and returns its size. It reuses the spare
-// file if there is one.
+// blank opens the temporary file that will become a new journal file, and returns the temporary
+// file's size. If a spare file exists, blank reuses it.
 func (f *Directory) blank() (vfs.File, int64, error) {
 	temp := f.path(tempName)
 	if err := files.RemoveIfThere(f.FS, temp); err != nil {
@@ -95,8 +96,8 @@ func (f *Directory) blank() (vfs.File, int64, error) {
 	return file, info.Size(), nil
 }
 
-// Publish syncs the new file and gives it its final name. After an error, the file may or may not
-// have been renamed, and the journal must not be used again.
+// Publish syncs the new file and gives the file its final name. After an error, the file may or
+// may not have been renamed, and the journal must not be used again.
 func (j *Journal) Publish() error {
 	if err := j.settle(); err != nil {
 		return err
@@ -121,7 +122,7 @@ func (j *Journal) name() error {
 	return files.SyncDir(j.directory.FS, j.directory.Dir)
 }
 
-// Rotate starts the next file and writes the given frames to it. After any error except
+// Rotate starts the next file and writes the given frames to that file. After any error except
 // ErrHalfRotated, the journal continues with the current file.
 func (j *Journal) Rotate(frames ...[]byte) error {
 	next, err := j.directory.Begin(Header{Number: j.header.Number + 1, First: j.next}, j.grow)
@@ -153,7 +154,8 @@ func (j *Journal) Next() uint64 { return j.next }
 // Offset returns the offset at which the next frame will be written.
 func (j *Journal) Offset() int64 { return j.off }
 
-// File describes the current file as Files will list it once it is published.
+// File describes the current file in the form in which Directory.Files will list the file after
+// Publish.
 func (j *Journal) File() File {
 	return File{Path: j.directory.path(FileName(j.header.Number)), Header: j.header}
 }

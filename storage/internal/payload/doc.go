@@ -7,6 +7,7 @@
 //	'R', shard (4), epoch (8), incarnation (16), time (8)     a shard's row
 //	'E'                                                       the end of a part
 //
-// A record starts with two uvarints. The first is the length of the key. The second is twice the
-// length of the value, plus one if the record is a deletion. The key and the value follow.
+// A record starts with two uvarints. The first uvarint is the length of the key. The second
+// uvarint is twice the length of the value, plus one if the record is a deletion. The key and the
+// value follow.
 package payload

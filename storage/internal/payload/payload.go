@@ -31,7 +31,7 @@ var ErrMalformed = errors.New("malformed payload")
 // Row is the metadata that a store keeps for each shard.
 type Row struct {
 	// Epoch is the highest epoch raised so far, and Incarnation identifies the process that raised
-	// it.
+	// that epoch.
 	Epoch       uint64
 	Incarnation [16]byte
 	// Time is the shard's clock at its last commit, in Unix milliseconds.
@@ -63,8 +63,8 @@ func AppendRowEntry(b []byte, shard uint32, r *Row) []byte {
 	return AppendRow(b, r)
 }
 
-// AppendBatchHeader appends the header of a batch entry. The caller must then append exactly count
-// records.
+// AppendBatchHeader appends the header of a batch entry. The caller must then append exactly as
+// many records as the argument count specifies.
 func AppendBatchHeader(b []byte, shard uint32, epoch uint64, time int64, count int) []byte {
 	b = append(b, kindBatch)
 	b = binary.LittleEndian.AppendUint32(b, shard)
@@ -146,7 +146,8 @@ type Batch struct {
 	Entry []byte
 }
 
-// CutBatch returns the batch at the start of b and the bytes after it. Both alias b.
+// CutBatch returns the batch at the start of b and the bytes after the batch. Both results alias
+// b.
 func CutBatch(b []byte) (batch Batch, rest []byte, ok bool) {
 	if len(b) < BatchHeaderSize || b[0] != kindBatch {
 		return batch, nil, false
@@ -177,8 +178,8 @@ type Visitor interface {
 	End()
 }
 
-// Walk decodes a payload and passes its entries to v. It returns ErrMalformed if it meets invalid
-// bytes; v has then already seen the entries before them.
+// Walk decodes a payload and passes its entries to v. Walk returns ErrMalformed if it meets
+// invalid bytes; v has then already seen the entries that precede the invalid bytes.
 func Walk(payload []byte, v Visitor) error {
 	for at := 0; at < len(payload); {
 		rest := payload[at:]

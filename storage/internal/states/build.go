@@ -10,9 +10,9 @@ import (
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 
-// Rebase assigns the state database in o.Dir to the store with the given cluster id, sets its log
-// position to p, and makes everything durable. No DB may have the directory open. o.Cluster is
-// ignored.
+// Rebase assigns the state database in o.Dir to the store with the given cluster id, sets the
+// database's log position to p, and makes everything durable. No DB may have the directory open.
+// o.Cluster is ignored.
 func Rebase(o Options, cluster [16]byte, p Position) error {
 	d := New(o)
 	err := d.Open()
@@ -75,7 +75,7 @@ func (b *Builder) Finish(p Position) error {
 	return errors.Join(err, b.Cancel())
 }
 
-// Cancel closes the database without finishing it.
+// Cancel closes the database without completing the build.
 func (b *Builder) Cancel() error {
 	b.d.Halt()
 	return errors.Join(b.batch.Close(), b.d.Close())
@@ -98,7 +98,7 @@ func (b *Builder) flush() error {
 	return b.d.flush()
 }
 
-// building implements payload.Visitor for a Builder.
+// The type building implements payload.Visitor for a Builder.
 type building Builder
 
 func (b *building) Batch(shard uint32, _ uint64, _ int64, _ int) error {

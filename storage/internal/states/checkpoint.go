@@ -50,7 +50,7 @@ func (d *DB) checkpointer() {
 	}
 }
 
-// checkpoint writes f into Pebble, waits for the flush, and then drops f. It returns
+// checkpoint writes f into Pebble, waits for the flush, and then drops f. The method returns
 // files.ErrStopped if the DB has ended.
 func (d *DB) checkpoint(f *Frozen) error {
 	start := time.Now()
@@ -98,7 +98,7 @@ func (d *DB) awaitCompactions() error {
 
 // writeStates writes f into Pebble's memtables, ordered by shard and key. The last batch carries
 // the rows and the position. So if only some of the batches survive a crash, Pebble still has the
-// old position, and the journal is replayed from there.
+// old position, and the journal is replayed from that position.
 func (d *DB) writeStates(f *Frozen) error {
 	w := stateWriter{d: d, batch: d.pebble.NewBatch()}
 	defer func() { _ = w.batch.Close() }()
@@ -161,7 +161,7 @@ func (w *stateWriter) flush() error {
 }
 
 // backgroundError is called by Pebble, under its locks, for every failed flush or compaction.
-// Pebble retries both.
+// Pebble retries failed flushes and compactions.
 func (d *DB) backgroundError(err error) {
 	d.ReportCheckpointError(err)
 	signal(d.backgroundFailed)
@@ -176,7 +176,7 @@ func (d *DB) ReportCheckpointError(err error) {
 	}
 	if d.mu.behind == nil {
 		d.o.Logger.Error("checkpoint failed, retrying", causeOf(err))
-		// Wake the writers that wait for a checkpoint, so that they see the error.
+		// Wake the writers that wait for a checkpoint, so that the writers see the error.
 		close(d.mu.room)
 		d.mu.room = make(chan struct{})
 	}
@@ -191,8 +191,8 @@ func (d *DB) lastCheckpointError() error {
 
 func (d *DB) compactionEnded() { signal(d.compacted) }
 
-// dataCorruption is called by Pebble when it finds a corrupt table. Each read of that table fails
-// with its own error; nothing else is affected.
+// dataCorruption is called by Pebble when Pebble finds a corrupt table. Each read of that table
+// fails with its own error; nothing else is affected.
 func (d *DB) dataCorruption(i pebble.DataCorruptionInfo) {
 	if d.Failure() != nil { // not corruption: the next generation has deleted the file
 		return

@@ -18,25 +18,25 @@ import (
 type Options struct {
 	FS  vfs.FS
 	Dir string
-	// Snapshots is the directory in which snapshots are created, if any. Files in it are not
-	// synced.
+	// Snapshots is the directory in which snapshots are created, if any. Files in that directory
+	// are not synced.
 	Snapshots string
 	// Cluster is the id of the store that the database belongs to.
 	Cluster [16]byte
 	// CacheBytes is the size of Pebble's block cache.
 	CacheBytes int64
-	// TailBytes is the size at which the store freezes a tail, or zero. If it is below ChunkSize,
-	// tails and Pebble's memtables allocate less memory at a time.
+	// TailBytes is the size at which the store freezes a tail, or zero. If TailBytes is below
+	// ChunkSize, tails and Pebble's memtables allocate less memory at a time.
 	TailBytes int64
 	Logger    *slog.Logger
 
-	// Spare is called before Pebble creates a table. It returns an error while the disk is nearly
-	// full, so that the remaining space is saved for Pebble's MANIFEST and the log.
+	// Spare is called before Pebble creates a table. Spare returns an error while the disk is
+	// nearly full, so that the remaining space is saved for Pebble's MANIFEST and the log.
 	Spare func() error
-	// Failed is called with the error that ended the DB. It may be called from any goroutine, even
-	// while Pebble holds its locks.
+	// Failed is called with the error that ended the DB. Failed may be called from any goroutine,
+	// even while Pebble holds its locks.
 	Failed func(error)
-	// Damaged, if not nil, is called when a table fails its checksum. Like Failed, it may be
+	// Damaged, if not nil, is called when a table fails its checksum. Like Failed, Damaged may be
 	// called under Pebble's locks.
 	Damaged func(error)
 	// Flushed is called when a frozen tail has become durable, with the duration of the
@@ -44,7 +44,7 @@ type Options struct {
 	Flushed func(f *Frozen, took time.Duration)
 
 	// Reached and Begun are nil except in tests. Reached is called at named points in the code,
-	// and Begun before each checkpoint.
+	// and Begun is called before each checkpoint.
 	Reached func(point string)
 	Begun   func(f *Frozen)
 }
@@ -83,8 +83,8 @@ type DB struct {
 		err     error // why the DB failed
 		behind  error // the latest background error since the last successful checkpoint
 		room    chan struct{}
-		// users counts the readers that keep the DB open. idle, if not nil, is called when the
-		// count drops to zero.
+		// users counts the readers that keep the DB open. The callback idle, if not nil, is called
+		// when the count drops to zero.
 		users int
 		idle  func()
 	}
@@ -143,9 +143,9 @@ func (d *DB) Start(t *Tail) {
 	go d.checkpointer()
 }
 
-// Resume is like Start, but takes over the tails of a failed DB. Pebble contains none of their
-// changes, except possibly some from the frozen tail. There must be no concurrent writes to the
-// failed DB.
+// Resume is like Start, but takes over the tails of a failed DB. Pebble contains none of the
+// changes in those tails, except possibly some changes from the frozen tail. There must be no
+// concurrent writes to the failed DB.
 func (d *DB) Resume(old *DB) {
 	<-old.checkpointed
 	d.tails.Store(old.tails.Load())
@@ -159,8 +159,8 @@ func (d *DB) Active() *Tail { return d.tails.Load().active }
 // Frozen reports whether a checkpoint is in progress.
 func (d *DB) Frozen() bool { return d.tails.Load().frozen != nil }
 
-// Freeze hands the active tail to the checkpointer and starts a new one. There must be no frozen
-// tail yet.
+// Freeze hands the active tail to the checkpointer and starts a new active tail. There must be no
+// frozen tail yet.
 func (d *DB) Freeze(rows []payload.Row, position Position, log uint64) {
 	f := &Frozen{Tail: d.Active(), Rows: rows, Position: position, Log: log}
 	next := NewTail(len(rows))
@@ -169,7 +169,7 @@ func (d *DB) Freeze(rows []payload.Row, position Position, log uint64) {
 	signal(d.kick)
 }
 
-// Room returns a channel that is closed when a checkpoint finishes or starts to fail. It also
+// Room returns a channel that is closed when a checkpoint finishes or starts to fail. Room also
 // returns the latest error of the checkpoint in progress.
 func (d *DB) Room() (<-chan struct{}, error) {
 	d.mu.Lock()
@@ -218,7 +218,7 @@ func (d *DB) Failure() error {
 	return d.mu.err
 }
 
-// Acquire keeps the DB open for a reader, until Release. It returns false after Retire.
+// Acquire keeps the DB open for a reader, until Release. Acquire returns false after Retire.
 func (d *DB) Acquire() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -248,8 +248,8 @@ func (d *DB) Retire(idle func()) {
 	}
 }
 
-// Close closes Pebble. It must be called after End or Halt, when the DB is no longer in use. It
-// returns when Pebble has closed or has failed fatally.
+// Close closes Pebble. Close must be called after End or Halt, when the DB is no longer in use.
+// Close returns when Pebble has closed or has failed fatally.
 func (d *DB) Close() error {
 	if d.tails.Load() != nil { // the checkpointer was started
 		<-d.checkpointed
@@ -268,8 +268,8 @@ func signal(c chan struct{}) {
 	}
 }
 
-// causeOf returns err as a log attribute. It logs only the message, because Pebble's errors would
-// otherwise print their stack traces.
+// causeOf returns err as a log attribute. The attribute holds only the message, because Pebble's
+// errors would otherwise print their stack traces.
 func causeOf(err error) slog.Attr { return slog.String("err", err.Error()) }
 
 // ErrBehind means that checkpoints are failing.

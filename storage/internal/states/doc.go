@@ -3,26 +3,27 @@
 //
 // Recent changes are kept in memory, in tails, and older data is kept in Pebble. A tail holds the
 // latest value of each key that has changed since a checkpoint. The store adds each change to the
-// active tail, where readers can see it. Readers check the active tail, the frozen tail and
-// Pebble, in that order, and never take a lock that is held during a sync.
+// active tail, where readers can see the change. Readers check the active tail, the frozen tail
+// and Pebble, in that order, and never take a lock that is held during a sync.
 //
-// When the active tail is large enough, the store freezes it, together with the shards' rows and
-// the current log position. A goroutine then performs a checkpoint. It writes the frozen tail into
-// Pebble in batches, ordered by shard and key, with the rows and the position in the last batch.
-// Once Pebble has flushed the batches, the goroutine drops the tail and notifies the store, which
-// no longer needs its log up to that position. Pebble's own write-ahead log is disabled.
+// When the active tail is large enough, the store freezes that tail, together with the shards'
+// rows and the current log position. A goroutine then performs a checkpoint. The goroutine writes
+// the frozen tail into Pebble in batches, ordered by shard and key, with the rows and the position
+// in the last batch. Once Pebble has flushed the batches, the goroutine drops the tail and
+// notifies the store, which no longer needs its log up to that position. Pebble's own write-ahead
+// log is disabled.
 //
 // # Failure modes
 //
-//   - A flush or compaction fails: Pebble retries it, at most every 50 ms. [DB.Room] reports
-//     the error.
+//   - A flush or compaction fails: Pebble retries the operation, at most every 50 ms. [DB.Room]
+//     reports the error.
 //   - A write to Pebble's MANIFEST, markers or directory fails, which would make Pebble end
 //     the process: the fence is raised, and the failure is then hidden from Pebble. See
 //     pebbleFS.
 //   - Pebble detects an internal inconsistency and calls Fatalf: the calling goroutine exits,
 //     and the memory and the other goroutines of that Pebble instance are leaked.
-//   - A table is corrupt: reads that need it fail, and other reads succeed.
+//   - A table is corrupt: reads that need the table fail, and other reads succeed.
 //
-// In the second and third cases, Options.Failed is called, and the store opens a new DB to replace
-// the failed one.
+// After a failed write to the MANIFEST, markers or directory, and after a call to Fatalf,
+// Options.Failed is called, and the store opens a new DB to replace the failed DB.
 package states

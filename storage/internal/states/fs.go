@@ -13,13 +13,14 @@ import (
 
 // pebbleFS is the file system that Pebble uses. It is a fenced file system that also intercepts
 // the failures that would make Pebble end the process. Pebble panics if it cannot sync its
-// directory while moving a marker [source: atomicfs, Marker.Move]. If it cannot write its
-// MANIFEST, it calls Fatalf and has no consistent state to continue from [source: version_set.go,
-// UpdateVersionLocked].
+// directory while moving a marker [source: atomicfs, Marker.Move]. If Pebble cannot write its
+// MANIFEST, Pebble calls Fatalf and has no consistent state to continue from [source:
+// version_set.go, UpdateVersionLocked].
 //
-// For these files, a failure raises the fence and is then reported to Pebble as a success. That is
-// safe because all of Pebble's later writes and deletions fail, so it cannot delete anything on
-// the false belief that other data is durable. Its Close still works normally.
+// For Pebble's directory, markers and MANIFEST, a failure raises the fence and is then reported to
+// Pebble as a success. Hiding the failure is safe because all of Pebble's later writes and
+// deletions fail, so Pebble cannot delete anything on the false belief that other data is durable.
+// Pebble's Close still works normally.
 //
 // In the snapshot directory, failures are passed on to Pebble and nothing is synced.
 type pebbleFS struct {
@@ -28,10 +29,10 @@ type pebbleFS struct {
 	fence *files.Fence
 	// dir is Pebble's directory, and snapshots is the directory for snapshots.
 	dir, snapshots string
-	// failed is a callback that raises the fence. It receives each error before the error is
-	// hidden from Pebble.
+	// The field failed is a callback that raises the fence. The callback receives each error
+	// before the error is hidden from Pebble.
 	failed func(error)
-	// spare returns an error while the disk is too full for new tables.
+	// The callback spare returns an error while the disk is too full for new tables.
 	spare func() error
 
 	// doomed holds the files whose deletion is deferred until release is called.
@@ -41,8 +42,9 @@ type pebbleFS struct {
 }
 
 // Remove defers the deletion of tables and MANIFESTs until release is called. When Pebble opens,
-// it deletes the files that are obsolete according to the MANIFEST it has read, but that MANIFEST
-// may exist only in the page cache.
+// it deletes the files that are obsolete according to the MANIFEST that Pebble has read. That
+// MANIFEST may exist only in the page cache, so the files could still be needed after a power
+// failure.
 func (f *pebbleFS) Remove(name string) error {
 	base := f.PathBase(name)
 	if strings.HasSuffix(base, ".sst") || strings.HasSuffix(base, ".blob") || strings.HasPrefix(base, "MANIFEST-") {
@@ -64,7 +66,7 @@ func (f *pebbleFS) release() {
 	f.doomed = nil
 	f.mu.Unlock()
 	for _, name := range doomed {
-		_ = f.FS.Remove(name) // if this fails, the next opening deletes the file
+		_ = f.FS.Remove(name) // if the removal fails, the file is deleted when Pebble is next opened
 	}
 }
 
@@ -77,7 +79,7 @@ func (f *pebbleFS) vital(name string) bool {
 // Create refuses to create tables while f.spare reports too little space, so that the MANIFEST and
 // the log do not run into a full disk.
 //
-// It also syncs the directory before creating a marker. Pebble itself syncs the directory only
+// Create also syncs the directory before creating a marker. Pebble itself syncs the directory only
 // once for both a new MANIFEST and the marker that points to it. Without the extra sync, the
 // marker could survive a power failure while the MANIFEST is lost.
 func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
@@ -125,8 +127,8 @@ type nopCloser struct{}
 
 func (nopCloser) Close() error { return nil }
 
-// vitalFile is a MANIFEST, a marker or Pebble's directory. It passes errors to the callback
-// pebbleFS.failed instead of returning them.
+// vitalFile is a MANIFEST, a marker or Pebble's directory. A vitalFile passes errors to the
+// callback pebbleFS.failed instead of returning the errors.
 type vitalFile struct {
 	vfs.File
 	name   string

@@ -7,12 +7,13 @@ const (
 	maxTail = 32 << 20
 )
 
-// DefaultTail returns the default size at which a tail is frozen. It is 32 MiB, but at most 1/64
-// of the memory that this process may use, because tails can take four times that size in the
+// DefaultTail returns the default size at which a tail is frozen. The size is 32 MiB, but at most
+// 1/64 of the memory that this process may use, because tails can take four times that size in the
 // worst case.
 func DefaultTail() int64 { return tailFor(machine.FindMemory().Bytes) }
 
-// tailFor returns the default tail size for the given amount of memory, which is 0 if unknown.
+// tailFor returns the default tail size for the given amount of memory. The argument is 0 if the
+// amount is unknown.
 func tailFor(memory uint64) int64 {
 	const share = 64
 	if memory == 0 {

@@ -7,12 +7,13 @@ import (
 )
 
 // A tail's hash tables are unordered, because writes and point reads need no order. The first scan
-// of a shard builds a list of its slots, sorted by key. From then on, the writer appends each new
-// key to that list, and the next scan merges the new keys in. The cost of a scan therefore depends
-// on the records that it returns and on the number of new keys, not on the size of the shard.
+// of a shard builds a list of the shard's slots, sorted by key. From then on, the writer appends
+// each new key to that list, and the next scan merges the new keys in. The cost of a scan
+// therefore depends on the records that the scan returns and on the number of new keys, not on the
+// size of the shard.
 
-// first appends a shard's records in the key range [from, to) to items, in key order. It stops
-// when len(items) reaches the given maximum.
+// The method first appends a shard's records in the key range [from, to) to items, in key order.
+// The method stops when len(items) reaches the given maximum.
 func (t *Tail) first(items []Item, shard uint32, from, to []byte, most int) []Item {
 	s := &t.shards[shard]
 	s.mu.Lock()

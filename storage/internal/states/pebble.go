@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// pebbleFormat is Pebble's on-disk format version. It is pinned, so that upgrading Pebble does
-	// not change it.
+	// pebbleFormat is Pebble's on-disk format version. The version is pinned, so that upgrading
+	// Pebble does not change the format.
 	pebbleFormat = pebble.FormatValueSeparation
 
 	// memTableChunks is the size of a memtable, measured in tail chunks.
@@ -51,8 +51,8 @@ func appendStateKey(b []byte, shard uint32, key []byte) []byte {
 }
 
 // ParseKey parses a Pebble key. It returns the shard and reports whether the key is the shard's
-// row; if not, rest is the key of a record. ok is false for keys that are neither rows nor
-// records.
+// row; if not, the result rest is the key of a record. The result ok is false for keys that are
+// neither rows nor records.
 func ParseKey(key []byte) (shard uint32, rest []byte, row, ok bool) {
 	if len(key) < 5 || key[0] != kindRow && key[0] != kindState {
 		return 0, nil, false, false
@@ -78,12 +78,12 @@ func (d *DB) Open() error {
 		FormatMajorVersion: pebbleFormat,
 		CacheSize:          d.o.CacheBytes,
 		MaxOpenFiles:       1000,
-		// Keep the MANIFEST small, because each snapshot copies it.
+		// Keep the MANIFEST small, because each snapshot copies that file.
 		MaxManifestFileSize: 4 << 20,
 		MemTableSize:        uint64(memTableChunks * d.o.chunkBytes()),
 		// Writes must never stall inside Pebble, because such a wait cannot be canceled. A
-		// checkpoint fills only a few memtables, and itself waits whenever level 0 has too many
-		// sublevels.
+		// checkpoint fills only a few memtables, and the checkpointer does its own waiting
+		// whenever level 0 has too many sublevels.
 		MemTableStopWritesThreshold: 1 << 10,
 		L0StopWritesThreshold:       1 << 20,
 		L0CompactionThreshold:       4,
@@ -102,9 +102,9 @@ func (d *DB) Open() error {
 	if err := removeLogs(o.FS, d.o.Dir); err != nil {
 		return err
 	}
-	// The default scheduler leaks a goroutine if Open fails. This one has no goroutine. It starts
-	// compactions whenever a flush or compaction ends, which is the only time that a new one can
-	// become possible.
+	// The default scheduler leaks a goroutine if Open fails. The scheduler used here has no
+	// goroutine. It starts compactions whenever a flush or compaction ends, which is the only time
+	// that a new compaction can become possible.
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	var err error
 	d.pebble, err = isolated(func() (*pebble.DB, error) { return pebble.Open(d.o.Dir, o) })
@@ -115,15 +115,16 @@ func (d *DB) Open() error {
 }
 
 // damaged reports whether an error from pebble.Open means that files are modified, missing or
-// truncated. Pebble marks only the first case as corruption, and has no sentinel for a table of
-// the wrong size [source: open.go, checkConsistency].
+// truncated. Pebble marks only modified files as corrupt, and has no sentinel for a table of the
+// wrong size [source: open.go, checkConsistency].
 func damaged(err error) bool {
 	return pebble.IsCorruptionError(err) || files.IsNotExist(err) || errors.Is(err, pebble.ErrDBNotPristine) ||
 		strings.Contains(err.Error(), "object size mismatch")
 }
 
-// removeLogs deletes Pebble's own write-ahead logs, which are empty. If they remained, Open would
-// start a flush for each of them and wait indefinitely for it to succeed [source: open.go].
+// removeLogs deletes Pebble's own write-ahead logs, which are empty. If the logs remained, Open
+// would start a flush for each log and wait indefinitely for that flush to succeed [source:
+// open.go].
 func removeLogs(fs vfs.FS, dir string) error {
 	names, err := fs.List(dir)
 	if err != nil && !files.IsNotExist(err) {
@@ -194,9 +195,9 @@ func (d *DB) loadRows(rows []payload.Row) (err error) {
 	return it.Error()
 }
 
-// Pin makes Pebble write and sync a new MANIFEST, and from then on allows it to delete files.
+// Pin makes Pebble write and sync a new MANIFEST, and from then on allows Pebble to delete files.
 // After a failed sync, the MANIFEST that Pebble read may exist only in the page cache. The caller
-// must therefore call Pin before it deletes the part of its log that the database includes.
+// must therefore call Pin before deleting the part of the store's log that the database includes.
 func (d *DB) Pin() error {
 	value, closer, err := d.pebble.Get(metaOpened)
 	var opened uint64
@@ -223,8 +224,8 @@ func (d *DB) Pin() error {
 	return nil
 }
 
-// flush makes everything written to Pebble durable. It is only for a DB whose checkpointer is not
-// running.
+// flush makes everything written to Pebble durable. The method may be used only on a DB whose
+// checkpointer is not running.
 func (d *DB) flush() error {
 	flushed, err := d.pebble.AsyncFlush()
 	if err != nil {
@@ -254,10 +255,11 @@ func (l *pebbleLogger) debug(format string, args []any) {
 	}
 }
 
-// Fatalf ends the DB. File errors never lead here (see pebbleFS); only Pebble's internal
-// consistency checks do. Pebble does not expect Fatalf to return, so the calling goroutine exits.
-// Any lock that Pebble does not release with defer stays locked, so Pebble's Close may block
-// forever. In that case the memory and goroutines of that instance are leaked.
+// Fatalf ends the DB. Pebble calls Fatalf only if an internal consistency check fails, because
+// pebbleFS hides file errors from Pebble. Pebble does not expect Fatalf to return, so the calling
+// goroutine exits. Any lock that Pebble does not release with defer stays locked, so Pebble's
+// Close may block forever. In that case the memory and goroutines of that Pebble instance are
+// leaked.
 func (l *pebbleLogger) Fatalf(format string, args ...any) {
 	l.d.Fail(fmt.Errorf("pebble: "+format, args...))
 	runtime.Goexit()

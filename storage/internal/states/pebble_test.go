@@ -15,8 +15,8 @@ import (
 )
 
 // TestOpenKeepsTables loses the pages of a MANIFEST in a failed sync. When the database is next
-// opened, it still reads those pages from the page cache. It must not delete the tables that those
-// pages mark as obsolete, because a power failure would lose those pages.
+// opened, Pebble still reads those pages from the page cache. The database must not delete the
+// tables that those pages mark as obsolete, because a power failure would lose those pages.
 func TestOpenKeepsTables(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewCrashableMem()

@@ -14,11 +14,11 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Read looks up keys in the tails and then in Pebble. It returns how many of the keys it has
+// Read looks up keys in the tails and then in Pebble. It returns the number of keys that were
 // looked up.
 func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) (done int, err error) {
-	// Load the tails before reading from Pebble. Any change that they no longer contain is then
-	// already in Pebble.
+	// Load the tails before reading from Pebble. Any change that the tails no longer contain is
+	// then already in Pebble.
 	t := d.tails.Load()
 	get := d.get
 	if len(keys) >= manyKeys && slices.IsSortedFunc(keys, bytes.Compare) {
@@ -162,7 +162,7 @@ const firstItems = 64
 // keptItems limits the capacity of a buffer that is kept for reuse.
 const keptItems = 1024
 
-// run iterates over the records of a tail during a scan, fetching them in parts.
+// run iterates over the records of a tail during a scan, fetching the records in parts.
 type run struct {
 	tail  *Tail
 	shard uint32
@@ -182,7 +182,7 @@ func newRun(t *Tail, shard uint32, from, to []byte) *run {
 	return r
 }
 
-// end returns the run to the pool, after clearing the references that would keep its tail in
+// end returns the run to the pool, after clearing the references that would keep the run's tail in
 // memory.
 func (r *run) end() {
 	if cap(r.part) <= keptItems {
@@ -202,7 +202,7 @@ func (r *run) take(from []byte) {
 	}
 }
 
-// is reports whether the next record has the given key.
+// The method named "is" reports whether the next record has the given key.
 func (r *run) is(key []byte) bool { return len(r.items) > 0 && bytes.Equal(r.items[0].Key, key) }
 
 // next returns the next record and advances past it.

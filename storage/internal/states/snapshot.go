@@ -22,9 +22,9 @@ type Snapshot struct {
 	r *snapshotRequest
 }
 
-// Ask requests a snapshot of Pebble in dir, as of the given position. The position must be the
-// frozen tail's, or Pebble's if there is no frozen tail. Only one request may be pending at a
-// time.
+// Ask requests a snapshot of Pebble in dir, as of the given position. The argument must be the
+// frozen tail's position, or Pebble's position if there is no frozen tail. Only one request may be
+// pending at a time.
 func (d *DB) Ask(dir string, position uint64) Snapshot {
 	return d.ask(position, func() error { return d.pebble.Checkpoint(dir) })
 }
@@ -61,8 +61,8 @@ func (s Snapshot) Wait(ctx context.Context) error {
 	return <-s.r.done
 }
 
-// takeSnapshot takes the requested snapshot if Pebble contains exactly the requested changes. next
-// is the tail that will be written into Pebble next, or nil.
+// takeSnapshot takes the requested snapshot if Pebble contains exactly the requested changes. The
+// argument is the tail that will be written into Pebble next, or nil.
 func (d *DB) takeSnapshot(next *Frozen) {
 	r := d.snapshot.Load()
 	if r == nil || next != nil && next.Position.Seq <= r.position || !d.snapshot.CompareAndSwap(r, nil) {
@@ -74,7 +74,8 @@ func (d *DB) takeSnapshot(next *Frozen) {
 	r.done <- errors.Join(err, d.Failure())
 }
 
-// refuseSnapshot fails the pending request, because the checkpoint that it waits for has failed.
+// refuseSnapshot fails the pending request, because the checkpoint that the request waits for has
+// failed.
 func (d *DB) refuseSnapshot(err error) {
 	if r := d.snapshot.Swap(nil); r != nil {
 		r.done <- err

@@ -24,8 +24,8 @@ const (
 
 // Tail holds the records that are not in Pebble yet: the latest value of each key written to the
 // journal since the last checkpoint. Journal frames are built in the tail's chunks and stay there.
-// The hash tables refer to the records in them by offset rather than by pointer, so the garbage
-// collector has nothing to scan.
+// The hash tables refer to the records in the chunks by offset rather than by pointer, so the
+// garbage collector has nothing to scan.
 //
 // A single writer calls Room, Accept, Adopt and Apply, while any number of readers look up
 // records. A frozen tail has no writer.
@@ -36,9 +36,9 @@ type Tail struct {
 
 	// chunkBytes is the size of a new chunk. Writer only.
 	chunkBytes int
-	// used is the number of accepted bytes in the last chunk. Writer only.
+	// The field used is the number of accepted bytes in the last chunk. Writer only.
 	used int
-	// bytes is the total number of accepted bytes. Writer only.
+	// The field bytes is the total number of accepted bytes. Writer only.
 	bytes int64
 	// applier is reused by Apply to avoid an allocation. Writer only.
 	applier applier
@@ -50,14 +50,14 @@ type shardTail struct {
 	mu    sync.RWMutex
 	slots []slot
 	count int
-	// order holds the indexes of all used slots; it is nil until a scan needs it. The indexes in
-	// order[:sorted] are sorted by key.
+	// The field order holds the indexes of all used slots, and is nil until the first scan. The
+	// indexes in order[:sorted] are sorted by key.
 	order  []uint32
 	sorted int
 }
 
-// slot is an entry of the hash table. It is empty if ref is 0, which is unambiguous because chunk
-// 0 starts with a frame or file header, never with a record.
+// slot is an entry of the hash table. The slot is empty if ref is 0, which is unambiguous because
+// chunk 0 starts with a frame or file header, never with a record.
 type slot struct {
 	hash uint64
 	ref  uint64
@@ -89,8 +89,8 @@ func (t *Tail) addChunk(b []byte) {
 	t.chunks.Store(&chunks)
 }
 
-// Accept keeps the first n bytes of the slice that Room last returned, and returns their location
-// in the tail, called a ref.
+// Accept keeps the first n bytes of the slice that Room last returned, and returns the location of
+// those bytes in the tail, called a ref.
 func (t *Tail) Accept(n int) uint64 {
 	ref := uint64(len(*t.chunks.Load())-1)<<chunkShift | uint64(t.used)
 	t.used += n
@@ -98,17 +98,19 @@ func (t *Tail) Accept(n int) uint64 {
 	return ref
 }
 
-// Adopt makes the content of a journal file the last chunk and returns its ref.
+// Adopt makes the content of a journal file the last chunk and returns that chunk's location in
+// the tail.
 func (t *Tail) Adopt(file []byte) uint64 {
 	t.addChunk(file)
 	t.used = len(file)
 	return uint64(len(*t.chunks.Load())-1) << chunkShift
 }
 
-// Bytes returns the total number of accepted bytes. Only the writer may call it.
+// Bytes returns the total number of accepted bytes. Only the writer may call Bytes.
 func (t *Tail) Bytes() int64 { return t.bytes }
 
-// at returns the bytes from ref to the end of its chunk.
+// The function named "at" returns the bytes from the location ref to the end of that location's
+// chunk.
 func at(chunks [][]byte, ref uint64) []byte {
 	return chunks[ref>>chunkShift][ref&(1<<chunkShift-1):]
 }
@@ -119,8 +121,9 @@ func keyAt(chunks [][]byte, ref uint64) []byte {
 	return key
 }
 
-// get returns the value of key. found reports whether the tail has a record for the key, and
-// deleted whether that record is a deletion. The value never changes, so the caller may keep it.
+// get returns the value of key. The result found reports whether the tail has a record for the
+// key, and the result deleted reports whether that record is a deletion. The value never changes,
+// so the caller may keep the value.
 func (t *Tail) get(shard uint32, hash uint64, key []byte) (value []byte, deleted, found bool) {
 	s := &t.shards[shard]
 	s.mu.RLock()
@@ -178,7 +181,7 @@ func (s *shardTail) grow() {
 	}
 }
 
-// insert adds a key that is not in the table yet, and returns the index of its slot.
+// insert adds a key that is not in the table yet, and returns the index of the key's slot.
 func (s *shardTail) insert(e slot) uint32 {
 	mask := uint64(len(s.slots) - 1)
 	i := e.hash & mask
@@ -189,10 +192,10 @@ func (s *shardTail) insert(e slot) uint32 {
 	return uint32(i)
 }
 
-// Item is one record of a tail. Its memory never changes.
+// Item is one record of a tail. An Item's memory never changes.
 type Item struct {
-	// prefix speeds up comparisons. It holds the first bytes of the key, skipping the bytes that
-	// all keys being sorted have in common.
+	// prefix speeds up comparisons. The field holds the first bytes of the key, skipping the bytes
+	// that all keys being sorted have in common.
 	prefix uint64
 
 	Key, Value []byte
@@ -264,8 +267,8 @@ func compareItems(a, b Item) int {
 
 // Apply applies the entries of a payload to the tail and to rows. ref is the payload's location in
 // the tail. Each shard's batch becomes visible atomically. Apply fails only if the payload is
-// malformed or inconsistent with rows. The result ended reports whether the payload contained an
-// end entry.
+// malformed or inconsistent with rows. The result named "ended" reports whether the payload
+// contained an end entry.
 func (t *Tail) Apply(rows []payload.Row, content []byte, ref uint64) (ended bool, err error) {
 	a := &t.applier
 	*a = applier{shards: t.shards, rows: rows, ref: ref, chunks: *t.chunks.Load()}

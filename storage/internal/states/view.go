@@ -11,8 +11,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 
-// View is a consistent view of the whole database at one position, which is read in pieces. It
-// must be closed before its DB.
+// View is a consistent view of the whole database at one position, which is read in pieces. A View
+// must be closed before its DB is closed.
 type View struct {
 	snapshot *pebble.Snapshot
 	it       *pebble.Iterator
