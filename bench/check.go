@@ -12,9 +12,9 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// These timeouts limit how long one key is retried. Before the load, the timeout is short, so that
-// the run soon gives up on an unresponsive target. After the load, it is long enough for the
-// target to restart.
+// These timeouts limit how long the calls for one key are retried. Before the load, the timeout is
+// short, so that the run soon gives up on an unresponsive target. After the load, the timeout is
+// long enough for the target to restart.
 const (
 	retryTimeoutBefore = 3 * time.Second
 	retryTimeoutAfter  = 30 * time.Second
@@ -23,10 +23,11 @@ const (
 	lastBackoff        = time.Second
 )
 
-// ErrKeysUsed is returned if a workload needs unused keys, but keys with its prefix are in use.
+// ErrKeysUsed is returned if a workload needs unused keys, but keys with the run's prefix are in
+// use.
 var ErrKeysUsed = errors.New("bench: keys under this prefix are already in use")
 
-// sweep calls f concurrently for the keys 0 to n-1, and stops at the first error. It reports
+// sweep calls f concurrently for the keys 0 to n-1, and stops at the first error. sweep reports
 // progress about once per second.
 func (g *generator) sweep(ctx context.Context, n int, phase string, f func(ctx context.Context, k int) error) error {
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.CheckTimeout)
@@ -57,8 +58,8 @@ func (g *generator) sweep(ctx context.Context, n int, phase string, f func(ctx c
 	return first
 }
 
-// report calls Config.Progress immediately and then once per second, until stop is called. stop
-// waits for the reporting goroutine to exit.
+// report calls Config.Progress immediately and then once per second, until the returned function
+// is called. That function waits for the reporting goroutine to exit.
 func (g *generator) report(state func() Progress) (stop func()) {
 	if g.cfg.Progress == nil {
 		return func() {}
@@ -129,7 +130,7 @@ func (g *generator) fill(ctx context.Context, k int) error {
 	return nil
 }
 
-// verify reads every key back and compares it with the ledger.
+// verify reads every key back and compares the key's value with the ledger.
 func (g *generator) verify(ctx context.Context) (t tally, unread int, err error) {
 	switch {
 	case g.entries != nil:

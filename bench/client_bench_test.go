@@ -17,9 +17,10 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// BenchmarkBesideClient compares the generator's CPU time per operation with that of a plain loop
-// that makes the same calls through the same client. The two alternate every half second, and the
-// node runs in a separate process. The metric "ratio" is the median ratio over all alternations.
+// BenchmarkBesideClient compares the generator's CPU time per operation with the CPU time of a
+// plain loop that makes the same calls through the same client. The generator and the loop
+// alternate every half second, and the node runs in a separate process. The metric "ratio" is the
+// median ratio over all alternations.
 func BenchmarkBesideClient(b *testing.B) {
 	binary, err := nodeproc.Build(b.Context(), b.TempDir(), false)
 	if err != nil {

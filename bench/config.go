@@ -48,25 +48,25 @@ var ErrConfig = errors.New("bench: bad configuration")
 
 // Config describes a run. A zero value selects the default.
 type Config struct {
-	// Target receives the operations. It is required.
+	// Target receives the operations. This field is required.
 	Target handles.Invoker
 	// TargetName, Store and Connections describe the target, and are copied into the result.
 	TargetName, Store string
 	Connections       int
-	// Workload is one of [Workloads]. It is required.
+	// Workload is one of [Workloads]. This field is required.
 	Workload string
 	// Duration is how long the load runs. The default is [DefaultDuration].
 	Duration time.Duration
 	// Concurrency is the number of workers, at most 16,384. The default is [DefaultConcurrency].
 	Concurrency int
-	// Pipeline is the number of operations in a round. A worker sends a whole round at once and
-	// then waits for the replies. Pipeline is at most 10,000, and the default is
+	// Pipeline is the number of operations in a round. A worker sends all operations of a round
+	// together and then waits for the replies. Pipeline is at most 10,000, and the default is
 	// [DefaultPipeline]. A value above 1 requires a target that is a [handles.Batcher]. The
 	// exception is the counter-columns workload, in which Pipeline is the number of distinct keys
 	// per call. In an open loop, all operations of a round are scheduled for the same time.
 	Pipeline int
 	// Keys is the number of keys, at most 10,000,000. The default depends on the workload. The
-	// spawn workload ends early when it has created this many keys.
+	// spawn workload ends early when the number of keys that it has created reaches Keys.
 	Keys int
 	// Payload is the value size in bytes for map-put and map-get, from [MinPayload] to
 	// [MaxPayload]. The default is [DefaultPayload].
@@ -74,12 +74,12 @@ type Config struct {
 	// Dist is the key distribution. The default is [Uniform].
 	Dist Dist
 	// Rate is the number of operations scheduled per second. Zero selects a closed loop, in which
-	// each worker sends its next round as soon as the previous one is complete.
+	// each worker sends its next round as soon as the previous round is complete.
 	Rate float64
 	// Prefix is the prefix of all keys. The default is "bench:<run>:".
 	Prefix string
 	// Run identifies the run. The default is a random string, which has only eight characters
-	// because it is part of every key.
+	// because the string is part of every key.
 	Run string
 	// Seed seeds the choice of keys. Zero selects a random seed.
 	Seed uint64

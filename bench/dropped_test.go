@@ -15,8 +15,8 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// forgetful is a store that acknowledges one commit in a hundred without writing it. It ends the
-// load after a few thousand commits.
+// The type forgetful is a store that acknowledges one commit in a hundred without writing that
+// commit. The store ends the load after a few thousand commits.
 type forgetful struct {
 	storage.Store
 	forgets bool
@@ -45,7 +45,7 @@ func (f *forgetful) Commit(ctx context.Context, batches []storage.Batch) []stora
 	return verdicts
 }
 
-// shards adapts a runtime so that it can be the target of a run.
+// shards adapts a runtime so that the runtime can be the target of a run.
 type shards struct {
 	*actors.Runtime
 	n uint32
@@ -66,7 +66,7 @@ func (s shards) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 }
 
 // TestAStoreThatDropsCommitsIsCaught keeps few grains in memory, so that a dropped commit shows as
-// soon as its counter is reloaded from the store.
+// soon as the affected counter is reloaded from the store.
 func TestAStoreThatDropsCommitsIsCaught(t *testing.T) {
 	t.Parallel()
 	forgets := true

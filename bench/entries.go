@@ -35,17 +35,18 @@ const (
 	getEntries
 )
 
-// stamp identifies a put within its run. It combines the worker's number, starting at 1, with a
-// sequence number. Values written before the load have the worker number 0. The zero stamp means
+// stamp identifies a put within its run. A stamp combines the worker's number, starting at 1, with
+// a sequence number. Values written before the load have the worker number 0. The zero stamp means
 // no put.
 type stamp uint64
 
-// stampWorker is the bit offset of the worker's number in a stamp. Both parts fit, because a
-// worker makes fewer than 2^48 puts and there are fewer than 2^16 workers.
+// stampWorker is the bit offset of the worker's number in a stamp. The worker's number and the
+// sequence number both fit, because a worker makes fewer than 2^48 puts and there are fewer than
+// 2^16 workers.
 const stampWorker = 48
 
-// payloads creates values and recognizes them. A value consists of a hash of the run, a stamp, and
-// padding that is the same in all values.
+// payloads creates the values for puts, and recognizes those values when they are read back. A
+// value consists of a hash of the run, a stamp, and padding that is the same in all values.
 type payloads struct{ like []byte }
 
 func newPayloads(run string, size int) payloads {
@@ -64,7 +65,7 @@ func (p payloads) make() []byte { return bytes.Clone(p.like) }
 
 func (s stamp) put(value []byte) { binary.BigEndian.PutUint64(value[8:], uint64(s)) }
 
-// read returns the stamp of a value, or 0 if it is not an intact value from this run.
+// read returns the stamp of a value, or 0 if the argument is not an intact value from this run.
 func (p payloads) read(value []byte) stamp {
 	if len(value) != len(p.like) || !bytes.Equal(value[:8], p.like[:8]) || !bytes.Equal(value[MinPayload:], p.like[MinPayload:]) {
 		return 0
@@ -104,8 +105,8 @@ func putEntry(w *worker) *flight {
 	return &flight{op: op, name: &q.Key, value: q.GetValue(), check: checkPut}
 }
 
-// checkPut checks the version that a put returned. It must be higher than every version that was
-// returned for the key before the put was sent.
+// checkPut checks the version that a put returned. That version must be higher than every version
+// that was returned for the key before the put was sent.
 func checkPut(w *worker, f *flight) {
 	a, _ := f.op.Reply.(*quernv1.MapServicePutResponse)
 	if a.GetVersion() <= f.version {
@@ -196,7 +197,7 @@ func (g *generator) verifyEntries(ctx context.Context) (t tally, unread int, err
 	return t, unread, err
 }
 
-// expireEntry makes an entry that this run created expire after an hour. It leaves the entry alone
+// expireEntry makes an entry that this run created expire after an hour. The entry is left alone
 // if another client changes it in the meantime.
 func (g *generator) expireEntry(ctx context.Context, k int) error {
 	v, err := g.readEntry(ctx, k, retryTimeoutBefore)
@@ -208,7 +209,7 @@ func (g *generator) expireEntry(ctx context.Context, k int) error {
 		return err
 	})
 	if refused, ok := errors.AsType[*failure.Error](err); ok && refused.Reason == failure.ConditionFailed {
-		return nil // the entry was changed, possibly by our own put if that was retried after a lost reply
+		return nil // the entry was changed, possibly by this run's own put, if the put was retried after a lost reply
 	}
 	return err
 }

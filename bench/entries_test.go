@@ -112,8 +112,8 @@ func TestEntryCheckFindsWhatATargetDoes(t *testing.T) {
 	}
 }
 
-// The check accepts a put with an unknown outcome whether or not it was applied, as long as the
-// entry is not older than the last acknowledged put.
+// The check accepts a put with an unknown outcome whether or not the put was applied, as long as
+// the entry is not older than the last acknowledged put.
 func TestPutsOfUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	for _, m := range modes {
@@ -139,7 +139,7 @@ func TestPutsOfUnknownOutcome(t *testing.T) {
 }
 
 // Entries that existed before the run pass the check and are not given an expiry time. The map-get
-// workload does not change them.
+// workload does not change those entries.
 func TestEntriesFromBeforeTheRun(t *testing.T) {
 	t.Parallel()
 	for _, m := range modes {

@@ -16,14 +16,14 @@ type entryLedger struct {
 
 // entryAccount is the ledger's record for one key.
 type entryAccount struct {
-	// top is the highest version that a put returned, and last is the stamp of that put. Before
-	// the first put, top is the version from before the load.
+	// The field top is the highest version that a put returned, and the field last is the stamp of
+	// that put. Before the first put, the field top is the version from before the load.
 	top  uint64
 	last stamp
 	puts int64 // the number of acknowledged puts
 	// sum is the checksum of the value before the load.
 	sum uint32
-	// made is true if this run created the key.
+	// The field made is true if this run created the key.
 	made bool
 }
 
@@ -38,7 +38,7 @@ func (l *entryLedger) open(k int, version uint64, sum uint32, made bool) {
 	l.accounts[k] = entryAccount{top: version, sum: sum, made: made}
 }
 
-// lookUp stores in each flight the version that its put must exceed.
+// lookUp stores in each flight the version that the flight's put must exceed.
 func (l *entryLedger) lookUp(all []*flight) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -61,7 +61,7 @@ func (l *entryLedger) observe(all []observation) {
 	}
 }
 
-// uncertain records a put with an unknown outcome.
+// The method uncertain records a put with an unknown outcome.
 func (l *entryLedger) uncertain(k int, s stamp) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -69,9 +69,9 @@ func (l *entryLedger) uncertain(k int, s stamp) {
 }
 
 // compare checks the entry that was read back for key k against the ledger, and adds the result to
-// the tally. Only the last put of a key is visible, so it stands for all earlier ones. If that put
-// is missing, one operation counts as lost. If the entry holds a value that no put explains, one
-// operation counts as doubled. compare must be called only after the load has ended.
+// the tally. Only the last put of a key is visible, so the last put stands for all earlier puts.
+// If that put is missing, one operation counts as lost. If the entry holds a value that no put
+// explains, one operation counts as doubled. compare must be called only after the load has ended.
 func (l *entryLedger) compare(t *tally, k int, found entryFound) {
 	a := &l.accounts[k]
 	t.acked += a.puts
@@ -99,8 +99,9 @@ type entryFound struct {
 	stamp   stamp // 0 if the value is not from this run
 }
 
-// holds reports whether the entry has the value of the last put recorded in the account. If there
-// was no put, it reports whether the entry still has its value from before the load.
+// The method holds reports whether the entry has the value of the last put recorded in the
+// account. If there was no put, the method reports whether the entry still has its value from
+// before the load.
 func (f entryFound) holds(a *entryAccount) bool {
 	if a.last == 0 {
 		return f.sum == a.sum

@@ -19,8 +19,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fake is an in-memory target. Its optional hooks, the fields before and after, run around each
-// operation and can make it fail. Their argument n counts the adds and puts, starting at 1.
+// fake is an in-memory target. Its optional hooks, the fields named "before" and "after", run
+// around each operation and can make the operation fail. The hooks' argument n counts the adds and
+// puts, starting at 1.
 type fake struct {
 	mu      sync.Mutex
 	values  map[string]int64
@@ -97,7 +98,8 @@ func (f *fake) apply(op *handles.Operation) error {
 	return nil
 }
 
-// applyGrain requires mu to be held. It keeps the sums of grains in the same map as counters.
+// applyGrain requires mu to be held. The method keeps the sums of grains in the same map as
+// counters.
 func (f *fake) applyGrain(op *handles.Operation) error {
 	q, a := grainMessages(op)
 	if q == nil || a == nil {
@@ -126,7 +128,7 @@ func grainMessages(op *handles.Operation) (*quernv1.GrainCommand, *quernv1.Grain
 	return q, a
 }
 
-// adds reports whether an operation adds to a counter or a grain.
+// The helper named "adds" reports whether an operation adds to a counter or a grain.
 func adds(op *handles.Operation) bool {
 	q, ok := op.Request.(interface{ GetMethod() string })
 	return op.Method == handles.CounterAdd || ok && q.GetMethod() == "Add"
@@ -153,7 +155,8 @@ func reply[T proto.Message](op *handles.Operation) T {
 
 var errLost = errors.New("connection lost")
 
-// null replies immediately, so that only the generator's own cost remains.
+// The type null is a target that replies immediately, so that only the generator's own cost
+// remains.
 type null struct {
 	value int64
 	fixed bool // every add returns 1

@@ -15,23 +15,24 @@ type flight struct {
 	op   handles.Operation
 	name *string // points to the key in the request
 	key  int
-	// floor and version are the highest counter value and map version that had been returned for
-	// the key before the operation was sent. In rounds that skip this check, both are set to the
-	// lowest possible value.
+	// The field floor is the highest counter value, and the field version is the highest map
+	// version, that had been returned for the key before the operation was sent. In rounds that
+	// skip this check, both fields are set to the lowest possible value.
 	floor   int64
 	version uint64
-	// value is the value of a put, including its stamp. It is nil for other operations.
+	// value is the value of a put, including the put's stamp. The field is nil for other
+	// operations.
 	value []byte
 	stamp stamp
 	// check validates and records the reply. It sets op.Err if the reply cannot be decoded.
 	check func(w *worker, f *flight)
-	// other, if not nil, is sent instead of this flight in some rounds.
+	// The field other, if not nil, is sent instead of this flight in some rounds.
 	other *flight
 }
 
 // send sends one round of Config.Pipeline operations, which may include the same key more than
-// once. The operations run concurrently, so each is checked only against replies from before the
-// round.
+// once. The operations run concurrently, so each operation is checked only against replies from
+// before the round.
 func (g *generator) send(ctx context.Context, w *worker) (done int64, ok bool) {
 	w.failures = w.failures[:0]
 	w.rounds++
@@ -86,7 +87,7 @@ func (g *generator) send(ctx context.Context, w *worker) (done int64, ok bool) {
 	return done, true
 }
 
-// uncertain records a write that may have been applied.
+// The method uncertain records a write that may have been applied.
 func (w *worker) uncertain(f *flight) {
 	if w.entries != nil {
 		w.entries.uncertain(f.key, f.stamp)
@@ -114,7 +115,7 @@ func get(check func(*worker, *flight)) func(*worker) *flight {
 	}
 }
 
-// mixed returns a flight that is a read in some rounds and an add in others.
+// The function mixed returns a flight that is a read in some rounds and an add in others.
 func mixed(w *worker) *flight {
 	read, write := get(checkGet)(w), add(checkAdd)(w)
 	read.other, write.other = write, read
@@ -139,7 +140,8 @@ func (f *flight) read() int64 {
 
 func checkAdd(w *worker, f *flight) { w.added(f, f.sum()) }
 
-// added checks that an add returned a higher value than any that was seen before the add was sent.
+// The method added checks that an add returned a higher value than any value that was seen before
+// the add was sent.
 func (w *worker) added(f *flight, v int64) {
 	if v <= f.floor {
 		w.broken.note("an add to %s returned %d after %d had been returned", f.op.Key, v, f.floor)

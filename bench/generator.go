@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// After a refusal, a worker in a closed loop waits so that it does not flood an overloaded target.
-// The wait is the delay that the target asked for, clamped to these bounds.
+// After a refusal, a worker in a closed loop waits so as not to flood an overloaded target. The
+// wait is the delay that the target asked for, clamped to these bounds.
 const (
 	minPause = time.Millisecond
 	maxPause = time.Second
@@ -43,7 +43,7 @@ type generator struct {
 	stop     chan struct{} // closed when stopped is set
 	elapsed  time.Duration // the duration of the load, set at its end
 
-	// checkedAll is true if all replies of counter-hot were checked for duplicates.
+	// checkedAll is true if all replies in the counter-hot workload were checked for duplicates.
 	checkedAll bool
 }
 
@@ -156,9 +156,9 @@ func (g *generator) run(ctx context.Context) {
 func (g *generator) now() int64 { return int64(time.Since(g.started)) }
 
 // round returns the function that a worker calls repeatedly. That function sends a round of
-// operations, waits for them, and checks the replies. It returns the number of successful
-// operations, and stores the errors of the failed ones in w.failures. ok is false if there was
-// nothing left to send.
+// operations, waits for the replies, and checks the replies. That function returns the number of
+// successful operations, and stores the errors of the failed operations in w.failures. ok is false
+// if there was nothing left to send.
 func (g *generator) round() func(context.Context, *worker) (done int64, ok bool) {
 	if g.cfg.workload.locks {
 		return g.cycle
@@ -166,8 +166,9 @@ func (g *generator) round() func(context.Context, *worker) (done int64, ok bool)
 	return g.send
 }
 
-// closed runs a closed loop. It sends each round as soon as the previous one is complete, so that
-// one clock reading ends a round and starts the next. It always sends at least one round.
+// The method closed runs a closed loop. It sends each round as soon as the previous round is
+// complete, so that one clock reading ends a round and starts the next round. The method always
+// sends at least one round.
 func (g *generator) closed(ctx context.Context, w *worker) {
 	send, start, end := g.round(), g.now(), int64(g.cfg.Duration)
 	for {
@@ -222,7 +223,7 @@ func (g *generator) exhausted() bool {
 	return g.cfg.workload.fresh && g.fresh.Load() >= int64(g.cfg.Keys)
 }
 
-// used returns the number of keys that the load may have touched.
+// The method used returns the number of keys that the load may have touched.
 func (g *generator) used() int {
 	if g.cfg.workload.fresh {
 		return int(min(g.fresh.Load(), int64(g.cfg.Keys)))
@@ -237,7 +238,7 @@ func retryAfter(err error) time.Duration {
 	return minPause
 }
 
-// made reports whether this run created key k.
+// The method made reports whether this run created key k.
 func (g *generator) made(k int) bool {
 	if g.locks != nil {
 		return false // a free lock has no stored state

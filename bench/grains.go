@@ -24,8 +24,8 @@ var (
 	grainDrop = grains.Write[*number, *number](benchKind, "Drop")
 )
 
-// Kinds returns the kinds that the grain workload needs. Register them with the target through
-// quern.Config.Kinds or serve.Main(bench.Kinds()...).
+// Kinds returns the kinds that the grain workload needs. Register these kinds with the target
+// through quern.Config.Kinds or serve.Main(bench.Kinds()...).
 func Kinds() []*grains.Kind {
 	return []*grains.Kind{grains.New(benchKind,
 		grains.OnWrite(grainAdd, func(sum *number, _ *grains.Turn, delta *number) (*number, error) {
@@ -35,7 +35,7 @@ func Kinds() []*grains.Kind {
 		grains.OnRead(grainGet, func(sum *number, _ *grains.View, _ *number) (*number, error) {
 			return wrapperspb.Int64(sum.GetValue()), nil
 		}),
-		// Drop deletes the grain, unless it has changed since it was read.
+		// Drop deletes the grain, unless the grain has changed since the caller read its sum.
 		grains.OnWrite(grainDrop, func(sum *number, t *grains.Turn, read *number) (*number, error) {
 			if sum.GetValue() == read.GetValue() {
 				t.Delete()
@@ -74,8 +74,8 @@ func lacksKind(err error) error {
 		"use --target embedded, or a program that calls serve.Main(bench.Kinds()...). The target replied: %s", benchKind, f.Message)
 }
 
-// dropGrain deletes a grain that this run created, because user-defined grains do not expire. It
-// keeps the grain if the run's adds do not account for its sum.
+// dropGrain deletes a grain that this run created, because user-defined grains do not expire. The
+// grain is kept if the run's adds do not account for the grain's sum.
 func (g *generator) dropGrain(ctx context.Context, k int) error {
 	_, acked, unknown := g.ledger.key(k)
 	sum, err := g.read(ctx, k, retryTimeoutBefore)

@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// grainTargets opens a node with the given kinds, and returns the node and a client for it.
+// grainTargets opens a node with the given kinds, and returns the node and a client for that node.
 func grainTargets(t *testing.T, kinds []*grains.Kind) map[string]handles.Invoker {
 	t.Helper()
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Kinds: kinds})
@@ -42,7 +42,7 @@ func grainSum(t *testing.T, to handles.Invoker, key string) int64 {
 	return sum.GetValue()
 }
 
-// enough ends a load after a given number of adds.
+// The type enough is a target that ends a load after a given number of adds.
 type enough struct {
 	handles.Batcher
 	remaining chan struct{}
@@ -73,7 +73,7 @@ func (e enough) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 }
 
 // TestGrainWorkload checks that the workload adds to an existing grain, and deletes the grains
-// that it creates.
+// that the workload creates.
 func TestGrainWorkload(t *testing.T) {
 	t.Parallel()
 	for name, to := range grainTargets(t, Kinds()) {
@@ -105,7 +105,8 @@ func TestGrainWorkload(t *testing.T) {
 	}
 }
 
-// TestATargetWithoutTheKind checks that the error names the missing kind and how to get it.
+// TestATargetWithoutTheKind checks that the error names the missing kind and says how to register
+// that kind.
 func TestATargetWithoutTheKind(t *testing.T) {
 	t.Parallel()
 	for name, to := range grainTargets(t, nil) {

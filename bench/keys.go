@@ -57,8 +57,8 @@ const zipfExponent = 0.99
 // picker chooses keys. It is immutable and shared by all workers.
 //
 // Weighted choice uses Vose's alias method ("A Linear Algorithm for Generating Random Numbers with
-// a Given Distribution", 1991). It picks a random column, and then randomly chooses between that
-// column's own key and its alias.
+// a Given Distribution", 1991). The method picks a random column of a table, and then randomly
+// chooses between that column's own key and the column's alias.
 type picker struct {
 	keys    uint64
 	columns []aliased // nil if the distribution is uniform
@@ -83,7 +83,7 @@ func newPicker(keys int, dist Dist) *picker {
 	return p
 }
 
-// fill builds the alias table. It overwrites weights.
+// fill builds the alias table. It overwrites the slice weights.
 func (p *picker) fill(weights []float64) {
 	n, sum := len(weights), 0.0
 	for _, w := range weights {
@@ -116,7 +116,7 @@ func chance(share float64) uint32 {
 	return uint32(min(share*(1<<32), math.MaxUint32))
 }
 
-// pick returns a key. random must belong to the calling worker.
+// pick returns a key. The random number generator must belong to the calling worker.
 func (p *picker) pick(random *rand.PCG) int {
 	column, rest := bits.Mul64(random.Uint64(), p.keys)
 	if p.columns != nil {
@@ -142,7 +142,7 @@ func newKeySet(n int) *keySet {
 	return &keySet{slots: make([]uint32, 1<<size), shift: 32 - size, n: n}
 }
 
-// add inserts k, and returns false if the set already contains it.
+// add inserts k, and returns false if the set already contains k.
 func (s *keySet) add(k int) bool {
 	key := uint32(k) + 1
 	mask := uint32(len(s.slots) - 1)
@@ -157,10 +157,10 @@ func (s *keySet) add(k int) bool {
 	}
 }
 
-// redraws is how many times draw tries another random key when it picks one that is already in the
-// round. After that, draw scans for an unused key, from a position that is chosen at random for
-// each round. Without the scan, a skewed distribution would take too long to produce its rarest
-// keys.
+// redraws is how many times draw tries another random key after picking a key that is already in
+// the round. After that many tries, draw scans for an unused key, from a position that is chosen
+// at random for each round. Without the scan, a skewed distribution would take too long to produce
+// its rarest keys.
 const redraws = 4
 
 // draw returns the next key of the round. The picker must have at least s.n keys.

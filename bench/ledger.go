@@ -22,9 +22,10 @@ type ledger struct {
 type account struct{ adds, top int64 }
 
 // observation is a reply that has not been recorded in a ledger yet. Workers record observations
-// in batches, because recording them one at a time would stall on a cache miss for each key.
+// in batches, because recording one observation at a time would stall on a cache miss for each
+// key.
 type observation struct {
-	key, writes uint32 // writes is 0 for a read
+	key, writes uint32 // the field writes is 0 for a read
 	value       int64  // a counter's value, or a map entry's version
 	stamp       stamp  // set for a put
 }
@@ -42,8 +43,8 @@ func newLedger(keys int, once bool) *ledger {
 // open records the value of a key before the load.
 func (l *ledger) open(k int, value int64) { l.before[k], l.keys[k].top = value, value }
 
-// lookUp stores in each flight the highest value returned for its key so far. An add that starts
-// now must return a higher value, and a read must return at least that value.
+// lookUp stores in each flight the highest value returned for the flight's key so far. An add that
+// starts now must return a higher value, and a read must return at least that value.
 func (l *ledger) lookUp(all []*flight) {
 	if l.once != nil {
 		return // every key is new
@@ -71,14 +72,14 @@ func (l *ledger) observe(all []observation) {
 	}
 }
 
-// uncertain records an add with an unknown outcome.
+// The method uncertain records an add with an unknown outcome.
 func (l *ledger) uncertain(k int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.unknown[k]++
 }
 
-// key returns the totals for key k. It must be called only after the load has ended.
+// key returns the totals for key k. The method must be called only after the load has ended.
 func (l *ledger) key(k int) (before, acked, unknown int64) {
 	if l.once != nil {
 		return 0, int64(l.once[k]), l.unknown[k]
@@ -86,12 +87,12 @@ func (l *ledger) key(k int) (before, acked, unknown int64) {
 	return l.before[k], l.keys[k].adds, l.unknown[k]
 }
 
-// tally is the result of comparing keys with the ledger. Its sums saturate at the limits of int64
-// instead of overflowing. They can get that large only if another client writes to the keys.
+// tally is the result of comparing keys with the ledger. The sums saturate at the limits of int64
+// instead of overflowing. The sums can get that large only if another client writes to the keys.
 type tally struct{ acked, applied, lost, doubled int64 }
 
-// compare checks one key and adds the result to the tally. The arguments before and after are the
-// key's values at the start and at the end of the load.
+// compare checks one key and adds the result to the tally. The arguments named "before" and
+// "after" are the key's values at the start and at the end of the load.
 func (t *tally) compare(before, acked, unknown, after int64) {
 	change := addSaturated(after, negate(before))
 	t.acked += acked
@@ -121,7 +122,7 @@ func addSaturated(a, b int64) int64 {
 // maxExamples is the number of violations whose descriptions are kept.
 const maxExamples = 10
 
-// violations counts incorrect replies and keeps descriptions of the first few.
+// violations counts incorrect replies and keeps descriptions of the first few violations.
 type violations struct {
 	mu       sync.Mutex
 	count    int64    // guarded by mu

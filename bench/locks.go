@@ -14,16 +14,17 @@ import (
 )
 
 const (
-	// lockTTL is the duration of the lease that a worker requests. It is much longer than one
-	// cycle of acquiring and releasing, so that only an abandoned lock expires.
+	// lockTTL is the duration of the lease that a worker requests. The lease is much longer than
+	// one cycle of acquiring and releasing, so that only an abandoned lock expires.
 	lockTTL = 30 * time.Second
-	// lockWait is how long a worker waits for a lock. It is also how long a worker keeps trying to
-	// release a lock after a failure has left it unsure whether it holds the lock.
+	// lockWait is how long a worker waits for a lock. If a worker cannot tell after a failure
+	// whether it holds a lock, the worker also keeps trying to release that lock for the same
+	// time.
 	lockWait = 20 * time.Second
 )
 
 // lockLedger tracks the holder of each lock in memory, independently of the target. Workers
-// register when they acquire a lock, and unregister before they release it.
+// register when they acquire a lock, and unregister before they release the lock.
 type lockLedger struct{ accounts []lockAccount }
 
 // lockAccount is the ledger's record for one lock.
@@ -31,13 +32,13 @@ type lockAccount struct {
 	holder atomic.Int64  // the number of the worker that holds the lock, starting at 1; 0 if free
 	top    atomic.Uint64 // the highest token granted
 	cycles atomic.Int64  // acknowledged releases
-	// unknown counts the cycles with an unknown outcome.
+	// The field unknown counts the cycles with an unknown outcome.
 	unknown atomic.Int64
 }
 
 func newLockLedger(keys int) *lockLedger { return &lockLedger{make([]lockAccount, keys)} }
 
-// enter registers the worker as the holder of lock k, and checks the token that it was granted.
+// enter registers the worker as the holder of lock k, and checks the fencing token of the grant.
 func (w *worker) enter(k int, token uint64) {
 	a := &w.locks.accounts[k]
 	if former := a.holder.Swap(int64(w.id + 1)); former != 0 {
@@ -58,7 +59,7 @@ func (w *worker) enter(k int, token uint64) {
 // cycle runs a round of one operation, which acquires a lock and releases it.
 func (g *generator) cycle(ctx context.Context, w *worker) (done int64, ok bool) {
 	w.failures = w.failures[:0]
-	k, _ := g.pick(w) // never runs out of keys, because lock workloads reuse them
+	k, _ := g.pick(w) // never runs out of keys, because lock workloads reuse their keys
 	w.owner++
 	lock := handles.NewLock(w.target, w.keys.name(k))
 	o := handles.LockOptions{TTL: lockTTL, Wait: lockWait, Owner: w.ownerName()}
@@ -83,8 +84,8 @@ func (g *generator) cycle(ctx context.Context, w *worker) (done int64, ok bool) 
 	return 1, true
 }
 
-// acquire requests a lock. If the grant arrives so late that its lease may have expired, the same
-// owner requests it again, which restarts the lease.
+// acquire requests a lock. If the grant arrives so late that the lease may have expired, the same
+// owner requests the lock again, which restarts the lease.
 func (*worker) acquire(ctx context.Context, lock handles.Lock, o handles.LockOptions) (handles.LockGrant, error) {
 	for {
 		began := time.Now()
@@ -106,12 +107,12 @@ func (w *worker) ownerName() string {
 }
 
 // cleanUp releases any lock that a failed cycle may have left behind, so that other workers need
-// not wait for its lease to expire.
+// not wait for that lock's lease to expire.
 func (*worker) cleanUp(ctx context.Context, lock handles.Lock, owner string, err error) {
 	if failure.OutcomeOf(err) != failure.Unknown && ctx.Err() == nil {
 		return
 	}
-	_ = retry(context.WithoutCancel(ctx), lockWait, func(ctx context.Context) error { // if this fails, the lease expires
+	_ = retry(context.WithoutCancel(ctx), lockWait, func(ctx context.Context) error { // if the release fails, the lease expires
 		err := lock.ReleaseOwner(ctx, owner)
 		if errors.Is(err, failure.NotHolder) {
 			return nil

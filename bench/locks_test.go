@@ -14,15 +14,15 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// spoiler is a node whose replies a test can alter. Calling the function in the field enough ends
-// the load.
+// spoiler is a node whose replies a test can alter. Calling the function in the field named
+// "enough" ends the load.
 type spoiler struct {
 	*quern.Node
 	enough           func()
 	grants, releases atomic.Int64
 
-	// The hook granted can alter the nth grant. The hook released can intercept the nth release. A
-	// release that it does not intercept is sent to the node.
+	// The hook named "granted" can alter the nth grant. The hook named "released" can intercept
+	// the nth release. A release that the hook does not intercept is sent to the node.
 	granted  func(n int64, out *quernv1.LockServiceAcquireResponse)
 	released func(n int64) (answered bool, err error)
 }
@@ -46,7 +46,7 @@ func (s *spoiler) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// last reports whether n is the hundredth release, and ends the load if so.
+// The method last reports whether n is the hundredth release, and ends the load if so.
 func (s *spoiler) last(n int64) bool {
 	if n == 100 {
 		s.enough()
@@ -54,7 +54,7 @@ func (s *spoiler) last(n int64) bool {
 	return n == 100
 }
 
-// lockRun runs a workload until the spoiler ends it.
+// lockRun runs a workload until the spoiler ends the load.
 func lockRun(t *testing.T, workload string, grace time.Duration, spoil func(*spoiler)) *Result {
 	t.Helper()
 	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory})
@@ -99,11 +99,11 @@ func TestLockCheckFindsWhatATargetDoes(t *testing.T) {
 		}, func(r *Result) bool { return r.Violations > 0 }},
 		{"grants to two", func(s *spoiler) {
 			s.granted = func(n int64, _ *quernv1.LockServiceAcquireResponse) {
-				if n == 100 { // another worker gets the lock while this one holds it
+				if n == 100 { // another worker gets the lock while this worker still holds the lock
 					if _, err := s.Lock("k0").ForceRelease(context.Background(), "spoiled"); err != nil {
 						t.Error(err)
 					}
-					for s.grants.Load() < n+3 { // delay this reply while others take the lock
+					for s.grants.Load() < n+3 { // delay this reply while other workers take the lock
 						runtime.Gosched()
 					}
 				}

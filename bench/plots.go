@@ -16,8 +16,8 @@ type chart struct {
 	Curves []curve
 }
 
-// axis maps values to pixel positions, and has a tick at every step. The fields from and to are
-// the positions of its ends.
+// axis maps values to pixel positions, and has a tick at every step. The fields named "from" and
+// "to" are the pixel positions of the ends of the axis.
 type axis struct {
 	Name            string
 	low, high, step float64
@@ -54,7 +54,8 @@ func (c *curve) add(x, y float64) { c.points = append(c.points, [2]float64{x, y}
 // addLatency adds a latency in nanoseconds, plotted as the base-10 logarithm of its microseconds.
 func (c *curve) addLatency(x float64, ns int64) { c.add(x, math.Log10(float64(max(ns, 1))/1e3)) }
 
-// newChart fits the axes to the curves. For an axis whose step is 0, it chooses a round step.
+// newChart fits the axes to the curves. For an axis whose step is 0, newChart chooses a round
+// number as the step.
 func newChart(title string, x, y axis, curves ...curve) chart {
 	x.from, x.to, y.from, y.to = 70, 690, 240, 20
 	for _, c := range curves {
@@ -109,8 +110,8 @@ func (r *Result) charts() []chart {
 	return charts
 }
 
-// latencyAxis is logarithmic. newChart lowers its start from one second to the power of ten just
-// below the lowest latency.
+// latencyAxis is logarithmic. newChart lowers the start of the axis from one second to the power
+// of ten just below the lowest latency.
 var latencyAxis = axis{Name: "latency (µs)", low: 6, step: 1, label: func(power float64) string { return short(math.Pow(10, power)) }}
 
 // percentileChart plots latency by percentile, on an axis on which 90 %, 99 %, 99.9 % and so on

@@ -12,8 +12,8 @@ import (
 )
 
 // Histograms record nanoseconds, and clamp latencies to ten minutes. The histograms for the whole
-// run and for each recorder have three significant digits. The histogram for each interval has
-// two.
+// run and for each recorder have three significant digits. The histogram for each interval has two
+// significant digits.
 const (
 	maxLatency     = int64(10 * time.Minute)
 	runDigits      = 3
@@ -32,8 +32,8 @@ const maxPoints = 600
 type Point struct {
 	// Start is the start of the interval, relative to the start of the load.
 	Start time.Duration
-	// Ops counts the operations that succeeded, Errors those that were refused, and Unknown those
-	// with an unknown outcome.
+	// Ops counts the operations that succeeded, Errors counts the operations that were refused,
+	// and Unknown counts the operations with an unknown outcome.
 	Ops, Errors, Unknown int64
 	// P50, P99 and Max are latencies in nanoseconds.
 	P50, P99, Max int64
@@ -80,7 +80,8 @@ func (s *series) add(i int64, w *window) {
 	s.latency.Merge(w.latency)
 }
 
-// rate returns the operations per second in interval i, or 0 if there is no data for it yet.
+// rate returns the operations per second in interval i, or 0 if there is no data for that interval
+// yet.
 func (s *series) rate(i int) float64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -128,8 +129,8 @@ func newRecorder(s *series) *recorder {
 	}
 }
 
-// record records a round, given its end time and its latency in nanoseconds. It returns how long
-// the worker should back off, or 0 if no operation failed.
+// record records a round, given its end time and its latency in nanoseconds. The result is how
+// long the worker should back off, or 0 if no operation failed.
 func (r *recorder) record(now, latency, done int64, failed []error) (wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

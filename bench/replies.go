@@ -1,11 +1,11 @@
 package bench
 
-// maxReplyBytes limits the memory for stored replies in a run. It is enough for about 100 million
-// replies.
+// maxReplyBytes limits the memory for stored replies in a run. The limit is enough for about 100
+// million replies.
 const maxReplyBytes = 128 << 20
 
-// replies is the increasing sequence of values that one worker received. It is stored as varint
-// deltas, which take one or two bytes each.
+// replies is the increasing sequence of values that one worker received. The sequence is stored as
+// varint deltas, which take one or two bytes each.
 type replies struct {
 	last   int64
 	limit  int // the number of bytes that this worker may use
@@ -38,7 +38,7 @@ func (r *replies) add(v int64) {
 	r.chunks[n], r.last = c, v
 }
 
-// each calls f for every value in order.
+// The method each calls f for every value in order.
 func (r *replies) each(first int64, f func(int64)) {
 	v := first
 	for _, c := range r.chunks {
@@ -58,8 +58,8 @@ func (r *replies) each(first int64, f func(int64)) {
 // maxReplySpan limits the size of the bitmap that detects duplicate values.
 const maxReplySpan = 8 * maxReplyBytes
 
-// findRepeats records a violation for every value that more than one add returned. It returns
-// false if it could not check all replies.
+// findRepeats records a violation for every value that more than one add returned. The result is
+// false if some replies could not be checked.
 func findRepeats(first int64, all []*worker, broken *violations) bool {
 	top, complete := first, true
 	for _, w := range all {

@@ -37,7 +37,7 @@ type About struct {
 var reportText string
 
 // WriteDir writes the result, its histogram, its series and a self-contained HTML report to dir.
-// It creates dir if necessary.
+// WriteDir creates dir if necessary.
 func (r *Result) WriteDir(dir string, about About) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // other users may read it
 		return fmt.Errorf("bench: report: %w", err)

@@ -14,8 +14,8 @@ type Result struct {
 	// DurationS is how long the load took, in seconds.
 	DurationS   float64 `json:"duration_s"`
 	Concurrency int     `json:"concurrency"`
-	// Pipeline is the number of operations that a worker sends at once or, for counter-columns,
-	// the number of keys per call.
+	// Pipeline is the number of operations that a worker sends together or, for the
+	// counter-columns workload, the number of keys per call.
 	Pipeline    int `json:"pipeline"`
 	Connections int `json:"connections"`
 	// Processes is always 1 and Died is always 0, because one process generates the load.
@@ -25,26 +25,28 @@ type Result struct {
 	Keys int `json:"keys"`
 	// Payload is the value size in bytes, or 0 if the workload has no values.
 	Payload int `json:"payload"`
-	// Ops counts the successful operations, Errors those that were refused and not applied, and
-	// Unknown those with an unknown outcome.
+	// Ops counts the successful operations, Errors counts the operations that were refused and not
+	// applied, and Unknown counts the operations with an unknown outcome.
 	Ops       int64   `json:"ops"`
 	Errors    int64   `json:"errors"`
 	Unknown   int64   `json:"unknown"`
 	OpsPerSec float64 `json:"ops_per_sec"`
-	// LatencyUS covers the operations in Ops and Unknown, in microseconds.
+	// LatencyUS covers the operations that the fields Ops and Unknown count, in microseconds.
 	LatencyUS Latency `json:"latency_us"`
 	// Acked is the number of acknowledged adds, and Applied is the total change of the keys. For
-	// map-put they count puts, and the last put of a key stands for all earlier ones.
+	// the map-put workload, both fields count puts, and the last put of a key stands for all
+	// earlier puts.
 	Acked   int64 `json:"acked"`
 	Applied int64 `json:"applied"`
 	Lost    int64 `json:"lost"`
 	Doubled int64 `json:"doubled"`
 	// CPUSeconds is the CPU time that the benchmark process used during the load, and RSSBytes is
-	// its resident memory at the end. They include the node if the target is embedded.
+	// that process's resident memory at the end. Both figures include the node if the target is
+	// embedded.
 	CPUSeconds float64 `json:"cpu_s"`
 	RSSBytes   int64   `json:"rss_bytes"`
-	// TargetCPUSeconds and TargetRSSBytes are the same figures for the node that was called. They
-	// are 0 if the node is embedded or does not report them.
+	// TargetCPUSeconds and TargetRSSBytes are the same figures for the node that was called. Both
+	// fields are 0 if the node is embedded or does not report its resource usage.
 	TargetCPUSeconds float64 `json:"target_cpu_s"`
 	TargetRSSBytes   int64   `json:"target_rss_bytes"`
 
@@ -53,13 +55,13 @@ type Result struct {
 	Dist   Dist   `json:"dist"`
 	Seed   uint64 `json:"seed,string"`
 	// Rate is the number of operations scheduled per second, or 0 for a closed loop. Backlog is
-	// the number that were scheduled but never sent.
+	// the number of operations that were scheduled but never sent.
 	Rate    float64 `json:"rate"`
 	Backlog int64   `json:"backlog"`
-	// ErrorsByReason breaks down the operations in Errors and Unknown by the reason of their
-	// error.
+	// ErrorsByReason breaks down the operations that the fields Errors and Unknown count, by the
+	// reason of their error.
 	ErrorsByReason map[string]int64 `json:"errors_by_reason"`
-	// Violations is the number of incorrect replies. Examples describes the first ten.
+	// Violations is the number of incorrect replies. Examples describes the first ten violations.
 	Violations int64    `json:"violations"`
 	Examples   []string `json:"violation_examples"`
 	// Unread is the number of keys that could not be read back.
@@ -71,8 +73,8 @@ type Result struct {
 
 	// Started is when the load began.
 	Started time.Time `json:"started"`
-	// Series has one point per second. A long run uses longer intervals, so that it has at most
-	// 600 points.
+	// Series has one point per second. A long run uses longer intervals, so that the series has at
+	// most 600 points.
 	Series []Point `json:"-"`
 	// Histogram holds the latencies in nanoseconds.
 	Histogram *hdrhistogram.Histogram `json:"-"`

@@ -47,7 +47,7 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 
 // loadProgress returns a function that reports the progress of the load. The rate comes from the
 // second most recent complete interval, because workers may still be recording operations in the
-// most recent one.
+// most recent interval.
 func (g *generator) loadProgress(started time.Time) func() Progress {
 	return func() Progress {
 		elapsed := time.Since(started)

@@ -45,7 +45,7 @@ func runTargetInSynctest(t *testing.T, f handles.Batcher, took time.Duration, cf
 	return r
 }
 
-// slow delays every operation. A batch is delayed only once.
+// The type slow is a target that delays every operation. A batch is delayed only once.
 type slow struct {
 	to   handles.Batcher
 	took time.Duration
@@ -320,7 +320,8 @@ func TestOpenLoopCountsFromTheDueTime(t *testing.T) {
 	if r.Ops != 400 || r.Backlog != 0 || !r.OK() {
 		t.Fatalf("ops %d backlog %d", r.Ops, r.Backlog)
 	}
-	// The operation scheduled at 1.00 s is delayed by 1 s, the next one by 0.99 s, and so on.
+	// The operation scheduled at 1.00 s is delayed by 1 s, the next operation by 0.99 s, and so
+	// on.
 	if r.LatencyUS.Max != 1e6 {
 		t.Errorf("max = %v us, want 1 s", r.LatencyUS.Max)
 	}
@@ -368,7 +369,7 @@ func TestStuckOperationsEndAsUnknown(t *testing.T) {
 	})
 }
 
-// stuck stops replying to adds after the first n.
+// The type stuck is a target that replies to only the first n adds.
 type stuck struct {
 	*fake
 	n int
@@ -464,5 +465,5 @@ func TestConfigIsRefusedByName(t *testing.T) {
 	}
 }
 
-// single is a target without support for batches.
+// The type single is a target without support for batches.
 type single struct{ handles.Invoker }

@@ -6,16 +6,16 @@ import (
 )
 
 // schedule hands out the operations of an open loop. Operation i is due at i/rate, and any free
-// worker takes the next one. Nothing is queued: the backlog is just the difference between the
-// number due and the number taken.
+// worker takes the next operation. Nothing is queued: the backlog is just the difference between
+// the number of operations that are due and the number taken.
 type schedule struct {
 	interval float64 // nanoseconds between two operations
 	end      int64   // nanoseconds since the start
 	next     atomic.Int64
 	pace     func(time.Duration, <-chan struct{})
 	stop     <-chan struct{}
-	// waiting is a lock held by the one worker that waits for the next due time. It is a channel,
-	// because blocking on a mutex would stop the clock in a synctest bubble.
+	// The field waiting is a lock held by the one worker that waits for the next due time. The
+	// lock is a channel, because blocking on a mutex would stop the clock in a synctest bubble.
 	waiting chan struct{}
 }
 
@@ -48,7 +48,8 @@ func (s *schedule) take(now func() int64) (due int64, ok bool) {
 }
 
 // claim returns the due time of the next operation. If that time has been reached, claim also
-// takes the operation and returns late as true. If the load has ended, it returns over as true.
+// takes the operation and sets the result named "late". If the load has ended, claim sets the
+// result named "over".
 func (s *schedule) claim(now int64) (due int64, late, over bool) {
 	for {
 		i := s.next.Load()

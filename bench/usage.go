@@ -15,7 +15,8 @@ const Embedded = "embedded"
 // statusTimeout limits a request for the target's resource usage.
 const statusTimeout = 5 * time.Second
 
-// statusReporter is a target that reports the status of its nodes. Both a node and a client do.
+// statusReporter is a target that reports the status of its nodes. Both a node and a client
+// implement this interface.
 type statusReporter interface {
 	Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error)
 }
@@ -27,8 +28,8 @@ type usage struct {
 	memory uint64
 }
 
-// targetUsage asks the target for its resource usage. It returns the zero value if the target does
-// not report it.
+// targetUsage asks the target for its resource usage. The result is the zero value if the target
+// does not report its usage.
 func (c *Config) targetUsage(ctx context.Context) usage {
 	to, ok := c.Target.(statusReporter)
 	if !ok || c.TargetName == Embedded {
@@ -48,7 +49,7 @@ func (c *Config) targetUsage(ctx context.Context) usage {
 	return usage{}
 }
 
-// target records the target's resource usage between two samples. It ignores samples from
+// target records the target's resource usage between two samples. The method ignores samples from
 // different nodes, or from a node that restarted in between.
 func (r *Result) target(before, after usage) {
 	if after.node == "" || before.node != after.node || after.cpu < before.cpu {

@@ -9,7 +9,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// telling is a target that reports its resource usage.
+// The type telling is a target that reports its resource usage.
 type telling struct {
 	*fake
 	asked int

@@ -8,7 +8,7 @@ import (
 )
 
 // worker sends rounds of operations, one after another. While the load runs, only the worker's
-// goroutine accesses its fields.
+// goroutine accesses the struct's fields.
 type worker struct {
 	id     int
 	target handles.Invoker
@@ -20,13 +20,13 @@ type worker struct {
 	rounds    int           // the number of rounds started
 	observed  []observation // not yet recorded in the ledger
 	replies   *replies
-	values    []int64              // this round's values, not yet added to replies
+	values    []int64              // this round's values, not yet added to the field replies
 	flights   []*flight            // Config.Pipeline flights; empty for lock workloads
 	ops       []*handles.Operation // the operations of the flights
 	different *keySet              // set if the keys of a round must be distinct
 	entries   *entries
 	locks     *lockLedger
-	// owner counts the lock owner names that the worker has used.
+	// The field owner counts the lock owner names that the worker has used.
 	owner       int64
 	ownerPrefix string
 	// failures holds the errors of the last round.
@@ -34,12 +34,12 @@ type worker struct {
 }
 
 const (
-	// Only one in every checkedRounds rounds is checked against the replies that all workers
-	// received earlier. Looking up those replies in every round would dominate the generator's
-	// cost.
+	// checkedRounds is the interval, in rounds, at which a round is checked against the replies
+	// that all workers received earlier. Looking up those replies in every round would dominate
+	// the generator's cost.
 	checkedRounds = 16
-	// maxObserved is about how many observations a worker buffers before it records them in the
-	// ledger.
+	// maxObserved is about how many observations a worker buffers before recording the
+	// observations in the ledger.
 	maxObserved = 64
 )
 
@@ -47,7 +47,7 @@ const (
 func (w *worker) replace(i int, f *flight) { w.flights[i], w.ops[i] = f, &f.op }
 
 // lookUp asks the ledger for the highest value returned so far for each flight's key. A write must
-// return a higher value, and a read at least that value.
+// return a higher value, and a read must return at least that value.
 func (w *worker) lookUp(all []*flight) {
 	if w.entries != nil {
 		w.entries.lookUp(all)

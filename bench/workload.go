@@ -13,21 +13,21 @@ type workload struct {
 	keys int
 	// pipeline is the default number of operations in a round. Zero means 1.
 	pipeline int
-	// oneKey allows only one key, and checks that no value is returned twice.
+	// oneKey means that the workload has only one key, and checks that no value is returned twice.
 	oneKey bool
-	// fresh uses a new key for each operation.
+	// The flag fresh makes the workload use a new key for each operation.
 	fresh bool
 	// prefill gives a value to every empty key before the load starts.
 	prefill bool
-	// columns makes the keys of a round distinct.
+	// The flag columns makes the keys of a round distinct.
 	columns bool
 	// entries is the operation on map entries, or noEntries for other kinds.
 	entries entryWork
-	// locks makes each operation acquire and release a lock.
+	// The flag locks makes each operation acquire and release a lock.
 	locks bool
-	// grains uses a user-defined kind instead of counters.
+	// The flag grains makes the workload use a user-defined kind instead of counters.
 	grains bool
-	// flight creates an operation for a worker's rounds. It is nil for lock workloads.
+	// flight creates an operation for a worker's rounds. The field is nil for lock workloads.
 	flight func(w *worker) *flight
 }
 
@@ -35,7 +35,8 @@ const (
 	defaultKeys    = 10_000
 	defaultFresh   = 1_000_000
 	defaultColumns = 1_000
-	// mixedReads is the share of reads in counter-mixed, in units of 1/256. It amounts to 90 %.
+	// mixedReads is the share of reads in counter-mixed, in units of 1/256. That share is about 90
+	// %.
 	mixedReads = 230
 )
 

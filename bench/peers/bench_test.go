@@ -11,7 +11,7 @@ import (
 )
 
 // BenchmarkPeers runs the systems one at a time, for use with -benchmem and profiles. To compare
-// them with Quern, use the TestCompare tests, which run in alternating rounds.
+// the systems with Quern, use the TestCompare tests, which run in alternating rounds.
 
 func BenchmarkPeers(b *testing.B) {
 	keys := Keys("k", 1000)

@@ -18,7 +18,7 @@ import (
 
 const (
 	// compareEnv enables the comparisons, which take minutes and need the whole machine. "make
-	// bench-peers" sets it.
+	// bench-peers" sets this variable.
 	compareEnv = "QUERN_BENCH_PEERS"
 	// roundsEnv and roundEnv override the number of rounds and their length.
 	roundsEnv = "QUERN_BENCH_PEERS_ROUNDS"
@@ -65,8 +65,8 @@ func TestCompareInProcess(t *testing.T) {
 
 // TestCompareRedis measures increments of 1,000 keys over loopback, with each server in its own
 // process. The load on Redis comes from redis-benchmark, a C program with one connection per
-// caller. The load on Quern comes from its Go client, with either one shared connection or one per
-// caller, depending on the case.
+// caller. The load on Quern comes from Quern's Go client, with either one shared connection or one
+// connection per caller, depending on the case.
 func TestCompareRedis(t *testing.T) {
 	rounds, d := comparison(t)
 	var figures table
@@ -137,7 +137,7 @@ func (c redisCase) compare(t *testing.T, addr, store string, rounds int, d time.
 	return result
 }
 
-// startQuern starts a node with default settings as a process, and returns its address.
+// startQuern starts a node with default settings as a process, and returns the node's address.
 func startQuern(t *testing.T, binary, data, store string) string {
 	t.Helper()
 	return addrOf(t, serve(t, binary, data, "--store", store))
@@ -153,7 +153,7 @@ func serve(t *testing.T, binary, data string, args ...string) *nodeproc.Process 
 	return node
 }
 
-// addrOf waits until a node is ready, and returns its address.
+// addrOf waits until a node is ready, and returns the node's address.
 func addrOf(t *testing.T, node *nodeproc.Process) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

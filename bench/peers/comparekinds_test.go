@@ -83,8 +83,8 @@ func TestKindCounters(t *testing.T) {
 	}
 }
 
-// TestCompareKinds measures non-durable, in-process writes to user-defined kinds. It compares them
-// with the built-in counter and with a grain in Proto.Actor's cluster.
+// TestCompareKinds measures non-durable, in-process writes to user-defined kinds. The test
+// compares those writes with the built-in counter and with a grain in Proto.Actor's cluster.
 func TestCompareKinds(t *testing.T) {
 	rounds, d := comparison(t)
 	keys := Keys("k", 1000)
@@ -120,7 +120,7 @@ func TestCompareKinds(t *testing.T) {
 
 // TestCompareIdleKinds measures the heap that an idle grain uses, not counting its key and the Go
 // value that holds its state. For Quern, the test also subtracts the size of the stored records,
-// because the memory store keeps them even for evicted grains.
+// because the memory store keeps the records even for evicted grains.
 func TestCompareIdleKinds(t *testing.T) {
 	comparison(t)
 	const grown, ofPeer = 500_000, 50_000

@@ -109,8 +109,8 @@ func redisList(t *testing.T, keys []string) (name string, list func() int) {
 }
 
 // etcdList requests each page as a key range, although a real caller could not know the page's
-// last key in advance. If it requested a number of keys instead, etcd would count all remaining
-// keys for every page.
+// last key in advance. If etcdList requested a number of keys instead, etcd would count all
+// remaining keys for every page.
 func etcdList(t *testing.T, keys []string) (name string, list func() int) {
 	t.Helper()
 	etcd, err := StartEtcd(t.Context())

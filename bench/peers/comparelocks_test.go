@@ -20,10 +20,10 @@ const (
 	handOverInProcess = 200_000
 )
 
-// TestCompareLocks measures acquire-release cycles over loopback. Each of 64 callers acquires one
-// of its own locks out of 1,000 and releases it, with one request for each step. All servers run
-// at the same time, and their clients in this process take turns. No caller waits for a lock or
-// renews a lease.
+// TestCompareLocks measures acquire-release cycles over loopback. Each of 64 callers has its own
+// share of 1,000 locks, and repeatedly acquires and releases one lock from that share, with one
+// request for each step. All servers run at the same time, and their clients in this process take
+// turns. No caller waits for a lock or renews a lease.
 //
 // The systems' guarantees differ. Each row says whether the lock is durable before the reply, and
 // Redis does not provide a fencing token.
@@ -140,7 +140,7 @@ func addConsulLocks(t *testing.T, callers int, add func(name, how string, locks 
 }
 
 // TestCompareHandOver measures how many times per second a lock with 64 waiters passes to the next
-// waiter. It measures only Quern, and compares the results with the performance goals.
+// waiter. The test measures only Quern, and compares the results with the performance goals.
 func TestCompareHandOver(t *testing.T) {
 	rounds, d := comparison(t)
 	const waiters = 64

@@ -15,9 +15,9 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// TestCompareMap measures puts of 100 bytes to 1,000 map entries over loopback, and compares them
-// with SET in redis-benchmark. Quern numbers each put so that a retry is applied only once, and
-// gives the entry a version. Redis does neither.
+// TestCompareMap measures puts of 100 bytes to 1,000 map entries over loopback, and compares the
+// puts with SET in redis-benchmark. Quern numbers each put so that a retry is applied only once,
+// and gives the entry a version. Redis neither deduplicates retries nor keeps versions.
 func TestCompareMap(t *testing.T) {
 	rounds, d := comparison(t)
 	var figures table
@@ -43,8 +43,8 @@ func TestCompareMap(t *testing.T) {
 	figures.publish(t)
 }
 
-// mapCase is a load of puts. It sets the numbers of callers and connections for Quern's client,
-// and the number of connections for redis-benchmark.
+// mapCase is a load of puts. The case sets the numbers of callers and connections for Quern's
+// client, and the number of connections for redis-benchmark.
 type mapCase struct {
 	name                        string
 	callers, connections, redis int
@@ -86,7 +86,7 @@ func TestPuts(t *testing.T) {
 		}
 		for _, key := range keys {
 			got, err := node.Map(key).Get(t.Context())
-			if err != nil || got.Value == nil { // the load ended before it reached this key
+			if err != nil || got.Value == nil { // the load ended before reaching this key
 				return 0, err
 			}
 			if !bytes.Equal(got.Value, value) {
@@ -97,8 +97,8 @@ func TestPuts(t *testing.T) {
 	})
 }
 
-// loads runs a load briefly. If the machine is so busy that no operation completes in that time,
-// loads retries with longer durations.
+// The helper named "loads" runs a load briefly. If the machine is so busy that no operation
+// completes in that time, the helper retries with longer durations.
 func loads(t *testing.T, load func(round time.Duration) (rate float64, err error)) {
 	t.Helper()
 	for round := 20 * time.Millisecond; ; round *= 2 {

@@ -54,7 +54,8 @@ func TestWorkloads(t *testing.T) {
 	}
 }
 
-// writes returns a closed loop in which each caller writes to random keys. A negative amount is refused.
+// The helper named "writes" returns a closed loop in which each caller writes to random keys. A
+// negative amount is refused.
 func writes(callers int, keys []string, amount int64, write writeFunc) func(context.Context, time.Duration) (float64, error) {
 	return func(_ context.Context, d time.Duration) (float64, error) {
 		return loop(callers, d, func(chance *rand.Rand, _ int) func() (int, error) {
@@ -77,7 +78,7 @@ const (
 )
 
 // TestCompareStates measures in-process writes to 1,000 grains on the memory store, and compares
-// them with plain actors.
+// those writes with writes to plain actors.
 func TestCompareStates(t *testing.T) {
 	rounds, d := comparison(t)
 	keys := Keys("k", 1000)
@@ -100,7 +101,7 @@ func TestCompareStates(t *testing.T) {
 }
 
 // TestCompareRefusals measures writes that change the state and are then refused, and compares
-// them with successful writes.
+// those writes with successful writes.
 func TestCompareRefusals(t *testing.T) {
 	rounds, d := comparison(t)
 	keys := Keys("k", 1000)
@@ -120,7 +121,8 @@ func TestCompareRefusals(t *testing.T) {
 }
 
 // TestCompareDurableStates measures writes to 1,000 grains over loopback, on the embedded store.
-// It compares them with HINCRBY on 1,000 hashes in a Redis server that syncs before it replies.
+// The test compares those writes with HINCRBY on 1,000 hashes in a Redis server that syncs before
+// it replies.
 func TestCompareDurableStates(t *testing.T) {
 	rounds, d := comparison(t)
 	redis, err := StartRedis(t.Context(), Always)

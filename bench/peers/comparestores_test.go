@@ -15,8 +15,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestCompareStores measures durable adds on three nodes with the replicated store. It compares
-// them with three nodes that share one PostgreSQL server, and with a single node.
+// TestCompareStores measures durable adds on three nodes with the replicated store. The test
+// compares those adds with adds on three nodes that share one PostgreSQL server, and with adds on
+// a single node.
 func TestCompareStores(t *testing.T) {
 	rounds, d := comparison(t)
 	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
@@ -51,7 +52,7 @@ func TestCompareStores(t *testing.T) {
 	figures.publish(t)
 }
 
-// settled waits until the shards are spread evenly over three nodes.
+// The helper settled waits until the shards are spread evenly over three nodes.
 func settled(t *testing.T, c *client.Client) *client.Client {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

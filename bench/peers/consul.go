@@ -20,7 +20,7 @@ type ConsulLocks struct {
 func NewConsulLocks(ctx context.Context, addr string, callers int) (*ConsulLocks, error) {
 	conf := api.DefaultConfig()
 	conf.Address = addr
-	conf.Transport.MaxIdleConnsPerHost = callers // without enough idle connections, most calls would open a new one
+	conf.Transport.MaxIdleConnsPerHost = callers // without enough idle connections, most calls would open a new connection
 	client, err := api.NewClient(conf)
 	if err != nil {
 		return nil, fmt.Errorf("peers: consul: %w", err)

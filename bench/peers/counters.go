@@ -21,8 +21,8 @@ type Counters interface {
 	Add(key string, delta int64) (int64, error)
 }
 
-// mapShards is the number of mutexes in a Map. It is far larger than the number of CPUs, so
-// callers rarely contend.
+// mapShards is the number of mutexes in a Map. That number is far larger than the number of CPUs,
+// so callers rarely contend.
 const mapShards = 256
 
 // Map stores counters in Go maps that are protected by sharded mutexes.
@@ -56,7 +56,7 @@ func (m *Map) Add(key string, delta int64) (int64, error) {
 	return value, nil
 }
 
-// requestTimeout is the timeout of a Proto.Actor request. No request should come close to it.
+// requestTimeout is the timeout of a Proto.Actor request. No request should take nearly that long.
 const requestTimeout = 30 * time.Second
 
 // Actors stores each counter in a Proto.Actor actor. Callers get replies through a Future, which
@@ -120,8 +120,8 @@ const (
 
 type counterGrain struct{ value int64 }
 
-// Receive does the same work as a generated actor. It omits the receive timeout, which would cost
-// a timer per message.
+// Receive does the same work as a generated actor. Receive omits the receive timeout, which would
+// cost a timer per message.
 func (g *counterGrain) Receive(c pactor.Context) {
 	m, ok := c.Message().(*cluster.GrainRequest)
 	if !ok || m.GetMethodIndex() != grainAdd {
@@ -136,8 +136,8 @@ func (g *counterGrain) Receive(c pactor.Context) {
 	c.Respond(wrapperspb.Int64(g.value))
 }
 
-// NewGrains starts a single-member cluster on loopback. It takes a second, because the library
-// sleeps when a member starts.
+// NewGrains starts a single-member cluster on loopback. Starting the cluster takes a second,
+// because the library sleeps when a member starts.
 func NewGrains() *Grains {
 	props := pactor.PropsFromProducer(func() pactor.Actor { return new(counterGrain) })
 	config := cluster.Configure("bench",
@@ -166,11 +166,11 @@ func (g *Grains) Add(key string, delta int64) (int64, error) {
 	return added.GetValue(), nil
 }
 
-// Close stops the member. It skips the library's graceful shutdown, which would wait another two
-// seconds for no benefit.
+// Close stops the member. Close skips the library's graceful shutdown, which would wait another
+// two seconds for no benefit.
 func (g *Grains) Close() { g.cluster.Shutdown(false) }
 
-// quiet discards the library's log, so that it does not affect the measurements.
+// quiet discards the library's log, so that logging does not affect the measurements.
 func quiet() pactor.ConfigOption {
 	return pactor.WithLoggerFactory(func(*pactor.ActorSystem) *slog.Logger {
 		return slog.New(slog.DiscardHandler)

@@ -1,13 +1,13 @@
 // Package peers compares Quern's performance with that of other systems. Each system does the same
-// work, in alternating rounds of one run, so that any other load on the machine affects all of
-// them. The meaningful result is the throughput ratio of two systems within a round, because
-// absolute figures vary between machines and over time.
+// work, in alternating rounds of one run, so that any other load on the machine affects all
+// systems alike. The meaningful result is the throughput ratio of two systems within a round,
+// because absolute figures vary between machines and over time.
 //
 // In process, Quern is compared with a map protected by sharded mutexes, which is the upper bound
-// for a single node. It is also compared with two ways of using Proto.Actor: an actor that replies
-// through a Future, and a grain of Proto.Actor's cluster package. User-defined kinds are compared
-// with that grain too. Over loopback, Quern is compared with Redis, whose load comes from
-// redis-benchmark. Its locks are compared with locks in Redis, etcd and Consul, for which this
+// for a single node. Quern is also compared with two ways of using Proto.Actor: an actor that
+// replies through a Future, and a grain of Proto.Actor's cluster package. User-defined kinds are
+// compared with that grain too. Over loopback, Quern is compared with Redis, whose load comes from
+// redis-benchmark. Quern's locks are compared with locks in Redis, etcd and Consul, for which this
 // package has small clients.
 //
 // Each comparison produces one table of docs/benchmarks.md. "make bench-peers" writes a copy of

@@ -22,8 +22,8 @@ var ErrNoEtcd = errors.New("peers: no etcd on PATH or in .tools/etcd; `make etcd
 // etcdStart is the timeout for starting a server.
 const etcdStart = 30 * time.Second
 
-// Etcd is a private single-member etcd server on loopback. It uses etcd's default settings, so it
-// syncs its log before it replies. The caller must close it.
+// Etcd is a private single-member etcd server on loopback. The server uses etcd's default
+// settings, so it syncs its log before replying. The caller must call Close.
 type Etcd struct {
 	Version string
 	folder  string
@@ -31,8 +31,8 @@ type Etcd struct {
 	conn    *grpc.ClientConn
 }
 
-// StartEtcd starts a private server on free ports, with its files in a temporary directory. It
-// returns ErrNoEtcd if etcd is not installed.
+// StartEtcd starts a private server on free ports, with its files in a temporary directory.
+// StartEtcd returns ErrNoEtcd if etcd is not installed.
 func StartEtcd(ctx context.Context) (*Etcd, error) {
 	binary, err := nodeproc.Find("etcd", "etcd")
 	if err != nil {
@@ -83,7 +83,7 @@ func (e *Etcd) Close() {
 		_ = e.conn.Close() // no calls are in flight
 	}
 	if e.server != nil {
-		e.server.Kill() // its data is not needed
+		e.server.Kill() // the server's data is not needed
 	}
 	_ = os.RemoveAll(e.folder) // a leftover temporary directory is harmless
 }

@@ -9,9 +9,9 @@ import (
 )
 
 // EtcdLocks implements Locks with etcd transactions. Take creates a key under the caller's lease
-// if the key does not exist. Give deletes the key if it is still the one that Take created. etcd's
-// own clients do the same for an uncontended lock. As with those clients, all callers share one
-// gRPC connection.
+// if the key does not exist. Give deletes the key unless the key has been replaced since Take
+// created it. etcd's own clients take the same steps for an uncontended lock. As with those
+// clients, all callers share one gRPC connection.
 type EtcdLocks struct {
 	to        *Etcd
 	leases    []uint64 // indexed by caller
@@ -48,9 +48,9 @@ func (l *EtcdLocks) Give(ctx context.Context, caller int, key string) (bool, err
 	return done, err
 }
 
-// when runs one operation (an etcdserverpb.RequestOp) on the condition that the key has the given
-// creation revision. A key that does not exist has the creation revision 0. The results are
-// whether the operation ran, and the store's revision.
+// The method named "when" runs one operation (an etcdserverpb.RequestOp) on the condition that the
+// key has the given creation revision. A key that does not exist has the creation revision 0. The
+// results are whether the operation ran, and the store's revision.
 func (e *Etcd) when(ctx context.Context, key string, created uint64, operation []byte) (done bool, revision uint64, err error) {
 	const target = 1 // compare the creation revision (CREATE); the operator defaults to EQUAL
 	compare := appendNumber(nil, 2, target)

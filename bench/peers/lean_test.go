@@ -23,7 +23,7 @@ import (
 
 // TestCompareRedisLean is like TestCompareRedis, but uses a client written in C for both systems,
 // which leaves more CPU to the servers. Quern's client is h2load (Debian's nghttp2-client), making
-// unary gRPC calls. It always sends the same body, so all adds go to one counter.
+// unary gRPC calls. h2load always sends the same body, so all adds go to one counter.
 func TestCompareRedisLean(t *testing.T) {
 	rounds, d := comparison(t)
 	const callers = 64

@@ -14,7 +14,8 @@ import (
 )
 
 // peerSession is the duration of the lease or session under which a caller holds its locks, in
-// systems that need one. It is longer than any run, so it never has to be renewed.
+// systems that need such a lease or session. The duration is longer than any run, so the lease or
+// session never has to be renewed.
 const peerSession = 24 * time.Hour
 
 // Locks is one system's locks, as used by a fixed number of callers. Each caller holds at most one
@@ -23,16 +24,16 @@ type Locks interface {
 	// Take acquires a lock without waiting. It returns false if the lock is already held.
 	Take(ctx context.Context, caller int, key string) (bool, error)
 	// Give releases the lock that the caller took. It returns false if the caller no longer holds
-	// it.
+	// the lock.
 	Give(ctx context.Context, caller int, key string) (bool, error)
 }
 
-// ErrLock means that a caller failed to acquire a lock or lost it, although no other caller uses
-// that lock.
+// ErrLock means that a caller failed to acquire a lock or lost a lock, although no other caller
+// uses that lock.
 var ErrLock = errors.New("peers: a caller's own lock was refused or lost")
 
 // LoadLocks runs a closed loop in which each caller acquires and releases a random lock from its
-// own share of the keys. It returns the cycles per second.
+// own share of the keys. LoadLocks returns the cycles per second.
 func LoadLocks(locks Locks, callers int, keys []string, d time.Duration) (float64, error) {
 	return loop(callers, d, func(chance *rand.Rand, caller int) func() (int, error) {
 		share := (len(keys) - caller + callers - 1) / callers
@@ -51,7 +52,7 @@ func LoadLocks(locks Locks, callers int, keys []string, d time.Duration) (float6
 }
 
 // QuernLocks implements Locks with Quern. One request acquires a lock, with a new owner and a
-// lease of 30 s. A second request releases it with the fencing token.
+// lease of 30 s. A second request releases the lock with the fencing token.
 type QuernLocks struct {
 	to     handles.Invoker
 	tokens []uint64 // indexed by caller
@@ -80,9 +81,9 @@ func (l *QuernLocks) Give(ctx context.Context, caller int, key string) (bool, er
 	return err == nil, err
 }
 
-// LoadHandOver makes callers wait for one lock, acquire it and release it, until d has passed. It
-// returns the handovers per second. A handover is a grant to any caller other than the previous
-// holder.
+// LoadHandOver makes callers wait for one lock, acquire it and release it, until d has passed.
+// LoadHandOver returns the handovers per second. A handover is a grant to any caller other than
+// the previous holder.
 func LoadHandOver(to handles.Invoker, waiters int, key string, d time.Duration) (float64, error) {
 	var seen witness
 	lock := handles.NewLock(to, key)
@@ -105,13 +106,13 @@ func LoadHandOver(to handles.Invoker, waiters int, key string, d time.Duration) 
 	})
 }
 
-// witness tracks the grants of one lock. Only the lock's holder writes to it.
+// witness tracks the grants of one lock. Only the lock's holder writes to the witness.
 type witness struct {
 	holder atomic.Int64
 	token  atomic.Uint64
 }
 
-// enter checks a grant's token. It returns 1 if the grant is a handover, and 0 if the lock
+// enter checks a grant's token. The result is 1 if the grant is a handover, and 0 if the lock
 // returned to its previous holder.
 func (w *witness) enter(holder int64, token uint64) (int, error) {
 	if last := w.token.Swap(token); token <= last {

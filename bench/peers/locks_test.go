@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// TestLocks checks that each system's locks are exclusive. Otherwise the comparison would be
-// meaningless.
+// TestLocks checks that each system's locks are exclusive. Without exclusive locks, the comparison
+// would be meaningless.
 func TestLocks(t *testing.T) {
 	t.Parallel()
 	const callers = 2
@@ -128,8 +128,8 @@ func TestReadRedis(t *testing.T) {
 	}
 }
 
-// openNode opens an in-process node with the memory store and the benchmarks' kinds. It is closed
-// when the test ends. A resident limit of 0 selects the default.
+// openNode opens an in-process node with the memory store and the benchmarks' kinds. The node is
+// closed when the test ends. A resident limit of 0 selects the default.
 func openNode(tb testing.TB, residentLimit int) *quern.Node {
 	tb.Helper()
 	node, err := quern.Open(tb.Context(), quern.Config{Store: quern.StoreMemory, Kinds: kinds(), ResidentLimit: residentLimit})

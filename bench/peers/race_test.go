@@ -3,5 +3,6 @@
 package peers
 
 // raced reports whether the tests run with the race detector. The detector reports races in the
-// other systems' code, which this project cannot fix, and its overhead distorts every measurement.
+// other systems' code, which this project cannot fix, and the detector's overhead distorts every
+// measurement.
 const raced = true

@@ -32,7 +32,7 @@ const (
 	Always Fsync = "always"
 )
 
-// Redis is a private Redis server on loopback. The caller must close it.
+// Redis is a private Redis server on loopback. The caller must call Close.
 type Redis struct {
 	Version string
 	tools   redisTools
@@ -46,8 +46,8 @@ type redisTools struct {
 	env               []string
 }
 
-// StartRedis starts a private server on a free port, with its files in a temporary directory. It
-// returns ErrNoRedis if Redis is not installed.
+// StartRedis starts a private server on a free port, with its files in a temporary directory.
+// StartRedis returns ErrNoRedis if Redis is not installed.
 func StartRedis(ctx context.Context, fsync Fsync) (*Redis, error) {
 	tools, err := findRedis()
 	if err != nil {
@@ -126,14 +126,14 @@ func (r *Redis) Incr(ctx context.Context, n, connections, keys, pipeline int) (f
 	return r.benchmark(ctx, n, connections, keys, pipeline, "-t", "incr")
 }
 
-// Set is like Incr, but sends SET requests with values of size bytes.
+// Set is like Incr, but sends SET requests with values of the given size in bytes.
 func (r *Redis) Set(ctx context.Context, n, connections, keys, pipeline, size int) (float64, error) {
 	return r.benchmark(ctx, n, connections, keys, pipeline, "-t", "set", "-d", strconv.Itoa(size))
 }
 
 func (r *Redis) benchmark(ctx context.Context, n, connections, keys, pipeline int, more ...string) (float64, error) {
 	// Round n up to whole pipelines. redis-benchmark sends only whole pipelines, and can report a
-	// failure if its timer fires after it has sent more than n requests.
+	// failure if its timer fires after redis-benchmark has sent more than n requests.
 	n += (pipeline - n%pipeline) % pipeline
 	args := append([]string{
 		"-p", r.port, "--csv",
@@ -149,7 +149,8 @@ func (r *Redis) benchmark(ctx context.Context, n, connections, keys, pipeline in
 	return parseRedisRate(string(out))
 }
 
-// For returns a function that runs Incr for about a given duration, for use as Contender.Run.
+// The method For returns a function that runs Incr for about a given duration, for use as
+// Contender.Run.
 func (r *Redis) For(connections, keys, pipeline int) func(context.Context, time.Duration) (float64, error) {
 	return sized(connections*pipeline, func(ctx context.Context, n int) (float64, error) {
 		return r.Incr(ctx, n, connections, keys, pipeline)
@@ -171,8 +172,8 @@ func (r *Redis) HashIncrFor(connections, keys int) func(context.Context, time.Du
 }
 
 // sized takes a function that runs n operations, and returns a function that runs for about a
-// given duration. It estimates n from the previous run's rate. The argument least is the minimum
-// for n.
+// given duration. The returned function estimates n from the previous run's rate. The argument
+// named "least" is the minimum for n.
 func sized(least int, run func(ctx context.Context, n int) (float64, error)) func(context.Context, time.Duration) (float64, error) {
 	rate := 20_000.0
 	return func(ctx context.Context, d time.Duration) (float64, error) {
@@ -187,7 +188,7 @@ func sized(least int, run func(ctx context.Context, n int) (float64, error)) fun
 // Close kills the server and removes its files.
 func (r *Redis) Close() {
 	if r.server != nil {
-		r.server.Kill() // its data is not needed
+		r.server.Kill() // the server's data is not needed
 	}
 	_ = os.RemoveAll(r.folder) // a leftover temporary directory is harmless
 }

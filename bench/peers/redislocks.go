@@ -13,7 +13,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// releaseScript deletes a lock only if it still has the caller's token.
+// releaseScript deletes a lock only if the lock still has the caller's token.
 const releaseScript = `if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) end return 0`
 
 // RedisLocks implements Locks with the usual Redis pattern: SET NX PX with a unique token, and a
@@ -75,7 +75,8 @@ func (l *RedisLocks) Close() {
 
 func (c *redisCaller) token() string { return c.prefix + strconv.Itoa(c.taken) }
 
-// do sends a command and returns its reply as text. A nil reply is returned as "".
+// The method named "do" sends a command and returns its reply as text. A nil reply is returned as
+// "".
 func (c *redisCaller) do(args ...string) (string, error) {
 	c.out = fmt.Appendf(c.out[:0], "*%d\r\n", len(args))
 	for _, arg := range args {
@@ -92,8 +93,8 @@ func (c *redisCaller) do(args ...string) (string, error) {
 	return answer, nil
 }
 
-// readRedis reads one reply. For an array it returns the length, and the caller must then read the
-// elements.
+// readRedis reads one reply. For an array, readRedis returns the length, and the caller must then
+// read the elements.
 func readRedis(r *bufio.Reader) (string, error) {
 	line, err := r.ReadString('\n')
 	if err != nil {

@@ -33,8 +33,8 @@ type Result struct {
 type Spread struct{ Min, Median, Max float64 }
 
 // Compare runs the contenders in turn: one short warm-up round each, and then the given number of
-// rounds of length d. Every other round runs in reverse order, so that no contender always follows
-// the same one.
+// rounds of length d. Every second round runs in reverse order, so that no contender always runs
+// after the same other contender.
 func Compare(ctx context.Context, rounds int, d time.Duration, contenders ...Contender) (Result, error) {
 	r := Result{Rates: make([][]float64, len(contenders))}
 	order := make([]int, len(contenders))
@@ -59,7 +59,7 @@ func Compare(ctx context.Context, rounds int, d time.Duration, contenders ...Con
 }
 
 // From returns the result without the first i contenders, so that Write compares contender i with
-// those after it.
+// the contenders that follow it.
 func (r Result) From(i int) Result { return Result{Names: r.Names[i:], Rates: r.Rates[i:]} }
 
 // Rate returns the spread of contender i's operations per second.
@@ -75,8 +75,8 @@ func (r Result) Ratio(i, j int) Spread {
 	return spread(ratios)
 }
 
-// Write prints the rates of all contenders and the ratios of the first one to
-// each of the others.
+// Write prints the rates of all contenders and the ratios of the first contender to each other
+// contender.
 func (r Result) Write(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprint(t, "system\tops/s min\tmedian\tmax\tns/op median\tthroughput ratio of the first: min\tmedian\tmax\t\n")
@@ -107,7 +107,7 @@ func spread(figures []float64) Spread {
 }
 
 // Load runs a closed loop in which each caller increments random keys, one at a time, until d has
-// passed. It returns the operations per second, or the first error.
+// passed. Load returns the operations per second, or the first error.
 func Load(callers int, keys []string, d time.Duration, add func(key string, delta int64) (int64, error)) (float64, error) {
 	return loop(callers, d, func(chance *rand.Rand, _ int) func() (int, error) {
 		return func() (int, error) {
@@ -143,7 +143,7 @@ func LoadBatches(to []handles.Batcher, callers, batch int, keys []string, d time
 	})
 }
 
-// LoadPuts is like LoadBatches, but puts value into map entries.
+// LoadPuts is like LoadBatches, but puts the given value into map entries.
 func LoadPuts(to []handles.Batcher, callers, batch int, keys []string, value []byte, d time.Duration) (float64, error) {
 	return loop(callers, d, func(chance *rand.Rand, caller int) func() (int, error) {
 		b := handles.NewBatch(to[caller%len(to)])

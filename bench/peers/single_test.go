@@ -16,8 +16,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// TestCompareOneCaller compares the latency of a single caller's durable add with its unavoidable
-// costs: an empty unary call, and appending 4 KiB to a file followed by fdatasync. The
+// TestCompareOneCaller compares the latency of a single caller's durable add with the add's
+// unavoidable costs: an empty unary call, and appending 4 KiB to a file followed by fdatasync. The
 // measurements alternate call by call.
 func TestCompareOneCaller(t *testing.T) {
 	rounds, d := comparison(t)
@@ -58,7 +58,8 @@ func TestCompareOneCaller(t *testing.T) {
 			return fdatasync(file)
 		}},
 	}
-	// Convert latencies to calls per second, so that they can be compared like the other results.
+	// Convert latencies to calls per second, so that the figures can be compared like the other
+	// results.
 	result := Result{
 		Names: []string{steps[0].name, steps[1].name, "empty unary call, and append of 4 KiB with fdatasync"},
 		Rates: make([][]float64, 3),

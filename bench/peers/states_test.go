@@ -15,9 +15,9 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// This file defines states that are typical of real programs. Each has one write, which runs in
-// three forms: on a Go struct in a grain, on a protobuf message in a grain, and on the same struct
-// in a Proto.Actor actor.
+// This file defines states that are typical of real programs. Each state has one write method,
+// which runs in three forms: on a Go struct in a grain, on a protobuf message in a grain, and on
+// the same struct in a Proto.Actor actor.
 
 const (
 	basketLines = 20
@@ -138,8 +138,8 @@ type workload struct {
 	actor            func() pactor.Actor
 }
 
-// refused is the result of a write with a negative amount. The handler changes the state before it
-// refuses, which makes the rollback as expensive as possible.
+// The constant refused is the result of a write with a negative amount. The handler changes the
+// state before it refuses, which makes the rollback as expensive as possible.
 const refused = failure.Refusal("REFUSED")
 
 func verdict(in request) error {
@@ -201,7 +201,7 @@ func (a *stateActor[S]) Receive(c pactor.Context) {
 	}
 }
 
-// actors spawns an actor for each key. stop shuts them down.
+// actors spawns an actor for each key. The returned function stop shuts the actors down.
 func (w workload) actors(keys []string) (write writeFunc, stop func()) {
 	system, pids := pactor.NewActorSystem(quiet()), make(map[string]*pactor.PID, len(keys))
 	for _, key := range keys {

@@ -48,7 +48,7 @@ func (f *table) set(load, peer, setting, text string) {
 	f.cells[[3]string{load, peer, setting}] = text
 }
 
-// String returns the table in Markdown. It omits the column for peers if there are none.
+// String returns the table in Markdown. The column for peers is omitted if the table has no peers.
 func (f *table) String() string {
 	head := []string{"load"}
 	if slices.ContainsFunc(f.rows, func(row [2]string) bool { return row[1] != "" }) {
@@ -68,8 +68,8 @@ func (f *table) String() string {
 	return b.String()
 }
 
-// publish logs the table unless the test has failed, and writes it into the page that pageEnv
-// names.
+// publish logs the table unless the test has failed, and writes the table into the page that
+// pageEnv names.
 func (f *table) publish(t *testing.T) {
 	t.Helper()
 	if t.Failed() || len(f.rows) == 0 {

@@ -36,7 +36,7 @@ func (accounts) Withdraw(a *bankv1.AccountState, _ *grains.Turn, in *bankv1.With
 }
 
 // Transfer debits the account and sends a deposit to the recipient. The debit and the message are
-// committed together, so one is never stored without the other.
+// committed together, so neither is ever stored alone.
 func (accounts) Transfer(a *bankv1.AccountState, t *grains.Turn, in *bankv1.TransferRequest) (*bankv1.Balance, error) {
 	bankv1.AccountMethods.Deposit.Send(t, in.GetTo(), &bankv1.DepositRequest{Cents: in.GetCents()})
 	return change(a, -int64(in.GetCents()))
@@ -48,8 +48,8 @@ func takeBack(a *bankv1.AccountState, _ *grains.Turn, r grains.Refused[*bankv1.D
 	return nil
 }
 
-// TopUp calls the payment provider and waits for its response. After a crash it runs again with
-// the same t.ID(), which tells the provider that it has already charged the card.
+// TopUp calls the payment provider and waits for its response. After a crash, TopUp runs again
+// with the same t.ID(), so the provider can recognize a charge that it has already made.
 func (g accounts) TopUp(a *bankv1.AccountState, t *grains.SlowTurn, in *bankv1.TopUpRequest) (*bankv1.Balance, error) {
 	if a.GetClosed() {
 		return nil, closed

@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
-// company is a fake payment provider. It charges a card once per idempotency key and declines
-// amounts above 1,000 cents.
+// company is a fake payment provider. The provider charges a card once per idempotency key and
+// declines amounts above 1,000 cents.
 type company struct {
 	mu      sync.Mutex
 	charged map[string]int64 // by idempotency key; guarded by mu
@@ -32,8 +32,8 @@ func (c *company) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.charged[r.Header.Get("Idempotency-Key")] = cents
 }
 
-// do retries a call until its outcome is known, as a client does, and then waits for the messages
-// that the call sent.
+// The helper named "do" retries a call until its outcome is known, as a client does, and then
+// waits for the messages that the call sent.
 func do[Q any](t *testing.T, w *grainstest.World, m grains.WriteMethod[Q, *bankv1.Balance], key, id string, in Q, want error) {
 	t.Helper()
 	_, err := m.IdempotencyKey(id).Call(t.Context(), w, key, in)

@@ -1,5 +1,6 @@
 // Command cart runs a node with shopping carts that reserve items from stock. Each item is either
-// in stock or in one cart, and messages move it between the two, so no item is lost or sold twice.
+// in stock or in one cart, and messages move the item between the stock and the cart, so no item
+// is lost or sold twice.
 package main
 
 import (
@@ -121,7 +122,7 @@ func (c *Cart) Look(*grains.View, struct{}) (Cart, error) { return *c, nil }
 type Mail func(ctx context.Context, id, customer string, articles map[string]uint32) error
 
 // remind is a slow handler because it waits for the mail server. If the handler or the node fails,
-// it runs again with the same t.ID().
+// the handler runs again with the same t.ID().
 func (send Mail) remind(_ *Cart, t *grains.SlowTurn, articles map[string]uint32) (none struct{}, err error) {
 	return none, send(t, t.ID(), t.Key(), articles)
 }

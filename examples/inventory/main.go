@@ -1,6 +1,6 @@
 // Command inventory uses transactions to sell items without overselling. One transaction reserves
-// the items for an order, and a second one completes or cancels the order. The sum of the items in
-// stock, reserved and sold never changes.
+// the items for an order, and a second transaction completes or cancels the order. The sum of the
+// items in stock, reserved and sold never changes.
 package main
 
 import (
@@ -23,7 +23,8 @@ func main() {
 	}
 }
 
-// article is a product for sale. All of its keys have the same tag, so they share a shard.
+// article is a product for sale. All of an article's keys have the same tag, so those keys share a
+// shard.
 type article struct {
 	node *quern.Node
 	sku  string

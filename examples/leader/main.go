@@ -22,8 +22,8 @@ import (
 
 // campaign acquires the lock repeatedly until ctx is done, and calls the function lead each time.
 // That function does the leader's work and must return soon after its context is canceled. The
-// fencing token increases with every term of leadership. Include it in everything that the leader
-// writes, so that writes from a deposed leader can be recognized.
+// fencing token increases with every term of leadership. Include the token in everything that the
+// leader writes, so that writes from a deposed leader can be recognized.
 func campaign(ctx context.Context, lock quern.Lock, ttl time.Duration, lead func(ctx context.Context, token uint64)) error {
 	for ctx.Err() == nil {
 		lease, err := lock.Acquire(ctx, quern.LockOptions{TTL: ttl})
@@ -50,8 +50,8 @@ func serve(ctx context.Context, lease *quern.Lease, lead func(ctx context.Contex
 		}
 	}()
 	lead(term, lease.Token())
-	// Release the lock so that the next leader can start at once. If this fails, the next leader
-	// waits for the lease to expire.
+	// Release the lock so that the next leader can start immediately. If the release fails, the
+	// next leader waits for the lease to expire.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
 	_ = lease.Release(ctx)

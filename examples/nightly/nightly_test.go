@@ -82,9 +82,9 @@ func (f *fleet) run(t *testing.T, job string, env ...string) int {
 	return 0
 }
 
-// TestNightly starts four machines at once, each with a different date. The job fails on the first
-// machine and succeeds on the second, and the others find that it is done. A machine that cannot
-// check whether the job is done must not run it again.
+// TestNightly starts four machines at the same time, each with a different date. The job fails on
+// the first machine and succeeds on the second, and the other machines find that the job is done.
+// A machine that cannot check whether the job is done must not run the job again.
 func TestNightly(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t)

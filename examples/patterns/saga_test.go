@@ -12,8 +12,8 @@ import (
 
 var errDown = errors.New("service is down")
 
-// unless wraps a handler so that it fails while the given flag is set. The failures delay the
-// messages to that handler.
+// The helper named "unless" wraps a handler so that the handler fails while the given flag is set.
+// The failures delay the messages to that handler.
 func unless[S, Q any](down *atomic.Bool, handle func(*S, *grains.Turn, Q) (struct{}, error)) func(*S, *grains.Turn, Q) (struct{}, error) {
 	return func(s *S, t *grains.Turn, in Q) (struct{}, error) {
 		if down.Load() {

@@ -84,7 +84,7 @@ type invokerFunc func(context.Context, *handles.Operation) error
 
 func (f invokerFunc) Invoke(ctx context.Context, op *handles.Operation) error { return f(ctx, op) }
 
-// The first attempt is applied but times out, and the second one is rejected.
+// The first attempt is applied but times out, and the second attempt is rejected.
 func TestTransferSurvivesTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, attempts := newBank(t, accounts), 0

@@ -14,15 +14,15 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// limiter allows up to limit requests per window. Windows start at multiples of their length on
-// the caller's clock, so a burst that straddles two windows can reach twice the limit.
+// limiter allows a limited number of requests per window. Windows start at multiples of their
+// length on the caller's clock, so a burst that straddles two windows can reach twice the limit.
 type limiter struct {
 	counter func(key string) quern.Counter // Node.Counter or Client.Counter
 	limit   int64
 	window  time.Duration
 }
 
-// allow reports whether user may make another request now. If it returns an error, the caller
+// allow reports whether user may make another request now. If allow returns an error, the caller
 // decides whether to allow or reject the request.
 func (l limiter) allow(ctx context.Context, user string, now time.Time) (bool, error) {
 	window := now.Truncate(l.window)
@@ -34,8 +34,8 @@ func (l limiter) allow(ctx context.Context, user string, now time.Time) (bool, e
 	case err != nil:
 		return false, err
 	case count.Value == 1:
-		// The first request of a window sets the counter to expire after the window ends. If this
-		// fails, the only harm is that an old counter is left behind.
+		// The first request of a window sets the counter to expire after the window ends. If
+		// setting the expiry fails, the only harm is that an old counter is left behind.
 		_, err = used.Expire(ctx, 2*l.window)
 	}
 	return true, err

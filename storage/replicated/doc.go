@@ -33,7 +33,7 @@
 //
 // Proposals that a leader left unfinished are sent to the next leader, but only after the proposer
 // has applied an entry of a later term. Terms never decrease along the log, so a proposal that has
-// no outcome by then will never get an outcome. Neither the proposals' numbers nor the pending
+// no outcome by then will never get an outcome. Neither the stream numbers nor the pending
 // proposals need to be on disk.
 //
 // A replica that installs a snapshot does not see the individual entries that the snapshot covers,
