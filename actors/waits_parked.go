@@ -321,7 +321,7 @@ func (wt *waits) cancel(g *grain, c *call) {
 		s.counts.panics.Add(1)
 		s.rt.log.Error("cancel panicked", slog.String("kind", g.kind.kind.Name()), slog.Any("shard", s.id),
 			slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
-		if reason == nil { // after runtime.Goexit, the caller of cancel cannot complete the call
+		if reason == nil { // runtime.Goexit was called, so cancel never returns. Complete c here.
 			s.current = nil
 			c.complete(errGivenUp)
 		}

@@ -127,8 +127,8 @@ func TestKeysOfARoundDiffer(t *testing.T) {
 	}
 }
 
-// Even if a round may not repeat a key, a skewed distribution still draws its first keys most
-// often.
+// Although the keys within a round must be distinct, a skewed distribution still draws the
+// lowest-numbered keys most often.
 func TestKeysOfARoundFollowTheDistribution(t *testing.T) {
 	t.Parallel()
 	for _, dist := range []Dist{Uniform, Zipf} {

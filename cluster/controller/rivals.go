@@ -35,8 +35,10 @@ func (r *rivals) await(ctx context.Context) error {
 		other, index, err := r.find(ctx, watch)
 		switch {
 		case err != nil:
+			// The error may mean that Consul is electing a leader. A new leader resets the TTLs of
+			// all Consul sessions, so the count starts again.
 			for _, known := range r.known {
-				known.passed = 0 // A new leader of the authority restarts the session timers.
+				known.passed = 0
 			}
 			if !again.wait(ctx) {
 				return fmt.Errorf("controller: read the members: %w", errors.Join(ctx.Err(), err))

@@ -21,7 +21,7 @@ import (
 
 type topCommand struct {
 	remote
-	Every  time.Duration `default:"2s" placeholder:"D" help:"Refresh interval if the output is a terminal."`
+	Every  time.Duration `default:"2s" placeholder:"D" help:"How often to refresh the display, if the output is a terminal."`
 	Lines  int           `default:"10" placeholder:"N" help:"Maximum number of rows in each table."`
 	Writes bool          `help:"Rank hot keys by writes instead of by all calls."`
 	Check  bool          `help:"Print the report once instead of refreshing it, and exit with 1 if there are any problems."`

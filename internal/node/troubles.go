@@ -12,8 +12,8 @@ import (
 // alertMessages is the alert for messages that were refused or keep failing.
 const alertMessages = "QuernMessagesKept"
 
-// troubleFindings returns findings about the grains on the given nodes whose messages were refused
-// or keep failing.
+// troubleFindings checks the given nodes for grains with refused or repeatedly failing messages,
+// and returns the findings.
 func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) {
 	add := func(count func(*quernv1.NodeActivity) uint64, what, remedy string) {
 		f, sum := &quernv1.Finding{Alert: alertMessages, Remedy: remedy}, uint64(0)
