@@ -79,10 +79,11 @@ type Config struct {
 	// Secure makes Open reject an insecure configuration. A configuration is insecure if it lacks
 	// TLS or an access file, allows plain text, or has an access file that is not enforced.
 	Secure bool
-	// TLSCert is the PEM file with the node's certificate, and TLSKey is the PEM file with its
-	// private key. If these fields are set, the gRPC and HTTP listeners use TLS. The files are
-	// reloaded when they change.
-	TLSCert, TLSKey string
+	// TLSCert is the PEM file with the node's certificate. If TLSCert and TLSKey are set, the gRPC
+	// and HTTP listeners use TLS. Both files are reloaded when they change.
+	TLSCert string
+	// TLSKey is the PEM file with the node's private key.
+	TLSKey string
 	// TLSCA is the file with the certificate authorities that are trusted to sign the certificates
 	// of clients and of other nodes. The nodes of a cluster have certificates for the name
 	// node.CLUSTER.quern.internal. "quern cert" creates the files for TLSCert, TLSKey and TLSCA.

@@ -38,7 +38,8 @@ func (l *entryLedger) open(k int, version uint64, sum uint32, made bool) {
 	l.accounts[k] = entryAccount{top: version, sum: sum, made: made}
 }
 
-// lookUp stores in each flight the version that the flight's put must exceed.
+// lookUp records the highest known version of the key in each pending put. The put must return a
+// higher version.
 func (l *entryLedger) lookUp(all []*flight) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

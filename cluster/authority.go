@@ -131,8 +131,8 @@ type Registry interface {
 // returns one Result per shard, in request order, even if the method also returns an error. The
 // verdict Unknown occurs only together with an error.
 type Locks interface {
-	// Create creates free locks with the given values. A lock that already exists is left
-	// unchanged and gets the verdict Moved. LockWrite.Index is ignored.
+	// Create creates free locks with the given values. If a lock already exists, Create
+	// leaves it unchanged and reports a conflict (the verdict Moved). LockWrite.Index is ignored.
 	Create(ctx context.Context, locks []LockWrite) ([]Result, error)
 	// Acquire acquires the locks that are free and have not changed since they were read, and
 	// writes their values. If the session already holds a lock, Acquire rewrites the lock's value,

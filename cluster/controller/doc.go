@@ -21,9 +21,9 @@
 // and measure the clock skew. A read of the table waits up to 10 s for a change while every lock
 // is held. While any lock is free, a read waits for only two fifths of the lock-delay, because the
 // lease machine needs frequent reads while waiting for a free lock. After an error, or after a
-// lock or session was lost, the next read starts without an index. Both watches also restart when
-// a call succeeds after an earlier call has gone unanswered, because a blocking read may hang on a
-// server that is no longer the authority's leader.
+// lock or session was lost, the next read starts without an index. An unanswered call may mean that
+// Consul has a new leader, and that blocking reads are stuck on the old one. Both watches therefore
+// restart after the next successful call.
 //
 // # Placement
 //
