@@ -50,7 +50,9 @@ func openCluster(tb testing.TB, nodes int, store string, kinds ...*grains.Kind) 
 	}
 	tb.Cleanup(func() {
 		for _, n := range all {
-			if err := n.Close(context.WithoutCancel(ctx)); err != nil {
+			// This call has no deadline. DeadlineExceeded is the result of an earlier Close, which the
+			// test has already seen.
+			if err := n.Close(context.WithoutCancel(ctx)); err != nil && !errors.Is(err, context.DeadlineExceeded) {
 				tb.Error(err)
 			}
 		}
