@@ -113,7 +113,11 @@ type Config struct {
 	// there are no other nodes. The function is used only if the store is not durable, and
 	// therefore not shared.
 	ReadAtOwner func(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error)
-	// Logger receives state changes and reports of bugs. If Logger is nil, nothing is logged.
+	// UseFeature returns nil if the runtime may write the stored forms of one of its [Features], and
+	// a retryable *failure.Error otherwise. Turns call it, so it must not block. Once it has
+	// returned nil for a feature, it must always do so. Nil means that every feature may be used.
+	UseFeature func(name string) error
+	// Logger receives state changes and reports of bugs. If it is nil, nothing is logged.
 	Logger *slog.Logger
 	// Metrics is the set in which the runtime registers its metrics. Metrics may be nil.
 	Metrics *metrics.Set
@@ -153,6 +157,9 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.Clock == nil {
 		c.Clock = clock.SinceBoot
+	}
+	if c.UseFeature == nil {
+		c.UseFeature = func(string) error { return nil }
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

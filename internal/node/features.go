@@ -4,15 +4,14 @@ import (
 	"errors"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/failure"
 )
 
-// releaseFeatures returns the features of this release; see docs/adr/0037-features.md. Never
-// remove a feature from the list, because a cluster that has recorded a feature rejects nodes that
-// lack the feature.
-func releaseFeatures() cluster.Features { return cluster.NewFeatures() }
+// releaseFeatures returns the features of this release; see docs/adr/0037-features.md.
+func releaseFeatures() cluster.Features { return cluster.NewFeatures(actors.Features()...) }
 
 // UseFeature returns nil if the node may write the stored formats of a feature. UseFeature never
 // blocks, and is cheap enough to be called before each such write.

@@ -152,7 +152,7 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 
 func (n *Node) start(ctx context.Context) error {
 	cfg := actors.Config{
-		Store: n.store, Node: n.cfg.Node, Invoker: n,
+		Store: n.store, Node: n.cfg.Node, Invoker: n, UseFeature: n.UseFeature,
 		Kinds:         append([]actors.Kind{counter.Kind{}, lock.Kind{}, mapentry.Kind{}, transaction.Kind{}, many.Kind{}}, n.kinds...),
 		ResidentLimit: n.cfg.ResidentLimit, Now: n.env.Now, Mail: n.env.Mail, Paused: n.cfg.Paused, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	}
