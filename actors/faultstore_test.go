@@ -80,14 +80,23 @@ func (f *faultStore) Read(ctx context.Context, shard uint32, keys [][]byte, foun
 }
 
 func (f *faultStore) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	err := f.Store.Scan(ctx, shard, from, to, yield)
+	defer f.scanned(shard)
+	return f.Store.Scan(ctx, shard, from, to, yield)
+}
+
+func (f *faultStore) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	defer f.scanned(shard)
+	return f.Store.ScanBackward(ctx, shard, from, to, yield)
+}
+
+// scanned calls the hook that follows each scan.
+func (f *faultStore) scanned(shard uint32) {
 	f.mu.Lock()
 	scan := f.scan
 	f.mu.Unlock()
 	if scan != nil {
 		scan(shard)
 	}
-	return err
 }
 
 func (f *faultStore) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {

@@ -33,7 +33,13 @@ type Store interface {
 	// yield returns false. If the upper bound is empty, the scan continues to the end of the
 	// shard. The key and the value are valid only during the call to yield, which may call the
 	// store. A scan is not a snapshot: it may or may not see concurrent commits.
+	//
+	// The cost of a scan grows with the records that it yields and the recently deleted keys that it
+	// passes, but only logarithmically with the size of the shard.
 	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
+
+	// ScanBackward is like Scan, but yields the records of the same range in descending key order.
+	ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 
 	// Commit makes the records of many shards durable and returns one verdict per batch, in order.
 	// The records of one shard are written atomically. The store keeps no reference to batches

@@ -41,6 +41,11 @@ func (r *renewable) Scan(ctx context.Context, shard uint32, from, to []byte, yie
 	return r.Load().Scan(ctx, shard, from, to, yield)
 }
 
+// ScanBackward implements storage.Store.
+func (r *renewable) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return r.Load().ScanBackward(ctx, shard, from, to, yield)
+}
+
 // Commit implements storage.Store.
 func (r *renewable) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
 	return r.Load().Commit(ctx, batches)

@@ -50,8 +50,17 @@ func (s *Store) checkRead(ctx context.Context, shard uint32) error {
 // Scan yields the records of a shard in key order. Each record has the value that Read would
 // return at the start of the scan or later. Scan returns the same errors as Read.
 func (s *Store) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	if err := s.checkRead(ctx, shard); err != nil {
+	return s.scan(ctx, states.Range{Shard: shard, From: from, To: to}, yield)
+}
+
+// ScanBackward is like Scan, but yields the records in descending key order.
+func (s *Store) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return s.scan(ctx, states.Range{Shard: shard, From: from, To: to, Backward: true}, yield)
+}
+
+func (s *Store) scan(ctx context.Context, r states.Range, yield func(key, value []byte) bool) error {
+	if err := s.checkRead(ctx, r.Shard); err != nil {
 		return err
 	}
-	return s.reader(ctx).Scan(ctx, shard, from, to, yield)
+	return s.reader(ctx).Scan(ctx, r, yield)
 }

@@ -42,12 +42,12 @@ type shard struct {
 	// records maps keys to values. A value is replaced rather than modified, so a reader may use
 	// the value after releasing mu.
 	records map[string]*[]byte
-	// The field order is a sorted index of the keys for Scan, and is nil until a scan needs the
-	// index. Many shards are rarely scanned, so the index is dropped when more than half of the
-	// keys were added since the last Scan.
+	// order holds the sorted keys for scans. Many shards are rarely scanned, so a shard with up to
+	// maxUnordered records drops it when more than half of its keys were added since the last scan.
+	// It is then nil until a scan needs it.
 	order     *btreemap.BTreeMap[string, struct{}]
-	unscanned int // new keys since the last Scan
-	// copy is the copy being made for the shard's next owner. The field is usually nil.
+	unscanned int // new keys since the last scan
+	// copy is the copy being made for the shard's next owner. It is usually nil.
 	copy *Copy
 
 	incoming incoming
@@ -131,14 +131,38 @@ func (sh *shard) get(key []byte) (value []byte, ok bool) {
 func (s *Store) Scan(
 	ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool,
 ) error {
+	return s.scan(ctx, shard, newSpan(from, to, false), yield)
+}
+
+// ScanBackward is like Scan, but calls yield in descending key order.
+func (s *Store) ScanBackward(
+	ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool,
+) error {
+	return s.scan(ctx, shard, newSpan(from, to, true), yield)
+}
+
+// span is the range of keys that a scan has not yielded yet.
+type span struct {
+	lower    btreemap.LowerBound[string]
+	upper    btreemap.UpperBound[string]
+	backward bool
+}
+
+func newSpan(from, to []byte, backward bool) span {
+	keys := span{lower: btreemap.GE(string(from)), upper: btreemap.Max[string](), backward: backward}
+	if len(to) > 0 {
+		keys.upper = btreemap.LT(string(to))
+	}
+	return keys
+}
+
+func (s *Store) scan(ctx context.Context, shard uint32, keys span, yield func(key, value []byte) bool) error {
 	if err := s.check(ctx, shard); err != nil {
 		return err
 	}
-	start := btreemap.GE(string(from))
-	// Start with a small page and double the page size each time, because most callers want either
-	// a few records or all records.
+	// Most readers want a few records or all of them.
 	for size := 4; ; size = min(2*size, 1024) {
-		page := s.shards[shard].page(start, to, size)
+		page := s.shards[shard].page(keys, size)
 		for _, r := range page {
 			if !yield(r.Key, r.Value) {
 				return nil
@@ -150,31 +174,37 @@ func (s *Store) Scan(
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		start = btreemap.GT(string(page[size-1].Key))
+		if last := string(page[size-1].Key); keys.backward {
+			keys.upper = btreemap.LT(last)
+		} else {
+			keys.lower = btreemap.GT(last)
+		}
 	}
 }
 
-// page returns at most size records in the key range [start, to).
-func (sh *shard) page(start btreemap.LowerBound[string], to []byte, size int) []storage.Record {
+// page returns the first records of a span, at most size of them.
+func (sh *shard) page(keys span, size int) []storage.Record {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	sh.sort()
-	end := btreemap.Max[string]()
-	if len(to) > 0 {
-		end = btreemap.LT(string(to))
-	}
 	page := make([]storage.Record, 0, size)
-	for key := range sh.order.Ascend(start, end) {
+	add := func(key string, _ struct{}) bool {
 		page = append(page, storage.Record{Key: []byte(key), Value: *sh.records[key]})
-		if len(page) == size {
-			break
-		}
+		return len(page) < size
+	}
+	if keys.backward {
+		sh.order.DescendFunc(keys.upper, keys.lower, add)
+	} else {
+		sh.order.AscendFunc(keys.lower, keys.upper, add)
 	}
 	return page
 }
 
-// orderDegree is the degree of the B-tree of keys. A node of the tree holds up to twice that many
-// keys.
+// maxUnordered is the number of records above which a shard always keeps its keys in order. It
+// bounds the time for which a scan sorts keys while it holds the shard's lock.
+const maxUnordered = 1 << 14
+
+// orderDegree is the degree of the B-tree of keys. A node holds up to twice that many keys.
 const orderDegree = 32
 
 func (sh *shard) sort() {
@@ -241,16 +271,17 @@ func (sh *shard) write(r *storage.Record) {
 	}
 }
 
-// noteNew adds a new key to sh.order, or drops sh.order if the shard is rarely scanned.
+// noteNew adds a new key to sh.order, or drops sh.order if the shard is small and rarely scanned.
 func (sh *shard) noteNew(key string) {
-	if sh.order == nil {
-		return
-	}
-	if sh.unscanned++; 2*sh.unscanned > len(sh.records) {
+	sh.unscanned++
+	switch large := len(sh.records) > maxUnordered; {
+	case !large && 2*sh.unscanned > len(sh.records):
 		sh.order = nil
-		return
+	case sh.order != nil:
+		sh.order.ReplaceOrInsert(key, struct{}{})
+	case large:
+		sh.sort()
 	}
-	sh.order.ReplaceOrInsert(key, struct{}{})
 }
 
 // Written returns the epoch of the last commit to a shard's state, or 0 if the shard has no state.

@@ -38,10 +38,9 @@ var errSlow = errors.New("postgres: batched reads timed out")
 type lookup struct {
 	shard uint32
 	keys  [][]byte
-	// If limit is not 0, the lookup requests a page of at most limit records with from <= key <
-	// to.
-	from, to []byte
-	limit    int
+	// If limit is not 0, the lookup requests the first records of span, at most limit of them.
+	span  span
+	limit int
 
 	values []indexed
 	page   []record
@@ -289,9 +288,13 @@ func (s *Store) queueKeys(b *pgx.Batch, group []*lookup) {
 }
 
 func (s *Store) queuePage(b *pgx.Batch, l *lookup) {
-	query, args := s.sql.scanAll, []any{int32(l.shard), l.from, l.limit}
-	if len(l.to) > 0 {
-		query, args = s.sql.scanBefore, append(args, l.to)
+	queries := s.sql.ascending
+	if l.span.backward {
+		queries = s.sql.descending
+	}
+	query, args := queries.toEnd, []any{int32(l.shard), l.span.from, l.limit}
+	if len(l.span.to) > 0 {
+		query, args = queries.bounded, append(args, l.span.to)
 	}
 	l.page = nil // discard the results of a failed attempt
 	b.Queue(query, args...).Query(func(rows pgx.Rows) error {

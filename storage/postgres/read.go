@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"bytes"
 	"context"
 )
 
@@ -32,12 +33,28 @@ const (
 // Scan calls yield in key order. Scan reads page by page, and each page is a separate snapshot.
 // Scan returns the same errors as Read. No connection is held while yield runs.
 func (s *Store) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return s.scan(ctx, shard, span{from: from, to: to}, yield)
+}
+
+// ScanBackward is like Scan, but calls yield in descending key order.
+func (s *Store) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return s.scan(ctx, shard, span{from: from, to: to, backward: true}, yield)
+}
+
+// span selects the records with from <= key < to. An empty to means the end of the shard.
+type span struct {
+	from, to []byte
+	backward bool
+}
+
+func (s *Store) scan(ctx context.Context, shard uint32, keys span, yield func(key, value []byte) bool) error {
 	if err := s.check(shard); err != nil {
 		return err
 	}
-	from = append([]byte{}, from...) // nil would be sent as NULL
+	// A lookup can outlive this call, so it gets copies. A nil from would be sent as NULL.
+	keys.from, keys.to = append([]byte{}, keys.from...), bytes.Clone(keys.to)
 	for limit := firstPage; ; {
-		l := &lookup{shard: shard, from: from, to: to, limit: limit}
+		l := &lookup{shard: shard, span: keys, limit: limit}
 		if err := s.lookup(ctx, l); err != nil {
 			return err
 		}
@@ -51,7 +68,14 @@ func (s *Store) Scan(ctx context.Context, shard uint32, from, to []byte, yield f
 		if len(l.page) < limit {
 			return nil
 		}
-		from = append(append([]byte{}, l.page[limit-1].key...), 0)
+		switch last := bytes.Clone(l.page[limit-1].key); {
+		case !keys.backward:
+			keys.from = append(last, 0)
+		case len(last) == 0: // no key is smaller
+			return nil
+		default:
+			keys.to = last
+		}
 		limit = min(4*limit, lastPage, max(1, pageBytes*limit/max(size, 1)))
 	}
 }

@@ -27,16 +27,25 @@ const rowLock = "FOR NO KEY UPDATE"
 
 // statements holds the store's SQL statements, with the schema name filled in.
 type statements struct {
-	exists, meta, clusterID           string
-	create                            []string
-	insertMeta, insertShards          string
-	lockShards, lockFree              string
-	upsert, remove, touch             string
-	rows, raise                       string
-	read, epochs, scanAll, scanBefore string
-	owned, own, disown                string
-	witness, witnessFree              string
-	addCluster, name                  string
+	exists, meta, clusterID  string
+	create                   []string
+	insertMeta, insertShards string
+	lockShards, lockFree     string
+	upsert, remove, touch    string
+	rows, raise              string
+	read, epochs             string
+	ascending, descending    scans
+	owned, own, disown       string
+	witness, witnessFree     string
+	addCluster, name         string
+}
+
+// scans holds the statements that read a page in one direction, without and with an upper bound.
+type scans struct{ toEnd, bounded string }
+
+func newScans(states, direction string) scans {
+	from, order := `SELECT key, value FROM `+states+` WHERE shard = $1 AND key >= $2`, ` ORDER BY key `+direction+` LIMIT $3`
+	return scans{toEnd: from + order, bounded: from + ` AND key < $4` + order}
 }
 
 // newStatements builds the statements for a schema. The schema name has been validated, but is
@@ -83,8 +92,8 @@ func newStatements(schema, rowLock string) statements {
 		read: `SELECT k.i, s.value FROM unnest($1::integer[], $2::bytea[]) WITH ORDINALITY AS k(shard, key, i)
 	CROSS JOIN LATERAL (SELECT value FROM ` + states + ` x WHERE x.shard = k.shard AND x.key = k.key LIMIT 1) s`,
 		epochs:     `SELECT shard, epoch FROM ` + shards + ` WHERE shard = ANY($1)`,
-		scanAll:    `SELECT key, value FROM ` + states + ` WHERE shard = $1 AND key >= $2 ORDER BY key LIMIT $3`,
-		scanBefore: `SELECT key, value FROM ` + states + ` WHERE shard = $1 AND key >= $2 AND key < $4 ORDER BY key LIMIT $3`,
+		ascending:  newScans(states, "ASC"),
+		descending: newScans(states, "DESC"),
 		owned:      `SELECT coalesce(owner = $1, true) FROM ` + meta,
 		own:        `UPDATE ` + meta + ` SET owner = $1`,
 		disown:     `UPDATE ` + meta + ` SET owner = NULL WHERE owner = $1`,

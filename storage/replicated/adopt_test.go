@@ -19,9 +19,17 @@ import (
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/internal/datadir"
+	"github.com/quern-io/quern/storage/internal/states"
 )
 
-// The helper named "everything" returns all records of a store or a disk, by shard and key.
+// scannedDisk gives a disk the Scan method of a store.
+type scannedDisk struct{ disk }
+
+func (d scannedDisk) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return d.disk.Scan(ctx, states.Range{Shard: shard, From: from, To: to}, yield)
+}
+
+// everything returns all records of a store or a disk, by shard and key.
 func everything(t *testing.T, shards uint32, in interface {
 	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 },
@@ -102,7 +110,7 @@ func checkDir(t *testing.T, fs vfs.FS, id identity, want map[string]string) {
 			t.Error(err)
 			return
 		}
-		if got := everything(t, id.shards, d); d.id != id || !maps.Equal(got, want) {
+		if got := everything(t, id.shards, scannedDisk{d}); d.id != id || !maps.Equal(got, want) {
 			t.Errorf("member %+v has %d records, want %+v and %d", d.id, len(got), id, len(want))
 		}
 		if err := d.Close(); err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/payload"
+	"github.com/quern-io/quern/storage/internal/states"
 )
 
 // diskRig drives a dirDisk and an in-memory model that should have the same contents.
@@ -153,7 +154,7 @@ func (r *diskRig) same() error {
 		var found [2]map[string]string
 		for i, d := range []disk{r.disk, r.model} {
 			found[i] = map[string]string{}
-			if err := d.Scan(ctx, shard, nil, nil, func(key, value []byte) bool { found[i][string(key)] = string(value); return true }); err != nil {
+			if err := d.Scan(ctx, states.Range{Shard: shard}, func(key, value []byte) bool { found[i][string(key)] = string(value); return true }); err != nil {
 				return err
 			}
 		}

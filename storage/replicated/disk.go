@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/payload"
+	"github.com/quern-io/quern/storage/internal/states"
 )
 
 // disk is a replica's persistent storage: the raft log, and the state that the committed entries
@@ -51,7 +52,7 @@ type disk interface {
 	Epoch(shard uint32) uint64
 	// Read and Scan work like the corresponding methods of storage.Store, as of the last Apply.
 	Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error
-	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
+	Scan(ctx context.Context, r states.Range, yield func(key, value []byte) bool) error
 
 	// Room returns an error if this replica should accept no more commits, because its disk is
 	// nearly full or checkpoints are behind. Entries are still saved, using the reserved disk

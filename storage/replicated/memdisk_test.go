@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/quern-io/quern/storage/internal/payload"
+	"github.com/quern-io/quern/storage/internal/states"
 )
 
 // memDisk is an in-memory disk. Its crash method loses the data that a real disk may lose.
@@ -296,12 +297,16 @@ func (d *memDisk) Read(ctx context.Context, shard uint32, keys [][]byte, found f
 	return ctx.Err()
 }
 
-func (d *memDisk) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+func (d *memDisk) Scan(ctx context.Context, r states.Range, yield func(key, value []byte) bool) error {
 	d.mu.Lock()
-	records := maps.Clone(d.states.Records[shard])
+	records := maps.Clone(d.states.Records[r.Shard])
 	d.mu.Unlock()
-	for _, key := range slices.Sorted(maps.Keys(records)) {
-		if key >= string(from) && (len(to) == 0 || key < string(to)) && !yield([]byte(key), []byte(records[key])) {
+	keys := slices.Sorted(maps.Keys(records))
+	if r.Backward {
+		slices.Reverse(keys)
+	}
+	for _, key := range keys {
+		if key >= string(r.From) && (len(r.To) == 0 || key < string(r.To)) && !yield([]byte(key), []byte(records[key])) {
 			break
 		}
 	}

@@ -297,6 +297,6 @@ func (d *dirDisk) Read(ctx context.Context, shard uint32, keys [][]byte, found f
 }
 
 // Scan implements disk.
-func (d *dirDisk) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	return d.reader(ctx).Scan(ctx, shard, from, to, yield)
+func (d *dirDisk) Scan(ctx context.Context, r states.Range, yield func(key, value []byte) bool) error {
+	return d.reader(ctx).Scan(ctx, r, yield)
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/payload"
+	"github.com/quern-io/quern/storage/internal/states"
 )
 
 // maxEntryBytes limits the size of an entry, and therefore of a batch. A larger commit is split
@@ -354,7 +355,14 @@ func (s *Store) Read(ctx context.Context, shard uint32, keys [][]byte, found fun
 
 // Scan implements storage.Store. It waits for a barrier in the same cases as Read.
 func (s *Store) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	return s.read(ctx, shard, func() error { return s.disk.Scan(ctx, shard, from, to, yield) })
+	r := states.Range{Shard: shard, From: from, To: to}
+	return s.read(ctx, shard, func() error { return s.disk.Scan(ctx, r, yield) })
+}
+
+// ScanBackward implements storage.Store. It waits for a barrier in the same cases as Read.
+func (s *Store) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	r := states.Range{Shard: shard, From: from, To: to, Backward: true}
+	return s.read(ctx, shard, func() error { return s.disk.Scan(ctx, r, yield) })
 }
 
 func (s *Store) read(ctx context.Context, shard uint32, read func() error) error {

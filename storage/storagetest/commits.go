@@ -168,8 +168,10 @@ func testContext(f *fixture) {
 	if err := f.store.Read(ctx, 1, [][]byte{[]byte("k")}, func(int, []byte) {}); !errors.Is(err, context.Canceled) {
 		f.Errorf("read with a cancelled context: %v", err)
 	}
-	if err := f.store.Scan(ctx, 1, nil, nil, func(_, _ []byte) bool { return true }); !errors.Is(err, context.Canceled) {
-		f.Errorf("scan with a cancelled context: %v", err)
+	for _, d := range f.directions() {
+		if err := d.scan(ctx, 1, nil, nil, func(_, _ []byte) bool { return true }); !errors.Is(err, context.Canceled) {
+			f.Errorf("%s: scan with a cancelled context: %v", d.name, err)
+		}
 	}
 	// The commit may succeed or fail, but its verdict must match what happened.
 	switch v := f.store.Commit(ctx, []storage.Batch{{Shard: 1, Epoch: 1, Records: []storage.Record{set("k", "v")}}})[0]; v.Status {
@@ -198,8 +200,10 @@ func testClose(f *fixture) {
 	if err := f.store.Read(ctx, 1, [][]byte{[]byte("k")}, func(int, []byte) {}); err == nil {
 		f.Error("read after close")
 	}
-	if err := f.store.Scan(ctx, 1, nil, nil, func(_, _ []byte) bool { return true }); err == nil {
-		f.Error("scan after close")
+	for _, d := range f.directions() {
+		if err := d.scan(ctx, 1, nil, nil, func(_, _ []byte) bool { return true }); err == nil {
+			f.Errorf("%s: scan after close", d.name)
+		}
 	}
 	if v := f.tryCommit(storage.Batch{Shard: 1, Epoch: 1, Records: []storage.Record{set("k", "w")}}); v.Status != storage.Refused || v.Err == nil {
 		f.Errorf("commit after close: %+v", v)

@@ -97,8 +97,10 @@ func testRaiseUnknownShard(f *fixture) {
 	if err := f.store.Read(f.ctx, Shards, [][]byte{[]byte("k")}, func(int, []byte) {}); err == nil {
 		f.Error("a shard out of range was read")
 	}
-	if err := f.store.Scan(f.ctx, Shards, nil, nil, func(_, _ []byte) bool { return true }); err == nil {
-		f.Error("a shard out of range was scanned")
+	for _, d := range f.directions() {
+		if err := d.scan(f.ctx, Shards, nil, nil, func(_, _ []byte) bool { return true }); err == nil {
+			f.Errorf("%s: a shard out of range was scanned", d.name)
+		}
 	}
 	f.raise(0, 4)
 	f.wantVerdicts(f.store.Commit(f.ctx, []storage.Batch{

@@ -2,6 +2,7 @@ package storagetest
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 
 	"github.com/quern-io/quern/storage"
@@ -64,18 +65,10 @@ func testScanManyAgain(f *fixture) {
 		}
 		f.commit(2, 1, records...)
 		f.want(fmt.Sprint("scan ", round), f.scan(2, "", ""), all)
-		from := name(random.IntN(2 * keys))
-		n := 0
-		err := f.store.Scan(f.ctx, 2, []byte(from), nil, func(key, value []byte) bool {
-			if string(key) < from || all[string(key)] != string(value) {
-				f.Errorf("from %s: %s is %q, want %q", from, key, value, all[string(key)])
-			}
-			n++
-			return n < 500
-		})
-		if err != nil {
-			f.Error(err)
-		}
+		middle := name(random.IntN(2 * keys))
+		below, above := f.scan(2, "", middle), f.scan(2, middle, "")
+		maps.Copy(below, above)
+		f.want("the scans on both sides of "+middle, below, all)
 	}
 }
 
@@ -84,13 +77,31 @@ func testScanStops(f *fixture) {
 	for i := range 20 {
 		f.commit(2, 1, set(name(i), "v"))
 	}
-	n := 0
-	err := f.store.Scan(f.ctx, 2, nil, nil, func(_, _ []byte) bool {
-		n++
-		return n < 5
-	})
-	if err != nil || n != 5 {
-		f.Errorf("%d yields, %v; want 5", n, err)
+	for _, d := range f.directions() {
+		n := 0
+		err := d.scan(f.ctx, 2, nil, nil, func(_, _ []byte) bool {
+			n++
+			return n < 5
+		})
+		if err != nil || n != 5 {
+			f.Errorf("%s: %d yields, %v; want 5", d.name, n, err)
+		}
+	}
+}
+
+// testScanEndsAtEmptyKey puts the empty key at the end of a page, for all likely page sizes. A
+// descending scan that took that key as its next upper bound would start again from the top.
+func testScanEndsAtEmptyKey(f *fixture) {
+	f.raise(2, 1)
+	records := []storage.Record{set("", "v")}
+	for i := range 70 {
+		records = append(records, set(name(i), "v"))
+	}
+	f.commit(2, 1, records...)
+	for i := range 70 {
+		if got := f.scan(2, "", name(i)); len(got) != i+1 {
+			f.Errorf("%d records below %s, want %d", len(got), name(i), i+1)
+		}
 	}
 }
 
@@ -99,22 +110,24 @@ func testScanStops(f *fixture) {
 func testScanDuringCommit(f *fixture) {
 	f.raise(2, 1)
 	const keys = 50
-	for i := range keys {
-		f.commit(2, 1, set(name(i), "old"))
-	}
-	seen := 0
-	err := f.store.Scan(f.ctx, 2, nil, nil, func(_, value []byte) bool {
-		if v := string(value); v != "old" && v != "new" {
-			f.Errorf("value %q", v)
+	for _, d := range f.directions() {
+		for i := range keys {
+			f.commit(2, 1, set(name(i), "old"))
 		}
-		if seen%10 == 0 {
-			f.commit(2, 1, set(name(seen), "new"), set(name(keys-1-seen), "new"))
+		seen := 0
+		err := d.scan(f.ctx, 2, nil, nil, func(_, value []byte) bool {
+			if v := string(value); v != "old" && v != "new" {
+				f.Errorf("%s: value %q", d.name, v)
+			}
+			if seen%10 == 0 {
+				f.commit(2, 1, set(name(seen), "new"), set(name(keys-1-seen), "new"))
+			}
+			seen++
+			return true
+		})
+		if err != nil || seen != keys {
+			f.Errorf("%s: %d records, %v; want %d", d.name, seen, err, keys)
 		}
-		seen++
-		return true
-	})
-	if err != nil || seen != keys {
-		f.Errorf("%d records, %v; want %d", seen, err, keys)
 	}
 	v := f.tryCommit(storage.Batch{Shard: 2, Epoch: 1, Records: []storage.Record{set("after", "x")}})
 	if v.Status != storage.Done {

@@ -53,6 +53,7 @@ func Run(t *testing.T, target Target) {
 		{"ReadMissing", testReadMissing},
 		{"ScanOrderAndBounds", testScanOrderAndBounds},
 		{"ScanStops", testScanStops},
+		{"ScanEndsAtEmptyKey", testScanEndsAtEmptyKey},
 		{"ScanManyAgain", testScanManyAgain},
 		{"ScanDuringCommit", testScanDuringCommit},
 		{"ShardsAreApart", testShardsAreApart},
@@ -171,24 +172,46 @@ func (f *fixture) read(shard uint32, keys ...string) map[string]string {
 	return found
 }
 
-// scan returns the records of a range and checks their order and bounds.
+// direction is Scan or ScanBackward.
+type direction struct {
+	name string
+	scan func(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
+	// order is the result of comparing a key with the next key that the scan yields.
+	order int
+}
+
+func (f *fixture) directions() []direction {
+	return []direction{{"Scan", f.store.Scan, -1}, {"ScanBackward", f.store.ScanBackward, 1}}
+}
+
+// scan returns the records of a range. It checks their order and bounds, and that both directions
+// yield the same records, so the shard must not change during the call.
 func (f *fixture) scan(shard uint32, from, to string) map[string]string {
+	f.Helper()
+	both := f.directions()
+	found := f.scanIn(both[0], shard, from, to)
+	f.want("ScanBackward compared with Scan", f.scanIn(both[1], shard, from, to), found)
+	return found
+}
+
+func (f *fixture) scanIn(d direction, shard uint32, from, to string) map[string]string {
 	f.Helper()
 	found := make(map[string]string)
 	var last []byte
-	err := f.store.Scan(f.ctx, shard, []byte(from), []byte(to), func(key, value []byte) bool {
-		if len(found) > 0 && bytes.Compare(last, key) >= 0 {
-			f.Errorf("scan yields %q after %q", key, last)
+	err := d.scan(f.ctx, shard, []byte(from), []byte(to), func(key, value []byte) bool {
+		if len(found) > 0 && bytes.Compare(last, key) != d.order {
+			f.Errorf("%s yields %q after %q", d.name, key, last)
+			return false
 		}
 		if string(key) < from || to != "" && string(key) >= to {
-			f.Errorf("scan of [%q, %q) yields %q", from, to, key)
+			f.Errorf("%s of [%q, %q) yields %q", d.name, from, to, key)
 		}
 		last = bytes.Clone(key)
 		found[string(key)] = string(value)
 		return true
 	})
 	if err != nil {
-		f.Fatalf("scan: %v", err)
+		f.Fatalf("%s: %v", d.name, err)
 	}
 	return found
 }

@@ -3,66 +3,113 @@ package states
 import (
 	"bytes"
 	"slices"
-	"sort"
+	"sync"
+
+	"github.com/RaduBerinde/btreemap"
+	"github.com/cespare/xxhash/v2"
 )
 
-// A tail's hash tables are unordered, because writes and point reads need no order. The first scan
-// of a shard builds a list of the shard's slots, sorted by key. From then on, the writer appends
-// each new key to that list, and the next scan merges the new keys in. The cost of a scan
-// therefore depends on the records that the scan returns and on the number of new keys, not on the
-// size of the shard.
+// order is the sorted index of one shard's keys in a tail. The hash tables are unordered, because
+// writes and point reads need no order, so scans maintain the index. After the first scan of a
+// shard, the writer notes each new key, and the next scan inserts those keys. A scan therefore
+// pays a logarithmic cost for each new key, and the writer does not wait while it inserts many.
+type order struct {
+	mu sync.Mutex
+	// keys holds, for each key, the ref of a record with that key. The record may have been
+	// superseded. keys is nil until the shard is scanned.
+	keys *btreemap.BTreeMap[uint64, struct{}]
+	// chunks contains the records of all refs in keys.
+	chunks [][]byte
+	// sought is the key that soughtRef stands for.
+	sought []byte
+}
 
-// The method first appends a shard's records in the key range [from, to) to items, in key order.
-// The method stops when len(items) reaches the given maximum.
-func (t *Tail) first(items []Item, shard uint32, from, to []byte, most int) []Item {
-	s := &t.shards[shard]
+const (
+	// soughtRef is not the ref of any record; see slot. It lets the index be searched for any key.
+	soughtRef = 0
+	// orderDegree is the degree of the B-tree. A node holds up to twice that many keys.
+	orderDegree = 32
+	// maxLockedInserts is the number of keys that a scan may insert while it blocks the writer.
+	maxLockedInserts = 64
+)
+
+func (o *order) key(ref uint64) []byte {
+	if ref == soughtRef {
+		return o.sought
+	}
+	return keyAt(o.chunks, ref)
+}
+
+func (o *order) compare(a, b uint64) int { return bytes.Compare(o.key(a), o.key(b)) }
+
+func (o *order) insert(refs []uint64) {
+	for _, ref := range refs {
+		o.keys.ReplaceOrInsert(ref, struct{}{})
+	}
+}
+
+// walk calls yield for the keys of r, in r's direction, until yield returns false.
+func (o *order) walk(r Range, yield func(key []byte) bool) {
+	visit := func(ref uint64, _ struct{}) bool {
+		key := o.key(ref)
+		return r.contains(key) && yield(key)
+	}
+	switch {
+	case !r.Backward:
+		o.sought = r.From
+		o.keys.AscendFunc(btreemap.GE[uint64](soughtRef), btreemap.Max[uint64](), visit)
+	case len(r.To) > 0:
+		o.sought = r.To
+		o.keys.DescendFunc(btreemap.LT[uint64](soughtRef), btreemap.Min[uint64](), visit)
+	default:
+		o.keys.DescendFunc(btreemap.Max[uint64](), btreemap.Min[uint64](), visit)
+	}
+	o.sought = nil
+}
+
+// first appends the first records of r to items, until items has the length most. The records are
+// those of one moment between two batches.
+func (t *Tail) first(items []Item, r Range, most int) []Item {
+	s := &t.shards[r.Shard]
+	s.order.mu.Lock()
+	defer s.order.mu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	chunks := *t.chunks.Load()
-	s.sort(chunks)
-	for _, i := range s.order[s.search(chunks, len(s.order), from):] {
-		one := itemAt(chunks, s.slots[i].ref)
-		if len(items) == most || len(to) > 0 && bytes.Compare(one.Key, to) >= 0 {
-			break
-		}
-		items = append(items, one)
+	if s.count == 0 {
+		return items
 	}
+	t.sort(s)
+	s.order.walk(r, func(key []byte) bool {
+		value, deleted, _ := s.get(s.order.chunks, xxhash.Sum64(key), key)
+		items = append(items, Item{Key: key, Value: value, Deleted: deleted})
+		return len(items) < most
+	})
 	return items
 }
 
-// search returns how many of the first n keys in s.order are less than key. s.mu must be held.
-func (s *shardTail) search(chunks [][]byte, n int, key []byte) int {
-	return sort.Search(n, func(i int) bool { return bytes.Compare(keyAt(chunks, s.slots[s.order[i]].ref), key) >= 0 })
-}
-
-// sort merges all unsorted keys into s.order. s.mu must be held.
-func (s *shardTail) sort(chunks [][]byte) {
-	if s.sorted == s.count {
-		return
-	}
-	if s.order == nil {
-		s.order = make([]uint32, 0, s.count)
-		for i, e := range s.slots {
+// sort inserts all missing keys into s.order. Both s.order.mu and s.mu must be held. If many keys
+// are missing, sort releases s.mu while it inserts them.
+func (t *Tail) sort(s *shardTail) {
+	o := &s.order
+	if o.keys == nil {
+		o.keys = btreemap.New[uint64, struct{}](orderDegree, o.compare)
+		s.added = make([]uint64, 0, s.count)
+		for _, e := range s.slots {
 			if e.ref != 0 {
-				s.order = append(s.order, uint32(i))
+				s.added = append(s.added, e.ref)
 			}
 		}
 	}
-	type keyed struct {
-		key  []byte
-		slot uint32
+	for o.chunks = *t.chunks.Load(); len(s.added) > maxLockedInserts; o.chunks = *t.chunks.Load() {
+		refs := s.added
+		s.added = []uint64{}
+		s.mu.Unlock()
+		// In the order of writing, the records are read sequentially, and runs of ascending keys
+		// go into the same nodes.
+		slices.Sort(refs)
+		o.insert(refs)
+		s.mu.Lock()
 	}
-	added := make([]keyed, s.count-s.sorted)
-	for n, i := range s.order[s.sorted:] {
-		added[n] = keyed{keyAt(chunks, s.slots[i].ref), i}
-	}
-	slices.SortFunc(added, func(a, b keyed) int { return bytes.Compare(a.key, b.key) })
-	// Merge from the highest key down, so that no key moves twice.
-	end := s.sorted
-	for below, k := range slices.Backward(added) {
-		at := s.search(chunks, end, k.key)
-		copy(s.order[at+below+1:], s.order[at:end])
-		s.order[at+below], end = k.slot, at
-	}
-	s.sorted = s.count
+	o.insert(s.added)
+	s.added = s.added[:0]
 }

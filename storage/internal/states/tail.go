@@ -50,10 +50,11 @@ type shardTail struct {
 	mu    sync.RWMutex
 	slots []slot
 	count int
-	// The field order holds the indexes of all used slots, and is nil until the first scan. The
-	// indexes in order[:sorted] are sorted by key.
-	order  []uint32
-	sorted int
+	// added holds the refs of the keys that are not in order yet. It is nil until the shard is
+	// scanned.
+	added []uint64
+
+	order order // has its own lock, which is taken before mu
 }
 
 // slot is an entry of the hash table. The slot is empty if ref is 0, which is unambiguous because
@@ -128,10 +129,14 @@ func (t *Tail) get(shard uint32, hash uint64, key []byte) (value []byte, deleted
 	s := &t.shards[shard]
 	s.mu.RLock()
 	defer s.mu.RUnlock()
+	return s.get(*t.chunks.Load(), hash, key)
+}
+
+// get implements Tail.get. s.mu must be held.
+func (s *shardTail) get(chunks [][]byte, hash uint64, key []byte) (value []byte, deleted, found bool) {
 	if s.count == 0 {
 		return nil, false, false
 	}
-	chunks := *t.chunks.Load()
 	mask := uint64(len(s.slots) - 1)
 	for i := hash & mask; s.slots[i].ref != 0; i = (i + 1) & mask {
 		if s.slots[i].hash != hash {
@@ -160,20 +165,14 @@ func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) {
 	}
 	s.slots[i] = slot{hash: hash, ref: ref}
 	s.count++
-	if s.order != nil {
-		s.order = append(s.order, uint32(i))
+	if s.added != nil {
+		s.added = append(s.added, ref)
 	}
 }
 
 func (s *shardTail) grow() {
 	old := s.slots
 	s.slots = make([]slot, max(minSlots, 2*len(old)))
-	if s.order != nil {
-		for n, i := range s.order {
-			s.order[n] = s.insert(old[i])
-		}
-		return
-	}
 	for _, e := range old {
 		if e.ref != 0 {
 			s.insert(e)
@@ -181,15 +180,14 @@ func (s *shardTail) grow() {
 	}
 }
 
-// insert adds a key that is not in the table yet, and returns the index of the key's slot.
-func (s *shardTail) insert(e slot) uint32 {
+// insert adds a key that is not in the table yet.
+func (s *shardTail) insert(e slot) {
 	mask := uint64(len(s.slots) - 1)
 	i := e.hash & mask
 	for s.slots[i].ref != 0 {
 		i = (i + 1) & mask
 	}
 	s.slots[i] = e
-	return uint32(i)
 }
 
 // Item is one record of a tail. An Item's memory never changes.

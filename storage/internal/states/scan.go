@@ -1,0 +1,204 @@
+package states
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// Range selects the records of a shard with From <= key < To. An empty To means the end of the
+// shard.
+type Range struct {
+	Shard    uint32
+	From, To []byte
+	// Backward selects descending key order.
+	Backward bool
+}
+
+func (r *Range) contains(key []byte) bool {
+	return bytes.Compare(key, r.From) >= 0 && (len(r.To) == 0 || bytes.Compare(key, r.To) < 0)
+}
+
+// precedes reports whether a scan of r reaches key a before key b.
+func (r *Range) precedes(a, b []byte) bool {
+	if r.Backward {
+		a, b = b, a
+	}
+	return bytes.Compare(a, b) < 0
+}
+
+// skip shrinks r to the keys that a scan reaches after key.
+func (r *Range) skip(key []byte) {
+	switch {
+	case !r.Backward:
+		r.From = append(bytes.Clone(key), 0)
+	case len(key) > 0:
+		r.To = bytes.Clone(key)
+	default: // no key is smaller, but an empty To would select all keys
+		r.From, r.To = []byte{0}, []byte{0}
+	}
+}
+
+// Scan yields each record only once, even if the DB is replaced during the scan; see DB.Scan.
+func (r Reader) Scan(ctx context.Context, keys Range, yield func(key, value []byte) bool) error {
+	var last []byte
+	begun := false
+	return r(func(d *DB) error {
+		if begun {
+			keys.skip(last)
+		}
+		return d.Scan(ctx, keys, func(key, value []byte) bool {
+			last, begun = append(last[:0], key...), true
+			return yield(key, value)
+		})
+	})
+}
+
+// Scan yields the records of r in order. Each record has the value that Read would return at the
+// start of the scan or later. The key and the value are valid only during the call to yield.
+func (d *DB) Scan(ctx context.Context, r Range, yield func(key, value []byte) bool) (err error) {
+	if !r.contains(r.From) { // the range is empty
+		return nil
+	}
+	t := d.tails.Load()
+	active := newRun(t.active, r)
+	defer active.end()
+	frozen := new(run)
+	if t.frozen != nil {
+		frozen = newRun(t.frozen.Tail, r)
+		defer frozen.end()
+	}
+	it, err := d.pebble.NewIter(&pebble.IterOptions{
+		LowerBound: appendStateKey(nil, r.Shard, r.From),
+		UpperBound: upperBound(r.Shard, r.To),
+	})
+	if err != nil {
+		return fmt.Errorf("scan shard %d: %w", r.Shard, err)
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	return r.merge(ctx, active, frozen, it, yield)
+}
+
+func upperBound(shard uint32, to []byte) []byte {
+	if len(to) > 0 {
+		return appendStateKey(nil, shard, to)
+	}
+	b := []byte{kindState, 0, 0, 0, 0}
+	// This cannot overflow, because there are at most 65,536 shards.
+	binary.BigEndian.PutUint32(b[1:], shard+1)
+	return b
+}
+
+// scanCheck is the number of records between checks of the context.
+const scanCheck = 1024
+
+// A scan fetches firstItems records from a tail at first, because most scans need only a few. Each
+// further fetch is four times as large, up to maxItems, which bounds how long the writer waits.
+const (
+	firstItems = 64
+	maxItems   = 1024
+)
+
+// run iterates over the records of a tail during a scan, fetching them in parts.
+type run struct {
+	tail  *Tail
+	keys  Range // starts with the keys of part
+	part  []Item
+	items []Item // the unread rest of part
+	most  int    // the size of the next part; 0 if no records follow items
+}
+
+// runs pools finished runs to reuse their buffers.
+var runs = sync.Pool{New: func() any { return new(run) }}
+
+func newRun(t *Tail, keys Range) *run {
+	r, _ := runs.Get().(*run)
+	*r = run{tail: t, keys: keys, part: r.part, most: firstItems}
+	r.take()
+	return r
+}
+
+// end returns the run to the pool, after clearing the references that would keep its tail in
+// memory.
+func (r *run) end() {
+	clear(r.part)
+	*r = run{part: r.part[:0]}
+	runs.Put(r)
+}
+
+func (r *run) take() {
+	clear(r.part)
+	r.part = r.tail.first(r.part[:0], r.keys, r.most)
+	r.items = r.part
+	if len(r.items) < r.most {
+		r.most = 0
+	} else {
+		r.most = min(4*r.most, maxItems)
+	}
+}
+
+// is reports whether the next record has the given key.
+func (r *run) is(key []byte) bool { return len(r.items) > 0 && bytes.Equal(r.items[0].Key, key) }
+
+// next returns the next record and advances past it.
+func (r *run) next() Item {
+	one := r.items[0]
+	if r.items = r.items[1:]; len(r.items) == 0 && r.most > 0 {
+		r.keys.skip(one.Key)
+		r.take()
+	}
+	return one
+}
+
+// merge yields the records of three sources in the order of r. If a key is in several sources,
+// active takes precedence over frozen, and frozen over Pebble.
+func (r *Range) merge(ctx context.Context, active, frozen *run, it *pebble.Iterator, yield func(key, value []byte) bool) error {
+	const prefix = 5
+	start, advance := it.First, it.Next
+	if r.Backward {
+		start, advance = it.Last, it.Prev
+	}
+	tails := [...]*run{frozen, active} // from older to newer, so that the newest value wins
+	valid := start()
+	for n := 1; ; n++ {
+		if n%scanCheck == 0 && ctx.Err() != nil {
+			return ctx.Err()
+		}
+		var key, value []byte
+		if valid {
+			key = it.Key()[prefix:]
+		} else if err := it.Error(); err != nil {
+			return err
+		}
+		stored, found := valid, valid
+		for _, t := range tails {
+			if len(t.items) > 0 && (!found || r.precedes(t.items[0].Key, key)) {
+				key, stored, found = t.items[0].Key, false, true
+			}
+		}
+		if !found {
+			return nil
+		}
+		if stored {
+			value = it.Value()
+		}
+		deleted := false
+		for _, t := range tails {
+			if t.is(key) {
+				one := t.next()
+				value, deleted = one.Value, one.Deleted
+			}
+		}
+		if !deleted && !yield(key, value) {
+			return nil
+		}
+		if stored {
+			valid = advance()
+		}
+	}
+}
