@@ -2,6 +2,7 @@ package quern
 
 import (
 	"log/slog"
+	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 
@@ -101,6 +102,11 @@ type Config struct {
 	// is one grain per 2 KiB of available memory. The available memory is the smallest of the
 	// machine's memory, the process's cgroup limit and twice GOMEMLIMIT.
 	ResidentLimit int
+	// IdempotencyRetention is how long the result of a write with an idempotency key is kept, and
+	// so how long the write can safely be repeated. The default is 24 hours, and the minimum is one
+	// minute. Give all nodes of a cluster the same value, because each applies its own to the
+	// shards that it serves.
+	IdempotencyRetention time.Duration
 	// MinFreeBytes is the amount of free disk space below which a store in DataDir rejects writes.
 	// The default is 256 MiB or an eighth of the disk, whichever is less. A negative value
 	// disables the check.

@@ -31,6 +31,7 @@ func TestBadConfigIsRefused(t *testing.T) {
 		"odd shards":          {Store: quern.StoreMemory, Shards: 3},
 		"odd reads":           {Store: quern.StoreMemory, Reads: "stale"},
 		"unconfirmed reads":   {Store: quern.StoreMemory, Reads: quern.ReadsConfirmed},
+		"short retention":     {Store: quern.StoreMemory, IdempotencyRetention: time.Second},
 		"negative limit":      {Store: quern.StoreMemory, ResidentLimit: -1},
 		"node with a break":   {Store: quern.StoreMemory, Node: "a\nb"},
 		"node with umlauts":   {Store: quern.StoreMemory, Node: "mühle"},

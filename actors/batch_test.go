@@ -150,6 +150,9 @@ func (b *batcher) single(in handles.Session, one *command) error {
 	if one.method.Write {
 		op.Session, op.Memo = in, b.memo
 	}
+	if keyed, ok := one.request.(interface{ GetIdempotencyKey() string }); ok && in.ID == "" {
+		op.IdempotencyKey = keyed.GetIdempotencyKey()
+	}
 	done := make(end, 1)
 	b.Submit(b.shardOf(one.key), op, time.Time{}, done)
 	return <-done

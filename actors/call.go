@@ -71,11 +71,14 @@ type call struct {
 
 	rare
 	parkingSlot parking  // backing storage for parking
-	pins        []*grain // grains that are kept resident while the call waits
-	// commands is the batch that the call runs, or nil. The field items holds the batch's changes
-	// that are not durable yet.
+	pins        []*grain // grains that the call keeps resident while it waits
+	// results are the entries of the idempotency keys that the call has looked up.
+	results []*dedupEntry
+	// commands is the batch that the call runs, or nil. items are the batch's changes that are not
+	// durable yet.
 	commands *op.Commands
 	items    []commandItem
+	hashes   []kind.Hash // see Runtime.hashCommands
 	running  commandItem // the running command, if its handler is user code
 	// weight and bytes are the weight and the size that the session had before the batch ran.
 	weight, bytes int
@@ -96,6 +99,7 @@ type rare struct {
 	steps          []Step           // set if the kind is a Composer
 	opening        *opening         // set if the call opens a session
 	due            int64            // due time of the timer that caused the call
+	dueClass       byte             // class of that timer
 	slow           *slowCall        // set if the handler is slow
 	wroteOthers    bool             // an earlier run of the slow handler may have written to other grains
 	arrival        arrival          // when the call first found its grain busy; for a message, copied from the call that lets the message go first
@@ -148,7 +152,7 @@ func (c *call) recycle() {
 			c.pins = nil
 		}
 		clear(c.items)
-		c.commands, c.items, c.running = nil, c.items[:0], commandItem{}
+		c.commands, c.items, c.hashes, c.running = nil, c.items[:0], c.hashes[:0], commandItem{}
 	}
 	c.hosts, c.began = false, 0
 	c.plain, c.userCode, c.task, c.admitted, c.wrote, c.finished, c.numbered, c.reruns = false, false, taskOperation, false, false, false, false, 0
@@ -175,6 +179,9 @@ func (c *call) complete(err error) {
 				return
 			}
 			c.slow.shard.waits.leaveSlow(c.slow)
+		}
+		if len(c.results) > 0 {
+			c.releaseResults()
 		}
 		if err != nil && (c.slow != nil || c.wroteOthers || c.identity.Of != "") {
 			err = c.outcome(err)

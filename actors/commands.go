@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"runtime/debug"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -20,11 +22,11 @@ import (
 )
 
 // This file runs batches of commands. The shard decodes, runs and encodes the commands of a batch
-// in one turn, without allocating a call or protobuf messages for each command. Batches cover the
-// common case: the shard is serving, the grain and the session are resident, and the operation's
-// number is new. All other commands are left to the caller, which submits them as single
-// operations. Only the code for single operations handles loads, retries, guards and waits. Batches
-// and single operations store the same results in the session.
+// in one turn, without allocating a call or protobuf messages for each. This covers the common
+// case: the shard is serving, the grain and the session are resident, and the operation's number
+// or idempotency key is known to be new. All other commands are left to the caller, which submits
+// them as single operations. Only the code for single operations handles loads, retries, guards and
+// waits. Both paths store the same results.
 
 // methodMessages holds the request and reply messages of a method, which are reused for each
 // command.
@@ -79,6 +81,14 @@ func (w *methodCache) of(r *Runtime, m *handles.Method) *methodMessages {
 	return made
 }
 
+// takeMethodCache returns a cache, which the caller puts back into r.methodCaches.
+func (r *Runtime) takeMethodCache() *methodCache {
+	if cache, ok := r.methodCaches.Get().(*methodCache); ok {
+		return cache
+	}
+	return new(methodCache)
+}
+
 // runsTogether reports whether commands of a kind can run in a batch.
 func (r *Runtime) runsTogether(kind int) bool { return r.kinds[kind].plain }
 
@@ -113,6 +123,11 @@ func (r *Runtime) SubmitCommands(b *op.Commands) {
 	c := r.calls.get()
 	c.commands, c.deadline, c.userCode = b, moment(b.Deadline), runsHandlers(b)
 	c.draw(&r.activity)
+	if mayHaveKeys(b) {
+		cache := r.takeMethodCache()
+		r.hashCommands(c, cache)
+		r.methodCaches.Put(cache)
+	}
 	r.shards[b.Origin.Shard].submit(c, b.Done)
 }
 
@@ -132,10 +147,7 @@ func (s *shard) handleCommands(c *call) {
 		c.complete(nil)
 		return
 	}
-	cache, ok := s.rt.methodCaches.Get().(*methodCache)
-	if !ok {
-		cache = new(methodCache)
-	}
+	cache := s.rt.takeMethodCache()
 	flags := s.commandsTurn(c, cache)
 	s.rt.methodCaches.Put(cache)
 	s.gate.answer(nil, flags, c, nil)
@@ -190,8 +202,9 @@ type batchRun struct {
 	next     int // index of the next command
 	start    int // length of the replies before the batch
 	flags    grainFlags
-	kept     bool // the batch has added results to the session
-	measured int  // index of the command whose key is sampled, or -1
+	kept     bool   // the batch has added results to the session
+	id       string // the idempotency key of the running command, or empty
+	measured int    // index of the command whose key is sampled, or -1
 }
 
 func (r *batchRun) deferToCaller(index int) {
@@ -261,7 +274,7 @@ func (s *shard) commandsFrom(r *batchRun) {
 			r.number++
 		}
 		found := s.residentGrain(m, b.Requests[r.next])
-		if found == nil || number != 0 && !r.window.Accepts(number) || len(b.Replies)-r.start > batchReplies {
+		if found == nil || number != 0 && !r.window.Accepts(number) || len(b.Replies)-r.start > batchReplies || !s.identifyCommand(r, m, found, number) {
 			r.deferToCaller(r.next)
 			continue
 		}
@@ -278,7 +291,6 @@ func (s *shard) commandsFrom(r *batchRun) {
 		}
 		s.turnArg.Enter(g.key)
 		s.turnArg.ReadOnly = !m.method.Write
-		s.turnArg.Identity.Number = number << 1
 		changed, err := g.state.Apply(&s.turnArg, m.request.Message, m.reply)
 		if err == nil && len(s.turnArg.Sent) > 0 {
 			err = s.mail.refuseSend(g, nil)
@@ -311,6 +323,8 @@ func (s *shard) commandRan(r *batchRun, m *methodMessages, g *grain, number uint
 			if number != 0 {
 				r.window.KeepReply(number, replies[start:])
 				r.kept = true
+			} else if r.id != "" {
+				_ = s.keepCommand(r, g, &record.Result{Reply: replies[start:]}) // only a refusal can fail to encode
 			}
 			b.Replies = wire.End(replies, at)
 		} else {
@@ -322,6 +336,8 @@ func (s *shard) commandRan(r *batchRun, m *methodMessages, g *grain, number uint
 		if number != 0 && !isNoAnswer(err) {
 			r.window.KeepRefusal(number, asFailure(err))
 			r.kept = true
+		} else if r.id != "" && !isNoAnswer(err) {
+			err = cmp.Or(s.keepCommand(r, g, &record.Result{Refusal: asFailure(err)}), err)
 		}
 		r.fail(r.next, err)
 	}
@@ -345,21 +361,31 @@ func (g *grain) isDue(s *shard) bool {
 	return due != 0 && due <= s.now()
 }
 
-// residentGrain decodes a request and returns its grain. It returns nil if the grain is
-// not resident, or if the command must run as an operation.
-func (s *shard) residentGrain(m *methodMessages, request []byte) *grain {
+// decode decodes a request, and returns the index of its kind and its key. The index is -1 if the
+// command must run as an operation.
+func (m *methodMessages) decode(r *Runtime, request []byte) (kindIndex int, key string) {
 	if m.kind < 0 && m.named == nil {
-		return nil
+		return -1, ""
 	}
 	key, plain := m.request.Decode(request)
 	if !plain {
-		return nil
+		return -1, ""
 	}
-	index := m.kind
-	if m.named != nil {
-		if index = s.rt.kindOf(m.named.GetKind()); index < 0 || !s.rt.runsTogether(index) {
-			return nil
-		}
+	if m.named == nil {
+		return m.kind, key
+	}
+	if index := r.kindOf(m.named.GetKind()); index >= 0 && r.runsTogether(index) {
+		return index, key
+	}
+	return -1, ""
+}
+
+// residentGrain decodes a request and returns its grain. It returns nil if the grain is
+// not resident, or if the command must run as an operation.
+func (s *shard) residentGrain(m *methodMessages, request []byte) *grain {
+	index, key := m.decode(s.rt, request)
+	if index < 0 {
+		return nil
 	}
 	g := s.residents.lookup(index, key)
 	if g == nil || g.is(loading|quarantined) || g.is(busy) && m.method.Write || g.isDue(s) {
@@ -380,14 +406,16 @@ type commandItem struct {
 
 // loseCommand fails the running command, whose outcome is unknown, and leaves the commands that
 // have not run to the caller. Writes that have already run also fail with an unknown outcome, so
-// the client retries them and gets their results from the session. If those writes were left to the
-// caller instead, the caller could get an error that wrongly says that the writes were not applied.
+// the client retries them and gets their kept results. If those writes were left to
+// the caller instead, they could be rejected with an error that says that they were not applied.
 func (s *shard) loseCommand(c *call, why *failure.Error) error {
 	b, lost := c.commands, c.running
-	if c.client == nil {
+	switch {
+	case c.client != nil:
+		s.sessions.resultKept(c, c.weight, c.bytes)
+	case len(c.hashes) == 0:
 		return why
 	}
-	s.sessions.resultKept(c, c.weight, c.bytes)
 	deferred := make(map[uint32]bool, len(b.Left))
 	for _, at := range b.Left {
 		deferred[at] = true

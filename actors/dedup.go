@@ -1,105 +1,182 @@
 package actors
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
-	"slices"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/kind"
 )
 
-// Idempotency keys. The result of an operation that has one is stored in the same commit as the
-// grain's state, and is kept for dedupRetention. If a grain has dedupLimit results, the ones older
-// than dedupMinAge are evicted early. The results of calls made by message handlers can be kept
-// longer; see dedup_keptfor.go.
-const (
-	dedupRetention = int64(24 * time.Hour / time.Millisecond)
-	dedupMinAge    = int64(10 * time.Minute / time.Millisecond)
-	dedupLimit     = 10_000
-	// dedupBytes limits the total size of a grain's kept results. The last result may exceed it.
-	dedupBytes = 16 << 20
-	// prunedPerTurn limits the number of deletions that one turn adds to a commit. The remaining
-	// expired results are removed by the next sweep.
-	prunedPerTurn = 256
-)
-
-// dedup is the part that keeps replies under their idempotency keys. The replies themselves
-// are in the dedupTable of each grain, and are committed and rolled back with that grain.
+// dedup is the part that keeps the results of operations under their idempotency keys. Each result
+// is a record, which is committed and rolled back with its grain. The package comment describes the
+// design.
 type dedup struct {
-	shard     *shard
-	inquiries inquiries
+	shard *shard
+	// committing holds the entries whose records are in the commit in flight.
+	committing []*dedupEntry
+	pages      pageQueue
+	// unlimited is set once the cluster has allowed featureManyResults.
+	unlimited bool
 }
 
 func (d *dedup) init(s *shard) { d.shard = s }
 
-// busy reports whether inquiries are in progress.
-func (d *dedup) busy() bool { return d.inquiries.inProgress }
-
-// dedupTable holds the kept results of one grain, by idempotency key.
+// dedupTable is what a resident grain knows about its kept results. It is discarded with the grain,
+// so it never outlives a rollback or an activation.
+//
+// Invariant: if an idempotency key has no entry, the store has its current record, if any. If filter
+// is not nil, it contains every idempotency key that has a record, durable or not.
 type dedupTable struct {
+	part  *dedup
+	grain *grain
+	// entries holds the results that calls are using or that are not durable yet, by idempotency key.
 	entries map[string]*dedupEntry
-	// order holds the idempotency keys, oldest first. The shard's clock never goes backward, so
-	// appending keeps it sorted.
-	order []string
-	// changed holds the keys that were added or removed since the last commit started.
-	changed []string
-	bytes   int // total size of the results in order
-	// inquiries counts the entries that were removed from order while the shard checks whether
-	// their messages are still waiting. inquired is the time of the latest such removal.
-	inquiries int
-	inquired  int64
-	// timer is the due time of a stored timer for this table, or 0 if none is known.
-	timer int64
+	filter  *keyFilter // nil until a pass has seen all records
+	pass    *pass      // nil if no pass is in progress
+	// total describes the grain's records. It covers only some of them until a pass has seen all.
+	total tally
+
+	// The next commit deletes the records of expired, and then writes those of changed.
+	expired []string
+	changed []*dedupEntry
+	timers  dedupTimers
 }
 
+// dedupEntry is the state of one idempotency key in memory. It stays in its table for as long as
+// anything holds it: a call with that key, a commit that is not durable yet, or the read of a page.
+// Every change of the key goes through its entry, so an entry that is known is never stale.
 type dedupEntry struct {
-	record.Result
-	encoded []byte // the record, until a commit has taken it
+	table  *dedupTable
+	id     string
+	record []byte // nil if the key has no result
+	holds  int32
+	// known is false until the store has been read, which is requested at most once at a time.
+	known, requested bool
 }
 
-// answerRepeat completes a call with the kept result if its idempotency key is known, or with
-// OVERLOADED if the table is full. Otherwise it makes room for a new result and returns false, and
-// the turn must run.
+// table returns a grain's table, and creates it if necessary.
+func (d *dedup) table(g *grain) *dedupTable {
+	x := g.extras()
+	if x.dedup == nil {
+		x.dedup = &dedupTable{part: d, grain: g}
+	}
+	return x.dedup
+}
+
+// newEntry adds an entry for a key that has none. The caller must hold it.
+func (t *dedupTable) newEntry(id string, known bool) *dedupEntry {
+	if t.entries == nil {
+		t.entries = make(map[string]*dedupEntry)
+	}
+	e := &dedupEntry{table: t, id: id, known: known}
+	t.entries[id] = e
+	return e
+}
+
+// release drops one hold on an entry, and removes the entry if that was the last.
+func (e *dedupEntry) release() {
+	t := e.table
+	if e.holds > 1 {
+		e.holds--
+		return
+	}
+	if p := t.pass; p != nil && p.reading {
+		p.held = append(p.held, e) // the page may have an older record of the key
+		return
+	}
+	if delete(t.entries, e.id); len(t.entries) == 0 {
+		t.entries = nil // a map never shrinks
+	}
+}
+
+// releaseResults drops the call's holds on entries.
+func (c *call) releaseResults() {
+	for _, e := range c.results {
+		e.release()
+	}
+	clear(c.results)
+	if c.results = c.results[:0]; cap(c.results) > keptPins {
+		c.results = nil
+	}
+}
+
+// surelyNew reports whether the filter proves that a key has no record.
+func (t *dedupTable) surelyNew(id string) bool {
+	return t.filter != nil && !t.filter.mayContain(hashID(id))
+}
+
+// result returns the result that answers a repeat, and reports whether there is one.
+func (d *dedup) result(e *dedupEntry) (_ record.Result, found bool, err error) {
+	if e.record == nil {
+		return record.Result{}, false, nil
+	}
+	r, err := record.DecodeResult(e.record)
+	if err != nil {
+		return r, true, undecodable(e.table.grain, err)
+	}
+	return r, d.answers(r.At, r.KeptFor), nil
+}
+
+// answers reports whether a result still answers repeats. It expires on time, although its record is
+// deleted later. A result that is kept for a message answers until it is deleted.
+func (d *dedup) answers(at int64, keptFor string) bool { return at > d.expiredUntil() || keptFor != "" }
+
+// expiredUntil returns the time of the latest result that has expired.
+func (d *dedup) expiredUntil() int64 { return d.shard.now() - d.retention() }
+
+func (d *dedup) retention() int64 { return d.shard.rt.cfg.Dedup.Retention.Milliseconds() }
+
+// hasResult reports whether the call's idempotency key has a result. The key must have been looked
+// up.
+func (d *dedup) hasResult(g *grain, c *call) bool {
+	_, found, _ := d.result(g.dedup().entries[c.idempotencyKey])
+	return found
+}
+
+// answerRepeat completes a call with the kept result if its idempotency key has one, or with
+// OVERLOADED if the grain may keep no further result. Otherwise it returns false, and the turn must
+// run. The key must have been looked up.
 func (d *dedup) answerRepeat(g *grain, c *call) bool {
-	s := d.shard
-	d.prune(g)
-	t := g.dedup()
-	if e := t.entries[c.idempotencyKey]; e != nil {
-		err := e.replay(c)
-		d.adoptAnswer(g, e, c, err)
-		if replayer := s.rt.kinds[c.kindIndex].replayer; replayer != nil && err == nil {
-			err = replayer.Replay(c.command, c.reply)
+	s, t := d.shard, g.dedup()
+	e := t.entries[c.idempotencyKey]
+	r, found, err := d.result(e)
+	switch {
+	case err != nil:
+		c.complete(err)
+	case found:
+		s.gate.answer(g, 0, c, d.replay(e, &r, c))
+	case c.finished: // its slow handler was admitted before it ran
+		return false
+	default:
+		if err = d.makeRoom(t); err == nil {
+			return false
 		}
-		s.gate.answer(g, 0, c, err)
-		return true
+		s.counts.overloaded.Add(1)
+		c.complete(err)
 	}
-	for len(t.order) >= dedupLimit || t.bytes >= dedupBytes {
-		if oldest := t.entries[t.order[0]]; s.now()-oldest.At < dedupMinAge || t.inquiries >= dedupLimit {
-			s.counts.overloaded.Add(1)
-			c.complete(errDedupFull)
-			return true
-		}
-		d.removeOldest(g, t)
-	}
-	return false
+	return true
 }
 
-// replay copies the kept reply into the call, or returns the kept refusal. It fails with ID_REUSED
-// if the call has a different request.
-func (e *dedupEntry) replay(c *call) error {
-	if !e.Hash.Matches(c.hash) {
+// replay copies a kept reply into the call, or returns a kept refusal. It fails with ID_REUSED if
+// the call has a different request.
+func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
+	if !r.Hash.Matches(c.hash) {
 		return failure.New(failure.IDReused, "idempotency key %q was already used for a different request; use a new key", c.idempotencyKey)
 	}
-	if e.Refusal != nil {
-		return e.Refusal
+	d.adopt(e, r, c.keptFor)
+	if r.Refusal != nil {
+		return r.Refusal
 	}
-	if err := proto.Unmarshal(e.Reply, c.reply); err != nil {
+	if err := proto.Unmarshal(r.Reply, c.reply); err != nil {
 		return failure.Wrap(err, failure.Internal, "cannot decode the kept result")
+	}
+	if replayer := d.shard.rt.kinds[c.kindIndex].replayer; replayer != nil {
+		return replayer.Replay(c.command, c.reply)
 	}
 	return nil
 }
@@ -107,134 +184,110 @@ func (e *dedupEntry) replay(c *call) error {
 // keepAnswer keeps the result of the turn that has just run under the call's idempotency key. It
 // does not keep failures that are independent of the state, so that a retry runs again.
 func (d *dedup) keepAnswer(g *grain, c *call, err error) error {
-	s := d.shard
 	if isNoAnswer(err) {
 		return err
 	}
-	e := &dedupEntry{Result: record.Result{At: s.now(), KeptFor: c.keptFor, Hash: c.hash}}
+	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, Hash: c.hash}
 	if err != nil {
-		e.Refusal, _ = err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
-	} else if e.Reply, err = proto.Marshal(c.reply); err != nil {
+		r.Refusal, _ = err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
+	} else if r.Reply, err = codec.Append(nil, c.reply); err != nil {
 		return failure.Wrap(err, failure.Internal, "cannot encode the reply; it was not kept")
 	}
-	var broken error
-	if e.encoded, broken = e.Encode(); broken != nil {
-		return failure.Wrap(broken, failure.Internal, "cannot encode the result; it was not kept")
+	if broken := d.keep(g.dedup().entries[c.idempotencyKey], &r); broken != nil {
+		return broken
 	}
-	t := g.dedup()
-	t.entries[c.idempotencyKey] = e
-	t.bytes += e.Bytes()
-	t.order = append(t.order, c.idempotencyKey)
-	t.changed = append(t.changed, c.idempotencyKey)
-	s.residents.charge(1)
-	s.gate.markDirty(g)
-	s.gate.charge(recordOverhead + len(g.key) + len(c.idempotencyKey) + len(e.encoded))
 	return err
 }
 
-// prune removes the results that have expired.
-func (d *dedup) prune(g *grain) {
-	t := g.dedup()
-	if t == nil {
-		return
+// keep makes r the result of an entry's key.
+func (d *dedup) keep(e *dedupEntry, r *record.Result) error {
+	encoded, err := r.Encode()
+	if err != nil {
+		return failure.Wrap(err, failure.Internal, "cannot encode the result; it was not kept")
 	}
-	for n := 0; n < prunedPerTurn && len(t.order) > 0 && t.entries[t.order[0]].At+dedupRetention <= d.shard.now(); n++ {
-		d.removeOldest(g, t)
-	}
+	d.store(e, encoded, r.At)
+	return nil
 }
 
-func (d *dedup) removeOldest(g *grain, t *dedupTable) {
-	id := t.order[0]
-	t.order = t.order[1:]
-	t.bytes -= t.entries[id].Bytes()
-	if t.entries[id].KeptFor != "" {
-		d.queueInquiry(g, t, id)
-		return
+// store adds a record to the next commit. at is the time of its result.
+func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
+	s, t := d.shard, e.table
+	if e.record == nil {
+		t.total.add(at, len(encoded))
 	}
-	d.removeAnswer(g, t, id)
-}
-
-// removeAnswer removes a result that has already been removed from t.order.
-func (d *dedup) removeAnswer(g *grain, t *dedupTable, id string) {
-	s := d.shard
-	delete(t.entries, id)
-	t.changed = append(t.changed, id)
-	s.residents.charge(-1)
-	s.gate.markDirty(g)
-	s.gate.charge(recordOverhead + len(g.key) + len(id))
-}
-
-// due returns the time at which the oldest result expires, or 0 if there is none.
-func (t *dedupTable) due() int64 {
-	switch {
-	case len(t.order) > 0:
-		return t.entries[t.order[0]].At + dedupRetention
-	case t.inquiries > 0: // a fallback in case an inquiry never completes
-		return t.inquired + dedupRetention
-	default:
-		return 0
+	if t.filter != nil {
+		t.filter.add(hashID(e.id))
 	}
+	if p := t.pass; p != nil && e.id < p.cursor { // later pages cover the other keys
+		p.note(e.id, at, len(encoded))
+	}
+	e.record = encoded
+	e.holds++
+	t.changed = append(t.changed, e)
+	t.timers.want(at + d.retention())
+	s.gate.markDirty(t.grain)
+	s.gate.charge(recordOverhead + len(t.grain.key) + len(e.id) + len(encoded))
 }
 
-// encode appends a grain's changed results to the commit.
+// encode appends a grain's changed results and timers to the commit.
 func (d *dedup) encode(f *pendingCommit, g *grain, t *dedupTable) {
-	s := d.shard
 	name := g.kind.kind.Name()
-	for _, id := range t.changed {
+	add := func(id string, value []byte) {
 		start := len(f.arena)
 		f.arena = append(record.AppendDedupPrefix(f.arena, name, g.key), id...)
 		middle := len(f.arena)
-		e := t.entries[id]
-		if e != nil {
-			f.arena = append(f.arena, e.encoded...)
-		}
-		f.add(start, middle, e == nil)
+		f.arena = append(f.arena, value...)
+		f.add(start, middle, value == nil)
 	}
-	// Release the records in a second pass, because a key that was removed and then reused is in
-	// t.changed twice.
-	for _, id := range t.changed {
-		if e := t.entries[id]; e != nil {
-			e.encoded = nil
-		}
+	for _, id := range t.expired {
+		add(id, nil)
 	}
-	t.changed = t.changed[:0]
-	// Moving the timer on every removal would cost two records, so leave it unless it has to
-	// change. An early timer is harmless, and an extra one is removed when it fires.
-	if t.timer == 0 || len(t.order) == 0 || t.timer <= s.now() {
-		s.timers.encode(f, g, record.TableDedup, &t.timer, t.due())
+	for _, e := range t.changed {
+		add(e.id, e.record)
+	}
+	d.committing = append(d.committing, t.changed...)
+	t.expired, t.changed = nil, nil
+	d.encodeTimers(f, t)
+}
+
+// committed releases the entries whose records reads now find in the store.
+func (d *dedup) committed() {
+	for _, e := range d.committing {
+		e.release()
+	}
+	clear(d.committing)
+	if d.committing = d.committing[:0]; cap(d.committing) > keptPins {
+		d.committing = nil
 	}
 }
 
-// decodeDedup decodes one kept result.
-func decodeDedup(b []byte) (*dedupEntry, error) {
-	result, err := record.DecodeResult(b)
-	if err != nil {
-		return nil, err
-	}
-	return &dedupEntry{Result: result}, nil
+// rollback forgets the commit. Its entries are discarded with their grains.
+func (d *dedup) rollback() { d.committing = nil }
+
+// acceptsCommand reports whether a command with an idempotency key can run in its batch, which it
+// can if the key is known to be new without a read.
+func (d *dedup) acceptsCommand(g *grain, id string) bool {
+	t := g.dedup()
+	return t != nil && t.surelyNew(id) && t.entries[id] == nil && d.makeRoom(t) == nil
 }
 
-// newDedupTable builds a table from the loaded results.
-func newDedupTable(entries map[string]*dedupEntry) *dedupTable {
-	t := &dedupTable{entries: entries, order: make([]string, 0, len(entries))}
-	for id, e := range entries {
-		t.order = append(t.order, id)
-		t.bytes += e.Bytes()
-	}
-	slices.SortFunc(t.order, func(a, b string) int {
-		return cmp.Or(cmp.Compare(entries[a].At, entries[b].At), cmp.Compare(a, b))
-	})
-	return t
+// keepNew keeps a result, as of now, under a key that has no entry and no record.
+func (d *dedup) keepNew(g *grain, id string, r *record.Result) error {
+	r.At = d.shard.now()
+	e := g.dedup().newEntry(id, true)
+	e.holds++
+	defer e.release()
+	return d.keep(e, r)
 }
 
 // hashRequest returns the hash that distinguishes a retry from a different request with the same
 // idempotency key.
-func hashRequest(method string, command proto.Message) (uint64, error) {
+func hashRequest(method string, command proto.Message) (kind.Hash, error) {
 	b := append(make([]byte, 0, 128), method...)
 	b, err := (proto.MarshalOptions{Deterministic: true}).MarshalAppend(append(b, 0), command)
 	if err != nil {
-		return 0, err
+		return kind.Hash{}, failure.Wrap(err, failure.InvalidField, "cannot encode the request")
 	}
 	sum := sha256.Sum256(b)
-	return binary.BigEndian.Uint64(sum[:8]), nil
+	return kind.Hash{Released: binary.BigEndian.Uint64(sum[:8])}, nil
 }

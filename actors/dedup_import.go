@@ -1,47 +1,66 @@
 package actors
 
 import (
-	"cmp"
-	"slices"
-
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// importAnswers adds imported results to a grain. If the grain already has a result for an
-// idempotency key, it keeps that result, because a client has already received it.
-func (d *dedup) importAnswers(g *grain, answers []*quernv1.KeptAnswer) error {
-	s := d.shard
+// needsLookups is like needsLookup for the idempotency keys of imported results.
+func (d *dedup) needsLookups(g *grain, c *call, answers []*quernv1.KeptAnswer) (waits bool) {
+	for _, a := range answers {
+		if id := a.GetIdempotencyKey(); id != "" && len(id) <= MaxIdempotencyKeyBytes {
+			waits = d.needsLookup(g, c, id) || waits
+		}
+	}
+	return waits
+}
+
+// checkImport returns an error if imported results are invalid, or if they need a feature that the
+// cluster cannot use yet. Their keys must have been looked up.
+func (d *dedup) checkImport(g *grain, answers []*quernv1.KeptAnswer) error {
 	if len(answers) == 0 {
 		return nil
 	}
-	t := g.dedup()
+	t := d.table(g)
+	after := t.total
 	for _, a := range answers {
 		id := a.GetIdempotencyKey()
-		if t.entries[id] != nil || a.GetRecord().GetAtMs()+dedupRetention <= s.now() {
+		if id == "" || len(id) > MaxIdempotencyKeyBytes {
+			return failure.New(failure.InvalidField, "invalid idempotency key of an imported result: %d bytes, want 1 to %d", len(id), MaxIdempotencyKeyBytes)
+		}
+		if d.imports(t, a) {
+			after.add(a.GetRecord().GetAtMs(), proto.Size(a.GetRecord()))
+		}
+	}
+	if after.count > t.total.count && after.farExceeds(d.shard.rt.cfg.Dedup.Loadable) {
+		return d.useFeature()
+	}
+	return nil
+}
+
+// imports reports whether a result is to be imported. If the grain already has a result for the
+// idempotency key, it keeps that result, because a client has already received it.
+func (d *dedup) imports(t *dedupTable, a *quernv1.KeptAnswer) bool {
+	_, found, _ := d.result(t.entries[a.GetIdempotencyKey()])
+	return !found && d.answers(a.GetRecord().GetAtMs(), a.GetRecord().GetKeptFor())
+}
+
+// importAnswers adds the results that checkImport has accepted to a grain.
+func (d *dedup) importAnswers(g *grain, answers []*quernv1.KeptAnswer) error {
+	t := g.dedup()
+	for _, a := range answers {
+		if !d.imports(t, a) {
 			continue
 		}
 		encoded, err := proto.Marshal(a.GetRecord())
 		if err != nil {
 			return failure.Wrap(err, failure.InvalidField, "cannot encode the imported result of an idempotency key")
 		}
-		e, err := decodeDedup(encoded)
-		if err != nil || id == "" || len(id) > MaxIdempotencyKeyBytes {
-			return failure.New(failure.InvalidField, "invalid imported result for idempotency key %q", id)
-		}
-		e.encoded = encoded
-		t.entries[id] = e
-		t.bytes += e.Bytes()
-		t.order, t.changed = append(t.order, id), append(t.changed, id)
-		s.residents.charge(1)
-		s.gate.charge(recordOverhead + len(g.key) + len(id) + len(encoded))
+		at, _ := record.ResultAge(encoded)
+		d.store(t.entries[a.GetIdempotencyKey()], encoded, at)
 	}
-	slices.SortStableFunc(t.order, func(a, b string) int { return cmp.Compare(t.entries[a].At, t.entries[b].At) })
-	for len(t.order) > dedupLimit || len(t.order) > 1 && t.bytes > 2*dedupBytes {
-		d.removeOldest(g, t)
-	}
-	s.gate.markDirty(g)
 	return nil
 }

@@ -3,7 +3,6 @@ package actors_test
 import (
 	"context"
 	"errors"
-	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -118,46 +117,6 @@ func TestOnceAfterAnUnclearCommit(t *testing.T) {
 			}
 		}
 	}
-}
-
-func TestOnceTableIsBoundedAndForgets(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		store := newFaultStore()
-		store.began = make(chan struct{}, 100_000)
-		r := newRig(t, store, actors.SweepSeldom)
-		once := func(i int) (int64, error) {
-			return r.counter("a").Once(strconv.Itoa(i)).Add(t.Context(), 1)
-		}
-		for i := range actors.DedupLimit {
-			if got, err := once(i); got != int64(i+1) || err != nil {
-				t.Fatal(got, err)
-			}
-		}
-		if _, err := once(actors.DedupLimit); !errors.Is(err, failure.Overloaded) {
-			t.Errorf("a full table of young ids: %v", err)
-		}
-		if got, err := once(17); got != 18 || err != nil {
-			t.Errorf("a kept id: %d, %v", got, err)
-		}
-		time.Sleep(11 * time.Minute)
-		if got, err := once(actors.DedupLimit); got != actors.DedupLimit+1 || err != nil {
-			t.Errorf("a full table of old ids: %d, %v", got, err)
-		}
-		if n := r.records(t, "a"); n != actors.DedupLimit+2 { // the state, the results and their timer
-			t.Errorf("%d records", n)
-		}
-		time.Sleep(25 * time.Hour)
-		r.Barrier(r.shardOf("a"))
-		if n := r.records(t, "a"); n != 1 {
-			t.Errorf("%d records after all ids ran out, want the state alone", n)
-		}
-		// An idempotency key that has expired counts as new.
-		if got, err := once(17); got != actors.DedupLimit+2 || err != nil {
-			t.Errorf("an id that ran out: %d, %v", got, err)
-		}
-		r.stopInBubble(t)
-	})
 }
 
 // TestExpiry checks that a counter disappears exactly at its expiry time, and that its record is

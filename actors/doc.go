@@ -100,10 +100,13 @@
 //
 // # Idempotency keys
 //
-// The result of an operation with an idempotency key is kept beside the grain for 24 hours, and is
-// written in the same commit as the state. The first operation that carries an idempotency key
-// loads the grain's table of results. If the handler of a message made the call, the result is kept
-// for as long as that message waits; see dedup_keptfor.go.
+// The result of an operation with an idempotency key is a record beside the grain, which is written
+// in the same commit as the state and kept for Config.Dedup.Retention. A call looks its key up in
+// the store, unless the grain's filter proves that the key is new (dedup_lookup.go). A pass over the
+// grain's records builds that filter and deletes the expired ones (dedup_pass.go, dedup_timers.go).
+// If the handler of a message made the call, the result is kept for as long as that message waits
+// (dedup_keptfor.go). The number of results is limited only while a member of the cluster runs an
+// earlier release (dedup_limit.go).
 //
 // # Guards
 //
@@ -146,12 +149,12 @@
 //
 // # Batches
 //
-// A batch holds commands for many grains of a shard, each with its own number and result. All
-// commands that can run immediately do so in one turn. The caller then submits each remaining
-// command as a separate operation. The reply passes the gate when everything that the batch saw or
-// changed is durable. A refusal, or a state that cannot be encoded, fails only its own command; a
-// failed commit fails all writes. See commands.go. If replies do not wait for commits, the caller
-// runs batches itself; see inline.go.
+// A batch holds commands for many grains of a shard, each with its own result, which is kept under
+// a number or an idempotency key. All commands that can run immediately do so in one turn. The
+// caller then submits each of the others as a separate operation. The reply passes the gate when
+// everything that the batch saw or changed is durable. A refusal, or a state that cannot be encoded,
+// fails only its own command; a failed commit fails all writes. See commands.go. If replies do not
+// wait for commits, the caller runs batches itself; see inline.go.
 //
 // Clients of earlier releases use a single session number for a request that adds to or puts many
 // grains. Such a request is one call with independent steps ([Gatherer]) and one result.

@@ -28,8 +28,6 @@ var (
 	errParkFull     = failure.New(failure.Overloaded, "too many waiting operations on this node; try again later").After(time.Second)
 	errNoSession    = failure.New(failure.SessionExpired, "unknown session: it has expired or was closed; open a new one")
 	errSettled      = failure.New(failure.SessionExpired, "the client has already settled this operation's number, so its result is no longer kept")
-	errDedupFull    = failure.New(failure.Overloaded,
-		"too many idempotency keys for this key in the last 10 minutes: limit 10000, or 16 MiB of results; try again later").After(time.Minute)
-	errGuardsFull = failure.New(failure.Overloaded,
+	errGuardsFull   = failure.New(failure.Overloaded,
 		"too many locks have guarded this key in the last 7 days: limit 16; guard it with fewer locks").After(time.Minute)
 )

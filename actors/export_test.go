@@ -42,11 +42,29 @@ func (r *Runtime) Resident() (n int) {
 	return n
 }
 
-const (
-	DedupLimit     = dedupLimit
-	DedupRetention = dedupRetention
-	DedupMinAge    = dedupMinAge
-)
+// Lookups returns how many idempotency keys were looked up in the store.
+func (r *Runtime) Lookups() (n int) {
+	for _, s := range r.shards {
+		n += int(s.counts.lookups.Load())
+	}
+	return n
+}
+
+// ResultsInMemory returns how many idempotency keys of a shard have an entry.
+func (r *Runtime) ResultsInMemory(shard uint32) int {
+	total := make(chan int, 1)
+	s := r.shards[shard]
+	s.box.post(func() {
+		n := 0
+		for g := range s.residents.all() {
+			if t := g.dedup(); t != nil {
+				n += len(t.entries)
+			}
+		}
+		total <- n
+	})
+	return <-total
+}
 
 // QueuedAt returns the number of calls in a shard's mailbox that its runner has not taken yet.
 func (r *Runtime) QueuedAt(shard uint32) int { return r.shards[shard].box.UserMessageCount() }

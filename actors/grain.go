@@ -50,14 +50,13 @@ type extra struct {
 	// calls that wait elsewhere.
 	loadWaiters callList
 	holds       int
-	// dedup holds the results for idempotency keys. The field is nil until the results are loaded.
+	// dedup is nil until a call with an idempotency key, or a timer of kept results, needs it.
 	dedup *dedupTable
 	// guards holds the fencing tokens. The field is nil until the tokens are loaded.
 	guards *guardTable
 	// These flags are set while a load of the corresponding table is queued or in progress.
-	loadDedup, loadGuards, loadInbox bool
-	// inbox holds the waiting messages. The field is nil if the grain has not dealt with any
-	// messages.
+	loadGuards, loadInbox bool
+	// inbox holds the waiting messages. It is nil if the grain has not dealt with any messages.
 	inbox *inbox
 	// waiters holds the calls that wait for a wake-up, grouped by the name under which they wait.
 	// spare is an empty group that is kept for reuse.
@@ -82,7 +81,7 @@ func (g *grain) extras() *extra {
 	return g.extra
 }
 
-// dedup returns the grain's table of kept results, or nil if the table has not been loaded.
+// dedup returns the grain's table of kept results, or nil if it has none yet.
 func (g *grain) dedup() *dedupTable {
 	if g.extra == nil {
 		return nil
@@ -94,7 +93,7 @@ func (g *grain) dedup() *dedupTable {
 // for the grain. A session must also have been idle for sessionPinned.
 func (g *grain) evictable(now int64) bool {
 	if g.flags&(loading|dirty|committing|quarantined|busy) != 0 ||
-		g.extra != nil && (g.extra.loadWaiters.n > 0 || g.extra.holds > 0 || g.extra.loadDedup || g.extra.loadGuards || g.extra.loadInbox || len(g.extra.waiters) > 0 ||
+		g.extra != nil && (g.extra.loadWaiters.n > 0 || g.extra.holds > 0 || g.extra.loadGuards || g.extra.loadInbox || len(g.extra.waiters) > 0 ||
 			g.extra.inbox != nil && g.extra.inbox.away > 0) {
 		return false
 	}
@@ -109,7 +108,7 @@ func (g *grain) evictable(now int64) bool {
 
 // tidy frees g.extra if it is empty.
 func (g *grain) tidy() {
-	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.loadWaiters.n == 0 && x.holds == 0 && !x.loadDedup &&
+	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.loadWaiters.n == 0 && x.holds == 0 &&
 		!x.loadGuards && !x.loadInbox && len(x.waiters) == 0 && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 {
 		g.extra = nil
 	}
@@ -121,9 +120,6 @@ func (g *grain) weight() int {
 		return 1 + ses.Weight()
 	}
 	n := 1
-	if t := g.dedup(); t != nil {
-		n += len(t.entries)
-	}
 	if t := g.guards(); t != nil {
 		n += len(t.marks)
 	}

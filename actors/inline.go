@@ -101,6 +101,9 @@ func (d *Inline) run(s *shard, c *call, b *op.Commands) {
 	s.clock.beginAt(d.readClock())
 	s.current, c.commands = c, b
 	if s.runsCommands(c) {
+		if c.hashes = c.hashes[:0]; mayHaveKeys(b) {
+			s.rt.hashCommands(c, &d.messages)
+		}
 		s.commandsTurn(c, &d.messages)
 		if t := s.ownership.leaseTerm(); t != nil && (len(d.unchecked) == 0 || d.unchecked[len(d.unchecked)-1] != t) {
 			d.unchecked = append(d.unchecked, t)

@@ -79,6 +79,7 @@ func (s *shard) onVerdict(verdict storage.Verdict) {
 func (s *shard) committed() {
 	s.timers.committed()
 	s.gate.committed()
+	s.dedup.committed()
 	s.mail.committed()
 	s.outbox.committed()
 	s.watches.committed()
@@ -89,6 +90,7 @@ func (s *shard) committed() {
 // that commit started. Writes that wait at the gate fail with err.
 func (s *shard) rollback(err error) {
 	s.gate.rollback(err)
+	s.dedup.rollback()
 	s.watches.rollback()
 	s.outbox.rollback()
 	s.mail.rollback()

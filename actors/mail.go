@@ -158,7 +158,7 @@ func (ml *mail) overfills(g *grain, ib *inbox, waiting int, of *message) bool {
 func (ml *mail) awaitInbox(g *grain, c *call) {
 	s := ml.shard
 	c.rewind(s.rt)
-	s.residents.needsLoad(g, false, false, true)
+	s.residents.needsLoad(g, false, true)
 	s.wait(&g.extras().loadWaiters, c)
 	s.needsFlush = true
 }

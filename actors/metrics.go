@@ -53,6 +53,7 @@ func (r *Runtime) register(set *metrics.Set) error {
 	sum("evicted_grains_total", func(c *shardCounts) uint64 { return c.evicted.Load() })
 	sum("restarts_total", func(c *shardCounts) uint64 { return c.restarts.Load() })
 	sum("replays_total", func(c *shardCounts) uint64 { return c.replays.Load() })
+	sum("idempotency_lookups_total", func(c *shardCounts) uint64 { return c.lookups.Load() })
 	sum("fenced_commits_total", func(c *shardCounts) uint64 { return c.fenced.Load() })
 	for _, name := range []string{"expired_lease_replies_total", "withheld_replies_total"} { // the second name is deprecated
 		sum(name, func(c *shardCounts) uint64 { return c.withheld.Load() })

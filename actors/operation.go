@@ -197,11 +197,7 @@ func (r *Runtime) hash(op *Operation, index int) (kind.Hash, error) {
 	if hasher := r.kinds[index].hasher; hasher != nil {
 		return hasher.Hash(op.Command)
 	}
-	hash, err := hashRequest(op.Method, op.Command)
-	if err != nil {
-		return kind.Hash{}, failure.Wrap(err, failure.InvalidField, "cannot encode the request")
-	}
-	return kind.Hash{Released: hash}, nil
+	return hashRequest(op.Method, op.Command)
 }
 
 // check rejects an invalid operation before it reaches a shard.

@@ -126,7 +126,7 @@ func (r *residents) find(kindIndex int, key string) *grain {
 	}
 	g = r.newGrain(k, key)
 	g.set(loading)
-	r.want(g, false, false, k.sends)
+	r.want(g, false, k.sends)
 	return g
 }
 

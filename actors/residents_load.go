@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -19,56 +18,63 @@ type loadQueue struct {
 	inProgress bool
 }
 
-// loadList holds the grains that one read loads.
-type loadList struct{ wanted []wanted }
+// loadList holds the grains and the kept results that one load reads.
+type loadList struct {
+	wanted  []wanted
+	lookups []lookup
+}
 
-// wanted is a request to load a grain's state and, optionally, the grain's kept results, guards and
-// inbox.
+// wanted is a request to load a grain's state and, optionally, its guards and inbox.
 type wanted struct {
 	grain         *grain
-	dedup, guards bool
-	inbox         bool
+	guards, inbox bool
 	// The loader sets the fields below.
 	state    []byte // nil if there is no record
 	marks    []byte // the guard record
-	entries  map[string]*dedupEntry
 	messages []*message
 	err      error
 }
 
 // want queues the read of a grain.
-func (r *residents) want(g *grain, dedup, guards, mail bool) {
-	if dedup {
-		g.extras().loadDedup = true
-	}
+func (r *residents) want(g *grain, guards, mail bool) {
 	if guards {
 		g.extras().loadGuards = true
 	}
 	if mail {
 		g.extras().loadInbox = true
 	}
-	l := r.load.next
-	if l == nil {
-		if l, _ = r.shard.rt.loads.Get().(*loadList); l == nil {
-			l = new(loadList)
+	l := r.nextLoad()
+	l.wanted = append(l.wanted, wanted{grain: g, guards: guards, inbox: mail})
+}
+
+// wantResult queues the read of a kept result.
+func (r *residents) wantResult(result lookup) {
+	l := r.nextLoad()
+	l.lookups = append(l.lookups, result)
+}
+
+// nextLoad returns the list for the next load.
+func (r *residents) nextLoad() *loadList {
+	if r.load.next == nil {
+		if r.load.next, _ = r.shard.rt.loads.Get().(*loadList); r.load.next == nil {
+			r.load.next = new(loadList)
 		}
-		r.load.next = l
 	}
-	l.wanted = append(l.wanted, wanted{grain: g, dedup: dedup, guards: guards, inbox: mail})
+	return r.load.next
 }
 
 // needsLoad reports whether the grain, or one of the given tables, must be loaded before a turn
 // can run. It queues the read if necessary.
-func (r *residents) needsLoad(g *grain, dedup, guards, mail bool) bool {
-	dedup, guards = dedup && g.dedup() == nil, guards && g.guards() == nil
+func (r *residents) needsLoad(g *grain, guards, mail bool) bool {
+	guards = guards && g.guards() == nil
 	mail = mail && (g.inbox() == nil || !g.inbox().read)
-	if !dedup && !guards && !mail {
+	if !guards && !mail {
 		return g.is(loading)
 	}
 	x := g.extras()
-	dedup, guards, mail = dedup && !x.loadDedup, guards && !x.loadGuards, mail && !x.loadInbox
-	if dedup || guards || mail {
-		r.want(g, dedup, guards, mail)
+	guards, mail = guards && !x.loadGuards, mail && !x.loadInbox
+	if guards || mail {
+		r.want(g, guards, mail)
 	}
 	return true
 }
@@ -82,10 +88,13 @@ func (r *residents) startLoad() {
 	r.load = loadQueue{inProgress: true}
 	s.activation.readStore(func(ctx context.Context) func() {
 		s.rt.read(ctx, s.id, l.wanted)
+		err := s.rt.readResults(ctx, s.id, l.lookups)
 		return func() {
 			r.loaded(l.wanted)
+			s.dedup.lookedUp(l.lookups, err)
 			clear(l.wanted)
-			l.wanted = l.wanted[:0]
+			clear(l.lookups)
+			l.wanted, l.lookups = l.wanted[:0], l.lookups[:0]
 			s.rt.loads.Put(l)
 		}
 	})
@@ -93,6 +102,9 @@ func (r *residents) startLoad() {
 
 // read reads the records of items from the store, and sets the err field of each item that fails.
 func (r *Runtime) read(ctx context.Context, shard uint32, items []wanted) {
+	if len(items) == 0 {
+		return
+	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	states := record.NewStateKeys(len(items))
@@ -117,10 +129,7 @@ func (r *Runtime) read(ctx context.Context, shard uint32, items []wanted) {
 	for i := range items {
 		if err != nil {
 			items[i].err = unreadable(err)
-		} else if items[i].dedup {
-			items[i].err = r.readDedup(ctx, shard, &items[i])
-		}
-		if items[i].err == nil && items[i].inbox {
+		} else if items[i].inbox {
 			items[i].err = r.readInbox(ctx, shard, &items[i])
 		}
 	}
@@ -138,22 +147,6 @@ func undecodable(g *grain, err error) error {
 		return failure.New(e.Reason, "%s/%s %s", g.kind.kind.Name(), g.key, e.Message).After(e.RetryAfter)
 	}
 	return failure.Wrap(err, failure.Internal, "cannot decode a record of this grain; nothing was done")
-}
-
-func (r *Runtime) readDedup(ctx context.Context, shard uint32, w *wanted) error {
-	prefix := record.AppendDedupPrefix(nil, w.grain.kind.kind.Name(), w.grain.key)
-	w.entries = make(map[string]*dedupEntry)
-	var broken error
-	err := r.store.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
-		e, err := decodeDedup(value)
-		if err != nil {
-			broken = err
-			return false
-		}
-		w.entries[string(bytes.TrimPrefix(key, prefix))] = e
-		return true
-	})
-	return tableError(w.grain, err, broken)
 }
 
 // tableError returns the reason why a table of a grain cannot be used, or nil. The argument err is
@@ -204,14 +197,6 @@ func (r *residents) install(w *wanted) error {
 		g.timer = g.state.Due()
 		g.clear(loading)
 	}
-	if w.dedup {
-		x := g.extras()
-		x.loadDedup = false
-		if x.dedup == nil {
-			x.dedup = newDedupTable(w.entries)
-			r.weight += len(w.entries)
-		}
-	}
 	if w.inbox {
 		s.mail.install(g, w.messages)
 	}
@@ -249,7 +234,7 @@ func (r *residents) failLoad(g *grain, err error) {
 	}
 	var waiting callList
 	if g.extra != nil {
-		g.extra.loadDedup, g.extra.loadGuards, g.extra.loadInbox = false, false, false
+		g.extra.loadGuards, g.extra.loadInbox = false, false
 		waiting = g.extra.loadWaiters.take()
 	}
 	if g.is(loading) {

@@ -53,9 +53,8 @@ type Config struct {
 	Invoker handles.Invoker
 	// Incarnation identifies this process. If the field is zero, a random value is used.
 	Incarnation [16]byte
-	// ResidentLimit is the maximum number of grains in memory, across all shards. Above the limit,
-	// idle grains are evicted, approximately in least recently used order. Each kept result counts
-	// as one grain. Zero means 1,000,000.
+	// ResidentLimit is the maximum number of grains in memory, across all shards. Above it, idle
+	// grains are evicted, least recently used first. Zero means 1,000,000.
 	ResidentLimit int
 	// QueueLimit is the maximum number of calls per shard that have arrived but have not been
 	// examined yet. Further calls fail with OVERLOADED. Zero means 8,192.
@@ -71,6 +70,8 @@ type Config struct {
 	WatchersPerKey, WatchersPerShard int
 	// Mail sets the limits for messages between grains.
 	Mail MailLimits
+	// Dedup holds the settings for idempotency keys.
+	Dedup DedupLimits
 	// Paused pauses the grains of each shard that this runtime activates, before any message is
 	// delivered. The grains stay paused until [Runtime.ResumeGrains] is called.
 	Paused bool
@@ -152,6 +153,10 @@ func (c Config) withDefaults() (Config, error) {
 		}
 	}
 	c.Mail = c.Mail.withDefaults()
+	var err error
+	if c.Dedup, err = c.Dedup.withDefaults(); err != nil {
+		return c, err
+	}
 	if c.Incarnation == [16]byte{} {
 		_, _ = rand.Read(c.Incarnation[:]) // never fails
 	}

@@ -54,7 +54,7 @@ type shardCounts struct {
 	turns                                                  atomic.Uint64
 	resident, sessions                                     atomic.Int64
 	overloaded, panics, evicted, restarts, replays, events atomic.Uint64
-	fenced, withheld, drains                               atomic.Uint64
+	fenced, withheld, drains, lookups                      atomic.Uint64
 	delivered, refused, kept, failed, deliveries           atomic.Uint64 // messages between grains
 	outgoing                                               atomic.Int64  // messages in the outbox
 	paused                                                 atomic.Int64  // 1 if the grains are paused
@@ -139,9 +139,9 @@ func (s *shard) endBatch() {
 		return
 	}
 	s.residents.startLoad()
-	s.dedup.startInquiries()
 	s.watches.publishNoted()
 	s.startCommit()
+	s.dedup.startPages()
 	s.ownership.continueLiveRaise()
 	s.outbox.send()
 	s.gate.unstall()
@@ -308,7 +308,8 @@ func (s *shard) dispatch(g *grain, c *call) {
 			return
 		}
 	}
-	if s.residents.needsLoad(g, c.idempotencyKey != "", c.guard != nil, c.task == taskMail) {
+	looksUp := c.idempotencyKey != "" && s.dedup.needsLookup(g, c, c.idempotencyKey)
+	if s.residents.needsLoad(g, c.guard != nil, c.task == taskMail) || looksUp {
 		s.wait(&g.extras().loadWaiters, c)
 		return
 	}

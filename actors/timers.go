@@ -257,14 +257,6 @@ func (ts *timers) runDue(kindIndex int, t record.TimerKey) {
 	c := s.rt.calls.get()
 	c.state.Store(slotAbandoned) // no caller waits, so call.complete recycles the call
 	c.task, c.admitted = taskDue, true
-	c.kindIndex, c.key, c.due = kindIndex, t.Key, t.Due
-	if t.Class == record.TableDedup {
-		c.idempotencyKey = dedupSweep
-	}
+	c.kindIndex, c.key, c.due, c.dueClass = kindIndex, t.Key, t.Due, t.Class
 	s.box.ready.push(c) // queue the call instead of running it here, so that the gate can stall it
 }
-
-// dedupSweep is a placeholder idempotency key for the timer call that removes a grain's expired
-// results. The call needs a key because the results are loaded only for calls that have an
-// idempotency key. No caller can send this key, because it is not valid UTF-8.
-const dedupSweep = "\xff"

@@ -54,7 +54,7 @@ func (r *Runtime) catchUp(ctx context.Context) {
 // shard busy with loads, the sweep requests the page instead.
 func (ts *timers) nextPage() {
 	s := ts.shard
-	if ts.inProgress || s.box.ready.n > 0 || s.residents.busy() {
+	if ts.inProgress || s.box.ready.n > 0 || s.residents.busy() || s.dedup.backedUp() {
 		return
 	}
 	if s.backlog.pageDone != nil {

@@ -131,7 +131,7 @@ func (tx *transactions) admit(c *call) {
 	if c.idempotencyKey != "" {
 		own = s.residents.find(c.kindIndex, c.key)
 		tx.items = append(tx.items, own)
-		if s.residents.needsLoad(own, true, false, false) {
+		if s.dedup.needsLookup(own, c, c.idempotencyKey) || own.is(loading) {
 			last = own
 		}
 	}
@@ -146,8 +146,9 @@ func (tx *transactions) admit(c *call) {
 		g := s.residents.find(st.KindIndex, st.Key)
 		st.Grain, tx.items = g, append(tx.items, g)
 		in := st.Imported
-		if s.residents.needsLoad(g, len(in.GetAnswers()) > 0, st.Guard != nil || len(in.GetGuards()) > 0, len(in.GetMessages()) > 0) {
-			last = g // loads run in the order of their requests, so this grain's load finishes last
+		looksUp := s.dedup.needsLookups(g, c, in.GetAnswers())
+		if s.residents.needsLoad(g, st.Guard != nil || len(in.GetGuards()) > 0, len(in.GetMessages()) > 0) || looksUp {
+			last = g // loads run in the order of their requests, so this one finishes last
 		}
 	}
 	switch of, each := s.rt.kinds[c.kindIndex].composer.(Gatherer); {

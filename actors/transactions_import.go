@@ -68,6 +68,9 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 	if s.rt.kinds[st.KindIndex].userCode && !s.outbox.paused() {
 		return failure.New(failure.ConditionFailed, "user-defined grains must be paused during an import, so that no message is applied twice; run quern grain pause")
 	}
+	if err := s.dedup.checkImport(g, st.Imported.GetAnswers()); err != nil {
+		return err
+	}
 	if err := tx.joinState(g, in); err != nil {
 		return err
 	}

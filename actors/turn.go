@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -139,15 +140,10 @@ func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, res
 }
 
 // dueTurn completes the turn of a timer. If the state itself was due, shard.expire has already
-// expired the state, so only expired idempotency keys remain to be pruned.
+// handled that.
 func (s *shard) dueTurn(g *grain, c *call) {
-	if t := g.dedup(); t != nil && c.idempotencyKey == dedupSweep {
-		s.dedup.prune(g)
-		t.timer = c.due
-		s.gate.markDirty(g)
-		if due := t.due(); due != 0 && due <= s.now() {
-			s.timers.add(due)
-		}
+	if c.dueClass == record.TableDedup {
+		s.dedup.timerFired(g, c.due)
 	}
 	c.complete(nil)
 }
@@ -349,7 +345,7 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 	err := failure.New(failure.HandlerFailed, "the handler of %s failed; its change was undone", method)
 	switch {
 	case reason != nil:
-	case c.running.grain == g && c.client != nil:
+	case c.running.grain == g && (c.client != nil || len(c.hashes) > 0):
 		s.current = nil
 		c.complete(s.loseCommand(c, err))
 	case c.commands != nil || c.steps != nil && s.rt.gathers(c.kindIndex):

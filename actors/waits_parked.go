@@ -265,7 +265,7 @@ func (wt *waits) resumeWaiter(g *grain, c *call) (resumed, last, ended bool) {
 		err = errGivenUp
 	case c.done != nil && s.deadlinePassed(c):
 		err = errWaitTimeout
-	case c.idempotencyKey != "" && g.dedup().entries[c.idempotencyKey] != nil:
+	case c.idempotencyKey != "" && s.dedup.hasResult(g, c):
 		wt.abandonWait(c) // a retry with the same key has completed in the meantime
 		return false, false, false
 	default:

@@ -16,7 +16,8 @@ import (
 type batch struct {
 	stream    *stream
 	shard     uint32
-	single    bool   // the batch holds one call, which is sent as a plain operation
+	single    bool   // holds one call, which is sent as an operation instead of a batch
+	keyed     bool   // its calls have idempotency keys, and therefore no sequence numbers
 	id        uint64 // id on the stream; 0 until the batch is sent
 	calls     []*call
 	remaining int // calls without a reply
@@ -44,9 +45,23 @@ const (
 	keptBatches = 4096
 )
 
-// single reports whether a call must be sent on its own. A blocking call needs its own id so that
-// it can be canceled, and a call with an idempotency key has no sequence number.
-func (c *call) single() bool { return c.waits || c.idempotent }
+// openBatches holds the batches of one shard that further calls may join; either may be nil. A node
+// numbers either all writes of a batch or none, so calls with idempotency keys have their own.
+type openBatches struct{ numbered, keyed *batch }
+
+func (o *openBatches) of(keyed bool) **batch {
+	if keyed {
+		return &o.keyed
+	}
+	return &o.numbered
+}
+
+// close stops further calls from joining b.
+func (o *openBatches) close(b *batch) {
+	if open := o.of(b.keyed); *open == b {
+		*open = nil
+	}
+}
 
 // fits reports whether a call can join the batch.
 func (b *batch) fits(c *call, size int) bool {
@@ -62,8 +77,8 @@ func (b *batch) fits(c *call, size int) bool {
 func (e *engine) enqueue(c *call) bool {
 	size := c.request.len()
 	owner := e.owner(c.shard)
-	b := e.openBatches[c.shard]
-	if b == nil || c.single() || owner != nil && owner != b.stream || !b.fits(c, size) {
+	b := *e.openBatches[c.shard].of(c.idempotent)
+	if b == nil || c.waits || owner != nil && owner != b.stream || !b.fits(c, size) {
 		st := owner
 		if st == nil {
 			st = e.pickStream(c)
@@ -115,10 +130,11 @@ func (e *engine) newBatch(st *stream, c *call) *batch {
 	} else {
 		b = new(batch)
 	}
-	b.stream, b.shard, b.single, b.method, b.deadline = st, c.shard, c.single(), c.method, c.of.deadline
+	b.stream, b.shard, b.method, b.deadline = st, c.shard, c.method, c.of.deadline
+	b.single, b.keyed = c.waits, c.idempotent // a blocking call needs its own id, so that it can be canceled
 	if !b.single {
 		b.first, b.generation = c.number, c.generation
-		e.openBatches[c.shard] = b
+		*e.openBatches[c.shard].of(b.keyed) = b
 	}
 	st.pending = append(st.pending, b)
 	st.bytes += batchHead
@@ -190,9 +206,7 @@ func (st *stream) encodeBatches() {
 		st.pending, st.sparePending, st.bytes = st.sparePending[:0], nil, 0
 		for i, b := range all {
 			all[i] = nil
-			if st.engine.openBatches[b.shard] == b {
-				st.engine.openBatches[b.shard] = nil
-			}
+			st.engine.openBatches[b.shard].close(b)
 			st.encodeBatch(b)
 		}
 		st.sparePending = all[:0]

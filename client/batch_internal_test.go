@@ -12,7 +12,7 @@ import (
 // pending.
 func gathering(t *testing.T, n int) (*engine, *stream, *group) {
 	t.Helper()
-	e := &engine{shards: 1, owners: owners{last: make([]*handles.Origin, 1)}, openBatches: make([]*batch, 1)}
+	e := &engine{shards: 1, owners: owners{last: make([]*handles.Origin, 1)}, openBatches: make([]openBatches, 1)}
 	st := newStream(e, 0, nil, &quernv1.StreamHello{Window: 1 << 20, MaxFrameBytes: 1 << 20, Batches: true})
 	s := &session{state: sessionOpen, id: "old", generation: 1}
 	s.waits.reserved = 1

@@ -140,6 +140,38 @@ func TestCallersShareABatch(t *testing.T) {
 	})
 }
 
+// TestKeyedWritesShareABatch checks that writes with idempotency keys travel in one batch without
+// numbers, apart from the numbered writes, and that one with an unknown outcome is sent again.
+func TestKeyedWritesShareABatch(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		_, c, s, b, got := together(t, t.Context())
+		s.answer(b, 1)
+		hasValues(t, got, 1)
+		batch := handles.NewBatch(c)
+		x, y, z := batch.CounterAdd("x", 1).IdempotencyKey("i"), batch.CounterAdd("y", 1), batch.CounterAdd("z", 1).IdempotencyKey("j")
+		done := make(chan error, 1)
+		go func() { done <- batch.Do(t.Context()) }()
+		sent := s.next().GetBatches()
+		if len(sent) != 2 || !slices.Equal(keysOf(t, sent[0]), []string{"x", "z"}) || sent[0].GetNumber() != 0 || sent[1].GetNumber() != 4 {
+			t.Fatalf("the client sent %v", sent)
+		}
+		s.answer(sent[0], 11, failure.OutcomeUnknown)
+		s.answer(sent[1], 12)
+		if b = s.batch(sessionOne); !slices.Equal(keysOf(t, b), []string{"z"}) || b.GetNumber() != 0 {
+			t.Errorf("the retry is %v", b)
+		}
+		s.answer(b, 13)
+		<-done
+		for i, answer := range []handles.CounterAnswer{x, y, z} {
+			if v, err := answer.Value(); v != int64(11+i) || err != nil {
+				t.Errorf("add %d: got %d, %v", i, v, err)
+			}
+		}
+		_ = c.Close()
+	})
+}
+
 // TestAnswerThatWaits checks that a call in a batch completes without waiting for the calls whose
 // replies come later.
 func TestAnswerThatWaits(t *testing.T) {

@@ -32,8 +32,8 @@ type engine struct {
 	owners     owners
 	queue      callList
 	sessions   []*session // by shard; nil until a write needs a session
-	// openBatches holds, for each shard, the batch that further calls may join, or nil.
-	openBatches  []*batch
+	// openBatches is indexed by shard.
+	openBatches  []openBatches
 	spareBatches []*batch
 	spare        [][]byte // reusable frame buffers
 	closed       bool

@@ -15,10 +15,8 @@ func (e *engine) onDisconnect(st *stream, err error) {
 	if e.anyStream() == nil {
 		e.dialErr = err
 	}
-	for shard, b := range e.openBatches {
-		if b != nil && b.stream == st {
-			e.openBatches[shard] = nil
-		}
+	for _, b := range st.pending {
+		e.openBatches[b.shard].close(b)
 	}
 	st.each(func(c *call) {
 		c.maybeApplied = c.maybeApplied || c.batch.id != 0

@@ -99,7 +99,7 @@ func TestFramesFitTheNode(t *testing.T) {
 	const shards = 256
 	id := strings.Repeat("i", 16)
 	begin := func(limit int) *stream {
-		e := &engine{shards: shards, owners: owners{last: make([]*handles.Origin, shards)}, openBatches: make([]*batch, shards), sessions: make([]*session, shards)}
+		e := &engine{shards: shards, owners: owners{last: make([]*handles.Origin, shards)}, openBatches: make([]openBatches, shards), sessions: make([]*session, shards)}
 		for shard := range uint32(shards) {
 			e.sessions[shard] = &session{shard: shard, id: id, state: sessionOpen, generation: 1}
 		}
@@ -178,7 +178,7 @@ func TestFramesFitTheNode(t *testing.T) {
 func TestAbandonedCallsAreNotQueued(t *testing.T) {
 	t.Parallel()
 	e := newEngine(Options{})
-	e.shards, e.ownStreams, e.openBatches, e.sessions = 1, 1, make([]*batch, 1), []*session{{state: sessionOpen}}
+	e.shards, e.ownStreams, e.openBatches, e.sessions = 1, 1, make([]openBatches, 1), []*session{{state: sessionOpen}}
 	e.streams = []*stream{newStream(e, 0, nil, &quernv1.StreamHello{Window: 2, MaxFrameBytes: 4096, Batches: true})}
 	begin := func(repeats int) *group {
 		g := e.groups.get(repeats)

@@ -73,7 +73,7 @@ func (l Lock) Try(ctx context.Context, o LockOptions) (*Lease, error) {
 func (l Lock) Acquire(ctx context.Context, o LockOptions) (*Lease, error) {
 	_, named := l.to.(handler)
 	named = named || o.Owner != ""
-	o = o.withDefaults(l.to)
+	o, l.once = o.withDefaults(l.to), ""
 	w := waiting{lock: l, o: o, began: time.Now()}
 	lease, err := w.run(ctx)
 	if err != nil && w.maybeHeld && !named {

@@ -44,6 +44,7 @@ var (
 type Lock struct {
 	to    Invoker
 	key   string
+	once  string
 	guard *Guard
 }
 
@@ -53,6 +54,14 @@ func NewLock(to Invoker, key string) Lock { return Lock{to: to, key: key} }
 
 // Key returns the lock's key.
 func (l Lock) Key() string { return l.key }
+
+// IdempotencyKey returns a handle whose calls of Renew, Release, ReleaseOwner and ForceRelease carry
+// the idempotency key id; see [Counter.IdempotencyKey]. Requests for the lock and the calls of a
+// [Lease] do not carry it, because their owner already makes them safe to retry.
+func (l Lock) IdempotencyKey(id string) Lock {
+	l.once = id
+	return l
+}
 
 // DefaultLockTTL is the duration of a lease if LockOptions.TTL is 0.
 const DefaultLockTTL = 30 * time.Second
@@ -127,7 +136,8 @@ func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (Loc
 // Renew restarts the lease of a token with the given ttl, at most 24 h. It fails with NOT_HOLDER
 // if the token no longer holds the lock.
 func (l Lock) Renew(ctx context.Context, token uint64, ttl time.Duration) error {
-	k := lockRenewals.get(l.key, "")
+	k := lockRenewals.get(l.key, l.once)
+	k.request.IdempotencyKey = l.once
 	d := k.durations()
 	k.request.Key, k.request.Guard, k.request.Token, k.request.Ttl = l.key, l.guard.message(), token, put(&d.ttl, ttl)
 	k.reply.Ttl = put(&d.granted, 0)
@@ -147,7 +157,8 @@ func (l Lock) Release(ctx context.Context, token uint64) error { return l.releas
 func (l Lock) ReleaseOwner(ctx context.Context, owner string) error { return l.release(ctx, 0, owner) }
 
 func (l Lock) release(ctx context.Context, token uint64, owner string) error {
-	k := lockReleases.get(l.key, "")
+	k := lockReleases.get(l.key, l.once)
+	k.request.IdempotencyKey = l.once
 	k.request.Key, k.request.Guard, k.request.Token, k.request.Owner = l.key, l.guard.message(), token, owner
 	if err := k.invoke(ctx, l.to); err != nil {
 		return err
@@ -162,7 +173,8 @@ func (l Lock) release(ctx context.Context, token uint64, owner string) error {
 // The node logs the reason if the request arrives over HTTP or as a unary gRPC call, as requests
 // from the quern command do.
 func (l Lock) ForceRelease(ctx context.Context, reason string) (int, error) {
-	k := lockForces.get(l.key, "")
+	k := lockForces.get(l.key, l.once)
+	k.request.IdempotencyKey = l.once
 	k.request.Key, k.request.Guard, k.request.Reason = l.key, l.guard.message(), reason
 	if err := k.invoke(ctx, l.to); err != nil {
 		return 0, err

@@ -87,6 +87,7 @@ func TestServeRefusesWhatCannotWork(t *testing.T) {
 		{"--shards -1", "--shards", 2},
 		{"--shards x", `--shards: expected a valid 32 bit uint but got "x"`, 2},
 		{"--resident-limit=-1", "--resident-limit -1", 2},
+		{"--idempotency-retention 59s", "--idempotency-retention 59s: must be at least 1m", 2},
 		{"--drain-timeout 0s", "--drain-timeout 0s", 2},
 		{"--drain-timeout x", "--drain-timeout", 2},
 		{"--log-format xml", "--log-format", 2},

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
 )
@@ -18,8 +17,8 @@ import (
 // forwarded as a batch, forwardCommands does nothing and returns false.
 func (r *Router) forwardCommands(c *op.Commands) bool {
 	to := r.table.at(c.Origin.Shard)
-	if to.peer == nil || c.Hops > 0 || c.Session.ID == "" && slices.ContainsFunc(c.Methods, func(m *handles.Method) bool { return m.Write }) {
-		return false // without a session, there is no way to learn later whether a write was applied
+	if to.peer == nil || c.Hops > 0 || c.Numbered() && c.Session.ID == "" {
+		return false
 	}
 	l := to.peer.link.Load()
 	if l == nil || !l.hello.GetBatches() {
@@ -132,9 +131,26 @@ func (t *task) commandsAnswered() {
 	t.finish(t.origin.Epoch, nil)
 }
 
-// commandsLost returns a batch to the caller after the batch's link has failed.
+// commandsLost returns a batch to the caller after its link has failed. Writes without numbers that
+// may have been applied fail instead, because only their sender knows whether they have idempotency
+// keys and can be repeated.
 func (t *task) commandsLost() {
-	t.commands.MaybeApplied = t.maybeApplied
-	t.commands.LeaveAll()
+	c := t.commands
+	c.MaybeApplied = t.maybeApplied
+	c.LeaveAll()
+	if t.maybeApplied && !c.Numbered() {
+		c.Left = slices.DeleteFunc(c.Left, func(index uint32) bool {
+			write := c.Method(int(index)).Write
+			if write {
+				c.Fail(int(index), t.errLost())
+			}
+			return write
+		})
+	}
 	t.finish(0, nil)
+}
+
+// errLost returns the error for a write that was sent on a link that then failed.
+func (t *task) errLost() *failure.Error {
+	return failure.New(failure.OutcomeUnknown, "lost the connection to the owner of shard %d; the operation may have been applied", t.shard)
 }

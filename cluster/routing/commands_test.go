@@ -20,7 +20,8 @@ import (
 
 // TestCommandsForAnotherNode checks that the owner's replies to a forwarded batch reach the
 // caller. Commands that the owner defers, or that are lost with the connection, go back to the
-// caller. MaybeApplied is set if the commands may have been applied.
+// caller. MaybeApplied is set if they may have been applied. Lost writes without numbers fail
+// instead.
 func TestCommandsForAnotherNode(t *testing.T) {
 	t.Parallel()
 	session := handles.Session{ID: "0123456789abcdef", Number: 7}
@@ -39,7 +40,9 @@ func TestCommandsForAnotherNode(t *testing.T) {
 		}}, []uint32{0, 2}, 1, false},
 		"lost":                         {session, 10, nil, []uint32{0, 1, 2}, 0, true},
 		"behind a full window":         {session, 3, nil, []uint32{0, 1, 2}, 0, false},
-		"writes that are not numbered": {handles.Session{}, 10, nil, []uint32{0, 1, 2}, 0, false},
+		"numbers without a session":    {handles.Session{Number: 7}, 10, nil, []uint32{0, 1, 2}, 0, false},
+		"lost writes without numbers":  {handles.Session{}, 10, nil, nil, 3, true},
+		"answered without numbers": {handles.Session{}, 10, &quernv1.StreamBatchReply{Replies: [][]byte{{1}, {2}, {3}}}, nil, 0, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

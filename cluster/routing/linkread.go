@@ -186,7 +186,7 @@ func (r *Router) handleLost(t *task) {
 	case t.kind == taskCommands:
 		t.commandsLost()
 	case t.maybeApplied && !t.repeatable():
-		t.finish(0, failure.New(failure.OutcomeUnknown, "lost the connection to the owner of shard %d; the operation may have been applied", t.shard))
+		t.finish(0, t.errLost())
 	case t.hops > 0:
 		r.requeueOrReject(t)
 	default:

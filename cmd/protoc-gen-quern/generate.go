@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -101,6 +102,13 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 	g.P()
 	g.P("// Once returns a handle whose writes carry the idempotency key id.")
 	g.P("func (h ", handle, ") Once(id string) ", handle, " { h.once = id; return h }")
+
+	// An rpc of this name has always had the handle's method, and keeps it.
+	if !slices.ContainsFunc(k.Methods, func(m *protogen.Method) bool { return m.GoName == "IdempotencyKey" }) {
+		g.P()
+		g.P("// IdempotencyKey is a synonym for Once.")
+		g.P("func (h ", handle, ") IdempotencyKey(id string) ", handle, " { return h.Once(id) }")
+	}
 
 	g.P()
 	g.P("// Guarded returns a handle whose writes carry the fencing token in g.")

@@ -96,7 +96,7 @@ func TestKinds(t *testing.T) {
 func useCart(t *testing.T, cart shopv1.CartHandle) {
 	t.Helper()
 	for range 2 {
-		if _, err := cart.Once("first").Put(t.Context(), &shopv1.Item{Name: "tea"}); err != nil {
+		if _, err := cart.IdempotencyKey("first").Put(t.Context(), &shopv1.Item{Name: "tea"}); err != nil {
 			t.Error(err)
 		}
 	}

@@ -64,9 +64,9 @@ func TestPlain(t *testing.T) {
 		&quernv1.CounterServiceAddRequest{Key: "k", Delta: new(int64(1))}: true,
 		&quernv1.MapServicePutRequest{Key: "k", Value: []byte("v")}:       true,
 		&quernv1.LockServiceGetRequest{Key: "k"}:                          true,
-		&quernv1.CounterServiceAddRequest{Key: "k", IdempotencyKey: "i"}:  false,
+		&quernv1.CounterServiceAddRequest{Key: "k", IdempotencyKey: "i"}:  true,
 		&quernv1.GrainCommand{Key: "k", Guard: &quernv1.Guard{Lock: "l"}}: false,
-		&quernv1.LockServiceReleaseRequest{Key: "k", IdempotencyKey: "i"}: false,
+		&quernv1.LockServiceReleaseRequest{Key: "k", IdempotencyKey: "i"}: true,
 		&quernv1.CounterServiceAddManyRequest{Keys: []string{"k"}}:        false,
 	} {
 		b, err := proto.Marshal(m)

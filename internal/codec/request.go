@@ -37,14 +37,23 @@ func (r *Request) Read(b []byte) error {
 	return r.generated.UnmarshalVTUnsafe(b)
 }
 
-// Decode decodes a request into Message and returns the request's key. The result plain is false
-// if the request cannot be decoded, has no key field, or has an idempotency key or a guard.
+// Decode decodes a request into Message and returns its key. plain is false if the request cannot
+// be decoded, has no key field, or has a guard.
 //
 // The key and the message's strings and bytes may alias b, so a caller that retains them must copy
 // them. Strings may be invalid UTF-8.
 func (r *Request) Decode(b []byte) (key string, plain bool) {
-	if r.Read(b) != nil || r.keyed == nil || r.once != nil && r.once.GetIdempotencyKey() != "" || r.guarded != nil && r.guarded.GetGuard() != nil {
+	if r.Read(b) != nil || r.keyed == nil || r.guarded != nil && r.guarded.GetGuard() != nil {
 		return "", false
 	}
 	return r.keyed.GetKey(), true
+}
+
+// IdempotencyKey returns the idempotency key of the decoded request, or "" if it has none. It may
+// alias the encoded request.
+func (r *Request) IdempotencyKey() string {
+	if r.once == nil {
+		return ""
+	}
+	return r.once.GetIdempotencyKey()
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 
@@ -33,6 +34,10 @@ const (
 	ReadsConfirmed = "confirmed"
 )
 
+// minRetention is the minimum of Config.IdempotencyRetention. A result must outlast the automatic
+// retries of its call, and the run of a slow handler.
+const minRetention = time.Minute
+
 // ErrConfig is exported to programs as quern.ErrConfig.
 var ErrConfig = errors.New("quern: bad configuration")
 
@@ -47,6 +52,7 @@ type Config struct {
 	AllowPlaintext          bool
 	Shards                  uint32
 	ResidentLimit           int
+	IdempotencyRetention    time.Duration
 	MinFreeBytes            int64
 	BackupDir               string
 	Kinds                   []*grains.Kind
@@ -138,6 +144,8 @@ func (c Config) validate() error {
 		return errors.New("backups of a running node require the embedded or replicated store; for PostgreSQL, use its own tools")
 	case c.ResidentLimit < 0:
 		return fmt.Errorf("invalid resident limit %d: must not be negative", c.ResidentLimit)
+	case c.IdempotencyRetention != 0 && c.IdempotencyRetention < minRetention:
+		return fmt.Errorf("invalid idempotency retention %v: must be at least %v", c.IdempotencyRetention, minRetention)
 	default:
 		return nil
 	}

@@ -31,6 +31,8 @@ type Environment struct {
 	Now func() time.Time
 	// Mail holds the limits for messages between grains.
 	Mail actors.MailLimits
+	// Dedup holds the settings for idempotency keys. Its Retention overrides the one in Config.
+	Dedup actors.DedupLimits
 	// Features replaces the features of this release.
 	Features cluster.Features
 	// Replica can adjust the options of the replicated store. The function is called each time the

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -76,6 +77,8 @@ func FuzzOnceRecord(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte{0x08, 0x01, 0x1a, 0x02, 0x08, 0x01})
 	f.Add([]byte{0x22, 0x02, 0x0a, 0x00})
+	f.Add([]byte{0x08, 0x07, 0x32, 0x01, 'm'})
+	f.Add([]byte("\x08\x07\x11released\x29an exact"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, err := record.DecodeResult(b)
 		if err != nil {
@@ -84,8 +87,11 @@ func FuzzOnceRecord(f *testing.F) {
 		if b, err = r.Encode(); err != nil {
 			t.Fatal(err)
 		}
-		if again, err := record.DecodeResult(b); err != nil || again.At != r.At || again.Hash != r.Hash || again.Bytes() != r.Bytes() {
+		if again, err := record.DecodeResult(b); err != nil || again.At != r.At || again.Hash != r.Hash || string(again.Reply) != string(r.Reply) {
 			t.Fatalf("%+v came back as %+v, %v", r, again, err)
+		}
+		if at, kept := record.ResultAge(b); at != min(max(r.At, 1), kind.MaxDue) || kept != (r.KeptFor != "") {
+			t.Fatalf("%+v has the age %d, %t", r, at, kept)
 		}
 	})
 }

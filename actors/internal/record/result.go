@@ -1,6 +1,7 @@
 package record
 
 import (
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
@@ -23,16 +24,20 @@ type Result struct {
 	Refusal *failure.Error
 }
 
-// Bytes returns the size of the reply or refusal, which counts toward a grain's limit.
-func (r *Result) Bytes() int {
-	if r.Refusal != nil {
-		return RefusalBytes(r.Refusal)
-	}
-	return len(r.Reply)
-}
+// The fields of OnceRecord that are read or written by hand.
+const (
+	resultAt      = 1
+	resultHash    = 2
+	resultReply   = 3
+	resultExact   = 5
+	resultKeptFor = 6
+)
 
 // Encode returns the result's record.
 func (r *Result) Encode() ([]byte, error) {
+	if r.Refusal == nil && r.KeptFor == "" {
+		return r.encodeReply(), nil
+	}
 	m := &storev1.OnceRecord{AtMs: r.At, KeptFor: r.KeptFor, RequestHash: r.Hash.Released, ExactHash: r.Hash.Exact}
 	if r.Refusal != nil {
 		m.Answer = &storev1.OnceRecord_Refusal{Refusal: &storev1.Refusal{
@@ -43,6 +48,36 @@ func (r *Result) Encode() ([]byte, error) {
 		m.Answer = &storev1.OnceRecord_Reply{Reply: r.Reply}
 	}
 	return proto.Marshal(m)
+}
+
+// encodeReply is the fast path of Encode for the most common result.
+func (r *Result) encodeReply() []byte {
+	const fixedBytes = 32 // the size of everything but the reply, for a time of this era
+	b := appendUint(make([]byte, 0, fixedBytes+len(r.Reply)), resultAt, uint64(r.At))
+	b = protowire.AppendFixed64(protowire.AppendTag(b, resultHash, protowire.Fixed64Type), r.Hash.Released)
+	if r.Hash.Exact != 0 {
+		b = protowire.AppendFixed64(protowire.AppendTag(b, resultExact, protowire.Fixed64Type), r.Hash.Exact)
+	}
+	return protowire.AppendBytes(protowire.AppendTag(b, resultReply, protowire.BytesType), r.Reply)
+}
+
+// ResultAge returns the field At of an encoded result, limited to the range from 1 to [kind.MaxDue],
+// and reports whether it has a KeptFor. It returns 0 if b is malformed. It does not allocate.
+func ResultAge(b []byte) (at int64, kept bool) {
+	for len(b) > 0 {
+		field, form, n := protowire.ConsumeField(b)
+		switch {
+		case n < 0:
+			return 0, false
+		case field == resultAt && form == protowire.VarintType:
+			v, _ := protowire.ConsumeVarint(b[tagBytes:n])
+			at = int64(v)
+		case field == resultKeptFor:
+			kept = true
+		}
+		b = b[n:]
+	}
+	return min(max(at, 1), kind.MaxDue), kept
 }
 
 // DecodeResult decodes the record of a result.

@@ -82,6 +82,9 @@ func AccountAt(to handles.Invoker, key string) AccountHandle { return AccountHan
 // Once returns a handle whose writes carry the idempotency key id.
 func (h AccountHandle) Once(id string) AccountHandle { h.once = id; return h }
 
+// IdempotencyKey is a synonym for Once.
+func (h AccountHandle) IdempotencyKey(id string) AccountHandle { return h.Once(id) }
+
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h AccountHandle) Guarded(g handles.Guard) AccountHandle { h.guard = &g; return h }
 

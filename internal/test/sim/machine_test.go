@@ -121,7 +121,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		cfg.Reads = node.ReadsConfirmed
 	}
 	n, err := node.OpenIn(ctx, cfg, node.Environment{
-		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul}, Mail: w.mail,
+		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul}, Mail: w.mail, Dedup: w.dedup,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
 		Replica: func(o *replicated.Options) {
 			o.Limits, o.LostAfter, o.Before = w.replica, w.lostAfter, p.before

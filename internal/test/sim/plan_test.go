@@ -40,6 +40,7 @@ type settings struct {
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program
 	mail       actors.MailLimits
+	dedup      actors.DedupLimits // its Retention is zero or briefRetention
 	replica    replicated.Limits
 	lostAfter  time.Duration
 	slowStep   replicated.Step // a rare step that sometimes hangs while faults are injected, or empty
@@ -91,6 +92,10 @@ func drawPlan(seed uint64) plan {
 	slices.SortFunc(p.schedule, byTime)
 	if d.oneIn(3) {
 		p.idleFrom = stormTime - d.upTo(stormTime/2)
+	}
+	p.dedup = actors.DedupLimits{
+		Retention: oneOf(d, 0, 0, 0, 0, 0, briefRetention),
+		Page:      oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), Loadable: oneOf(d, 8, 100, 0),
 	}
 	return p
 }
@@ -183,8 +188,8 @@ func (p plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
 		p.seed, p.nodes, p.standby, p.shards, p.resident, p.confirmed, p.mixed, p.lostAfter)
-	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nreplica %+v\nschedule:",
-		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.replica)
+	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nidempotency keys %+v\nreplica %+v\nschedule:",
+		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.dedup, p.replica)
 	for _, e := range p.schedule {
 		fmt.Fprintf(&b, "\n  %v", e)
 	}

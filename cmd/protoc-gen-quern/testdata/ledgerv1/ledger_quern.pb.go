@@ -53,6 +53,9 @@ func LedgerAt(to handles.Invoker, key string) LedgerHandle { return LedgerHandle
 // Once returns a handle whose writes carry the idempotency key id.
 func (h LedgerHandle) Once(id string) LedgerHandle { h.once = id; return h }
 
+// IdempotencyKey is a synonym for Once.
+func (h LedgerHandle) IdempotencyKey(id string) LedgerHandle { return h.Once(id) }
+
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h LedgerHandle) Guarded(g handles.Guard) LedgerHandle { h.guard = &g; return h }
 

@@ -52,6 +52,9 @@ func MeterAt(to handles.Invoker, key string) MeterHandle { return MeterHandle{to
 // Once returns a handle whose writes carry the idempotency key id.
 func (h MeterHandle) Once(id string) MeterHandle { h.once = id; return h }
 
+// IdempotencyKey is a synonym for Once.
+func (h MeterHandle) IdempotencyKey(id string) MeterHandle { return h.Once(id) }
+
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h MeterHandle) Guarded(g handles.Guard) MeterHandle { h.guard = &g; return h }
 

@@ -83,6 +83,9 @@ func CartAt(to handles.Invoker, key string) CartHandle { return CartHandle{to: t
 // Once returns a handle whose writes carry the idempotency key id.
 func (h CartHandle) Once(id string) CartHandle { h.once = id; return h }
 
+// IdempotencyKey is a synonym for Once.
+func (h CartHandle) IdempotencyKey(id string) CartHandle { return h.Once(id) }
+
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h CartHandle) Guarded(g handles.Guard) CartHandle { h.guard = &g; return h }
 
@@ -187,6 +190,9 @@ func StockRoomAt(to handles.Invoker, key string) StockRoomHandle {
 
 // Once returns a handle whose writes carry the idempotency key id.
 func (h StockRoomHandle) Once(id string) StockRoomHandle { h.once = id; return h }
+
+// IdempotencyKey is a synonym for Once.
+func (h StockRoomHandle) IdempotencyKey(id string) StockRoomHandle { return h.Once(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h StockRoomHandle) Guarded(g handles.Guard) StockRoomHandle { h.guard = &g; return h }

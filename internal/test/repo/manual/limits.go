@@ -32,7 +32,6 @@ var bounds = []struct {
 	{"lease or wait time of a lock", "grains", "MaxLease", duration, "`INVALID_FIELD`"},
 	{"holders per lock", "grains", "MaxLockHolders", count, "the next owner waits"},
 	{"waiters per lock", "grains", "MaxLockWaiters", count, "`OVERLOADED`"},
-	{"idempotency keys per key within 10 minutes", "actors", "dedupLimit", count, "`OVERLOADED`"},
 	{"locks that guard a key within 7 days", "actors", "guardLimit", count, "`OVERLOADED`"},
 	{"calls in flight per node", "server", "defaultMaxInFlight", count, "`OVERLOADED`"},
 	{"calls in flight per connection", "server", "defaultMaxStreams", count, "the client waits"},

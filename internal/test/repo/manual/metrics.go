@@ -46,6 +46,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_evicted_grains_total", "", "grains evicted from memory"},
 	{"quern_shard_watchers", "", "open watches on the node's shards"},
 	{"quern_shard_watch_events_total", "", "events created for watches"},
+	{"quern_shard_idempotency_lookups_total", "", "idempotency keys that were looked up in the store, because they were repeats or their grain had just been loaded"},
 	{"quern_shard_replays_total", "", "retried calls that received their stored result"},
 	{"quern_shard_handler_panics_total", "", "handlers that panicked"},
 	{"quern_shard_messages_total", "", "messages between grains, including reminders, that were applied or refused"},

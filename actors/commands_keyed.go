@@ -1,0 +1,69 @@
+package actors
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/op"
+)
+
+// mayHaveKeys reports whether a batch may contain writes with idempotency keys. Such writes have no
+// numbers in a session.
+func mayHaveKeys(b *op.Commands) bool {
+	return !b.Numbered() && slices.ContainsFunc(b.Methods, func(m *handles.Method) bool { return m.Write })
+}
+
+// hashCommands sets c.hashes to the hash of each request in the call's batch. The hash is zero
+// unless the command is a valid write with an idempotency key. Hashing may run the user's code, so
+// it happens before the batch is submitted, as it does for a single operation.
+func (r *Runtime) hashCommands(c *call, cache *methodCache) {
+	for i, request := range c.commands.Requests {
+		c.hashes = append(c.hashes, r.hashCommand(cache.of(r, c.commands.Method(i)), request))
+	}
+}
+
+// hashCommand ignores errors and panics. The command then runs as an operation, which reports them.
+func (r *Runtime) hashCommand(m *methodMessages, request []byte) kind.Hash {
+	defer func() { _ = recover() }()
+	index, _ := m.decode(r, request)
+	if index < 0 || !m.method.Write {
+		return kind.Hash{}
+	}
+	if id := m.request.IdempotencyKey(); id == "" || checkIdempotencyKey(id) != nil {
+		return kind.Hash{}
+	}
+	hash, err := r.hash(&Operation{Method: m.method.Procedure, Command: m.request.Message}, index)
+	if err != nil {
+		return kind.Hash{}
+	}
+	return hash
+}
+
+// identifyCommand passes the identity of the batch's next command to the turn. It returns false if
+// the command has an idempotency key and must run as an operation, for example because it may be a
+// repeat.
+func (s *shard) identifyCommand(r *batchRun, m *methodMessages, g *grain, number uint64) bool {
+	id := m.request.IdempotencyKey()
+	if id == "" {
+		if r.id != "" {
+			r.id, s.turnArg.Identity = "", kind.Identity{}
+		}
+		s.turnArg.Identity.Number = number << 1
+		return true
+	}
+	if hashes := r.call.hashes; len(hashes) == 0 || hashes[r.next] == (kind.Hash{}) || !s.dedup.acceptsCommand(g, id) {
+		return false
+	}
+	r.id = strings.Clone(id) // id aliases the request
+	s.turnArg.Identity = kind.Identity{Of: r.id, Grain: true}
+	return true
+}
+
+// keepCommand keeps the result of the running command under its idempotency key.
+func (s *shard) keepCommand(r *batchRun, g *grain, result *record.Result) error {
+	result.Hash = r.call.hashes[r.next]
+	return s.dedup.keepNew(g, r.id, result)
+}

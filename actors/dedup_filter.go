@@ -1,0 +1,91 @@
+package actors
+
+import "github.com/cespare/xxhash/v2"
+
+// keyFilter is a set of idempotency keys that may report a key that was never added, but never
+// misses one that was. It is a series of split block Bloom filters (Putze, Sanders and Singler,
+// "Cache-, Hash- and Space-Efficient Bloom Filters", 2007). If the last one is full, a larger one
+// follows it, so the number of keys need not be known in advance.
+//
+// Each full layer reports about 0.04% of the absent keys. A filter that has reached maxBytes keeps
+// filling its last layer, and so reports ever more of them.
+type keyFilter struct {
+	layers   [][]filterBlock
+	blocks   int // in all layers
+	room     int // the number of further keys that the last layer is meant for
+	maxBytes int
+}
+
+// filterBlock holds one bit in each of its words for each of its keys.
+type filterBlock [8]uint32
+
+const (
+	filterBlockBytes = 32
+	keysPerBlock     = 12
+	// A filter quadruples until it has smallFilter blocks, which keeps the layers few, and then
+	// doubles, which wastes less memory.
+	smallFilter = 2048
+)
+
+func hashID(id string) uint64 { return xxhash.Sum64String(id) }
+
+// newKeyFilter returns an empty filter whose first layer has room for the expected number of keys.
+func newKeyFilter(expected, maxBytes int) *keyFilter {
+	f := &keyFilter{maxBytes: max(maxBytes, filterBlockBytes)}
+	f.grow(1 + expected/keysPerBlock)
+	return f
+}
+
+// grow adds a layer of up to n blocks. It adds none if maxBytes leaves room only for a layer that
+// is smaller than the last, because that layer would soon report every key.
+func (f *keyFilter) grow(n int) {
+	n = min(n, f.maxBytes/filterBlockBytes-f.blocks)
+	if last := len(f.layers) - 1; last >= 0 && n < len(f.layers[last]) {
+		return
+	}
+	f.layers = append(f.layers, make([]filterBlock, n))
+	f.blocks += n
+	f.room = n * keysPerBlock
+}
+
+func (f *keyFilter) add(hash uint64) {
+	switch {
+	case f.room > 0:
+	case f.blocks < smallFilter:
+		f.grow(3 * f.blocks)
+	default:
+		f.grow(f.blocks)
+	}
+	f.room--
+	b, mask := blockOf(f.layers[len(f.layers)-1], hash), maskOf(hash)
+	for i := range b {
+		b[i] |= mask[i]
+	}
+}
+
+func (f *keyFilter) mayContain(hash uint64) bool {
+	mask := maskOf(hash)
+	for _, layer := range f.layers {
+		b, missing := blockOf(layer, hash), uint32(0)
+		for i := range b {
+			missing |= mask[i] &^ b[i]
+		}
+		if missing == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// blockOf selects a block with the upper half of the hash.
+func blockOf(layer []filterBlock, hash uint64) *filterBlock {
+	return &layer[(hash>>32)*uint64(len(layer))>>32]
+}
+
+// maskOf selects one bit of each word with the lower 40 bits of the hash.
+func maskOf(hash uint64) (mask filterBlock) {
+	for i := range mask {
+		mask[i] = 1 << (hash >> (5 * i) & 31)
+	}
+	return mask
+}

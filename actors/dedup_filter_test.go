@@ -1,0 +1,33 @@
+package actors
+
+import (
+	"strconv"
+	"testing"
+)
+
+// TestKeyFilter checks that a filter misses no key, even beyond its size limit, and that it is small
+// and rarely wrong within that limit.
+func TestKeyFilter(t *testing.T) {
+	t.Parallel()
+	const keys = 200_000
+	for _, tt := range []struct{ limit, wantBytes, wantWrong int }{
+		{defaultFilterBytes, 6 * keys, keys / 100},
+		{4096, 4096, keys},
+	} {
+		f, wrong := newKeyFilter(0, tt.limit), 0
+		for i := range keys {
+			f.add(hashID(strconv.Itoa(i)))
+		}
+		for i := range keys {
+			if !f.mayContain(hashID(strconv.Itoa(i))) {
+				t.Fatalf("limit %d: key %d is missing", tt.limit, i)
+			}
+			if f.mayContain(hashID(strconv.Itoa(keys + i))) {
+				wrong++
+			}
+		}
+		if bytes := f.blocks * filterBlockBytes; bytes > tt.wantBytes || wrong > tt.wantWrong {
+			t.Errorf("limit %d: %d bytes and %d wrong answers, want at most %d and %d", tt.limit, bytes, wrong, tt.wantBytes, tt.wantWrong)
+		}
+	}
+}

@@ -1,0 +1,104 @@
+package actors
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+)
+
+// DedupLimits holds the settings for the results of operations with idempotency keys. Zero means
+// the default. Only tests change the fields other than Retention.
+type DedupLimits struct {
+	// Retention is how long a result answers repeats. The default is 24 hours.
+	Retention time.Duration
+	// Page is the number of records that a pass reads at once. The default is 1,024.
+	Page int
+	// FilterBytes limits the size of one grain's filter. The default is 64 MiB.
+	FilterBytes int
+	// Loadable is the number of results per grain up to which the runtime does not use
+	// featureManyResults. The default is 10,000, which is the limit of earlier releases.
+	Loadable int
+}
+
+const (
+	defaultRetention   = 24 * time.Hour
+	defaultDedupPage   = 1024
+	defaultFilterBytes = 64 << 20
+)
+
+func (l DedupLimits) withDefaults() (DedupLimits, error) {
+	if l.Retention < 0 || l.Page < 0 || l.FilterBytes < 0 || l.Loadable < 0 {
+		return l, fmt.Errorf("actors: Config.Dedup is %+v, must not have a negative field", l)
+	}
+	return DedupLimits{
+		Retention: cmp.Or(l.Retention, defaultRetention), Page: cmp.Or(l.Page, defaultDedupPage),
+		FilterBytes: cmp.Or(l.FilterBytes, defaultFilterBytes), Loadable: cmp.Or(l.Loadable, loadableResults),
+	}, nil
+}
+
+// Earlier releases load all results of a grain at once. They limit the results to loadableResults
+// and loadableBytes, and make room by removing those older than loadableMinAge. A grain that grows
+// past these limits uses featureManyResults. If a member of the cluster lacks that feature, the
+// grain follows the rules of the earlier releases.
+const (
+	loadableResults = 10_000
+	loadableBytes   = 16 << 20
+	loadableMinAge  = int64(10 * time.Minute / time.Millisecond)
+)
+
+// tally summarizes records.
+type tally struct {
+	count, bytes int
+	oldest       int64 // the time of the oldest result, or 0 if there is none
+}
+
+func (n *tally) add(at int64, bytes int) {
+	n.count++
+	n.bytes += bytes
+	n.oldest = earlier(n.oldest, at)
+}
+
+// reaches reports whether the records have reached the limits of earlier releases.
+func (n *tally) reaches(limit int) bool { return n.count >= limit || n.bytes >= loadableBytes }
+
+// farExceeds reports whether the records exceed those limits by more than an eighth. This margin
+// lets calls continue while the cluster records the feature, or while a pass makes room.
+func (n *tally) farExceeds(limit int) bool {
+	return n.count > limit+limit/8 || n.bytes > loadableBytes+loadableBytes/8
+}
+
+// useFeature returns nil if grains may exceed the limits of earlier releases.
+func (d *dedup) useFeature() error {
+	if d.unlimited {
+		return nil
+	}
+	err := d.shard.rt.cfg.UseFeature(featureManyResults)
+	d.unlimited = err == nil
+	return err
+}
+
+// makeRoom returns nil if a grain may keep a further result, and OVERLOADED otherwise.
+func (d *dedup) makeRoom(t *dedupTable) error {
+	limit := d.shard.rt.cfg.Dedup.Loadable
+	if !t.total.reaches(limit) {
+		return nil
+	}
+	why := d.useFeature()
+	far := t.total.farExceeds(limit)
+	if why == nil || errors.Is(why, failure.StoreUnavailable) && !far {
+		return nil
+	}
+	now, oldest := d.shard.now(), t.total.oldest
+	if oldest <= now-loadableMinAge {
+		d.removeEarly(t, min(oldest+(now-oldest)/8, now-loadableMinAge))
+		if !far {
+			return nil
+		}
+	}
+	return failure.New(failure.Overloaded,
+		"too many idempotency keys for this key in the last 10 minutes: limit %d, or 16 MiB of results, until all nodes are upgraded (%s)",
+		limit, asFailure(why).Message).After(refusedRetryAfter)
+}

@@ -1,0 +1,74 @@
+package actors
+
+import (
+	"context"
+
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// lookup is a request to read the record of one idempotency key. Lookups are part of the shard's
+// loads, so all that are requested during one load share the next read.
+type lookup struct {
+	entry  *dedupEntry
+	record []byte // set by the loader; nil if there is no record
+}
+
+// needsLookup reports whether a call must wait until the record of an idempotency key has been
+// read, and queues the read if necessary. The call holds the key's entry until it completes, so it
+// looks the key up only once, however many turns it takes.
+func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
+	t := d.table(g)
+	e := t.entries[id]
+	if e == nil {
+		e = t.newEntry(id, t.surelyNew(id))
+	}
+	if n := len(c.results); n == 0 || c.results[n-1] != e {
+		e.holds++
+		c.results = append(c.results, e)
+	}
+	if !e.known && !e.requested {
+		e.requested = true
+		d.shard.residents.wantResult(lookup{entry: e})
+	}
+	return !e.known
+}
+
+// readResults reads the records of lookups from the store.
+func (r *Runtime) readResults(ctx context.Context, shard uint32, lookups []lookup) error {
+	if len(lookups) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	keys := make([][]byte, len(lookups))
+	for i, l := range lookups {
+		g := l.entry.table.grain
+		keys[i] = append(record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key), l.entry.id...)
+	}
+	err := r.store.Read(ctx, shard, keys, func(i int, value []byte) { lookups[i].record = append([]byte{}, value...) })
+	if err != nil {
+		return unreadable(err)
+	}
+	return nil
+}
+
+// lookedUp installs the records that were read, and resumes the calls that waited for them. If the
+// read has failed with err, it fails those calls instead.
+func (d *dedup) lookedUp(lookups []lookup, err error) {
+	s := d.shard
+	s.counts.lookups.Add(uint64(len(lookups)))
+	for _, l := range lookups {
+		l.entry.record, l.entry.known, l.entry.requested = l.record, err == nil, false
+	}
+	for _, l := range lookups {
+		t := l.entry.table
+		switch g := t.grain; {
+		case g.is(dropped) || g.extra.loadWaiters.n == 0 && err != nil:
+		case err != nil:
+			s.residents.failLoad(g, err)
+		default:
+			s.residents.resumeLoaded(g)
+			d.advanceFilter(t)
+		}
+	}
+}

@@ -1,0 +1,241 @@
+package actors
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// pass is one scan of all kept results of a grain, in pages. It deletes the records that have
+// expired, and builds a new filter and a new tally from the others. Turns continue meanwhile, with
+// the previous filter if there is one.
+//
+// A page is not a snapshot, and it lacks the changes that are not durable. But no entry leaves the
+// table while a page is being read. So if a key has changed since the read began, or had a change
+// that was not durable then, it has an entry when the page arrives, and that entry takes precedence.
+type pass struct {
+	// cursor is the lowest idempotency key that no page has covered.
+	cursor string
+	filter *keyFilter
+	seen   tally
+	// removeUntil, if not 0, makes the pass delete the results up to that time before they expire.
+	removeUntil int64
+	// queued is set while the pass waits for a page, which keeps its grain resident. reading is set
+	// while that page is being read, and held lists the entries that only the read still holds.
+	queued, reading bool
+	held            []*dedupEntry
+}
+
+// note adds a record that stays.
+func (p *pass) note(id string, at int64, bytes int) {
+	p.filter.add(hashID(id))
+	p.seen.add(at, bytes)
+}
+
+// pageQueue holds the tables whose passes wait for a page. A shard has one read of pages in progress
+// at a time.
+type pageQueue struct {
+	waiting    []*dedupTable
+	inProgress bool
+}
+
+const (
+	// pagesAtOnce is the maximum number of grains in one read.
+	pagesAtOnce = 64
+	// pagesQueued is the length of the queue from which lookups add no passes, and from which a
+	// backlog of timers waits.
+	pagesQueued = 256
+	// pageBytes limits the size of the records in one read, which may exceed it by one record.
+	pageBytes = 4 << 20
+)
+
+// busy reports whether a pass waits for a page.
+func (d *dedup) busy() bool { return d.pages.inProgress || len(d.pages.waiting) > 0 }
+
+// backedUp reports whether many passes wait for a page.
+func (d *dedup) backedUp() bool { return len(d.pages.waiting) >= pagesQueued }
+
+// advanceFilter requests a page for a grain that needed a lookup because it has no filter. The
+// filter of a grain with many results is thus built only as fast as it would have saved reads.
+func (d *dedup) advanceFilter(t *dedupTable) {
+	if t.filter == nil && !d.backedUp() {
+		d.requestPage(t)
+	}
+}
+
+// removeEarly deletes a grain's results up to the given time, unless that is in progress already.
+func (d *dedup) removeEarly(t *dedupTable, until int64) {
+	if d.requestPage(t); t.pass.removeUntil == 0 {
+		t.pass.removeUntil = until
+	}
+}
+
+// requestPage queues the next page of a grain's pass, and starts a pass if there is none.
+func (d *dedup) requestPage(t *dedupTable) {
+	if t.pass == nil {
+		t.pass = &pass{filter: newKeyFilter(t.total.count, d.shard.rt.cfg.Dedup.FilterBytes)}
+	}
+	if !t.pass.queued {
+		t.pass.queued = true
+		t.grain.extra.holds++
+		d.pages.waiting = append(d.pages.waiting, t)
+		d.shard.needsFlush = true
+	}
+}
+
+// resultPage is the request for one page of a pass, and its result.
+type resultPage struct {
+	table *dedupTable
+	from  string
+	until int64 // the results up to this time are due for deletion
+	// The reader sets the fields below.
+	read    bool // false if the pages before this one were large enough for one read
+	records []pagedResult
+	next    string // the first idempotency key of the next page; empty if this is the last page
+	err     error
+}
+
+// pagedResult describes one record of a page.
+type pagedResult struct {
+	id    string
+	at    int64 // 0 if the record does not decode; it then stays
+	bytes int
+	due   bool // the record is to be deleted
+	// kept is the result if it is due but its message may still be waiting.
+	kept *record.Result
+}
+
+// startPages starts to read the queued pages. It waits while the next commit is large, so that
+// deletions leave room for calls.
+func (d *dedup) startPages() {
+	s, q := d.shard, &d.pages
+	if len(q.waiting) == 0 || q.inProgress || s.gate.size() > commitBytes/8 || s.ownership.stopping() {
+		return
+	}
+	pages := make([]resultPage, min(len(q.waiting), pagesAtOnce))
+	for i := range pages {
+		t := q.waiting[i]
+		t.pass.reading = true
+		pages[i] = resultPage{table: t, from: t.pass.cursor, until: max(d.expiredUntil(), t.pass.removeUntil)}
+	}
+	q.waiting, q.inProgress = slices.Delete(q.waiting, 0, len(pages)), true
+	s.activation.inBackground(readTimeout, func(ctx context.Context) func() {
+		s.rt.readPages(ctx, s.id, pages)
+		s.rt.inquire(ctx, pages)
+		return func() {
+			q.inProgress = false
+			for i := range pages {
+				d.pageArrived(&pages[i])
+			}
+		}
+	})
+}
+
+// readPages reads pages from the store, until together they have the size of a full page.
+func (r *Runtime) readPages(ctx context.Context, shard uint32, pages []resultPage) {
+	records, bytes := r.cfg.Dedup.Page, pageBytes
+	for i := 0; i < len(pages) && records > 0 && bytes > 0; i++ {
+		page := &pages[i]
+		g := page.table.grain
+		prefix := record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key)
+		page.read = true
+		page.err = r.store.Scan(ctx, shard, append(slices.Clip(prefix), page.from...), record.PrefixEnd(prefix), func(key, value []byte) bool {
+			id := string(key[len(prefix):])
+			if records == 0 || bytes <= 0 {
+				page.next = id
+				return false
+			}
+			records, bytes = records-1, bytes-len(value)
+			page.records = append(page.records, page.describe(id, value))
+			return true
+		})
+	}
+}
+
+func (page *resultPage) describe(id string, value []byte) pagedResult {
+	at, kept := record.ResultAge(value)
+	r := pagedResult{id: id, at: at, bytes: len(value), due: at != 0 && at <= page.until}
+	if r.due && kept {
+		if result, err := record.DecodeResult(value); err == nil {
+			r.kept = &result
+		}
+	}
+	return r
+}
+
+// pageArrived continues a pass with the page that it has waited for.
+func (d *dedup) pageArrived(page *resultPage) {
+	s, t := d.shard, page.table
+	p, held := t.pass, t.pass.held
+	p.queued, p.reading, p.held = false, false, nil
+	t.grain.extra.holds--
+	switch {
+	case t.grain.is(dropped):
+		d.abandonPass(t)
+	case page.err != nil:
+		s.rt.log.Warn("cannot read the results of idempotency keys", slog.Any("shard", s.id), slog.Any("err", page.err))
+		d.abandonPass(t)
+	case !page.read || !s.ownership.is(serving):
+		d.requestPage(t)
+	default:
+		d.applyPage(t, page)
+	}
+	for _, e := range held {
+		e.release()
+	}
+}
+
+// abandonPass ends a pass that cannot continue. Its timers are still stored, and start another.
+func (d *dedup) abandonPass(t *dedupTable) {
+	if len(t.timers.fired) > 0 {
+		d.shard.timers.sweepAt(d.shard.now() + time.Second.Milliseconds())
+	}
+	t.pass, t.timers.fired = nil, nil
+}
+
+// applyPage deletes the page's due records, and notes all others in its range of keys.
+func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
+	p := t.pass
+	for _, r := range page.records {
+		switch e := t.entries[r.id]; {
+		case e != nil && e.known: // noted below
+		case e != nil || !r.due: // a lookup in progress may find the record, so it stays
+			p.note(r.id, r.at, r.bytes)
+		case r.kept != nil:
+			d.renew(t, &r)
+		default:
+			d.expire(t, &r)
+		}
+	}
+	for id, e := range t.entries {
+		if e.known && e.record != nil && id >= page.from && (id < page.next || page.next == "") {
+			at, _ := record.ResultAge(e.record)
+			p.note(id, at, len(e.record))
+		}
+	}
+	if page.next == "" {
+		t.filter, t.total, t.pass = p.filter, p.seen, nil
+		d.replaceFired(t)
+		return
+	}
+	p.cursor = page.next
+	t.total = tally{max(t.total.count, p.seen.count), max(t.total.bytes, p.seen.bytes), earlier(t.total.oldest, p.seen.oldest)}
+	counting := !d.unlimited && !p.seen.reaches(d.shard.rt.cfg.Dedup.Loadable) // makeRoom needs the tally
+	if counting || len(t.timers.fired) > 0 || p.removeUntil != 0 {
+		d.requestPage(t)
+	}
+}
+
+// expire makes the next commit delete a record.
+func (d *dedup) expire(t *dedupTable, r *pagedResult) {
+	s := d.shard
+	if t.filter != nil { // otherwise the tally does not include the record
+		t.total.count, t.total.bytes = max(0, t.total.count-1), max(0, t.total.bytes-r.bytes)
+	}
+	t.expired = append(t.expired, r.id)
+	s.gate.markDirty(t.grain)
+	s.gate.charge(recordOverhead + len(t.grain.key) + len(r.id))
+}

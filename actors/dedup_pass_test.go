@@ -1,0 +1,303 @@
+package actors_test
+
+import (
+	"errors"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// wantOnce increments the counter "a" with an idempotency key, and checks the reply.
+func (r *rig) wantOnce(t *testing.T, id int, want int64) {
+	t.Helper()
+	if got, err := r.counter("a").Once(strconv.Itoa(id)).Add(t.Context(), 1); got != want || err != nil {
+		t.Fatalf("key %d: got %d, %v; want %d", id, got, err, want)
+	}
+}
+
+// TestNewKeysRunInBatchesWithoutReads checks that a grain takes more keys than earlier releases
+// did, that nearly all of them run in their batches without a read, that their results leave
+// memory, and that all of this holds again after a restart.
+func TestNewKeysRunInBatchesWithoutReads(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const batch, each = 100, 12_000
+		b, sent := &batcher{rig: newRig(t, oneShard())}, 0
+		send := func(n int) (left int) {
+			for range n / batch {
+				all := make([]*command, batch)
+				for i := range all {
+					all[i] = commandOnce("a", strconv.Itoa(sent))
+					sent++
+				}
+				if err := b.run(handles.Session{}, all...); err != nil {
+					t.Fatal(err)
+				}
+				for _, c := range all {
+					if c.err != nil {
+						t.Fatal(c.err)
+					}
+					if c.left {
+						left++
+					}
+				}
+				synctest.Wait()
+			}
+			return left
+		}
+		for _, n := range []int{each, each / 4} {
+			send(batch) // builds the filter
+			before := b.Lookups()
+			if left, reads := send(n), b.Lookups()-before; left > n/100 || reads > n/100 {
+				t.Errorf("of %d new keys, %d left their batches and %d were looked up; want at most 1%%", n, left, reads)
+			}
+			if n := b.ResultsInMemory(0); n != 0 {
+				t.Errorf("%d durable results are in memory", n)
+			}
+			b.wantOnce(t, 0, 1)
+			b.Crash(0)
+		}
+		if got, err := b.counter("a").Get(t.Context()); got != int64(sent) || err != nil {
+			t.Errorf("the counter is %d, %v; want %d", got, err, sent)
+		}
+		b.stopInBubble(t)
+	})
+}
+
+// TestKeyedCommandsShareResultsWithOperations checks that a reply or refusal that a batch has kept
+// answers a single operation, and that a batch runs a key only once.
+func TestKeyedCommandsShareResultsWithOperations(t *testing.T) {
+	t.Parallel()
+	eachWay(t, func(t *testing.T, start starter) {
+		t.Helper()
+		b := start()
+		b.wantOnce(t, 0, 1)
+		if _, err := b.Settle(t.Context(), b.shardOf("a")); err != nil {
+			t.Fatal(err)
+		}
+		refused := commandOnce("a", "2")
+		q, _ := refused.request.(*quernv1.CounterServiceAddRequest)
+		q.Max = new(int64(2))
+		first, again, long := commandOnce("a", "1"), commandOnce("a", "1"), commandOnce("a", strings.Repeat("x", 129))
+		if err := b.run(handles.Session{}, first, again, refused, long); err != nil || first.left || refused.left {
+			t.Fatalf("got %v; left to the caller: %t, %t", err, first.left, refused.left)
+		}
+		if first.value() != 2 || again.value() != 2 || reasonOf(refused.err) != failure.Limit || reasonOf(long.err) != failure.InvalidField {
+			t.Errorf("got %d, %d, %v, %v", first.value(), again.value(), refused.err, long.err)
+		}
+		if _, err := b.counter("a").Set(t.Context(), 0); err != nil {
+			t.Fatal(err)
+		}
+		b.wantOnce(t, 1, 2)
+		if err := b.single(handles.Session{}, refused); reasonOf(err) != failure.Limit {
+			t.Errorf("the repeat of the refusal got %v", err)
+		}
+	})
+}
+
+// holdScans makes scans wait after they have read their records, until release is called.
+func holdScans(store *faultStore) (release func()) {
+	hold := make(chan struct{})
+	store.set(func(f *faultStore) { f.scan = func(uint32) { <-hold } })
+	return func() { close(hold) }
+}
+
+// TestStalePageKeepsANewResult reuses an expired key after a page has read its old record. The page
+// must neither delete the new record nor leave it out of the filter.
+func TestStalePageKeepsANewResult(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := oneShard()
+		var ahead atomic.Int64
+		r := newRig(t, store, actors.SweepSeldom, func(c *actors.Config) {
+			c.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+		})
+		r.wantOnce(t, 1, 1)
+		r.Crash(0)
+		synctest.Wait()
+		ahead.Store(int64(24 * time.Hour))
+		release := holdScans(store)
+		r.wantOnce(t, 2, 2) // starts the pass
+		synctest.Wait()
+		r.wantOnce(t, 1, 3)
+		r.wantOnce(t, 3, 4)
+		release()
+		for range 2 {
+			synctest.Wait()
+			r.wantOnce(t, 1, 3)
+			r.wantOnce(t, 2, 2)
+			r.wantOnce(t, 3, 4)
+			r.Crash(0)
+		}
+		r.stopInBubble(t)
+	})
+}
+
+// TestResultsOfEarlierReleases checks that a result and a timer in the form of earlier releases
+// answer a repeat, and are deleted although no call touches their grain.
+func TestResultsOfEarlierReleases(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := oneShard()
+		r := newRig(t, store, actors.SweepSeldom)
+		r.wantOnce(t, 1, 1)
+		var stored storev1.OnceRecord
+		err := store.Read(t.Context(), 0, [][]byte{actors.DedupKey("counter", "a", "1")}, func(_ int, value []byte) { _ = proto.Unmarshal(value, &stored) })
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.stopInBubble(t)
+
+		store = oneShard()
+		r = newRig(t, store, actors.SweepSeldom)
+		var records []storage.Record
+		for i := range 3 {
+			stored.AtMs = time.Now().Add(time.Duration(i-23) * time.Hour).UnixMilli()
+			value, _ := proto.Marshal(&stored)
+			records = append(records, storage.Record{Key: actors.DedupKey("counter", "a", strconv.Itoa(i)), Value: value})
+		}
+		records = append(records, storage.Record{Key: record.AppendTimerKey(nil, time.Now().Add(time.Hour).UnixMilli(), record.TableDedup, "counter", "a")})
+		if v := store.Commit(t.Context(), []storage.Batch{{Epoch: r.epoch("a"), Records: records}}); v[0].Status != storage.Done {
+			t.Fatal(v)
+		}
+		r.wantOnce(t, 2, 1)
+		r.Crash(0)
+		time.Sleep(time.Hour + time.Minute)
+		if n := r.records(t, "a"); n != 3 {
+			t.Errorf("%d records after the first result has expired, want two results and a timer", n)
+		}
+		time.Sleep(6 * time.Hour)
+		if n := r.records(t, "a"); n != 0 {
+			t.Errorf("%d records are left", n)
+		}
+		r.stopInBubble(t)
+	})
+}
+
+// limited starts a runtime on which a grain needs the feature for more than 16 results. Each use of
+// the feature is counted, and gets the error in answer.
+func limited(t *testing.T, uses *atomic.Int64, answer *atomic.Pointer[failure.Error]) *rig {
+	t.Helper()
+	return newRig(t, oneShard(), actors.SweepSeldom, func(c *actors.Config) {
+		c.Dedup = actors.DedupLimits{Loadable: 16, Page: 5}
+		c.UseFeature = func(string) error {
+			if uses.Add(1); answer.Load() != nil {
+				return answer.Load()
+			}
+			return nil
+		}
+	})
+}
+
+// TestLimitHoldsUntilAllNodesHaveTheFeature follows a busy grain through a rolling upgrade.
+func TestLimitHoldsUntilAllNodesHaveTheFeature(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var uses atomic.Int64
+		var answer atomic.Pointer[failure.Error]
+		answer.Store(failure.New(failure.StateTooNew, "n3 lacks it"))
+		r, next := limited(t, &uses, &answer), 1
+		add := func(n int, pause time.Duration) {
+			t.Helper()
+			for range n {
+				r.wantOnce(t, next, int64(next))
+				next++
+				time.Sleep(pause)
+			}
+		}
+		wantRefused := func(cause string) {
+			t.Helper()
+			if _, err := r.counter("a").Once("more").Add(t.Context(), 1); !errors.Is(err, failure.Overloaded) || !strings.Contains(err.Error(), cause) {
+				t.Fatalf("a key beyond the limit got %v, want OVERLOADED about %q", err, cause)
+			}
+		}
+		if add(16, time.Second); uses.Load() != 0 {
+			t.Error("the feature was used within the limit")
+		}
+		wantRefused("n3")
+		r.Crash(0)
+		r.wantOnce(t, 3, 3)
+		synctest.Wait()
+		wantRefused("n3")
+
+		time.Sleep(10 * time.Minute)
+		add(60, time.Minute)
+		if n := r.records(t, "a"); n > 16+4 {
+			t.Errorf("%d records, want the oldest results to make room", n)
+		}
+		r.wantOnce(t, next-9, int64(next-9))
+
+		answer.Store(nil)
+		add(100, time.Second)
+		r.wantOnce(t, next-109, int64(next-109))
+		r.stopInBubble(t)
+	})
+}
+
+// TestCallsContinueWhileTheFeatureIsRecorded checks that the first use of the feature fails no call
+// and removes no result.
+func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var uses atomic.Int64
+		var answer atomic.Pointer[failure.Error]
+		answer.Store(failure.New(failure.StoreUnavailable, "being recorded"))
+		r := limited(t, &uses, &answer)
+		for id := 1; id <= 18; id++ {
+			r.wantOnce(t, id, int64(id))
+			time.Sleep(time.Minute)
+		}
+		if r.wantOnce(t, 1, 1); uses.Load() == 0 {
+			t.Error("the feature was not used")
+		}
+		r.stopInBubble(t)
+	})
+}
+
+// TestImportedResults checks that imported results reach the filter of a resident grain, do not
+// replace its own results, and exceed the limit of earlier releases only with the feature.
+func TestImportedResults(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var uses atomic.Int64
+		var answer atomic.Pointer[failure.Error]
+		from := limited(t, &uses, &answer)
+		for id := 1; id <= 30; id++ {
+			from.wantOnce(t, id, int64(id))
+		}
+		page, err := from.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: handles.KindCounter, Limit: 10})
+		if err != nil {
+			t.Fatal(err)
+		}
+		answer.Store(failure.New(failure.StateTooNew, "n3 lacks it"))
+		to := limited(t, &uses, &answer)
+		to.wantOnce(t, 7, 1)
+		synctest.Wait()
+		q := &quernv1.TransferServiceImportRequest{Key: "a", Kind: handles.KindCounter, Keys: page.GetKeys(), Overwrite: true}
+		if failed := to.importKey(t, q).GetFailures(); len(failed) != 1 || to.records(t, "a") != 3 {
+			t.Errorf("without the feature: failures %v, %d records", failed, to.records(t, "a"))
+		}
+		answer.Store(nil)
+		if failed := to.importKey(t, q).GetFailures(); len(failed) != 0 {
+			t.Fatal(failed)
+		}
+		to.wantOnce(t, 7, 1)
+		to.wantOnce(t, 8, 8)
+		to.wantOnce(t, 31, 31)
+		from.stopInBubble(t)
+		to.stopInBubble(t)
+	})
+}

@@ -1,0 +1,134 @@
+package sim_test
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/handles"
+)
+
+// briefRetention makes the results of idempotency keys expire many times during a round.
+const briefRetention = 6 * time.Second
+
+// receipts is the workload for idempotency keys on busy counters. It sends batches of increments,
+// some with new keys and some with keys of any age. The reply to an increment identifies the turn
+// that ran it. The workload checks that a repeat gets the first reply during the retention period
+// and a new one afterwards, and that no increment runs without a reason.
+type receipts struct {
+	world *world
+	round int
+
+	mu       sync.Mutex // guards the counters' contents
+	counters [2]*till
+}
+
+// till is a counter and its history.
+type till struct {
+	key  string
+	idle []*receipt // the keys that no worker is using
+	// replies maps each value that an increment has returned to the increment's key. unsettled
+	// counts the increments that may have run although no reply has revealed them.
+	replies   map[int64]string
+	unsettled int64
+}
+
+// receipt is what is known about one idempotency key.
+type receipt struct {
+	id    string
+	value int64 // the last reply, or 0 if there was none
+	// The increment that returned value ran between from and to.
+	from, to time.Time
+	// doubt is the start of the first attempt since then whose outcome is unknown, or zero.
+	doubt time.Time
+}
+
+func (r *receipts) begin() int {
+	r.round++
+	for i := range r.counters {
+		r.counters[i] = &till{key: fmt.Sprintf("till-%d-%d", r.round, i), replies: make(map[int64]string)}
+	}
+	return 2
+}
+
+func (r *receipts) step(k *worker) {
+	c := oneOf(k.dice, r.counters[:]...)
+	taken := r.take(k, c)
+	batch, answers := handles.NewBatch(k.client), make([]handles.CounterAnswer, len(taken))
+	for i, one := range taken {
+		answers[i] = batch.CounterAdd(c.key, 1).IdempotencyKey(one.id)
+	}
+	began := time.Now()
+	k.attempt(func(ctx context.Context) error { return batch.Do(ctx) })
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i, one := range taken {
+		value, err := answers[i].Value()
+		r.note(c, one, began, value, err)
+	}
+	c.idle = append(c.idle, taken...)
+}
+
+// take returns a few keys, about half of them new.
+func (r *receipts) take(k *worker, c *till) (taken []*receipt) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for range 1 + k.IntN(6) {
+		if len(c.idle) == 0 || k.oneIn(2) {
+			taken = append(taken, &receipt{id: fmt.Sprint(k.IntN(1000), "-", k.newID())})
+			continue
+		}
+		i, last := k.IntN(len(c.idle)), len(c.idle)-1
+		taken = append(taken, c.idle[i])
+		c.idle[i], c.idle = c.idle[last], c.idle[:last]
+	}
+	return taken
+}
+
+// note checks and records the result of an increment that was sent at began.
+func (r *receipts) note(c *till, one *receipt, began time.Time, value int64, err error) {
+	const rounding = 5 * time.Millisecond // of the shards' clocks
+	w, now := r.world, time.Now()
+	retention := cmp.Or(w.dedup.Retention, 24*time.Hour)
+	// With a brief retention, the client's own retries can run an increment again.
+	c.unsettled += int64(now.Sub(began) / (retention - rounding))
+	switch {
+	case err != nil:
+		if one.doubt.IsZero() && one.value == 0 || retention == briefRetention {
+			c.unsettled++
+		}
+		one.doubt = cmp.Or(one.doubt, began)
+	case value == one.value:
+		if began.Sub(one.to) > retention+rounding {
+			w.violate("key %s of %s still had its result after %v", one.id, c.key, began.Sub(one.to))
+		}
+	case one.value != 0 && now.Sub(one.from) < retention-rounding:
+		w.violate("key %s of %s got %d, and %d within %v", one.id, c.key, one.value, value, now.Sub(one.from))
+	case c.replies[value] != "":
+		w.violate("keys %s and %s of %s both got %d", c.replies[value], one.id, c.key, value)
+	default:
+		if !one.doubt.IsZero() && retention != briefRetention {
+			c.unsettled--
+		}
+		c.replies[value] = one.id
+		*one = receipt{id: one.id, value: value, from: cmp.Or(one.doubt, began), to: now}
+	}
+}
+
+func (r *receipts) check(to *client.Client) bool {
+	w := r.world
+	for _, c := range r.counters {
+		var value int64
+		read := w.eventually("the tills are read", func(ctx context.Context) (err error) {
+			value, err = to.Counter(c.key).Get(ctx)
+			return err
+		})
+		if known := int64(len(c.replies)); read && (value < known || value > known+c.unsettled) {
+			w.violate("%s is %d, after %d increments with a reply and at most %d without one", c.key, value, known, c.unsettled)
+		}
+	}
+	return !w.failed()
+}
