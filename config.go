@@ -102,6 +102,11 @@ type Config struct {
 	// is one grain per 2 KiB of available memory. The available memory is the smallest of the
 	// machine's memory, the process's cgroup limit and twice GOMEMLIMIT.
 	ResidentLimit int
+	// MemoryBudget is the number of bytes for the grains in memory and the cached entries of their
+	// tables and feeds. Beyond the budget, the least recently used ones are evicted. A state counts
+	// with its encoded size, which may be less than its size in memory. The default is a quarter of
+	// the available memory.
+	MemoryBudget int64
 	// IdempotencyRetention is how long the result of a write with an idempotency key is kept, and
 	// so how long the write can safely be repeated. The default is 24 hours, and the minimum is one
 	// minute. Give all nodes of a cluster the same value, because each applies its own to the

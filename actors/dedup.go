@@ -68,6 +68,17 @@ func (d *dedup) table(g *grain) *dedupTable {
 	return x.dedup
 }
 
+// bytes estimates the memory of the table. It leaves out the entries, which the limits on waiting
+// calls and on commits bound.
+func (t *dedupTable) bytes() int {
+	const fixed = 400 // the table and the grain's extra
+	n := fixed + t.filter.bytes()
+	if t.pass != nil {
+		n += t.pass.filter.bytes()
+	}
+	return n
+}
+
 // newEntry adds an entry for a key that has none. The caller must hold it.
 func (t *dedupTable) newEntry(id string, known bool) *dedupEntry {
 	if t.entries == nil {

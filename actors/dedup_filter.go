@@ -48,6 +48,14 @@ func (f *keyFilter) grow(n int) {
 	f.room = n * keysPerBlock
 }
 
+// bytes returns the size of the filter, which may be nil.
+func (f *keyFilter) bytes() int {
+	if f == nil {
+		return 0
+	}
+	return f.blocks * filterBlockBytes
+}
+
 func (f *keyFilter) add(hash uint64) {
 	switch {
 	case f.room > 0:

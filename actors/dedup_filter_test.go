@@ -26,7 +26,7 @@ func TestKeyFilter(t *testing.T) {
 				wrong++
 			}
 		}
-		if bytes := f.blocks * filterBlockBytes; bytes > tt.wantBytes || wrong > tt.wantWrong {
+		if bytes := f.bytes(); bytes > tt.wantBytes || wrong > tt.wantWrong {
 			t.Errorf("limit %d: %d bytes and %d wrong answers, want at most %d and %d", tt.limit, bytes, wrong, tt.wantBytes, tt.wantWrong)
 		}
 	}

@@ -16,7 +16,8 @@ type DedupLimits struct {
 	Retention time.Duration
 	// Page is the number of records that a pass reads at once. The default is 1,024.
 	Page int
-	// FilterBytes limits the size of one grain's filter. The default is 64 MiB.
+	// FilterBytes limits the size of one grain's filter. The default is a sixteenth of
+	// Config.MemoryBudget, but at most 64 MiB.
 	FilterBytes int
 	// Loadable is the number of results per grain up to which the runtime does not use
 	// featureManyResults. The default is 10,000, which is the limit of earlier releases.
@@ -29,13 +30,14 @@ const (
 	defaultFilterBytes = 64 << 20
 )
 
-func (l DedupLimits) withDefaults() (DedupLimits, error) {
+func (l DedupLimits) withDefaults(budget int64) (DedupLimits, error) {
 	if l.Retention < 0 || l.Page < 0 || l.FilterBytes < 0 || l.Loadable < 0 {
 		return l, fmt.Errorf("actors: Config.Dedup is %+v, must not have a negative field", l)
 	}
 	return DedupLimits{
 		Retention: cmp.Or(l.Retention, defaultRetention), Page: cmp.Or(l.Page, defaultDedupPage),
-		FilterBytes: cmp.Or(l.FilterBytes, defaultFilterBytes), Loadable: cmp.Or(l.Loadable, loadableResults),
+		FilterBytes: cmp.Or(l.FilterBytes, int(min(budget/16, defaultFilterBytes))),
+		Loadable:    cmp.Or(l.Loadable, loadableResults),
 	}, nil
 }
 

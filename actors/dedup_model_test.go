@@ -26,8 +26,8 @@ func commandOnce(key, id string) *command {
 	return c
 }
 
-// oneShard returns a store with one shard, on which simulated time passes quickly.
-func oneShard() *faultStore {
+// smallStore returns a store with one shard, on which simulated time passes quickly.
+func smallStore() *faultStore {
 	store := newFaultStore()
 	store.Store = memory.New(1)
 	return store
@@ -75,7 +75,7 @@ func runResultModel(t *testing.T, seed uint64) {
 	t.Helper()
 	random := rand.New(rand.NewPCG(seed, 0))
 	pick := func(choices ...int) int { return choices[random.IntN(len(choices))] }
-	store, scanTime := oneShard(), time.Duration(pick(0, 30, 200))*time.Millisecond
+	store, scanTime := smallStore(), time.Duration(pick(0, 30, 200))*time.Millisecond
 	store.scan = func(uint32) { time.Sleep(scanTime) }
 	b := &batcher{rig: newRig(t, store, func(c *actors.Config) {
 		c.ResidentLimit = pick(1, 100, 100)
@@ -150,7 +150,7 @@ func injectOnce(b *batcher, store *faultStore, fault int) {
 func TestConcurrentRepeatsRunOnce(t *testing.T) {
 	t.Parallel()
 	const callers, ids = 6, 300
-	r := newRig(t, oneShard(), func(c *actors.Config) { c.ResidentLimit, c.Dedup.Page = 1, 16 })
+	r := newRig(t, smallStore(), func(c *actors.Config) { c.ResidentLimit, c.Dedup.Page = 1, 16 })
 	var replies [ids]atomic.Int64
 	var all sync.WaitGroup
 	for caller := range callers {

@@ -186,6 +186,7 @@ func (d *dedup) pageArrived(page *resultPage) {
 	for _, e := range held {
 		e.release()
 	}
+	s.residents.measure(t.grain)
 }
 
 // abandonPass ends a pass that cannot continue. Its timers are still stored, and start another.

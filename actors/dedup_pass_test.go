@@ -35,7 +35,7 @@ func TestNewKeysRunInBatchesWithoutReads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const batch, each = 100, 12_000
-		b, sent := &batcher{rig: newRig(t, oneShard())}, 0
+		b, sent := &batcher{rig: newRig(t, smallStore())}, 0
 		send := func(n int) (left int) {
 			for range n / batch {
 				all := make([]*command, batch)
@@ -120,7 +120,7 @@ func holdScans(store *faultStore) (release func()) {
 func TestStalePageKeepsANewResult(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store := oneShard()
+		store := smallStore()
 		var ahead atomic.Int64
 		r := newRig(t, store, actors.SweepSeldom, func(c *actors.Config) {
 			c.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
@@ -151,17 +151,17 @@ func TestStalePageKeepsANewResult(t *testing.T) {
 func TestResultsOfEarlierReleases(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		store := oneShard()
+		store := smallStore()
 		r := newRig(t, store, actors.SweepSeldom)
-		r.wantOnce(t, 1, 1)
+		r.wantOnce(t, 2, 1)
 		var stored storev1.OnceRecord
-		err := store.Read(t.Context(), 0, [][]byte{actors.DedupKey("counter", "a", "1")}, func(_ int, value []byte) { _ = proto.Unmarshal(value, &stored) })
+		err := store.Read(t.Context(), 0, [][]byte{actors.DedupKey("counter", "a", "2")}, func(_ int, value []byte) { _ = proto.Unmarshal(value, &stored) })
 		if err != nil {
 			t.Fatal(err)
 		}
 		r.stopInBubble(t)
 
-		store = oneShard()
+		store = smallStore()
 		r = newRig(t, store, actors.SweepSeldom)
 		var records []storage.Record
 		for i := range 3 {
@@ -191,7 +191,7 @@ func TestResultsOfEarlierReleases(t *testing.T) {
 // the feature is counted, and gets the error in answer.
 func limited(t *testing.T, uses *atomic.Int64, answer *atomic.Pointer[failure.Error]) *rig {
 	t.Helper()
-	return newRig(t, oneShard(), actors.SweepSeldom, func(c *actors.Config) {
+	return newRig(t, smallStore(), actors.SweepSeldom, func(c *actors.Config) {
 		c.Dedup = actors.DedupLimits{Loadable: 16, Page: 5}
 		c.UseFeature = func(string) error {
 			if uses.Add(1); answer.Load() != nil {

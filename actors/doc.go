@@ -234,7 +234,7 @@
 // later, and then follows the monotonic clock. The shard finds the grains that are due through a
 // table of timers in the store. In addition, each call applies any overdue expiry to its grain
 // before using the grain. Config.QueueLimit and Config.WaitLimit bound the queues of each shard.
-// Config.ResidentLimit bounds the grains in memory, which are evicted by the clock algorithm. A
-// shard has at most 8,192 sessions, and does not evict a session that was used within the last 10
-// seconds.
+// Config.ResidentLimit and Config.MemoryBudget bound the grains in memory, which are evicted by the
+// clock algorithm; see budget.go. A shard has at most 8,192 sessions, and does not evict one that
+// was used within the last 10 seconds.
 package actors

@@ -42,6 +42,9 @@ func (r *Runtime) Resident() (n int) {
 	return n
 }
 
+// BudgetUsed returns the bytes that the shards have charged to the budget.
+func (r *Runtime) BudgetUsed() int64 { return r.budget.used.Load() }
+
 // Lookups returns how many idempotency keys were looked up in the store.
 func (r *Runtime) Lookups() (n int) {
 	for _, s := range r.shards {

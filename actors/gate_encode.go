@@ -65,6 +65,9 @@ func (gt *gate) encodeDirty(f *pendingCommit, sessions bool) error {
 			gt.failEncode(g, err)
 			continue
 		}
+		if g.kind.sized || g.extra != nil {
+			s.residents.measure(g)
+		}
 		g.flags = g.flags&^dirty | committing
 		gt.committingGrains = append(gt.committingGrains, g)
 		if g.is(watched) {

@@ -72,6 +72,8 @@ func (r *Runtime) register(set *metrics.Set) error {
 	sum("watchers", func(c *shardCounts) uint64 { return uint64(max(0, c.watchers.Load())) })
 	sum("watch_events_total", func(c *shardCounts) uint64 { return c.events.Load() })
 	sum("resident_grains", func(c *shardCounts) uint64 { return uint64(max(0, c.resident.Load())) })
+	sum("resident_bytes", func(c *shardCounts) uint64 { return uint64(max(0, c.bytes.Load())) })
+	set.NewGauge(metricPrefix+"memory_budget_bytes", func() float64 { return float64(r.cfg.MemoryBudget) })
 	for _, name := range []string{"waiting_calls", "parked_calls"} { // the second name is deprecated
 		set.NewGauge(metricPrefix+name, func() float64 { return float64(r.parked.Load()) })
 	}

@@ -80,6 +80,16 @@ func (o *ownership) leased() bool          { return o.term != nil }
 func (o *ownership) leaseTerm() *leaseTerm { return o.term }
 func (o *ownership) stopping() bool        { return o.shutDownDone != nil }
 
+// setOwned records whether the node owns the shard, which decides the shares of the other shards.
+func (o *ownership) setOwned(owned bool) {
+	switch was := o.owned.Swap(owned); {
+	case owned && !was:
+		o.shard.rt.budget.serve(1)
+	case was && !owned:
+		o.shard.rt.budget.serve(-1)
+	}
+}
+
 // Any goroutine may call the following methods.
 
 func (o *ownership) epoch() uint64           { return o.durableEpoch.Load() }
@@ -168,7 +178,7 @@ func (o *ownership) activate(epoch uint64, lastTime int64) {
 	s := o.shard
 	o.phase = serving
 	o.durableEpoch.Store(epoch)
-	o.owned.Store(true)
+	o.setOwned(true)
 	o.ready.Store(true)
 	s.clock.start(lastTime)
 	s.numbers.enter(epoch)
@@ -219,7 +229,7 @@ func (o *ownership) fence(known uint64) {
 	if o.phase = fenced; s.transitions.frozen != nil {
 		s.transitions.frozen.end(errNotOwner)
 	}
-	o.owned.Store(false)
+	o.setOwned(false)
 	o.ready.Store(false)
 	s.endActivation(errNotOwner)
 	s.failAll(&o.held, errNotOwner)
@@ -271,7 +281,7 @@ func (o *ownership) close() {
 		return
 	}
 	o.phase = closed
-	o.owned.Store(false)
+	o.setOwned(false)
 	o.ready.Store(false)
 	s.endActivation(failure.New(failure.OutcomeUnknown, "the node stopped before the operation was durable; it may have been applied"))
 	s.failAll(&o.held, errStopping)

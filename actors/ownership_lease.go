@@ -197,7 +197,7 @@ func (o *ownership) releaseAfterDefect(why error) {
 func (o *ownership) endTerm(refusal *failure.Error) {
 	s := o.shard
 	o.phase, o.refusal = idle, refusal
-	o.owned.Store(false)
+	o.setOwned(false)
 	o.ready.Store(false)
 	s.endActivation(errLeaseExpired)
 	s.failAll(&o.held, refusal)

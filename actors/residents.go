@@ -19,8 +19,9 @@ type residents struct {
 	ring   []*grain
 	hand   int
 	weight int // the sum of the grains' weights
-	// kinds is indexed like Runtime.kinds. Every turn reads this field, so the field comes last in
-	// the struct, next to the gate in memory.
+	bytes  residentBytes
+	// kinds is indexed like Runtime.kinds. Every turn reads it, so it is the last field, which
+	// puts it next to the gate in memory.
 	kinds []kindGrains
 }
 
@@ -66,7 +67,8 @@ func (r *residents) reset() {
 	for i := range r.kinds {
 		r.kinds[i].grains = nil
 	}
-	r.ring = nil
+	r.ring, r.bytes.each, r.bytes.total = nil, nil, 0
+	r.publishBytes(0)
 	s.counts.resident.Store(0)
 }
 
@@ -101,14 +103,18 @@ func (r *residents) charge(delta int) { r.weight += delta }
 // overfull reports whether the weight is so far above the limit that no grain may be added.
 func (r *residents) overfull() bool {
 	rt := r.shard.rt
-	return r.weight >= 4*rt.residentPerShard+rt.cfg.WaitLimit
+	return r.weight >= 4*rt.budget.grainsPerShard()+rt.cfg.WaitLimit
 }
 
-// trim evicts grains beyond the limit, and publishes the metrics.
+// trim evicts grains beyond the limits, and publishes the metrics.
 func (r *residents) trim() {
 	s := r.shard
-	if limit := s.rt.residentPerShard; r.weight > limit {
-		s.counts.evicted.Add(uint64(r.evict(limit, s.now())))
+	evicted := 0
+	if limit := s.rt.budget.grainsPerShard(); r.weight > limit {
+		evicted = r.evict(limit, s.now())
+	}
+	if evicted += r.trimBytes(); evicted > 0 {
+		s.counts.evicted.Add(uint64(evicted))
 	}
 	publishCount(&s.counts.resident, r.weight)
 	publishCount(&s.counts.sessions, len(r.sessions().grains))
@@ -158,6 +164,8 @@ func (r *residents) add(g *grain) {
 	g.ringIndex = int32(len(r.ring))
 	r.ring = append(r.ring, g)
 	r.weight += g.weight()
+	r.bytes.each = append(r.bytes.each, 0)
+	r.measure(g)
 }
 
 // evict drops grains until the weight is at most limit. The number of grains that evict visits is
@@ -168,34 +176,39 @@ func (r *residents) evict(limit int, now int64) (evicted int) {
 		if r.weight <= limit || len(r.ring) == 0 {
 			return evicted
 		}
-		if r.hand >= len(r.ring) {
-			r.hand = 0
-		}
-		g := r.ring[r.hand]
-		switch {
-		case g.is(touched):
-			g.clear(touched)
-			r.hand++
-		case !g.evictable(now):
-			r.hand++
-		default:
-			r.drop(g)
-			if ses := g.session(); ses != nil {
-				*ses = session.Session{} // free the results, because a handles.Memo may still refer to the grain
-			}
-			evicted++
-		}
+		evicted += r.visit(now)
 	}
 	return evicted
 }
 
-// drop evicts a grain. The last grain of the ring moves to the evicted grain's index.
+// visit evicts the grain under the hand and returns 1, or moves the hand past it and returns 0. The
+// ring must not be empty.
+func (r *residents) visit(now int64) (evicted int) {
+	if r.hand >= len(r.ring) {
+		r.hand = 0
+	}
+	g := r.ring[r.hand]
+	if g.is(touched) || !g.evictable(now) {
+		g.clear(touched)
+		r.hand++
+		return 0
+	}
+	r.drop(g)
+	if ses := g.session(); ses != nil {
+		*ses = session.Session{} // free the results, because a handles.Memo may still refer to the grain
+	}
+	return 1
+}
+
+// drop evicts a grain. The last grain of the ring moves to its index.
 func (r *residents) drop(g *grain) {
 	r.weight -= g.weight()
 	delete(g.kind.grains, g.key)
 	g.set(dropped)
 	last := len(r.ring) - 1
-	moved := r.ring[last]
+	moved, sizes := r.ring[last], r.bytes.each
+	r.bytes.total -= int64(sizes[g.ringIndex])
+	sizes[g.ringIndex], r.bytes.each = sizes[last], sizes[:last]
 	r.ring[g.ringIndex], moved.ringIndex = moved, g.ringIndex
 	r.ring[last] = nil
 	r.ring = r.ring[:last]

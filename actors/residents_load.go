@@ -174,6 +174,7 @@ func (r *residents) loaded(items []wanted) {
 			r.failLoad(w.grain, err)
 			continue
 		}
+		r.measure(w.grain)
 		r.resumeLoaded(w.grain)
 	}
 }

@@ -28,6 +28,7 @@ import (
 // Default values for Config, and fixed limits of the runtime.
 const (
 	defaultResidentLimit = 1_000_000
+	defaultMemoryBudget  = 1 << 30
 	defaultQueueLimit    = 8192
 	defaultWaitLimit     = 16384
 	defaultParkLimit     = 262_144
@@ -53,9 +54,12 @@ type Config struct {
 	Invoker handles.Invoker
 	// Incarnation identifies this process. If the field is zero, a random value is used.
 	Incarnation [16]byte
-	// ResidentLimit is the maximum number of grains in memory, across all shards. Above it, idle
-	// grains are evicted, least recently used first. Zero means 1,000,000.
+	// ResidentLimit is the maximum number of grains in memory, across the shards that the node
+	// serves. Above it, idle grains are evicted, least recently used first. Zero means 1,000,000.
 	ResidentLimit int
+	// MemoryBudget limits the estimated bytes of those grains and of the cached entries of their
+	// collections in the same way. Zero means 1 GiB.
+	MemoryBudget int64
 	// QueueLimit is the maximum number of calls per shard that have arrived but have not been
 	// examined yet. Further calls fail with OVERLOADED. Zero means 8,192.
 	QueueLimit int
@@ -152,9 +156,13 @@ func (c Config) withDefaults() (Config, error) {
 			*n.value = n.zero
 		}
 	}
+	if c.MemoryBudget < 0 {
+		return c, fmt.Errorf("actors: Config.MemoryBudget is %d, must not be negative", c.MemoryBudget)
+	}
+	c.MemoryBudget = cmp.Or(c.MemoryBudget, defaultMemoryBudget)
 	c.Mail = c.Mail.withDefaults()
 	var err error
-	if c.Dedup, err = c.Dedup.withDefaults(); err != nil {
+	if c.Dedup, err = c.Dedup.withDefaults(c.MemoryBudget); err != nil {
 		return c, err
 	}
 	if c.Incarnation == [16]byte{} {
@@ -174,22 +182,22 @@ func (c Config) withDefaults() (Config, error) {
 
 // Runtime runs the shards of one node. Its methods may be called concurrently.
 type Runtime struct {
-	cfg              Config
-	store            storage.Store
-	scanner          *scan.Scanner
-	log              *slog.Logger
-	kinds            []kindInfo // the last entry is the internal kind for sessions
-	kindNames        []kindName // includes aliases
-	parked           atomic.Int64
-	noWaits          atomic.Bool // set by EndWaits: no call may wait for a wake-up
-	finishing        atomic.Bool // set by FinishHandlers: only other handlers may start slow handlers
-	process          string      // random prefix for generated identities; see numbers.newIdentity
-	gated            bool        // replies wait for their commit
-	localDelivery    bool        // messages pass between shards in memory
-	openWatches      bool        // watch events do not wait for their commit
-	ignoreLeaseEnd   bool        // for tests: replies are sent even after the lease has ended
-	residentPerShard int
+	cfg            Config
+	store          storage.Store
+	scanner        *scan.Scanner
+	log            *slog.Logger
+	kinds          []kindInfo // the last entry is the internal kind for sessions
+	kindNames      []kindName // includes aliases
+	parked         atomic.Int64
+	noWaits        atomic.Bool // set by EndWaits: no call may wait for a wake-up
+	finishing      atomic.Bool // set by FinishHandlers: only other handlers may start slow handlers
+	process        string      // random prefix for generated identities; see numbers.newIdentity
+	gated          bool        // replies wait for their commit
+	localDelivery  bool        // messages pass between shards in memory
+	openWatches    bool        // watch events do not wait for their commit
+	ignoreLeaseEnd bool        // for tests: replies are sent even after the lease has ended
 
+	budget          budget
 	calls           callPool
 	activity        activity
 	methodCaches    sync.Pool // holds *methodCache
@@ -243,7 +251,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // the session kind is last and has no entry in kindNames, so no operation can reach it
 	shards := int(info.Shards)
 	r.process = rand.Text()
-	r.residentPerShard = max(1, cfg.ResidentLimit/max(1, shards))
+	r.budget.init(&cfg, shards)
 	r.committer.store, r.committer.activity = cfg.Store, &r.activity
 	r.calls.activity, r.activity.kinds = &r.activity, r.kinds
 	if !r.gated {

@@ -52,7 +52,7 @@ type lasting struct {
 // shardCounts holds the counters and gauges of a shard that the metrics read.
 type shardCounts struct {
 	turns                                                  atomic.Uint64
-	resident, sessions                                     atomic.Int64
+	resident, bytes, sessions                              atomic.Int64
 	overloaded, panics, evicted, restarts, replays, events atomic.Uint64
 	fenced, withheld, drains, lookups                      atomic.Uint64
 	delivered, refused, kept, failed, deliveries           atomic.Uint64 // messages between grains
@@ -169,6 +169,9 @@ func (s *shard) tick(now time.Time) {
 	}
 	if a.mail.restingDue() {
 		a.post(a.mail.forgetResting)
+	}
+	if s.overBudget() {
+		a.post(a.residents.trim)
 	}
 	s.watchdog.check(now)
 	if a.waits.overdue(elapsed) {

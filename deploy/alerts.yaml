@@ -104,7 +104,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} evicts {{ $value | humanize }} grains per second from memory"
-          description: Evicted grains are reloaded on their next call. Raise --resident-limit, or give the node more memory.
+          description: Evicted grains are reloaded on their next call. Raise --memory-budget or --resident-limit, or give the node more memory.
 
       - alert: QuernMessagesKept
         expr: quern_shard_refused_grains + quern_shard_failing_grains > 0

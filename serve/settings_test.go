@@ -29,6 +29,17 @@ func TestFileKeepsWhatIsWritten(t *testing.T) {
 	}
 }
 
+func TestBudgetAndRetention(t *testing.T) {
+	clearEnv(t)
+	for text, want := range map[string]int64{"512MiB": 512 << 20, "1.5 gb": 1.5e9, "2Gi": 2 << 30, "2000000": 2e6} {
+		f := newFake()
+		got := f.try(t, "--store", "memory", "--config", serveFile(t, "idempotency-retention: 7d\nmemory-budget: "+text))
+		if got.code != 0 || f.cfg.MemoryBudget != want || f.cfg.IdempotencyRetention.Hours() != 7*24 {
+			t.Errorf("%s: budget %d, want %d; retention %v: %v", text, f.cfg.MemoryBudget, want, f.cfg.IdempotencyRetention, got)
+		}
+	}
+}
+
 func TestFileAsOtherProgramsSaveIt(t *testing.T) {
 	clearEnv(t)
 	text := "store: memory\nnode: n1\nlisten: 127.0.0.1:3\n"

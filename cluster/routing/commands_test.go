@@ -38,11 +38,11 @@ func TestCommandsForAnotherNode(t *testing.T) {
 			{Part: 0, Error: &quernv1.StreamError{Reason: failure.NotOwner.String()}},
 			{Part: 1, Error: &quernv1.StreamError{Reason: failure.Refused.String()}},
 		}}, []uint32{0, 2}, 1, false},
-		"lost":                         {session, 10, nil, []uint32{0, 1, 2}, 0, true},
-		"behind a full window":         {session, 3, nil, []uint32{0, 1, 2}, 0, false},
-		"numbers without a session":    {handles.Session{Number: 7}, 10, nil, []uint32{0, 1, 2}, 0, false},
-		"lost writes without numbers":  {handles.Session{}, 10, nil, nil, 3, true},
-		"answered without numbers": {handles.Session{}, 10, &quernv1.StreamBatchReply{Replies: [][]byte{{1}, {2}, {3}}}, nil, 0, false},
+		"lost":                        {session, 10, nil, []uint32{0, 1, 2}, 0, true},
+		"behind a full window":        {session, 3, nil, []uint32{0, 1, 2}, 0, false},
+		"numbers without a session":   {handles.Session{Number: 7}, 10, nil, []uint32{0, 1, 2}, 0, false},
+		"lost writes without numbers": {handles.Session{}, 10, nil, nil, 3, true},
+		"answered without numbers":    {handles.Session{}, 10, &quernv1.StreamBatchReply{Replies: [][]byte{{1}, {2}, {3}}}, nil, 0, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

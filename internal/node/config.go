@@ -52,6 +52,7 @@ type Config struct {
 	AllowPlaintext          bool
 	Shards                  uint32
 	ResidentLimit           int
+	MemoryBudget            int64
 	IdempotencyRetention    time.Duration
 	MinFreeBytes            int64
 	BackupDir               string
@@ -103,6 +104,9 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	if c.ResidentLimit == 0 {
 		c.ResidentLimit = residentDefault()
 	}
+	if c.MemoryBudget == 0 {
+		c.MemoryBudget = budgetDefault()
+	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -144,6 +148,8 @@ func (c Config) validate() error {
 		return errors.New("backups of a running node require the embedded or replicated store; for PostgreSQL, use its own tools")
 	case c.ResidentLimit < 0:
 		return fmt.Errorf("invalid resident limit %d: must not be negative", c.ResidentLimit)
+	case c.MemoryBudget < 0:
+		return fmt.Errorf("invalid memory budget %d: must not be negative", c.MemoryBudget)
 	case c.IdempotencyRetention != 0 && c.IdempotencyRetention < minRetention:
 		return fmt.Errorf("invalid idempotency retention %v: must be at least %v", c.IdempotencyRetention, minRetention)
 	default:
@@ -199,6 +205,13 @@ func validNode(name string) bool {
 		}
 	}
 	return name != "" && len(name) <= 255
+}
+
+// budgetDefault returns half of the heap's share of the memory. The other half is for the store, for
+// calls in progress and for garbage.
+func budgetDefault() int64 {
+	const unknown = 256 << 20
+	return cmp.Or(int64(machine.FindMemory().Bytes/machine.HeapShare/2), unknown)
 }
 
 // residentDefault returns the default limit on resident grains, which is one grain per 2 KiB of

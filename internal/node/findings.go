@@ -135,7 +135,7 @@ func findingsOf(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 		add(false, "QuernCommitsSlow", "The disk or PostgreSQL is slow, and every reply has to wait for its commit.", "p99 commit latency is %.0f ms", 1000*slow)
 	}
 	if rate := float64(evicted) / seconds; rate > manyEvictions {
-		add(false, "QuernMemoryTight", "Evicted grains are reloaded on their next call. Raise --resident-limit, or give the node more memory.",
+		add(false, "QuernMemoryTight", "Evicted grains are reloaded on their next call. Raise --memory-budget or --resident-limit, or give the node more memory.",
 			"%.0f grains per second are evicted from memory", rate)
 	}
 	defects, last := uint64(0), int64(0)

@@ -115,7 +115,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	w := p.world
 	cfg := node.Config{
 		DataDir: dataDir, Listen: p.addr(), Consul: "consul:8500", Cluster: clusterName, Node: p.name,
-		Shards: w.shards, ResidentLimit: w.resident, MinFreeBytes: diskReserve, Kinds: kinds, Logger: p.log,
+		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, Kinds: kinds, Logger: p.log,
 	}
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed

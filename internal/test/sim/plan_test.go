@@ -36,6 +36,7 @@ type settings struct {
 	nodes      int // the initial number of nodes
 	shards     uint32
 	resident   int
+	budget     int64
 	confirmed  bool // reads are confirmed by the store
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program
@@ -93,6 +94,7 @@ func drawPlan(seed uint64) plan {
 	if d.oneIn(3) {
 		p.idleFrom = stormTime - d.upTo(stormTime/2)
 	}
+	p.budget = oneOf[int64](d, 4<<10, 64<<10, 1<<30, 1<<30)
 	p.dedup = actors.DedupLimits{
 		Retention: oneOf(d, 0, 0, 0, 0, 0, briefRetention),
 		Page:      oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), Loadable: oneOf(d, 8, 100, 0),
@@ -186,8 +188,8 @@ func drawSchedule(d dice, length time.Duration) (events []event) {
 
 func (p plan) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
-		p.seed, p.nodes, p.standby, p.shards, p.resident, p.confirmed, p.mixed, p.lostAfter)
+	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, memory budget %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
+		p.seed, p.nodes, p.standby, p.shards, p.resident, p.budget, p.confirmed, p.mixed, p.lostAfter)
 	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nidempotency keys %+v\nreplica %+v\nschedule:",
 		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.dedup, p.replica)
 	for _, e := range p.schedule {

@@ -42,6 +42,8 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_commits_not_done_total", "", "shard commits that were rejected or fenced, or whose outcome is unknown"},
 	{"quern_shard_fenced_commits_total", "", "commits that were rejected because another node already owned the shard; if this keeps rising, a clock is wrong"},
 	{"quern_shard_resident_grains", "", "grains in memory"},
+	{"quern_shard_resident_bytes", "", "estimated size of the grains in memory"},
+	{"quern_shard_memory_budget_bytes", "", "the limit for the grains in memory and the cached entries together"},
 	{"quern_shard_resident_sessions", "", "client sessions in memory"},
 	{"quern_shard_evicted_grains_total", "", "grains evicted from memory"},
 	{"quern_shard_watchers", "", "open watches on the node's shards"},

@@ -1,0 +1,77 @@
+package actors
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// budget divides Config.ResidentLimit and Config.MemoryBudget among the shards that the node serves.
+// Its methods may be called concurrently.
+//
+// Each shard may have an even share of the grains. Bytes are more flexible, because one grain can be
+// large: a shard may exceed its share for as long as the node has bytes to spare.
+//
+// Grains and cached entries have one budget together. Each may use what the other leaves, and may
+// always claim half.
+type budget struct {
+	limits struct{ grains, bytes int64 }
+	// granule is the change in its bytes that a shard adds to used at once. Adding every change
+	// would make all shards write to one cache line.
+	granule int64
+	used    atomic.Int64 // the bytes of the resident grains of all shards
+
+	// forGrains is the part of the budget that cached entries leave to grains. grainsEach and
+	// bytesEach are the shares of one shard. They are written under mu.
+	forGrains, grainsEach, bytesEach atomic.Int64
+
+	mu     sync.Mutex // guards the fields below
+	served int64      // the number of shards
+	cached int64      // the bytes of cached entries
+}
+
+func (b *budget) init(cfg *Config, shards int) {
+	b.limits.grains, b.limits.bytes = int64(cfg.ResidentLimit), cfg.MemoryBudget
+	b.granule = cfg.MemoryBudget / int64(64*max(1, shards))
+	b.divide()
+}
+
+// serve notes that the node serves delta more shards.
+func (b *budget) serve(delta int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.served += delta
+	b.divide()
+}
+
+// shareWithCache notes the size of the cached entries, and returns their limit.
+func (b *budget) shareWithCache(cached int64) (limit int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.cached = cached
+	b.divide()
+	return b.limits.bytes - min(b.used.Load(), b.limits.bytes/2)
+}
+
+func (b *budget) divide() {
+	shards, bytes := max(1, b.served), b.limits.bytes-min(b.cached, b.limits.bytes/2)
+	b.forGrains.Store(bytes)
+	b.grainsEach.Store(max(1, b.limits.grains/shards))
+	b.bytesEach.Store(comfortable(bytes) / shards)
+}
+
+// comfortable returns the size from which grains are evicted. The rest of the limit is a reserve for
+// grains that are in constant use.
+func comfortable(limit int64) int64 { return limit - limit/8 }
+
+// grainsPerShard returns the number of grains that a shard may keep.
+func (b *budget) grainsPerShard() int { return int(b.grainsEach.Load()) }
+
+// excess returns how many bytes a shard with the given bytes should free, which may be negative.
+// urgent reports whether the reserve is used up.
+func (b *budget) excess(own int64) (bytes int64, urgent bool) {
+	if bytes = own - b.bytesEach.Load(); bytes <= 0 {
+		return bytes, false
+	}
+	used, limit := b.used.Load(), b.forGrains.Load()
+	return min(bytes, used-comfortable(limit)), used > limit
+}

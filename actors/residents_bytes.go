@@ -1,0 +1,81 @@
+package actors
+
+// residentBytes estimates the memory of a shard's resident grains. A grain is measured when it is
+// loaded and when it is committed, so turns pay nothing for it. The limit on a commit bounds the
+// growth in between.
+type residentBytes struct {
+	each      []uint32 // indexed like residents.ring
+	total     int64
+	published int64 // the part of total that the node's budget knows of
+	// lapped is the sweeper's tick at which the hand last started a lap to free bytes.
+	lapped uint64
+}
+
+// grainBytes is the memory of a grain in addition to its key and its state; see memory_test.go.
+const grainBytes = 150
+
+// bytes estimates the memory of a grain. It counts the state and the messages by their encoded size.
+func (g *grain) bytes() int {
+	n := grainBytes + len(g.key) + g.size()
+	if t := g.dedup(); t != nil {
+		n += t.bytes()
+	}
+	if ib := g.inbox(); ib != nil {
+		n += ib.bytes
+	}
+	return n
+}
+
+// measure accounts for a change in the memory of a grain.
+func (r *residents) measure(g *grain) {
+	if g.is(dropped) {
+		return
+	}
+	n, was := uint32(g.bytes()), &r.bytes.each[g.ringIndex]
+	r.bytes.total += int64(n) - int64(*was)
+	*was = n
+}
+
+// publishBytes adds the shard's bytes to the node's budget, if they have changed by at least the
+// given amount.
+func (r *residents) publishBytes(granule int64) {
+	s, b := r.shard, &r.bytes
+	if change := b.total - b.published; change != 0 && max(change, -change) >= granule {
+		s.rt.budget.used.Add(change)
+		b.published = b.total
+	}
+	publishCount(&s.counts.bytes, b.total)
+}
+
+// trimBytes evicts grains if the node is short of memory and the shard has more than its share.
+//
+// A single large grain can exceed that share. So that a grain in constant use is not evicted and
+// loaded again all the time, the hand starts only one lap per tick of the sweeper, unless the budget
+// is exhausted.
+func (r *residents) trimBytes() (evicted int) {
+	s, b := r.shard, &r.bytes
+	budget := &s.rt.budget
+	r.publishBytes(budget.granule)
+	excess, urgent := budget.excess(b.total)
+	if excess <= 0 {
+		return 0
+	}
+	target, tick := b.total-excess, s.rt.ticks.Load()
+	for n := min(64+2*int(excess/grainBytes), 2*len(r.ring)); n > 0 && b.total > target && len(r.ring) > 0; n-- {
+		if r.hand >= len(r.ring) {
+			if b.lapped == tick && !urgent {
+				break
+			}
+			b.lapped = tick
+		}
+		evicted += r.visit(s.now())
+	}
+	r.publishBytes(0)
+	return evicted
+}
+
+// overBudget reports whether the shard should evict grains. Any goroutine may call it.
+func (s *shard) overBudget() bool {
+	excess, _ := s.rt.budget.excess(s.counts.bytes.Load())
+	return excess > 0 || s.counts.resident.Load() > int64(s.rt.budget.grainsPerShard())
+}
