@@ -438,8 +438,8 @@ func (*local) Begin() {}
 // Proven implements op.CommandRunner.
 func (*local) Proven() bool { return true }
 
-// Run implements op.CommandRunner. It runs adds, once per sequence number, and defers all other
-// commands.
+// Run implements op.CommandRunner. It runs adds, once per sequence number or idempotency key, and
+// defers all other commands.
 func (l *local) Run(c *op.Commands) (bool, error) {
 	w, shard, number := l.node.testCluster, c.Origin.Shard, c.Session.Number
 	w.mu.Lock()
@@ -450,14 +450,17 @@ func (l *local) Run(c *op.Commands) (bool, error) {
 		return true, nil
 	}
 	for place, request := range c.Requests {
-		op := &handles.Operation{Method: c.Method(place), Request: &quernv1.CounterServiceAddRequest{}, Reply: &quernv1.CounterServiceAddResponse{}}
+		add := new(quernv1.CounterServiceAddRequest)
+		op := &handles.Operation{Method: c.Method(place), Request: add, Reply: &quernv1.CounterServiceAddResponse{}}
 		if op.Method.Write && c.Numbered() {
 			op.Session = handles.Session{ID: c.Session.ID, Number: number}
 			number++
 		}
 		var at int
 		c.Replies, at = wire.BeginReply(c.Replies)
-		if op.Method != handles.CounterAdd || proto.Unmarshal(request, op.Request) != nil || w.apply(l.node, op) != nil {
+		err := proto.Unmarshal(request, add)
+		op.IdempotencyKey = add.GetIdempotencyKey()
+		if op.Method != handles.CounterAdd || err != nil || w.apply(l.node, op) != nil {
 			c.Left = append(c.Left, uint32(place))
 		} else {
 			c.Replies, _ = proto.MarshalOptions{}.MarshalAppend(c.Replies, op.Reply)
