@@ -27,6 +27,7 @@ type activation struct {
 	transactions transactions
 	outbox       outbox
 	mail         mail
+	collections  collections
 
 	owner *shard
 }
@@ -46,6 +47,7 @@ func (s *shard) replaceActivation() {
 	a.transactions.init(s)
 	a.outbox.init(s)
 	a.mail.init(s)
+	a.collections.init(s)
 	s.activation = a
 	s.published.Store(a)
 }

@@ -284,7 +284,7 @@ func (s *shard) commandsFrom(r *batchRun) {
 		before := found.size()
 		r.call.method = m.method.Procedure
 		g = found
-		g.begin()
+		s.begin(g, r.call)
 		if g.kind.detaches {
 			last = s.turnArg.Outside.Last()
 			r.call.command, r.call.running = m.request.Message, commandItem{g, r.next, number}
@@ -298,9 +298,10 @@ func (s *shard) commandsFrom(r *batchRun) {
 		if err != nil {
 			s.undo(g)
 			changed = false
-			if _, slow := err.(kind.Slow); slow { //nolint:errorlint // handlers return it bare
+			_, missed := err.(kind.Rerun)                    //nolint:errorlint // handlers return it bare
+			if _, slow := err.(kind.Slow); slow && !missed { //nolint:errorlint // as above
 				err = errSlow
-			} else if err == errInboxUnread || err == kind.ErrMail { //nolint:errorlint // as above
+			} else if missed || err == errInboxUnread || err == kind.ErrMail { //nolint:errorlint // as above
 				g = nil
 				m.reset()
 				r.deferToCaller(r.next)
@@ -389,6 +390,9 @@ func (s *shard) residentGrain(m *methodMessages, request []byte) *grain {
 	}
 	g := s.residents.lookup(index, key)
 	if g == nil || g.is(loading|quarantined) || g.is(busy) && m.method.Write || g.isDue(s) {
+		return nil
+	}
+	if g.is(keeps) && s.gate.full() { // each command can add megabytes to the commit
 		return nil
 	}
 	if !g.is(touched) { // avoid a needless write, which would invalidate the cache line on other processors

@@ -34,6 +34,7 @@
 //	sessions*.go      the results of numbered operations
 //	dedup*.go         the results of operations with idempotency keys
 //	guard*.go         fencing tokens
+//	collections*.go   tables and feeds, and the sweep of their deleted entries
 //	timers*.go        the timer table and its sweeps
 //	watches*.go       watchers and their events
 //
@@ -193,6 +194,14 @@
 // holds the due times of inboxes as well as expiry times, so an inbox in which nothing is due need
 // not stay in memory. If many timers are due at the same time, the shards take turns running their
 // timers; see timers_backlog.go. Messages are interleaved with calls and commits; see mail_pace.go.
+//
+// # Collections
+//
+// The tables and feeds of a grain are in internal/entries, whose documentation has the design. A
+// handler changes them in a private transaction, which finishTurn applies. Their heads are loaded,
+// evicted and rolled back with the grain, and their entries are cached within
+// Config.EntryCacheBytes. A handler that needs an entry that is not cached runs again like a slow
+// handler; see waits_slow.go.
 //
 // # Leases
 //

@@ -122,7 +122,7 @@ func (gt *gate) commitDue() bool {
 	}
 	switch {
 	case gt.inFlight || s.transitions.raisingLive():
-	case len(gt.dirtyGrains) == 0 && len(gt.deletions) == 0 && !gt.forced && !s.mail.changed():
+	case len(gt.dirtyGrains) == 0 && len(gt.deletions) == 0 && !gt.forced && !s.mail.changed() && !s.collections.changed():
 		gt.weight = 0 // An empty commit must not count as full, or no turn would ever start again.
 	case wasAsked || gt.full() || s.ownership.turnless():
 		return true

@@ -1,5 +1,7 @@
 package actors
 
+import "github.com/quern-io/quern/actors/internal/entries"
+
 // grain is a grain in memory: the state of one key, and the shard's bookkeeping for it. Only the
 // shard's turn may touch a grain.
 //
@@ -36,11 +38,13 @@ const (
 	quarantined
 	// busy means that a slow handler is running, so writes have to wait; see extra.slow.
 	busy
-	// mailOnly means that the grain is dirty only because its inbox has changed. The grain's state
-	// is not written again, and may not even be loaded.
+	// mailOnly means that the grain is dirty only because its inbox or its collections have
+	// changed. Its state is not written again, and may not even be loaded.
 	mailOnly
 	// awaited means that the grain is in parkedCalls.grains.
 	awaited
+	// keeps means that the grain's kind declares collections, or that the grain has some.
+	keeps
 )
 
 // extra holds the fields that few grains use.
@@ -58,6 +62,8 @@ type extra struct {
 	loadGuards, loadInbox bool
 	// inbox holds the waiting messages. It is nil if the grain has not dealt with any messages.
 	inbox *inbox
+	// collections holds the tables and feeds; see grain.collections.
+	collections *entries.Grain
 	// waiters holds the calls that wait for a wake-up, grouped by the name under which they wait.
 	// spare is an empty group that is kept for reuse.
 	waiters map[string]*waiters
@@ -94,7 +100,7 @@ func (g *grain) dedup() *dedupTable {
 func (g *grain) evictable(now int64) bool {
 	if g.flags&(loading|dirty|committing|quarantined|busy) != 0 ||
 		g.extra != nil && (g.extra.loadWaiters.n > 0 || g.extra.holds > 0 || g.extra.loadGuards || g.extra.loadInbox || len(g.extra.waiters) > 0 ||
-			g.extra.inbox != nil && g.extra.inbox.away > 0) {
+			g.extra.inbox != nil && g.extra.inbox.away > 0 || g.extra.collections.InUse()) {
 		return false
 	}
 	if g.kind.pins {
@@ -109,7 +115,7 @@ func (g *grain) evictable(now int64) bool {
 // tidy frees g.extra if it is empty.
 func (g *grain) tidy() {
 	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.loadWaiters.n == 0 && x.holds == 0 &&
-		!x.loadGuards && !x.loadInbox && len(x.waiters) == 0 && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 {
+		!x.loadGuards && !x.loadInbox && len(x.waiters) == 0 && x.lost == nil && x.slow == nil && x.busyCalls.n == 0 && x.collections == nil {
 		g.extra = nil
 	}
 }

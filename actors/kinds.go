@@ -3,6 +3,7 @@ package actors
 import (
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -18,9 +19,10 @@ const maxKindName = 200
 type kindInfo struct {
 	kind Kind
 
-	parks    bool // the kind's calls may wait for a wake-up
-	userCode bool // the kind's handlers are the user's code
-	plain    bool // the kind's calls never wait for a wake-up, and the kind is not a Composer
+	parks    bool // its calls may wait for a wake-up
+	userCode bool // its handlers are the user's code
+	plain    bool // its calls never wait for a wake-up, and it is not a Composer
+	keeps    bool // it declares collections
 
 	// Each of these fields holds the kind itself if the kind implements the field's interface, and
 	// is nil otherwise.
@@ -36,6 +38,9 @@ func newKindInfo(k Kind) kindInfo {
 	info.replayer, _ = k.(kind.Replayer)
 	_, info.parks = state.(Canceler)
 	_, info.userCode = state.(kind.Detacher)
+	if keeper, ok := k.(kind.Keeper); ok {
+		info.keeps = len(keeper.Collections()) > 0
+	}
 	info.plain = !info.parks && info.composer == nil
 	return info
 }
@@ -89,6 +94,11 @@ func (r *Runtime) namesOf(name string) (names []string) {
 		}
 	}
 	return names
+}
+
+// keepsCollections reports whether any kind declares collections.
+func (r *Runtime) keepsCollections() bool {
+	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.keeps })
 }
 
 // gathers reports whether the kind is a Gatherer, whose commands consist of independent steps.

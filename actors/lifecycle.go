@@ -35,6 +35,7 @@ func (s *shard) encode(f *pendingCommit) error {
 	if err := cmp.Or(s.gate.encode(f), s.sessions.encode(f)); err != nil {
 		return err
 	}
+	s.collections.encode(f) // after the states, too, because it skips the grains that they have discarded
 	return cmp.Or(s.outbox.encode(f), s.mail.encode(f))
 }
 
@@ -80,6 +81,7 @@ func (s *shard) committed() {
 	s.timers.committed()
 	s.gate.committed()
 	s.dedup.committed()
+	s.collections.committed()
 	s.mail.committed()
 	s.outbox.committed()
 	s.watches.committed()
@@ -91,6 +93,7 @@ func (s *shard) committed() {
 func (s *shard) rollback(err error) {
 	s.gate.rollback(err)
 	s.dedup.rollback()
+	s.collections.rollback()
 	s.watches.rollback()
 	s.outbox.rollback()
 	s.mail.rollback()

@@ -77,6 +77,8 @@ func (r *Runtime) register(set *metrics.Set) error {
 	for _, name := range []string{"waiting_calls", "parked_calls"} { // the second name is deprecated
 		set.NewGauge(metricPrefix+name, func() float64 { return float64(r.parked.Load()) })
 	}
+	set.NewGauge(metricPrefix+"entry_cache_bytes", func() float64 { return float64(r.entryCache.Used()) })
+	set.NewGauge(metricPrefix+"entry_misses_total", func() float64 { return float64(r.entryCache.Misses()) })
 	set.NewGauge(metricPrefix+"commit_records_total", func() float64 { return float64(r.committer.counts.records.Load()) })
 	set.NewGauge(metricPrefix+"commits_not_done_total", func() float64 { return float64(r.committer.counts.failed.Load()) })
 	r.committer.counts.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")

@@ -185,6 +185,7 @@ func (o *ownership) activate(epoch uint64, lastTime int64) {
 	s.timers.start()
 	s.outbox.startLoad()
 	s.mail.start()
+	s.collections.start()
 	s.rt.log.Debug("serving shard", slog.Any("shard", s.id), slog.Uint64("epoch", epoch))
 	o.finishClaim()
 	s.resume(&o.held)

@@ -34,6 +34,7 @@ type kindGrains struct {
 	pins     bool              // the states are Pinners
 	detaches bool              // the states are Detachers
 	sends    bool              // the grains send messages, so their inboxes are loaded with them
+	keeps    bool              // the kind declares collections, whose heads are loaded with the grains
 	behind   bool              // the warning about states from a newer version has been logged
 	topics   map[string]*topic // by key; topics outlive the eviction of their grains
 	kind     Kind
@@ -46,7 +47,7 @@ func (r *residents) init(s *shard) {
 	r.kinds = make([]kindGrains, len(s.rt.kinds))
 	for i, k := range s.rt.kinds {
 		undo := k.kind.New()
-		of := kindGrains{kind: k.kind, grains: make(map[string]*grain), undo: undo}
+		of := kindGrains{kind: k.kind, grains: make(map[string]*grain), undo: undo, keeps: k.keeps}
 		_, of.sized = undo.(Sizer)
 		_, of.undoes = undo.(Undoer)
 		_, of.pins = undo.(Pinner)
@@ -62,6 +63,7 @@ func (r *residents) reset() {
 	for g := range r.all() {
 		if g.extra != nil {
 			s.ownership.holdAll(&g.extra.loadWaiters)
+			g.extra.collections.Close()
 		}
 	}
 	for i := range r.kinds {
@@ -144,6 +146,9 @@ func (r *residents) newGrain(k *kindGrains, key string) *grain {
 	if k.topics[key] != nil {
 		g.set(watched)
 	}
+	if k.keeps {
+		g.set(keeps)
+	}
 	k.grains[key] = g
 	r.add(g)
 	return g
@@ -205,6 +210,7 @@ func (r *residents) drop(g *grain) {
 	r.weight -= g.weight()
 	delete(g.kind.grains, g.key)
 	g.set(dropped)
+	g.collections().Close()
 	last := len(r.ring) - 1
 	moved, sizes := r.ring[last], r.bytes.each
 	r.bytes.total -= int64(sizes[g.ringIndex])
@@ -233,6 +239,9 @@ func (r *residents) encode(f *pendingCommit, g *grain) error {
 	start := len(f.arena)
 	f.arena = record.AppendStateKey(f.arena, g.kind.kind.Name(), g.key)
 	middle := len(f.arena)
+	if g.collections().HasEntries() {
+		f.arena = append(f.arena, kind.Mark...)
+	}
 	encoded, err := g.state.Append(f.arena)
 	if err != nil {
 		f.arena = f.arena[:start]

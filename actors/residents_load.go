@@ -31,6 +31,7 @@ type wanted struct {
 	// The loader sets the fields below.
 	state    []byte // nil if there is no record
 	marks    []byte // the guard record
+	heads    []byte // the record of its collections
 	messages []*message
 	err      error
 }
@@ -108,28 +109,31 @@ func (r *Runtime) read(ctx context.Context, shard uint32, items []wanted) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	states := record.NewStateKeys(len(items))
-	var guarded []int // indexes of the items that need guards; the guard keys follow the state keys in this order
-	for i, w := range items {
+	for _, w := range items {
 		states.Add(w.grain.kind.kind.Name(), w.grain.key)
-		if w.guards {
-			guarded = append(guarded, i)
-		}
 	}
 	keys := states.Keys
-	for _, i := range guarded {
-		keys = append(keys, record.AppendGuardKey(nil, items[i].grain.kind.kind.Name(), items[i].grain.key))
+	var others []*[]byte // where to put the records whose keys follow the state keys
+	for i := range items {
+		w := &items[i]
+		if w.guards {
+			keys, others = append(keys, record.AppendGuardKey(nil, w.grain.kind.kind.Name(), w.grain.key)), append(others, &w.marks)
+		}
+		if w.grain.kind.keeps {
+			keys, others = append(keys, record.AppendHeadsKey(nil, w.grain.kind.kind.Name(), w.grain.key)), append(others, &w.heads)
+		}
 	}
 	err := r.store.Read(ctx, shard, keys, func(i int, value []byte) {
 		if i < len(items) {
 			items[i].state = append([]byte{}, value...)
 		} else {
-			items[guarded[i-len(items)]].marks = append([]byte{}, value...)
+			*others[i-len(items)] = append([]byte{}, value...)
 		}
 	})
 	for i := range items {
 		if err != nil {
 			items[i].err = unreadable(err)
-		} else if items[i].inbox {
+		} else if items[i].err = r.readLateHeads(ctx, shard, &items[i]); items[i].err == nil && items[i].inbox {
 			items[i].err = r.readInbox(ctx, shard, &items[i])
 		}
 	}
@@ -194,6 +198,9 @@ func (r *residents) install(w *wanted) error {
 			if err != nil {
 				return undecodable(g, err)
 			}
+		}
+		if err := s.collections.install(g, w.heads); err != nil {
+			return err
 		}
 		g.timer = g.state.Due()
 		g.clear(loading)

@@ -17,6 +17,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 	pactor "github.com/asynkron/protoactor-go/actor"
 
+	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/handles"
@@ -29,6 +30,7 @@ import (
 const (
 	defaultResidentLimit = 1_000_000
 	defaultMemoryBudget  = 1 << 30
+	defaultEntryCache    = 64 << 20
 	defaultQueueLimit    = 8192
 	defaultWaitLimit     = 16384
 	defaultParkLimit     = 262_144
@@ -60,6 +62,9 @@ type Config struct {
 	// MemoryBudget limits the estimated bytes of those grains and of the cached entries of their
 	// collections in the same way. Zero means 1 GiB.
 	MemoryBudget int64
+	// EntryCacheBytes limits the memory for the cached entries of tables and feeds, across all
+	// shards. Entries that are not durable yet stay in memory regardless. Zero means 64 MiB.
+	EntryCacheBytes int
 	// QueueLimit is the maximum number of calls per shard that have arrived but have not been
 	// examined yet. Further calls fail with OVERLOADED. Zero means 8,192.
 	QueueLimit int
@@ -143,6 +148,7 @@ func (c Config) withDefaults() (Config, error) {
 		zero  int
 	}{
 		{"ResidentLimit", &c.ResidentLimit, defaultResidentLimit},
+		{"EntryCacheBytes", &c.EntryCacheBytes, defaultEntryCache},
 		{"QueueLimit", &c.QueueLimit, defaultQueueLimit},
 		{"WaitLimit", &c.WaitLimit, defaultWaitLimit},
 		{"ParkLimit", &c.ParkLimit, defaultParkLimit},
@@ -199,6 +205,8 @@ type Runtime struct {
 
 	budget          budget
 	calls           callPool
+	entryCache      entries.Cache
+	entryReads      chan struct{} // see entries.Config.Reads
 	activity        activity
 	methodCaches    sync.Pool // holds *methodCache
 	loads           sync.Pool // holds *loadList
@@ -252,6 +260,8 @@ func New(cfg Config) (*Runtime, error) {
 	shards := int(info.Shards)
 	r.process = rand.Text()
 	r.budget.init(&cfg, shards)
+	r.entryReads = make(chan struct{}, loaderWorkers)
+	r.entryCache.SetLimit(int64(cfg.EntryCacheBytes))
 	r.committer.store, r.committer.activity = cfg.Store, &r.activity
 	r.calls.activity, r.activity.kinds = &r.activity, r.kinds
 	if !r.gated {

@@ -146,6 +146,7 @@ func (s *shard) endBatch() {
 	s.outbox.send()
 	s.gate.unstall()
 	s.timers.nextPage()
+	s.collections.continueSweep()
 	if s.ownership.leased() {
 		s.replies.release()
 	}
@@ -172,6 +173,9 @@ func (s *shard) tick(now time.Time) {
 	}
 	if s.overBudget() {
 		a.post(a.residents.trim)
+	}
+	if a.collections.retryDue() {
+		a.post(a.collections.retry)
 	}
 	s.watchdog.check(now)
 	if a.waits.overdue(elapsed) {
@@ -368,5 +372,6 @@ func (s *shard) quiet() bool {
 // inProgress reports whether the shard has work that will continue without further calls. The
 // result is valid only after endBatch has started the requested commits and loads.
 func (s *shard) inProgress() bool {
-	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.busy() || s.outbox.busy() || s.mail.busy()
+	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.busy() || s.outbox.busy() || s.mail.busy() ||
+		s.collections.busy()
 }

@@ -61,7 +61,7 @@ func (s *shard) turn(g *grain, c *call) {
 	if c.guard != nil && err == nil {
 		changed = s.guards.note(g, c.guard) || changed
 	}
-	c.wrote = changed || c.idempotencyKey != "" || c.client != nil || len(s.turnArg.Sent) > 0
+	c.wrote = changed || c.idempotencyKey != "" || c.client != nil || len(s.turnArg.Sent) > 0 || s.collections.written(g)
 	s.finishTurn(g, changed, before)
 	s.gate.answer(g, flags, c, err)
 }
@@ -79,17 +79,17 @@ func (s *shard) plainTurn(g *grain, c *call) {
 	if err != nil && s.hasToWait(g, c, err, before, changed, false) {
 		return
 	}
-	c.wrote = changed || len(s.turnArg.Sent) > 0
+	c.wrote = changed || len(s.turnArg.Sent) > 0 || s.collections.written(g)
 	behind := s.finishTurn(g, changed, before)
 	if behind == nil || !s.rt.dispatcher.hold(behind, c) {
 		s.gate.answer(g, 0, c, err)
 	}
 }
 
-// finishTurn applies the effects of a handler: it marks the grain dirty if the state has changed,
-// sends the handler's messages, and resumes the calls that the handler has woken. The argument
-// before is the size that the state had before the turn. If a message joined a local queue that is
-// backed up, finishTurn returns that queue.
+// finishTurn applies the effects of a handler: it marks the grain dirty if it has changed, updates
+// its collections, sends its messages, and resumes the calls that it has woken. The argument before
+// is the size that the state had before the turn. If a message joined a local queue that is backed
+// up, finishTurn returns that queue.
 func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQueue) {
 	if finished := s.turnArg.Finished; finished != nil {
 		s.turnArg.Finished = nil
@@ -97,6 +97,9 @@ func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQue
 	}
 	if changed {
 		s.gate.markChanged(g, before)
+	}
+	if g.is(keeps) {
+		s.collections.finish(g)
 	}
 	if len(s.turnArg.Sent) > 0 {
 		behind = s.mail.send(g)
@@ -162,7 +165,7 @@ func (s *shard) applyGuarded(g *grain, c *call, command proto.Message) (changed 
 // tells the state that its due time has passed. The turn with the nil command precedes the call's
 // own turn.
 func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, err error) {
-	g.begin()
+	s.begin(g, c)
 	returned, last := false, uint64(0)
 	if g.kind.detaches {
 		last = s.turnArg.Outside.Last()
@@ -179,9 +182,10 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 	}()
 	s.turnArg.Enter(g.key)
 	s.turnArg.ReadOnly = c.readOnly
-	if !c.plain || s.turnArg.Identity.Of != "" {
+	if !c.plain || s.turnArg.Identity.Of != "" || s.turnArg.Ended != nil {
 		if s.introduce(c); c.finished && c.slow.broken != nil {
 			returned = true
+			s.collections.undo()
 			return false, s.waits.slowFailed(g, c)
 		}
 	}
@@ -203,6 +207,16 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 	return changed, err
 }
 
+// begin starts the turn of a call.
+func (s *shard) begin(g *grain, c *call) {
+	g.begin()
+	if g.is(keeps) {
+		s.collections.begin(g, c)
+	} else if g.kind.detaches {
+		s.turnArg.Entries = nil
+	}
+}
+
 // begin saves the information that shard.undo needs to restore the state.
 func (g *grain) begin() {
 	if g.kind.undoes {
@@ -218,6 +232,7 @@ func (g *grain) begin() {
 func (s *shard) undo(g *grain) {
 	s.dropWoken()
 	s.dropSent()
+	s.collections.undo()
 	if g.kind.undoes {
 		if u, ok := g.state.(Undoer); ok {
 			u.Undo()

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -20,6 +21,10 @@ import (
 //
 // Like a reply, a slow handler can reveal the state that it sees to the outside world. The handler
 // therefore waits at the output gate, and starts only when that state is durable.
+//
+// An ordinary handler that has missed an entry of a collection runs again in the same way
+// ([kind.Rerun]). It reveals nothing, so it starts at once. If its call is a read, the grain does
+// not become busy.
 
 const (
 	// slowGrace is how long a handler may keep running after its context is done.
@@ -50,6 +55,7 @@ type slowCall struct { //nolint:errname // it stands in for an error, but is not
 	grain      *grain
 	handler    kind.Slow
 	inner      kind.SlowRun
+	entries    *entries.Tx // nil if the grain cannot have collections
 	activation *activation
 	index      int           // index in slowCalls.running, or -1
 	over       time.Duration // when the handler should have ended, as the time since clockOrigin
@@ -57,8 +63,9 @@ type slowCall struct { //nolint:errname // it stands in for an error, but is not
 	// state decides whether the handler's goroutine or the shard owns the call.
 	state    atomic.Uint32
 	search   deadlockSearch
-	awaited  bool // FinishHandlers waits for this handler
-	stopping bool // the handler's context was canceled because the node is stopping
+	rerun    bool // the handler is a kind.Rerun
+	awaited  bool // FinishHandlers waits for it
+	stopping bool // its context was canceled because the node is stopping
 }
 
 // brokenHandler describes a handler that panicked or ended its goroutine.
@@ -128,22 +135,32 @@ var errSlow = failure.New(failure.Slow, "the method has a slow handler; call it 
 // will see is durable.
 func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 	s := wt.shard
+	_, rerun := handler.(kind.Rerun) //nolint:errorlint // handlers return it bare
 	switch {
-	case c.short:
+	case c.short && !rerun:
 		c.complete(errSlow)
 		return
-	case wt.stopsSlow(c):
+	case wt.stopsSlow(c, rerun):
 		c.complete(errStopping)
 		return
 	}
-	r := &slowCall{shard: s, call: c, grain: g, handler: handler, activation: s.activation, index: -1}
+	r := &slowCall{shard: s, call: c, grain: g, handler: handler, activation: s.activation, index: -1, rerun: rerun}
 	c.plain, c.wrote, c.slow = false, false, r
 	if g.extra == nil {
 		g.extra, _ = s.rt.extras.Get().(*extra)
 	}
-	g.extras().slow = r
-	g.set(busy)
-	s.gate.answer(g, 0, c, r)
+	if r.entries = s.collections.fork(&r.slowContext, g, c.readOnly); r.entries != nil {
+		r.inner.Entries = r.entries
+	}
+	if !c.readOnly {
+		g.extras().slow = r
+		g.set(busy)
+	}
+	if rerun {
+		r.start()
+	} else {
+		s.gate.answer(g, 0, c, r)
+	}
 }
 
 // start starts the handler after it has passed the gate.
@@ -155,11 +172,11 @@ func (r *slowCall) start() {
 		s.ownership.hold(c)
 		return
 	}
-	if !s.ownership.is(serving) || s.waits.stopsSlow(c) {
+	if !s.ownership.is(serving) || s.waits.stopsSlow(c, r.rerun) {
 		c.complete(s.waits.refusedSlow())
 		return
 	}
-	if c.session.ID == "" && c.idempotencyKey == "" && c.identity.Of == "" {
+	if c.session.ID == "" && c.idempotencyKey == "" && c.identity.Of == "" && !r.rerun {
 		c.identity = s.numbers.newIdentity()
 	}
 	c.err, c.grain = nil, nil
@@ -280,6 +297,7 @@ func (wt *waits) leaveSlow(r *slowCall) {
 			wt.slow.await(-1)
 		}
 	}
+	r.entries.Close()
 	g := r.grain
 	if g.extra == nil || g.extra.slow != r {
 		return

@@ -76,6 +76,13 @@
 // tagged json:"-" are not stored. A rollback restores such a field if the field holds only
 // numbers, strings and times. A rollback sets any other such field to its zero value.
 //
+// # Collections
+//
+// A state is stored whole. Data that keeps growing belongs in a [Table], which is an ordered map,
+// or in a [Feed], which is an append-only log. Their entries are stored separately, and are
+// committed together with the turn. Declare them with [NewTable] and [NewFeed], and pass them to
+// [Kind.Keeps]. A handler that uses a collection may run more than once; only the last run counts.
+//
 // # Adding a field
 //
 // You can add a field to the state at any time. The field has its zero value in states that were

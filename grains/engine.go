@@ -16,6 +16,7 @@ var (
 	_ kind.Aliased   = (*machine[struct{}])(nil)
 	_ kind.Replayer  = (*machine[struct{}])(nil)
 	_ kind.Describer = (*machine[struct{}])(nil)
+	_ kind.Keeper    = (*machine[struct{}])(nil)
 	_ kind.Warner    = (*machine[struct{}])(nil)
 	_ kind.Opener    = (*state[struct{}])(nil)
 	_ kind.Detacher  = (*state[struct{}])(nil)
@@ -85,6 +86,9 @@ func (m *machine[S]) Warnings() []string {
 	all := slices.Clone(m.form.plan.Losses())
 	for _, h := range m.handlers {
 		all = append(all, h.losses...)
+	}
+	for _, c := range m.collections {
+		all = append(all, c.values.losses()...)
 	}
 	slices.Sort(all)
 	return slices.Compact(all)

@@ -94,7 +94,7 @@ func bind[S, T, Q, A any](m *method[Q, A], handle func(*S, T, Q) (A, error), fac
 	h.keeps = m.calls.in == nil || state.MayRetain(m.request.plan) || state.MayRetain(m.reply.plan)
 	if m.calls.in != nil {
 		h.direct = func(s *S, t *Turn, command, answer proto.Message) (bool, error) {
-			return handOver(m, handle, s, t, face, command, answer, h.keeps)
+			return handOver(m, handle, s, t, face, command, answer, h.keeps || len(t.access.kept) > 0) // a rerun needs the request unchanged
 		}
 	}
 	h.encoded = func(s *S, t *Turn, q *command, a *answer) error {

@@ -97,6 +97,7 @@ func (f *stateForm[S]) newMessage() func() proto.Message {
 
 // ToJSON implements kind.Transcriber.
 func (m *machine[S]) ToJSON(record []byte) ([]byte, bool) {
+	record, _ = kind.CutMark(record)
 	var e storev1.GrainState
 	if proto.Unmarshal(record, &e) != nil || len(e.ProtoReflect().GetUnknown()) > 0 {
 		return nil, false
@@ -108,24 +109,32 @@ func (m *machine[S]) ToJSON(record []byte) ([]byte, bool) {
 	if !known || of.empty == nil || of.typ != e.GetType() {
 		return nil, false
 	}
-	stored := of.empty()
-	if proto.Unmarshal(e.GetState(), stored) != nil {
+	text, ok := messageToJSON(e.GetState(), of.empty)
+	if !ok {
+		return nil, false
+	}
+	record, err := proto.Marshal(&storev1.GrainState{Version: e.GetVersion(), State: text})
+	return record, err == nil
+}
+
+// messageToJSON converts an encoded message of the type that empty returns to JSON. It returns
+// false if the conversion would lose data.
+func messageToJSON(b []byte, empty func() proto.Message) (text []byte, ok bool) {
+	stored := empty()
+	if proto.Unmarshal(b, stored) != nil {
 		return nil, false
 	}
 	text, err := appendMessageJSON(nil, stored)
 	if err != nil {
 		return nil, false
 	}
-	read := of.empty() // check the round trip, because JSON drops unknown protobuf fields
+	read := empty() // check the round trip, because JSON drops unknown protobuf fields
 	if decodeMessageJSON(text, read, true) != nil {
 		return nil, false
 	}
 	before, _ := appendMessage(nil, stored)
-	if after, err := appendMessage(nil, read); err != nil || !bytes.Equal(before, after) {
-		return nil, false
-	}
-	record, err = proto.Marshal(&storev1.GrainState{Version: e.GetVersion(), State: text})
-	return record, err == nil
+	after, err := appendMessage(nil, read)
+	return text, err == nil && bytes.Equal(before, after)
 }
 
 // fromJSON converts an imported record into the format that the kind stores.

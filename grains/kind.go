@@ -21,6 +21,7 @@ import (
 type Kind struct {
 	name, stored Name
 	site         string
+	kept         []kept
 	build        func(*Kind) (kind.Kind, error)
 }
 
@@ -119,6 +120,7 @@ type machine[S any] struct {
 	handlers     []*handler[S]
 	refusals     []*refusal[S]
 	upgrades     []*upgrade[S]
+	collections  []*collection
 	version      uint32
 	form         stateForm[S]
 	shared       sharedState[S] // used by states that have not had a turn yet
@@ -152,6 +154,9 @@ func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {
 		default:
 			report(k.site, "a Part of %s is empty; create parts with OnWrite, OnRead, OnRefusal or Upgrade", k.name)
 		}
+	}
+	for _, c := range k.kept {
+		m.addCollection(c, report)
 	}
 	if len(m.handlers) == 0 {
 		report(k.site, "%s has no handlers; bind its methods with OnWrite and OnRead", k.name)

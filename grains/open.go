@@ -22,6 +22,12 @@ import (
 // undecoded. Decoding can run user code that may panic or hang, so decoding is left to the first
 // turn that needs the value; see Open.
 func (s *state[S]) Decode(record []byte) error {
+	if rest, marked := kind.CutMark(record); marked {
+		if record = rest; len(rest) == 0 {
+			s.clear()
+			return nil
+		}
+	}
 	if _, err := s.sharedState.envelope(record); isTooNew(err) {
 		return err
 	}
@@ -171,9 +177,13 @@ func checkType(stored, wanted uint32, as reflect.Type) error {
 	if stored == wanted {
 		return nil
 	}
-	holds := "JSON"
-	if stored != 0 {
-		holds = typeNamed(stored)
+	return failure.New(failure.Internal, "is stored as %s, but the kind's state type is %s", storedAs(stored), as.Name())
+}
+
+// storedAs describes the encoding of a value, given the hash of its type.
+func storedAs(hash uint32) string {
+	if hash == 0 {
+		return "JSON"
 	}
-	return failure.New(failure.Internal, "is stored as %s, but the kind's state type is %s", holds, as.Name())
+	return typeNamed(hash)
 }

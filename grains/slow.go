@@ -17,21 +17,22 @@ const SlowLimit = kind.SlowLimit
 
 // SlowTurn is passed to a slow handler, which is a write handler that may block on I/O or on other
 // grains. SlowTurn implements context.Context. The context is done when the caller's deadline
-// passes, when [SlowLimit] has elapsed, when the node loses the grain's shard, or when a closing
-// node cannot wait any longer.
+// passes, when [SlowLimit] has elapsed, when the node loses the grain's shard, when a closing node
+// cannot wait any longer, or when a method of a [Table] or a [Feed] has failed.
 //
 // The handler works on a copy of the state, which replaces the grain's state if the handler
 // returns no error. Until the handler returns, other writes to the grain wait, and reads see the
-// previous state.
+// previous state and collections.
 //
-// The methods of SlowTurn, and calls to [WriteMethod.Send] with a SlowTurn, are safe for
-// concurrent use. The handler must wait for any goroutines that it starts, because messages that
-// those goroutines send after the handler has returned are dropped.
+// The methods of SlowTurn, and the methods of messages and collections that take it, are safe for
+// concurrent use. The handler must wait for any goroutines that it starts, because the messages
+// and changes that they make after it has returned are dropped.
 type SlowTurn struct {
 	Turn
 
-	ctx     context.Context        //nolint:containedctx // a SlowTurn is the handler's context
-	callers []*quernv1.GrainCaller // the handlers that are waiting for this handler
+	ctx     context.Context //nolint:containedctx // a SlowTurn is the handler's context
+	sharing slowAccess
+	callers []*quernv1.GrainCaller // the handlers that are waiting for this one
 	run     *kind.SlowRun
 
 	mu     sync.Mutex     // guards Turn's effects and the fields below
@@ -63,12 +64,14 @@ type slowCall[S, Q, A any] struct { //nolint:errname // it is returned as an err
 	out     A
 	effects effects // the turn's effects at the moment when the handler returned
 	err     error
+	failed  error // the error of turn's access when the handler returned
 }
 
-// ended is a slowCall that has run, with the request and reply types erased.
+// ended is a slowCall or a rerun that has run, with the request and reply types erased.
 type ended[S any] interface {
 	kind.Slow
-	// finish fills in the reply, and returns the handler's resulting state and effects.
+	// finish fills in the reply, and returns the handler's resulting state and effects. They are
+	// nil if the handler is a read.
 	finish(t *kind.Turn, reply proto.Message) (*state[S], *effects, error)
 }
 
@@ -84,8 +87,7 @@ func bindSlow[S, Q, A any](m *method[Q, A], handle func(*S, *SlowTurn, Q) (A, er
 		if err := shared.copy(&c.state, s); err != nil {
 			return err
 		}
-		c.turn.of, c.turn.key, c.turn.turn = string(shared.name), t.Key(), t
-		c.turn.effects.begin(t, string(shared.stored))
+		shared.enter(&c.turn.Turn, t)
 		c.turn.shared = &c.turn.mu
 		return c
 	}
@@ -121,20 +123,37 @@ func (c *slowCall[S, Q, A]) Error() string { return "grains: " + c.of.String() +
 
 // Run implements kind.Slow.
 func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
+	cancel := context.CancelCauseFunc(func(error) {})
+	if run.Entries != nil {
+		ctx, cancel = context.WithCancelCause(ctx)
+	}
+	defer cancel(nil)
 	c.turn.ctx, c.turn.run, c.turn.identity = ctx, run, run.Identity //nolint:fatcontext // Run is called only once
+	a := &c.turn.access
+	a.entries, a.cold, a.slow, c.turn.sharing.cancel = run.Entries, false, &c.turn.sharing, cancel
+	defer func() {
+		a.lock()
+		defer a.unlock()
+		if c.failed, a.entries = a.failed, nil; c.failed != nil {
+			_ = recover() // a panic is probably a consequence of the empty results
+		}
+	}()
 	c.out, c.err = c.handle(&c.state.value, &c.turn, c.in)
 	c.turn.lock()
 	defer c.turn.unlock()
 	c.effects, c.turn.sent = c.turn.effects, nil // goroutines that outlive the handler must not share the effects
 }
 
-// Failed reports whether the handler returned an error. Failed must be called after Run.
-func (c *slowCall[S, Q, A]) Failed() bool { return c.err != nil }
+// Failed reports whether the handler returned an error. It must be called after Run.
+func (c *slowCall[S, Q, A]) Failed() bool { return c.err != nil || c.failed != nil }
 
 // finish implements ended.
 func (c *slowCall[S, Q, A]) finish(t *kind.Turn, to proto.Message) (*state[S], *effects, error) { //nolint:unused // called through a generic interface
 	if t.Decoded != nil {
 		t.Decoded(c.in)
+	}
+	if c.failed != nil {
+		return nil, nil, c.failed
 	}
 	if c.err != nil {
 		if err := refused(c.of, c.err); err != nil {
@@ -154,17 +173,17 @@ func (c *slowCall[S, Q, A]) finish(t *kind.Turn, to proto.Message) (*state[S], *
 	return &c.state, &c.effects, c.of.writeReply(a, c.out, c.as)
 }
 
-// end applies the result of a slow handler to the state.
+// end applies the result of a handler that has run off the shard to the state.
 func (s *state[S]) end(t *kind.Turn, reply proto.Message) (changed bool, err error) {
 	c, ok := t.Ended.(ended[S])
 	if !ok {
 		return false, failure.New(failure.Internal, "%T is not a handler of %s", t.Ended, s.sharedState.name)
 	}
-	if err := s.sharedState.remember(s); err != nil {
+	result, effects, err := c.finish(t, reply)
+	if err != nil || result == nil {
 		return false, err
 	}
-	result, effects, err := c.finish(t, reply)
-	if err != nil {
+	if err := s.sharedState.remember(s); err != nil {
 		return false, err
 	}
 	s.take(result)

@@ -157,7 +157,7 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 		return false, err
 	}
 	switch {
-	case m.slow != nil && t.Ended != nil:
+	case t.Ended != nil:
 		return s.end(t, reply)
 	case m.slow != nil:
 		return false, m.slow(s, t, request)
@@ -166,8 +166,12 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 			return false, err
 		}
 	}
-	seen := face(t, h.name, h.stored)
-	if err := m.run(s, seen, request, reply); err != nil || !m.write {
+	seen := h.face(t)
+	err = seen.attempt(func() error { return m.run(s, seen, request, reply) })
+	if err == kind.ErrMiss { //nolint:errorlint // attempt returns it bare
+		return false, s.runAgain(t, request, m.write, m.encoded)
+	}
+	if err != nil || !m.write {
 		return false, err
 	}
 	return s.finish(t, &seen.effects)
@@ -205,7 +209,7 @@ func (s *state[S]) deleteUnreadable(t *kind.Turn, a *answer) (changed bool, err 
 	if a != nil {
 		a.Reply, a.Encoding = append(a.Reply[:0], "{}"...), asJSON
 	}
-	seen := face(t, h.name, h.stored)
+	seen := h.face(t)
 	seen.Delete()
 	return s.finish(t, &seen.effects)
 }
@@ -217,6 +221,9 @@ func (s *state[S]) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	}
 	if e.deleted {
 		s.clear()
+		if t.Entries != nil {
+			t.Entries.ClearAll()
+		}
 		t.Sent = append(t.Sent, kind.Message{Cancel: true})
 		e.sent = slices.DeleteFunc(e.sent, func(m kind.Message) bool { return m.Due != 0 })
 	}
@@ -237,11 +244,18 @@ func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, 
 	if err := cmp.Or(r.checkMembers(q), s.Open(t)); err != nil {
 		return false, err
 	}
+	if t.Ended != nil {
+		return s.end(t, new(answer))
+	}
 	if err := h.remember(s); err != nil {
 		return false, err
 	}
-	seen := face(t, h.name, h.stored)
-	if err := r.run(&s.value, seen, q, t.Returned); err != nil {
+	seen, back := h.face(t), t.Returned
+	err = seen.attempt(func() error { return r.run(&s.value, seen, q, back) })
+	if err == kind.ErrMiss { //nolint:errorlint // as in Apply
+		return false, s.runAgain(t, q, true, func(s *S, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
+	}
+	if err != nil {
 		return false, err
 	}
 	return s.finish(t, &seen.effects)

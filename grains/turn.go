@@ -13,7 +13,8 @@ import (
 type View struct {
 	of, key string
 	turn    *kind.Turn
-	call    uint64 // see kind.Outside
+	call    uint64 // see kind.Outside; 0 unless the handler is running on the shard
+	access  access
 }
 
 // Key returns the grain's key.
@@ -42,6 +43,7 @@ type Turn struct {
 
 // AnyTurn is a [*Turn] or a [*SlowTurn].
 type AnyTurn interface {
+	Reader
 	Key() string
 	Now() time.Time
 	Log() *slog.Logger
@@ -92,9 +94,9 @@ func (e *effects) begin(t *kind.Turn, stored string) {
 }
 
 // Delete deletes the grain if the handler returns no error, regardless of what the state contains
-// at that point. Delete also cancels all of the grain's reminders, including those that are
-// already due and those that this turn has set. Messages that were sent without [After] or [At]
-// are still delivered.
+// at that point. It empties the grain's tables and feeds. It cancels all of the grain's reminders,
+// including those that are already due and those that this turn has set. Messages that were sent
+// without [After] or [At] are still delivered.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()
@@ -138,17 +140,24 @@ func (t *Turn) Due() time.Time {
 	return time.UnixMilli(t.due)
 }
 
-// face returns the Turn that is passed to handlers. Each shard reuses a single Turn, because a
-// shard runs one turn at a time.
-func face(t *kind.Turn, of, stored Name) *Turn {
+// face returns the Turn that is passed to handlers. Each shard reuses a single Turn, because it
+// runs one turn at a time.
+func (m *machine[S]) face(t *kind.Turn) *Turn {
 	seen, ok := t.Face.(*Turn)
 	if !ok {
 		seen = new(Turn)
 		t.Face = seen
 	}
-	seen.of, seen.key, seen.turn = string(of), t.Key(), t
-	seen.effects.begin(t, string(stored))
+	m.enter(seen, t)
 	return seen
+}
+
+// enter prepares seen for a handler of the kind.
+func (m *machine[S]) enter(seen *Turn, t *kind.Turn) {
+	seen.of, seen.key, seen.turn = string(m.name), t.Key(), t
+	seen.effects.begin(t, string(m.stored))
+	a := &seen.access
+	a.entries, a.kept, a.cold, a.failed = t.Entries, m.collections, t.Cold, nil
 }
 
 // begin and end bracket a call to a handler. If the handler does not return in time, the shard
@@ -161,7 +170,16 @@ func (t *Turn) begin() {
 }
 
 func (t *Turn) end() {
-	if out := t.turn.Outside; out != nil {
-		out.End(t.call)
+	t.leave()
+	if t.access.failed != nil { // the handler has recovered the panic that was meant to unwind it
+		t.access.check(nil)
+	}
+}
+
+// leave ends the call to a handler, unless it has already ended.
+func (t *Turn) leave() {
+	if t.call != 0 {
+		t.turn.Outside.End(t.call)
+		t.call = 0
 	}
 }

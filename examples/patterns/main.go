@@ -1,5 +1,6 @@
 // Command patterns is a node with the kinds of docs/patterns.md: transfers between accounts,
-// a saga with a timeout, periodic work, and a state whose type has changed.
+// a saga with a timeout, periodic work, and a state whose type has changed. It also has the chat
+// room of docs/grains.md.
 package main
 
 import (
@@ -15,5 +16,5 @@ func main() {
 		slog.InfoContext(ctx, "invoice", slog.String("id", id), slog.String("customer", customer), slog.Time("day", day))
 		return nil
 	}}
-	serve.Main(accounts, seats, bookings, subscriptions(billing), customers)
+	serve.Main(accounts, seats, bookings, subscriptions(billing), customers, rooms)
 }

@@ -24,6 +24,7 @@ type engine interface {
 	kind.Replayer
 	kind.Describer
 	kind.Warner
+	kind.Keeper
 }
 
 // watched wraps a kind and checks each of its turns.
@@ -121,9 +122,16 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	if !t.ReadOnly && !s.of.Reads(command.GetMethod()) {
 		s.before, s.call = before, command.GetMethod()+" of "+name
 	}
-	if ended, ok := t.Ended.(*twice); ok {
+	switch ended := t.Ended.(type) { //nolint:errorlint // the runtime does not wrap it
+	case *twice:
 		t.Ended = ended.Slow
+	case *watchedRead:
+		t.Ended = ended.Rerun
+		if change := difference(ended.before, show(ended.State())); change != "" {
+			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
+		}
 	}
+	t.Cold = true
 	changed, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
 	if first, ok := err.(failing); ok { //nolint:errorlint // Apply does not wrap it
 		_, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
@@ -137,10 +145,21 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
+	if again, ok := err.(kind.Rerun); ok && t.ReadOnly { //nolint:errorlint // as above
+		err = &watchedRead{again, show(again.State())}
+	}
 	if err != nil {
 		return false, err
 	}
 	return changed, s.reload(name, t)
+}
+
+// watchedRead is a read that runs again, on a copy of the state, after a miss. before is the JSON
+// of that copy before the run.
+type watchedRead struct { //nolint:errname // it is returned as an error but is not a failure
+	kind.Rerun
+
+	before []byte
 }
 
 // twice runs a slow handler twice, each time on its own copies of the state and the request, and
@@ -164,6 +183,9 @@ func (h *twice) Run(ctx context.Context, run *kind.SlowRun) {
 	if h.first.Run(ctx, run); h.first.Failed() || ctx.Err() != nil {
 		h.Slow = h.first
 		return
+	}
+	if run.Entries != nil {
+		run.Entries.Reset()
 	}
 	h.Slow.Run(ctx, run)
 }
@@ -190,7 +212,7 @@ func (s *state) reload(name string, t *kind.Turn) error {
 
 // show returns a state as JSON. It uses a separate turn, because the current turn may belong to an
 // OnRefusal handler.
-func show(g grain) []byte {
+func show(g kind.State) []byte {
 	var a quernv1.GrainReply
 	if _, err := g.Apply(kind.TurnAt("", 0), &quernv1.GrainCommand{Method: handles.GrainState}, &a); err != nil {
 		return strconv.AppendQuote(nil, err.Error())

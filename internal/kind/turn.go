@@ -35,6 +35,11 @@ type Turn struct {
 	Returned *Returned
 	// Ended is set if the turn adopts the result of a slow handler.
 	Ended Slow
+	// Entries holds the collections of the grain. It is valid only for a [Keeper], and is nil if the
+	// grain cannot have any.
+	Entries Entries
+	// Cold makes a handler miss even if its entries are in memory; see [ErrMiss]. Tests set it.
+	Cold bool
 	// Sent receives the messages that the turn sends, if the handler succeeds.
 	Sent []Message
 	// Finished, if the kind sets it, is called once the turn can no longer be undone, so that the
@@ -75,6 +80,12 @@ func NewTurn(s Shard) Turn { return Turn{shard: s} }
 // TurnAt returns a turn at a fixed time, for testing a kind without a runtime.
 func TurnAt(key string, now int64) *Turn {
 	return &Turn{key: key, shard: Shard{Now: func() int64 { return now }}}
+}
+
+// Detached returns a copy of the turn for a handler that runs off the shard. Such a handler may use
+// only the methods that a program's handlers can reach.
+func (t *Turn) Detached() Turn {
+	return Turn{ReadOnly: t.ReadOnly, Identity: t.Identity, Due: t.Due, Message: t.Message, shard: t.shard, key: t.key}
 }
 
 // Enter starts a turn of the grain with the given key.

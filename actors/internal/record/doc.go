@@ -8,6 +8,10 @@
 //	'g' name(kind) key              the fencing tokens that a grain has seen
 //	't' due class name(kind) key    a timer
 //	'm' name(kind) name(key) number a message in a grain's inbox
+//	'c' name(kind) key              the heads of a grain's collections
+//	'e' name(kind) name(key) generation key
+//	                                an entry of a collection
+//	'w' number                      a range of entries that waits for the sweep
 //	'x' shard number                a message in the outbox, addressed to that shard
 //	'y' shard                       the highest message number accepted from that shard
 //	'z'                             the time at which the grains were paused
@@ -16,6 +20,11 @@
 // or a time takes 8, all big-endian. Times are in Unix milliseconds. The class of a timer names the
 // table of the record that the timer is for: 's', 'o' or 'm'.
 //
-// The values are defined in proto/quern/store/v1/records.proto. Keys and values are a stored format
-// that released versions read, so their encodings must not change.
+// The record of a grain's heads is the byte 1, followed by name(collection), name(key type), the
+// generation, the length, the last sequence number and the version of each collection. The record
+// of a range is name(first key), followed by the key at which the range ends. Package
+// internal/kind defines the keys and the values of entries. All other values are defined in
+// proto/quern/store/v1/records.proto.
+//
+// Keys and values are a stored format that released versions read, so they must not change.
 package record

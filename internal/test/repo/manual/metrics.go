@@ -46,6 +46,8 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_memory_budget_bytes", "", "the limit for the grains in memory and the cached entries together"},
 	{"quern_shard_resident_sessions", "", "client sessions in memory"},
 	{"quern_shard_evicted_grains_total", "", "grains evicted from memory"},
+	{"quern_shard_entry_cache_bytes", "", "memory that holds entries of tables and feeds"},
+	{"quern_shard_entry_misses_total", "", "times that a handler waited for entries of a table or a feed to be read from the store"},
 	{"quern_shard_watchers", "", "open watches on the node's shards"},
 	{"quern_shard_watch_events_total", "", "events created for watches"},
 	{"quern_shard_idempotency_lookups_total", "", "idempotency keys that were looked up in the store, because they were repeats or their grain had just been loaded"},

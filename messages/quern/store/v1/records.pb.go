@@ -847,6 +847,10 @@ func (x *GuardMark) GetUsedAtMs() int64 {
 // GrainState is the state of one grain of a user-defined kind. A grain with an empty state has
 // no record. A reader rejects a record in which this message has an unknown field. Unknown
 // fields inside `state`, by contrast, are preserved.
+//
+// If the grain has entries in a table or a feed, its record starts with field 4, set to the varint
+// 1, and may have nothing else. That field is left undeclared, because it is removed before the
+// record is decoded.
 type GrainState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The version of the kind that wrote the record. It is one more than the highest version that

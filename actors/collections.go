@@ -1,0 +1,148 @@
+package actors
+
+import (
+	"context"
+
+	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// collections is the part that keeps the tables and feeds of grains; see package entries. The
+// heads of a grain's collections are loaded, evicted and rolled back with the grain.
+type collections struct {
+	shard   *shard
+	entries *entries.Shard
+	// own is the Tx that the turns on the shard reuse. current is the Tx of the latest turn of a
+	// grain that can have collections, or nil if that turn has ended.
+	own, current *entries.Tx
+	sweep        entrySweep
+}
+
+func (cs *collections) init(s *shard) {
+	rt := s.rt
+	cs.shard = s
+	cs.entries = entries.NewShard(entries.Config{
+		Cache: &rt.entryCache, Store: rt.store, ID: s.id, Reads: rt.entryReads, ReadTimeout: readTimeout, Next: s.numbers.next,
+		MayStore: func() error { return rt.cfg.UseFeature(FeatureCollections) },
+	})
+	cs.own = cs.entries.NewTx()
+}
+
+// collections returns the grain's collections, or nil if it has not had any since it was loaded.
+func (g *grain) collections() *entries.Grain {
+	if g.extra == nil {
+		return nil
+	}
+	return g.extra.collections
+}
+
+// of is like grain.collections, but never returns nil.
+func (cs *collections) of(g *grain) *entries.Grain {
+	x := g.extras()
+	if x.collections == nil {
+		x.collections = cs.entries.NewGrain(g.kind.kind.Name(), g.key, nil)
+	}
+	return x.collections
+}
+
+// install gives a grain that has just been read the collections that its record of heads
+// describes. It does so even if the kind no longer declares any, so that they can be deleted.
+func (cs *collections) install(g *grain, stored []byte) error {
+	heads, err := record.DecodeHeads(stored)
+	if err != nil {
+		return undecodable(g, err)
+	}
+	if heads != nil {
+		g.set(keeps)
+		g.extras().collections = cs.entries.NewGrain(g.kind.kind.Name(), g.key, heads)
+	}
+	return nil
+}
+
+// readLateHeads reads the heads of a grain whose state is marked although its kind declares no
+// collections.
+func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) error {
+	k := w.grain.kind
+	if _, marked := kind.CutMark(w.state); !marked || k.keeps || !k.detaches {
+		return nil
+	}
+	key := record.AppendHeadsKey(nil, k.kind.Name(), w.grain.key)
+	if err := r.store.Read(ctx, shard, [][]byte{key}, func(_ int, value []byte) { w.heads = append([]byte{}, value...) }); err != nil {
+		return unreadable(err)
+	}
+	return nil
+}
+
+// begin gives the turn that is starting access to the grain's collections. If the turn adopts the
+// result of a handler that ran off the shard, it continues with the changes of that handler.
+func (cs *collections) begin(g *grain, c *call) {
+	if c.finished {
+		cs.current = c.slow.entries
+	} else {
+		cs.current = cs.own
+		cs.own.Begin(g.collections(), g.kind.kind.Name(), g.key)
+	}
+	cs.shard.turnArg.Entries = cs.current
+}
+
+// fork returns the Tx for a handler that runs off the shard, or nil if the grain cannot have
+// collections.
+func (cs *collections) fork(ctx context.Context, g *grain, readOnly bool) *entries.Tx {
+	if !g.is(keeps) {
+		return nil
+	}
+	return cs.of(g).Fork(ctx, readOnly)
+}
+
+// undo discards the changes of the running turn.
+func (cs *collections) undo() { cs.current = nil }
+
+// abandon leaves the Tx of the running turn to a handler that does not return.
+func (cs *collections) abandon() { cs.own, cs.current = cs.entries.NewTx(), nil }
+
+// written reports whether the running turn of g has changed a collection.
+func (cs *collections) written(g *grain) bool {
+	return g.is(keeps) && cs.current != nil && cs.current.Changed()
+}
+
+// finish applies the changes of a turn that has succeeded. The state is written again only if its
+// mark changes, so the cost of an entry does not depend on the size of the state.
+func (cs *collections) finish(g *grain) {
+	s, tx, written := cs.shard, cs.current, cs.written(g)
+	if cs.current = nil; !written {
+		return
+	}
+	all := cs.of(g)
+	marked := all.HasEntries()
+	s.gate.charge(tx.Apply(all))
+	switch {
+	case marked != all.HasEntries():
+		s.gate.markDirty(g)
+	case !g.is(dirty):
+		s.gate.markDirty(g)
+		g.set(mailOnly)
+	}
+}
+
+// changed reports whether the next commit has records to write, even if no grain is dirty.
+func (cs *collections) changed() bool { return cs.entries.Changed() }
+
+// encode adds the changed entries and heads to the commit.
+func (cs *collections) encode(f *pendingCommit) {
+	var garbage bool
+	f.batch.Records, garbage = cs.entries.Encode(f.batch.Records)
+	cs.sweep.encoded(garbage)
+}
+
+// committed lets the entries of the commit be evicted, and the sweep continue.
+func (cs *collections) committed() {
+	cs.entries.Committed()
+	cs.sweep.committed()
+}
+
+// rollback discards the changes that are not durable. The gate has discarded their grains.
+func (cs *collections) rollback() {
+	cs.entries.Rollback()
+	cs.sweep.restart()
+}

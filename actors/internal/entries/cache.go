@@ -1,0 +1,93 @@
+package entries
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// Cache limits the memory of the pages of all shards. It may exceed its limit by the pages whose
+// changes are not durable yet. Its methods may be called concurrently.
+type Cache struct {
+	limit, used atomic.Int64 // in bytes
+	misses      atomic.Uint64
+
+	mu   sync.Mutex
+	hand *page // the next page to visit in the ring of all pages
+}
+
+// SetLimit sets the limit in bytes, and evicts the pages beyond it.
+func (c *Cache) SetLimit(bytes int64) {
+	c.limit.Store(bytes)
+	c.trim()
+}
+
+// Used returns the size of the cached pages in bytes.
+func (c *Cache) Used() int64 { return c.used.Load() }
+
+// Misses returns how often a handler has read entries from the store.
+func (c *Cache) Misses() uint64 { return c.misses.Load() }
+
+// add puts a page just behind the hand. Like remove and recharge, it requires the mutex of the
+// page's grain.
+func (c *Cache) add(p *page) {
+	c.recharge(p)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.hand == nil {
+		c.hand, p.prev, p.next = p, p, p
+		return
+	}
+	p.prev, p.next = c.hand.prev, c.hand
+	p.prev.next, p.next.prev = p, p
+}
+
+func (c *Cache) remove(p *page) {
+	c.used.Add(-int64(p.charged))
+	p.charged = 0
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case p.next == p:
+		c.hand = nil
+	case c.hand == p:
+		c.hand = p.next
+	}
+	p.prev.next, p.next.prev = p.next, p.prev
+	p.prev, p.next = nil, nil
+}
+
+// recharge accounts for a change in the size of a page.
+func (c *Cache) recharge(p *page) {
+	if size := p.size(); size != p.charged {
+		c.used.Add(int64(size - p.charged))
+		p.charged = size
+	}
+}
+
+// maxPinned is the number of pages that cannot be evicted after which trim gives up.
+const maxPinned = 32
+
+// trim evicts pages until the cache is within its limit. The caller must not hold the mutex of a
+// grain.
+func (c *Cache) trim() {
+	for pinned := 0; pinned < maxPinned && c.used.Load() > c.limit.Load(); {
+		p := c.advance()
+		if p == nil {
+			return
+		}
+		if p.run.evict(p) {
+			pinned++
+		}
+	}
+}
+
+// advance moves the hand, and returns the page that it has passed, or nil if the cache is empty.
+func (c *Cache) advance() *page {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p := c.hand
+	if p != nil {
+		c.hand = p.next
+	}
+	return p
+}

@@ -1,0 +1,37 @@
+// Package entries keeps the tables and feeds of grains: it caches their entries, isolates the
+// changes of each turn, and produces the records that commits write. It is part of Quern's engine;
+// programs do not import it. It treats keys and values as opaque bytes.
+//
+// # Pages
+//
+// A collection is cached in pages. A page holds all entries of one range of keys, so it also proves
+// that the other keys in that range do not exist. The ranges between pages are gaps. One [Cache]
+// evicts the pages of all shards by the clock algorithm.
+//
+// Every change goes into a page, which cannot be evicted until the change is durable. For a gap,
+// the store is therefore always up to date.
+//
+// # Transactions
+//
+// A handler works on a [Tx], which holds its changes in a private overlay. A turn that succeeds
+// applies the overlay to the pages and to the [Shard]'s log, which the next commit writes. Undoing
+// a turn costs nothing. If a commit fails, the runtime discards the whole [Grain].
+//
+// The Tx of a turn fails with kind.ErrMiss when it reaches a gap. A fork is a Tx for a handler that
+// runs off the shard, and reads gaps from the store. The runtime holds back the grain's other
+// writes while a fork may write. A read-only fork is a snapshot instead: each turn that changes an
+// entry adds the previous value to the snapshot's overlay. The snapshot may thus use a page or the
+// store as they were at any time since it began.
+//
+// # The sweep
+//
+// Clearing a collection only ends its generation, and trimming a feed only shortens its length.
+// The same commit stores the range of keys that has become garbage. The sweep deletes such ranges
+// in the background, once no earlier fork is open.
+//
+// # Concurrency
+//
+// Only a shard's turn may use its Shard. The mutex of a Grain guards its heads, its pages and the
+// overlays of its forks. It is never held during I/O or while a program's code runs, and it is
+// acquired before the mutex of the Cache.
+package entries

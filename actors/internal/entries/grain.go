@@ -1,0 +1,72 @@
+package entries
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// Grain holds the collections of one resident grain. Only its shard's turn may call its methods.
+type Grain struct {
+	shard     *Shard
+	kind, key string
+	listed    bool // it is in Shard.changed
+
+	// mu guards the fields below. Only the shard's turn changes them, so it may read them without
+	// the mutex.
+	mu     sync.Mutex
+	heads  []record.Head
+	runs   []*run // indexed like heads; nil for an empty collection
+	forks  []*Tx
+	closed bool
+}
+
+// NewGrain returns the collections that have the given stored heads.
+func (s *Shard) NewGrain(kind, key string, heads []record.Head) *Grain {
+	g := &Grain{shard: s, kind: kind, key: key, heads: heads, runs: make([]*run, len(heads))}
+	for i := range heads {
+		if heads[i].Len > 0 {
+			g.runs[i] = g.newRun(heads[i].Generation)
+		}
+	}
+	return g
+}
+
+func (g *Grain) newRun(generation uint64) *run {
+	return &run{grain: g, ahead: firstAhead, prefix: record.AppendEntryPrefix(nil, g.kind, g.key, generation)}
+}
+
+// index returns the index of a collection's head, or -1 if it has none.
+func (g *Grain) index(name string) int {
+	for i := range g.heads {
+		if g.heads[i].Name == name {
+			return i
+		}
+	}
+	return -1
+}
+
+// HasEntries reports whether any collection has an entry. g may be nil.
+func (g *Grain) HasEntries() bool {
+	return g != nil && slices.ContainsFunc(g.runs, func(r *run) bool { return r != nil })
+}
+
+// InUse reports whether a handler is reading the collections off the shard. g may be nil.
+func (g *Grain) InUse() bool { return g != nil && len(g.forks) > 0 }
+
+// Close frees the pages of a grain that leaves memory, and discards its changes that no commit has
+// taken. Its forks fail from now on. g may be nil.
+func (g *Grain) Close() {
+	if g == nil {
+		return
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.closed = true
+	for _, r := range g.runs {
+		if r != nil {
+			r.drop(0, len(r.pages))
+		}
+	}
+}

@@ -1,0 +1,149 @@
+package entries
+
+import (
+	"bytes"
+	"context"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// side says which entries a miss reads, relative to its key.
+type side uint8
+
+const (
+	around side = iota
+	upward
+	downward
+)
+
+const (
+	// maxSeekAhead limits the number of entries that one miss of a long iteration reads.
+	maxSeekAhead = 512
+	// aheadBytes is the size that a miss allows for each entry. It reads fewer if they are larger.
+	aheadBytes = 512
+)
+
+// pageAt returns the page that covers key or, if the side is downward, the keys just below it. It
+// requires the grain's mutex, and reports whether it has released the mutex to read the store.
+func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
+	below := to == downward
+	if v.finger != nil && v.finger.covers(key, below) {
+		return v.finger, false, nil
+	}
+	i, covered := v.run.find(key, below)
+	switch {
+	case covered:
+		v.finger = v.run.pages[i]
+		v.finger.touched = true
+		return v.finger, false, nil
+	case v.tx.fork == nil:
+		return nil, false, kind.ErrMiss
+	}
+	pages, err := v.load(i, key, to)
+	if err != nil {
+		return nil, true, err
+	}
+	v.finger = pages[slices.IndexFunc(pages, func(p *page) bool { return p.covers(key, below) })]
+	return v.finger, true, nil
+}
+
+// load reads the entries near key in the gap before the page i, and caches them if possible.
+func (v *view) load(i int, key []byte, to side) ([]*page, error) {
+	r, s := v.run, v.tx.shard
+	lo, hi := v.bounds()
+	lo, hi = r.gap(i, lo, hi)
+	l := loader{shard: s, prefix: r.prefix, most: r.ahead}
+	r.ahead = min(2*r.ahead, maxAhead)
+	if to != around {
+		v.ahead = min(max(2*v.ahead, firstAhead), maxSeekAhead)
+		l.most = max(l.most, v.ahead)
+	}
+	forgotten := r.forgotten
+
+	v.tx.unlock()
+	s.Cache.misses.Add(1)
+	s.Cache.trim()
+	runtime.Gosched() // a long iteration must not keep a processor from the shards
+	pages, err := l.read(v.tx.fork.ctx, lo, key, hi, to)
+	v.tx.lock()
+
+	if closed := v.tx.usable(); closed != nil {
+		return nil, closed
+	}
+	if err != nil {
+		return nil, failure.Wrap(err, failure.StoreUnavailable, "the entries of %s could not be read from the store: %v", v.head.Name, err).After(time.Second)
+	}
+	r.install(pages, forgotten)
+	return pages, nil
+}
+
+// loader reads the entries for one miss.
+type loader struct {
+	shard  *Shard
+	prefix []byte
+	most   int  // the number of entries to read on each side
+	all    page // the entries that have been read
+}
+
+// read returns adjacent pages that cover one or both sides of key, within the range from lo to hi.
+func (l *loader) read(ctx context.Context, lo, key, hi []byte, to side) (pages []*page, err error) {
+	ctx, cancel := context.WithTimeout(ctx, l.shard.ReadTimeout)
+	defer cancel()
+	select {
+	case l.shard.Reads <- struct{}{}:
+		defer func() { <-l.shard.Reads }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	l.all.lo = bytes.Clone(key)
+	l.all.hi = l.all.lo
+	if to != upward && bytes.Compare(lo, key) < 0 {
+		l.all.lo = bytes.Clone(lo)
+		stop := func(next []byte) { l.all.lo = successor(next) }
+		if err := l.shard.Store.ScanBackward(ctx, l.shard.ID, l.storeKey(lo), l.storeKey(key), l.collect(stop)); err != nil {
+			return nil, err
+		}
+		slices.Reverse(l.all.slots)
+	}
+	if to != downward {
+		if l.all.hi = kind.KeyEnd; !bytes.Equal(hi, kind.KeyEnd) {
+			l.all.hi = bytes.Clone(hi)
+		}
+		stop := func(next []byte) { l.all.hi = bytes.Clone(next) }
+		if err := l.shard.Store.Scan(ctx, l.shard.ID, l.storeKey(key), l.storeKey(hi), l.collect(stop)); err != nil {
+			return nil, err
+		}
+	}
+	return l.all.cut(), nil
+}
+
+// storeKey converts a bound of a range to a key in the store.
+func (l *loader) storeKey(key []byte) []byte {
+	if bytes.Equal(key, kind.KeyEnd) {
+		return record.PrefixEnd(l.prefix)
+	}
+	return slices.Concat(l.prefix, key)
+}
+
+// collect returns the callback for the scan of one side. It takes at least one entry, and passes
+// the key of the first entry that it leaves out to stop.
+func (l *loader) collect(stop func(next []byte)) func(key, value []byte) bool {
+	n, size := 0, 0
+	return func(key, value []byte) bool {
+		key = key[len(l.prefix):]
+		if size += len(key) + len(value); n == l.most || n > 0 && size > l.most*aheadBytes {
+			stop(key)
+			return false
+		}
+		n++
+		p := &l.all
+		p.slots = append(p.slots, slot{uint32(len(p.data)), uint32(len(key)), uint32(len(value))})
+		p.data = append(append(p.data, key...), value...)
+		return true
+	}
+}

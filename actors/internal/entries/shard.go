@@ -1,0 +1,174 @@
+package entries
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/storage"
+)
+
+// Store is the part of a storage.Store from which entries are read.
+type Store interface {
+	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
+	ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
+}
+
+// Config connects a Shard to its runtime.
+type Config struct {
+	Cache *Cache
+	Store Store
+	// ID is the shard's number in the store.
+	ID uint32
+	// Reads holds an element for each miss that is reading the store. All shards share it, so its
+	// capacity bounds the memory of these reads. Further misses wait.
+	Reads chan struct{}
+	// ReadTimeout limits each read of the store.
+	ReadTimeout time.Duration
+	// Next returns a number that is higher than any that it has returned for this shard, even in
+	// another process. Only the shard's turn calls it.
+	Next func() uint64
+	// MayStore returns a *failure.Error if entries must not be stored now. It is called from any
+	// goroutine, before the first entry is added to an empty collection.
+	MayStore func() error
+}
+
+// Shard holds the uncommitted changes to the collections of one activation of a shard.
+type Shard struct {
+	Config
+
+	// commit is the number of the next commit, and durable is that of the latest one that has
+	// succeeded.
+	commit  uint64
+	durable atomic.Uint64
+
+	// log holds the records of the next commit, and changed lists the grains whose heads it writes.
+	log     []logged
+	changed []*Grain
+	// arena holds the keys and values in log, and spare holds those of the commit in flight.
+	arena, spare []byte
+	garbage      bool // log has a new range for the sweep
+
+	forks []*Tx // the open forks, oldest first
+}
+
+// logged is a record of the next commit.
+type logged struct {
+	storage.Record
+
+	grain *Grain // nil for a record of the sweep
+}
+
+// These are the largest buffers that are reused for another commit.
+const (
+	keptArena = 256 << 10
+	keptLog   = 2048
+)
+
+// NewShard returns a Shard without changes.
+func NewShard(cfg Config) *Shard { return &Shard{Config: cfg, commit: 1} }
+
+// Changed reports whether the next commit has records to write.
+func (s *Shard) Changed() bool { return len(s.log)+len(s.changed) > 0 }
+
+// add logs a record whose key is prefix followed by key, and returns its size in a commit.
+func (s *Shard) add(g *Grain, prefix, key []byte, c change) (size int) {
+	start := len(s.arena)
+	s.arena = append(append(s.arena, prefix...), key...)
+	middle := len(s.arena)
+	s.arena = append(s.arena, c.value...)
+	s.log = append(s.log, logged{s.cut(start, middle, !c.exists), g})
+	return record.Overhead + len(s.arena) - start
+}
+
+// cut returns the record whose key and value are the last bytes of the arena.
+func (s *Shard) cut(key, value int, remove bool) storage.Record {
+	end := len(s.arena)
+	return storage.Record{Key: s.arena[key:value:value], Value: s.arena[value:end:end], Delete: remove}
+}
+
+// discard logs a range of entries for the sweep, and returns the size of that record.
+func (s *Shard) discard(g *Grain, r record.Range) (size int) {
+	s.garbage = true
+	return s.add(g, record.AppendGarbageKey(nil, s.Next()), nil, change{value: record.AppendGarbage(nil, r), exists: true})
+}
+
+// Encode appends the changes to the records of a commit that is starting, and reports whether they
+// include new work for the sweep. The records are valid until the commit has ended.
+func (s *Shard) Encode(records []storage.Record) (_ []storage.Record, garbage bool) {
+	for i := range s.log {
+		if l := &s.log[i]; l.grain == nil || !l.grain.closed {
+			records = append(records, l.Record)
+		}
+	}
+	for _, g := range s.changed {
+		if g.listed = false; g.closed {
+			continue
+		}
+		start := len(s.arena)
+		s.arena = record.AppendHeadsKey(s.arena, g.kind, g.key)
+		middle := len(s.arena)
+		s.arena = record.AppendHeads(s.arena, g.heads)
+		records = append(records, s.cut(start, middle, middle == len(s.arena)))
+	}
+	garbage = s.garbage
+	s.arena, s.spare = s.spare, s.arena
+	s.commit++
+	s.Rollback()
+	return records, garbage
+}
+
+// Committed lets the pages that the commit in flight has written be evicted.
+func (s *Shard) Committed() {
+	s.durable.Store(s.commit - 1)
+	s.Cache.trim()
+}
+
+// Rollback empties the log. The caller must have closed the grains that have changes in it.
+func (s *Shard) Rollback() {
+	clear(s.log)
+	clear(s.changed)
+	s.log, s.changed, s.arena, s.garbage = s.log[:0], s.changed[:0], s.arena[:0], false
+	if cap(s.log) > keptLog {
+		s.log = nil
+	}
+	if cap(s.arena) > keptArena {
+		s.arena = nil
+	}
+}
+
+// Fork returns a Tx for a handler that runs off the shard, until ctx ends. If readOnly is set, the
+// Tx is a snapshot. Otherwise no other Tx of the grain may be applied until the fork is closed.
+func (g *Grain) Fork(ctx context.Context, readOnly bool) *Tx {
+	s := g.shard
+	tx := &Tx{shard: s, grain: g, overhead: overhead(g.kind, g.key), fork: &fork{ctx: ctx, readOnly: readOnly, number: s.Next()}}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for i := range g.heads {
+		tx.open(g.heads[i].Name)
+	}
+	g.forks, s.forks = append(g.forks, tx), append(s.forks, tx)
+	return tx
+}
+
+// Close ends the reads of a fork, whose changes can still be applied. It may be called more than
+// once, and on a Tx that is nil or not a fork.
+func (tx *Tx) Close() {
+	if tx == nil || tx.fork == nil {
+		return
+	}
+	g, s := tx.grain, tx.shard
+	defer s.Cache.trim()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if i := slices.Index(g.forks, tx); i >= 0 {
+		j := slices.Index(s.forks, tx)
+		g.forks, s.forks = slices.Delete(g.forks, i, i+1), slices.Delete(s.forks, j, j+1)
+		tx.fork.err = errClosed
+	}
+}
+
+// holds reports whether the range of garbage with the given number may still be read.
+func (s *Shard) holds(number uint64) bool { return len(s.forks) > 0 && s.forks[0].fork.number < number }

@@ -1,0 +1,238 @@
+package entries
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// Tx holds the changes of one run of a handler. It implements kind.Entries.
+type Tx struct {
+	shard *Shard
+	grain *Grain // nil if the grain has never had a collection
+	fork  *fork  // nil if the handler runs on the shard
+	views []*view
+	// arena holds the keys and values in the overlays.
+	arena []byte
+	// written is the size of the changes, including overhead bytes for each.
+	written, overhead int
+}
+
+// fork is the state of a Tx whose handler runs off the shard.
+type fork struct {
+	ctx      context.Context //nolint:containedctx // the context of the handler, which reads without one
+	readOnly bool
+	number   uint64 // garbage with a higher number was discarded after the fork began
+	// The grain's mutex guards the fields below.
+	preserved int   // the size of the previous values in the overlays of a snapshot
+	err       error // why the fork can no longer read
+}
+
+var errClosed = failure.New(failure.StoreUnavailable, "the grain left memory while its handler was reading entries").After(20 * time.Millisecond)
+
+// keptTxArena is the largest buffer that a Tx reuses for the next turn.
+const keptTxArena = 16 << 10
+
+// overhead returns the bytes that each entry of a grain adds to a commit, apart from its own key
+// and value.
+func overhead(kind, key string) int { return record.Overhead + len(kind) + len(key) }
+
+// NewTx returns a Tx for the turns of the shard.
+func (s *Shard) NewTx() *Tx { return &Tx{shard: s} }
+
+// Begin prepares the Tx for a turn of the grain with the given kind and key. g is nil if the
+// grain has no collections yet.
+func (tx *Tx) Begin(g *Grain, kind, key string) {
+	if len(tx.views) > 0 {
+		tx.Reset()
+	}
+	tx.grain, tx.overhead = g, overhead(kind, key)
+}
+
+// Reset implements kind.Entries.
+func (tx *Tx) Reset() {
+	if tx.fork != nil && tx.fork.readOnly {
+		return
+	}
+	for _, v := range tx.views {
+		if tx.fork == nil {
+			v.reset(record.Head{}, nil)
+		} else {
+			v.reset(v.base, v.run)
+		}
+	}
+	if tx.fork == nil {
+		tx.views = tx.views[:0]
+	}
+	if tx.arena, tx.written = tx.arena[:0], 0; cap(tx.arena) > keptTxArena {
+		tx.arena = nil
+	}
+}
+
+// Changed reports whether the Tx has changes to apply.
+func (tx *Tx) Changed() bool {
+	for _, v := range tx.views {
+		if v.changed {
+			return true
+		}
+	}
+	return false
+}
+
+func (tx *Tx) lock() {
+	if tx.grain != nil {
+		tx.grain.mu.Lock()
+	}
+}
+
+func (tx *Tx) unlock() {
+	if tx.grain != nil {
+		tx.grain.mu.Unlock()
+	}
+}
+
+// usable returns an error if the Tx can no longer read. It requires the grain's mutex.
+func (tx *Tx) usable() error {
+	switch {
+	case tx.grain != nil && tx.grain.closed:
+		return errClosed
+	case tx.fork != nil:
+		return tx.fork.err
+	default:
+		return nil
+	}
+}
+
+// opened returns the view of a collection, or nil if the Tx has not used it yet.
+func (tx *Tx) opened(name string) *view {
+	for _, v := range tx.views {
+		if v.head.Name == name {
+			return v
+		}
+	}
+	return nil
+}
+
+// open adds the view of a collection as it is now. It requires the grain's mutex.
+func (tx *Tx) open(name string) *view {
+	if g := tx.grain; g != nil {
+		if i := g.index(name); i >= 0 {
+			return tx.addView(g.heads[i], g.runs[i])
+		}
+	}
+	return tx.addView(record.Head{Collection: kind.Collection{Name: name}}, nil)
+}
+
+// addView adds a view, reusing one from an earlier turn if possible.
+func (tx *Tx) addView(base record.Head, r *run) *view {
+	n := len(tx.views)
+	if n < cap(tx.views) && tx.views[:n+1][n] != nil {
+		tx.views = tx.views[:n+1]
+	} else {
+		tx.views = append(tx.views, &view{tx: tx})
+	}
+	tx.views[n].reset(base, r)
+	return tx.views[n]
+}
+
+// view returns the view of a collection.
+func (tx *Tx) view(name string) *view {
+	if v := tx.opened(name); v != nil {
+		return v
+	}
+	tx.lock()
+	defer tx.unlock()
+	if tx.fork != nil { // it has opened all collections that existed when it began
+		return tx.addView(record.Head{Collection: kind.Collection{Name: name}}, nil)
+	}
+	return tx.open(name)
+}
+
+// typed returns the view of a collection, unless it has entries with another type of key.
+func (tx *Tx) typed(c *kind.Collection) (*view, error) {
+	v := tx.view(c.Name)
+	if v.head.KeyType != c.KeyType {
+		if v.head.Len > 0 {
+			return nil, failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s of %s/%s is stored as %s, but is declared as %s; copy its entries to a collection with a new name",
+				c.Name, tx.grain.kind, tx.grain.key, describe(v.head.KeyType), describe(c.KeyType))
+		}
+		v.head.KeyType = c.KeyType
+	}
+	return v, nil
+}
+
+func describe(t kind.KeyType) string {
+	if t == "" {
+		return "a feed"
+	}
+	return "a table with keys of type (" + string(t) + ")"
+}
+
+// Table implements kind.Entries.
+func (tx *Tx) Table(c *kind.Collection) (kind.Table, error) { return tx.typed(c) }
+
+// Feed implements kind.Entries.
+func (tx *Tx) Feed(c *kind.Collection) (kind.Feed, error) { return tx.typed(c) }
+
+// Clear implements kind.Entries.
+func (tx *Tx) Clear(c *kind.Collection) { tx.view(c.Name).clear() }
+
+// ClearAll implements kind.Entries. Only the shard's turn may call it.
+func (tx *Tx) ClearAll() {
+	if g := tx.grain; g != nil {
+		for i := range g.heads {
+			tx.view(g.heads[i].Name)
+		}
+	}
+	for _, v := range tx.views {
+		v.clear()
+	}
+}
+
+// charge counts a change of the given size against the limit of the turn.
+func (tx *Tx) charge(name string, size int) error {
+	if tx.written += tx.overhead + size; tx.written > kind.MaxWritten {
+		return failure.New(failure.Limit, "the turn writes too much to %s and other collections: at least %d bytes, limit %d; divide the work among several turns",
+			name, tx.written, kind.MaxWritten)
+	}
+	return nil
+}
+
+// keep returns a copy of b that is valid until the Tx is reset.
+func (tx *Tx) keep(b []byte) []byte {
+	start := len(tx.arena)
+	tx.arena = append(tx.arena, b...)
+	return tx.arena[start:len(tx.arena):len(tx.arena)]
+}
+
+// A handler waits for up to featureWait until the cluster has recorded that it stores entries,
+// and checks every featurePoll.
+const (
+	featureWait = 2 * time.Second
+	featurePoll = 10 * time.Millisecond
+)
+
+// mayStore returns an error if entries must not be stored. The first use in a cluster has to wait
+// briefly, so it counts as a miss.
+func (tx *Tx) mayStore() error {
+	for waited := time.Duration(0); ; waited += featurePoll {
+		err := tx.shard.MayStore()
+		switch {
+		case err == nil || !errors.Is(err, failure.StoreUnavailable) || waited >= featureWait:
+			return err
+		case tx.fork == nil:
+			return kind.ErrMiss
+		}
+		timer := time.NewTimer(featurePoll)
+		select {
+		case <-timer.C:
+		case <-tx.fork.ctx.Done():
+			timer.Stop()
+			return err
+		}
+	}
+}

@@ -1,0 +1,314 @@
+package entries
+
+import (
+	"bytes"
+
+	"github.com/RaduBerinde/btreemap"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// view is one collection as a Tx sees it: the entries of run, overridden by those of overlay. It
+// implements kind.Table and kind.Feed.
+type view struct {
+	tx *Tx
+	// base is the head when the Tx opened the collection, and head includes the changes since.
+	base, head record.Head
+	run        *run                                 // nil if base is empty
+	overlay    *btreemap.BTreeMap[[]byte, override] // nil until it is needed
+	// cleared means that all entries of run have been removed at once.
+	cleared bool
+	changed bool
+	// finger is the page that was used last. It remains usable if it leaves the cache.
+	finger *page
+	// ahead is the number of entries that the next miss of a seek reads.
+	ahead int
+	// scratch holds encoded sequence numbers; see seqKey.
+	scratch [3][8]byte
+}
+
+// change is the value of an entry, or its absence.
+type change struct {
+	value  []byte
+	exists bool
+}
+
+// override is an element of an overlay.
+type override struct {
+	change
+
+	was change // the entry in the run; not set in a snapshot
+}
+
+// overlayDegree is the degree of an overlay's B-tree.
+const overlayDegree = 16
+
+func (v *view) reset(base record.Head, r *run) {
+	v.base, v.head, v.run, v.cleared, v.changed, v.finger, v.ahead = base, base, r, false, false, nil, 0
+	if v.overlay != nil {
+		v.overlay.Clear(true)
+	}
+}
+
+func (v *view) override(key []byte, o override) {
+	if v.overlay == nil {
+		v.overlay = btreemap.New[[]byte, override](overlayDegree, bytes.Compare)
+	}
+	v.overlay.ReplaceOrInsert(key, o)
+}
+
+func (v *view) overridden(key []byte) (o override, ok bool) {
+	if v.overlay != nil {
+		_, o, ok = v.overlay.Get(key)
+	}
+	return o, ok
+}
+
+// The elements of view.scratch.
+const (
+	scratchLo = iota
+	scratchHi
+	scratchKey
+)
+
+// seqKey returns the key of a feed's entry, in one of the scratch buffers.
+func (v *view) seqKey(buffer int, seq uint64) []byte {
+	return kind.AppendKeyUint(v.scratch[buffer][:0], seq)
+}
+
+// bounds returns the range of keys in which the view can see entries of its run.
+func (v *view) bounds() (lo, hi []byte) {
+	switch {
+	case v.run == nil || v.cleared:
+		return nil, nil
+	case v.base.IsFeed():
+		return v.seqKey(scratchLo, v.head.First()), v.seqKey(scratchHi, v.base.Last+1)
+	default:
+		return nil, kind.KeyEnd
+	}
+}
+
+// Len implements kind.Ordered.
+func (v *view) Len() uint64 { return v.head.Len }
+
+// Get implements kind.Table.
+func (v *view) Get(key []byte) (record []byte, ok bool, err error) {
+	o, err := v.lookup(key)
+	return o.value, o.exists, err
+}
+
+// lookup returns an entry as the view sees it, and as it is in the run.
+func (v *view) lookup(key []byte) (override, error) {
+	v.tx.lock()
+	defer v.tx.unlock()
+	if err := v.tx.usable(); err != nil {
+		return override{}, err
+	}
+	if o, ok := v.overridden(key); ok || v.run == nil || v.cleared || len(key) > kind.MaxEntryKey {
+		return o, nil
+	}
+	p, loaded, err := v.pageAt(key, around)
+	if err != nil {
+		return override{}, err
+	}
+	if loaded { // a snapshot's overlay may have grown in the meantime
+		if o, ok := v.overridden(key); ok {
+			return o, nil
+		}
+	}
+	var stored change
+	if i, found := p.search(key); found {
+		stored = change{p.value(i), true}
+	}
+	return override{stored, stored}, nil
+}
+
+// Put implements kind.Table.
+func (v *view) Put(key, record []byte) error { return v.write(key, change{record, true}) }
+
+// Delete implements kind.Table.
+func (v *view) Delete(key []byte) error { return v.write(key, change{}) }
+
+func (v *view) write(key []byte, c change) error {
+	o, err := v.lookup(key)
+	if err != nil || !o.exists && !c.exists {
+		return err
+	}
+	if err := v.set(key, c, o.was); err != nil {
+		return err
+	}
+	switch {
+	case !c.exists:
+		v.head.Len--
+	case !o.exists:
+		v.head.Len++
+	}
+	return nil
+}
+
+// set adds a change to the overlay. Only the handler uses the overlay of a Tx that can write, so
+// set does not need the grain's mutex.
+func (v *view) set(key []byte, c, was change) error {
+	tx := v.tx
+	if v.run == nil && !v.changed {
+		if err := tx.mayStore(); err != nil {
+			return err
+		}
+	}
+	if err := tx.charge(v.head.Name, len(key)+len(c.value)); err != nil {
+		return err
+	}
+	v.override(tx.keep(key), override{change{tx.keep(c.value), c.exists}, was})
+	v.changed = true
+	return nil
+}
+
+// clear removes all entries.
+func (v *view) clear() {
+	if v.head.Len == 0 {
+		return
+	}
+	v.head.Len, v.cleared, v.changed = 0, true, true
+	if v.overlay != nil {
+		v.overlay.Clear(true)
+	}
+}
+
+// Last implements kind.Feed.
+func (v *view) Last() uint64 { return v.head.Last }
+
+// Append implements kind.Feed.
+func (v *view) Append(record []byte) (seq uint64, err error) {
+	seq = v.head.Last + 1
+	if err := v.set(v.seqKey(scratchKey, seq), change{record, true}, change{}); err != nil {
+		return 0, err
+	}
+	v.head.Last, v.head.Len = seq, v.head.Len+1
+	return seq, nil
+}
+
+// Trim implements kind.Feed.
+func (v *view) Trim(keep uint64) {
+	if keep >= v.head.Len {
+		return
+	}
+	v.head.Len, v.changed = keep, true
+	if v.head.First() <= v.base.Last {
+		return
+	}
+	v.cleared = true
+	for first := v.seqKey(scratchKey, v.head.First()); v.overlay != nil; v.overlay.DeleteMin() {
+		if key, _, ok := v.overlay.Min(); !ok || bytes.Compare(key, first) >= 0 {
+			return
+		}
+	}
+}
+
+// Seek implements kind.Ordered.
+func (v *view) Seek(from []byte, to kind.Direction) (key, record []byte, ok bool, err error) {
+	v.tx.lock()
+	defer v.tx.unlock()
+	if err := v.tx.usable(); err != nil {
+		return nil, nil, false, err
+	}
+	for {
+		var stored entry
+		if to == kind.Below {
+			stored, err = v.storedBelow(from)
+		} else {
+			stored, err = v.storedAbove(from, to == kind.Above)
+		}
+		if err != nil {
+			return nil, nil, false, err
+		}
+		// The overlay is consulted last, because that of a snapshot grows during a miss.
+		found, hidden := v.nearest(from, to, stored)
+		if !hidden {
+			return found.key, found.value, found.exists, nil
+		}
+		if from = stored.key; to == kind.AtOrAbove {
+			to = kind.Above
+		}
+	}
+}
+
+// entry is the result of a seek.
+type entry struct {
+	change
+
+	key []byte
+}
+
+// nearest returns the first entry that the overlay has on the way from a key to stored, which is
+// the nearest entry of the run. If there is none, it returns stored, and reports whether the
+// overlay has deleted it.
+func (v *view) nearest(from []byte, to kind.Direction, stored entry) (found entry, hidden bool) {
+	if v.overlay == nil || v.overlay.Len() == 0 {
+		return stored, false
+	}
+	found = stored
+	visit := func(key []byte, o override) bool {
+		if o.exists {
+			found = entry{o.change, key}
+			return false
+		}
+		hidden = stored.exists && bytes.Equal(key, stored.key)
+		return !hidden
+	}
+	lower, upper := btreemap.Min[[]byte](), btreemap.Max[[]byte]()
+	if stored.exists {
+		lower, upper = btreemap.GE(stored.key), btreemap.LE(stored.key)
+	}
+	switch to {
+	case kind.AtOrAbove:
+		v.overlay.AscendFunc(btreemap.GE(from), upper, visit)
+	case kind.Above:
+		v.overlay.AscendFunc(btreemap.GT(from), upper, visit)
+	case kind.Below:
+		v.overlay.DescendFunc(btreemap.LT(from), lower, visit)
+	}
+	return found, hidden
+}
+
+// storedAbove returns the run's first entry at or above a key, or only above it if skip is set.
+func (v *view) storedAbove(key []byte, skip bool) (entry, error) {
+	lo, hi := v.bounds()
+	if bytes.Compare(key, lo) < 0 {
+		key, skip = lo, false
+	}
+	for bytes.Compare(key, hi) < 0 {
+		p, _, err := v.pageAt(key, upward)
+		if err != nil {
+			return entry{}, err
+		}
+		i, found := p.search(key)
+		if found && skip {
+			i++
+		}
+		if i < len(p.slots) {
+			return entry{change{p.value(i), bytes.Compare(p.key(i), hi) < 0}, p.key(i)}, nil
+		}
+		key, skip = p.hi, false
+	}
+	return entry{}, nil
+}
+
+// storedBelow returns the run's last entry below a key.
+func (v *view) storedBelow(key []byte) (entry, error) {
+	lo, hi := v.bounds()
+	if bytes.Compare(key, hi) > 0 {
+		key = hi
+	}
+	for bytes.Compare(key, lo) > 0 {
+		p, _, err := v.pageAt(key, downward)
+		if err != nil {
+			return entry{}, err
+		}
+		if i, _ := p.search(key); i > 0 {
+			return entry{change{p.value(i - 1), bytes.Compare(p.key(i-1), lo) >= 0}, p.key(i - 1)}, nil
+		}
+		key = p.lo
+	}
+	return entry{}, nil
+}

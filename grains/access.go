@@ -1,0 +1,189 @@
+package grains
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// Reader is a [*View], a [*Turn] or a [*SlowTurn]. Each of them can read the collections of its
+// grain.
+type Reader interface{ reader() *View }
+
+func (v *View) reader() *View { return v }
+
+// access is a handler's access to the collections of its grain.
+//
+// The methods of collections return no errors. After the first error, an ordinary handler is
+// unwound by a panic. A slow handler continues with empty results, and its context is canceled.
+// In both cases the error becomes the result of the turn, whatever the handler returns.
+type access struct {
+	entries kind.Entries // nil if the grain has none, or the slow handler has returned
+	kept    []*collection
+	cold    bool  // see kind.Turn.Cold
+	failed  error // the first error
+	// key and record are buffers for encoding one entry.
+	key, record []byte
+	slow        *slowAccess // nil for an ordinary handler
+}
+
+// slowAccess lets the goroutines of a slow handler share an access.
+type slowAccess struct {
+	// mu guards the access. It is not held while a program's code runs.
+	mu     sync.Mutex
+	cancel context.CancelCauseFunc
+}
+
+// keptRecord is the capacity of the largest buffer that is reused for the next entry.
+const keptRecord = 4 << 10
+
+// unwound is the value of the panic that unwinds an ordinary handler.
+type unwound struct{}
+
+// Error implements error, for the benefit of a handler that logs the panics that it recovers.
+func (unwound) Error() string {
+	return "grains: the turn was abandoned while it used a collection; this is not a bug"
+}
+
+func (a *access) lock() {
+	if a.slow != nil {
+		a.slow.mu.Lock()
+	}
+}
+
+func (a *access) unlock() {
+	if a.slow != nil {
+		a.slow.mu.Unlock()
+	}
+}
+
+// check records err if it is the first error, and reports whether the turn can continue. It
+// requires the lock.
+func (a *access) check(err error) bool {
+	if a.failed == nil {
+		if a.failed = err; err == nil {
+			return true
+		}
+	}
+	if a.slow == nil {
+		panic(unwound{}) //nolint:forbidigo // see access; Turn.attempt recovers it
+	}
+	a.slow.cancel(a.failed)
+	return false
+}
+
+// fail is like check for a caller that does not hold the lock.
+func (a *access) fail(err error) {
+	a.lock()
+	defer a.unlock()
+	a.check(err)
+}
+
+// buffer returns an empty buffer for encoding a value, which may run a program's code.
+func (a *access) buffer() []byte {
+	if a.slow != nil || cap(a.record) > keptRecord {
+		return nil
+	}
+	return a.record[:0]
+}
+
+// use reports whether the handler can use a collection. mayMiss is true if the operation could
+// need the store. use requires the lock.
+func (v *View) use(c *collection, mayMiss bool) bool {
+	a := &v.access
+	switch {
+	case c == nil:
+		return a.check(failure.New(failure.HandlerFailed, "a handler of %s used an empty collection; create collections with NewTable or NewFeed", v.of))
+	case !slices.Contains(a.kept, c):
+		return a.check(failure.New(failure.HandlerFailed, "%s does not keep the collection %s, which was declared at %s; pass it to Keeps", v.of, c, c.site))
+	case a.entries == nil:
+		return a.check(failure.New(failure.HandlerFailed, "%s was used outside a turn of its grain", c))
+	case mayMiss && a.cold:
+		return a.check(kind.ErrMiss)
+	default:
+		return a.check(nil)
+	}
+}
+
+// table opens a table, or returns nil if the turn has failed. It requires the lock.
+func (v *View) table(c *collection, mayMiss bool) kind.Table {
+	if v.use(c, mayMiss) {
+		if opened, err := v.access.entries.Table(&c.Collection); v.access.check(err) {
+			return opened
+		}
+	}
+	return nil
+}
+
+// feed is like table.
+func (v *View) feed(c *collection, mayMiss bool) kind.Feed {
+	if v.use(c, mayMiss) {
+		if opened, err := v.access.entries.Feed(&c.Collection); v.access.check(err) {
+			return opened
+		}
+	}
+	return nil
+}
+
+// seek returns the entry of a collection that is nearest to the key from in a direction.
+func (v *View) seek(c *collection, from []byte, to kind.Direction) (key, record []byte, ok bool) {
+	v.access.lock()
+	defer v.access.unlock()
+	var opened kind.Ordered
+	if c != nil && c.KeyType == "" {
+		opened = v.feed(c, true)
+	} else {
+		opened = v.table(c, true)
+	}
+	if opened == nil {
+		return nil, nil, false
+	}
+	key, record, ok, err := opened.Seek(from, to)
+	return key, record, v.access.check(err) && ok
+}
+
+// walk calls visit for the entries of a collection, starting with the one that seek returns, until
+// visit returns false. It holds no position in between, so visit may change the collection.
+func (v *View) walk(c *collection, from []byte, to kind.Direction, visit func(key, record []byte) bool) {
+	for {
+		key, record, ok := v.seek(c, from, to)
+		if !ok || !visit(key, record) {
+			return
+		}
+		if from = key; to == kind.AtOrAbove {
+			to = kind.Above
+		}
+	}
+}
+
+// unreadable fails the turn because an entry cannot be decoded.
+func (v *View) unreadable(c *collection, key []byte, err error) {
+	name, wrong := c.KeyType.ToJSON(key)
+	if wrong != nil {
+		name = hexKey(key)
+	}
+	if e, ok := err.(*failure.Error); ok && isTooNew(e) { //nolint:errorlint // a wrapped error comes from an upgrade
+		v.access.fail(failure.New(e.Reason, "entry %s of %s in %s/%s %s", name, c.Name, v.of, v.key, e.Message))
+		return
+	}
+	v.access.fail(failure.Wrap(kind.ErrUnreadable, failure.Internal, "entry %s of %s in %s/%s cannot be read: %s", name, c.Name, v.of, v.key, excerpt(err)))
+}
+
+// attempt calls run, which runs an ordinary handler, and returns its error. If the handler's
+// access to a collection has failed, attempt returns that error instead.
+func (t *Turn) attempt(run func() error) (err error) {
+	defer func() {
+		if t.access.failed == nil {
+			return
+		}
+		if lost, ok := recover().(kind.Lost); ok {
+			panic(lost) //nolint:forbidigo // the shard has abandoned the handler
+		}
+		t.leave()
+		err = t.access.failed
+	}()
+	return run()
+}

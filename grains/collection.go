@@ -1,0 +1,133 @@
+package grains
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// The limits of tables and feeds. A turn that exceeds one fails with LIMIT. The number of entries
+// is not limited.
+const (
+	// MaxEntryKeyBytes is the maximum size of the encoded key of a table's entry. An integer takes
+	// 8 bytes, and a string takes its length plus 2 bytes unless it is the last field.
+	MaxEntryKeyBytes = kind.MaxEntryKey
+	// MaxEntryBytes is the maximum size of the encoded value of an entry.
+	MaxEntryBytes = kind.MaxEntryValue
+	// MaxWrittenBytes is the maximum size of the entries that one turn puts, deletes and appends.
+	// Each counts with its key, its value, the grain's kind and key, and about 70 bytes.
+	MaxWrittenBytes = kind.MaxWritten
+)
+
+// Collection is a [Table] or a [Feed].
+type Collection interface{ collection() *collection }
+
+// Keeps declares the collections that each grain of the kind has. It returns k.
+func (k *Kind) Keeps(collections ...Collection) *Kind {
+	site := caller()
+	for _, c := range collections {
+		one := kept{site: site}
+		if c != nil {
+			one.collection = c.collection()
+		}
+		k.kept = append(k.kept, one)
+	}
+	return k
+}
+
+// kept is an argument of [Kind.Keeps].
+type kept struct {
+	*collection
+
+	site string
+}
+
+// collection is the declaration of a table or a feed, with its key and value types erased.
+type collection struct {
+	kind.Collection
+
+	of       Name
+	site     string
+	problems []string // validation errors for its types
+	values   transcoder
+}
+
+// transcoder converts the values of a collection for export and import; see kind.Keeper.
+type transcoder interface {
+	toJSON(e kind.Entry) (kind.Entry, bool)
+	fromJSON(e kind.Entry) (kind.Entry, error)
+	// losses lists the fields of the value type that JSON omits.
+	losses() []string
+}
+
+func (c *collection) String() string { return string(c.of) + "/" + c.Name }
+
+func (m *machine[S]) addCollection(c kept, report func(site, format string, args ...any)) {
+	if c.collection == nil {
+		report(c.site, "a collection of %s is empty; create collections with NewTable or NewFeed", m.name)
+		return
+	}
+	declared := c.collection.site
+	for _, problem := range c.problems {
+		report(declared, "%s: %s", c.collection, problem)
+	}
+	switch other := m.collection(c.Name); {
+	case other != nil:
+		report(c.site, "%s has two collections named %s; they are declared at %s and %s", m.name, c.Name, other.site, declared)
+	case c.of != m.name && c.of != m.stored:
+		report(c.site, "%s keeps %s, which was declared at %s for another kind", m.name, c.collection, declared)
+	case c.Name == "" || len(c.Name) > maxNameBytes || strings.ContainsFunc(c.Name, func(r rune) bool { return !wordRune(r) }):
+		report(declared, "collection name %q must consist of 1 to %d letters, digits and underscores", c.Name, maxNameBytes)
+	case m.find(c.Name) != nil: // both are addressed as kind/name
+		report(c.site, "%s has both a method and a collection named %s", m.name, c.Name)
+	}
+	m.collections = append(m.collections, c.collection)
+}
+
+// collection returns the collection with the given name, or nil if the kind has none.
+func (m *machine[S]) collection(name string) *collection {
+	if i := slices.IndexFunc(m.collections, func(c *collection) bool { return c.Name == name }); i >= 0 {
+		return m.collections[i]
+	}
+	return nil
+}
+
+// Collections implements kind.Keeper.
+func (m *machine[S]) Collections() (all []kind.Collection) {
+	for _, c := range m.collections {
+		all = append(all, c.Collection)
+	}
+	return all
+}
+
+// EntryToJSON implements kind.Keeper.
+func (m *machine[S]) EntryToJSON(name string, e kind.Entry) (kind.Entry, bool) {
+	if e.Type == 0 {
+		return e, true
+	}
+	c := m.collection(name)
+	if c == nil {
+		return e, false
+	}
+	return c.values.toJSON(e)
+}
+
+// EntryFromJSON implements kind.Keeper.
+func (m *machine[S]) EntryFromJSON(name string, e kind.Entry) (_ kind.Entry, err error) {
+	c := m.collection(name)
+	if c == nil {
+		return e, failure.New(failure.InvalidField, "%s keeps no collection named %.200q; declare it with Keeps", m.name, name)
+	}
+	defer func() {
+		if reason := recover(); reason != nil {
+			err = fmt.Errorf("decoding panicked: %v", reason)
+		}
+		if err != nil && !isTooNew(err) {
+			err = failure.Wrap(err, failure.InvalidField, "an entry of %s is invalid: %s", c, excerpt(err))
+		}
+	}()
+	return c.values.fromJSON(e)
+}

@@ -1,0 +1,208 @@
+package grains_test
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/storage"
+)
+
+// library is the state of a kind whose handlers run the functions that a test passes to them.
+type library struct {
+	Turns int    `json:",omitempty"`
+	Note  string `json:",omitempty"`
+}
+
+// shelfMark is a key with several fields.
+type shelfMark struct {
+	Floor int8
+	Room  string
+	Place uint16
+}
+
+var (
+	books   = grains.NewTable[string, string]("Library", "books")
+	shelves = grains.NewTable[shelfMark, []int]("Library", "shelves")
+	loans   = grains.NewFeed[string]("Library", "loans")
+
+	doWrite = grains.Write[int, string]("Library", "Write")
+	doSlow  = grains.Write[int, string]("Library", "Slow")
+	doRead  = grains.Read[int, string]("Library", "Read")
+)
+
+const closedToday = failure.Refusal("CLOSED_TODAY")
+
+type (
+	writing = func(s *library, t grains.AnyTurn) (string, error)
+	reading = func(s *library, t grains.Reader) string
+)
+
+// shaky is a durable store that counts its use, and that a test can block or make fail.
+type shaky struct {
+	storage.Store
+
+	mu sync.Mutex
+	// verdict, if not nil, returns the status of a batch and whether the batch is written.
+	verdict func(storage.Batch) (status storage.Status, written bool)
+	// scan, if not nil, is called before each scan of entries.
+	scan           func() error
+	scans, written atomic.Int64
+}
+
+func (s *shaky) set(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+}
+
+func (s *shaky) Info() storage.Info { return durable{s.Store}.Info() }
+
+func (s *shaky) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	var verdict func(storage.Batch) (storage.Status, bool)
+	s.set(func() { verdict = s.verdict })
+	status, written := storage.Done, true
+	if verdict != nil {
+		status, written = verdict(batches[0])
+	}
+	if written {
+		for _, r := range batches[0].Records {
+			s.written.Add(int64(len(r.Key) + len(r.Value)))
+		}
+		if verdicts := s.Store.Commit(ctx, batches); status == storage.Done {
+			return verdicts
+		}
+	}
+	return []storage.Verdict{{Status: status, Err: errBroken}}
+}
+
+func (s *shaky) beforeScan(from []byte) error {
+	if len(from) == 0 || from[0] != 'e' {
+		return nil
+	}
+	s.scans.Add(1)
+	var scan func() error
+	if s.set(func() { scan = s.scan }); scan != nil {
+		return scan()
+	}
+	return nil
+}
+
+func (s *shaky) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	if err := s.beforeScan(from); err != nil {
+		return err
+	}
+	return s.Store.Scan(ctx, shard, from, to, yield)
+}
+
+func (s *shaky) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	if err := s.beforeScan(from); err != nil {
+		return err
+	}
+	return s.Store.ScanBackward(ctx, shard, from, to, yield)
+}
+
+// keeper runs the kind Library.
+type keeper struct {
+	*rig
+
+	cfg   actors.Config
+	store *shaky
+	more  []grains.Part[library]
+	kept  []grains.Collection
+	tasks sync.Map // of writing and reading, by number
+	last  atomic.Int64
+}
+
+func newKeeper(t *testing.T, cfg actors.Config, more ...grains.Part[library]) *keeper {
+	t.Helper()
+	k := &keeper{cfg: cfg, store: &shaky{Store: newStore()}, more: more, kept: []grains.Collection{books, shelves, loans}}
+	k.cfg.Store = k.store
+	k.rig = newRigWith(t, k.cfg, k.kind())
+	return k
+}
+
+func taskOf[F any](k *keeper, n int) F {
+	f, _ := k.tasks.Load(n)
+	task, _ := f.(F)
+	return task
+}
+
+func (k *keeper) kind() *grains.Kind {
+	return grains.New("Library", append([]grains.Part[library]{
+		grains.OnWrite(doWrite, func(s *library, t *grains.Turn, n int) (string, error) { return taskOf[writing](k, n)(s, t) }),
+		grains.OnWrite(doSlow, func(s *library, t *grains.SlowTurn, n int) (string, error) { return taskOf[writing](k, n)(s, t) }),
+		grains.OnRead(doRead, func(s *library, t *grains.View, n int) (string, error) { return taskOf[reading](k, n)(s, t), nil }),
+	}, k.more...)...).Keeps(k.kept...)
+}
+
+// restart starts a new runtime, which has no entries in memory. If collections are given, the kind
+// keeps those from now on.
+func (k *keeper) restart(kept ...grains.Collection) {
+	k.t.Helper()
+	if k.stop(); kept != nil {
+		k.kept = kept
+	}
+	k.rig = newRigWith(k.t, k.cfg, k.kind())
+}
+
+// task returns the request that makes a handler run f.
+func (k *keeper) task(f any) int {
+	n := int(k.last.Add(1))
+	k.tasks.Store(n, f)
+	return n
+}
+
+// try runs f as a handler of the method m, on the grain "main".
+func (k *keeper) try(m grains.WriteMethod[int, string], f func(t grains.AnyTurn)) error {
+	_, err := m.Call(k.t.Context(), k, "main", k.task(func(_ *library, t grains.AnyTurn) (string, error) {
+		f(t)
+		return "", nil
+	}))
+	return err
+}
+
+func (k *keeper) change(f func(t grains.AnyTurn)) {
+	k.t.Helper()
+	if err := k.try(doWrite, f); err != nil {
+		k.t.Fatal(err)
+	}
+}
+
+func (k *keeper) look(f func(t grains.Reader) string) (string, error) {
+	return doRead.Call(k.t.Context(), k, "main", k.task(func(_ *library, t grains.Reader) string { return f(t) }))
+}
+
+func (k *keeper) want(want string, f func(t grains.Reader) string) {
+	k.t.Helper()
+	if got, err := k.look(f); got != want || err != nil {
+		k.t.Errorf("read %.300q, %v; want %.300q", got, err, want)
+	}
+}
+
+// records returns the number of records in a table of the store.
+func (k *keeper) records(table byte) (n int) {
+	k.t.Helper()
+	err := k.store.Store.Scan(k.t.Context(), 0, []byte{table}, []byte{table + 1}, func(_, _ []byte) bool {
+		n++
+		return true
+	})
+	if err != nil {
+		k.t.Fatal(err)
+	}
+	return n
+}
+
+// wantSwept checks, in a bubble, that the sweep leaves the given number of entries.
+func (k *keeper) wantSwept(entries int) {
+	k.t.Helper()
+	pass(3 * time.Second)
+	if got, ranges := k.records('e'), k.records('w'); got != entries || ranges != 0 {
+		k.t.Errorf("the store has %d entries and %d ranges of garbage, want %d and 0", got, ranges, entries)
+	}
+}

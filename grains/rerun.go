@@ -1,0 +1,73 @@
+package grains
+
+import (
+	"bytes"
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// rerun is the second run of an ordinary handler whose first run needed entries that were not in
+// memory. It has its own copies of the state, the request and the reply, so that it can run off the
+// shard. It implements kind.Rerun.
+type rerun[S any] struct { //nolint:errname // it is returned as an error but is not a failure
+	handle  func(s *S, t *Turn, q *command, a *answer) error
+	writes  bool
+	state   state[S]
+	command command
+	answer  answer
+	shard   kind.Turn
+	turn    Turn
+	err     error
+}
+
+// runAgain undoes a turn that has missed, and returns the rerun of its handler. writes reports
+// whether the handler may change the grain.
+func (s *state[S]) runAgain(t *kind.Turn, request proto.Message, writes bool, handle func(*S, *Turn, *command, *answer) error) error {
+	h, q := s.sharedState, encodedCommand(request)
+	s.Undo()
+	if err := s.Open(t); err != nil { // the state was lost, because the turn could not be undone
+		return err
+	}
+	r := &rerun[S]{handle: handle, writes: writes, shard: t.Detached()}
+	if err := h.copy(&r.state, s); err != nil {
+		return err
+	}
+	r.command.Kind, r.command.Method, r.command.Request = q.GetKind(), q.GetMethod(), bytes.Clone(q.GetRequest())
+	r.command.Encoding, r.command.Strict = q.GetEncoding(), q.GetStrict()
+	h.enter(&r.turn, &r.shard)
+	return r
+}
+
+// Error implements error.
+func (r *rerun[S]) Error() string {
+	return "grains: " + r.command.GetMethod() + " has to wait for entries"
+}
+
+// State implements kind.Rerun.
+func (r *rerun[S]) State() kind.State { return &r.state }
+
+// Run implements kind.Slow.
+func (r *rerun[S]) Run(_ context.Context, run *kind.SlowRun) {
+	r.turn.access.entries = run.Entries
+	r.err = r.turn.attempt(func() error { return r.handle(&r.state.value, &r.turn, &r.command, &r.answer) })
+}
+
+// finish implements ended.
+func (r *rerun[S]) finish(_ *kind.Turn, to proto.Message) (*state[S], *effects, error) { //nolint:unused // called through a generic interface
+	a := encodedAnswer(to)
+	switch {
+	case r.err != nil:
+		return nil, nil, r.err
+	case a == nil:
+		return nil, nil, failure.New(failure.UnknownMethod, "%s does not support message type %T", r.command.GetMethod(), to)
+	}
+	// The buffer of a reply may be reused, and the turn may have to run again.
+	if a.Reply, a.Encoding = append(a.Reply[:0], r.answer.GetReply()...), r.answer.GetEncoding(); !r.writes {
+		return nil, nil, nil
+	}
+	return &r.state, &r.turn.effects, nil
+}

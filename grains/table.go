@@ -1,0 +1,170 @@
+package grains
+
+import (
+	"iter"
+	"math"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// Table is an ordered map that belongs to a grain. Each entry is stored in its own record, so a
+// table can be far larger than a state, and a change costs the same at any size. Changes are
+// committed together with the turn, and are undone if its handler returns an error.
+//
+// A Table is a declaration, and holds no data. Its methods work on the grain of the turn t, whose
+// kind must keep the table; see [Kind.Keeps].
+//
+// A turn never waits for the disk. If an ordinary handler needs an entry that is not in memory,
+// its turn is undone and the handler runs again, off the shard. Only the last run counts, so the
+// handler must have no effects outside its grain. Only Len and Clear never need the disk.
+//
+// If a method cannot do its work, for example because a value is too large, the whole turn fails.
+// An ordinary handler does not continue. A slow handler gets empty results from then on, and its
+// context is canceled.
+type Table[K comparable, V any] struct {
+	_      [0]func() // prevents comparison, so that fields can be added later
+	of     *collection
+	keys   keyForm[K]
+	values *valueForm[V]
+}
+
+// NewTable declares a table of a kind. name consists of letters, digits and underscores, and
+// identifies the table in the store.
+//
+// K is a string, an integer, or a struct of them. Keys are ordered field by field, and strings by
+// their bytes, which must be valid UTF-8. Once a table has entries, the order, the signedness and
+// the number of the key's fields cannot change. V is a plain Go type, which is stored as JSON, or a
+// pointer to a protobuf message.
+func NewTable[K comparable, V any](kind Name, name string, upgrades ...ValueUpgrade[V]) Table[K, V] {
+	tb := Table[K, V]{of: &collection{of: kind, site: caller()}}
+	tb.of.Name = name
+	tb.keys, tb.values = newKeyForm[K](tb.of), newValueForm(tb.of, upgrades)
+	return tb
+}
+
+func (tb Table[K, V]) collection() *collection { return tb.of }
+
+// Get returns the value of a key, and reports whether the table has the key. The value is a copy,
+// so a change to it needs a [Table.Put].
+func (tb Table[K, V]) Get(t Reader, key K) (value V, ok bool) {
+	v := t.reader()
+	record, ok := tb.find(v, key)
+	if !ok {
+		return value, false
+	}
+	value, _, err := tb.values.decode(record)
+	if err != nil {
+		v.unreadable(tb.of, tb.keys.append(nil, key), err)
+	}
+	return value, err == nil
+}
+
+// Has reports whether the table has a key. It does not decode the value.
+func (tb Table[K, V]) Has(t Reader, key K) bool {
+	_, ok := tb.find(t.reader(), key)
+	return ok
+}
+
+func (tb Table[K, V]) find(v *View, key K) (record []byte, ok bool) {
+	a := &v.access
+	a.lock()
+	defer a.unlock()
+	table := v.table(tb.of, true)
+	if table == nil {
+		return nil, false
+	}
+	a.key = tb.keys.append(a.key[:0], key)
+	record, ok, err := table.Get(a.key)
+	return record, a.check(err) && ok
+}
+
+// Put stores a copy of value under a key.
+func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
+	v := t.reader()
+	a := &v.access
+	record, wrong := tb.values.encode(a.buffer(), value, 0)
+	a.lock()
+	defer a.unlock()
+	table := v.table(tb.of, true)
+	if table == nil || !a.check(wrong) {
+		return
+	}
+	a.key, a.record = tb.keys.append(a.key[:0], key), record
+	switch {
+	case len(a.key) > MaxEntryKeyBytes:
+		a.check(failure.New(failure.Limit, "a key of %s is too long: %d bytes, limit %d", tb.of, len(a.key), MaxEntryKeyBytes))
+	case !tb.keys.valid(key):
+		a.check(failure.New(failure.HandlerFailed, "a key of %s has a string that is not valid UTF-8; the change was undone", tb.of))
+	default:
+		a.check(table.Put(a.key, record))
+	}
+}
+
+// Delete removes a key, if the table has it. It also removes an entry that cannot be decoded.
+func (tb Table[K, V]) Delete(t AnyTurn, key K) {
+	v := t.reader()
+	a := &v.access
+	a.lock()
+	defer a.unlock()
+	if table := v.table(tb.of, true); table != nil {
+		a.key = tb.keys.append(a.key[:0], key)
+		a.check(table.Delete(a.key))
+	}
+}
+
+// Clear removes all entries. It takes constant time; their space is freed in the background.
+func (tb Table[K, V]) Clear(t AnyTurn) {
+	v := t.reader()
+	v.access.lock()
+	defer v.access.unlock()
+	if v.use(tb.of, false) {
+		v.access.entries.Clear(&tb.of.Collection)
+	}
+}
+
+// Len returns the number of entries.
+func (tb Table[K, V]) Len(t Reader) int {
+	v := t.reader()
+	v.access.lock()
+	defer v.access.unlock()
+	if table := v.table(tb.of, false); table != nil {
+		return int(min(table.Len(), math.MaxInt))
+	}
+	return 0
+}
+
+// All yields all entries, in ascending order of their keys. As with the other iterators, the loop
+// may change the table, and sees the changes to the keys that it has not reached yet.
+func (tb Table[K, V]) All(t Reader) iter.Seq2[K, V] { return tb.walk(t, nil, kind.AtOrAbove) }
+
+// Backward yields all entries, in descending order of their keys.
+func (tb Table[K, V]) Backward(t Reader) iter.Seq2[K, V] { return tb.walk(t, kind.KeyEnd, kind.Below) }
+
+// From yields the entries whose keys are first or greater, in ascending order.
+func (tb Table[K, V]) From(t Reader, first K) iter.Seq2[K, V] {
+	return tb.walk(t, tb.keys.append(nil, first), kind.AtOrAbove)
+}
+
+// Before yields the entries whose keys are less than end, in descending order.
+func (tb Table[K, V]) Before(t Reader, end K) iter.Seq2[K, V] {
+	return tb.walk(t, tb.keys.append(nil, end), kind.Below)
+}
+
+func (tb Table[K, V]) walk(t Reader, from []byte, to kind.Direction) iter.Seq2[K, V] {
+	v := t.reader()
+	return func(yield func(K, V) bool) {
+		v.walk(tb.of, from, to, func(encoded, record []byte) bool {
+			key, err := tb.keys.decode(encoded)
+			var value V
+			if err == nil {
+				value, _, err = tb.values.decode(record)
+			}
+			if err != nil {
+				v.unreadable(tb.of, encoded, err)
+				return false
+			}
+			return yield(key, value)
+		})
+	}
+}

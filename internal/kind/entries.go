@@ -1,0 +1,74 @@
+package kind
+
+import "errors"
+
+// ErrMiss means that a turn needs entries that are not in memory. The kind must undo the turn and
+// return a [Rerun]. A [Slow] never gets this error, because it can wait for the store.
+var ErrMiss = errors.New("kind: the entries are not in memory")
+
+// Rerun is a [Slow] that runs an ordinary handler again after [ErrMiss]. Such a handler has no
+// effects outside its grain, so it starts without waiting for the output gate. If its call is
+// read-only, the grain keeps accepting writes, and the handler reads a snapshot.
+type Rerun interface {
+	Slow
+	// State returns the copy of the state on which the handler runs.
+	State() State
+}
+
+// Entries gives one run of a handler access to the collections of its grain. The run sees its own
+// changes, and nothing else sees them until its turn has succeeded.
+//
+// Entries and the collections that it returns are not safe for concurrent use, but a handler that
+// its shard has abandoned may keep calling them. They copy their arguments. The slices that they
+// return must not be modified, and are valid until the turn ends. Every error is either [ErrMiss]
+// or a *failure.Error, and the turn must fail after it.
+type Entries interface {
+	// Table and Feed open a collection. They fail if it has entries with another type of key.
+	Table(c *Collection) (Table, error)
+	Feed(c *Collection) (Feed, error)
+	// Clear removes all entries of a collection, whatever the type of their keys.
+	Clear(c *Collection)
+	// ClearAll removes the entries of all collections, including those that the kind does not
+	// declare.
+	ClearAll()
+	// Reset discards the changes.
+	Reset()
+}
+
+// Ordered is a collection whose records can be read in the order of their keys.
+type Ordered interface {
+	// Len returns the number of entries.
+	Len() uint64
+	// Seek returns the entry that is nearest to the key from in a direction. ok is false if there
+	// is none.
+	Seek(from []byte, to Direction) (key, record []byte, ok bool, err error)
+}
+
+// Direction selects the entry that [Ordered.Seek] returns.
+type Direction uint8
+
+// The directions of a seek.
+const (
+	AtOrAbove Direction = iota
+	Above
+	Below
+)
+
+// Table is an ordered map.
+type Table interface {
+	Ordered
+	Get(key []byte) (record []byte, ok bool, err error)
+	// Put adds or replaces an entry. The key must not be longer than [MaxEntryKey].
+	Put(key, record []byte) error
+	Delete(key []byte) error
+}
+
+// Feed is an append-only log. Only Seek can miss.
+type Feed interface {
+	Ordered
+	// Last returns the highest sequence number that the feed has issued.
+	Last() uint64
+	Append(record []byte) (seq uint64, err error)
+	// Trim removes all but the newest keep entries.
+	Trim(keep uint64)
+}
