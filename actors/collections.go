@@ -96,7 +96,12 @@ func (cs *collections) fork(ctx context.Context, g *grain, readOnly bool) *entri
 }
 
 // undo discards the changes of the running turn.
-func (cs *collections) undo() { cs.current = nil }
+func (cs *collections) undo() {
+	if cs.current == cs.own {
+		cs.own.Reset()
+	}
+	cs.current = nil
+}
 
 // abandon leaves the Tx of the running turn to a handler that does not return.
 func (cs *collections) abandon() { cs.own, cs.current = cs.entries.NewTx(), nil }

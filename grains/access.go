@@ -84,10 +84,17 @@ func (a *access) fail(err error) {
 
 // buffer returns an empty buffer for encoding a value, which may run a program's code.
 func (a *access) buffer() []byte {
-	if a.slow != nil || cap(a.record) > keptRecord {
+	if a.slow != nil {
 		return nil
 	}
 	return a.record[:0]
+}
+
+// reuse keeps the buffer of an encoded value for the next one. It requires the lock.
+func (a *access) reuse(record []byte) {
+	if cap(record) <= keptRecord {
+		a.record = record
+	}
 }
 
 // use reports whether the handler can use a collection. mayMiss is true if the operation could

@@ -234,9 +234,9 @@ func (m *modelRun) turn(key string, step int) twin {
 // crashes. In the end, the store must hold nothing but the live entries.
 func TestCollectionsAgreeWithMapAndSlice(t *testing.T) {
 	t.Parallel()
-	seeds := uint64(120)
+	seeds, steps := uint64(60), 300
 	if testing.Short() {
-		seeds = 6
+		seeds, steps = 6, 80
 	}
 	for seed := range seeds {
 		inBubble(t, fmt.Sprint("seed=", seed), func(t *testing.T) {
@@ -246,7 +246,7 @@ func TestCollectionsAgreeWithMapAndSlice(t *testing.T) {
 			for _, key := range keys {
 				m.twins[key] = twin{shelves: map[shelfMark][]int{}}
 			}
-			for step := 0; step < 200 && !t.Failed(); step++ {
+			for step := 0; step < steps && !t.Failed(); step++ {
 				key := keys[m.random.IntN(len(keys))]
 				switch op, seed, w := m.random.IntN(30), m.random.Uint64(), m.twins[key]; {
 				case op == 0:

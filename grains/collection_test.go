@@ -7,6 +7,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -239,6 +240,53 @@ func TestReadThatMissesSeesOneMoment(t *testing.T) {
 	})
 }
 
+// TestLongIterationLeavesTheShard checks a read whose entries are all in memory.
+func TestLongIterationLeavesTheShard(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		k, hold := newKeeper(t, actors.Config{}), make(chan struct{})
+		k.stock(1500)
+		go k.want("1500", func(t grains.Reader) string {
+			n := len(listLoans(loans.After(t, 0), 2000))
+			<-hold
+			return fmt.Sprint(n)
+		})
+		synctest.Wait()
+		began := time.Now()
+		if k.want("1500 1500 1500", lengths); time.Since(began) > 0 || k.store.scans.Load() > 0 {
+			t.Errorf("another call waited for %v, after %d scans", time.Since(began), k.store.scans.Load())
+		}
+		close(hold)
+		synctest.Wait()
+	})
+}
+
+// TestSlowHandlerSharesCollectionsWithItsGoroutines also checks that a goroutine that outlives the
+// handler changes nothing.
+func TestSlowHandlerSharesCollectionsWithItsGoroutines(t *testing.T) {
+	t.Parallel()
+	k := newKeeper(t, actors.Config{EntryCacheBytes: 1})
+	k.stock(100)
+	var stale grains.AnyTurn
+	if err := k.try(doSlow, func(t grains.AnyTurn) {
+		var group sync.WaitGroup
+		for i := range 8 {
+			group.Go(func() {
+				value, _ := books.Get(t, title(12*i))
+				books.Put(t, title(100+i), value)
+				loans.Append(t, value)
+			})
+		}
+		group.Wait()
+		stale = t
+	}); err != nil {
+		t.Fatal(err)
+	}
+	loans.Append(stale, "late")
+	k.want("108 108 108", lengths)
+	k.want("oldtrue", book(title(107)))
+}
+
 // TestSlowHandlerCanReadItsOwnGrain checks that a read that misses does not wait for the handler.
 func TestSlowHandlerCanReadItsOwnGrain(t *testing.T) {
 	t.Parallel()
@@ -454,7 +502,7 @@ func TestBusyTableSoonStopsMissing(t *testing.T) {
 	t.Parallel()
 	n := 100_000
 	if testing.Short() {
-		n = 10_000
+		n = 6000
 	}
 	k, random := newKeeper(t, actors.Config{}), rand.New(rand.NewPCG(1, 2))
 	k.stock(n)

@@ -13,8 +13,7 @@ import (
 // numbers, starting at 1. A number is never used again, not even after [Feed.Trim] or after the
 // grain was deleted.
 //
-// A feed is stored, undone and read like a [Table]. Only its iterators can need the disk, so a
-// handler that only appends and trims runs once.
+// A feed is stored, undone and read like a [Table]. Only its iterators ever need the disk.
 type Feed[V any] struct {
 	_      [0]func() // prevents comparison, so that fields can be added later
 	of     *collection
@@ -51,7 +50,7 @@ func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
 	if feed == nil || !a.check(wrong) {
 		return 0
 	}
-	a.record = record
+	a.reuse(record)
 	seq, err := feed.Append(record)
 	a.check(err)
 	return seq

@@ -15,9 +15,9 @@ import (
 // A Table is a declaration, and holds no data. Its methods work on the grain of the turn t, whose
 // kind must keep the table; see [Kind.Keeps].
 //
-// A turn never waits for the disk. If an ordinary handler needs an entry that is not in memory,
-// its turn is undone and the handler runs again, off the shard. Only the last run counts, so the
-// handler must have no effects outside its grain. Only Len and Clear never need the disk.
+// A turn never waits for the disk. If an ordinary handler needs an entry that is not in memory, or
+// uses more than about 1,000 entries, its turn is undone and the handler runs again, off the shard.
+// Only the last run counts, so the handler must have no effects outside its grain.
 //
 // If a method cannot do its work, for example because a value is too large, the whole turn fails.
 // An ordinary handler does not continue. A slow handler gets empty results from then on, and its
@@ -90,7 +90,8 @@ func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
 	if table == nil || !a.check(wrong) {
 		return
 	}
-	a.key, a.record = tb.keys.append(a.key[:0], key), record
+	a.reuse(record)
+	a.key = tb.keys.append(a.key[:0], key)
 	switch {
 	case len(a.key) > MaxEntryKeyBytes:
 		a.check(failure.New(failure.Limit, "a key of %s is too long: %d bytes, limit %d", tb.of, len(a.key), MaxEntryKeyBytes))

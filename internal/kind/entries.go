@@ -2,8 +2,8 @@ package kind
 
 import "errors"
 
-// ErrMiss means that a turn needs entries that are not in memory. The kind must undo the turn and
-// return a [Rerun]. A [Slow] never gets this error, because it can wait for the store.
+// ErrMiss means that a turn needs entries that are not in memory, or more entries than it may read
+// on the shard. The kind must undo the turn and return a [Rerun]. A [Slow] never gets this error.
 var ErrMiss = errors.New("kind: the entries are not in memory")
 
 // Rerun is a [Slow] that runs an ordinary handler again after [ErrMiss]. Such a handler has no
@@ -63,7 +63,7 @@ type Table interface {
 	Delete(key []byte) error
 }
 
-// Feed is an append-only log. Only Seek can miss.
+// Feed is an append-only log. Only Seek needs the store.
 type Feed interface {
 	Ordered
 	// Last returns the highest sequence number that the feed has issued.

@@ -17,11 +17,12 @@
 // applies the overlay to the pages and to the [Shard]'s log, which the next commit writes. Undoing
 // a turn costs nothing. If a commit fails, the runtime discards the whole [Grain].
 //
-// The Tx of a turn fails with kind.ErrMiss when it reaches a gap. A fork is a Tx for a handler that
-// runs off the shard, and reads gaps from the store. The runtime holds back the grain's other
-// writes while a fork may write. A read-only fork is a snapshot instead: each turn that changes an
-// entry adds the previous value to the snapshot's overlay. The snapshot may thus use a page or the
-// store as they were at any time since it began.
+// The Tx of a turn fails with kind.ErrMiss when it reaches a gap, or has read so many entries that
+// it would delay the shard. A fork is a Tx for a handler that runs off the shard, and reads gaps
+// from the store. The runtime holds back the grain's other writes while a fork may write. A
+// read-only fork is a snapshot instead: each turn that changes an entry adds the previous value to
+// the snapshot's overlay. The snapshot may thus use a page or the store as they were at any time
+// since it began.
 //
 // # The sweep
 //

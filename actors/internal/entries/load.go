@@ -3,7 +3,6 @@ package entries
 import (
 	"bytes"
 	"context"
-	"runtime"
 	"slices"
 	"time"
 
@@ -68,7 +67,6 @@ func (v *view) load(i int, key []byte, to side) ([]*page, error) {
 	v.tx.unlock()
 	s.Cache.misses.Add(1)
 	s.Cache.trim()
-	runtime.Gosched() // a long iteration must not keep a processor from the shards
 	pages, err := l.read(v.tx.fork.ctx, lo, key, hi, to)
 	v.tx.lock()
 

@@ -3,6 +3,7 @@ package entries
 import (
 	"context"
 	"errors"
+	"runtime"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -20,6 +21,8 @@ type Tx struct {
 	arena []byte
 	// written is the size of the changes, including overhead bytes for each.
 	written, overhead int
+	// work estimates the time that the handler has spent on reading entries; see pace.
+	work int
 }
 
 // fork is the state of a Tx whose handler runs off the shard.
@@ -50,7 +53,7 @@ func (tx *Tx) Begin(g *Grain, kind, key string) {
 	if len(tx.views) > 0 {
 		tx.Reset()
 	}
-	tx.grain, tx.overhead = g, overhead(kind, key)
+	tx.grain, tx.overhead, tx.work = g, overhead(kind, key), 0
 }
 
 // Reset implements kind.Entries.
@@ -105,6 +108,28 @@ func (tx *Tx) usable() error {
 	default:
 		return nil
 	}
+}
+
+const (
+	// Reading an entry is one unit of work, plus one for each workBytes of its value.
+	workBytes = 256
+	// turnWork is the work after which a handler has to leave its shard.
+	turnWork = 1000
+	// forkWork is the work after which a handler off the shard yields its processor.
+	forkWork = 256
+)
+
+// pace counts a read, and keeps a long handler from delaying other grains even if all its entries
+// are cached. On the shard such a handler misses, and off the shard it yields periodically.
+func (tx *Tx) pace() error {
+	switch tx.work++; {
+	case tx.fork == nil && tx.work > turnWork:
+		return kind.ErrMiss
+	case tx.fork != nil && tx.work > forkWork:
+		tx.work = 0
+		runtime.Gosched()
+	}
+	return nil
 }
 
 // opened returns the view of a collection, or nil if the Tx has not used it yet.

@@ -95,11 +95,15 @@ func (v *view) Len() uint64 { return v.head.Len }
 // Get implements kind.Table.
 func (v *view) Get(key []byte) (record []byte, ok bool, err error) {
 	o, err := v.lookup(key)
+	v.tx.work += len(o.value) / workBytes
 	return o.value, o.exists, err
 }
 
 // lookup returns an entry as the view sees it, and as it is in the run.
 func (v *view) lookup(key []byte) (override, error) {
+	if err := v.tx.pace(); err != nil {
+		return override{}, err
+	}
 	v.tx.lock()
 	defer v.tx.unlock()
 	if err := v.tx.usable(); err != nil {
@@ -207,6 +211,9 @@ func (v *view) Trim(keep uint64) {
 
 // Seek implements kind.Ordered.
 func (v *view) Seek(from []byte, to kind.Direction) (key, record []byte, ok bool, err error) {
+	if err := v.tx.pace(); err != nil {
+		return nil, nil, false, err
+	}
 	v.tx.lock()
 	defer v.tx.unlock()
 	if err := v.tx.usable(); err != nil {
@@ -225,8 +232,10 @@ func (v *view) Seek(from []byte, to kind.Direction) (key, record []byte, ok bool
 		// The overlay is consulted last, because that of a snapshot grows during a miss.
 		found, hidden := v.nearest(from, to, stored)
 		if !hidden {
+			v.tx.work += len(found.value) / workBytes
 			return found.key, found.value, found.exists, nil
 		}
+		v.tx.work++
 		if from = stored.key; to == kind.AtOrAbove {
 			to = kind.Above
 		}
