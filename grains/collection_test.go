@@ -163,6 +163,7 @@ func TestRerunGetsOriginalRequest(t *testing.T) {
 	seen := grains.NewTable[int, int]("Place", "seen")
 	visit := grains.Write[*quernv1.StreamOrigin, *quernv1.StreamOrigin]("Place", "Visit")
 	places := grains.New("Place", grains.OnWrite(visit, func(_ *quernv1.StreamOrigin, t *grains.Turn, in *quernv1.StreamOrigin) (*quernv1.StreamOrigin, error) {
+		defer func() { _ = recover() }() // the first run then has an empty reply, which must not be used
 		in.Epoch++
 		seen.Put(t, 1, 1)
 		return in, nil
@@ -191,6 +192,9 @@ func TestStoreFailureDuringMissIsRetryable(t *testing.T) {
 	_, read := k.look(book("new"))
 	for _, err := range []error{read, k.try(doWrite, put), keyed(doWrite, "a"), keyed(doSlow, "b")} {
 		wantFailure(t, err, failure.StoreUnavailable, "the entries of books could not be read from the store: broken")
+		if failure.OutcomeOf(err) == failure.Unknown {
+			t.Errorf("the outcome is unknown, although nothing was done: %v", err)
+		}
 	}
 	k.want("3 3 3", lengths)
 	k.store.set(func() { k.store.scan = nil })
