@@ -65,7 +65,8 @@ func (gt *gate) init(s *shard) {
 // no turn starts while the dirty states total commitBytes or more.
 const (
 	commitBytes = 4 << 20
-	keptArena   = 1 << 20 // the largest buffer that is reused for the next commit
+	keptArena   = 1 << 20  // the largest buffer that is reused for the next commit
+	keptRecords = 16 << 10 // the longest list of records that is reused
 	// recordOverhead is the number of bytes that a record costs in addition to its key and value.
 	// The number includes the records that reschedule a timer.
 	recordOverhead = record.Overhead

@@ -30,11 +30,12 @@ func (f *pendingCommit) add(keyStart, valueStart int, remove bool) {
 func (gt *gate) newCommit() *pendingCommit {
 	s := gt.shard
 	f := gt.commit
-	if f == nil || cap(f.arena) > keptArena {
+	if f == nil || cap(f.arena) > keptArena || cap(f.batch.Records) > keptRecords {
 		f = &pendingCommit{activation: s.activation}
 		f.complete = func() { s.onVerdict(f.verdict) }
 		gt.commit = f
 	}
+	clear(f.batch.Records) // they may refer to other buffers than the arena
 	f.batch = storage.Batch{Shard: s.id, Epoch: s.ownership.epoch(), Time: s.now(), Records: f.batch.Records[:0]}
 	f.arena = f.arena[:0]
 	return f

@@ -3,6 +3,7 @@ package entries
 import (
 	"context"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -44,49 +45,74 @@ type Shard struct {
 	commit  uint64
 	durable atomic.Uint64
 
-	// log holds the records of the next commit, and changed lists the grains whose heads it writes.
-	log     []logged
-	changed []*Grain
-	// arena holds the keys and values in log, and spare holds those of the commit in flight.
-	arena, spare []byte
-	garbage      bool // log has a new range for the sweep
+	// log holds the records of the next commit, and inFlight those of the commit in flight. Each is
+	// nil if that commit has none.
+	log, inFlight *commitLog
+	changed       []*Grain // the grains whose heads the next commit writes
+	garbage       bool     // log has a new range for the sweep
 
 	forks []*Tx // the open forks, oldest first
 }
 
-// logged is a record of the next commit.
+// commitLog holds the records of one commit.
+type commitLog struct {
+	records []logged
+	arena   []byte // their keys and values
+}
+
+// commitLogs holds unused logs, so that a busy shard does not allocate and an idle one keeps
+// nothing.
+var commitLogs sync.Pool
+
+// recycle returns the log to the pool, unless it is large and was mostly empty. Small commits
+// would otherwise keep the buffers of a past burst alive.
+func (l *commitLog) recycle() {
+	const small = 64 << 10
+	if cap(l.arena) <= max(small, 8*len(l.arena)) {
+		clear(l.records)
+		l.records, l.arena = l.records[:0], l.arena[:0]
+		commitLogs.Put(l)
+	}
+}
+
+// cut returns the record whose key and value are the last bytes of the arena.
+func (l *commitLog) cut(key, value int, remove bool) storage.Record {
+	end := len(l.arena)
+	return storage.Record{Key: l.arena[key:value:value], Value: l.arena[value:end:end], Delete: remove}
+}
+
+// logged is a record in a commitLog.
 type logged struct {
 	storage.Record
 
 	grain *Grain // nil for a record of the sweep
 }
 
-// These are the largest buffers that are reused for another commit.
-const (
-	keptArena = 256 << 10
-	keptLog   = 2048
-)
-
 // NewShard returns a Shard without changes.
 func NewShard(cfg Config) *Shard { return &Shard{Config: cfg, commit: 1} }
 
 // Changed reports whether the next commit has records to write.
-func (s *Shard) Changed() bool { return len(s.log)+len(s.changed) > 0 }
+func (s *Shard) Changed() bool { return s.log != nil || len(s.changed) > 0 }
 
 // add logs a record whose key is prefix followed by key, and returns its size in a commit.
 func (s *Shard) add(g *Grain, prefix, key []byte, c change) (size int) {
-	start := len(s.arena)
-	s.arena = append(append(s.arena, prefix...), key...)
-	middle := len(s.arena)
-	s.arena = append(s.arena, c.value...)
-	s.log = append(s.log, logged{s.cut(start, middle, !c.exists), g})
-	return record.Overhead + len(s.arena) - start
+	l := s.openLog()
+	start := len(l.arena)
+	l.arena = append(append(l.arena, prefix...), key...)
+	middle := len(l.arena)
+	l.arena = append(l.arena, c.value...)
+	l.records = append(l.records, logged{l.cut(start, middle, !c.exists), g})
+	return record.Overhead + len(l.arena) - start
 }
 
-// cut returns the record whose key and value are the last bytes of the arena.
-func (s *Shard) cut(key, value int, remove bool) storage.Record {
-	end := len(s.arena)
-	return storage.Record{Key: s.arena[key:value:value], Value: s.arena[value:end:end], Delete: remove}
+// openLog returns the log of the next commit.
+func (s *Shard) openLog() *commitLog {
+	if s.log == nil {
+		if s.log, _ = commitLogs.Get().(*commitLog); s.log == nil {
+			s.log = new(commitLog)
+		}
+	}
+	return s.log
 }
 
 // discard logs a range of entries for the sweep, and returns the size of that record.
@@ -98,45 +124,49 @@ func (s *Shard) discard(g *Grain, r record.Range) (size int) {
 // Encode appends the changes to the records of a commit that is starting, and reports whether they
 // include new work for the sweep. The records are valid until the commit has ended.
 func (s *Shard) Encode(records []storage.Record) (_ []storage.Record, garbage bool) {
-	for i := range s.log {
-		if l := &s.log[i]; l.grain == nil || !l.grain.closed {
-			records = append(records, l.Record)
+	if s.commit++; !s.Changed() {
+		return records, false
+	}
+	l := s.openLog()
+	for i := range l.records {
+		if r := &l.records[i]; r.grain == nil || !r.grain.closed {
+			records = append(records, r.Record)
 		}
 	}
 	for _, g := range s.changed {
 		if g.listed = false; g.closed {
 			continue
 		}
-		start := len(s.arena)
-		s.arena = record.AppendHeadsKey(s.arena, g.kind, g.key)
-		middle := len(s.arena)
-		s.arena = record.AppendHeads(s.arena, g.heads)
-		records = append(records, s.cut(start, middle, middle == len(s.arena)))
+		start := len(l.arena)
+		l.arena = record.AppendHeadsKey(l.arena, g.kind, g.key)
+		middle := len(l.arena)
+		l.arena = record.AppendHeads(l.arena, g.heads)
+		records = append(records, l.cut(start, middle, middle == len(l.arena)))
 	}
-	garbage = s.garbage
-	s.arena, s.spare = s.spare, s.arena
-	s.commit++
-	s.Rollback()
+	garbage, s.inFlight = s.garbage, l
+	s.forgetChanges()
 	return records, garbage
 }
 
 // Committed lets the pages that the commit in flight has written be evicted.
 func (s *Shard) Committed() {
+	if s.inFlight != nil {
+		s.inFlight.recycle()
+		s.inFlight = nil
+	}
 	s.durable.Store(s.commit - 1)
 	s.Cache.trim()
 }
 
-// Rollback empties the log. The caller must have closed the grains that have changes in it.
+// Rollback discards the changes that are not durable. The caller must have closed their grains.
 func (s *Shard) Rollback() {
-	clear(s.log)
+	s.inFlight = nil
+	s.forgetChanges()
+}
+
+func (s *Shard) forgetChanges() {
 	clear(s.changed)
-	s.log, s.changed, s.arena, s.garbage = s.log[:0], s.changed[:0], s.arena[:0], false
-	if cap(s.log) > keptLog {
-		s.log = nil
-	}
-	if cap(s.arena) > keptArena {
-		s.arena = nil
-	}
+	s.log, s.changed, s.garbage = nil, s.changed[:0], false
 }
 
 // Fork returns a Tx for a handler that runs off the shard, until ctx ends. If readOnly is set, the
