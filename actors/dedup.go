@@ -69,7 +69,7 @@ func (d *dedup) table(g *grain) *dedupTable {
 }
 
 // bytes estimates the memory of the table. It leaves out the entries, which the limits on waiting
-// calls and on commits bound.
+// calls, on commits and on pages bound.
 func (t *dedupTable) bytes() int {
 	const fixed = 400 // the table and the grain's extra
 	n := fixed + t.filter.bytes()
@@ -96,8 +96,7 @@ func (e *dedupEntry) release() {
 		e.holds--
 		return
 	}
-	if p := t.pass; p != nil && p.reading {
-		p.held = append(p.held, e) // the page may have an older record of the key
+	if p := t.pass; p != nil && p.reading && t.part.holdForPage(p, e) {
 		return
 	}
 	if delete(t.entries, e.id); len(t.entries) == 0 {
@@ -149,8 +148,8 @@ func (d *dedup) hasResult(g *grain, c *call) bool {
 	return found
 }
 
-// answerRepeat completes a call with the kept result if its idempotency key has one, or with
-// OVERLOADED if the grain may keep no further result. Otherwise it returns false, and the turn must
+// answerRepeat completes a call with the kept result if its idempotency key has one, or with an
+// error if the grain may keep no further result. Otherwise it returns false, and the turn must
 // run. The key must have been looked up.
 func (d *dedup) answerRepeat(g *grain, c *call) bool {
 	s, t := d.shard, g.dedup()

@@ -19,6 +19,9 @@ type DedupLimits struct {
 	// FilterBytes limits the size of one grain's filter. The default is a sixteenth of
 	// Config.MemoryBudget, but at most 64 MiB.
 	FilterBytes int
+	// HeldBytes limits the results that a shard keeps in memory only because it is reading pages. The
+	// default is 32 MiB.
+	HeldBytes int
 	// Loadable is the number of results per grain up to which the runtime does not use
 	// featureManyResults. The default is 10,000, which is the limit of earlier releases.
 	Loadable int
@@ -28,15 +31,17 @@ const (
 	defaultRetention   = 24 * time.Hour
 	defaultDedupPage   = 1024
 	defaultFilterBytes = 64 << 20
+	defaultHeldBytes   = 32 << 20
 )
 
 func (l DedupLimits) withDefaults(budget int64) (DedupLimits, error) {
-	if l.Retention < 0 || l.Page < 0 || l.FilterBytes < 0 || l.Loadable < 0 {
+	if l.Retention < 0 || l.Page < 0 || l.FilterBytes < 0 || l.HeldBytes < 0 || l.Loadable < 0 {
 		return l, fmt.Errorf("actors: Config.Dedup is %+v, must not have a negative field", l)
 	}
 	return DedupLimits{
 		Retention: cmp.Or(l.Retention, defaultRetention), Page: cmp.Or(l.Page, defaultDedupPage),
 		FilterBytes: cmp.Or(l.FilterBytes, int(min(budget/16, defaultFilterBytes))),
+		HeldBytes:   cmp.Or(l.HeldBytes, defaultHeldBytes),
 		Loadable:    cmp.Or(l.Loadable, loadableResults),
 	}, nil
 }
@@ -82,7 +87,8 @@ func (d *dedup) useFeature() error {
 	return err
 }
 
-// makeRoom returns nil if a grain may keep a further result, and OVERLOADED otherwise.
+// makeRoom returns nil if a grain may keep a further result, and a retryable error otherwise. It
+// removes results early only if a member lacks the feature, not while the feature is being recorded.
 func (d *dedup) makeRoom(t *dedupTable) error {
 	limit := d.shard.rt.cfg.Dedup.Loadable
 	if !t.total.reaches(limit) {
@@ -90,7 +96,10 @@ func (d *dedup) makeRoom(t *dedupTable) error {
 	}
 	why := d.useFeature()
 	far := t.total.farExceeds(limit)
-	if why == nil || errors.Is(why, failure.StoreUnavailable) && !far {
+	if !errors.Is(why, failure.StateTooNew) {
+		if far {
+			return why
+		}
 		return nil
 	}
 	now, oldest := d.shard.now(), t.total.oldest

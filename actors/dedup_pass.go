@@ -24,7 +24,8 @@ type pass struct {
 	// removeUntil, if not 0, makes the pass delete the results up to that time before they expire.
 	removeUntil int64
 	// queued is set while the pass waits for a page, which keeps its grain resident. reading is set
-	// while that page is being read, and held lists the entries that only the read still holds.
+	// while that page is being read, unless the pass has given it up. held lists the entries that only
+	// the read still holds.
 	queued, reading bool
 	held            []*dedupEntry
 }
@@ -40,6 +41,7 @@ func (p *pass) note(id string, at int64, bytes int) {
 type pageQueue struct {
 	waiting    []*dedupTable
 	inProgress bool
+	heldBytes  int // the size of the entries that were released during the read in progress
 }
 
 const (
@@ -50,6 +52,8 @@ const (
 	pagesQueued = 256
 	// pageBytes limits the size of the records in one read, which may exceed it by one record.
 	pageBytes = 4 << 20
+	// entryBytes is the memory of an entry in addition to its key and its record.
+	entryBytes = 128
 )
 
 // busy reports whether a pass waits for a page.
@@ -84,6 +88,22 @@ func (d *dedup) requestPage(t *dedupTable) {
 		d.pages.waiting = append(d.pages.waiting, t)
 		d.shard.needsFlush = true
 	}
+}
+
+// holdForPage keeps an entry until the page that is being read arrives, because that page may have an
+// older record of the key. If the read is so slow that too many entries have gathered, the pass gives
+// the page up and will read it again, and holdForPage returns false.
+func (d *dedup) holdForPage(p *pass, e *dedupEntry) bool {
+	if d.pages.heldBytes += entryBytes + len(e.id) + len(e.record); d.pages.heldBytes <= d.shard.rt.cfg.Dedup.HeldBytes {
+		p.held = append(p.held, e)
+		return true
+	}
+	p.reading = false
+	for _, other := range p.held {
+		other.release()
+	}
+	p.held = nil
+	return false
 }
 
 // resultPage is the request for one page of a pass, and its result.
@@ -126,7 +146,7 @@ func (d *dedup) startPages() {
 		s.rt.readPages(ctx, s.id, pages)
 		s.rt.inquire(ctx, pages)
 		return func() {
-			q.inProgress = false
+			q.inProgress, q.heldBytes = false, 0
 			for i := range pages {
 				d.pageArrived(&pages[i])
 			}
@@ -169,7 +189,7 @@ func (page *resultPage) describe(id string, value []byte) pagedResult {
 // pageArrived continues a pass with the page that it has waited for.
 func (d *dedup) pageArrived(page *resultPage) {
 	s, t := d.shard, page.table
-	p, held := t.pass, t.pass.held
+	p, held, usable := t.pass, t.pass.held, page.read && t.pass.reading
 	p.queued, p.reading, p.held = false, false, nil
 	t.grain.extra.holds--
 	switch {
@@ -178,7 +198,7 @@ func (d *dedup) pageArrived(page *resultPage) {
 	case page.err != nil:
 		s.rt.log.Warn("cannot read the results of idempotency keys", slog.Any("shard", s.id), slog.Any("err", page.err))
 		d.abandonPass(t)
-	case !page.read || !s.ownership.is(serving):
+	case !usable || !s.ownership.is(serving):
 		d.requestPage(t)
 	default:
 		d.applyPage(t, page)

@@ -146,6 +146,37 @@ func TestStalePageKeepsANewResult(t *testing.T) {
 	})
 }
 
+// TestSlowPageHoldsFewResults checks that the results that are written during the read of a page do
+// not gather in memory without limit, and that the filter contains them nevertheless.
+func TestSlowPageHoldsFewResults(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const keys = 50
+		store := smallStore()
+		r := newRig(t, store, actors.SweepSeldom, func(c *actors.Config) { c.Dedup.HeldBytes = 1000 })
+		synctest.Wait()
+		release := holdScans(store)
+		for id := 1; id <= keys; id++ {
+			r.wantOnce(t, id, int64(id))
+			synctest.Wait()
+			if n := r.ResultsInMemory(0); n > 10 {
+				t.Errorf("%d of %d durable results are in memory", n, id)
+				break
+			}
+		}
+		release()
+		synctest.Wait()
+		for id := 1; id <= keys; id++ {
+			r.wantOnce(t, id, int64(id))
+		}
+		before := r.Lookups()
+		if r.wantOnce(t, keys+1, keys+1); r.Lookups() != before {
+			t.Error("the pass has built no filter")
+		}
+		r.stopInBubble(t)
+	})
+}
+
 // TestResultsOfEarlierReleases checks that a result and a timer in the form of earlier releases
 // answer a repeat, and are deleted although no call touches their grain.
 func TestResultsOfEarlierReleases(t *testing.T) {
@@ -248,7 +279,7 @@ func TestLimitHoldsUntilAllNodesHaveTheFeature(t *testing.T) {
 }
 
 // TestCallsContinueWhileTheFeatureIsRecorded checks that the first use of the feature fails no call
-// and removes no result.
+// within the margin, and removes no result however long it takes.
 func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -256,13 +287,17 @@ func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
 		var answer atomic.Pointer[failure.Error]
 		answer.Store(failure.New(failure.StoreUnavailable, "being recorded"))
 		r := limited(t, &uses, &answer)
-		for id := 1; id <= 18; id++ {
+		for id := 1; id <= 19; id++ {
 			r.wantOnce(t, id, int64(id))
 			time.Sleep(time.Minute)
 		}
-		if r.wantOnce(t, 1, 1); uses.Load() == 0 {
-			t.Error("the feature was not used")
+		if _, err := r.counter("a").Once("20").Add(t.Context(), 1); !errors.Is(err, failure.StoreUnavailable) {
+			t.Errorf("a key beyond the margin got %v, want STORE_UNAVAILABLE", err)
 		}
+		synctest.Wait()
+		answer.Store(nil)
+		r.wantOnce(t, 1, 1)
+		r.wantOnce(t, 20, 20)
 		r.stopInBubble(t)
 	})
 }
