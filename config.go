@@ -110,7 +110,8 @@ type Config struct {
 	// IdempotencyRetention is how long the result of a write with an idempotency key is kept, and
 	// so how long the write can safely be repeated. The default is 24 hours, and the minimum is one
 	// minute. Give all nodes of a cluster the same value, because each applies its own to the
-	// shards that it serves.
+	// shards that it serves. The value must exceed the longest deadline of a call: a client retries
+	// until its deadline, and a retry after this period is applied again.
 	IdempotencyRetention time.Duration
 	// MinFreeBytes is the amount of free disk space below which a store in DataDir rejects writes.
 	// The default is 256 MiB or an eighth of the disk, whichever is less. A negative value
