@@ -75,3 +75,8 @@ func (b *budget) excess(own int64) (bytes int64, urgent bool) {
 	used, limit := b.used.Load(), b.forGrains.Load()
 	return min(bytes, used-comfortable(limit)), used > limit
 }
+
+// limitEntryCache divides the budget between the grains and the cached entries, as they are now.
+func (r *Runtime) limitEntryCache() {
+	r.entryCache.SetLimit(min(r.budget.shareWithCache(r.entryCache.Used()), int64(r.cfg.EntryCacheBytes)))
+}

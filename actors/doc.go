@@ -200,7 +200,7 @@
 // The tables and feeds of a grain are in internal/entries, whose documentation has the design. A
 // handler changes them in a private transaction, which finishTurn applies. Their heads are loaded,
 // evicted and rolled back with the grain, and their entries are cached within
-// Config.EntryCacheBytes. A handler that needs an entry that is not cached runs again like a slow
+// Config.MemoryBudget. A handler that needs an entry that is not cached runs again like a slow
 // handler; see waits_slow.go.
 //
 // # Leases

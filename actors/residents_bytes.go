@@ -11,8 +11,13 @@ type residentBytes struct {
 	lapped uint64
 }
 
-// grainBytes is the memory of a grain in addition to its key and its state; see memory_test.go.
-const grainBytes = 150
+const (
+	// grainBytes is the memory of a grain in addition to its key and its state; see memory_test.go.
+	grainBytes = 150
+	// collectionsBytes is the memory of the heads of a few collections. Their entries are counted by
+	// the cache.
+	collectionsBytes = 600
+)
 
 // bytes estimates the memory of a grain. It counts the state and the messages by their encoded size.
 func (g *grain) bytes() int {
@@ -22,6 +27,9 @@ func (g *grain) bytes() int {
 	}
 	if ib := g.inbox(); ib != nil {
 		n += ib.bytes
+	}
+	if g.collections() != nil {
+		n += collectionsBytes
 	}
 	return n
 }

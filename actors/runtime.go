@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"runtime"
 	"slices"
 	"strconv"
@@ -30,7 +31,6 @@ import (
 const (
 	defaultResidentLimit = 1_000_000
 	defaultMemoryBudget  = 1 << 30
-	defaultEntryCache    = 64 << 20
 	defaultQueueLimit    = 8192
 	defaultWaitLimit     = 16384
 	defaultParkLimit     = 262_144
@@ -62,8 +62,8 @@ type Config struct {
 	// MemoryBudget limits the estimated bytes of those grains and of the cached entries of their
 	// collections in the same way. Zero means 1 GiB.
 	MemoryBudget int64
-	// EntryCacheBytes limits the memory for the cached entries of tables and feeds, across all
-	// shards. Entries that are not durable yet stay in memory regardless. Zero means 64 MiB.
+	// EntryCacheBytes limits the cached entries further, for tests that evict entries but not their
+	// grains. Zero means no further limit.
 	EntryCacheBytes int
 	// QueueLimit is the maximum number of calls per shard that have arrived but have not been
 	// examined yet. Further calls fail with OVERLOADED. Zero means 8,192.
@@ -148,7 +148,7 @@ func (c Config) withDefaults() (Config, error) {
 		zero  int
 	}{
 		{"ResidentLimit", &c.ResidentLimit, defaultResidentLimit},
-		{"EntryCacheBytes", &c.EntryCacheBytes, defaultEntryCache},
+		{"EntryCacheBytes", &c.EntryCacheBytes, math.MaxInt},
 		{"QueueLimit", &c.QueueLimit, defaultQueueLimit},
 		{"WaitLimit", &c.WaitLimit, defaultWaitLimit},
 		{"ParkLimit", &c.ParkLimit, defaultParkLimit},
@@ -261,7 +261,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.process = rand.Text()
 	r.budget.init(&cfg, shards)
 	r.entryReads = make(chan struct{}, loaderWorkers)
-	r.entryCache.SetLimit(int64(cfg.EntryCacheBytes))
+	r.limitEntryCache()
 	r.committer.store, r.committer.activity = cfg.Store, &r.activity
 	r.calls.activity, r.activity.kinds = &r.activity, r.kinds
 	if !r.gated {
@@ -396,6 +396,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		r.epochRaiser.refuseHeld(now)
 		r.dispatcher.watch()
 		r.workers.trim()
+		r.limitEntryCache()
 		r.activity.tick(now.Sub(clockOrigin))
 		r.note(now)
 		for _, s := range r.shards {

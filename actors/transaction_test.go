@@ -555,12 +555,15 @@ func TestTransactionReplyIsBounded(t *testing.T) {
 	}
 }
 
-// TestKeptRepliesAreBounded checks that once a key's stored idempotency results exceed 16 MiB, new
-// idempotency keys are rejected until the first results are old enough to be removed.
+// TestKeptRepliesAreBounded checks that once a key's stored idempotency results exceed 16 MiB in a
+// cluster with an earlier release, new idempotency keys are rejected until the first results are old
+// enough to be removed.
 func TestKeptRepliesAreBounded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, newFaultStore(), withTransactions)
+		r := newRig(t, newFaultStore(), withTransactions, func(c *actors.Config) {
+			c.UseFeature = func(string) error { return failure.New(failure.StateTooNew, "a node lacks it") }
+		})
 		for i := range 15 {
 			if _, err := r.entry("{x}"+strconv.Itoa(i)).Put(t.Context(), make([]byte, 64<<10), handles.PutOptions{}); err != nil {
 				t.Fatal(err)
@@ -581,11 +584,12 @@ func TestKeptRepliesAreBounded(t *testing.T) {
 			}
 		}
 		r.Crash(r.shardOf("x"))
-		if err := commit(fit); !errors.Is(err, failure.Overloaded) {
-			t.Errorf("beyond the bound: %v", err)
-		}
 		if err := commit(3); err != nil {
 			t.Errorf("a kept one: %v", err)
+		}
+		synctest.Wait() // the results are counted in the background
+		if err := commit(fit); !errors.Is(err, failure.Overloaded) {
+			t.Errorf("beyond the bound: %v", err)
 		}
 		time.Sleep(11 * time.Minute)
 		if err := commit(fit); err != nil {

@@ -200,7 +200,8 @@ func TestAnswersOfAMessageOutlastOthers(t *testing.T) {
 		var minutes atomic.Int64
 		var id string
 		d := new(detour)
-		d.rig = newRigWith(t, actors.Config{Store: newStore(), Invoker: d, Now: func() time.Time { return time.Now().Add(time.Duration(minutes.Load()) * time.Minute) }},
+		lacking := func(string) error { return failure.New(failure.StateTooNew, "a node lacks it") }
+		d.rig = newRigWith(t, actors.Config{Store: newStore(), Invoker: d, UseFeature: lacking, Now: func() time.Time { return time.Now().Add(time.Duration(minutes.Load()) * time.Minute) }},
 			travellers(), diaries(func(t *grains.SlowTurn, _ string) error {
 				id = t.ID()
 				if _, err := arrive.Call(t, t, "shop", 100); err != nil || minutes.Load() > 11 {
@@ -222,8 +223,8 @@ func TestAnswersOfAMessageOutlastOthers(t *testing.T) {
 		letPass(time.Second)
 		d.wantEntries("first")
 		d.wantVisits("shop", 100)
-		minutes.Add(25 * 60)
-		letPass(5 * time.Second) // each sweep removes only some results
+		minutes.Add(28 * 60)
+		letPass(5 * time.Second)
 		if _, err := arrive.Once(id).Call(t.Context(), d, "shop", 1); err != nil {
 			t.Errorf("the key is still in use: %v", err)
 		}
