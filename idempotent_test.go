@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 )
@@ -51,7 +52,7 @@ func TestKeyedCallsInBatches(t *testing.T) {
 				t.Fatalf("%T, call %d: got %d, %v", to, i, got, err)
 			}
 		}
-		if _, err := count.IdempotencyKey("exit").Call(t.Context(), to, "k", "exit"); !errors.Is(err, quern.HandlerFailed) {
+		if _, err := count.IdempotencyKey("exit").Call(t.Context(), to, "k", "exit"); !errors.Is(err, failure.HandlerFailed) {
 			t.Fatalf("%T: got %v, want HANDLER_FAILED", to, err)
 		}
 	}

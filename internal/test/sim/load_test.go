@@ -65,10 +65,10 @@ func newLoad(w *world) *load {
 	}
 	l.workloads = []workload{
 		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w},
-		&shelves{world: w}, &receipts{world: w},
+		&shelves{world: w}, &tills{world: w},
 	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than that
-		l.workloads = []workload{&receipts{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
+		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
 	}
 	return l
 }

@@ -97,7 +97,7 @@ func drawPlan(seed uint64) plan {
 	p.budget = oneOf[int64](d, 4<<10, 64<<10, 1<<30, 1<<30)
 	p.dedup = actors.DedupLimits{
 		Retention: oneOf(d, 0, 0, 0, 0, 0, briefRetention),
-		Page:      oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), Loadable: oneOf(d, 8, 100, 0),
+		Page:      oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), Loadable: oneOf(d, 8, 100, 0), HeldBytes: oneOf(d, 300, 0, 0),
 	}
 	return p
 }

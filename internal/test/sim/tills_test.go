@@ -14,11 +14,11 @@ import (
 // briefRetention makes the results of idempotency keys expire many times during a round.
 const briefRetention = 6 * time.Second
 
-// receipts is the workload for idempotency keys on busy counters. It sends batches of increments,
+// tills is the workload for idempotency keys on busy counters. It sends batches of increments,
 // some with new keys and some with keys of any age. The reply to an increment identifies the turn
 // that ran it. The workload checks that a repeat gets the first reply during the retention period
 // and a new one afterwards, and that no increment runs without a reason.
-type receipts struct {
+type tills struct {
 	world *world
 	round int
 
@@ -29,15 +29,15 @@ type receipts struct {
 // till is a counter and its history.
 type till struct {
 	key  string
-	idle []*receipt // the keys that no worker is using
+	idle []*tillKey // the keys that no worker is using
 	// replies maps each value that an increment has returned to the increment's key. unsettled
 	// counts the increments that may have run although no reply has revealed them.
 	replies   map[int64]string
 	unsettled int64
 }
 
-// receipt is what is known about one idempotency key.
-type receipt struct {
+// tillKey is what is known about one idempotency key.
+type tillKey struct {
 	id    string
 	value int64 // the last reply, or 0 if there was none
 	// The increment that returned value ran between from and to.
@@ -46,7 +46,7 @@ type receipt struct {
 	doubt time.Time
 }
 
-func (r *receipts) begin() int {
+func (r *tills) begin() int {
 	r.round++
 	for i := range r.counters {
 		r.counters[i] = &till{key: fmt.Sprintf("till-%d-%d", r.round, i), replies: make(map[int64]string)}
@@ -54,7 +54,7 @@ func (r *receipts) begin() int {
 	return 2
 }
 
-func (r *receipts) step(k *worker) {
+func (r *tills) step(k *worker) {
 	c := oneOf(k.dice, r.counters[:]...)
 	taken := r.take(k, c)
 	batch, answers := handles.NewBatch(k.client), make([]handles.CounterAnswer, len(taken))
@@ -73,12 +73,12 @@ func (r *receipts) step(k *worker) {
 }
 
 // take returns a few keys, about half of them new.
-func (r *receipts) take(k *worker, c *till) (taken []*receipt) {
+func (r *tills) take(k *worker, c *till) (taken []*tillKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for range 1 + k.IntN(6) {
 		if len(c.idle) == 0 || k.oneIn(2) {
-			taken = append(taken, &receipt{id: fmt.Sprint(k.IntN(1000), "-", k.newID())})
+			taken = append(taken, &tillKey{id: fmt.Sprint(k.IntN(1000), "-", k.newID())})
 			continue
 		}
 		i, last := k.IntN(len(c.idle)), len(c.idle)-1
@@ -89,7 +89,7 @@ func (r *receipts) take(k *worker, c *till) (taken []*receipt) {
 }
 
 // note checks and records the result of an increment that was sent at began.
-func (r *receipts) note(c *till, one *receipt, began time.Time, value int64, err error) {
+func (r *tills) note(c *till, one *tillKey, began time.Time, value int64, err error) {
 	const rounding = 5 * time.Millisecond // of the shards' clocks
 	w, now := r.world, time.Now()
 	retention := cmp.Or(w.dedup.Retention, 24*time.Hour)
@@ -114,11 +114,11 @@ func (r *receipts) note(c *till, one *receipt, began time.Time, value int64, err
 			c.unsettled--
 		}
 		c.replies[value] = one.id
-		*one = receipt{id: one.id, value: value, from: cmp.Or(one.doubt, began), to: now}
+		*one = tillKey{id: one.id, value: value, from: cmp.Or(one.doubt, began), to: now}
 	}
 }
 
-func (r *receipts) check(to *client.Client) bool {
+func (r *tills) check(to *client.Client) bool {
 	w := r.world
 	for _, c := range r.counters {
 		var value int64
