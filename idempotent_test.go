@@ -39,20 +39,23 @@ func TestKeyedCallsInBatches(t *testing.T) {
 	type tally struct{ N int }
 	count, ids := grains.Write[string, int]("Tally", "Count"), make(chan string, 2)
 	node, c := openAndDial(t, grains.New("Tally", grains.OnWrite(count, func(s *tally, t *grains.Turn, how string) (int, error) {
-		if s.N++; how == "exit" {
-			ids <- t.ID()
+		if s.N++; how == "" {
+			return s.N, nil
+		}
+		if ids <- t.ID(); how == "exit" {
 			runtime.Goexit()
 		}
-		return s.N, nil
+		return 0, errors.New("failed")
 	})))
 	const calls = 200 // all but the first few run in batches
-	for _, to := range []handles.Invoker{c, node} {
+	for n, to := range []handles.Invoker{c, node} {
+		how := []string{"exit", "fail"}[n] // in the node's process, an exit would end this goroutine
 		for i := 1; i <= calls; i++ {
 			if got, err := count.IdempotencyKey(strconv.Itoa(i)).Call(t.Context(), to, "k", ""); got != i || err != nil {
 				t.Fatalf("%T, call %d: got %d, %v", to, i, got, err)
 			}
 		}
-		if _, err := count.IdempotencyKey("exit").Call(t.Context(), to, "k", "exit"); !errors.Is(err, failure.HandlerFailed) {
+		if _, err := count.IdempotencyKey("exit").Call(t.Context(), to, "k", how); !errors.Is(err, failure.HandlerFailed) {
 			t.Fatalf("%T: got %v, want HANDLER_FAILED", to, err)
 		}
 	}

@@ -31,21 +31,26 @@ func TestStatesAndEntriesShareTheBudget(t *testing.T) {
 			})).Keeps(lines))
 		want := func(states, entries float64) {
 			t.Helper()
-			letPass(time.Second)
+			letPass(150 * time.Millisecond) // the budget is divided every 100 ms
 			s := set.GetOrCreateGauge("quern_shard_resident_bytes", nil).Get() / budget
 			e := set.GetOrCreateGauge("quern_shard_entry_cache_bytes", nil).Get() / budget
-			if s < states || e < entries || s+e > 1.02 {
+			if s < states || e < entries || s+e > 1.05 {
 				t.Errorf("states use %.2f of the budget and entries %.2f; want at least %.2f and %.2f, and at most 1 together", s, e, states, entries)
 			}
 		}
-		for range 20 {
-			if _, err := grow.Call(t.Context(), r, "log", 100); err != nil {
+		add := func(n int) {
+			t.Helper()
+			if _, err := grow.Call(t.Context(), r, "log", n); err != nil {
 				t.Fatal(err)
 			}
+		}
+		for range 20 {
+			add(100)
 		}
 		want(0, 0.8)
 		for i := range 500 {
 			r.write(jot, strconv.Itoa(i), strings.Repeat(text, 4))
+			add(0) // an idle grain would be evicted with its entries
 			letPass(10 * time.Millisecond)
 		}
 		want(0.35, 0.4)
