@@ -230,8 +230,11 @@ func (ss *sessions) admit(c *call) (handled bool) {
 	c.epoch = s.ownership.epoch()
 	_ = s.expire(g, c) // never fails for a session
 	ses := g.session()
-	if c.finished && (!ses.IsOpen() || c.session.Number <= ses.Window(&c.session).Settled()) {
-		return false // no client will ask for the result, but the slow handler has already done its work
+	if c.finished && !c.slow.rerun && (!ses.IsOpen() || c.session.Number <= ses.Window(&c.session).Settled()) {
+		// The slow handler has already done its work, so the turn runs. No client will ask for the
+		// result, and the window has no slot for it.
+		c.client = nil
+		return false
 	}
 	if !ses.IsOpen() {
 		s.waits.abandonWait(c)
