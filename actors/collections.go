@@ -95,6 +95,9 @@ func (cs *collections) fork(ctx context.Context, g *grain, readOnly bool) *entri
 	return cs.of(g).Fork(ctx, readOnly)
 }
 
+// snapshots returns the number of reads that are running off the shard.
+func (cs *collections) snapshots() int { return cs.entries.Snapshots() }
+
 // undo discards the changes of the running turn.
 func (cs *collections) undo() {
 	if cs.current == cs.own {

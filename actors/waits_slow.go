@@ -31,6 +31,9 @@ const (
 	slowGrace = 5 * time.Second
 	// slowQueue is how many calls may wait for a busy grain. Further calls get OVERLOADED.
 	slowQueue = 1024
+	// maxSnapshots is how many reads of a shard may be running again at once. Further reads that
+	// miss get OVERLOADED.
+	maxSnapshots = 1024
 )
 
 // slowCalls tracks the running slow handlers of a shard.
@@ -143,6 +146,10 @@ func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 	case wt.stopsSlow(c, rerun):
 		c.complete(errStopping)
 		return
+	case c.readOnly && s.collections.snapshots() >= maxSnapshots:
+		s.counts.overloaded.Add(1)
+		c.complete(failure.New(failure.Overloaded, "too many reads of the shard are waiting for entries: limit %d; try again later", maxSnapshots).After(fullRetryAfter))
+		return
 	}
 	r := &slowCall{shard: s, call: c, grain: g, handler: handler, activation: s.activation, index: -1, rerun: rerun}
 	c.plain, c.wrote, c.slow = false, false, r
@@ -227,12 +234,13 @@ func (r *slowCall) sendBack() {
 }
 
 // finishSlow admits the second turn of a call whose handler has ended. If the grain's state was
-// discarded while the handler ran, finishSlow returns false, and the call starts again from the
-// beginning.
+// discarded while the handler ran, it returns false, and the call starts again from the beginning.
+// It does the same if the next commit of a frozen shard is full, because such a shard resumes no
+// stalled calls.
 func (wt *waits) finishSlow(c *call) (handled bool) {
 	s := wt.shard
 	r := c.slow
-	if r.activation != s.activation || r.grain.is(dropped) {
+	if r.activation != s.activation || r.grain.is(dropped) || s.ownership.is(frozen) && s.gate.full() {
 		wt.restartSlow(c)
 		return false
 	}

@@ -15,12 +15,13 @@ const (
 	// maxDirect is the number of entries that a turn can trim from a feed without the sweep, so that
 	// a feed of constant length costs one deletion per append.
 	maxDirect = 64
-	// maxPreserved limits the size of the previous values that one snapshot keeps.
+	// maxPreserved limits the size of the previous values that the snapshots of a node keep.
+	// Beyond it, a snapshot fails if it grows and has more than an equal share.
 	maxPreserved = 32 << 20
 )
 
 var errOvertaken = failure.New(failure.Overloaded,
-	"more than 32 MiB of the grain's entries changed while the handler was reading them; read fewer entries per call").After(time.Second)
+	"too many entries changed while the handler was reading them: the reads of a node can keep 32 MiB of previous values; read fewer entries per call").After(time.Second)
 
 // Apply makes the changes of the Tx visible and adds them to the next commit. It returns the number
 // of bytes by which that commit grows. g is the grain of the Tx, or a new one if it has none.
@@ -118,6 +119,7 @@ func (g *Grain) retire(r *run) {
 
 // preserve gives the snapshots of a run the value that an entry has before it changes.
 func (g *Grain) preserve(r *run, key []byte, was change) {
+	c, size := g.shard.Cache, int64(record.Overhead+len(key)+len(was.value))
 	for _, tx := range g.forks {
 		f := tx.fork
 		if !f.readOnly || f.err != nil {
@@ -131,8 +133,9 @@ func (g *Grain) preserve(r *run, key []byte, was change) {
 				continue
 			}
 			v.override(bytes.Clone(key), override{change: change{bytes.Clone(was.value), was.exists}})
-			if f.preserved += record.Overhead + len(key) + len(was.value); f.preserved > maxPreserved {
-				f.err = errOvertaken
+			f.preserved += size
+			if c.preserved.Add(size) > maxPreserved && f.preserved > maxPreserved/c.snapshots.Load() {
+				tx.endReads(errOvertaken)
 			}
 		}
 	}

@@ -10,6 +10,9 @@ import (
 type Cache struct {
 	limit, used atomic.Int64 // in bytes
 	misses      atomic.Uint64
+	// snapshots counts the open snapshots of all shards, and preserved is the size of the previous
+	// values that they keep.
+	snapshots, preserved atomic.Int64
 
 	mu   sync.Mutex
 	hand *page // the next page to visit in the ring of all pages

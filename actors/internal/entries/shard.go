@@ -51,7 +51,8 @@ type Shard struct {
 	changed       []*Grain // the grains whose heads the next commit writes
 	garbage       bool     // log has a new range for the sweep
 
-	forks []*Tx // the open forks, oldest first
+	forks     []*Tx // the open forks, oldest first
+	snapshots int   // how many of them are read-only
 }
 
 // commitLog holds the records of one commit.
@@ -180,8 +181,20 @@ func (g *Grain) Fork(ctx context.Context, readOnly bool) *Tx {
 		tx.open(g.heads[i].Name)
 	}
 	g.forks, s.forks = append(g.forks, tx), append(s.forks, tx)
+	s.count(tx.fork, 1)
 	return tx
 }
+
+// count adds n to the number of open snapshots if the fork is one.
+func (s *Shard) count(f *fork, n int) {
+	if f.readOnly {
+		s.snapshots += n
+		s.Cache.snapshots.Add(int64(n))
+	}
+}
+
+// Snapshots returns the number of open read-only forks.
+func (s *Shard) Snapshots() int { return s.snapshots }
 
 // Close ends the reads of a fork, whose changes can still be applied. It may be called more than
 // once, and on a Tx that is nil or not a fork.
@@ -196,7 +209,22 @@ func (tx *Tx) Close() {
 	if i := slices.Index(g.forks, tx); i >= 0 {
 		j := slices.Index(s.forks, tx)
 		g.forks, s.forks = slices.Delete(g.forks, i, i+1), slices.Delete(s.forks, j, j+1)
-		tx.fork.err = errClosed
+		s.count(tx.fork, -1)
+		tx.endReads(errClosed)
+	}
+}
+
+// endReads makes further reads of a fork fail with err, and frees the previous values of a
+// snapshot. It requires the grain's mutex.
+func (tx *Tx) endReads(err error) {
+	f := tx.fork
+	if f.err = err; f.preserved == 0 {
+		return
+	}
+	tx.shard.Cache.preserved.Add(-f.preserved)
+	f.preserved = 0
+	for _, v := range tx.views {
+		v.overlay = nil
 	}
 }
 

@@ -31,7 +31,7 @@ type fork struct {
 	readOnly bool
 	number   uint64 // garbage with a higher number was discarded after the fork began
 	// The grain's mutex guards the fields below.
-	preserved int   // the size of the previous values in the overlays of a snapshot
+	preserved int64 // the size of the previous values in the overlays of a snapshot
 	err       error // why the fork can no longer read
 }
 
