@@ -143,6 +143,8 @@ check-generated: buf plugins ## Check that the generated Go code is up to date
 	diff -ru examples/bank/bankv1 .tools/gen/bankv1
 	cd bench/peers/statesv1 && $(WITH_PLUGINS) buf generate -o $(ROOT)/.tools/gen
 	diff -u bench/peers/statesv1/states.pb.go .tools/gen/states.pb.go
+	cd internal/test/sim/racksv1 && $(WITH_PLUGINS) buf generate -o $(ROOT)/.tools/gen
+	diff -u internal/test/sim/racksv1/racks.pb.go .tools/gen/racks.pb.go
 
 .PHONY: check-tidy
 check-tidy: ## Check that go.mod is tidy and that the downloaded modules are unmodified
@@ -208,6 +210,7 @@ generate: buf plugins ## Generate Go code from the protobuf files
 	$(BUF) generate
 	cd examples/bank && $(WITH_PLUGINS) buf generate
 	cd bench/peers/statesv1 && $(WITH_PLUGINS) buf generate
+	cd internal/test/sim/racksv1 && $(WITH_PLUGINS) buf generate
 
 .PHONY: docs
 docs: ## Update the generated tables in the manual

@@ -33,6 +33,8 @@ type Environment struct {
 	Mail actors.MailLimits
 	// Dedup holds the settings for idempotency keys. Its Retention overrides the one in Config.
 	Dedup actors.DedupLimits
+	// EntryCacheBytes, if not zero, limits the cached entries of tables and feeds.
+	EntryCacheBytes int
 	// Features replaces the features of this release.
 	Features cluster.Features
 	// Replica can adjust the options of the replicated store. The function is called each time the

@@ -65,7 +65,7 @@ func newLoad(w *world) *load {
 	}
 	l.workloads = []workload{
 		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w},
-		&shelves{world: w}, &tills{world: w},
+		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w}, &tills{world: w},
 	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than that
 		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}

@@ -107,7 +107,7 @@ func (m *machine) start() {
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
-	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind(), shelfKind()))
+	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind()))
 }
 
 func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
@@ -122,7 +122,8 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	}
 	n, err := node.OpenIn(ctx, cfg, node.Environment{
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul}, Mail: w.mail, Dedup: w.dedup,
-		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
+		EntryCacheBytes: w.entryCache,
+		SinceBoot:       func() time.Duration { return time.Hour + time.Since(w.began) },
 		Replica: func(o *replicated.Options) {
 			o.Limits, o.LostAfter, o.Before = w.replica, w.lostAfter, p.before
 		},

@@ -37,6 +37,7 @@ type settings struct {
 	shards     uint32
 	resident   int
 	budget     int64
+	entryCache int
 	confirmed  bool // reads are confirmed by the store
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program
@@ -99,6 +100,7 @@ func drawPlan(seed uint64) plan {
 		Retention: oneOf(d, 0, 0, 0, 0, 0, briefRetention),
 		Page:      oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), Loadable: oneOf(d, 8, 100, 0), HeldBytes: oneOf(d, 300, 0, 0),
 	}
+	p.entryCache = oneOf(d, 1, 1, 8<<10, 0)
 	return p
 }
 
@@ -188,8 +190,8 @@ func drawSchedule(d dice, length time.Duration) (events []event) {
 
 func (p plan) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, memory budget %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
-		p.seed, p.nodes, p.standby, p.shards, p.resident, p.budget, p.confirmed, p.mixed, p.lostAfter)
+	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, memory budget %d, entry cache %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
+		p.seed, p.nodes, p.standby, p.shards, p.resident, p.budget, p.entryCache, p.confirmed, p.mixed, p.lostAfter)
 	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nidempotency keys %+v\nreplica %+v\nschedule:",
 		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.dedup, p.replica)
 	for _, e := range p.schedule {

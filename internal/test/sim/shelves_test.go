@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 )
 
 // shelves is the workload for states that contain a map, a slice and a time. Every write modifies
@@ -18,10 +19,35 @@ import (
 // stored. Those writes must leave no trace, and the successful writes must survive every restart.
 type shelves struct {
 	world *world
+	of    furniture
 
 	mu sync.Mutex
 	// acknowledged holds the IDs of this round's successful writes, by key.
 	acknowledged map[string][]int
+}
+
+// furniture is a kind that the shelves workload can use.
+type furniture struct {
+	name  string
+	stock func(ctx context.Context, to handles.Invoker, key, idempotencyKey string, in stocking) error
+	// show returns the IDs in a grain's log, and any contradiction in its state.
+	show func(ctx context.Context, to handles.Invoker, key string) (ids []int, wrong string, err error)
+}
+
+// plainShelves is the furniture whose state is a Go struct.
+var plainShelves = furniture{
+	name: "shelf",
+	stock: func(ctx context.Context, to handles.Invoker, key, id string, in stocking) error {
+		_, err := once(stock, id).Call(ctx, to, key, in)
+		return err
+	},
+	show: func(ctx context.Context, to handles.Invoker, key string) (ids []int, wrong string, err error) {
+		s, err := showShelf.Call(ctx, to, key, none{})
+		for _, e := range s.Log {
+			ids = append(ids, e.ID)
+		}
+		return ids, s.Wrong + s.contradiction(), err
+	},
 }
 
 const (
@@ -122,12 +148,9 @@ func (l *shelves) begin() int {
 }
 
 func (l *shelves) step(k *worker) {
-	key := fmt.Sprint("shelf", k.IntN(shelfKeys))
+	key := fmt.Sprint(l.of.name, k.IntN(shelfKeys))
 	in := stocking{ID: k.newID(), Ends: oneOf(k.dice, endsWell, endsWell, endsWell, endsRefused, endsRefused, endsInError, endsUnstorable)}
-	call := func(ctx context.Context, id string) error {
-		_, err := once(stock, id).Call(ctx, k.client, key, in)
-		return err
-	}
+	call := func(ctx context.Context, id string) error { return l.of.stock(ctx, k.client, key, id, in) }
 	var r result
 	if in.Ends == endsWell || in.Ends == endsRefused {
 		r = k.write(call)
@@ -148,16 +171,16 @@ func (l *shelves) step(k *worker) {
 func (l *shelves) check(c *client.Client) bool {
 	return l.world.eventually("all shelves can be read", func(ctx context.Context) error {
 		for i := range shelfKeys {
-			key := fmt.Sprint("shelf", i)
-			s, err := showShelf.Call(ctx, c, key, none{})
+			key := fmt.Sprint(l.of.name, i)
+			ids, wrong, err := l.of.show(ctx, c, key)
 			if err != nil {
 				return fmt.Errorf("%s: %w", key, err)
 			}
-			if wrong := s.Wrong + s.contradiction(); wrong != "" {
+			if wrong != "" {
 				l.world.violate("%s: %s", key, wrong)
 			}
 			for _, id := range l.acknowledged[key] {
-				if !slices.ContainsFunc(s.Log, func(e stocking) bool { return e.ID == id }) {
+				if !slices.Contains(ids, id) {
 					l.world.violate("%s: the acknowledged write %d is lost", key, id)
 				}
 			}
