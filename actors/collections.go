@@ -17,6 +17,7 @@ type collections struct {
 	// grain that can have collections, or nil if that turn has ended.
 	own, current *entries.Tx
 	sweep        entrySweep
+	uploads      map[uploadKey]*upload // see collections_import.go
 }
 
 func (cs *collections) init(s *shard) {
@@ -153,4 +154,5 @@ func (cs *collections) committed() {
 func (cs *collections) rollback() {
 	cs.entries.Rollback()
 	cs.sweep.restart()
+	cs.rollbackUploads()
 }

@@ -56,11 +56,16 @@ func (sw *entrySweep) committed() {
 // that refuses commits would make the shard spin.
 func (sw *entrySweep) restart() {
 	if sw.phase != sweepIdle {
-		sw.phase, sw.cursor, sw.due = sweepIdle, nil, false
-		sw.round++
-		sw.retryAt.Store(1)
+		sw.startOver()
 	}
 	sw.incoming = false
+}
+
+// startOver drops the step that is in progress, and returns to the first range of garbage.
+func (sw *entrySweep) startOver() {
+	sw.phase, sw.cursor, sw.due = sweepIdle, nil, false
+	sw.round++
+	sw.retryAt.Store(1)
 }
 
 // start looks for garbage that an earlier activation has left, when the shard begins to serve.

@@ -29,8 +29,39 @@ func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery, found func(key stri
 	return next, scanError(ctx, err)
 }
 
-// ExportKeys returns one page of an export, without the epoch. It fails with UNKNOWN_KIND,
+// DescribeCollections adds the names and sizes of their collections to keys of a kind.
+func (r *Runtime) DescribeCollections(ctx context.Context, kind string, keys []*quernv1.ListedKey) error {
+	k, err := r.scanKind(kind)
+	if err != nil || !k.KeepsCollections() {
+		return nil //nolint:nilerr // another node may serve the kind, and has provided the states
+	}
+	if err := r.prepareScan(ctx); err != nil {
+		return err
+	}
+	return scanError(ctx, r.scanner.Describe(ctx, k, keys))
+}
+
+// ListEntries returns one page of a collection of a grain. It fails with UNKNOWN_KIND,
 // INVALID_FIELD or STORE_UNAVAILABLE.
+func (r *Runtime) ListEntries(ctx context.Context, kind, key string, q *quernv1.EntryQuery) (*quernv1.EntryPage, error) {
+	k, err := r.scanKind(kind)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.prepareScan(ctx); err != nil {
+		return nil, err
+	}
+	page, err := r.scanner.Entries(ctx, k, key, q)
+	return page, scanError(ctx, err)
+}
+
+// HasCollections reports whether any grain in a store has a table or a feed.
+func HasCollections(ctx context.Context, store storage.Store) (bool, error) {
+	return scan.HasCollections(ctx, store, store.Info().Shards)
+}
+
+// ExportKeys returns one page of an export, without the epoch. It fails with UNKNOWN_KIND,
+// INVALID_FIELD, CONDITION_FAILED or STORE_UNAVAILABLE.
 func (r *Runtime) ExportKeys(ctx context.Context, q *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	if err := r.prepareScan(ctx); err != nil {
 		return nil, err

@@ -54,20 +54,33 @@ func (a atOwners) Read(ctx context.Context, shard uint32, keys [][]byte, found f
 }
 
 func (a atOwners) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	for limit := uint32(firstOwned); ; limit = min(4*limit, ownedBytes) {
-		out, err := a.ask(ctx, &quernv1.PeerServiceReadRequest{Shard: shard, From: from, To: to, Limit: limit})
+	return a.scan(ctx, &quernv1.PeerServiceReadRequest{Shard: shard, From: from, To: to}, yield)
+}
+
+func (a atOwners) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	return a.scan(ctx, &quernv1.PeerServiceReadRequest{Shard: shard, From: from, To: to, Backward: true}, yield)
+}
+
+func (a atOwners) scan(ctx context.Context, in *quernv1.PeerServiceReadRequest, yield func(key, value []byte) bool) error {
+	for in.Limit = firstOwned; ; in.Limit = min(4*in.GetLimit(), ownedBytes) {
+		out, err := a.ask(ctx, in)
 		if err != nil {
 			return err
 		}
+		var last []byte
 		for _, record := range out.GetRecords() {
-			if from = record.GetKey(); !yield(from, record.GetValue()) {
+			if last = record.GetKey(); !yield(last, record.GetValue()) {
 				return nil
 			}
 		}
-		if !out.GetMore() {
+		switch {
+		case !out.GetMore():
 			return nil
+		case in.GetBackward():
+			in.To = last
+		default:
+			in.From = append(bytes.Clone(last), 0)
 		}
-		from = append(bytes.Clone(from), 0)
 	}
 }
 
@@ -126,7 +139,11 @@ func (r *Runtime) ReadOwned(ctx context.Context, in *quernv1.PeerServiceReadRequ
 func (r *Runtime) readStored(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 	out, size := new(quernv1.PeerServiceReadResponse), 0
 	if len(in.GetKeys()) == 0 {
-		err := r.store.Scan(ctx, in.GetShard(), in.GetFrom(), in.GetTo(), func(key, value []byte) bool {
+		scan := r.store.Scan
+		if in.GetBackward() {
+			scan = r.store.ScanBackward
+		}
+		err := scan(ctx, in.GetShard(), in.GetFrom(), in.GetTo(), func(key, value []byte) bool {
 			if out.More = size >= ownedBytes || len(out.GetRecords()) >= max(1, int(in.GetLimit())); out.GetMore() {
 				return false
 			}

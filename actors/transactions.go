@@ -92,6 +92,9 @@ func (r *Runtime) compose(of Composer, key string, command, reply proto.Message)
 		if err != nil {
 			return nil, blame(steps, i, err)
 		}
+		if st.Imported != nil {
+			st.Err = r.convertImport(st)
+		}
 	}
 	return steps, nil
 }

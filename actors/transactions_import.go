@@ -74,17 +74,25 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 	if err := tx.joinState(g, in); err != nil {
 		return err
 	}
-	if in.GetMore() {
-		in.Outcome = quernv1.KeyOutcome_KEY_OUTCOME_SAME
-	} else {
-		size := g.size()
-		changed, err := s.apply(g, c, in)
-		if err != nil {
+	var err error
+	switch {
+	case !in.GetMore():
+		err = s.collections.replace(g, st, in, func() error {
+			size := g.size()
+			changed, err := s.apply(g, c, in)
+			if changed && err == nil {
+				s.gate.markChanged(g, size)
+			}
 			return err
-		}
-		if changed {
-			s.gate.markChanged(g, size)
-		}
+		})
+	case in.Collections != nil:
+		err = s.collections.stage(g, st, in)
+		fallthrough
+	default:
+		in.Outcome = quernv1.KeyOutcome_KEY_OUTCOME_SAME
+	}
+	if err != nil {
+		return err
 	}
 	if in.Outcome == quernv1.KeyOutcome_KEY_OUTCOME_KEPT {
 		return nil
@@ -100,14 +108,14 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 // maxPartialStates is how many partly received states a shard keeps.
 const maxPartialStates = 16
 
-// joinState collects the parts of a state. When the last part arrives, joinState stores the whole
-// state in the import command.
-func (tx *transactions) joinState(g *grain, in *kind.Import) error {
+// joinState collects the parts of a state, or of an entry's large value. When the last part arrives,
+// it stores the whole in the import command.
+func (tx *transactions) joinState(g *grain, in *kind.Import) (err error) {
 	if in.GetStateSize() == 0 {
 		return nil
 	}
 	before := tx.stateParts[g]
-	if in.GetMore() {
+	if in.GetMore() && !kind.HasUploadedValue(in.KeyRecord) {
 		if len(tx.stateParts) >= maxPartialStates || tx.stateParts == nil {
 			tx.stateParts = make(map[*grain][]byte)
 		}
@@ -118,9 +126,21 @@ func (tx *transactions) joinState(g *grain, in *kind.Import) error {
 	if len(before)+len(in.GetState()) != int(in.GetStateSize()) {
 		return failure.New(failure.Moving, "part of the state is missing; send all parts again")
 	}
-	imported := &quernv1.KeyRecord{Key: in.GetKey(), State: slices.Concat(before, in.GetState())}
-	in.KeyRecord = imported
-	return nil
+	isValue := kind.HasUploadedValue(in.KeyRecord)
+	if in.KeyRecord = kind.WithUpload(in.KeyRecord, slices.Concat(before, in.GetState())); isValue {
+		in.Entries, err = kind.ConvertEntries(g.kind.kind, in.KeyRecord)
+	}
+	return err
+}
+
+// convertImport converts the entries of an imported key, unless a value has to be joined first. It
+// runs before the import enters its shard, because it takes time and runs a program's code.
+func (r *Runtime) convertImport(st *Step) (err error) {
+	in, _ := st.Command.(*kind.Import)
+	if in.Collections != nil && (in.GetStateSize() == 0 || !kind.HasUploadedValue(in.KeyRecord)) {
+		in.Entries, err = kind.ConvertEntries(r.kinds[st.KindIndex].kind, in.KeyRecord)
+	}
+	return err
 }
 
 // awaitsImport reports whether c is an import that cannot run now, because the import must wait or
@@ -134,6 +154,10 @@ func (tx *transactions) awaitsImport(c *call) bool {
 		return false
 	}
 	if s.outbox.awaitLoad(c) { // the outbox knows whether grains are paused
+		return true
+	}
+	if err := s.collections.admitImport(c); err != nil {
+		c.complete(err)
 		return true
 	}
 	if q.GetEpoch() == 0 {

@@ -19,7 +19,8 @@ var _ kind.Transcriber = (*machine[struct{}])(nil)
 // takeImport replaces the state with an imported state.
 func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err error) {
 	h := s.sharedState
-	record, err := h.fromJSON(q.GetState())
+	record, _ := kind.CutMark(q.GetState())
+	record, err = h.fromJSON(record)
 	if err != nil {
 		return false, err
 	}

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -43,9 +44,9 @@ type exportCommand struct {
 
 // Help implements kong.HelpProvider.
 func (k *exportCommand) Help() string {
-	return `Writes one line of JSON for each key, with its state and all related records. Each key is read atomically, but
-different keys are read at different times; use "quern backup" for a consistent snapshot of the store.
-"quern import" reads the output.`
+	return `Writes one line of JSON for each key, with its state and all related records. A grain with large collections takes
+several lines. Each key is read as it was at one moment, and a warning names any key that kept changing. Different keys
+are read at different times; use "quern backup" for a consistent snapshot of the store. "quern import" reads the output.`
 }
 
 // exportPage is the maximum number of keys per page.
@@ -98,8 +99,7 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 	shown := newProgress(a.stderr)
 	defer shown.clear()
 	out := bufio.NewWriterSize(to, 1<<20)
-	var line []byte
-	var head keyfile.Header
+	var file exportLines
 	var traffic messageTraffic
 	kinds := k.Kind
 	if len(kinds) == 0 {
@@ -108,44 +108,75 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 	for _, kind := range kinds {
 		of, total := "", int64(0)
 		pages := paging.Pages(ctx, func(ctx context.Context, after string) (*quernv1.TransferServiceExportResponse, string, error) {
-			q := &quernv1.TransferServiceExportRequest{Kind: kind, Prefix: k.Prefix, After: after, Limit: exportPage}
+			q := &quernv1.TransferServiceExportRequest{Kind: kind, Prefix: k.Prefix, After: after, Limit: exportPage, Parts: true}
 			q.Count = shown.bar != nil && (after == "" || strings.HasSuffix(after, "/"))
 			page, err := c.ExportKeys(ctx, q)
 			return page, page.GetNext(), err
 		})
 		for page, err := range pages {
+			if err == nil {
+				err = file.add(out, page)
+			}
 			if err != nil {
-				return keys, err
-			}
-			if now := (keyfile.Header{Epoch: page.GetEpoch(), Time: time.Now(), Store: hex.EncodeToString(page.GetStoreId())}); head.Epoch == 0 {
-				head = now
-				line = keyfile.AppendHeader(line[:0], head)
-			} else {
-				head.Epoch = max(head.Epoch, now.Epoch)
-				line = line[:0]
-			}
-			for _, one := range page.GetKeys() {
-				if line, err = keyfile.AppendKey(line, page.GetKind(), one); err != nil {
-					return keys, err
-				}
+				return file.keys, err
 			}
 			traffic.add(page)
-			keys += len(page.GetKeys())
-			if _, err := out.Write(line); err != nil {
-				return keys, err
-			}
 			if page.GetKind() != of {
 				of, total = page.GetKind(), total+int64(page.GetCount())
 			}
-			shown.amount("exported", int64(keys), total, "keys")
+			shown.amount("exported", int64(file.keys), total, "keys")
 		}
 	}
-	_, _ = out.Write(keyfile.AppendEnd(line[:0], head, keys)) // Flush reports the error
+	_, _ = out.Write(keyfile.AppendEnd(nil, file.head, file.keys)) // Flush reports the error
+	shown.clear()
+	if file.changed > 0 {
+		fmt.Fprintf(a.stderr, "quern: %d of %d keys, such as %s, kept changing while they were read, so their states, entries and messages may not agree. For a consistent copy, stop the writes to them, or use quern backup\n",
+			file.changed, file.keys, file.firstChanged)
+	}
 	if traffic.moved() {
-		shown.clear()
 		fmt.Fprintln(a.stderr, "quern: grains received messages during the export, so the file may lack some messages, or contain messages without the change that sent them. For a consistent copy, run quern grain pause first, or use quern backup")
 	}
-	return keys, out.Flush()
+	return file.keys, out.Flush()
+}
+
+// exportLines turns the pages of an export into lines.
+type exportLines struct {
+	head  keyfile.Header
+	lines []byte // reused for each page
+	keys  int
+	part  uint32 // the number of the next line within its key
+	// changed counts the keys that were written while they were read.
+	changed      int
+	firstChanged string
+}
+
+// add writes the lines of a page, preceded by a header if they need one.
+func (f *exportLines) add(out io.Writer, page *quernv1.TransferServiceExportResponse) (err error) {
+	f.lines = f.lines[:0]
+	if f.head.Version == 0 {
+		f.head = keyfile.Header{Epoch: page.GetEpoch(), Time: time.Now(), Store: hex.EncodeToString(page.GetStoreId()), Version: 1}
+		f.lines = keyfile.AppendHeader(f.lines, f.head)
+	}
+	f.head.Epoch = max(f.head.Epoch, page.GetEpoch())
+	for _, one := range page.GetKeys() {
+		if f.head.Version == 1 && keyfile.NeedsVersion2(one) {
+			f.head.Version = 2
+			f.lines = keyfile.AppendHeader(f.lines, f.head)
+		}
+		one.Part = f.part
+		if f.lines, err = keyfile.AppendKey(f.lines, page.GetKind(), one); err != nil {
+			return err
+		}
+		if f.part++; one.GetMore() {
+			continue
+		}
+		if f.part, f.keys = 0, f.keys+1; one.GetChanged() {
+			f.changed++
+			f.firstChanged = cmp.Or(f.firstChanged, page.GetKind()+" "+strconv.Quote(one.GetKey()))
+		}
+	}
+	_, err = out.Write(f.lines)
+	return err
 }
 
 // messageTraffic determines from the pages of an export whether messages were sent or delivered

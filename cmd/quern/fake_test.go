@@ -85,6 +85,10 @@ func (f *fake) ListKeys(context.Context, *quernv1.KeyServiceListRequest) (*quern
 	return new(quernv1.KeyServiceListResponse), f.err
 }
 
+func (f *fake) GetKeys(context.Context, *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
+	return new(quernv1.KeyServiceGetResponse), f.err
+}
+
 func (f *fake) SetNodeState(_ context.Context, node, state string) error {
 	f.told = append(f.told, node+" "+state)
 	return f.err

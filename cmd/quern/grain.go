@@ -22,8 +22,8 @@ import (
 
 type grainCommands struct {
 	Call   grainCallCommand   `cmd:"" help:"Call a method of a grain."`
-	Show   grainShowCommand   `cmd:"" help:"Print a grain's state and its pending messages."`
-	List   grainListCommand   `cmd:"" help:"List the grains of a kind in key order, with their states."`
+	Show   grainShowCommand   `cmd:"" help:"Print a grain's state, collections and pending messages, or the entries of one collection."`
+	List   grainListCommand   `cmd:"" help:"List the grains of a kind in key order, with their states and the sizes of their collections."`
 	Retry  grainRetryCommand  `cmd:"" help:"Resend a refused message, or retry a failed one immediately."`
 	Drop   grainDropCommand   `cmd:"" help:"Delete a pending message."`
 	Delete grainDeleteCommand `cmd:"" help:"Delete a grain whose state cannot be read."`
@@ -82,14 +82,33 @@ type grainShowCommand struct {
 	remote
 	Kind string `arg:"" type:"name" help:"The kind, such as Account."`
 	Key  string `arg:"" type:"name" help:"The grain's key."`
+
+	Collection string `arg:"" optional:"" type:"name" help:"A table or a feed whose entries to print."`
+	After      string `placeholder:"KEY" help:"Start after the entry with this key, given as JSON."`
+	Limit      int    `placeholder:"N" help:"Print at most N entries (default: all)."`
+	Reverse    bool   `help:"Print the entries in descending order."`
 }
 
-// Run prints the grain's state, followed by its pending messages.
+// Run prints the grain's state, followed by its collections and its pending messages.
 func (k *grainShowCommand) Run(ctx context.Context, a *app) error {
+	if k.Collection != "" {
+		return k.showEntries(ctx, a)
+	}
+	if k.After != "" || k.Limit != 0 || k.Reverse {
+		return cli.Usagef("--after, --limit and --reverse need the name of a collection")
+	}
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		state, err := invokeGrain(ctx, c, handles.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: handles.GrainState})
 		if err != nil {
 			return err
+		}
+		found, err := c.GetKeys(ctx, &quernv1.KeyServiceGetRequest{Kind: k.Kind, Keys: []string{k.Key}})
+		if err != nil && !errors.Is(err, failure.UnknownMethod) { // the node may not support the call
+			return err
+		}
+		var collections []shownCollection
+		for _, one := range found.GetKeys() {
+			collections = collectionsOf(one)
 		}
 		list, err := invokeGrain(ctx, c, handles.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: handles.GrainMessages})
 		if err != nil && !errors.Is(err, failure.UnknownMethod) { // a node without support for messages returns UnknownMethod
@@ -98,8 +117,9 @@ func (k *grainShowCommand) Run(ctx context.Context, a *app) error {
 		if k.JSON {
 			a.printJSON(struct {
 				grainReply
-				Messages json.RawMessage `json:"messages,omitempty"`
-			}{grainReply{k.Kind, k.Key, state}, list})
+				Collections []shownCollection `json:"collections,omitempty"`
+				Messages    json.RawMessage   `json:"messages,omitempty"`
+			}{grainReply{k.Kind, k.Key, state}, collections, list})
 			return nil
 		}
 		var messages []waitingMessage
@@ -109,6 +129,7 @@ func (k *grainShowCommand) Run(ctx context.Context, a *app) error {
 			}
 		}
 		fmt.Fprintf(a.stdout, "%s\n", state)
+		printCollections(a, collections)
 		printMessages(a, messages)
 		return nil
 	})

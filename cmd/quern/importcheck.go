@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -53,18 +54,32 @@ func (i *importer) compareKeys(ctx context.Context) error {
 		}
 		return i.startAsync(func() error { return i.compareBatch(ctx, full) })
 	}
-	err := i.each(ctx, "compared", func(kind string, line int, record *quernv1.KeyRecord) error {
+	differs := false // whether a piece of the current key differs from the store
+	piece := func(kind string, line int, record *quernv1.KeyRecord) error {
+		if err := errors.Join(flush(kind), i.awaitAsync()); err != nil {
+			return err
+		}
+		same, err := i.comparePiece(ctx, &importBatch{kind: kind, head: i.head}, line, record)
+		differs = differs || !same
+		return err
+	}
+	err := i.each(ctx, "compared", piece, func(kind string, line int, record *quernv1.KeyRecord) error {
 		i.order.add(kind, record.GetKey())
 		compared := comparedOf(kind, record)
-		if kind != batch.kind || batch.full() || batch.bytes+sizeOf(compared) > batchBytes {
+		if kind != batch.kind || batch.full() || batch.entriesDiffer || batch.bytes+sizeOf(compared) > batchBytes {
 			if err := flush(kind); err != nil {
 				return err
 			}
 		}
 		batch.add(line, compared)
-		batch.head = i.head
+		batch.head, batch.numbers, batch.entriesDiffer = i.head, append(batch.numbers, i.number), differs
+		i.lastWhole, differs = i.number, false
 		if err := checkRest(record); err != nil {
 			return batch.lineError(uint32(len(batch.keys)-1), failure.InvalidField, err.Error())
+		}
+		if record.GetChanged() && record.Collections != nil && !i.Changed {
+			return batch.lineError(uint32(len(batch.keys)-1), failure.ConditionFailed,
+				"the grain changed while it was exported, so its entries may not agree with each other or with its state (use --allow-changed to accept it)")
 		}
 		return nil
 	})
@@ -74,14 +89,32 @@ func (i *importer) compareKeys(ctx context.Context) error {
 	return errors.Join(err, i.awaitAsync())
 }
 
-// comparedOf returns the parts of a record that the node needs for its checks. Those parts are the
-// state and the keys of the record's guards and message recipients. The importing user needs
-// rights for those keys too.
+// comparePiece validates a piece of a key, and reports whether the store already has its entries.
+// b must be empty.
+func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, piece *quernv1.KeyRecord) (same bool, err error) {
+	b.add(line, piece)
+	if err := checkRest(piece); err != nil {
+		return false, b.lineError(0, failure.InvalidField, err.Error())
+	}
+	if piece.Collections == nil {
+		return true, nil
+	}
+	a, err := i.askToCompare(ctx, b)
+	if errors.Is(err, errNoUpload) {
+		i.unchecked.add(b, 0, err.Error())
+		return false, nil
+	}
+	return slices.Contains(a.GetOutcomes(), quernv1.KeyOutcome_KEY_OUTCOME_SAME), err
+}
+
+// comparedOf returns the parts of a record that the node needs for its checks. These are the
+// state, the collections, and the keys of the record's guards and message recipients, for which the
+// importing user also needs rights.
 func comparedOf(kind string, record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Answers == nil && record.Messages == nil {
 		return record
 	}
-	compared := &quernv1.KeyRecord{Key: record.GetKey(), State: record.GetState(), Guards: record.GetGuards()}
+	compared := &quernv1.KeyRecord{Key: record.GetKey(), State: record.GetState(), Guards: record.GetGuards(), Collections: record.GetCollections()}
 	seen := map[kindAndKey]bool{{kind, record.GetKey()}: true}
 	for _, m := range record.GetMessages() {
 		if to := (kindAndKey{m.GetKind(), m.GetKey()}); !seen[to] {
@@ -129,23 +162,38 @@ func (i *importer) compareEpoch(ctx context.Context) error {
 	return nil
 }
 
-func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
+// askToCompare sends a batch to the node, and returns the first failure of a key as an error.
+func (i *importer) askToCompare(ctx context.Context, b *importBatch) (*quernv1.TransferServiceCompareResponse, error) {
 	q := &quernv1.TransferServiceCompareRequest{Kind: b.kind, Keys: b.keys, Epoch: b.head.Epoch, AtMs: max(b.head.Time.UnixMilli(), 0)}
 	compare := i.CompareKeys
-	if b.bytes > partBytes { // a key this large is the only key in its batch
+	if b.bytes > partBytes || kind.HasUploadedValue(b.keys[0]) { // such a key is the only one in its batch
 		compare = i.compareInParts
 	}
 	a, err := compare(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	return a, b.failures(a.GetFailures())
+}
+
+func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
+	a, err := i.askToCompare(ctx, b)
 	if errors.Is(err, errNoUpload) {
 		i.found.Added++ // a guess; the write pass finds out whether the key existed
 		i.unchecked.add(b, 0, err.Error())
 		return nil
 	}
-	if err == nil {
-		err = b.failures(a.GetFailures())
-	}
 	if err != nil {
 		return err
+	}
+	for at, outcome := range a.GetOutcomes() {
+		switch {
+		case outcome != quernv1.KeyOutcome_KEY_OUTCOME_SAME || b.keys[at].Collections == nil:
+		case b.entriesDiffer:
+			a.Outcomes[at] = quernv1.KeyOutcome_KEY_OUTCOME_KEPT
+		default:
+			i.present = append(append(i.present, make([]bool, b.numbers[at]-len(i.present))...), true)
+		}
 	}
 	for _, f := range a.GetUnknownFields() {
 		if f.GetSuspect() && !i.Unknown {
@@ -157,7 +205,7 @@ func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
 	return nil
 }
 
-var errNoUpload = errors.New("the state is too large for this node to validate before it is written")
+var errNoUpload = errors.New("a state or an entry is too large for this node to validate before it is written")
 
 // compareInParts is like CompareKeys for a single key whose state does not fit in one request.
 // compareInParts returns errNoUpload if the node did not receive all parts, which happens with
@@ -172,6 +220,7 @@ func (i *importer) compareInParts(ctx context.Context, q *quernv1.TransferServic
 		end := q.GetUploadOffset() + uint32(len(state))
 		q.Keys = []*quernv1.KeyRecord{{
 			Key: whole.GetKey(), State: state, Guards: whole.GetGuards(), Messages: whole.GetMessages(), More: int(end) < len(whole.GetState()),
+			Collections: whole.GetCollections(),
 		}}
 		if a, err = i.CompareKeys(ctx, q); err != nil {
 			return nil, err

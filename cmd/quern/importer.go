@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -89,6 +90,12 @@ type importer struct {
 	// The field unknown is the warning about states that have a member that their kind lacks. The
 	// field unchecked is the warning about states that the node could not compare.
 	unknown, unchecked warning
+	// number is the position in the file of the key that is being read, starting at 1. lastWhole is
+	// the number of the last key whose lines the first pass found complete.
+	number, lastWhole int
+	// present marks, by their numbers, the grains with collections that the store already has. A turn
+	// cannot compare collections, so the second pass relies on the first.
+	present []bool
 }
 
 const (
@@ -110,6 +117,10 @@ type importBatch struct {
 	keys  []*quernv1.KeyRecord
 	lines []int
 	bytes int
+	// In the first pass, numbers holds the keys' positions in the file, and entriesDiffer is set if
+	// the batch's only key had pieces that differ from the store.
+	numbers       []int
+	entriesDiffer bool
 }
 
 func (b *importBatch) add(line int, record *quernv1.KeyRecord) {
@@ -119,7 +130,7 @@ func (b *importBatch) add(line int, record *quernv1.KeyRecord) {
 
 // sizeOf estimates the number of bytes that a record takes in a request.
 func sizeOf(record *quernv1.KeyRecord) int {
-	if record.Answers == nil && record.Guards == nil && record.Messages == nil {
+	if record.Answers == nil && record.Guards == nil && record.Messages == nil && record.Collections == nil {
 		return len(record.GetState())
 	}
 	return proto.Size(record)
@@ -142,9 +153,10 @@ func (b *importBatch) lineError(index uint32, reason failure.Reason, message str
 	return &keyfile.LineError{Line: b.lines[index], Err: failure.New(reason, "%s %.512q: %s", b.kind, b.keys[index].GetKey(), message)}
 }
 
-// each reads the file from the start, and calls the function take for every key that matches the
-// filters.
-func (i *importer) each(ctx context.Context, what string, take func(kind string, line int, record *quernv1.KeyRecord) error) error {
+// each reads the file from the start and calls take for every key that matches the filters. If a key
+// is split, each first calls piece for its entries and stored results; see splitter.
+func (i *importer) each(ctx context.Context, what string, piece, take visit) error {
+	lines := splitter{piece: piece, key: take}
 	i.head = keyfile.Header{}
 	if _, err := i.in.Seek(0, io.SeekStart); err != nil {
 		return err
@@ -158,9 +170,10 @@ func (i *importer) each(ctx context.Context, what string, take func(kind string,
 		return err
 	}
 	var room []quernv1.KeyRecord
+	together := 256 // the number of records that are allocated at once
 	for {
 		if len(room) == 0 {
-			room = make([]quernv1.KeyRecord, 256) // allocate many records at once
+			room = make([]quernv1.KeyRecord, together)
 		}
 		record := &room[0]
 		kind, line, err := file.Read(record)
@@ -174,7 +187,7 @@ func (i *importer) each(ctx context.Context, what string, take func(kind string,
 		case err != nil:
 			return err
 		}
-		if file.Keys%batchKeys == 0 {
+		if file.Keys%batchKeys == 0 || record.GetMore() {
 			at, _ := i.in.Seek(0, io.SeekCurrent)
 			i.shown.amount(what, int64(file.Keys), int64(float64(file.Keys)*float64(info.Size())/float64(max(at, 1))), "keys")
 			if ctx.Err() != nil {
@@ -185,8 +198,11 @@ func (i *importer) each(ctx context.Context, what string, take func(kind string,
 			record.Reset()
 			continue
 		}
-		room, i.head = room[1:], file.Header
-		if err := take(kind, line, record); err != nil {
+		room, i.head, i.number = room[1:], file.Header, file.Keys
+		if keyfile.NeedsVersion2(record) { // such records are large, and would keep each other in memory
+			room, together = nil, 1
+		}
+		if err := lines.add(kind, line, record); err != nil {
 			return err
 		}
 	}
@@ -239,7 +255,19 @@ func (i *importer) write(ctx context.Context) error {
 		clear(batches)
 		return i.startAsync(func() error { return i.writeBatches(ctx, full) })
 	}
-	err := i.each(ctx, "imported", func(of string, line int, record *quernv1.KeyRecord) error {
+	piece := func(of string, line int, record *quernv1.KeyRecord) error {
+		if i.number > i.lastWhole || i.isPresent() && record.Collections != nil {
+			return nil
+		}
+		if err := flush(); err != nil {
+			return err
+		}
+		return i.writeParts(ctx, of, line, record, false)
+	}
+	err := i.each(ctx, "imported", piece, func(of string, line int, record *quernv1.KeyRecord) error {
+		if i.isPresent() { // only its results, guards and messages are merged
+			record = &quernv1.KeyRecord{Key: record.GetKey(), More: true, Answers: record.GetAnswers(), Guards: record.GetGuards(), Messages: record.GetMessages()}
+		}
 		if of != kind || keys >= maxKeysInFlight || bytes >= maxBytesInFlight {
 			if err := flush(); err != nil {
 				return err
@@ -247,15 +275,16 @@ func (i *importer) write(ctx context.Context) error {
 			kind = of
 		}
 		size, shard := sizeOf(record), keyspace.Shard(record.GetKey(), shards)
+		large := size >= batchBytes || record.GetUploadId() != ""
 		// Batches are written concurrently. If the file may contain a key twice, the earlier
 		// batches must be written first, so that the last line for the key wins.
-		if i.order.broken && (size >= batchBytes || batches[shard] != nil && batches[shard].full()) {
+		if i.order.broken && (large || batches[shard] != nil && batches[shard].full()) {
 			if err := flush(); err != nil {
 				return err
 			}
 		}
-		if size >= batchBytes {
-			return i.writeLarge(ctx, of, line, record)
+		if large {
+			return i.writeParts(ctx, of, line, record, true)
 		}
 		b := batches[shard]
 		if b == nil || b.full() {
@@ -271,6 +300,12 @@ func (i *importer) write(ctx context.Context) error {
 		err = flush()
 	}
 	return errors.Join(err, i.awaitAsync())
+}
+
+// isPresent reports whether the first pass found the current key in the store, with the same
+// collections. That no longer holds if another line of the file may overwrite the key.
+func (i *importer) isPresent() bool {
+	return i.number < len(i.present) && i.present[i.number] && (!i.order.broken || !i.Overwrite)
 }
 
 // operation returns the operation that imports a batch. The key argument selects the shard.
@@ -303,23 +338,42 @@ func (i *importer) writeBatches(ctx context.Context, all []*importBatch) error {
 	return failed
 }
 
-// writeLarge writes a record that is too large for one request, by sending it in parts. The
-// record's state is sent last.
-func (i *importer) writeLarge(ctx context.Context, kind string, line int, record *quernv1.KeyRecord) error {
+// writeParts writes a record that may be too large for one request. Its state is sent last. If
+// count is set, the outcome of the last part counts as that of a key.
+func (i *importer) writeParts(ctx context.Context, kind string, line int, record *quernv1.KeyRecord, count bool) error {
 	if err := i.awaitAsync(); err != nil {
 		return err
 	}
-	for _, part := range partsOf(record) {
+	parts := partsOf(record)
+	for n, part := range parts {
 		b := &importBatch{kind: kind, head: i.head, keys: []*quernv1.KeyRecord{part}, lines: []int{line}}
 		before := i.written
-		if err := i.writeBatches(ctx, []*importBatch{b}); err != nil {
+		if err := i.writePart(ctx, b); err != nil {
 			return err
 		}
-		if part.GetMore() {
+		if !count || n < len(parts)-1 {
 			i.written = before
 		}
 	}
 	return nil
+}
+
+// writePart writes a batch with one part of a key. A cluster rejects the first part that needs a
+// feature until it has recorded that feature, so writePart retries for a moment.
+func (i *importer) writePart(ctx context.Context, b *importBatch) error {
+	retry := time.NewTicker(100 * time.Millisecond)
+	defer retry.Stop()
+	for attempts := 30; ; attempts-- {
+		err := i.writeBatches(ctx, []*importBatch{b})
+		if _, ofKey := errors.AsType[*keyfile.LineError](err); !ofKey || !errors.Is(err, failure.StoreUnavailable) || attempts == 0 {
+			return err
+		}
+		select {
+		case <-retry.C:
+		case <-ctx.Done():
+			return err
+		}
+	}
 }
 
 // partsOf splits a record into parts that each fit in a request.
@@ -344,8 +398,10 @@ func partsOf(record *quernv1.KeyRecord) (parts []*quernv1.KeyRecord) {
 	for state := range slices.Chunk(record.GetState(), batchBytes) {
 		parts = append(parts, &quernv1.KeyRecord{Key: record.GetKey(), More: true, State: state, StateSize: whole})
 	}
-	last := &quernv1.KeyRecord{Key: record.GetKey(), Guards: record.GetGuards(), StateSize: whole}
-	return append(parts, last)
+	return append(parts, &quernv1.KeyRecord{
+		Key: record.GetKey(), Guards: record.GetGuards(), StateSize: whole, More: record.GetMore(),
+		Collections: record.GetCollections(), Changed: record.GetChanged(), UploadId: record.GetUploadId(), Part: record.GetPart(),
+	})
 }
 
 // pause pauses message delivery if the file contains a user-defined kind. A caller without the

@@ -37,15 +37,26 @@ func (o *keyOrder) add(kind, key string) {
 // kindAndKey identifies a grain.
 type kindAndKey struct{ kind, key string }
 
-// checkRepeats returns an error if two lines have different states for the same key. The check
-// compares hashes, which take 16 bytes per line, and rereads the file only to find the line
-// numbers for the error.
+func skipPiece(string, int, *quernv1.KeyRecord) error { return nil }
+
+// contentOf returns the bytes by which repeats of a key are compared. Collections may be too large
+// for that, so a key that has any differs from every repeat.
+func (i *importer) contentOf(record *quernv1.KeyRecord) []byte {
+	if record.Collections != nil {
+		return fmt.Appendf(nil, "key %d of the file", i.number)
+	}
+	return record.GetState()
+}
+
+// checkRepeats returns an error if two lines have different states for the same key. It compares
+// hashes, which take 16 bytes per line, and rereads the file only to find the line numbers for the
+// error.
 func (i *importer) checkRepeats(ctx context.Context) error {
 	type hashes struct{ key, state uint64 }
 	seed := maphash.MakeSeed()
 	all := make([]hashes, 0, i.found.total())
-	err := i.each(ctx, "checked", func(kind string, _ int, record *quernv1.KeyRecord) error {
-		all = append(all, hashes{maphash.Comparable(seed, kindAndKey{kind, record.GetKey()}), maphash.Bytes(seed, record.GetState())})
+	err := i.each(ctx, "checked", skipPiece, func(kind string, _ int, record *quernv1.KeyRecord) error {
+		all = append(all, hashes{maphash.Comparable(seed, kindAndKey{kind, record.GetKey()}), maphash.Bytes(seed, i.contentOf(record))})
 		return nil
 	})
 	if err != nil {
@@ -73,12 +84,14 @@ func (i *importer) findRepeat(ctx context.Context, suspect func(kindAndKey) bool
 		state []byte
 	}
 	seen := make(map[kindAndKey]occurrence)
-	return i.each(ctx, "checked", func(kind string, line int, record *quernv1.KeyRecord) error {
+	return i.each(ctx, "checked", skipPiece, func(kind string, line int, record *quernv1.KeyRecord) error {
 		name := kindAndKey{kind, record.GetKey()}
 		switch earlier, ok := seen[name]; {
 		case !ok && suspect(name):
-			seen[name] = occurrence{line, record.GetState()}
-		case ok && !bytes.Equal(earlier.state, record.GetState()):
+			seen[name] = occurrence{line, i.contentOf(record)}
+		case ok && record.Collections != nil:
+			return fmt.Errorf("lines %d and %d both hold %s %q, which has collections; with --overwrite, the last line wins", earlier.line, line, kind, name.key)
+		case ok && !bytes.Equal(earlier.state, i.contentOf(record)):
 			return fmt.Errorf("lines %d and %d have different contents for %s %q; with --overwrite, the last line wins", earlier.line, line, kind, name.key)
 		}
 		return nil

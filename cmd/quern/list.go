@@ -79,7 +79,10 @@ func (k *grainListCommand) Run(ctx context.Context, a *app) error {
 		if len(state) == 0 {
 			state = json.RawMessage("null")
 		}
-		return string(state), grainReply{k.Kind, one.GetKey(), state}
+		return string(state), struct {
+			grainReply
+			Collections []shownCollection `json:"collections,omitempty"`
+		}{grainReply{k.Kind, one.GetKey(), state}, collectionsOf(one)}
 	})
 }
 
@@ -111,6 +114,8 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 			fmt.Fprintln(a.stdout, one.GetKey())
 		case k.JSON:
 			a.printJSON(result)
+		case one.Collections != nil:
+			_, _ = lines.WriteString(a.out.cell(one.GetKey()) + "\t" + a.out.cell(value) + "\t" + a.out.cell(collectionSizes(collectionsOf(one))) + "\n")
 		default:
 			_, _ = lines.WriteString(a.out.cell(one.GetKey()) + "\t" + a.out.cell(value) + "\n")
 		}

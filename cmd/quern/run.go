@@ -63,6 +63,7 @@ type connection interface {
 	Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error)
 	SetNodeState(ctx context.Context, node, state string) error
 	handles.KeyLister
+	GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error)
 	ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error)
 	CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error)
 	Shards() uint32

@@ -76,7 +76,7 @@ func notes() *grains.Kind {
 
 func openPurses(t *testing.T, config quern.Config) *quern.Node {
 	t.Helper()
-	config.Kinds, config.Listen = []*grains.Kind{purses(), notes()}, "127.0.0.1:0"
+	config.Kinds, config.Listen = append(config.Kinds, purses(), notes()), "127.0.0.1:0"
 	n, err := quern.Open(t.Context(), config)
 	if err != nil {
 		t.Fatal(err)

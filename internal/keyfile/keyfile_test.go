@@ -260,7 +260,7 @@ func TestWhatIsWrongIsNamed(t *testing.T) {
 		head + `{"kind":"map","key":"a","text":"x","base64":"eA=="}`:                      "use only one",
 		head + `{"kind":"map","key":"a","text":"x","expires_at":"24.12.2026"}`:            "invalid time",
 		head + `{"kind":"Account","key":"a","state":{]}`:                                  "not valid JSON",
-		`{"quern_export":2}`:                              "version 2",
+		`{"quern_export":3}`:                              "version 3",
 		head + "{\"kind\":\"counter\",\"key\":\"a\xff\"}": "not UTF-8",
 		"kind,key,value\ncounter,a,1\n":                   "line 1: found kind,key",
 		head + `{"kind":"Account","key":"a","messages":[{"id":"x","from":"a","to":"b"}]}`: `message "x" has an invalid id`,

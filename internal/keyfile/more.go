@@ -19,6 +19,14 @@ type moreLine struct {
 	Answers  []answerLine  `json:"answers,omitempty"`
 	Guards   []guardLine   `json:"guards,omitempty"`
 	Messages []messageLine `json:"messages,omitempty"`
+	Keys     keysLine      `json:"keys,omitzero"`
+}
+
+// keysLine holds further data about idempotency keys. It is not part of answerLine because earlier
+// readers reject unknown members there, but ignore the member "keys" in the line of a key.
+type keysLine struct {
+	// KeptFor maps an idempotency key to the message that its result is kept for.
+	KeptFor map[string]string `json:"kept_for"`
 }
 
 // answerLine is the stored result for an idempotency key; see quern.store.v1.OnceRecord.
@@ -71,6 +79,12 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 	for _, a := range r.GetAnswers() {
 		of := a.GetRecord()
 		line.Answers = append(line.Answers, answerLine{a.GetIdempotencyKey(), timestamp(of.GetAtMs()), long(of.GetRequestHash()), long(of.GetExactHash()), of.GetReply(), lineOf(of.GetRefusal())})
+		if of.GetKeptFor() != "" {
+			if line.Keys.KeptFor == nil {
+				line.Keys.KeptFor = make(map[string]string)
+			}
+			line.Keys.KeptFor[a.GetIdempotencyKey()] = of.GetKeptFor()
+		}
 	}
 	for _, g := range r.GetGuards() {
 		line.Guards = append(line.Guards, guardLine{g.GetLock(), long(g.GetToken()), timestamp(g.GetUsedAtMs())})
@@ -118,7 +132,7 @@ func appendCompact(b, text []byte) []byte {
 // fill adds the line's records to r.
 func (l *moreLine) fill(r *quernv1.KeyRecord) error {
 	for _, a := range l.Answers {
-		record := &storev1.OnceRecord{AtMs: int64(a.At), RequestHash: uint64(a.RequestHash), ExactHash: uint64(a.ExactHash)}
+		record := &storev1.OnceRecord{AtMs: int64(a.At), RequestHash: uint64(a.RequestHash), ExactHash: uint64(a.ExactHash), KeptFor: l.Keys.KeptFor[a.ID]}
 		if a.Refusal != nil {
 			record.Answer = &storev1.OnceRecord_Refusal{Refusal: a.Refusal.record()}
 		} else {

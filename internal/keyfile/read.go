@@ -59,6 +59,7 @@ type Reader struct {
 	inside, end bool // Reader.inside is true between the first and the last line of an export, and Reader.end is true at the end of the input
 	begun       bool // the first line of an export has been read
 	members     members
+	open        openKey
 	kind        string // the kind of the previous key
 	states      []byte // preallocated space for the states of the next keys
 }
@@ -77,9 +78,11 @@ func NewReader(in io.Reader) (*Reader, error) {
 	return &Reader{in: textfile.NewReader(in), buffer: make([]byte, 0, defaultBuffer), line: 1}, nil
 }
 
-// Read reads the next key into an empty record, and returns the key's kind and line number. Read
-// returns io.EOF after the last key. A truncated file yields [ErrCut], and an invalid line yields
-// a [*LineError].
+// Read reads the next key into an empty record, and returns its kind and line number. It returns
+// io.EOF after the last key. A truncated file yields [ErrCut], and an invalid line a [*LineError].
+//
+// A key in several lines takes one call for each. All its records but the last have More set, and
+// the last one lists all of the key's collections with their lengths.
 func (r *Reader) Read(to *quernv1.KeyRecord) (of string, line int, err error) {
 	for {
 		line, err := r.object()
@@ -92,6 +95,8 @@ func (r *Reader) Read(to *quernv1.KeyRecord) (of string, line int, err error) {
 			return "", line, err
 		case err != nil:
 			return "", line, &LineError{line, err}
+		case r.members.export != nil && r.open.parts > 0:
+			return "", line, &LineError{line, r.open.missing()}
 		case r.members.export != nil:
 			if err := r.mark(); err != nil {
 				return "", line, &LineError{line, err}
@@ -103,7 +108,12 @@ func (r *Reader) Read(to *quernv1.KeyRecord) (of string, line int, err error) {
 		if err := r.record(to); err != nil {
 			return "", line, &LineError{line, err}
 		}
-		r.Keys++
+		if err := r.parts(to); err != nil {
+			return "", line, &LineError{line, err}
+		}
+		if to.GetPart() == 0 {
+			r.Keys++
+		}
 		return r.kind, line, nil
 	}
 }
@@ -286,6 +296,11 @@ func (r *Reader) record(to *quernv1.KeyRecord) (err error) {
 	}
 	if more.Messages, err = parseList[messageLine]("messages", m.messages); err != nil {
 		return err
+	}
+	if m.keys != nil {
+		if err := json.Unmarshal(m.keys, &more.Keys); err != nil {
+			return fmt.Errorf("keys: %w", err)
+		}
 	}
 	return more.fill(to)
 }

@@ -21,6 +21,7 @@ type members struct {
 	value, text, base64, version, expires       []byte
 	permits, holders, queue                     []byte
 	state, stateBase64, stateType, stateVersion []byte
+	collections, part, more, changed            []byte
 }
 
 func (m *members) named(name []byte) *[]byte {
@@ -67,6 +68,21 @@ func (m *members) named(name []byte) *[]byte {
 		return &m.stateType
 	case "state_version":
 		return &m.stateVersion
+	default:
+		return m.namedInVersion2(name)
+	}
+}
+
+func (m *members) namedInVersion2(name []byte) *[]byte {
+	switch string(name) {
+	case "collections":
+		return &m.collections
+	case "part":
+		return &m.part
+	case "more":
+		return &m.more
+	case "changed":
+		return &m.changed
 	default:
 		return nil
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strconv"
 	"time"
@@ -18,8 +19,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Version is the version of the file format.
-const Version = 1
+// Version is the highest version of the file format. A file has version 1 up to the first key that
+// needs more; see [NeedsVersion2].
+const Version = 2
 
 // Header holds the data from the first and last lines of a file.
 type Header struct {
@@ -30,12 +32,14 @@ type Header struct {
 	// Store is the ID of the store that the keys come from, in hexadecimal. The field is empty if
 	// the file names no store, or several stores.
 	Store string
+	// Version is the format version that AppendHeader writes. 0 means 1.
+	Version int
 }
 
 // AppendHeader appends the first line.
 func AppendHeader(b []byte, h Header) []byte {
 	b = append(b, `{"quern_export":`...)
-	b = strconv.AppendInt(b, Version, 10)
+	b = strconv.AppendInt(b, int64(max(h.Version, 1)), 10)
 	b = appendUint(append(b, `,"epoch":`...), h.Epoch)
 	b = appendTime(append(b, `,"time":`...), h.Time.UnixMilli())
 	if h.Store != "" {
@@ -51,10 +55,22 @@ func AppendEnd(b []byte, h Header, keys int) []byte {
 	return append(b, "}\n"...)
 }
 
-// AppendKey appends the line for a key of the given kind.
+// NeedsVersion2 reports whether a header with version 2 must precede the line of a record.
+func NeedsVersion2(r *quernv1.KeyRecord) bool { return r.Collections != nil || r.GetMore() }
+
+// AppendKey appends the line for a key of the given kind, or for one part of it. The caller numbers
+// the parts in r.Part.
 func AppendKey(b []byte, of string, r *quernv1.KeyRecord) (_ []byte, err error) {
 	b = appendString(append(b, `{"kind":`...), of)
 	b = appendString(append(b, `,"key":`...), r.GetKey())
+	if r.GetPart() > 0 {
+		b = strconv.AppendUint(append(b, `,"part":`...), uint64(r.GetPart()), 10)
+	}
+	if r.GetMore() {
+		b = append(b, `,"more":true`...)
+	} else if r.GetChanged() && (r.Collections != nil || r.GetPart() > 0) {
+		b = append(b, `,"changed":true`...)
+	}
 	if len(r.GetState()) > 0 {
 		switch of {
 		case handles.KindCounter:
@@ -72,6 +88,9 @@ func AppendKey(b []byte, of string, r *quernv1.KeyRecord) (_ []byte, err error) 
 	}
 	if err != nil {
 		return b, fmt.Errorf("the record of %s %q: %w", of, r.GetKey(), err)
+	}
+	if r.Collections != nil {
+		b = appendCollections(b, r.GetCollections())
 	}
 	return append(b, "}\n"...), nil
 }
@@ -168,6 +187,9 @@ func appendLock(b, state []byte) ([]byte, error) {
 }
 
 func appendGrain(b, state []byte) ([]byte, error) {
+	if _, marked := kind.CutMark(state); marked {
+		return b, errors.New("the grain has collections, which the node's release cannot export; upgrade the node")
+	}
 	var g storev1.GrainState
 	if err := proto.Unmarshal(state, &g); err != nil {
 		return b, errRecord

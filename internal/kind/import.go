@@ -16,6 +16,12 @@ type Import struct {
 	// Trial means that the resulting state will be discarded, and asks Apply to set the field
 	// Unknown.
 	Trial bool
+	// HasEntries reports whether the grain has entries in collections, and EntriesDiffer whether
+	// the import would change its collections. The runtime sets both, and replaces the collections
+	// if Apply has replaced the state.
+	HasEntries, EntriesDiffer bool
+	// Entries is the result of [ConvertEntries].
+	Entries [][]ImportedEntry
 
 	Outcome quernv1.KeyOutcome
 	// Unknown describes a member of a JSON state for which the kind has no field, or is nil.
@@ -27,9 +33,9 @@ type Import struct {
 // equals the imported state.
 func (i *Import) Replaces(absent, same bool) bool {
 	switch {
-	case same:
+	case same && !i.EntriesDiffer:
 		i.Outcome = quernv1.KeyOutcome_KEY_OUTCOME_SAME
-	case absent:
+	case absent && !i.HasEntries:
 		i.Outcome = quernv1.KeyOutcome_KEY_OUTCOME_ADDED
 		return true
 	case i.Overwrite:

@@ -14,9 +14,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/localpath"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
 	"github.com/quern-io/quern/storage/replicated"
@@ -41,22 +43,29 @@ type Backup struct {
 	Replica bool
 }
 
+// backedUp is a store that Quern can back up.
+type backedUp interface {
+	storage.Store
+	backup.Store
+}
+
 // Backup writes a backup of the node's store; see quern.Node.
 func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
-	store, ok := n.store.(backup.Store)
+	store, ok := n.store.(backedUp)
 	if !ok {
 		return Backup{}, n.noBackups()
 	}
 	return writeBackup(ctx, store, backup.Options{Dir: dir, FS: n.env.FS, Gentle: true}, nil)
 }
 
-func writeBackup(ctx context.Context, store backup.Store, o backup.Options, progress func(done, total int64)) (Backup, error) {
+func writeBackup(ctx context.Context, store backedUp, o backup.Options, progress func(done, total int64)) (Backup, error) {
 	if err := localpath.Check(o.Dir); err != nil {
 		return Backup{}, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	if progress != nil {
 		o.Progress = func(p backup.Progress) { progress(p.Bytes, p.Total) }
 	}
+	o.Extended = func(ctx context.Context) (bool, error) { return actors.HasCollections(ctx, store) }
 	made, added, err := backup.Write(ctx, store, o)
 	if err != nil {
 		return Backup{}, err
@@ -111,7 +120,7 @@ type backupJob struct {
 
 // BackupStep starts a backup, or reports the progress of one that is running.
 func (n *Node) BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
-	store, ok := n.store.(backup.Store)
+	store, ok := n.store.(backedUp)
 	if !ok {
 		return nil, n.noBackups()
 	}
@@ -170,7 +179,7 @@ func (b *backups) stop() {
 	}
 }
 
-func (n *Node) beginBackup(store backup.Store, dir string) *backupJob {
+func (n *Node) beginBackup(store backedUp, dir string) *backupJob {
 	ctx, cancel := context.WithCancel(context.Background())
 	job := &backupJob{id: rand.Text(), dir: dir, cancel: cancel, idleTimer: time.AfterFunc(backupIdleTimeout, cancel), done: make(chan struct{})}
 	go func() {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -46,6 +48,9 @@ func (n *Node) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest) 
 		}
 		out.Keys = append(out.Keys, one)
 	})
+	if err == nil && in.GetValues() {
+		err = n.runtime.DescribeCollections(ctx, in.GetKind(), out.GetKeys())
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -99,10 +104,13 @@ func getOf(kind, key string) *handles.Operation {
 	return op
 }
 
-// GetKeys reads the values of many keys, each from the node that owns the key. GetKeys returns the
-// error of the first key that cannot be read, or LIMIT if the values are too large for one
-// response.
+// GetKeys reads the values of many keys, each from its owner. It returns the error of the first
+// key that cannot be read, or LIMIT if the values are too large for one response. If the
+// request asks for entries, GetKeys returns a page of them instead.
 func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
+	if in.GetEntries() != nil {
+		return n.getEntries(ctx, in)
+	}
 	if len(in.GetKeys()) == 0 || len(in.GetKeys()) > MaxPage {
 		return nil, failure.New(failure.InvalidField, "invalid number of keys: %d, want 1 to %d", len(in.GetKeys()), MaxPage)
 	}
@@ -125,7 +133,27 @@ func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*
 			}
 		}
 	}
+	if err := n.runtime.DescribeCollections(ctx, in.GetKind(), out.GetKeys()); err != nil {
+		return nil, err
+	}
 	return out, nil
+}
+
+// getEntries returns a page of a collection of one grain.
+func (n *Node) getEntries(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
+	if len(in.GetKeys()) != 1 {
+		return nil, failure.New(failure.InvalidField, "invalid number of keys for a page of entries: %d, want 1", len(in.GetKeys()))
+	}
+	key, q := in.GetKeys()[0], proto.CloneOf(in.GetEntries())
+	if err := cmp.Or(keyspace.Check(key), checkPage("", q.GetLimit(), MaxPage)); err != nil {
+		return nil, err
+	}
+	q.Limit = cmp.Or(q.GetLimit(), defaultPage)
+	page, err := n.runtime.ListEntries(ctx, in.GetKind(), key, q)
+	if err != nil {
+		return nil, err
+	}
+	return &quernv1.KeyServiceGetResponse{Entries: page}, nil
 }
 
 // list stores a key, and the value from reply, in the given ListedKey.

@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -103,7 +104,7 @@ func (n *Node) compareWhole(ctx context.Context, in *quernv1.TransferServiceComp
 	state := n.uploads.add(in.GetUploadId(), int(in.GetUploadOffset()), part.GetState(), part.GetMore())
 	whole := &quernv1.TransferServiceCompareRequest{Kind: in.GetKind(), Epoch: in.GetEpoch(), AtMs: in.GetAtMs()}
 	if state != nil && !part.GetMore() {
-		whole.Keys = []*quernv1.KeyRecord{{Key: part.GetKey(), State: state}}
+		whole.Keys = []*quernv1.KeyRecord{kind.WithUpload(part, state)}
 	}
 	out, err := n.runtime.CompareKeys(ctx, whole)
 	if err != nil {

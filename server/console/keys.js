@@ -42,33 +42,37 @@ export function search({ text, results } = { text: "" }) {
     refused.map(({ kind, refused }) => h("p", { class: "dim" }, name(kind), ": ", refused)));
 }
 
-function brief({ counter, map, lock, grain }) {
+function brief({ counter, map, lock, grain, collections }) {
   if (counter) return counter.value;
   if (map) return map.text ?? `${atob(map.value).length} bytes of binary data`;
   if (lock) return lock.held ? `held by ${lock.holders[0].owner}` : "free";
-  return grain ?? "unreadable";
+  return [...(collections ?? []).map(({ name, len }) => `${name}: ${len}`), grain ?? "unreadable"].join(", ");
 }
 
-// read returns a key with its state, its owner and its messages.
-export async function read(kind, key) {
+// read returns a key with its state, its owner and its messages. If page names a collection, the
+// result also has that page of entries.
+export async function read(kind, key, page) {
   const failed = (error) => ({ error: error.message });
-  const [state, owner, messages] = await Promise.all([
+  const [state, owner, messages, entries] = await Promise.all([
     call("KeyService/Get", { kind, keys: [key] }).then(({ keys }) => keys[0], failed),
     call("ClusterService/Where", { key }).catch(failed),
     builtIn.includes(kind) ? [] : grain(kind, "$messages", key, {}).catch(() => []),
+    page.collection && call("KeyService/Get", { kind, keys: [key], entries: { ...page, limit: shown } }).then(({ entries }) => entries, failed),
   ]);
-  return { kind, key, state, owner, messages };
+  return { kind, key, state, owner, messages, page, entries };
 }
 
 // draft is the version that the map entry had when the user started to edit it.
 let draft;
 export const forgetDraft = () => (draft = undefined);
 
-export function key({ kind, key, state, owner, messages }, act) {
+export function key({ kind, key, state, owner, messages, page, entries }, act) {
   return [
     h("section", {}, h("h1", {}, name(key)),
       h("p", {}, "Kind ", name(kind), owner?.error ? `. ${owner.error}` : owner && [", shard ", String(owner.shard), ", on node ", name(owner.node), "."])),
     h("section", {}, h("h2", {}, "State"), !state ? h("p", {}, "Loading …") : state.error ? h("p", { class: "bad" }, state.error) : stateOf({ kind, key, state }, act)),
+    state?.collections?.length > 0 && collections({ kind, key }, state.collections),
+    entries && entryPage({ kind, key }, page, entries),
     messages?.length > 0 && pendingMessages({ kind, key, messages }, act),
   ];
 }
@@ -161,6 +165,29 @@ function grainState({ kind, key }, state, act) {
       h("label", {}, "Request (JSON) ", h("input", { name: "request", autocapitalize: "off", spellcheck: "false" })),
       h("button", {}, "Call")),
   ];
+}
+
+// pageOf returns the page of entries that the query of a key's view selects.
+export const pageOf = (query) => ({ collection: query.get("collection") ?? "", after: query.get("after") ?? "", backward: query.get("backward") === "true" });
+
+const pageLink = (of, page, text) => h("a", { href: `#/key?${new URLSearchParams({ ...of, ...page })}` }, text);
+
+function collections(of, all) {
+  return h("section", {}, h("h2", {}, "Collections"),
+    table("collections", "The tables and feeds of this grain", ["Name", "Type", "Entries"], all.map((one) =>
+      [pageLink(of, { collection: one.name, backward: !one.keyType }, name(one.name)), one.keyType ? "table" : "feed", one.len])));
+}
+
+function entryPage(of, { collection, after, backward }, { error, entries, next }) {
+  const timed = entries?.some(({ atMs }) => Number(atMs) > 0);
+  return h("section", {}, h("h2", {}, "Entries of ", name(collection)),
+    error ? h("p", { class: "bad" }, error) : entries.length === 0 ? h("p", {}, "There are no entries on this page.") :
+      table("entries", `Entries in ${backward ? "descending" : "ascending"} order`, ["Key", ...(timed ? ["Time"] : []), "Value"], entries.map(({ key, value, atMs }) =>
+        [name(key), ...(timed ? [moment(Number(atMs))] : []), name(value)])),
+    h("p", {},
+      next && [pageLink(of, { collection, backward, after: next }, "Next page"), " · "],
+      after && [pageLink(of, { collection, backward }, "First page"), " · "],
+      pageLink(of, { collection, backward: !backward }, "Reverse the order")));
 }
 
 function pendingMessages({ kind, key, messages }, act) {

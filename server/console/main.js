@@ -75,7 +75,7 @@ async function refresh() {
   const { path, of } = route();
   try {
     if (path === "/key") {
-      known.read = await keys.read(of.get("kind") ?? "", of.get("key") ?? "");
+      known.read = await keys.read(of.get("kind") ?? "", of.get("key") ?? "", keys.pageOf(of));
     } else if (path === "/keys") {
       const text = of.get("text") ?? "";
       known.answer ??= await activity().catch(() => undefined); // for the names of the user-defined kinds

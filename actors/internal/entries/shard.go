@@ -53,6 +53,9 @@ type Shard struct {
 
 	forks     []*Tx // the open forks, oldest first
 	snapshots int   // how many of them are read-only
+	// spared holds the numbers of the ranges of garbage in which an Import has staged entries. They
+	// stay after the import has ended, because the sweep may have read such a range before.
+	spared map[uint64]bool
 }
 
 // commitLog holds the records of one commit.

@@ -72,6 +72,12 @@ func (s *Shard) ReadGarbage(ctx context.Context, from []byte) (*Garbage, error) 
 // reports whether the step ended early, at a range that a fork may still read.
 func (s *Shard) Sweep(found *Garbage) (size int, held bool) {
 	for _, r := range found.ranges {
+		if s.spared[r.number] {
+			if r.rest.From != nil {
+				found.Next = successor(r.key)
+			}
+			continue
+		}
 		if s.holds(r.number) {
 			found.Next, found.More = r.key, false
 			return size, true

@@ -25,11 +25,17 @@ func (s *Scanner) Compare(ctx context.Context, k Kind, keys []*quernv1.KeyRecord
 		if len(indexes) == 0 {
 			return nil
 		}
-		stateKeys, states := record.NewStateKeys(len(indexes)), make([][]byte, len(indexes))
+		stateKeys := record.NewStateKeys(len(indexes))
 		for _, i := range indexes {
 			stateKeys.Add(k.Name(), keys[i].GetKey())
 		}
-		if err := s.Records.Read(ctx, shard, stateKeys.Keys, func(n int, value []byte) { states[n] = append([]byte{}, value...) }); err != nil {
+		if k.UserCode {
+			for _, i := range indexes {
+				stateKeys.Keys = append(stateKeys.Keys, record.AppendHeadsKey(nil, k.Name(), keys[i].GetKey()))
+			}
+		}
+		stored := make([][]byte, 2*len(indexes)) // the states, followed by the heads
+		if err := s.Records.Read(ctx, shard, stateKeys.Keys, func(n int, value []byte) { stored[n] = append([]byte{}, value...) }); err != nil {
 			return err
 		}
 		ev := s.newEvaluator(k)
@@ -37,7 +43,10 @@ func (s *Scanner) Compare(ctx context.Context, k Kind, keys []*quernv1.KeyRecord
 		for n, i := range indexes {
 			// A trial overwrites, so that the new state is validated even if the key already has a state.
 			trials[i] = kind.Import{KeyRecord: keys[i], Overwrite: true, Trial: true}
-			failures[i] = ev.tryImport(&trials[i], states[n])
+			var err error
+			if failures[i], err = s.try(ctx, shard, ev, &trials[i], stored[n], stored[len(indexes)+n]); err != nil {
+				return err
+			}
 		}
 		return nil
 	})
@@ -45,6 +54,21 @@ func (s *Scanner) Compare(ctx context.Context, k Kind, keys []*quernv1.KeyRecord
 		return nil, err
 	}
 	return comparison(trials, failures), nil
+}
+
+// try runs a trial import on a key's stored state and heads. It returns the reason why the import
+// would fail, or the error of a read.
+func (s *Scanner) try(ctx context.Context, shard uint32, ev *evaluator, in *kind.Import, state, heads []byte) (rejected, err error) {
+	if heads != nil || in.Collections != nil {
+		if rejected, err = s.compareEntries(ctx, shard, ev.kind, in, heads); rejected != nil || err != nil {
+			return rejected, err
+		}
+	}
+	if in.GetMore() && in.Collections != nil {
+		in.Replaces(false, true)
+		return nil, nil
+	}
+	return ev.tryImport(in, state), nil
 }
 
 // comparison builds the response from the results of the trial imports.

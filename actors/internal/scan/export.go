@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"sync/atomic"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
@@ -13,7 +12,8 @@ import (
 )
 
 // Export returns one page of an export, without the epoch. It fails with UNKNOWN_KIND if the kind
-// is neither served nor stored, and with INVALID_FIELD if the cursor is invalid.
+// is neither served nor stored, with INVALID_FIELD if the cursor is invalid, and with
+// CONDITION_FAILED if the caller would not understand a key.
 func (s *Scanner) Export(ctx context.Context, q *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	p := &exporter{s: s, q: q, out: new(quernv1.TransferServiceExportResponse)}
 	if err := p.page(ctx); err != nil {
@@ -27,10 +27,9 @@ type exporter struct {
 	s     *Scanner
 	q     *quernv1.TransferServiceExportRequest
 	out   *quernv1.TransferServiceExportResponse
-	name  string       // the name under which the kind is stored
-	kind  *Kind        // nil if this node does not serve the kind
-	after string       // the last key of the previous page
-	size  atomic.Int64 // approximate bytes read for the page
+	name  string // the name under which the kind is stored
+	kind  *Kind  // nil if this node does not serve the kind
+	after string // the last key of the previous page
 	// incoming holds the messages in transit to grains of the kind, by the recipient's key.
 	incoming map[string][]inTransit
 }
@@ -42,22 +41,22 @@ type inTransit struct {
 	encoded []byte
 }
 
-// page fills p.out. A cursor has the form "kind/key".
+// page fills p.out. A cursor has the form "kind/key", or is an encoded partCursor.
 func (p *exporter) page(ctx context.Context) (err error) {
+	if strings.HasPrefix(p.q.GetAfter(), partCursorMark) {
+		return p.nextPart(ctx)
+	}
 	if p.q.GetAfter() == "" {
 		p.name, err = p.first(ctx)
-	} else if name, after, ok := strings.Cut(p.q.GetAfter(), "/"); ok && name != "" && p.asksFor(name) {
+	} else if name, after, ok := strings.Cut(p.q.GetAfter(), "/"); ok && p.asksFor(name) {
 		p.name, p.after = name, after
 	} else {
-		return failure.New(failure.InvalidField, "cursor %q does not belong to this export", p.q.GetAfter())
+		return p.foreignCursor()
 	}
 	if err != nil || p.name == "" {
 		return err
 	}
-	p.out.Kind = p.name
-	if k, err := p.s.FindKind(p.name); err == nil {
-		p.kind = &k
-	}
+	p.setKind(p.name)
 	if p.sends() {
 		if err := p.readOutboxes(ctx); err != nil {
 			return err
@@ -68,20 +67,26 @@ func (p *exporter) page(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	end, complete, err := p.keys(ctx)
-	switch {
-	case err != nil:
+	if p.out.Next, err = p.keys(ctx); err != nil || p.out.GetNext() != "" || p.q.GetKind() != "" {
 		return err
-	case !complete:
-		p.out.Next = p.name + "/" + end
-	case p.q.GetKind() == "":
-		if name, err := p.s.kindAfter(ctx, p.name); err != nil {
-			return err
-		} else if name != "" {
-			p.out.Next = name + "/"
-		}
 	}
-	return nil
+	name, err := p.s.kindAfter(ctx, p.name)
+	if name != "" {
+		p.out.Next = name + "/"
+	}
+	return err
+}
+
+func (p *exporter) foreignCursor() error {
+	return failure.New(failure.InvalidField, "cursor %.200q does not belong to this export", p.q.GetAfter())
+}
+
+// setKind sets the page's kind, given its stored name.
+func (p *exporter) setKind(name string) {
+	p.name, p.out.Kind = name, name
+	if k, err := p.s.FindKind(name); err == nil {
+		p.kind = &k
+	}
 }
 
 // asksFor reports whether the request covers the kind with the given stored name. The caller is
@@ -111,36 +116,44 @@ func (p *exporter) first(ctx context.Context) (string, error) {
 	return name, err
 }
 
-// sends reports whether grains of the kind can have messages.
+// sends reports whether grains of the kind can have messages and collections.
 func (p *exporter) sends() bool { return p.kind == nil || p.kind.UserCode }
 
-// keys adds the keys of the page to p.out. It returns the page's last key, and reports whether the
-// kind has no further keys.
-func (p *exporter) keys(ctx context.Context) (end string, complete bool, err error) {
+// keys adds the keys of the page to p.out. It returns the cursor of the next page, or "" if the kind
+// has no further keys.
+func (p *exporter) keys(ctx context.Context) (next string, err error) {
 	found, complete, err := p.find(ctx)
 	if err != nil || len(found) == 0 {
-		return "", true, err
+		return "", err
 	}
-	if len(found) > int(p.q.GetLimit()) {
-		found, complete = found[:p.q.GetLimit()], false
+	records := make([]quernv1.KeyRecord, min(len(found), int(p.q.GetLimit()))) // one allocation for all keys
+	for i := range records {
+		_, marked := kind.CutMark(found[i].state)
+		records[i].Key, records[i].State, records[i].More = found[i].key, found[i].state, found[i].more || marked && p.sends()
 	}
-	records := make([]quernv1.KeyRecord, len(found)) // one allocation for all keys
-	for i := range found {
-		records[i].Key, records[i].State, records[i].More = found[i].key, found[i].state, found[i].more
-	}
-	if err := p.complete(ctx, records); err != nil {
-		return "", false, err
+	n, rest, err := p.complete(ctx, records)
+	if err != nil {
+		return "", err
 	}
 	finish := p.newFinisher()
-	for i := range records {
-		if records[i].GetMore() { // not read, because the page is full
-			return records[i-1].GetKey(), false, nil
+	for i := range records[:n] {
+		r := &records[i]
+		if !p.q.GetParts() && (r.GetMore() || r.Collections != nil) {
+			return "", failure.New(failure.ConditionFailed,
+				"%s/%s has collections or more than %d stored results, which this client would omit; use a newer release of quern export", p.name, r.GetKey(), wholeAnswers)
 		}
-		if finish.key(&records[i]) {
-			p.out.Keys = append(p.out.Keys, &records[i])
+		if finish.key(r) {
+			p.out.Keys = append(p.out.Keys, r)
 		}
 	}
-	return records[len(records)-1].GetKey(), complete, nil
+	switch {
+	case rest != nil:
+		return rest.encode(), nil
+	case complete && n == len(found):
+		return "", nil
+	default:
+		return p.name + "/" + records[n-1].GetKey(), nil
+	}
 }
 
 // countKeys estimates the number of keys with a prefix. Keys are spread evenly over the shards, so
@@ -192,5 +205,5 @@ func (f finisher) key(r *quernv1.KeyRecord) bool {
 			r.State = state
 		}
 	}
-	return len(r.GetState()) > 0 || r.Answers != nil || r.Guards != nil || r.Messages != nil
+	return len(r.GetState()) > 0 || r.Answers != nil || r.Guards != nil || r.Messages != nil || r.Collections != nil || r.GetMore()
 }

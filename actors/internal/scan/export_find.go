@@ -31,7 +31,7 @@ func (s *Scanner) storedKinds(ctx context.Context) ([]string, error) {
 	err := s.eachShard(func(shard uint32) error {
 		names := make(map[string]struct{})
 		found[shard] = names
-		for _, table := range []byte{record.TableState, record.TableDedup, record.TableGuard, record.TableMail} {
+		for _, table := range []byte{record.TableState, record.TableDedup, record.TableGuard, record.TableMail, record.TableHeads} {
 			for from := []byte{table}; from != nil; {
 				next := []byte(nil)
 				err := s.Records.Scan(ctx, shard, from, []byte{table + 1}, func(key, _ []byte) bool {
@@ -65,7 +65,7 @@ func (s *Scanner) storedKinds(ctx context.Context) ([]string, error) {
 
 // find returns the keys that follow the previous page, in order and without gaps, and reports
 // whether the kind has no further keys. An entry whose field more is set has records other than a
-// state, and must be read again by readWhole.
+// state, and must be read again by readKey.
 func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err error) {
 	q := &Query{Prefix: p.q.GetPrefix(), After: p.after, Most: int(p.q.GetLimit())}
 	parts := make([][]shardPart, p.s.Shards)
@@ -101,7 +101,7 @@ func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err 
 // tables returns the tables, other than the states, that can have records of the kind.
 func (p *exporter) tables() []byte {
 	if p.sends() {
-		return []byte{record.TableGuard, record.TableDedup, record.TableMail}
+		return []byte{record.TableGuard, record.TableDedup, record.TableMail, record.TableHeads}
 	}
 	return []byte{record.TableGuard, record.TableDedup}
 }
@@ -124,9 +124,9 @@ func partOf(keys []string) shardPart {
 	return part
 }
 
-// tableScan finds the keys of a page that have records in one table of one shard. The guard table
-// is sorted by grain key. The other tables store the key's length first, so they are sorted only
-// within a group of keys of equal length, and each group becomes a separate part.
+// tableScan finds the keys of a page that have records in one table of one shard. The tables of
+// guards and heads are sorted by grain key. The other tables store the key's length first, so they
+// are sorted only within a group of keys of equal length, and each group becomes a separate part.
 type tableScan struct {
 	s     *Scanner
 	shard uint32
@@ -136,7 +136,7 @@ type tableScan struct {
 }
 
 func (t *tableScan) keys(ctx context.Context) (parts []shardPart, err error) {
-	if t.table == record.TableGuard {
+	if t.table == record.TableGuard || t.table == record.TableHeads {
 		part, err := t.scan(ctx, t.base, keyspace.MaxKeyBytes, false)
 		return []shardPart{part}, err
 	}

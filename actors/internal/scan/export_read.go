@@ -6,16 +6,14 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
-	"github.com/quern-io/quern/storage"
 )
 
 // eachOutgoing calls visit for each message in a shard's outbox. encoded is valid only during the
@@ -80,143 +78,40 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 	return err
 }
 
-// complete calls readWhole for each key whose field More is set. Once the page is too large, the
-// function skips the remaining keys and leaves their field More set. The function never skips the
-// first key, so that the export makes progress.
-func (p *exporter) complete(ctx context.Context, records []quernv1.KeyRecord) error {
-	shards := uint32(p.s.Shards)
-	byShard := make([][]*quernv1.KeyRecord, shards)
+// complete calls readKey for each key that has More set, in key order. It returns the number of
+// keys that fit in the page, which is at least one. If the last of them is too large for one
+// record, complete also returns the cursor of its next part.
+func (p *exporter) complete(ctx context.Context, records []quernv1.KeyRecord) (n int, rest *partCursor, err error) {
+	var size atomic.Int64 // approximate bytes read for the page
+	var unread []int
 	for i := range records {
-		p.size.Add(int64(len(records[i].GetState()) + record.Overhead))
-		if records[i].GetMore() {
-			shard := keyspace.Shard(records[i].GetKey(), shards)
-			byShard[shard] = append(byShard[shard], &records[i])
+		if size.Add(int64(len(records[i].GetState()) + record.Overhead)); records[i].GetMore() {
+			unread = append(unread, i)
 		}
 	}
-	return p.s.eachShard(func(shard uint32) error {
-		for _, r := range byShard[shard] {
-			if r != &records[0] && p.size.Load() >= 2*pageBytes {
-				continue
-			}
-			if err := p.readWhole(ctx, shard, r); err != nil {
-				return err
-			}
-			p.size.Add(int64(proto.Size(r)))
+	rests := make([]*partCursor, len(unread))
+	err = p.s.each(len(unread), func(at int) (err error) {
+		if at > 0 && size.Load() >= 2*pageBytes {
+			return nil
 		}
-		return nil
+		r := &records[unread[at]]
+		rests[at], err = p.readKey(ctx, r)
+		if size.Add(int64(proto.Size(r))); rests[at] != nil {
+			size.Add(2 * pageBytes) // the page ends with this key
+		}
+		return err
 	})
+	for at, i := range unread {
+		switch {
+		case rests[at] != nil:
+			return i + 1, rests[at], err
+		case records[i].GetMore(): // not read, because the page is full
+			return i, nil, err
+		}
+	}
+	return len(records), nil, err
 }
 
-// readWhole reads the state, kept results and messages of a key as they were at one point in time,
-// and then its fencing tokens.
-func (p *exporter) readWhole(ctx context.Context, shard uint32, r *quernv1.KeyRecord) error {
-	var state []byte
-	read := func(key []byte, to *[]byte) error {
-		*to = nil
-		return p.s.Records.Read(ctx, shard, [][]byte{key}, func(_ int, value []byte) { *to = append([]byte{}, value...) })
-	}
-	related, err := p.readRelated(ctx, shard, r.GetKey())
-	for err == nil {
-		if err = read(record.AppendStateKey(nil, p.name, r.GetKey()), &state); err != nil {
-			break
-		}
-		var after []storage.Record
-		if after, err = p.readRelated(ctx, shard, r.GetKey()); err != nil || slices.EqualFunc(related, after, sameRecord) {
-			break
-		}
-		related = after
-	}
-	if err != nil {
-		return err
-	}
-	r.State, r.More = state, false
-	// Tokens only increase, so reading the tokens after the state is safe: higher tokens reject
-	// more writes, never fewer.
-	var marks []byte
-	if err := read(record.AppendGuardKey(nil, p.name, r.GetKey()), &marks); err != nil {
-		return err
-	}
-	var guards storev1.GuardRecord
-	if err := proto.Unmarshal(marks, &guards); err != nil {
-		return undecodable(p.name, r, err)
-	}
-	r.Guards = guards.GetMarks()
-	return p.addRelated(r, related)
-}
-
-func sameRecord(a, b storage.Record) bool {
-	return bytes.Equal(a.Key, b.Key) && bytes.Equal(a.Value, b.Value)
-}
-
-func undecodable(name string, of *quernv1.KeyRecord, err error) error {
-	return failure.Wrap(err, failure.Internal, "cannot decode a record of %s/%s: %v", name, of.GetKey(), err)
-}
-
-// readRelated reads the records that change together with a state: kept results, messages, and the
-// numbers of the messages that were accepted from other shards.
-func (p *exporter) readRelated(ctx context.Context, shard uint32, key string) (found []storage.Record, err error) {
-	add := func(key, value []byte) bool {
-		found = append(found, storage.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
-		return true
-	}
-	// Read the accepted numbers first. By the time the inbox is read, every accepted message is
-	// then either in the inbox or already applied.
-	if incoming := p.incoming[key]; incoming != nil {
-		marks := make([][]byte, len(incoming))
-		for i, sent := range incoming {
-			marks[i] = record.AppendTakenKey(nil, sent.from)
-		}
-		if err := p.s.Records.Read(ctx, shard, marks, func(i int, value []byte) { add(marks[i], value) }); err != nil {
-			return nil, err
-		}
-	}
-	prefixes := [][]byte{record.AppendDedupPrefix(nil, p.name, key)}
-	if p.sends() {
-		prefixes = append(prefixes, record.AppendMailPrefix(nil, p.name, key))
-	}
-	for _, prefix := range prefixes {
-		if err := p.s.Records.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), add); err != nil {
-			return nil, err
-		}
-	}
-	return found, nil
-}
-
-// addRelated adds to r the records that readRelated has returned, followed by the messages that are
-// still in transit.
-func (p *exporter) addRelated(r *quernv1.KeyRecord, related []storage.Record) error {
-	taken := make(map[uint32]uint64)
-	for _, one := range related {
-		switch one.Key[0] {
-		case record.TableDedup:
-			answer := new(storev1.OnceRecord)
-			if err := proto.Unmarshal(one.Value, answer); err != nil {
-				return undecodable(p.name, r, err)
-			}
-			id := one.Key[len(record.AppendDedupPrefix(nil, p.name, r.GetKey())):]
-			r.Answers = append(r.Answers, &quernv1.KeptAnswer{IdempotencyKey: string(id), Record: answer})
-		case record.TableMail:
-			message := new(storev1.MessageRecord)
-			if err := record.DecodeMessage(one.Value, message); err != nil {
-				return undecodable(p.name, r, err)
-			}
-			r.Messages = append(r.Messages, message)
-		case record.TableTaken:
-			if from, highest, ok := record.ParseTaken(one.Key, one.Value); ok {
-				taken[from] = highest
-			}
-		}
-	}
-	for _, sent := range p.incoming[r.GetKey()] {
-		if sent.number <= taken[sent.from] {
-			continue
-		}
-		message := new(storev1.MessageRecord)
-		if err := codec.Unmarshal(sent.encoded, message); err != nil {
-			return undecodable(p.name, r, err)
-		}
-		message.NextAtMs = max(message.GetSentAtMs(), 1)
-		r.Messages = append(r.Messages, message)
-	}
-	return nil
+func undecodable(name, key string, err error) error {
+	return failure.Wrap(err, failure.Internal, "cannot decode a record of %s/%s: %v", name, key, err)
 }

@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"bytes"
 	"context"
 	"log/slog"
 	"runtime"
@@ -15,6 +16,7 @@ import (
 type Reader interface {
 	Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error
 	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
+	ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 }
 
 // Kind is a kind that this node serves.
@@ -59,15 +61,27 @@ func (s *Scanner) readers() int {
 	return max(1, runtime.GOMAXPROCS(0)/2)
 }
 
+// readRecord returns the value of one record, or nil if there is none.
+func (s *Scanner) readRecord(ctx context.Context, shard uint32, key []byte) (value []byte, err error) {
+	err = s.Records.Read(ctx, shard, [][]byte{key}, func(_ int, found []byte) { value = bytes.Clone(found) })
+	return value, err
+}
+
 // eachShard calls read for every shard, several at a time, and returns the first error.
 func (s *Scanner) eachShard(read func(shard uint32) error) error {
+	return s.each(s.Shards, func(i int) error { return read(uint32(i)) })
+}
+
+// each calls read for the numbers from 0 to n-1, several at a time, and returns the first error.
+// It starts the calls in order.
+func (s *Scanner) each(n int, read func(i int) error) error {
 	var next atomic.Int64
 	var failed atomic.Pointer[error]
 	var readers sync.WaitGroup
-	for range min(s.readers(), s.Shards) {
+	for range min(s.readers(), n) {
 		readers.Go(func() {
-			for i := int(next.Add(1)) - 1; i < s.Shards && failed.Load() == nil; i = int(next.Add(1)) - 1 {
-				if err := read(uint32(i)); err != nil {
+			for i := int(next.Add(1)) - 1; i < n && failed.Load() == nil; i = int(next.Add(1)) - 1 {
+				if err := read(i); err != nil {
 					failed.CompareAndSwap(nil, &err)
 				}
 			}

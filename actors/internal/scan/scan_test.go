@@ -50,6 +50,15 @@ func (t *table) Scan(_ context.Context, shard uint32, from, to []byte, yield fun
 	return nil
 }
 
+func (t *table) ScanBackward(_ context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	for _, key := range slices.Backward(slices.Sorted(maps.Keys(t[shard]))) {
+		if key >= string(from) && (to == nil || key < string(to)) && !yield([]byte(key), t[shard][key]) {
+			break
+		}
+	}
+	return nil
+}
+
 type box struct{}
 
 func (box) Name() string    { return "Box" }

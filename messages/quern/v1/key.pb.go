@@ -26,7 +26,10 @@ type KeyServiceGetRequest struct {
 	// As in KeyServiceListRequest.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// 1 to 10,000 keys.
-	Keys          []string `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	Keys []string `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	// If set, the call returns a page of the entries of one grain instead of values. The request
+	// must have exactly one key.
+	Entries       *EntryQuery `protobuf:"bytes,3,opt,name=entries,proto3" json:"entries,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -75,17 +78,214 @@ func (x *KeyServiceGetRequest) GetKeys() []string {
 	return nil
 }
 
+func (x *KeyServiceGetRequest) GetEntries() *EntryQuery {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+// EntryQuery selects a page of a table or a feed. The pages of a collection are not a snapshot.
+type EntryQuery struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Collection string                 `protobuf:"bytes,1,opt,name=collection,proto3" json:"collection,omitempty"`
+	// The key after which the page starts, as JSON, or empty for the first page.
+	After string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
+	// The maximum number of entries on the page: 1,000 by default, and at most 10,000.
+	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Whether to list the entries in descending order.
+	Backward      bool `protobuf:"varint,4,opt,name=backward,proto3" json:"backward,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EntryQuery) Reset() {
+	*x = EntryQuery{}
+	mi := &file_quern_v1_key_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EntryQuery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EntryQuery) ProtoMessage() {}
+
+func (x *EntryQuery) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EntryQuery.ProtoReflect.Descriptor instead.
+func (*EntryQuery) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *EntryQuery) GetCollection() string {
+	if x != nil {
+		return x.Collection
+	}
+	return ""
+}
+
+func (x *EntryQuery) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+func (x *EntryQuery) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *EntryQuery) GetBackward() bool {
+	if x != nil {
+		return x.Backward
+	}
+	return false
+}
+
+type EntryPage struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Entries []*ListedEntry         `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
+	// The value to pass as `after` to get the next page. Empty on the last page.
+	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EntryPage) Reset() {
+	*x = EntryPage{}
+	mi := &file_quern_v1_key_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EntryPage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EntryPage) ProtoMessage() {}
+
+func (x *EntryPage) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EntryPage.ProtoReflect.Descriptor instead.
+func (*EntryPage) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *EntryPage) GetEntries() []*ListedEntry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *EntryPage) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
+type ListedEntry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key as JSON: a number, a string, or an array of them. In a feed it is the sequence number.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The value as JSON. A value that cannot be converted is an object with the member `base64`.
+	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// When the entry was appended to its feed, in Unix milliseconds.
+	AtMs          int64 `protobuf:"varint,3,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListedEntry) Reset() {
+	*x = ListedEntry{}
+	mi := &file_quern_v1_key_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListedEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListedEntry) ProtoMessage() {}
+
+func (x *ListedEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListedEntry.ProtoReflect.Descriptor instead.
+func (*ListedEntry) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ListedEntry) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ListedEntry) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *ListedEntry) GetAtMs() int64 {
+	if x != nil {
+		return x.AtMs
+	}
+	return 0
+}
+
 type KeyServiceGetResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The keys with their values, in the order of the request.
-	Keys          []*ListedKey `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	Keys []*ListedKey `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	// Set instead of `keys` if the request has `entries`.
+	Entries       *EntryPage `protobuf:"bytes,2,opt,name=entries,proto3" json:"entries,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeyServiceGetResponse) Reset() {
 	*x = KeyServiceGetResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[1]
+	mi := &file_quern_v1_key_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -97,7 +297,7 @@ func (x *KeyServiceGetResponse) String() string {
 func (*KeyServiceGetResponse) ProtoMessage() {}
 
 func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[1]
+	mi := &file_quern_v1_key_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -110,12 +310,19 @@ func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceGetResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceGetResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *KeyServiceGetResponse) GetKeys() []*ListedKey {
 	if x != nil {
 		return x.Keys
+	}
+	return nil
+}
+
+func (x *KeyServiceGetResponse) GetEntries() *EntryPage {
+	if x != nil {
+		return x.Entries
 	}
 	return nil
 }
@@ -139,7 +346,7 @@ type KeyServiceListRequest struct {
 
 func (x *KeyServiceListRequest) Reset() {
 	*x = KeyServiceListRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[2]
+	mi := &file_quern_v1_key_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -151,7 +358,7 @@ func (x *KeyServiceListRequest) String() string {
 func (*KeyServiceListRequest) ProtoMessage() {}
 
 func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[2]
+	mi := &file_quern_v1_key_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -164,7 +371,7 @@ func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceListRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *KeyServiceListRequest) GetKind() string {
@@ -213,7 +420,7 @@ type KeyServiceListResponse struct {
 
 func (x *KeyServiceListResponse) Reset() {
 	*x = KeyServiceListResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[3]
+	mi := &file_quern_v1_key_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -225,7 +432,7 @@ func (x *KeyServiceListResponse) String() string {
 func (*KeyServiceListResponse) ProtoMessage() {}
 
 func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[3]
+	mi := &file_quern_v1_key_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -238,7 +445,7 @@ func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceListResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KeyServiceListResponse) GetKeys() []*ListedKey {
@@ -267,14 +474,16 @@ type ListedKey struct {
 	//	*ListedKey_Map
 	//	*ListedKey_Lock
 	//	*ListedKey_Grain
-	Value         isListedKey_Value `protobuf_oneof:"value"`
+	Value isListedKey_Value `protobuf_oneof:"value"`
+	// The tables and feeds of a grain that have been used. Absent if values were not requested.
+	Collections   []*ListedCollection `protobuf:"bytes,6,rep,name=collections,proto3" json:"collections,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListedKey) Reset() {
 	*x = ListedKey{}
-	mi := &file_quern_v1_key_proto_msgTypes[4]
+	mi := &file_quern_v1_key_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -286,7 +495,7 @@ func (x *ListedKey) String() string {
 func (*ListedKey) ProtoMessage() {}
 
 func (x *ListedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[4]
+	mi := &file_quern_v1_key_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -299,7 +508,7 @@ func (x *ListedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedKey.ProtoReflect.Descriptor instead.
 func (*ListedKey) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListedKey) GetKey() string {
@@ -352,6 +561,13 @@ func (x *ListedKey) GetGrain() string {
 	return ""
 }
 
+func (x *ListedKey) GetCollections() []*ListedCollection {
+	if x != nil {
+		return x.Collections
+	}
+	return nil
+}
+
 type isListedKey_Value interface {
 	isListedKey_Value()
 }
@@ -381,16 +597,104 @@ func (*ListedKey_Lock) isListedKey_Value() {}
 
 func (*ListedKey_Grain) isListedKey_Value() {}
 
+type ListedCollection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The fields of a table's key, such as int,string. Empty for a feed.
+	KeyType string `protobuf:"bytes,2,opt,name=key_type,json=keyType,proto3" json:"key_type,omitempty"`
+	// The number of entries.
+	Len uint64 `protobuf:"varint,3,opt,name=len,proto3" json:"len,omitempty"`
+	// The highest sequence number that a feed has issued.
+	Last          uint64 `protobuf:"varint,4,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListedCollection) Reset() {
+	*x = ListedCollection{}
+	mi := &file_quern_v1_key_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListedCollection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListedCollection) ProtoMessage() {}
+
+func (x *ListedCollection) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListedCollection.ProtoReflect.Descriptor instead.
+func (*ListedCollection) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ListedCollection) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ListedCollection) GetKeyType() string {
+	if x != nil {
+		return x.KeyType
+	}
+	return ""
+}
+
+func (x *ListedCollection) GetLen() uint64 {
+	if x != nil {
+		return x.Len
+	}
+	return 0
+}
+
+func (x *ListedCollection) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
 var File_quern_v1_key_proto protoreflect.FileDescriptor
 
 const file_quern_v1_key_proto_rawDesc = "" +
 	"\n" +
-	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\">\n" +
+	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"n\n" +
 	"\x14KeyServiceGetRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04keys\x18\x02 \x03(\tR\x04keys\"@\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keys\x12.\n" +
+	"\aentries\x18\x03 \x01(\v2\x14.quern.v1.EntryQueryR\aentries\"t\n" +
+	"\n" +
+	"EntryQuery\x12\x1e\n" +
+	"\n" +
+	"collection\x18\x01 \x01(\tR\n" +
+	"collection\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\tR\x05after\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1a\n" +
+	"\bbackward\x18\x04 \x01(\bR\bbackward\"P\n" +
+	"\tEntryPage\x12/\n" +
+	"\aentries\x18\x01 \x03(\v2\x15.quern.v1.ListedEntryR\aentries\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"J\n" +
+	"\vListedEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\x12\x13\n" +
+	"\x05at_ms\x18\x03 \x01(\x03R\x04atMs\"o\n" +
 	"\x15KeyServiceGetResponse\x12'\n" +
-	"\x04keys\x18\x01 \x03(\v2\x13.quern.v1.ListedKeyR\x04keys\"\x87\x01\n" +
+	"\x04keys\x18\x01 \x03(\v2\x13.quern.v1.ListedKeyR\x04keys\x12-\n" +
+	"\aentries\x18\x02 \x01(\v2\x13.quern.v1.EntryPageR\aentries\"\x87\x01\n" +
 	"\x15KeyServiceListRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
@@ -399,14 +703,20 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x06values\x18\x05 \x01(\bR\x06values\"U\n" +
 	"\x16KeyServiceListResponse\x12'\n" +
 	"\x04keys\x18\x01 \x03(\v2\x13.quern.v1.ListedKeyR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\xec\x01\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xaa\x02\n" +
 	"\tListedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12?\n" +
 	"\acounter\x18\x02 \x01(\v2#.quern.v1.CounterServiceGetResponseH\x00R\acounter\x123\n" +
 	"\x03map\x18\x03 \x01(\v2\x1f.quern.v1.MapServiceGetResponseH\x00R\x03map\x126\n" +
 	"\x04lock\x18\x04 \x01(\v2 .quern.v1.LockServiceGetResponseH\x00R\x04lock\x12\x16\n" +
-	"\x05grain\x18\x05 \x01(\tH\x00R\x05grainB\a\n" +
-	"\x05value2\x9f\x01\n" +
+	"\x05grain\x18\x05 \x01(\tH\x00R\x05grain\x12<\n" +
+	"\vcollections\x18\x06 \x03(\v2\x1a.quern.v1.ListedCollectionR\vcollectionsB\a\n" +
+	"\x05value\"g\n" +
+	"\x10ListedCollection\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
+	"\bkey_type\x18\x02 \x01(\tR\akeyType\x12\x10\n" +
+	"\x03len\x18\x03 \x01(\x04R\x03len\x12\x12\n" +
+	"\x04last\x18\x04 \x01(\x04R\x04last2\x9f\x01\n" +
 	"\n" +
 	"KeyService\x12I\n" +
 	"\x04List\x12\x1f.quern.v1.KeyServiceListRequest\x1a .quern.v1.KeyServiceListResponse\x12F\n" +
@@ -424,32 +734,40 @@ func file_quern_v1_key_proto_rawDescGZIP() []byte {
 	return file_quern_v1_key_proto_rawDescData
 }
 
-var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_quern_v1_key_proto_goTypes = []any{
 	(*KeyServiceGetRequest)(nil),      // 0: quern.v1.KeyServiceGetRequest
-	(*KeyServiceGetResponse)(nil),     // 1: quern.v1.KeyServiceGetResponse
-	(*KeyServiceListRequest)(nil),     // 2: quern.v1.KeyServiceListRequest
-	(*KeyServiceListResponse)(nil),    // 3: quern.v1.KeyServiceListResponse
-	(*ListedKey)(nil),                 // 4: quern.v1.ListedKey
-	(*CounterServiceGetResponse)(nil), // 5: quern.v1.CounterServiceGetResponse
-	(*MapServiceGetResponse)(nil),     // 6: quern.v1.MapServiceGetResponse
-	(*LockServiceGetResponse)(nil),    // 7: quern.v1.LockServiceGetResponse
+	(*EntryQuery)(nil),                // 1: quern.v1.EntryQuery
+	(*EntryPage)(nil),                 // 2: quern.v1.EntryPage
+	(*ListedEntry)(nil),               // 3: quern.v1.ListedEntry
+	(*KeyServiceGetResponse)(nil),     // 4: quern.v1.KeyServiceGetResponse
+	(*KeyServiceListRequest)(nil),     // 5: quern.v1.KeyServiceListRequest
+	(*KeyServiceListResponse)(nil),    // 6: quern.v1.KeyServiceListResponse
+	(*ListedKey)(nil),                 // 7: quern.v1.ListedKey
+	(*ListedCollection)(nil),          // 8: quern.v1.ListedCollection
+	(*CounterServiceGetResponse)(nil), // 9: quern.v1.CounterServiceGetResponse
+	(*MapServiceGetResponse)(nil),     // 10: quern.v1.MapServiceGetResponse
+	(*LockServiceGetResponse)(nil),    // 11: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_key_proto_depIdxs = []int32{
-	4, // 0: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
-	4, // 1: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
-	5, // 2: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
-	6, // 3: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
-	7, // 4: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
-	2, // 5: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
-	0, // 6: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
-	3, // 7: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
-	1, // 8: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
-	7, // [7:9] is the sub-list for method output_type
-	5, // [5:7] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	1,  // 0: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
+	3,  // 1: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
+	7,  // 2: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
+	2,  // 3: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
+	7,  // 4: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
+	9,  // 5: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
+	10, // 6: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
+	11, // 7: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
+	8,  // 8: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
+	5,  // 9: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
+	0,  // 10: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
+	6,  // 11: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
+	4,  // 12: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
+	11, // [11:13] is the sub-list for method output_type
+	9,  // [9:11] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_key_proto_init() }
@@ -460,7 +778,7 @@ func file_quern_v1_key_proto_init() {
 	file_quern_v1_counter_proto_init()
 	file_quern_v1_lock_proto_init()
 	file_quern_v1_map_proto_init()
-	file_quern_v1_key_proto_msgTypes[4].OneofWrappers = []any{
+	file_quern_v1_key_proto_msgTypes[7].OneofWrappers = []any{
 		(*ListedKey_Counter)(nil),
 		(*ListedKey_Map)(nil),
 		(*ListedKey_Lock)(nil),
@@ -472,7 +790,7 @@ func file_quern_v1_key_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_key_proto_rawDesc), len(file_quern_v1_key_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -29,9 +29,11 @@ type PeerServiceReadRequest struct {
 	Keys [][]byte `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	// If `keys` is empty, the request reads up to `limit` records with from <= key < to. An empty
 	// `to` means no upper bound.
-	From          []byte `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	To            []byte `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	Limit         uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	From  []byte `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To    []byte `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	Limit uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Whether to read that range in descending key order.
+	Backward      bool `protobuf:"varint,6,opt,name=backward,proto3" json:"backward,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -99,6 +101,13 @@ func (x *PeerServiceReadRequest) GetLimit() uint32 {
 		return x.Limit
 	}
 	return 0
+}
+
+func (x *PeerServiceReadRequest) GetBackward() bool {
+	if x != nil {
+		return x.Backward
+	}
+	return false
 }
 
 type PeerServiceReadResponse struct {
@@ -963,13 +972,14 @@ var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"|\n" +
+	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\"\x98\x01\n" +
 	"\x16PeerServiceReadRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\fR\x04from\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\fR\x02to\x12\x14\n" +
-	"\x05limit\x18\x05 \x01(\rR\x05limit\"_\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x1a\n" +
+	"\bbackward\x18\x06 \x01(\bR\bbackward\"_\n" +
 	"\x17PeerServiceReadResponse\x120\n" +
 	"\arecords\x18\x01 \x03(\v2\x16.quern.v1.CopiedRecordR\arecords\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\"7\n" +

@@ -100,10 +100,23 @@ type KeyRecord struct {
 	Guards  []*v1.GuardMark `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
 	// The messages that are pending at the grain or in transit to it.
 	Messages []*v1.MessageRecord `protobuf:"bytes,5,rep,name=messages,proto3" json:"messages,omitempty"`
-	// Set in an import if the key is too large for one message and more of its data follows.
+	// Set if the key is too large for one message and more of its data follows. In an export, the
+	// first part has the state, and each further part is the only key of the next page. In an
+	// import or a comparison, the last part has the state.
 	More bool `protobuf:"varint,6,opt,name=more,proto3" json:"more,omitempty"`
 	// The total size of a state that is sent in several parts.
-	StateSize     uint32 `protobuf:"varint,7,opt,name=state_size,json=stateSize,proto3" json:"state_size,omitempty"`
+	StateSize uint32 `protobuf:"varint,7,opt,name=state_size,json=stateSize,proto3" json:"state_size,omitempty"`
+	// The tables and feeds of a grain, or some of their entries. An import replaces all collections
+	// of the grain when its last part arrives. That part lists every collection. Its state should
+	// start with the bytes 0x20 0x01, which make a node that does not know collections reject it.
+	Collections []*KeyCollection `protobuf:"bytes,8,rep,name=collections,proto3" json:"collections,omitempty"`
+	// Set if the grain was written while it was exported, so that its state, its entries and its
+	// messages may be from different moments. Only the value in the last part is final.
+	Changed bool `protobuf:"varint,9,opt,name=changed,proto3" json:"changed,omitempty"`
+	// If the entries of an import take several requests, these have the same upload_id, which the
+	// caller chooses, and `part` counts them from 0.
+	UploadId      string `protobuf:"bytes,10,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
+	Part          uint32 `protobuf:"varint,11,opt,name=part,proto3" json:"part,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -187,6 +200,206 @@ func (x *KeyRecord) GetStateSize() uint32 {
 	return 0
 }
 
+func (x *KeyRecord) GetCollections() []*KeyCollection {
+	if x != nil {
+		return x.Collections
+	}
+	return nil
+}
+
+func (x *KeyRecord) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
+func (x *KeyRecord) GetUploadId() string {
+	if x != nil {
+		return x.UploadId
+	}
+	return ""
+}
+
+func (x *KeyRecord) GetPart() uint32 {
+	if x != nil {
+		return x.Part
+	}
+	return 0
+}
+
+// KeyCollection is a table or a feed of a grain, with all or some of its entries.
+type KeyCollection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The fields of a table's key, such as int,string. Empty for a feed.
+	KeyType string `protobuf:"bytes,2,opt,name=key_type,json=keyType,proto3" json:"key_type,omitempty"`
+	// The highest sequence number that a feed has issued.
+	Last uint64 `protobuf:"varint,3,opt,name=last,proto3" json:"last,omitempty"`
+	// In ascending key order, also across parts.
+	Entries []*KeyEntry `protobuf:"bytes,4,rep,name=entries,proto3" json:"entries,omitempty"`
+	// In the last part of a comparison, the number of entries in all parts.
+	Len           uint64 `protobuf:"varint,5,opt,name=len,proto3" json:"len,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyCollection) Reset() {
+	*x = KeyCollection{}
+	mi := &file_quern_v1_transfer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyCollection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyCollection) ProtoMessage() {}
+
+func (x *KeyCollection) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_transfer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyCollection.ProtoReflect.Descriptor instead.
+func (*KeyCollection) Descriptor() ([]byte, []int) {
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *KeyCollection) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *KeyCollection) GetKeyType() string {
+	if x != nil {
+		return x.KeyType
+	}
+	return ""
+}
+
+func (x *KeyCollection) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *KeyCollection) GetEntries() []*KeyEntry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *KeyCollection) GetLen() uint64 {
+	if x != nil {
+		return x.Len
+	}
+	return 0
+}
+
+// KeyEntry is an entry of a collection.
+type KeyEntry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key as JSON: a number, a string, or an array of them. In a feed it is the sequence number.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// JSON if `type` is 0, and otherwise a protobuf message; see quern.store.v1.GrainState.
+	Value []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	Type  uint32 `protobuf:"varint,3,opt,name=type,proto3" json:"type,omitempty"`
+	// The version of the value's type. In an import, 0 means the current version.
+	Version uint32 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	// When the entry was appended to its feed, in Unix milliseconds.
+	AtMs int64 `protobuf:"varint,5,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	// Set in an import or a comparison if the value is too large for one request, and was sent
+	// beforehand in the way in which a large state is. The entry must be the only one in its request.
+	Uploaded      bool `protobuf:"varint,6,opt,name=uploaded,proto3" json:"uploaded,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyEntry) Reset() {
+	*x = KeyEntry{}
+	mi := &file_quern_v1_transfer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyEntry) ProtoMessage() {}
+
+func (x *KeyEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_transfer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyEntry.ProtoReflect.Descriptor instead.
+func (*KeyEntry) Descriptor() ([]byte, []int) {
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *KeyEntry) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *KeyEntry) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *KeyEntry) GetType() uint32 {
+	if x != nil {
+		return x.Type
+	}
+	return 0
+}
+
+func (x *KeyEntry) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *KeyEntry) GetAtMs() int64 {
+	if x != nil {
+		return x.AtMs
+	}
+	return 0
+}
+
+func (x *KeyEntry) GetUploaded() bool {
+	if x != nil {
+		return x.Uploaded
+	}
+	return false
+}
+
 // KeptAnswer is the stored result of an operation that had an idempotency key.
 type KeptAnswer struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -198,7 +411,7 @@ type KeptAnswer struct {
 
 func (x *KeptAnswer) Reset() {
 	*x = KeptAnswer{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[1]
+	mi := &file_quern_v1_transfer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -210,7 +423,7 @@ func (x *KeptAnswer) String() string {
 func (*KeptAnswer) ProtoMessage() {}
 
 func (x *KeptAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[1]
+	mi := &file_quern_v1_transfer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -223,7 +436,7 @@ func (x *KeptAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptAnswer.ProtoReflect.Descriptor instead.
 func (*KeptAnswer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *KeptAnswer) GetIdempotencyKey() string {
@@ -252,14 +465,17 @@ type TransferServiceExportRequest struct {
 	// have fewer keys, or even none, without being the last page.
 	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Whether to estimate the total number of keys of the page's kind.
-	Count         bool `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	Count bool `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	// Whether the caller understands collections and keys in parts. If it is not set, the call
+	// fails with CONDITION_FAILED at the first key that needs them.
+	Parts         bool `protobuf:"varint,6,opt,name=parts,proto3" json:"parts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TransferServiceExportRequest) Reset() {
 	*x = TransferServiceExportRequest{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[2]
+	mi := &file_quern_v1_transfer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -271,7 +487,7 @@ func (x *TransferServiceExportRequest) String() string {
 func (*TransferServiceExportRequest) ProtoMessage() {}
 
 func (x *TransferServiceExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[2]
+	mi := &file_quern_v1_transfer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -284,7 +500,7 @@ func (x *TransferServiceExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferServiceExportRequest.ProtoReflect.Descriptor instead.
 func (*TransferServiceExportRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TransferServiceExportRequest) GetKind() string {
@@ -322,6 +538,13 @@ func (x *TransferServiceExportRequest) GetCount() bool {
 	return false
 }
 
+func (x *TransferServiceExportRequest) GetParts() bool {
+	if x != nil {
+		return x.Parts
+	}
+	return false
+}
+
 type TransferServiceExportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The kind of all keys on this page.
@@ -346,7 +569,7 @@ type TransferServiceExportResponse struct {
 
 func (x *TransferServiceExportResponse) Reset() {
 	*x = TransferServiceExportResponse{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[3]
+	mi := &file_quern_v1_transfer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +581,7 @@ func (x *TransferServiceExportResponse) String() string {
 func (*TransferServiceExportResponse) ProtoMessage() {}
 
 func (x *TransferServiceExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[3]
+	mi := &file_quern_v1_transfer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +594,7 @@ func (x *TransferServiceExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferServiceExportResponse.ProtoReflect.Descriptor instead.
 func (*TransferServiceExportResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TransferServiceExportResponse) GetKind() string {
@@ -457,7 +680,7 @@ type TransferServiceCompareRequest struct {
 
 func (x *TransferServiceCompareRequest) Reset() {
 	*x = TransferServiceCompareRequest{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[4]
+	mi := &file_quern_v1_transfer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +692,7 @@ func (x *TransferServiceCompareRequest) String() string {
 func (*TransferServiceCompareRequest) ProtoMessage() {}
 
 func (x *TransferServiceCompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[4]
+	mi := &file_quern_v1_transfer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +705,7 @@ func (x *TransferServiceCompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferServiceCompareRequest.ProtoReflect.Descriptor instead.
 func (*TransferServiceCompareRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TransferServiceCompareRequest) GetKind() string {
@@ -529,7 +752,8 @@ func (x *TransferServiceCompareRequest) GetUploadOffset() uint32 {
 
 type TransferServiceCompareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The outcome for each key in the request, in order.
+	// The outcome for each key in the request, in order. For a part that has `more` set, it is SAME
+	// if the grain has all entries of that part, and KEPT otherwise.
 	Outcomes []KeyOutcome      `protobuf:"varint,1,rep,packed,name=outcomes,proto3,enum=quern.v1.KeyOutcome" json:"outcomes,omitempty"`
 	Failures []*AddManyFailure `protobuf:"bytes,2,rep,name=failures,proto3" json:"failures,omitempty"`
 	// The id of the store and the highest epoch of any shard. An import uses them to recognize an
@@ -548,7 +772,7 @@ type TransferServiceCompareResponse struct {
 
 func (x *TransferServiceCompareResponse) Reset() {
 	*x = TransferServiceCompareResponse{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[5]
+	mi := &file_quern_v1_transfer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -560,7 +784,7 @@ func (x *TransferServiceCompareResponse) String() string {
 func (*TransferServiceCompareResponse) ProtoMessage() {}
 
 func (x *TransferServiceCompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[5]
+	mi := &file_quern_v1_transfer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -573,7 +797,7 @@ func (x *TransferServiceCompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferServiceCompareResponse.ProtoReflect.Descriptor instead.
 func (*TransferServiceCompareResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TransferServiceCompareResponse) GetOutcomes() []KeyOutcome {
@@ -634,7 +858,7 @@ type UnknownField struct {
 
 func (x *UnknownField) Reset() {
 	*x = UnknownField{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[6]
+	mi := &file_quern_v1_transfer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -646,7 +870,7 @@ func (x *UnknownField) String() string {
 func (*UnknownField) ProtoMessage() {}
 
 func (x *UnknownField) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[6]
+	mi := &file_quern_v1_transfer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -659,7 +883,7 @@ func (x *UnknownField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnknownField.ProtoReflect.Descriptor instead.
 func (*UnknownField) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *UnknownField) GetIndex() uint32 {
@@ -704,7 +928,7 @@ type TransferServiceImportRequest struct {
 
 func (x *TransferServiceImportRequest) Reset() {
 	*x = TransferServiceImportRequest{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[7]
+	mi := &file_quern_v1_transfer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -716,7 +940,7 @@ func (x *TransferServiceImportRequest) String() string {
 func (*TransferServiceImportRequest) ProtoMessage() {}
 
 func (x *TransferServiceImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[7]
+	mi := &file_quern_v1_transfer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -729,7 +953,7 @@ func (x *TransferServiceImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferServiceImportRequest.ProtoReflect.Descriptor instead.
 func (*TransferServiceImportRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TransferServiceImportRequest) GetKey() string {
@@ -785,7 +1009,7 @@ type TransferServiceImportResponse struct {
 
 func (x *TransferServiceImportResponse) Reset() {
 	*x = TransferServiceImportResponse{}
-	mi := &file_quern_v1_transfer_proto_msgTypes[8]
+	mi := &file_quern_v1_transfer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -797,7 +1021,7 @@ func (x *TransferServiceImportResponse) String() string {
 func (*TransferServiceImportResponse) ProtoMessage() {}
 
 func (x *TransferServiceImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_transfer_proto_msgTypes[8]
+	mi := &file_quern_v1_transfer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -810,7 +1034,7 @@ func (x *TransferServiceImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferServiceImportResponse.ProtoReflect.Descriptor instead.
 func (*TransferServiceImportResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_transfer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TransferServiceImportResponse) GetOutcomes() []KeyOutcome {
@@ -831,7 +1055,7 @@ var File_quern_v1_transfer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\n" +
-	"\x17quern/v1/transfer.proto\x12\bquern.v1\x1a\x1cquern/store/v1/records.proto\x1a\x16quern/v1/counter.proto\"\x84\x02\n" +
+	"\x17quern/v1/transfer.proto\x12\bquern.v1\x1a\x1cquern/store/v1/records.proto\x1a\x16quern/v1/counter.proto\"\x8a\x03\n" +
 	"\tKeyRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\fR\x05state\x12.\n" +
@@ -840,17 +1064,36 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\bmessages\x18\x05 \x03(\v2\x1d.quern.store.v1.MessageRecordR\bmessages\x12\x12\n" +
 	"\x04more\x18\x06 \x01(\bR\x04more\x12\x1d\n" +
 	"\n" +
-	"state_size\x18\a \x01(\rR\tstateSize\"i\n" +
+	"state_size\x18\a \x01(\rR\tstateSize\x129\n" +
+	"\vcollections\x18\b \x03(\v2\x17.quern.v1.KeyCollectionR\vcollections\x12\x18\n" +
+	"\achanged\x18\t \x01(\bR\achanged\x12\x1b\n" +
+	"\tupload_id\x18\n" +
+	" \x01(\tR\buploadId\x12\x12\n" +
+	"\x04part\x18\v \x01(\rR\x04part\"\x92\x01\n" +
+	"\rKeyCollection\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
+	"\bkey_type\x18\x02 \x01(\tR\akeyType\x12\x12\n" +
+	"\x04last\x18\x03 \x01(\x04R\x04last\x12,\n" +
+	"\aentries\x18\x04 \x03(\v2\x12.quern.v1.KeyEntryR\aentries\x12\x10\n" +
+	"\x03len\x18\x05 \x01(\x04R\x03len\"\x91\x01\n" +
+	"\bKeyEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12\x12\n" +
+	"\x04type\x18\x03 \x01(\rR\x04type\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\rR\aversion\x12\x13\n" +
+	"\x05at_ms\x18\x05 \x01(\x03R\x04atMs\x12\x1a\n" +
+	"\buploaded\x18\x06 \x01(\bR\buploaded\"i\n" +
 	"\n" +
 	"KeptAnswer\x12'\n" +
 	"\x0fidempotency_key\x18\x01 \x01(\tR\x0eidempotencyKey\x122\n" +
-	"\x06record\x18\x02 \x01(\v2\x1a.quern.store.v1.OnceRecordR\x06record\"\x8c\x01\n" +
+	"\x06record\x18\x02 \x01(\v2\x1a.quern.store.v1.OnceRecordR\x06record\"\xa2\x01\n" +
 	"\x1cTransferServiceExportRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\bR\x05count\"\x97\x02\n" +
+	"\x05count\x18\x05 \x01(\bR\x05count\x12\x14\n" +
+	"\x05parts\x18\x06 \x01(\bR\x05parts\"\x97\x02\n" +
 	"\x1dTransferServiceExportResponse\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x12\n" +
@@ -917,47 +1160,51 @@ func file_quern_v1_transfer_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_transfer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_quern_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_quern_v1_transfer_proto_goTypes = []any{
 	(KeyOutcome)(0),                        // 0: quern.v1.KeyOutcome
 	(*KeyRecord)(nil),                      // 1: quern.v1.KeyRecord
-	(*KeptAnswer)(nil),                     // 2: quern.v1.KeptAnswer
-	(*TransferServiceExportRequest)(nil),   // 3: quern.v1.TransferServiceExportRequest
-	(*TransferServiceExportResponse)(nil),  // 4: quern.v1.TransferServiceExportResponse
-	(*TransferServiceCompareRequest)(nil),  // 5: quern.v1.TransferServiceCompareRequest
-	(*TransferServiceCompareResponse)(nil), // 6: quern.v1.TransferServiceCompareResponse
-	(*UnknownField)(nil),                   // 7: quern.v1.UnknownField
-	(*TransferServiceImportRequest)(nil),   // 8: quern.v1.TransferServiceImportRequest
-	(*TransferServiceImportResponse)(nil),  // 9: quern.v1.TransferServiceImportResponse
-	(*v1.GuardMark)(nil),                   // 10: quern.store.v1.GuardMark
-	(*v1.MessageRecord)(nil),               // 11: quern.store.v1.MessageRecord
-	(*v1.OnceRecord)(nil),                  // 12: quern.store.v1.OnceRecord
-	(*AddManyFailure)(nil),                 // 13: quern.v1.AddManyFailure
+	(*KeyCollection)(nil),                  // 2: quern.v1.KeyCollection
+	(*KeyEntry)(nil),                       // 3: quern.v1.KeyEntry
+	(*KeptAnswer)(nil),                     // 4: quern.v1.KeptAnswer
+	(*TransferServiceExportRequest)(nil),   // 5: quern.v1.TransferServiceExportRequest
+	(*TransferServiceExportResponse)(nil),  // 6: quern.v1.TransferServiceExportResponse
+	(*TransferServiceCompareRequest)(nil),  // 7: quern.v1.TransferServiceCompareRequest
+	(*TransferServiceCompareResponse)(nil), // 8: quern.v1.TransferServiceCompareResponse
+	(*UnknownField)(nil),                   // 9: quern.v1.UnknownField
+	(*TransferServiceImportRequest)(nil),   // 10: quern.v1.TransferServiceImportRequest
+	(*TransferServiceImportResponse)(nil),  // 11: quern.v1.TransferServiceImportResponse
+	(*v1.GuardMark)(nil),                   // 12: quern.store.v1.GuardMark
+	(*v1.MessageRecord)(nil),               // 13: quern.store.v1.MessageRecord
+	(*v1.OnceRecord)(nil),                  // 14: quern.store.v1.OnceRecord
+	(*AddManyFailure)(nil),                 // 15: quern.v1.AddManyFailure
 }
 var file_quern_v1_transfer_proto_depIdxs = []int32{
-	2,  // 0: quern.v1.KeyRecord.answers:type_name -> quern.v1.KeptAnswer
-	10, // 1: quern.v1.KeyRecord.guards:type_name -> quern.store.v1.GuardMark
-	11, // 2: quern.v1.KeyRecord.messages:type_name -> quern.store.v1.MessageRecord
-	12, // 3: quern.v1.KeptAnswer.record:type_name -> quern.store.v1.OnceRecord
-	1,  // 4: quern.v1.TransferServiceExportResponse.keys:type_name -> quern.v1.KeyRecord
-	1,  // 5: quern.v1.TransferServiceCompareRequest.keys:type_name -> quern.v1.KeyRecord
-	0,  // 6: quern.v1.TransferServiceCompareResponse.outcomes:type_name -> quern.v1.KeyOutcome
-	13, // 7: quern.v1.TransferServiceCompareResponse.failures:type_name -> quern.v1.AddManyFailure
-	7,  // 8: quern.v1.TransferServiceCompareResponse.unknown_fields:type_name -> quern.v1.UnknownField
-	1,  // 9: quern.v1.TransferServiceImportRequest.keys:type_name -> quern.v1.KeyRecord
-	0,  // 10: quern.v1.TransferServiceImportResponse.outcomes:type_name -> quern.v1.KeyOutcome
-	13, // 11: quern.v1.TransferServiceImportResponse.failures:type_name -> quern.v1.AddManyFailure
-	3,  // 12: quern.v1.TransferService.Export:input_type -> quern.v1.TransferServiceExportRequest
-	5,  // 13: quern.v1.TransferService.Compare:input_type -> quern.v1.TransferServiceCompareRequest
-	8,  // 14: quern.v1.TransferService.Import:input_type -> quern.v1.TransferServiceImportRequest
-	4,  // 15: quern.v1.TransferService.Export:output_type -> quern.v1.TransferServiceExportResponse
-	6,  // 16: quern.v1.TransferService.Compare:output_type -> quern.v1.TransferServiceCompareResponse
-	9,  // 17: quern.v1.TransferService.Import:output_type -> quern.v1.TransferServiceImportResponse
-	15, // [15:18] is the sub-list for method output_type
-	12, // [12:15] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	4,  // 0: quern.v1.KeyRecord.answers:type_name -> quern.v1.KeptAnswer
+	12, // 1: quern.v1.KeyRecord.guards:type_name -> quern.store.v1.GuardMark
+	13, // 2: quern.v1.KeyRecord.messages:type_name -> quern.store.v1.MessageRecord
+	2,  // 3: quern.v1.KeyRecord.collections:type_name -> quern.v1.KeyCollection
+	3,  // 4: quern.v1.KeyCollection.entries:type_name -> quern.v1.KeyEntry
+	14, // 5: quern.v1.KeptAnswer.record:type_name -> quern.store.v1.OnceRecord
+	1,  // 6: quern.v1.TransferServiceExportResponse.keys:type_name -> quern.v1.KeyRecord
+	1,  // 7: quern.v1.TransferServiceCompareRequest.keys:type_name -> quern.v1.KeyRecord
+	0,  // 8: quern.v1.TransferServiceCompareResponse.outcomes:type_name -> quern.v1.KeyOutcome
+	15, // 9: quern.v1.TransferServiceCompareResponse.failures:type_name -> quern.v1.AddManyFailure
+	9,  // 10: quern.v1.TransferServiceCompareResponse.unknown_fields:type_name -> quern.v1.UnknownField
+	1,  // 11: quern.v1.TransferServiceImportRequest.keys:type_name -> quern.v1.KeyRecord
+	0,  // 12: quern.v1.TransferServiceImportResponse.outcomes:type_name -> quern.v1.KeyOutcome
+	15, // 13: quern.v1.TransferServiceImportResponse.failures:type_name -> quern.v1.AddManyFailure
+	5,  // 14: quern.v1.TransferService.Export:input_type -> quern.v1.TransferServiceExportRequest
+	7,  // 15: quern.v1.TransferService.Compare:input_type -> quern.v1.TransferServiceCompareRequest
+	10, // 16: quern.v1.TransferService.Import:input_type -> quern.v1.TransferServiceImportRequest
+	6,  // 17: quern.v1.TransferService.Export:output_type -> quern.v1.TransferServiceExportResponse
+	8,  // 18: quern.v1.TransferService.Compare:output_type -> quern.v1.TransferServiceCompareResponse
+	11, // 19: quern.v1.TransferService.Import:output_type -> quern.v1.TransferServiceImportResponse
+	17, // [17:20] is the sub-list for method output_type
+	14, // [14:17] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_transfer_proto_init() }
@@ -972,7 +1219,7 @@ func file_quern_v1_transfer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_transfer_proto_rawDesc), len(file_quern_v1_transfer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   9,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

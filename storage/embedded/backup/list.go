@@ -19,9 +19,11 @@ const (
 	listTemp   = "BACKUP.new"
 	unfinished = "unfinished"
 	lockFile   = "LOCK"
-	version    = 1
-	// nameForm is the time layout of a backup's name. The layout avoids characters that are
-	// special to file systems or to tar.
+	// A manifest has baseVersion unless the store holds records that release 0.2.0 would not see. It
+	// then has extendedVersion, which has the same layout, so that this release refuses it.
+	baseVersion, extendedVersion = 1, 2
+	// nameForm is the time layout of a backup's name. It avoids characters that are special to
+	// file systems or to tar.
 	nameForm = "2006-01-02T15-04-05Z"
 )
 
@@ -109,8 +111,8 @@ func readList(fsys vfs.FS, dir string) (*list, error) {
 			if err := json.Unmarshal(line, &l.header); err != nil || l.Version < 1 {
 				return nil, fmt.Errorf("%w: %s has no valid manifest header", ErrDamaged, path)
 			}
-			if l.Version > version {
-				return nil, fmt.Errorf("%w: %s has version %d, but this binary supports up to %d: use a newer quern", ErrNewer, path, l.Version, version)
+			if l.Version > extendedVersion {
+				return nil, fmt.Errorf("%w: %s has version %d, but this binary supports up to %d: use a newer quern", ErrNewer, path, l.Version, extendedVersion)
 			}
 		case json.Unmarshal(line, &last) == nil && last.Sum != "":
 			if last.Sum != sumText(sum.Sum64()) || last.Files != len(l.entries) {

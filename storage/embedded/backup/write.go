@@ -45,6 +45,9 @@ type Options struct {
 	Progress func(Progress)
 	// Gentle throttles the backup, so that most disk and CPU time remains for other work.
 	Gentle bool
+	// Extended, if set, reports whether the store holds records that release 0.2.0 would not see.
+	// That release then refuses the backup. Extended is called just after the snapshot is taken.
+	Extended func(context.Context) (bool, error)
 }
 
 // writer writes one backup.
@@ -102,7 +105,7 @@ func Write(ctx context.Context, s Store, o Options) (_ *Backup, added int64, err
 	defer func() { err = errors.Join(err, lock.Close()) }()
 	store := s.Info()
 	w := &writer{Options: o, dir: o.FS.PathJoin(o.Dir, unfinished), had: make(map[table]storedFile)}
-	w.header = header{Version: version, Cluster: hex.EncodeToString(store.ClusterID[:]), Shards: store.Shards, MadeAt: time.Now().UTC().Truncate(time.Second)}
+	w.header = header{Version: baseVersion, Cluster: hex.EncodeToString(store.ClusterID[:]), Shards: store.Shards, MadeAt: time.Now().UTC().Truncate(time.Second)}
 	if err := w.findPrevious(); err != nil {
 		return nil, 0, err
 	}
@@ -110,6 +113,13 @@ func Write(ctx context.Context, s Store, o Options) (_ *Backup, added int64, err
 		return nil, 0, err
 	}
 	defer func() { err = errors.Join(err, w.snapshot.Close()) }()
+	if o.Extended != nil {
+		if extended, err := o.Extended(ctx); err != nil {
+			return nil, 0, fmt.Errorf("backup: %w", err)
+		} else if extended {
+			w.header.Version = extendedVersion
+		}
+	}
 	if err := w.write(ctx); err != nil {
 		return nil, 0, explain(err)
 	}

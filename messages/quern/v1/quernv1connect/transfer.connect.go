@@ -43,8 +43,8 @@ const (
 
 // TransferServiceClient is a client for the quern.v1.TransferService service.
 type TransferServiceClient interface {
-	// Export returns a page of stored keys. Each key is a consistent snapshot, but different keys
-	// may be read at different times.
+	// Export returns a page of stored keys. Each key is a consistent snapshot unless it has
+	// `changed` set, but different keys may be read at different times.
 	Export(context.Context, *v1.TransferServiceExportRequest) (*v1.TransferServiceExportResponse, error)
 	// Compare reports what Import would do with the same keys, without writing them. It fails
 	// with UNKNOWN_KIND if a node does not serve the kind.
@@ -123,8 +123,8 @@ func (c *transferServiceClient) Import(ctx context.Context, req *v1.TransferServ
 
 // TransferServiceHandler is an implementation of the quern.v1.TransferService service.
 type TransferServiceHandler interface {
-	// Export returns a page of stored keys. Each key is a consistent snapshot, but different keys
-	// may be read at different times.
+	// Export returns a page of stored keys. Each key is a consistent snapshot unless it has
+	// `changed` set, but different keys may be read at different times.
 	Export(context.Context, *v1.TransferServiceExportRequest) (*v1.TransferServiceExportResponse, error)
 	// Compare reports what Import would do with the same keys, without writing them. It fails
 	// with UNKNOWN_KIND if a node does not serve the kind.

@@ -1,0 +1,160 @@
+package actors
+
+import (
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+const (
+	// maxUploads is the number of grains of a shard whose entries can be imported in parts at once.
+	maxUploads = 64
+	// An upload is abandoned if no part has arrived for between one and two uploadIdle.
+	uploadIdle = 5 * time.Minute
+)
+
+// upload is an import of a grain's entries in several requests.
+type upload struct {
+	*entries.Import
+
+	id    string
+	parts uint32 // the number of parts that have arrived
+}
+
+// uploadKey identifies a grain, which may be evicted between the parts of its upload.
+type uploadKey struct {
+	kind int
+	key  string
+}
+
+var errUploadLost = failure.New(failure.Moving, "earlier parts of the grain's entries are missing; send all parts again")
+
+// admitImport returns a retryable error if an import cannot run yet.
+func (cs *collections) admitImport(c *call) error {
+	for i := range c.steps {
+		st := &c.steps[i]
+		if st.Err != nil || st.Imported.Collections == nil {
+			continue
+		}
+		if err := cs.entries.MayStore(); err != nil {
+			return err
+		}
+		// Handlers read staged entries from the store, but replies do not always wait for it.
+		if u := cs.uploads[uploadKey{st.KindIndex, st.Key}]; u != nil && !st.Imported.GetMore() && !u.Stored() {
+			return failure.New(failure.Overloaded, "earlier parts of the grain's entries are still being stored").After(50 * time.Millisecond)
+		}
+	}
+	return nil
+}
+
+// stage stores the entries of a part that is not the last one.
+func (cs *collections) stage(g *grain, st *Step, in *kind.Import) error {
+	at, r := uploadKey{st.KindIndex, st.Key}, st.Imported
+	u := cs.uploads[at]
+	switch {
+	case r.GetUploadId() == "":
+		return failure.New(failure.InvalidField, "a part with entries needs an upload ID")
+	case u != nil && u.id == r.GetUploadId() && u.parts == r.GetPart()+1: // a retry
+		cs.shard.gate.markDirty(g)
+		return nil
+	case r.GetPart() == 0:
+		if cs.abandonUpload(at); len(cs.uploads) == maxUploads {
+			return failure.New(failure.Limit, "too many large grains are being imported into one shard: limit %d", maxUploads)
+		}
+		u = cs.beginUpload(g, at, r.GetUploadId())
+	case !u.continuesWith(r):
+		return errUploadLost
+	}
+	size, err := u.Stage(in.KeyRecord, in.Entries)
+	if err != nil {
+		cs.abandonUpload(at)
+		return failure.Wrap(err, failure.InvalidField, "%v", err)
+	}
+	u.parts++
+	cs.shard.gate.charge(size)
+	cs.shard.gate.markDirty(g) // so that the reply waits for the commit
+	return nil
+}
+
+// continuesWith reports whether r is the next part of u, which may be nil.
+func (u *upload) continuesWith(r *quernv1.KeyRecord) bool {
+	return u != nil && u.id == r.GetUploadId() && u.parts == r.GetPart()
+}
+
+func (cs *collections) beginUpload(g *grain, at uploadKey, id string) *upload {
+	if cs.uploads == nil {
+		cs.uploads = make(map[uploadKey]*upload)
+	}
+	u := &upload{Import: cs.entries.NewImport(g.kind.kind.Name(), g.key), id: id}
+	cs.uploads[at] = u
+	cs.watchUpload(at, u)
+	return u
+}
+
+// watchUpload abandons an upload once its sender has stopped.
+func (cs *collections) watchUpload(at uploadKey, u *upload) {
+	parts := u.parts
+	cs.shard.activation.postAfter(uploadIdle, func() {
+		switch {
+		case cs.uploads[at] != u:
+		case u.parts == parts && cs.shard.ownership.is(serving):
+			cs.abandonUpload(at)
+		default:
+			cs.watchUpload(at, u)
+		}
+	})
+}
+
+// abandonUpload ends the upload to a grain, if there is one.
+func (cs *collections) abandonUpload(at uploadKey) {
+	if u := cs.uploads[at]; u != nil {
+		delete(cs.uploads, at)
+		cs.shard.gate.charge(u.Abandon())
+		cs.shard.needsFlush = true
+	}
+}
+
+// replace runs the last part of an import. apply imports the state; if it replaces the state, the
+// collections are replaced as well.
+func (cs *collections) replace(g *grain, st *Step, in *kind.Import, apply func() error) error {
+	r := st.Imported
+	if r.Collections == nil && g.collections() == nil {
+		return apply()
+	}
+	imported := cs.entries.NewImport(g.kind.kind.Name(), g.key)
+	if r.GetPart() > 0 {
+		at := uploadKey{st.KindIndex, st.Key}
+		if !cs.uploads[at].continuesWith(r) {
+			return errUploadLost
+		}
+		imported = cs.uploads[at].Import
+		defer cs.abandonUpload(at)
+	}
+	if g.is(busy) {
+		return failure.New(failure.Overloaded, "a handler of the grain is running; stop the calls to it, and import it again")
+	}
+	var err error
+	if in.EntriesDiffer, err = imported.Finish(g.collections(), r, in.Entries); err != nil {
+		return failure.Wrap(err, failure.InvalidField, "%v", err)
+	}
+	in.HasEntries = g.collections().HasEntries()
+	if err := apply(); err != nil {
+		return err
+	}
+	if in.Outcome == quernv1.KeyOutcome_KEY_OUTCOME_ADDED || in.Outcome == quernv1.KeyOutcome_KEY_OUTCOME_REPLACED {
+		cs.shard.gate.charge(imported.Install(cs.of(g), r, in.Entries))
+		cs.shard.gate.markDirty(g)
+	}
+	return nil
+}
+
+// rollbackUploads ends all uploads, because a part may have been lost, and lets the sweep delete
+// the parts that were stored.
+func (cs *collections) rollbackUploads() {
+	if cs.uploads = nil; cs.entries.ForgetImports() {
+		cs.sweep.startOver()
+	}
+}

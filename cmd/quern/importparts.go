@@ -1,0 +1,86 @@
+package main
+
+import (
+	"crypto/rand"
+	"slices"
+
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// A grain may have far more entries and stored results than fit in memory. The import therefore
+// passes them on in pieces as it reads them, and keeps only the rest of the key until its last line.
+// The node hides the entries until it gets that rest, and then replaces the grain in one turn.
+
+// visit takes a record of the given kind from a line of the file.
+type visit func(kind string, line int, record *quernv1.KeyRecord) error
+
+// splitter turns the lines of a file into pieces, which have More set, and whole keys.
+type splitter struct {
+	piece, key visit
+
+	rest *quernv1.KeyRecord // of the key that is being split, or nil
+	line int                // the first line of that key
+}
+
+// add takes the next line.
+func (s *splitter) add(of string, line int, record *quernv1.KeyRecord) error {
+	if s.rest == nil {
+		if !record.GetMore() && (record.Collections == nil || sizeOf(record) < batchBytes) {
+			return s.key(of, line, marked(record))
+		}
+		s.line = line
+		s.rest = &quernv1.KeyRecord{
+			Key: record.GetKey(), State: record.GetState(), Guards: record.GetGuards(), Messages: record.GetMessages(), UploadId: rand.Text(),
+		}
+	}
+	rest := s.rest
+	for _, c := range record.GetCollections() {
+		for entries := c.GetEntries(); len(entries) > 0; rest.Part++ {
+			var piece *quernv1.KeyRecord
+			piece, entries = s.nextPiece(c, entries)
+			if err := s.piece(of, line, piece); err != nil {
+				return err
+			}
+		}
+		c.Entries = nil
+	}
+	if record.Answers != nil {
+		if err := s.piece(of, line, &quernv1.KeyRecord{Key: rest.GetKey(), More: true, Answers: record.GetAnswers()}); err != nil {
+			return err
+		}
+	}
+	if record.GetMore() {
+		return nil
+	}
+	s.rest, rest.Collections, rest.Changed = nil, record.GetCollections(), record.GetChanged()
+	return s.key(of, s.line, marked(rest))
+}
+
+// nextPiece returns a piece with the first entries of a collection, and the remaining entries. A
+// value that is too large for a request travels as the piece's state, which is sent in parts.
+func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEntry) (*quernv1.KeyRecord, []*quernv1.KeyEntry) {
+	const overhead = 40 // an upper bound for the other fields of an entry
+	n, size := 0, 0
+	for ; n < len(entries); n++ {
+		if size += len(entries[n].GetKey()) + len(entries[n].GetValue()) + overhead; size > batchBytes {
+			break
+		}
+	}
+	piece := &quernv1.KeyRecord{Key: s.rest.GetKey(), More: true, UploadId: s.rest.GetUploadId(), Part: s.rest.GetPart()}
+	if n == 0 {
+		n, piece.State = 1, entries[0].GetValue()
+		entries[0].Value, entries[0].Uploaded = nil, true
+	}
+	piece.Collections = []*quernv1.KeyCollection{{Name: c.GetName(), KeyType: c.GetKeyType(), Last: c.GetLast(), Entries: entries[:n]}}
+	return piece, entries[n:]
+}
+
+// marked marks the state of a key that has collections. A node of a release without collections
+// then rejects the key instead of importing only its state.
+func marked(record *quernv1.KeyRecord) *quernv1.KeyRecord {
+	if record.Collections != nil {
+		record.State = slices.Concat([]byte(kind.Mark), record.GetState())
+	}
+	return record
+}
