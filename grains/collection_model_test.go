@@ -2,6 +2,7 @@ package grains_test
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"iter"
@@ -177,7 +178,11 @@ func (m *modelRun) turn(key string, step int) twin {
 	var after twin
 	task := m.task(func(s *library, t grains.AnyTurn) (string, error) {
 		w := before.clone()
-		if wrong := w.play(s, t, rand.New(rand.NewPCG(seed, 0))); wrong != "" {
+		wrong := w.play(s, t, rand.New(rand.NewPCG(seed, 0)))
+		if ctx, slow := t.(context.Context); slow && ctx.Err() != nil { // a commit of the sweep has failed, so this run does not count
+			return "", ctx.Err()
+		}
+		if wrong != "" {
 			m.t.Errorf("step %d on %s: %s", step, key, wrong)
 		}
 		switch ending {
