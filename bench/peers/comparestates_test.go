@@ -23,7 +23,7 @@ const serveArgument = "serve"
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == serveArgument {
 		os.Args = slices.Delete(os.Args, 1, 2)
-		quernserve.Main(workloadKinds()...)
+		quernserve.Main(append(workloadKinds(), shelfKind())...)
 	}
 	os.Exit(m.Run())
 }

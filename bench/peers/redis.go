@@ -171,6 +171,31 @@ func (r *Redis) HashIncrFor(connections, keys int) func(context.Context, time.Du
 	})
 }
 
+// StreamAddFor is like For, but sends XADD with one value to a random stream, without pipelining.
+func (r *Redis) StreamAddFor(connections, keys int, value string) func(context.Context, time.Duration) (float64, error) {
+	return sized(connections, func(ctx context.Context, n int) (float64, error) {
+		return r.benchmark(ctx, n, connections, keys, 1, "XADD", "feed:__rand_int__", "*", "v", value)
+	})
+}
+
+// scoreIncr is the command that adds a point to a random member of one sorted set.
+var scoreIncr = []string{"ZINCRBY", "board", "1", "player:__rand_int__"}
+
+// ScoreIncrFor is like For, but sends ZINCRBY for a random member of one sorted set, without
+// pipelining.
+func (r *Redis) ScoreIncrFor(connections, members int) func(context.Context, time.Duration) (float64, error) {
+	return sized(connections, func(ctx context.Context, n int) (float64, error) {
+		return r.benchmark(ctx, n, connections, members, 1, scoreIncr...)
+	})
+}
+
+// FillScores fills the sorted set of ScoreIncrFor. It draws members at random, so about one in
+// 20,000 stays missing.
+func (r *Redis) FillScores(ctx context.Context, members int) error {
+	_, err := r.benchmark(ctx, 10*members, 8, members, 250, scoreIncr...)
+	return err
+}
+
 // sized takes a function that runs n operations, and returns a function that runs for about a
 // given duration. The returned function estimates n from the previous run's rate. The argument
 // named "least" is the minimum for n.
