@@ -106,8 +106,34 @@ func TestKeyPages(t *testing.T) {
 	b.shows("main", "The lock is free")
 }
 
-// TestRights checks that the page shows and changes only the data that the signed-in user has
-// rights to, and that a page from another site cannot change anything.
+// TestCollectionPages pages through a feed in both directions.
+func TestCollectionPages(t *testing.T) {
+	t.Parallel()
+	b := newBrowser(t)
+	lines, post := grains.NewFeed[string]("Room", "lines"), grains.Write[int, int]("Room", "Post")
+	n := openNodes(t, quern.Config{Shards: 8, Kinds: []*grains.Kind{grains.New("Room", grains.OnWrite(post, func(_ *struct{}, t *grains.Turn, n int) (int, error) {
+		for range n {
+			lines.Append(t, "<b>text</b>")
+		}
+		return n, nil
+	})).Keeps(lines)}})[0]
+	_, err := post.Call(t.Context(), n, odd, 60)
+	must(t, err)
+
+	b.open("http://" + n.HTTPAddr())
+	b.openKey("Room", odd)
+	b.shows("#collections", `lines\s+feed\s+60`)
+	b.use("lines")
+	b.shows("#entries tbody", `^60\s.*b.*text.*\s11\s`)
+	b.audit("entries")
+	b.use("Next page")
+	b.shows("#entries tbody", `^10\s`)
+	b.use("Reverse the order")
+	b.shows("#entries tbody", `^1\s`)
+}
+
+// TestRights checks that the page shows and changes only the data that its user has rights to, and
+// that a page from another site cannot change anything.
 func TestRights(t *testing.T) {
 	t.Parallel()
 	b := newBrowser(t)
