@@ -101,7 +101,7 @@ func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, p
 	}
 	a, err := i.askToCompare(ctx, b)
 	if errors.Is(err, errNoUpload) {
-		i.unchecked.add(b, 0, err.Error())
+		i.unchecked.add(b, 0, "an entry is too large for this node to validate before it is written")
 		return false, nil
 	}
 	return slices.Contains(a.GetOutcomes(), quernv1.KeyOutcome_KEY_OUTCOME_SAME), err
@@ -205,7 +205,7 @@ func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
 	return nil
 }
 
-var errNoUpload = errors.New("a state or an entry is too large for this node to validate before it is written")
+var errNoUpload = errors.New("the state is too large for this node to validate before it is written")
 
 // compareInParts is like CompareKeys for a single key whose state does not fit in one request.
 // compareInParts returns errNoUpload if the node did not receive all parts, which happens with
