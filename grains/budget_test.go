@@ -38,19 +38,14 @@ func TestStatesAndEntriesShareTheBudget(t *testing.T) {
 				t.Errorf("states use %.2f of the budget and entries %.2f; want at least %.2f and %.2f, and at most 1 together", s, e, states, entries)
 			}
 		}
-		add := func(n int) {
-			t.Helper()
-			if _, err := grow.Call(t.Context(), r, "log", n); err != nil {
+		for range 20 {
+			if _, err := grow.Call(t.Context(), r, "log", 100); err != nil {
 				t.Fatal(err)
 			}
 		}
-		for range 20 {
-			add(100)
-		}
 		want(0, 0.8)
 		for i := range 500 {
-			r.write(jot, strconv.Itoa(i), strings.Repeat(text, 4))
-			add(0) // an idle grain would be evicted with its entries
+			r.write(jot, "{d}"+strconv.Itoa(i), strings.Repeat(text, 4)) // in another shard, which does not evict the log
 			letPass(10 * time.Millisecond)
 		}
 		want(0.35, 0.4)
