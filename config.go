@@ -103,15 +103,15 @@ type Config struct {
 	// machine's memory, the process's cgroup limit and twice GOMEMLIMIT.
 	ResidentLimit int
 	// MemoryBudget is the number of bytes for the grains in memory and the cached entries of their
-	// tables and feeds. Beyond the budget, the least recently used ones are evicted. A state counts
-	// with its encoded size, which may be less than its size in memory. The default is a quarter of
-	// the available memory.
+	// tables and feeds. Beyond the budget, the least recently used grains and entries are evicted.
+	// The budget counts the encoded size of each state, which may be less than the state's size in
+	// memory. The default is a quarter of the available memory.
 	MemoryBudget int64
 	// IdempotencyRetention is how long the result of a write with an idempotency key is kept, and
 	// so how long the write can safely be repeated. The default is 24 hours, and the minimum is one
-	// minute. Give all nodes of a cluster the same value, because each applies its own to the
-	// shards that it serves. The value must exceed the longest deadline of a call: a client retries
-	// until its deadline, and a retry after this period is applied again.
+	// minute. Give all nodes of a cluster the same value, because each node applies its own value
+	// to the shards that it serves. The value must exceed the longest deadline of a call: a client
+	// retries until its deadline, and a retry after this period is applied again.
 	IdempotencyRetention time.Duration
 	// MinFreeBytes is the amount of free disk space below which a store in DataDir rejects writes.
 	// The default is 256 MiB or an eighth of the disk, whichever is less. A negative value

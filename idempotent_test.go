@@ -32,8 +32,8 @@ func openAndDial(t *testing.T, kinds ...*grains.Kind) (*quern.Node, *client.Clie
 }
 
 // TestKeyedCallsInBatches checks that a call with an idempotency key has the same ID and the same
-// result in a client's batch as in the node's process, and that a handler that ends its goroutine
-// costs no other call its result.
+// result in a client's batch as in the node's process. The test also checks that no other call
+// loses its result if a handler exits its goroutine.
 func TestKeyedCallsInBatches(t *testing.T) {
 	t.Parallel()
 	type tally struct{ N int }

@@ -8,20 +8,20 @@ import (
 // budget divides Config.ResidentLimit and Config.MemoryBudget among the shards that the node serves.
 // Its methods may be called concurrently.
 //
-// Each shard may have an even share of the grains. Bytes are more flexible, because one grain can be
-// large: a shard may exceed its share for as long as the node has bytes to spare.
+// Each shard may have an even share of the grains. The limit on bytes is more flexible, because one
+// grain can be large: a shard may exceed its share for as long as the node has bytes to spare.
 //
-// Grains and cached entries have one budget together. Each may use what the other leaves, and may
-// always claim half.
+// Grains and cached entries share one budget. Either group may use the bytes that the other group
+// leaves free, and may always claim half of the budget.
 type budget struct {
 	limits struct{ grains, bytes int64 }
-	// granule is the change in its bytes that a shard adds to used at once. Adding every change
-	// would make all shards write to one cache line.
+	// granule is the number of bytes by which a shard's total must change before the shard updates
+	// the field used. Adding every change would make all shards write to one cache line.
 	granule int64
 	used    atomic.Int64 // the bytes of the resident grains of all shards
 
 	// forGrains is the part of the budget that cached entries leave to grains. grainsEach and
-	// bytesEach are the shares of one shard. They are written under mu.
+	// bytesEach are the shares of one shard. All three fields are written under mu.
 	forGrains, grainsEach, bytesEach atomic.Int64
 
 	mu     sync.Mutex // guards the fields below
@@ -59,15 +59,15 @@ func (b *budget) divide() {
 	b.bytesEach.Store(comfortable(bytes) / shards)
 }
 
-// comfortable returns the size from which grains are evicted. The rest of the limit is a reserve for
+// comfortable returns the size at which eviction begins. The rest of the limit is a reserve for
 // grains that are in constant use.
 func comfortable(limit int64) int64 { return limit - limit/8 }
 
 // grainsPerShard returns the number of grains that a shard may keep.
 func (b *budget) grainsPerShard() int { return int(b.grainsEach.Load()) }
 
-// excess returns how many bytes a shard with the given bytes should free, which may be negative.
-// urgent reports whether the reserve is used up.
+// excess returns how many bytes a shard should free, given the bytes that the shard uses. The
+// number may be negative. urgent reports whether the reserve is used up.
 func (b *budget) excess(own int64) (bytes int64, urgent bool) {
 	if bytes = own - b.bytesEach.Load(); bytes <= 0 {
 		return bytes, false
@@ -76,7 +76,8 @@ func (b *budget) excess(own int64) (bytes int64, urgent bool) {
 	return min(bytes, used-comfortable(limit)), used > limit
 }
 
-// limitEntryCache divides the budget between the grains and the cached entries, as they are now.
+// limitEntryCache divides the budget between the grains and the cached entries, according to their
+// current sizes.
 func (r *Runtime) limitEntryCache() {
 	r.entryCache.SetLimit(min(r.budget.shareWithCache(r.entryCache.Used()), int64(r.cfg.EntryCacheBytes)))
 }

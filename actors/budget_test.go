@@ -35,8 +35,9 @@ func (r *rig) fill(t *testing.T, prefix string) {
 	}
 }
 
-// TestMemoryBudget checks that large states are evicted although they are few, that one shard can use
-// the whole budget, and that it gives up the excess when other shards need their shares.
+// TestMemoryBudget checks that large states are evicted even if there are only a few of them, that
+// one shard can use the whole budget, and that this shard gives up the excess when other shards
+// need their shares.
 func TestMemoryBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -75,7 +76,8 @@ func TestMemoryBudget(t *testing.T) {
 }
 
 // TestResidentLimitFollowsTheServedShards checks that one shard gets the whole limit while the node
-// serves no other, and shrinks to its share afterwards, although no call reaches it.
+// serves no other shard. When the node acquires more shards, the first shard must shrink to its
+// share, although the shard receives no call.
 func TestResidentLimitFollowsTheServedShards(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

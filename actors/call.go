@@ -71,11 +71,11 @@ type call struct {
 
 	rare
 	parkingSlot parking  // backing storage for parking
-	pins        []*grain // grains that the call keeps resident while it waits
+	pins        []*grain // grains that are kept resident while the call waits
 	// results are the entries of the idempotency keys that the call has looked up.
 	results []*dedupEntry
-	// commands is the batch that the call runs, or nil. items are the batch's changes that are not
-	// durable yet.
+	// commands is the batch that the call runs, or nil. The field items holds the batch's changes
+	// that are not durable yet.
 	commands *op.Commands
 	items    []commandItem
 	hashes   []kind.Hash // see Runtime.hashCommands
@@ -99,7 +99,7 @@ type rare struct {
 	steps          []Step           // set if the kind is a Composer
 	opening        *opening         // set if the call opens a session
 	due            int64            // due time of the timer that caused the call
-	dueClass       byte             // class of that timer
+	dueClass       byte             // class of the timer that caused the call
 	slow           *slowCall        // set if the handler is slow
 	wroteOthers    bool             // an earlier run of the slow handler may have written to other grains
 	arrival        arrival          // when the call first found its grain busy; for a message, copied from the call that lets the message go first

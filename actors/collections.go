@@ -13,8 +13,8 @@ import (
 type collections struct {
 	shard   *shard
 	entries *entries.Shard
-	// own is the Tx that the turns on the shard reuse. current is the Tx of the latest turn of a
-	// grain that can have collections, or nil if that turn has ended.
+	// The field own is the Tx that the turns on the shard reuse. The field current is the Tx of the
+	// latest turn of a grain that can have collections, or nil if that turn has ended.
 	own, current *entries.Tx
 	sweep        entrySweep
 	uploads      map[uploadKey]*upload // see collections_import.go
@@ -30,7 +30,8 @@ func (cs *collections) init(s *shard) {
 	cs.own = cs.entries.NewTx()
 }
 
-// collections returns the grain's collections, or nil if it has not had any since it was loaded.
+// collections returns the grain's collections, or nil if the grain has had no collections since it
+// was loaded.
 func (g *grain) collections() *entries.Grain {
 	if g.extra == nil {
 		return nil
@@ -38,7 +39,7 @@ func (g *grain) collections() *entries.Grain {
 	return g.extra.collections
 }
 
-// of is like grain.collections, but never returns nil.
+// The method named "of" is like grain.collections, but never returns nil.
 func (cs *collections) of(g *grain) *entries.Grain {
 	x := g.extras()
 	if x.collections == nil {
@@ -47,8 +48,9 @@ func (cs *collections) of(g *grain) *entries.Grain {
 	return x.collections
 }
 
-// install gives a grain that has just been read the collections that its record of heads
-// describes. It does so even if the kind no longer declares any, so that they can be deleted.
+// install sets the collections of a grain that has just been read, from the grain's record of
+// heads. The collections are set even if the kind no longer declares any, so that they can be
+// deleted.
 func (cs *collections) install(g *grain, stored []byte) error {
 	heads, err := record.DecodeHeads(stored)
 	if err != nil {
@@ -61,8 +63,8 @@ func (cs *collections) install(g *grain, stored []byte) error {
 	return nil
 }
 
-// readLateHeads reads the heads of a grain whose state is marked although its kind declares no
-// collections.
+// readLateHeads reads the heads of a grain whose state has a kind.Mark although the grain's kind
+// declares no collections.
 func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) error {
 	k := w.grain.kind
 	if _, marked := kind.CutMark(w.state); !marked || k.keeps || !k.detaches {
@@ -76,7 +78,7 @@ func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) er
 }
 
 // begin gives the turn that is starting access to the grain's collections. If the turn adopts the
-// result of a handler that ran off the shard, it continues with the changes of that handler.
+// result of a handler that ran off the shard, the turn continues with the changes of that handler.
 func (cs *collections) begin(g *grain, c *call) {
 	if c.finished {
 		cs.current = c.slow.entries
@@ -107,7 +109,8 @@ func (cs *collections) undo() {
 	cs.current = nil
 }
 
-// abandon leaves the Tx of the running turn to a handler that does not return.
+// abandon replaces the reusable Tx, because a handler that does not return may still be using the
+// old Tx.
 func (cs *collections) abandon() { cs.own, cs.current = cs.entries.NewTx(), nil }
 
 // written reports whether the running turn of g has changed a collection.
@@ -116,7 +119,7 @@ func (cs *collections) written(g *grain) bool {
 }
 
 // finish applies the changes of a turn that has succeeded. The state is written again only if its
-// mark changes, so the cost of an entry does not depend on the size of the state.
+// kind.Mark is added or removed, so the cost of an entry does not depend on the size of the state.
 func (cs *collections) finish(g *grain) {
 	s, tx, written := cs.shard, cs.current, cs.written(g)
 	if cs.current = nil; !written {
@@ -144,13 +147,14 @@ func (cs *collections) encode(f *pendingCommit) {
 	cs.sweep.encoded(garbage)
 }
 
-// committed lets the entries of the commit be evicted, and the sweep continue.
+// committed lets the entries of the commit be evicted, and lets the sweep continue.
 func (cs *collections) committed() {
 	cs.entries.Committed()
 	cs.sweep.committed()
 }
 
-// rollback discards the changes that are not durable. The gate has discarded their grains.
+// rollback discards the changes that are not durable. The gate has already discarded the changed
+// grains.
 func (cs *collections) rollback() {
 	cs.entries.Rollback()
 	cs.sweep.restart()

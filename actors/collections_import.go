@@ -10,9 +10,11 @@ import (
 )
 
 const (
-	// maxUploads is the number of grains of a shard whose entries can be imported in parts at once.
+	// maxUploads is the number of grains of a shard whose entries can be imported in parts at the
+	// same time.
 	maxUploads = 64
-	// An upload is abandoned if no part has arrived for between one and two uploadIdle.
+	// An upload is abandoned if no part has arrived for a time between uploadIdle and twice
+	// uploadIdle.
 	uploadIdle = 5 * time.Minute
 )
 
@@ -42,7 +44,8 @@ func (cs *collections) admitImport(c *call) error {
 		if err := cs.entries.MayStore(); err != nil {
 			return err
 		}
-		// Handlers read staged entries from the store, but replies do not always wait for it.
+		// Handlers read staged entries from the store, but replies do not always wait until the
+		// store has committed the entries.
 		if u := cs.uploads[uploadKey{st.KindIndex, st.Key}]; u != nil && !st.Imported.GetMore() && !u.Stored() {
 			return failure.New(failure.Overloaded, "earlier parts of the grain's entries are still being stored").After(50 * time.Millisecond)
 		}
@@ -117,8 +120,8 @@ func (cs *collections) abandonUpload(at uploadKey) {
 	}
 }
 
-// replace runs the last part of an import. apply imports the state; if it replaces the state, the
-// collections are replaced as well.
+// replace runs the last part of an import. The function apply imports the state. If apply replaces
+// the state, the collections are replaced as well.
 func (cs *collections) replace(g *grain, st *Step, in *kind.Import, apply func() error) error {
 	r := st.Imported
 	if r.Collections == nil && g.collections() == nil {

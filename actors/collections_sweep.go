@@ -10,8 +10,8 @@ import (
 )
 
 // entrySweep is the progress of the sweep that deletes the entries of cleared, trimmed and deleted
-// collections. The sweep takes one bounded step per commit. Its work is listed in the store, so
-// each activation continues where the previous one stopped.
+// collections. The sweep takes one bounded step per commit. The ranges to delete are listed in the
+// store, so each activation continues where the previous activation stopped.
 type entrySweep struct {
 	phase sweepPhase
 	// due is set if there may be garbage at or after cursor.
@@ -22,7 +22,7 @@ type entrySweep struct {
 	// round is incremented by each rollback. A step that was read before a rollback is dropped.
 	round uint64
 	// retryAt is when a sweep that was held up continues, by the shard's clock, or 0. The sweeper
-	// reads it.
+	// reads this field.
 	retryAt atomic.Int64
 }
 
@@ -35,7 +35,7 @@ const (
 	sweepCommitting            // the step is in the commit in flight
 )
 
-// sweepRetry is how long a sweep pauses after a failure, or for a handler that still reads the
+// sweepRetry is how long a sweep pauses after a failure, or while a handler is still reading the
 // entries, in milliseconds.
 const sweepRetry = int64(time.Second / time.Millisecond)
 
@@ -52,8 +52,8 @@ func (sw *entrySweep) committed() {
 	sw.due, sw.incoming = sw.due || sw.incoming, false
 }
 
-// restart makes the sweep start over after a rollback, once the sweeper ticks. Otherwise a store
-// that refuses commits would make the shard spin.
+// restart makes the sweep start over after a rollback, once the sweeper ticks. If the sweep
+// restarted immediately, a store that refuses commits would make the shard spin.
 func (sw *entrySweep) restart() {
 	if sw.phase != sweepIdle {
 		sw.startOver()

@@ -22,11 +22,11 @@ import (
 )
 
 // This file runs batches of commands. The shard decodes, runs and encodes the commands of a batch
-// in one turn, without allocating a call or protobuf messages for each. This covers the common
-// case: the shard is serving, the grain and the session are resident, and the operation's number
-// or idempotency key is known to be new. All other commands are left to the caller, which submits
-// them as single operations. Only the code for single operations handles loads, retries, guards and
-// waits. Both paths store the same results.
+// in one turn, without allocating a call or protobuf messages for each command. Batches cover the
+// common case: the shard is serving, the grain and the session are resident, and the operation's
+// number or idempotency key is known to be new. All other commands are left to the caller, which
+// submits them as single operations. Only the code for single operations handles loads, retries,
+// guards and waits. Batches and single operations store the same results.
 
 // methodMessages holds the request and reply messages of a method, which are reused for each
 // command.
@@ -81,7 +81,7 @@ func (w *methodCache) of(r *Runtime, m *handles.Method) *methodMessages {
 	return made
 }
 
-// takeMethodCache returns a cache, which the caller puts back into r.methodCaches.
+// takeMethodCache returns a cache, which the caller must put back into r.methodCaches.
 func (r *Runtime) takeMethodCache() *methodCache {
 	if cache, ok := r.methodCaches.Get().(*methodCache); ok {
 		return cache
@@ -362,8 +362,8 @@ func (g *grain) isDue(s *shard) bool {
 	return due != 0 && due <= s.now()
 }
 
-// decode decodes a request, and returns the index of its kind and its key. The index is -1 if the
-// command must run as an operation.
+// decode decodes a request, and returns the index of the request's kind, and the request's key. The
+// index is -1 if the command must run as an operation.
 func (m *methodMessages) decode(r *Runtime, request []byte) (kindIndex int, key string) {
 	if m.kind < 0 && m.named == nil {
 		return -1, ""
@@ -410,8 +410,8 @@ type commandItem struct {
 
 // loseCommand fails the running command, whose outcome is unknown, and leaves the commands that
 // have not run to the caller. Writes that have already run also fail with an unknown outcome, so
-// the client retries them and gets their kept results. If those writes were left to
-// the caller instead, they could be rejected with an error that says that they were not applied.
+// the client retries them and gets their kept results. If those writes were left to the caller
+// instead, the caller could get an error that wrongly says that the writes were not applied.
 func (s *shard) loseCommand(c *call, why *failure.Error) error {
 	b, lost := c.commands, c.running
 	switch {

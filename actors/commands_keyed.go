@@ -18,14 +18,15 @@ func mayHaveKeys(b *op.Commands) bool {
 
 // hashCommands sets c.hashes to the hash of each request in the call's batch. The hash is zero
 // unless the command is a valid write with an idempotency key. Hashing may run the user's code, so
-// it happens before the batch is submitted, as it does for a single operation.
+// requests are hashed before the batch is submitted, as the request of a single operation is.
 func (r *Runtime) hashCommands(c *call, cache *methodCache) {
 	for i, request := range c.commands.Requests {
 		c.hashes = append(c.hashes, r.hashCommand(cache.of(r, c.commands.Method(i)), request))
 	}
 }
 
-// hashCommand ignores errors and panics. The command then runs as an operation, which reports them.
+// hashCommand returns the hash of a request, or zero if hashing fails or panics. The command then
+// runs as an operation, which reports the failure.
 func (r *Runtime) hashCommand(m *methodMessages, request []byte) kind.Hash {
 	defer func() { _ = recover() }()
 	index, _ := m.decode(r, request)
@@ -43,8 +44,8 @@ func (r *Runtime) hashCommand(m *methodMessages, request []byte) kind.Hash {
 }
 
 // identifyCommand passes the identity of the batch's next command to the turn. It returns false if
-// the command has an idempotency key and must run as an operation, for example because it may be a
-// repeat.
+// the command has an idempotency key and must run as an operation, for example because the command
+// may be a repeat.
 func (s *shard) identifyCommand(r *batchRun, m *methodMessages, g *grain, number uint64) bool {
 	id := m.request.IdempotencyKey()
 	if id == "" {

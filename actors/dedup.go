@@ -26,11 +26,11 @@ type dedup struct {
 
 func (d *dedup) init(s *shard) { d.shard = s }
 
-// dedupTable is what a resident grain knows about its kept results. It is discarded with the grain,
-// so it never outlives a rollback or an activation.
+// dedupTable is what a resident grain knows about its kept results. The table is discarded with the
+// grain, so it never outlives a rollback or an activation.
 //
-// Invariant: if an idempotency key has no entry, the store has its current record, if any. If filter
-// is not nil, it contains every idempotency key that has a record, durable or not.
+// Invariant: if an idempotency key has no entry, the store has the key's current record, if any. If
+// the filter is not nil, it contains every idempotency key that has a record, durable or not.
 type dedupTable struct {
 	part  *dedup
 	grain *grain
@@ -38,24 +38,28 @@ type dedupTable struct {
 	entries map[string]*dedupEntry
 	filter  *keyFilter // nil until a pass has seen all records
 	pass    *pass      // nil if no pass is in progress
-	// total describes the grain's records. It covers only some of them until a pass has seen all.
+	// total summarizes the grain's records. The summary is incomplete until a pass has seen all
+	// records.
 	total tally
 
-	// The next commit deletes the records of expired, and then writes those of changed.
+	// The next commit deletes the records that the field expired lists, and then writes the records
+	// that the field changed lists.
 	expired []string
 	changed []*dedupEntry
 	timers  dedupTimers
 }
 
-// dedupEntry is the state of one idempotency key in memory. It stays in its table for as long as
-// anything holds it: a call with that key, a commit that is not durable yet, or the read of a page.
-// Every change of the key goes through its entry, so an entry that is known is never stale.
+// dedupEntry is the state of one idempotency key in memory. The entry stays in its table for as
+// long as it has a holder: a call with that key, a commit that is not durable yet, or the read of a
+// page. Every change of the key goes through its entry, so an entry whose field known is set is
+// never stale.
 type dedupEntry struct {
 	table  *dedupTable
 	id     string
 	record []byte // nil if the key has no result
 	holds  int32
-	// known is false until the store has been read, which is requested at most once at a time.
+	// known is false until the key's record has been read from the store. requested is set while
+	// that read is pending, so that only one read is requested at a time.
 	known, requested bool
 }
 
@@ -68,8 +72,8 @@ func (d *dedup) table(g *grain) *dedupTable {
 	return x.dedup
 }
 
-// bytes estimates the memory of the table. It leaves out the entries, which the limits on waiting
-// calls, on commits and on pages bound.
+// bytes estimates the memory of the table. The estimate omits the entries, whose memory is bounded
+// by the limits on waiting calls, on commits and on pages.
 func (t *dedupTable) bytes() int {
 	const fixed = 400 // the table and the grain's extra
 	n := fixed + t.filter.bytes()
@@ -79,7 +83,7 @@ func (t *dedupTable) bytes() int {
 	return n
 }
 
-// newEntry adds an entry for a key that has none. The caller must hold it.
+// newEntry adds an entry for a key that has no entry. The caller must take a hold on the new entry.
 func (t *dedupTable) newEntry(id string, known bool) *dedupEntry {
 	if t.entries == nil {
 		t.entries = make(map[string]*dedupEntry)
@@ -89,7 +93,7 @@ func (t *dedupTable) newEntry(id string, known bool) *dedupEntry {
 	return e
 }
 
-// release drops one hold on an entry, and removes the entry if that was the last.
+// release drops one hold on an entry, and removes the entry if no hold remains.
 func (e *dedupEntry) release() {
 	t := e.table
 	if e.holds > 1 {
@@ -132,8 +136,9 @@ func (d *dedup) result(e *dedupEntry) (_ record.Result, found bool, err error) {
 	return r, d.answers(r.At, r.KeptFor), nil
 }
 
-// answers reports whether a result still answers repeats. It expires on time, although its record is
-// deleted later. A result that is kept for a message answers until it is deleted.
+// The method named "answers" reports whether a result is still returned to repeats. A result
+// expires on time, although its record is deleted later. A result that is kept for a message is
+// returned until its record is deleted.
 func (d *dedup) answers(at int64, keptFor string) bool { return at > d.expiredUntil() || keptFor != "" }
 
 // expiredUntil returns the time of the latest result that has expired.
@@ -148,9 +153,9 @@ func (d *dedup) hasResult(g *grain, c *call) bool {
 	return found
 }
 
-// answerRepeat completes a call with the kept result if its idempotency key has one, or with an
-// error if the grain may keep no further result. Otherwise it returns false, and the turn must
-// run. The key must have been looked up.
+// answerRepeat completes a call with the kept result if the call's idempotency key has a result, or
+// with an error if the grain may keep no further result. Otherwise answerRepeat returns false, and
+// the turn must run. The key must have been looked up.
 func (d *dedup) answerRepeat(g *grain, c *call) bool {
 	s, t := d.shard, g.dedup()
 	e := t.entries[c.idempotencyKey]
@@ -160,7 +165,7 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 		c.complete(err)
 	case found:
 		s.gate.answer(g, 0, c, d.replay(e, &r, c))
-	case c.finished: // its slow handler was admitted before it ran
+	case c.finished: // the call was already admitted before its slow handler ran
 		return false
 	default:
 		if err = d.makeRoom(t); err == nil {
@@ -219,7 +224,7 @@ func (d *dedup) keep(e *dedupEntry, r *record.Result) error {
 	return nil
 }
 
-// store adds a record to the next commit. at is the time of its result.
+// store adds a record to the next commit. The argument at is the time of the record's result.
 func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 	s, t := d.shard, e.table
 	if e.record == nil {
@@ -260,7 +265,7 @@ func (d *dedup) encode(f *pendingCommit, g *grain, t *dedupTable) {
 	d.encodeTimers(f, t)
 }
 
-// committed releases the entries whose records reads now find in the store.
+// committed releases the entries whose records can now be read from the store.
 func (d *dedup) committed() {
 	for _, e := range d.committing {
 		e.release()
@@ -271,17 +276,17 @@ func (d *dedup) committed() {
 	}
 }
 
-// rollback forgets the commit. Its entries are discarded with their grains.
+// rollback forgets the commit. The commit's entries are discarded with their grains.
 func (d *dedup) rollback() { d.committing = nil }
 
-// acceptsCommand reports whether a command with an idempotency key can run in its batch, which it
-// can if the key is known to be new without a read.
+// acceptsCommand reports whether a command with an idempotency key can run in its batch. The
+// command can do so if the key is known to be new without a read of the store.
 func (d *dedup) acceptsCommand(g *grain, id string) bool {
 	t := g.dedup()
 	return t != nil && t.surelyNew(id) && t.entries[id] == nil && d.makeRoom(t) == nil
 }
 
-// keepNew keeps a result, as of now, under a key that has no entry and no record.
+// keepNew keeps a result with the current time, under a key that has no entry and no record.
 func (d *dedup) keepNew(g *grain, id string, r *record.Result) error {
 	r.At = d.shard.now()
 	e := g.dedup().newEntry(id, true)

@@ -3,12 +3,13 @@ package actors
 import "github.com/cespare/xxhash/v2"
 
 // keyFilter is a set of idempotency keys that may report a key that was never added, but never
-// misses one that was. It is a series of split block Bloom filters (Putze, Sanders and Singler,
-// "Cache-, Hash- and Space-Efficient Bloom Filters", 2007). If the last one is full, a larger one
-// follows it, so the number of keys need not be known in advance.
+// misses a key that was added. The set is a series of split block Bloom filters (Putze, Sanders and
+// Singler, "Cache-, Hash- and Space-Efficient Bloom Filters", 2007). Each of those filters is a
+// layer. When the last layer is full, a larger layer is added, so the number of keys need not be
+// known in advance.
 //
-// Each full layer reports about 0.04% of the absent keys. A filter that has reached maxBytes keeps
-// filling its last layer, and so reports ever more of them.
+// Each full layer has a false positive rate of about 0.04%. A filter that has reached maxBytes
+// keeps filling its last layer, so its false positive rate keeps rising.
 type keyFilter struct {
 	layers   [][]filterBlock
 	blocks   int // in all layers
@@ -16,14 +17,15 @@ type keyFilter struct {
 	maxBytes int
 }
 
-// filterBlock holds one bit in each of its words for each of its keys.
+// filterBlock is one block of a layer. Each key in the block sets one bit in each of the block's
+// words.
 type filterBlock [8]uint32
 
 const (
 	filterBlockBytes = 32
 	keysPerBlock     = 12
-	// A filter quadruples until it has smallFilter blocks, which keeps the layers few, and then
-	// doubles, which wastes less memory.
+	// A filter quadruples until it has smallFilter blocks, which keeps the number of layers small.
+	// A larger filter doubles, which wastes less memory.
 	smallFilter = 2048
 )
 
@@ -37,7 +39,7 @@ func newKeyFilter(expected, maxBytes int) *keyFilter {
 }
 
 // grow adds a layer of up to n blocks. It adds none if maxBytes leaves room only for a layer that
-// is smaller than the last, because that layer would soon report every key.
+// is smaller than the last layer, because such a small layer would soon report every key.
 func (f *keyFilter) grow(n int) {
 	n = min(n, f.maxBytes/filterBlockBytes-f.blocks)
 	if last := len(f.layers) - 1; last >= 0 && n < len(f.layers[last]) {

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestKeyFilter checks that a filter misses no key, even beyond its size limit, and that it is small
-// and rarely wrong within that limit.
+// TestKeyFilter checks that a filter misses no key, even beyond its size limit, and that a filter
+// within that limit is small and has few false positives.
 func TestKeyFilter(t *testing.T) {
 	t.Parallel()
 	const keys = 200_000

@@ -19,7 +19,7 @@ func (d *dedup) needsLookups(g *grain, c *call, answers []*quernv1.KeptAnswer) (
 }
 
 // checkImport returns an error if imported results are invalid, or if they need a feature that the
-// cluster cannot use yet. Their keys must have been looked up.
+// cluster cannot use yet. The results' idempotency keys must have been looked up.
 func (d *dedup) checkImport(g *grain, answers []*quernv1.KeptAnswer) error {
 	if len(answers) == 0 {
 		return nil
@@ -41,14 +41,14 @@ func (d *dedup) checkImport(g *grain, answers []*quernv1.KeptAnswer) error {
 	return nil
 }
 
-// imports reports whether a result is to be imported. If the grain already has a result for the
-// idempotency key, it keeps that result, because a client has already received it.
+// The method named "imports" reports whether a result should be imported. If the grain already has
+// a result for the idempotency key, it keeps that result, because a client has already received it.
 func (d *dedup) imports(t *dedupTable, a *quernv1.KeptAnswer) bool {
 	_, found, _ := d.result(t.entries[a.GetIdempotencyKey()])
 	return !found && d.answers(a.GetRecord().GetAtMs(), a.GetRecord().GetKeptFor())
 }
 
-// importAnswers adds the results that checkImport has accepted to a grain.
+// importAnswers adds to a grain the results that checkImport has accepted.
 func (d *dedup) importAnswers(g *grain, answers []*quernv1.KeptAnswer) error {
 	t := g.dedup()
 	for _, a := range answers {

@@ -15,8 +15,8 @@ import (
 // message's grain whether the message is still waiting. Unless the reply confirms that the message
 // is gone, the result is kept as if it were new.
 //
-// The shard that keeps the result has to ask, because only it knows about the write: a run of the
-// handler can end in a crash, and later runs may not get as far.
+// The shard that keeps the result has to ask, because only that shard knows about the write: a run
+// of the handler can end in a crash, and later runs may not get as far.
 
 // inquiriesAtOnce is the maximum number of inquiries that a shard has in progress.
 const inquiriesAtOnce = 256
@@ -36,8 +36,8 @@ func (d *dedup) adopt(e *dedupEntry, r *record.Result, message string) {
 	}
 }
 
-// inquire asks about the messages of the pages' due results, and releases for deletion those results
-// whose messages are gone.
+// inquire asks whether the messages of the pages' due results are still waiting, and allows a
+// result to be deleted if its message is gone.
 func (r *Runtime) inquire(ctx context.Context, pages []resultPage) {
 	var kept []*pagedResult
 	for _, page := range pages {
@@ -76,7 +76,7 @@ func (r *Runtime) messagesGone(ctx context.Context, batch []*pagedResult) []bool
 	return gone
 }
 
-// renew keeps a due result as if it were new. Its key must have no entry.
+// renew keeps a due result as if it were new. The result's key must have no entry.
 func (d *dedup) renew(t *dedupTable, r *pagedResult) {
 	d.expire(t, r)
 	_ = d.keepNew(t.grain, r.id, r.kept) // cannot fail, because the result has been encoded before

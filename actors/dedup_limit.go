@@ -12,15 +12,15 @@ import (
 // DedupLimits holds the settings for the results of operations with idempotency keys. Zero means
 // the default. Only tests change the fields other than Retention.
 type DedupLimits struct {
-	// Retention is how long a result answers repeats. The default is 24 hours.
+	// Retention is how long a result is returned to repeats. The default is 24 hours.
 	Retention time.Duration
-	// Page is the number of records that a pass reads at once. The default is 1,024.
+	// Page is the number of records that a pass reads in one page. The default is 1,024.
 	Page int
 	// FilterBytes limits the size of one grain's filter. The default is a sixteenth of
 	// Config.MemoryBudget, but at most 64 MiB.
 	FilterBytes int
-	// HeldBytes limits the results that a shard keeps in memory only because it is reading pages. The
-	// default is 32 MiB.
+	// HeldBytes limits the size of the results that a shard keeps in memory only because a page is
+	// being read. The default is 32 MiB.
 	HeldBytes int
 	// Loadable is the number of results per grain up to which the runtime does not use
 	// featureManyResults. The default is 10,000, which is the limit of earlier releases.
@@ -46,10 +46,10 @@ func (l DedupLimits) withDefaults(budget int64) (DedupLimits, error) {
 	}, nil
 }
 
-// Earlier releases load all results of a grain at once. They limit the results to loadableResults
-// and loadableBytes, and make room by removing those older than loadableMinAge. A grain that grows
-// past these limits uses featureManyResults. If a member of the cluster lacks that feature, the
-// grain follows the rules of the earlier releases.
+// Earlier releases load all results of a grain together. Those releases limit the results to
+// loadableResults and loadableBytes, and make room by removing the results that are older than
+// loadableMinAge. A grain that grows past these limits uses featureManyResults. If a member of the
+// cluster lacks that feature, the grain follows the rules of the earlier releases.
 const (
 	loadableResults = 10_000
 	loadableBytes   = 16 << 20
@@ -71,8 +71,9 @@ func (n *tally) add(at int64, bytes int) {
 // reaches reports whether the records have reached the limits of earlier releases.
 func (n *tally) reaches(limit int) bool { return n.count >= limit || n.bytes >= loadableBytes }
 
-// farExceeds reports whether the records exceed those limits by more than an eighth. This margin
-// lets calls continue while the cluster records the feature, or while a pass makes room.
+// farExceeds reports whether the records exceed the limits of earlier releases by more than an
+// eighth. This margin lets calls continue while the cluster records the feature, or while a pass
+// makes room.
 func (n *tally) farExceeds(limit int) bool {
 	return n.count > limit+limit/8 || n.bytes > loadableBytes+loadableBytes/8
 }

@@ -7,15 +7,15 @@ import (
 )
 
 // lookup is a request to read the record of one idempotency key. Lookups are part of the shard's
-// loads, so all that are requested during one load share the next read.
+// loads, so all lookups that are requested during one load share the next read.
 type lookup struct {
 	entry  *dedupEntry
 	record []byte // set by the loader; nil if there is no record
 }
 
 // needsLookup reports whether a call must wait until the record of an idempotency key has been
-// read, and queues the read if necessary. The call holds the key's entry until it completes, so it
-// looks the key up only once, however many turns it takes.
+// read, and queues the read if necessary. The call holds the key's entry until the call completes,
+// so the key is looked up only once, however many turns the call takes.
 func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 	t := d.table(g)
 	e := t.entries[id]
@@ -53,7 +53,7 @@ func (r *Runtime) readResults(ctx context.Context, shard uint32, lookups []looku
 }
 
 // lookedUp installs the records that were read, and resumes the calls that waited for them. If the
-// read has failed with err, it fails those calls instead.
+// read has failed with err, lookedUp fails those calls instead.
 func (d *dedup) lookedUp(lookups []lookup, err error) {
 	s := d.shard
 	s.counts.lookups.Add(uint64(len(lookups)))

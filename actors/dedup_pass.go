@@ -10,12 +10,13 @@ import (
 )
 
 // pass is one scan of all kept results of a grain, in pages. It deletes the records that have
-// expired, and builds a new filter and a new tally from the others. Turns continue meanwhile, with
-// the previous filter if there is one.
+// expired, and builds a new filter and a new tally from the remaining records. Turns continue
+// meanwhile, with the previous filter if there is one.
 //
 // A page is not a snapshot, and it lacks the changes that are not durable. But no entry leaves the
-// table while a page is being read. So if a key has changed since the read began, or had a change
-// that was not durable then, it has an entry when the page arrives, and that entry takes precedence.
+// table while a page is being read. So a key has an entry when the page arrives if the key changed
+// during the read, or had a change that was not durable when the read began. That entry takes
+// precedence over the page.
 type pass struct {
 	// cursor is the lowest idempotency key that no page has covered.
 	cursor string
@@ -23,14 +24,14 @@ type pass struct {
 	seen   tally
 	// removeUntil, if not 0, makes the pass delete the results up to that time before they expire.
 	removeUntil int64
-	// queued is set while the pass waits for a page, which keeps its grain resident. reading is set
-	// while that page is being read, unless the pass has given it up. held lists the entries that only
-	// the read still holds.
+	// queued is set while the pass waits for a page, and keeps the grain resident. reading is set
+	// while that page is being read, unless the pass has abandoned the page. The field held lists
+	// the entries that stay in the table only because of the read.
 	queued, reading bool
 	held            []*dedupEntry
 }
 
-// note adds a record that stays.
+// note adds a record that is not deleted to the pass's filter and tally.
 func (p *pass) note(id string, at int64, bytes int) {
 	p.filter.add(hashID(id))
 	p.seen.add(at, bytes)
@@ -47,10 +48,11 @@ type pageQueue struct {
 const (
 	// pagesAtOnce is the maximum number of grains in one read.
 	pagesAtOnce = 64
-	// pagesQueued is the length of the queue from which lookups add no passes, and from which a
-	// backlog of timers waits.
+	// pagesQueued is the queue length at which lookups stop adding passes, and a backlog of timers
+	// starts to wait.
 	pagesQueued = 256
-	// pageBytes limits the size of the records in one read, which may exceed it by one record.
+	// pageBytes limits the size of the records in one read. A read may exceed the limit by one
+	// record.
 	pageBytes = 4 << 20
 	// entryBytes is the memory of an entry in addition to its key and its record.
 	entryBytes = 128
@@ -62,15 +64,17 @@ func (d *dedup) busy() bool { return d.pages.inProgress || len(d.pages.waiting) 
 // backedUp reports whether many passes wait for a page.
 func (d *dedup) backedUp() bool { return len(d.pages.waiting) >= pagesQueued }
 
-// advanceFilter requests a page for a grain that needed a lookup because it has no filter. The
-// filter of a grain with many results is thus built only as fast as it would have saved reads.
+// advanceFilter requests a page for a grain that needed a lookup because the grain has no filter.
+// Each lookup advances the pass by at most one page, so a grain with many results pays for a filter
+// only if the grain keeps needing lookups.
 func (d *dedup) advanceFilter(t *dedupTable) {
 	if t.filter == nil && !d.backedUp() {
 		d.requestPage(t)
 	}
 }
 
-// removeEarly deletes a grain's results up to the given time, unless that is in progress already.
+// removeEarly deletes a grain's results up to the given time, unless such a deletion is already in
+// progress.
 func (d *dedup) removeEarly(t *dedupTable, until int64) {
 	if d.requestPage(t); t.pass.removeUntil == 0 {
 		t.pass.removeUntil = until
@@ -90,9 +94,9 @@ func (d *dedup) requestPage(t *dedupTable) {
 	}
 }
 
-// holdForPage keeps an entry until the page that is being read arrives, because that page may have an
-// older record of the key. If the read is so slow that too many entries have gathered, the pass gives
-// the page up and will read it again, and holdForPage returns false.
+// holdForPage keeps an entry until the page that is being read arrives, because that page may have
+// an older record of the key. If the read is so slow that too many entries have accumulated,
+// holdForPage returns false, and the pass abandons the page and reads it again later.
 func (d *dedup) holdForPage(p *pass, e *dedupEntry) bool {
 	if d.pages.heldBytes += entryBytes + len(e.id) + len(e.record); d.pages.heldBytes <= d.shard.rt.cfg.Dedup.HeldBytes {
 		p.held = append(p.held, e)
@@ -112,7 +116,7 @@ type resultPage struct {
 	from  string
 	until int64 // the results up to this time are due for deletion
 	// The reader sets the fields below.
-	read    bool // false if the pages before this one were large enough for one read
+	read    bool // false if the earlier pages had already reached the size limit of one read
 	records []pagedResult
 	next    string // the first idempotency key of the next page; empty if this is the last page
 	err     error
@@ -121,10 +125,11 @@ type resultPage struct {
 // pagedResult describes one record of a page.
 type pagedResult struct {
 	id    string
-	at    int64 // 0 if the record does not decode; it then stays
+	at    int64 // 0 if the record cannot be decoded; such a record is not deleted
 	bytes int
 	due   bool // the record is to be deleted
-	// kept is the result if it is due but its message may still be waiting.
+	// The field kept holds the result if the result is due for deletion but its message may still
+	// be waiting.
 	kept *record.Result
 }
 
@@ -154,7 +159,7 @@ func (d *dedup) startPages() {
 	})
 }
 
-// readPages reads pages from the store, until together they have the size of a full page.
+// readPages reads pages from the store, until their total size reaches that of a full page.
 func (r *Runtime) readPages(ctx context.Context, shard uint32, pages []resultPage) {
 	records, bytes := r.cfg.Dedup.Page, pageBytes
 	for i := 0; i < len(pages) && records > 0 && bytes > 0; i++ {
@@ -209,7 +214,8 @@ func (d *dedup) pageArrived(page *resultPage) {
 	s.residents.measure(t.grain)
 }
 
-// abandonPass ends a pass that cannot continue. Its timers are still stored, and start another.
+// abandonPass ends a pass that cannot continue. The grain's timers are still stored, and will start
+// another pass.
 func (d *dedup) abandonPass(t *dedupTable) {
 	if len(t.timers.fired) > 0 {
 		d.shard.timers.sweepAt(d.shard.now() + time.Second.Milliseconds())
@@ -217,13 +223,14 @@ func (d *dedup) abandonPass(t *dedupTable) {
 	t.pass, t.timers.fired = nil, nil
 }
 
-// applyPage deletes the page's due records, and notes all others in its range of keys.
+// applyPage deletes the page's due records, and notes all other records in the page's range of
+// keys.
 func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
 	p := t.pass
 	for _, r := range page.records {
 		switch e := t.entries[r.id]; {
 		case e != nil && e.known: // noted below
-		case e != nil || !r.due: // a lookup in progress may find the record, so it stays
+		case e != nil || !r.due: // a lookup in progress may find the record, so keep the record
 			p.note(r.id, r.at, r.bytes)
 		case r.kept != nil:
 			d.renew(t, &r)

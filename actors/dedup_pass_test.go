@@ -28,9 +28,9 @@ func (r *rig) wantOnce(t *testing.T, id int, want int64) {
 	}
 }
 
-// TestNewKeysRunInBatchesWithoutReads checks that a grain takes more keys than earlier releases
-// did, that nearly all of them run in their batches without a read, that their results leave
-// memory, and that all of this holds again after a restart.
+// TestNewKeysRunInBatchesWithoutReads checks that a grain accepts more idempotency keys than
+// earlier releases did. Nearly all of the writes must run in their batches without a read, and
+// their results must leave memory. The test repeats these checks after a restart.
 func TestNewKeysRunInBatchesWithoutReads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -116,7 +116,7 @@ func holdScans(store *faultStore) (release func()) {
 }
 
 // TestStalePageKeepsANewResult reuses an expired key after a page has read its old record. The page
-// must neither delete the new record nor leave it out of the filter.
+// must neither delete the new record nor leave the key out of the filter.
 func TestStalePageKeepsANewResult(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -147,7 +147,7 @@ func TestStalePageKeepsANewResult(t *testing.T) {
 }
 
 // TestSlowPageHoldsFewResults checks that the results that are written during the read of a page do
-// not gather in memory without limit, and that the filter contains them nevertheless.
+// not accumulate in memory without limit, and that the filter still contains their keys.
 func TestSlowPageHoldsFewResults(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -218,8 +218,9 @@ func TestResultsOfEarlierReleases(t *testing.T) {
 	})
 }
 
-// limited starts a runtime on which a grain needs the feature for more than 16 results. Each use of
-// the feature is counted, and gets the error in answer.
+// The helper named "limited" starts a runtime on which a grain needs the feature for more than 16
+// results. Each use of the feature is counted, and gets the error that the argument answer points
+// to.
 func limited(t *testing.T, uses *atomic.Int64, answer *atomic.Pointer[failure.Error]) *rig {
 	t.Helper()
 	return newRig(t, smallStore(), actors.SweepSeldom, func(c *actors.Config) {
@@ -279,7 +280,7 @@ func TestLimitHoldsUntilAllNodesHaveTheFeature(t *testing.T) {
 }
 
 // TestCallsContinueWhileTheFeatureIsRecorded checks that the first use of the feature fails no call
-// within the margin, and removes no result however long it takes.
+// within the margin, and removes no result however long the cluster takes to record the feature.
 func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -303,7 +304,7 @@ func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
 }
 
 // TestImportedResults checks that imported results reach the filter of a resident grain, do not
-// replace its own results, and exceed the limit of earlier releases only with the feature.
+// replace the grain's own results, and exceed the limit of earlier releases only with the feature.
 func TestImportedResults(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -7,26 +7,26 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// A grain that has kept results has a timer, which starts a pass once the oldest of them has
+// A grain that has kept results has a timer, which starts a pass once the oldest result has
 // expired. A pass reads all results of its grain, so the timers of a grain are limited to
 // passesPerRetention fixed times in each retention period. A record is therefore read about that
-// many times, and is deleted within about one such interval after it has expired. The fixed times
-// also make a grain that is loaded again store the same timer, although it does not know its
-// timers.
+// many times, and is deleted within about one such interval after it has expired. Because the times
+// are fixed, a grain that is loaded again stores the same timer as before, although the grain does
+// not know which timers are stored.
 const passesPerRetention = 8
 
 // dedupTimers is what a resident grain knows about the timers of its results.
 type dedupTimers struct {
-	// stored is the due time of a timer that has been stored and has not been replaced, or 0 if none
-	// is known.
+	// The field stored is the due time of a timer that has been stored and has not been replaced,
+	// or 0 if none is known.
 	stored int64
-	// wanted is the earliest expiry that the next commit must have a timer for, or 0.
+	// The field wanted is the earliest expiry that the next commit must have a timer for, or 0.
 	wanted int64
-	// fired holds the timers that wait for the pass in progress. They stay in the store until it
-	// ends, so that a pass that is interrupted starts again.
+	// The field fired holds the timers that wait for the pass in progress. Those timers stay in the
+	// store until the pass ends, so that a pass that is interrupted starts again.
 	fired []int64
-	// replaced holds the timers that the next commit deletes. replacedAt is the last time at which a
-	// pass has replaced all timers that were due.
+	// The field replaced holds the timers that the next commit deletes. replacedAt is the last time
+	// at which a pass has replaced all timers that were due.
 	replaced   []int64
 	replacedAt int64
 }
@@ -46,8 +46,8 @@ func (d *dedup) timerFired(g *grain, due int64) {
 	}
 }
 
-// replaceFired replaces the timers that waited for a pass with one for the oldest result that is
-// left.
+// replaceFired replaces the timers that waited for a pass with one timer for the oldest remaining
+// result.
 func (d *dedup) replaceFired(t *dedupTable) {
 	ts := &t.timers
 	if len(ts.fired) == 0 {

@@ -102,12 +102,12 @@
 // # Idempotency keys
 //
 // The result of an operation with an idempotency key is a record beside the grain, which is written
-// in the same commit as the state and kept for Config.Dedup.Retention. A call looks its key up in
-// the store, unless the grain's filter proves that the key is new (dedup_lookup.go). A pass over the
-// grain's records builds that filter and deletes the expired ones (dedup_pass.go, dedup_timers.go).
-// If the handler of a message made the call, the result is kept for as long as that message waits
-// (dedup_keptfor.go). The number of results is limited only while a member of the cluster runs an
-// earlier release (dedup_limit.go).
+// in the same commit as the state and kept for Config.Dedup.Retention. A call looks up its
+// idempotency key in the store, unless the grain's filter proves that the key is new
+// (dedup_lookup.go). A pass over the grain's records builds that filter and deletes the expired
+// results (dedup_pass.go, dedup_timers.go). If the handler of a message made the call, the result
+// is kept for as long as that message waits (dedup_keptfor.go). The number of results is limited
+// only while a member of the cluster runs an earlier release (dedup_limit.go).
 //
 // # Guards
 //
@@ -152,10 +152,10 @@
 //
 // A batch holds commands for many grains of a shard, each with its own result, which is kept under
 // a number or an idempotency key. All commands that can run immediately do so in one turn. The
-// caller then submits each of the others as a separate operation. The reply passes the gate when
-// everything that the batch saw or changed is durable. A refusal, or a state that cannot be encoded,
-// fails only its own command; a failed commit fails all writes. See commands.go. If replies do not
-// wait for commits, the caller runs batches itself; see inline.go.
+// caller then submits each remaining command as a separate operation. The reply passes the gate
+// when everything that the batch saw or changed is durable. A refusal, or a state that cannot be
+// encoded, fails only its own command; a failed commit fails all writes. See commands.go. If
+// replies do not wait for commits, the caller runs batches itself; see inline.go.
 //
 // Clients of earlier releases use a single session number for a request that adds to or puts many
 // grains. Such a request is one call with independent steps ([Gatherer]) and one result.
@@ -197,11 +197,11 @@
 //
 // # Collections
 //
-// The tables and feeds of a grain are in internal/entries, whose documentation has the design. A
-// handler changes them in a private transaction, which finishTurn applies. Their heads are loaded,
-// evicted and rolled back with the grain, and their entries are cached within
-// Config.MemoryBudget. A handler that needs an entry that is not cached runs again like a slow
-// handler; see waits_slow.go.
+// The tables and feeds of a grain are in internal/entries, whose documentation describes the
+// design. A handler changes collections in a private transaction, which finishTurn applies. The
+// head of each collection (record.Head) is loaded, evicted and rolled back with the grain, and the
+// entries are cached within Config.MemoryBudget. A handler that needs an entry that is not cached
+// runs again like a slow handler; see waits_slow.go.
 //
 // # Leases
 //
@@ -244,6 +244,6 @@
 // table of timers in the store. In addition, each call applies any overdue expiry to its grain
 // before using the grain. Config.QueueLimit and Config.WaitLimit bound the queues of each shard.
 // Config.ResidentLimit and Config.MemoryBudget bound the grains in memory, which are evicted by the
-// clock algorithm; see budget.go. A shard has at most 8,192 sessions, and does not evict one that
-// was used within the last 10 seconds.
+// clock algorithm; see budget.go. A shard has at most 8,192 sessions, and does not evict a session
+// that was used within the last 10 seconds.
 package actors

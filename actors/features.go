@@ -8,8 +8,9 @@ const featureManyResults = "many-results"
 const FeatureCollections = "collections"
 
 // Features returns the names of the stored forms that earlier releases cannot handle. The runtime
-// calls Config.UseFeature before it writes one; see docs/adr/0037-features.md. Never remove a name,
-// because a cluster that has recorded a feature rejects nodes that lack it.
+// calls Config.UseFeature before it writes data in such a form; see docs/adr/0037-features.md.
+// Never remove a name, because a cluster that has recorded a feature rejects nodes that lack the
+// feature.
 func Features() []string {
 	return []string{featureManyResults, FeatureCollections}
 }

@@ -35,7 +35,7 @@ func (gt *gate) newCommit() *pendingCommit {
 		f.complete = func() { s.onVerdict(f.verdict) }
 		gt.commit = f
 	}
-	clear(f.batch.Records) // they may refer to other buffers than the arena
+	clear(f.batch.Records) // the records may refer to buffers other than the arena
 	f.batch = storage.Batch{Shard: s.id, Epoch: s.ownership.epoch(), Time: s.now(), Records: f.batch.Records[:0]}
 	f.arena = f.arena[:0]
 	return f

@@ -39,11 +39,12 @@ const (
 	// busy means that a slow handler is running, so writes have to wait; see extra.slow.
 	busy
 	// mailOnly means that the grain is dirty only because its inbox or its collections have
-	// changed. Its state is not written again, and may not even be loaded.
+	// changed. The grain's state is not written again, and may not even be loaded.
 	mailOnly
 	// awaited means that the grain is in parkedCalls.grains.
 	awaited
-	// keeps means that the grain's kind declares collections, or that the grain has some.
+	// keeps means that the grain's kind declares collections, or that the grain has stored
+	// collections.
 	keeps
 )
 
@@ -54,13 +55,15 @@ type extra struct {
 	// calls that wait elsewhere.
 	loadWaiters callList
 	holds       int
-	// dedup is nil until a call with an idempotency key, or a timer of kept results, needs it.
+	// dedup is nil until a call with an idempotency key, or a timer of kept results, needs the
+	// table.
 	dedup *dedupTable
 	// guards holds the fencing tokens. The field is nil until the tokens are loaded.
 	guards *guardTable
 	// These flags are set while a load of the corresponding table is queued or in progress.
 	loadGuards, loadInbox bool
-	// inbox holds the waiting messages. It is nil if the grain has not dealt with any messages.
+	// inbox holds the waiting messages. The field is nil if the grain has not dealt with any
+	// messages.
 	inbox *inbox
 	// collections holds the tables and feeds; see grain.collections.
 	collections *entries.Grain
@@ -87,7 +90,7 @@ func (g *grain) extras() *extra {
 	return g.extra
 }
 
-// dedup returns the grain's table of kept results, or nil if it has none yet.
+// dedup returns the grain's table of kept results, or nil if the grain has no table yet.
 func (g *grain) dedup() *dedupTable {
 	if g.extra == nil {
 		return nil

@@ -19,10 +19,10 @@ const maxKindName = 200
 type kindInfo struct {
 	kind Kind
 
-	parks    bool // its calls may wait for a wake-up
-	userCode bool // its handlers are the user's code
-	plain    bool // its calls never wait for a wake-up, and it is not a Composer
-	keeps    bool // it declares collections
+	parks    bool // the kind's calls may wait for a wake-up
+	userCode bool // the kind's handlers are the user's code
+	plain    bool // the kind's calls never wait for a wake-up, and the kind is not a Composer
+	keeps    bool // the kind declares collections
 
 	// Each of these fields holds the kind itself if the kind implements the field's interface, and
 	// is nil otherwise.

@@ -35,7 +35,7 @@ func (s *shard) encode(f *pendingCommit) error {
 	if err := cmp.Or(s.gate.encode(f), s.sessions.encode(f)); err != nil {
 		return err
 	}
-	s.collections.encode(f) // after the states, too, because it skips the grains that they have discarded
+	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
 	return cmp.Or(s.outbox.encode(f), s.mail.encode(f))
 }
 

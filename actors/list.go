@@ -29,7 +29,8 @@ func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery, found func(key stri
 	return next, scanError(ctx, err)
 }
 
-// DescribeCollections adds the names and sizes of their collections to keys of a kind.
+// DescribeCollections adds to each listed key of a kind the names and sizes of the key's
+// collections.
 func (r *Runtime) DescribeCollections(ctx context.Context, kind string, keys []*quernv1.ListedKey) error {
 	k, err := r.scanKind(kind)
 	if err != nil || !k.KeepsCollections() {

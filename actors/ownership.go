@@ -80,7 +80,8 @@ func (o *ownership) leased() bool          { return o.term != nil }
 func (o *ownership) leaseTerm() *leaseTerm { return o.term }
 func (o *ownership) stopping() bool        { return o.shutDownDone != nil }
 
-// setOwned records whether the node owns the shard, which decides the shares of the other shards.
+// setOwned records whether the node owns the shard. The number of owned shards determines each
+// shard's share of the budget.
 func (o *ownership) setOwned(owned bool) {
 	switch was := o.owned.Swap(owned); {
 	case owned && !was:

@@ -20,8 +20,8 @@ type residents struct {
 	hand   int
 	weight int // the sum of the grains' weights
 	bytes  residentBytes
-	// kinds is indexed like Runtime.kinds. Every turn reads it, so it is the last field, which
-	// puts it next to the gate in memory.
+	// kinds is indexed like Runtime.kinds. Every turn reads this field, so the field comes last in
+	// the struct, next to the gate in memory.
 	kinds []kindGrains
 }
 
@@ -186,8 +186,8 @@ func (r *residents) evict(limit int, now int64) (evicted int) {
 	return evicted
 }
 
-// visit evicts the grain under the hand and returns 1, or moves the hand past it and returns 0. The
-// ring must not be empty.
+// visit evicts the grain under the hand and returns 1, or moves the hand past the grain and returns
+// 0. The ring must not be empty.
 func (r *residents) visit(now int64) (evicted int) {
 	if r.hand >= len(r.ring) {
 		r.hand = 0
@@ -205,7 +205,7 @@ func (r *residents) visit(now int64) (evicted int) {
 	return 1
 }
 
-// drop evicts a grain. The last grain of the ring moves to its index.
+// drop evicts a grain. The last grain of the ring moves to the evicted grain's index.
 func (r *residents) drop(g *grain) {
 	r.weight -= g.weight()
 	delete(g.kind.grains, g.key)

@@ -1,8 +1,8 @@
 package actors
 
 // residentBytes estimates the memory of a shard's resident grains. A grain is measured when it is
-// loaded and when it is committed, so turns pay nothing for it. The limit on a commit bounds the
-// growth in between.
+// loaded and when it is committed, so measuring adds no cost to a turn. The limit on a commit
+// bounds a grain's growth between two measurements.
 type residentBytes struct {
 	each      []uint32 // indexed like residents.ring
 	total     int64
@@ -14,8 +14,8 @@ type residentBytes struct {
 const (
 	// grainBytes is the memory of a grain in addition to its key and its state; see memory_test.go.
 	grainBytes = 150
-	// collectionsBytes is the memory of the heads of a few collections. Their entries are counted by
-	// the cache.
+	// collectionsBytes is the memory of the heads of a few collections. The cache counts the
+	// collections' entries.
 	collectionsBytes = 600
 )
 
@@ -44,8 +44,8 @@ func (r *residents) measure(g *grain) {
 	*was = n
 }
 
-// publishBytes adds the shard's bytes to the node's budget, if they have changed by at least the
-// given amount.
+// publishBytes adds the shard's bytes to the node's budget, if the shard's bytes have changed by at
+// least the given amount.
 func (r *residents) publishBytes(granule int64) {
 	s, b := r.shard, &r.bytes
 	if change := b.total - b.published; change != 0 && max(change, -change) >= granule {
@@ -57,9 +57,9 @@ func (r *residents) publishBytes(granule int64) {
 
 // trimBytes evicts grains if the node is short of memory and the shard has more than its share.
 //
-// A single large grain can exceed that share. So that a grain in constant use is not evicted and
-// loaded again all the time, the hand starts only one lap per tick of the sweeper, unless the budget
-// is exhausted.
+// A single large grain can exceed that share. Unless the budget is exhausted, the clock hand starts
+// only one lap per tick of the sweeper. Without this limit, a large grain in constant use would be
+// evicted and loaded again continually.
 func (r *residents) trimBytes() (evicted int) {
 	s, b := r.shard, &r.bytes
 	budget := &s.rt.budget

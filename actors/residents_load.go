@@ -24,14 +24,14 @@ type loadList struct {
 	lookups []lookup
 }
 
-// wanted is a request to load a grain's state and, optionally, its guards and inbox.
+// wanted is a request to load a grain's state and, optionally, the grain's guards and inbox.
 type wanted struct {
 	grain         *grain
 	guards, inbox bool
 	// The loader sets the fields below.
 	state    []byte // nil if there is no record
 	marks    []byte // the guard record
-	heads    []byte // the record of its collections
+	heads    []byte // the record that describes the grain's collections
 	messages []*message
 	err      error
 }

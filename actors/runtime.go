@@ -57,10 +57,11 @@ type Config struct {
 	// Incarnation identifies this process. If the field is zero, a random value is used.
 	Incarnation [16]byte
 	// ResidentLimit is the maximum number of grains in memory, across the shards that the node
-	// serves. Above it, idle grains are evicted, least recently used first. Zero means 1,000,000.
+	// serves. Above the limit, idle grains are evicted, approximately in least recently used order.
+	// Zero means 1,000,000.
 	ResidentLimit int
-	// MemoryBudget limits the estimated bytes of those grains and of the cached entries of their
-	// collections in the same way. Zero means 1 GiB.
+	// MemoryBudget limits the estimated bytes of the grains in memory and of the cached entries of
+	// their collections. Above the budget, grains and entries are evicted. Zero means 1 GiB.
 	MemoryBudget int64
 	// EntryCacheBytes limits the cached entries further, for tests that evict entries but not their
 	// grains. Zero means no further limit.
@@ -123,11 +124,12 @@ type Config struct {
 	// there are no other nodes. The function is used only if the store is not durable, and
 	// therefore not shared.
 	ReadAtOwner func(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error)
-	// UseFeature returns nil if the runtime may write the stored forms of one of its [Features], and
-	// a retryable *failure.Error otherwise. Turns call it, so it must not block. Once it has
-	// returned nil for a feature, it must always do so. Nil means that every feature may be used.
+	// UseFeature returns nil if the runtime may write the stored forms of one of its [Features],
+	// and a retryable *failure.Error otherwise. Turns call the function, so it must not block. Once
+	// the function has returned nil for a feature, it must always return nil for that feature. If
+	// UseFeature is nil, every feature may be used.
 	UseFeature func(name string) error
-	// Logger receives state changes and reports of bugs. If it is nil, nothing is logged.
+	// Logger receives state changes and reports of bugs. If Logger is nil, nothing is logged.
 	Logger *slog.Logger
 	// Metrics is the set in which the runtime registers its metrics. Metrics may be nil.
 	Metrics *metrics.Set

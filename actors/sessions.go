@@ -232,7 +232,7 @@ func (ss *sessions) admit(c *call) (handled bool) {
 	ses := g.session()
 	if c.finished && !c.slow.rerun && (!ses.IsOpen() || c.session.Number <= ses.Window(&c.session).Settled()) {
 		// The slow handler has already done its work, so the turn runs. No client will ask for the
-		// result, and the window has no slot for it.
+		// result, and the session's window has no slot for the result.
 		c.client = nil
 		return false
 	}

@@ -151,7 +151,7 @@ func (tx *transactions) admit(c *call) {
 		in := st.Imported
 		looksUp := s.dedup.needsLookups(g, c, in.GetAnswers())
 		if s.residents.needsLoad(g, st.Guard != nil || len(in.GetGuards()) > 0, len(in.GetMessages()) > 0) || looksUp {
-			last = g // loads run in the order of their requests, so this one finishes last
+			last = g // loads run in the order of their requests, so this grain's load finishes last
 		}
 	}
 	switch of, each := s.rt.kinds[c.kindIndex].composer.(Gatherer); {

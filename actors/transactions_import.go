@@ -108,8 +108,8 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 // maxPartialStates is how many partly received states a shard keeps.
 const maxPartialStates = 16
 
-// joinState collects the parts of a state, or of an entry's large value. When the last part arrives,
-// it stores the whole in the import command.
+// joinState collects the parts of a state, or of an entry's large value. When the last part
+// arrives, joinState stores the whole state or value in the import command.
 func (tx *transactions) joinState(g *grain, in *kind.Import) (err error) {
 	if in.GetStateSize() == 0 {
 		return nil
@@ -133,8 +133,9 @@ func (tx *transactions) joinState(g *grain, in *kind.Import) (err error) {
 	return err
 }
 
-// convertImport converts the entries of an imported key, unless a value has to be joined first. It
-// runs before the import enters its shard, because it takes time and runs a program's code.
+// convertImport converts the entries of an imported key, unless a value has to be joined first. The
+// conversion runs before the import enters its shard, because converting takes time and runs the
+// user's code.
 func (r *Runtime) convertImport(st *Step) (err error) {
 	in, _ := st.Command.(*kind.Import)
 	if in.Collections != nil && (in.GetStateSize() == 0 || !kind.HasUploadedValue(in.KeyRecord)) {

@@ -86,10 +86,10 @@ func (s *shard) plainTurn(g *grain, c *call) {
 	}
 }
 
-// finishTurn applies the effects of a handler: it marks the grain dirty if it has changed, updates
-// its collections, sends its messages, and resumes the calls that it has woken. The argument before
-// is the size that the state had before the turn. If a message joined a local queue that is backed
-// up, finishTurn returns that queue.
+// finishTurn applies the effects of a handler: it marks the grain dirty if the state has changed,
+// updates the grain's collections, sends the handler's messages, and resumes the calls that the
+// handler has woken. The argument before is the size that the state had before the turn. If a
+// message joined a local queue that is backed up, finishTurn returns that queue.
 func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQueue) {
 	if finished := s.turnArg.Finished; finished != nil {
 		s.turnArg.Finished = nil
@@ -143,7 +143,7 @@ func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, res
 }
 
 // dueTurn completes the turn of a timer. If the state itself was due, shard.expire has already
-// handled that.
+// expired the state.
 func (s *shard) dueTurn(g *grain, c *call) {
 	if c.dueClass == record.TableDedup {
 		s.dedup.timerFired(g, c.due)

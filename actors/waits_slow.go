@@ -23,16 +23,16 @@ import (
 // therefore waits at the output gate, and starts only when that state is durable.
 //
 // An ordinary handler that has missed an entry of a collection runs again in the same way
-// ([kind.Rerun]). It reveals nothing, so it starts at once. If its call is a read, the grain does
-// not become busy.
+// ([kind.Rerun]). An ordinary handler reveals nothing to the outside world, so it starts
+// immediately. If its call is a read, the grain does not become busy.
 
 const (
 	// slowGrace is how long a handler may keep running after its context is done.
 	slowGrace = 5 * time.Second
 	// slowQueue is how many calls may wait for a busy grain. Further calls get OVERLOADED.
 	slowQueue = 1024
-	// maxSnapshots is how many reads of a shard may be running again at once. Further reads that
-	// miss get OVERLOADED.
+	// maxSnapshots is how many reads of a shard may be running again at the same time. Further
+	// reads that miss get OVERLOADED.
 	maxSnapshots = 1024
 )
 
@@ -67,8 +67,8 @@ type slowCall struct { //nolint:errname // it stands in for an error, but is not
 	state    atomic.Uint32
 	search   deadlockSearch
 	rerun    bool // the handler is a kind.Rerun
-	awaited  bool // FinishHandlers waits for it
-	stopping bool // its context was canceled because the node is stopping
+	awaited  bool // FinishHandlers waits for this handler
+	stopping bool // the handler's context was canceled because the node is stopping
 }
 
 // brokenHandler describes a handler that panicked or ended its goroutine.
@@ -234,9 +234,9 @@ func (r *slowCall) sendBack() {
 }
 
 // finishSlow admits the second turn of a call whose handler has ended. If the grain's state was
-// discarded while the handler ran, it returns false, and the call starts again from the beginning.
-// It does the same if the next commit of a frozen shard is full, because such a shard resumes no
-// stalled calls.
+// discarded while the handler ran, finishSlow returns false, and the call starts again from the
+// beginning. The same happens if the shard is frozen and its next commit is full, because a frozen
+// shard resumes no stalled calls.
 func (wt *waits) finishSlow(c *call) (handled bool) {
 	s := wt.shard
 	r := c.slow

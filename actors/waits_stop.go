@@ -46,8 +46,8 @@ func (all *slowCalls) await(n int) {
 	}
 }
 
-// stopsSlow reports whether the node's shutdown has gone too far to start the slow handler of c.
-// A rerun is an ordinary handler, so it may start for as long as the shard runs turns.
+// stopsSlow reports whether the node's shutdown has gone too far to start the slow handler of c. A
+// rerun is an ordinary handler, so a rerun may start for as long as the shard runs turns.
 func (wt *waits) stopsSlow(c *call, rerun bool) bool {
 	s := wt.shard
 	return s.ownership.stopping() || !rerun && (s.rt.noWaits.Load() || s.rt.finishing.Load() && len(c.callers()) == 0)

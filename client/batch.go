@@ -16,8 +16,8 @@ import (
 type batch struct {
 	stream    *stream
 	shard     uint32
-	single    bool   // holds one call, which is sent as an operation instead of a batch
-	keyed     bool   // its calls have idempotency keys, and therefore no sequence numbers
+	single    bool   // the batch holds one call, which is sent as a plain operation
+	keyed     bool   // the batch's calls have idempotency keys, and therefore no sequence numbers
 	id        uint64 // id on the stream; 0 until the batch is sent
 	calls     []*call
 	remaining int // calls without a reply
@@ -46,7 +46,8 @@ const (
 )
 
 // openBatches holds the batches of one shard that further calls may join; either may be nil. A node
-// numbers either all writes of a batch or none, so calls with idempotency keys have their own.
+// numbers either all writes of a batch or none, so calls with idempotency keys have a separate
+// batch.
 type openBatches struct{ numbered, keyed *batch }
 
 func (o *openBatches) of(keyed bool) **batch {

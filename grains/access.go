@@ -32,7 +32,7 @@ type access struct {
 
 // slowAccess lets the goroutines of a slow handler share an access.
 type slowAccess struct {
-	// mu guards the access. It is not held while a program's code runs.
+	// mu guards the access, and is not held while the user's code runs.
 	mu     sync.Mutex
 	cancel context.CancelCauseFunc
 }
@@ -82,7 +82,7 @@ func (a *access) fail(err error) {
 	a.check(err)
 }
 
-// buffer returns an empty buffer for encoding a value, which may run a program's code.
+// buffer returns an empty buffer for encoding a value. The encoding may run the user's code.
 func (a *access) buffer() []byte {
 	if a.slow != nil {
 		return nil
@@ -90,15 +90,15 @@ func (a *access) buffer() []byte {
 	return a.record[:0]
 }
 
-// reuse keeps the buffer of an encoded value for the next one. It requires the lock.
+// reuse keeps the buffer of an encoded value for the next value. It requires the lock.
 func (a *access) reuse(record []byte) {
 	if cap(record) <= keptRecord {
 		a.record = record
 	}
 }
 
-// use reports whether the handler can use a collection. mayMiss is true if the operation could
-// need the store. use requires the lock.
+// The method named "use" reports whether the handler can use a collection. mayMiss is true if the
+// operation could need the store. The method requires the lock.
 func (v *View) use(c *collection, mayMiss bool) bool {
 	a := &v.access
 	switch {
@@ -135,7 +135,7 @@ func (v *View) feed(c *collection, mayMiss bool) kind.Feed {
 	return nil
 }
 
-// seek returns the entry of a collection that is nearest to the key from in a direction.
+// seek returns the entry of a collection that is nearest to the given key in the given direction.
 func (v *View) seek(c *collection, from []byte, to kind.Direction) (key, record []byte, ok bool) {
 	v.access.lock()
 	defer v.access.unlock()
@@ -153,7 +153,8 @@ func (v *View) seek(c *collection, from []byte, to kind.Direction) (key, record 
 }
 
 // walk calls visit for the entries of a collection, starting with the one that seek returns, until
-// visit returns false. It holds no position in between, so visit may change the collection.
+// visit returns false. The walk keeps no cursor between the calls, so visit may change the
+// collection.
 func (v *View) walk(c *collection, from []byte, to kind.Direction, visit func(key, record []byte) bool) {
 	for {
 		key, record, ok := v.seek(c, from, to)
@@ -179,8 +180,8 @@ func (v *View) unreadable(c *collection, key []byte, err error) {
 	v.access.fail(failure.Wrap(kind.ErrUnreadable, failure.Internal, "entry %s of %s in %s/%s cannot be read: %s", name, c.Name, v.of, v.key, excerpt(err)))
 }
 
-// attempt calls run, which runs an ordinary handler, and returns its error. If the handler's
-// access to a collection has failed, attempt returns that error instead.
+// attempt calls the function run, which runs an ordinary handler, and returns the handler's error.
+// If the handler's access to a collection has failed, attempt returns that error instead.
 func (t *Turn) attempt(run func() error) (err error) {
 	defer func() {
 		if t.access.failed == nil {

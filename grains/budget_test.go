@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// TestStatesAndEntriesShareTheBudget checks that cached entries may use the whole memory budget, and
-// that they give up half of it when states need the memory.
+// TestStatesAndEntriesShareTheBudget checks that cached entries may use the whole memory budget,
+// and that the entries give up half of the budget when states need the memory.
 func TestStatesAndEntriesShareTheBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// The limits of tables and feeds. A turn that exceeds one fails with LIMIT. The number of entries
-// is not limited.
+// The limits of tables and feeds. A turn that exceeds a limit fails with LIMIT. The number of
+// entries is not limited.
 const (
 	// MaxEntryKeyBytes is the maximum size of the encoded key of a table's entry. An integer takes
 	// 8 bytes, and a string takes its length plus 2 bytes unless it is the last field.
@@ -18,7 +18,7 @@ const (
 	// MaxEntryBytes is the maximum size of the encoded value of an entry.
 	MaxEntryBytes = kind.MaxEntryValue
 	// MaxWrittenBytes is the maximum size of the entries that one turn puts, deletes and appends.
-	// Each counts with its key, its value, the grain's kind and key, and about 70 bytes.
+	// Each entry counts as its key and value, plus the grain's kind and key, plus about 70 bytes.
 	MaxWrittenBytes = kind.MaxWritten
 )
 

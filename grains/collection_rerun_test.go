@@ -25,8 +25,8 @@ func (k *keeper) command(method, key string, f func(t grains.AnyTurn) string) *q
 }
 
 // TestNumberIsSettledWhileHandlerRuns lets a client give up on a call whose handler is off the
-// shard. The handler's result must not become that of a later number. A slow handler's changes are
-// still applied, because it may have had external effects.
+// shard. The handler's result must not become the result of a later write number. A slow handler's
+// changes are still applied, because the handler may have had external effects.
 func TestNumberIsSettledWhileHandlerRuns(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
@@ -89,7 +89,7 @@ func TestReadsThatRunAgainAreLimited(t *testing.T) {
 		}
 		release()
 		readers.Wait()
-		k.want("1500", func(t grains.Reader) string { // it leaves the shard, too
+		k.want("1500", func(t grains.Reader) string { // this read also runs off the shard
 			for range 1500 {
 				books.Has(t, title(0))
 			}
@@ -142,7 +142,7 @@ func TestSnapshotsShareOneLimit(t *testing.T) {
 }
 
 // TestDrainKeepsCommitsSmall lets handlers with large changes end while their shard is frozen and a
-// commit is in flight. A store would refuse a commit that had all of them.
+// commit is in flight. A store would refuse a commit that contained all of those changes.
 func TestDrainKeepsCommitsSmall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -142,7 +142,7 @@ func (k *keeper) kind() *grains.Kind {
 }
 
 // restart starts a new runtime, which has no entries in memory. If collections are given, the kind
-// keeps those from now on.
+// keeps those collections from now on.
 func (k *keeper) restart(kept ...grains.Collection) {
 	k.t.Helper()
 	if k.stop(); kept != nil {
@@ -198,7 +198,7 @@ func (k *keeper) records(table byte) (n int) {
 	return n
 }
 
-// wantSwept checks, in a bubble, that the sweep leaves the given number of entries.
+// wantSwept checks, in a synctest bubble, that the sweep leaves the given number of entries.
 func (k *keeper) wantSwept(entries int) {
 	k.t.Helper()
 	pass(3 * time.Second)

@@ -73,8 +73,8 @@ func TestInvalidCollections(t *testing.T) {
 	}
 }
 
-// TestBadUseFailsWholeTurn checks each error in both sorts of handlers. The handler recovers from
-// any panic and returns no error.
+// TestBadUseFailsWholeTurn checks each error in ordinary and in slow handlers. The handler recovers
+// from any panic and returns no error.
 func TestBadUseFailsWholeTurn(t *testing.T) {
 	t.Parallel()
 	k, big := newKeeper(t, actors.Config{}), strings.Repeat("x", grains.MaxEntryBytes-2)
@@ -204,8 +204,8 @@ func TestStoreFailureDuringMissIsRetryable(t *testing.T) {
 	k.want("4 5 5", lengths)
 }
 
-// TestReadThatMissesSeesOneMoment also checks that such a read holds up no write, and that the
-// sweep spares the entries that it can see.
+// TestReadThatMissesSeesOneMoment also checks that a read that misses delays no write, and that the
+// sweep spares the entries that the read can see.
 func TestReadThatMissesSeesOneMoment(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -307,7 +307,7 @@ func TestSlowHandlerCanReadItsOwnGrain(t *testing.T) {
 	})
 }
 
-// TestReadsNeverRevealUncommittedEntries checks a read on the shard and one that misses.
+// TestReadsNeverRevealUncommittedEntries checks a read on the shard and a read that misses.
 func TestReadsNeverRevealUncommittedEntries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -379,7 +379,8 @@ func TestMessagesKeepTheirOrderDuringMiss(t *testing.T) {
 	})
 }
 
-// TestBatchLeavesMissToCaller checks that the command is then applied once under its number.
+// TestBatchLeavesMissToCaller checks that a command that misses in a batch is then applied once
+// under its number.
 func TestBatchLeavesMissToCaller(t *testing.T) {
 	t.Parallel()
 	k := newKeeper(t, actors.Config{})

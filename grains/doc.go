@@ -79,9 +79,10 @@
 // # Collections
 //
 // A state is stored whole. Data that keeps growing belongs in a [Table], which is an ordered map,
-// or in a [Feed], which is an append-only log. Their entries are stored separately, and are
-// committed together with the turn. Declare them with [NewTable] and [NewFeed], and pass them to
-// [Kind.Keeps]. A handler that uses a collection may run more than once; only the last run counts.
+// or in a [Feed], which is an append-only log. The entries of tables and feeds are stored
+// separately from the state, and are committed together with the turn. Declare tables and feeds
+// with [NewTable] and [NewFeed], and pass them to [Kind.Keeps]. A handler that uses a collection
+// may run more than once; only the last run counts.
 //
 // # Adding a field
 //

@@ -13,7 +13,7 @@ import (
 // numbers, starting at 1. A number is never used again, not even after [Feed.Trim] or after the
 // grain was deleted.
 //
-// A feed is stored, undone and read like a [Table]. Only its iterators ever need the disk.
+// A feed is stored, undone and read like a [Table]. Only a feed's iterators ever need the disk.
 type Feed[V any] struct {
 	_      [0]func() // prevents comparison, so that fields can be added later
 	of     *collection
@@ -39,7 +39,7 @@ func NewFeed[V any](kind Name, name string, upgrades ...ValueUpgrade[V]) Feed[V]
 
 func (f Feed[V]) collection() *collection { return f.of }
 
-// Append adds a copy of value to the end of the feed, and returns its sequence number.
+// Append adds a copy of value to the end of the feed, and returns the new entry's sequence number.
 func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
 	v := t.reader()
 	a := &v.access
@@ -56,8 +56,9 @@ func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
 	return seq
 }
 
-// Trim removes all but the newest keep entries. It takes constant time; their space is freed in the
-// background. A negative keep fails the turn.
+// Trim removes the oldest entries, so that at most the given number of entries remain. It takes
+// constant time, and the space of the removed entries is freed in the background. A negative number
+// fails the turn.
 func (f Feed[V]) Trim(t AnyTurn, keep int) {
 	v := t.reader()
 	v.access.lock()
@@ -78,7 +79,7 @@ func (f Feed[V]) Len(t Reader) int {
 }
 
 // Last returns the sequence number of the latest entry that was appended, even if it has been
-// removed since. It returns 0 if there has never been one.
+// removed since. It returns 0 if the feed has never had an entry.
 func (f Feed[V]) Last(t Reader) (seq uint64) {
 	_, seq = f.extent(t.reader())
 	return seq

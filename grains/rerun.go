@@ -11,8 +11,8 @@ import (
 )
 
 // rerun is the second run of an ordinary handler whose first run needed entries that were not in
-// memory. It has its own copies of the state, the request and the reply, so that it can run off the
-// shard. It implements kind.Rerun.
+// memory. A rerun has its own copies of the state, the request and the reply, so that it can run
+// off the shard. It implements kind.Rerun.
 type rerun[S any] struct { //nolint:errname // it is returned as an error but is not a failure
 	handle  func(s *S, t *Turn, q *command, a *answer) error
 	writes  bool
@@ -24,8 +24,8 @@ type rerun[S any] struct { //nolint:errname // it is returned as an error but is
 	err     error
 }
 
-// runAgain undoes a turn that has missed, and returns the rerun of its handler. writes reports
-// whether the handler may change the grain.
+// runAgain undoes a turn that has missed, and returns the rerun of its handler. The argument writes
+// reports whether the handler may change the grain.
 func (s *state[S]) runAgain(t *kind.Turn, request proto.Message, writes bool, handle func(*S, *Turn, *command, *answer) error) error {
 	h, q := s.sharedState, encodedCommand(request)
 	s.Undo()

@@ -24,15 +24,15 @@ const SlowLimit = kind.SlowLimit
 // returns no error. Until the handler returns, other writes to the grain wait, and reads see the
 // previous state and collections.
 //
-// The methods of SlowTurn, and the methods of messages and collections that take it, are safe for
-// concurrent use. The handler must wait for any goroutines that it starts, because the messages
-// and changes that they make after it has returned are dropped.
+// The methods of SlowTurn, and the methods of messages and collections that take a SlowTurn, are
+// safe for concurrent use. The handler must wait for any goroutines that it starts, because the
+// messages and changes that those goroutines make after the handler has returned are dropped.
 type SlowTurn struct {
 	Turn
 
 	ctx     context.Context //nolint:containedctx // a SlowTurn is the handler's context
 	sharing slowAccess
-	callers []*quernv1.GrainCaller // the handlers that are waiting for this one
+	callers []*quernv1.GrainCaller // the handlers that are waiting for this handler
 	run     *kind.SlowRun
 
 	mu     sync.Mutex     // guards Turn's effects and the fields below
@@ -70,8 +70,8 @@ type slowCall[S, Q, A any] struct { //nolint:errname // it is returned as an err
 // ended is a slowCall or a rerun that has run, with the request and reply types erased.
 type ended[S any] interface {
 	kind.Slow
-	// finish fills in the reply, and returns the handler's resulting state and effects. They are
-	// nil if the handler is a read.
+	// finish fills in the reply, and returns the handler's resulting state and effects. The state
+	// and the effects are nil if the handler is a read.
 	finish(t *kind.Turn, reply proto.Message) (*state[S], *effects, error)
 }
 
@@ -144,7 +144,7 @@ func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
 	c.effects, c.turn.sent = c.turn.effects, nil // goroutines that outlive the handler must not share the effects
 }
 
-// Failed reports whether the handler returned an error. It must be called after Run.
+// Failed reports whether the handler returned an error. Failed must be called after Run.
 func (c *slowCall[S, Q, A]) Failed() bool { return c.err != nil || c.failed != nil }
 
 // finish implements ended.
@@ -173,7 +173,7 @@ func (c *slowCall[S, Q, A]) finish(t *kind.Turn, to proto.Message) (*state[S], *
 	return &c.state, &c.effects, c.of.writeReply(a, c.out, c.as)
 }
 
-// end applies the result of a handler that has run off the shard to the state.
+// end updates the state with the result of a handler that has run off the shard.
 func (s *state[S]) end(t *kind.Turn, reply proto.Message) (changed bool, err error) {
 	c, ok := t.Ended.(ended[S])
 	if !ok {

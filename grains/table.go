@@ -10,14 +10,14 @@ import (
 
 // Table is an ordered map that belongs to a grain. Each entry is stored in its own record, so a
 // table can be far larger than a state, and a change costs the same at any size. Changes are
-// committed together with the turn, and are undone if its handler returns an error.
+// committed together with the turn, and are undone if the turn's handler returns an error.
 //
 // A Table is a declaration, and holds no data. Its methods work on the grain of the turn t, whose
-// kind must keep the table; see [Kind.Keeps].
+// kind must have been given the table with [Kind.Keeps].
 //
 // A turn never waits for the disk. If an ordinary handler needs an entry that is not in memory, or
-// uses more than about 1,000 entries, its turn is undone and the handler runs again, off the shard.
-// Only the last run counts, so the handler must have no effects outside its grain.
+// uses more than about 1,000 entries, its turn is undone and the handler runs again on a separate
+// goroutine. Only the last run counts, so the handler must have no effects outside its grain.
 //
 // If a method cannot do its work, for example because a value is too large, the whole turn fails.
 // An ordinary handler does not continue. A slow handler gets empty results from then on, and its
@@ -29,13 +29,13 @@ type Table[K comparable, V any] struct {
 	values *valueForm[V]
 }
 
-// NewTable declares a table of a kind. name consists of letters, digits and underscores, and
+// NewTable declares a table of a kind. The name consists of letters, digits and underscores, and
 // identifies the table in the store.
 //
-// K is a string, an integer, or a struct of them. Keys are ordered field by field, and strings by
-// their bytes, which must be valid UTF-8. Once a table has entries, the order, the signedness and
-// the number of the key's fields cannot change. V is a plain Go type, which is stored as JSON, or a
-// pointer to a protobuf message.
+// K is a string, an integer, or a struct of strings and integers. Keys are ordered field by field,
+// and strings by their bytes, which must be valid UTF-8. Once a table has entries, the order, the
+// signedness and the number of the key's fields cannot change. V is a plain Go type, which is
+// stored as JSON, or a pointer to a protobuf message.
 func NewTable[K comparable, V any](kind Name, name string, upgrades ...ValueUpgrade[V]) Table[K, V] {
 	tb := Table[K, V]{of: &collection{of: kind, site: caller()}}
 	tb.of.Name = name
@@ -46,7 +46,7 @@ func NewTable[K comparable, V any](kind Name, name string, upgrades ...ValueUpgr
 func (tb Table[K, V]) collection() *collection { return tb.of }
 
 // Get returns the value of a key, and reports whether the table has the key. The value is a copy,
-// so a change to it needs a [Table.Put].
+// so to change the entry, pass the changed value to [Table.Put].
 func (tb Table[K, V]) Get(t Reader, key K) (value V, ok bool) {
 	v := t.reader()
 	record, ok := tb.find(v, key)
@@ -114,7 +114,8 @@ func (tb Table[K, V]) Delete(t AnyTurn, key K) {
 	}
 }
 
-// Clear removes all entries. It takes constant time; their space is freed in the background.
+// Clear removes all entries. It takes constant time, and the entries' space is freed in the
+// background.
 func (tb Table[K, V]) Clear(t AnyTurn) {
 	v := t.reader()
 	v.access.lock()
@@ -142,12 +143,13 @@ func (tb Table[K, V]) All(t Reader) iter.Seq2[K, V] { return tb.walk(t, nil, kin
 // Backward yields all entries, in descending order of their keys.
 func (tb Table[K, V]) Backward(t Reader) iter.Seq2[K, V] { return tb.walk(t, kind.KeyEnd, kind.Below) }
 
-// From yields the entries whose keys are first or greater, in ascending order.
+// From yields the entries whose keys are greater than or equal to the given key, in ascending
+// order.
 func (tb Table[K, V]) From(t Reader, first K) iter.Seq2[K, V] {
 	return tb.walk(t, tb.keys.append(nil, first), kind.AtOrAbove)
 }
 
-// Before yields the entries whose keys are less than end, in descending order.
+// Before yields the entries whose keys are less than the given key, in descending order.
 func (tb Table[K, V]) Before(t Reader, end K) iter.Seq2[K, V] {
 	return tb.walk(t, tb.keys.append(nil, end), kind.Below)
 }

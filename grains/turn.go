@@ -94,9 +94,9 @@ func (e *effects) begin(t *kind.Turn, stored string) {
 }
 
 // Delete deletes the grain if the handler returns no error, regardless of what the state contains
-// at that point. It empties the grain's tables and feeds. It cancels all of the grain's reminders,
-// including those that are already due and those that this turn has set. Messages that were sent
-// without [After] or [At] are still delivered.
+// at that point. Delete also empties the grain's tables and feeds, and cancels all of the grain's
+// reminders, including those that are already due and those that this turn has set. Messages that
+// were sent without [After] or [At] are still delivered.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()
@@ -140,8 +140,8 @@ func (t *Turn) Due() time.Time {
 	return time.UnixMilli(t.due)
 }
 
-// face returns the Turn that is passed to handlers. Each shard reuses a single Turn, because it
-// runs one turn at a time.
+// face returns the Turn that is passed to handlers. Each shard reuses a single Turn, because a
+// shard runs one turn at a time.
 func (m *machine[S]) face(t *kind.Turn) *Turn {
 	seen, ok := t.Face.(*Turn)
 	if !ok {
@@ -152,7 +152,7 @@ func (m *machine[S]) face(t *kind.Turn) *Turn {
 	return seen
 }
 
-// enter prepares seen for a handler of the kind.
+// enter prepares the Turn seen for a handler of the kind.
 func (m *machine[S]) enter(seen *Turn, t *kind.Turn) {
 	seen.of, seen.key, seen.turn = string(m.name), t.Key(), t
 	seen.effects.begin(t, string(m.stored))
@@ -176,7 +176,7 @@ func (t *Turn) end() {
 	}
 }
 
-// leave ends the call to a handler, unless it has already ended.
+// leave ends the call to a handler, unless the call has already ended.
 func (t *Turn) leave() {
 	if t.call != 0 {
 		t.turn.Outside.End(t.call)

@@ -27,12 +27,13 @@ type ValueUpgrade[V any] struct {
 	problems []string
 }
 
-// UpgradeValue converts values that were stored while the collection's value type was Old. from is
-// the version of those values. The first value type is version 1, and each later type adds one. A
-// collection must keep an upgrade from every earlier version directly to its current type.
+// UpgradeValue converts values that were stored while the collection's value type was Old. The
+// argument from is the version of those values. The first value type is version 1, and each later
+// type adds one. A collection must keep an upgrade from every earlier version directly to its
+// current type.
 //
-// convert runs each time that a handler reads such a value. The entry is stored in the new version
-// only if a handler puts it again.
+// The function convert runs each time that a handler reads such a value. The entry is stored in the
+// new version only if a handler puts the entry again.
 func UpgradeValue[Old, V any](from int, convert func(old Old) (V, error)) ValueUpgrade[V] {
 	old := newCoder[Old]()
 	u := ValueUpgrade[V]{from: from, old: old.valueType(), problems: problemsOf(reflect.TypeFor[Old]())}
@@ -54,10 +55,10 @@ func UpgradeValue[Old, V any](from int, convert func(old Old) (V, error)) ValueU
 
 // valueType describes a current or former value type of a collection.
 type valueType struct {
-	// empty returns an empty value. It is nil for a plain Go type.
+	// The function empty returns an empty value, and is nil for a plain Go type.
 	empty func() proto.Message
-	// hash returns kind.Entry.Type. It is computed on first use, because the name of a message may
-	// not be available during package initialization.
+	// hash returns kind.Entry.Type. The hash is computed on first use, because the name of a
+	// message may not be available during package initialization.
 	hash func() uint32
 }
 
@@ -123,8 +124,8 @@ func (f *valueForm[V]) typeOf(version uint32) (valueType, error) {
 	return valueType{}, fmt.Errorf("it was stored by version %d of its collection, and there is no upgrade from that version", version)
 }
 
-// encode appends the record of a value that is known to decode again. f may be nil, because the
-// caller checks the collection afterwards.
+// encode appends the record of a value, after making sure that the record can be decoded again. f
+// may be nil, because the caller checks the collection afterwards.
 func (f *valueForm[V]) encode(b []byte, value V, at int64) (record []byte, err error) {
 	if f == nil {
 		return nil, nil
@@ -148,7 +149,7 @@ func (f *valueForm[V]) encode(b []byte, value V, at int64) (record []byte, err e
 	return b, nil
 }
 
-// decode returns the value in a record, and the time at which it was appended.
+// decode returns the value in a record, and the time at which the value was appended.
 func (f *valueForm[V]) decode(record []byte) (value V, at int64, err error) {
 	e, err := kind.ParseEntry(record)
 	if err == nil {

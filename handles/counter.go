@@ -70,10 +70,10 @@ func (c Counter) Once(id string) Counter {
 }
 
 // IdempotencyKey returns a handle whose writes carry the idempotency key id, which makes them safe
-// to retry. id is 1 to 128 bytes long and identifies the write, as an order number does. If the
-// same write is repeated with the same id within the retention period (24 hours by default), it
-// changes nothing and returns the original result, even if that was a rejection. A different write
-// with the same id fails with ID_REUSED.
+// to retry. The id is 1 to 128 bytes long and identifies the write, as an order number does. If the
+// same write is repeated with the same id within the retention period (24 hours by default), the
+// repeated write changes nothing and returns the original result, even if that result was a
+// rejection. A different write with the same id fails with ID_REUSED.
 func (c Counter) IdempotencyKey(id string) Counter { return c.Once(id) }
 
 // Add adds delta and returns the new value. It fails with OVERFLOW if the result does not fit in

@@ -55,9 +55,10 @@ func NewLock(to Invoker, key string) Lock { return Lock{to: to, key: key} }
 // Key returns the lock's key.
 func (l Lock) Key() string { return l.key }
 
-// IdempotencyKey returns a handle whose calls of Renew, Release, ReleaseOwner and ForceRelease carry
-// the idempotency key id; see [Counter.IdempotencyKey]. Requests for the lock and the calls of a
-// [Lease] do not carry it, because their owner already makes them safe to retry.
+// IdempotencyKey returns a handle whose calls of Renew, Release, ReleaseOwner and ForceRelease
+// carry the idempotency key id; see [Counter.IdempotencyKey]. Requests for the lock and the calls
+// of a [Lease] do not carry the idempotency key, because the owner that they name already makes
+// those calls safe to retry.
 func (l Lock) IdempotencyKey(id string) Lock {
 	l.once = id
 	return l

@@ -15,7 +15,8 @@ import (
 // byteSize is a number of bytes, which may be given with a unit, as in 512MiB or 1.5GB.
 type byteSize int64
 
-// byteUnits holds the units in lower case. Those without a final b are the ones of Kubernetes.
+// byteUnits holds the units in lower case. The units without a final b are the units that
+// Kubernetes uses.
 var byteUnits = map[string]float64{
 	"": 1, "b": 1,
 	"kb": 1e3, "mb": 1e6, "gb": 1e9, "tb": 1e12, "k": 1e3, "m": 1e6, "g": 1e9, "t": 1e12,

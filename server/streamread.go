@@ -104,8 +104,8 @@ type gathered struct {
 // have accumulated or the frame ends. At most streamBurst operations are queued for one shard, so
 // that other clients of the shard are not kept waiting.
 //
-// Gathering matters for operations that clients do not batch, above all writes with an idempotency
-// key; see BenchmarkIdempotentWrites in internal/node.
+// Gathering matters for operations that clients do not batch, such as the writes with idempotency
+// keys that clients of earlier releases send.
 func (s *stream) gather(shard uint32, o *op.Submission) {
 	l := s.gathered.at(shard)
 	if l.first == nil {

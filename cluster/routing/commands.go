@@ -131,9 +131,9 @@ func (t *task) commandsAnswered() {
 	t.finish(t.origin.Epoch, nil)
 }
 
-// commandsLost returns a batch to the caller after its link has failed. Writes without numbers that
-// may have been applied fail instead, because only their sender knows whether they have idempotency
-// keys and can be repeated.
+// commandsLost returns a batch to the caller after the batch's link has failed. Writes that have no
+// numbers and may have been applied are not returned, but fail. Only the client knows whether those
+// writes have idempotency keys and can be repeated.
 func (t *task) commandsLost() {
 	c := t.commands
 	c.MaybeApplied = t.maybeApplied

@@ -18,10 +18,10 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestCommandsForAnotherNode checks that the owner's replies to a forwarded batch reach the
-// caller. Commands that the owner defers, or that are lost with the connection, go back to the
-// caller. MaybeApplied is set if they may have been applied. Lost writes without numbers fail
-// instead.
+// TestCommandsForAnotherNode checks that the owner's replies to a forwarded batch reach the caller.
+// Commands that the owner defers, or that are lost with the connection, go back to the caller.
+// MaybeApplied is set if the commands may have been applied. Lost writes that have no numbers fail
+// instead of going back.
 func TestCommandsForAnotherNode(t *testing.T) {
 	t.Parallel()
 	session := handles.Session{ID: "0123456789abcdef", Number: 7}

@@ -103,7 +103,8 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 	g.P("// Once returns a handle whose writes carry the idempotency key id.")
 	g.P("func (h ", handle, ") Once(id string) ", handle, " { h.once = id; return h }")
 
-	// An rpc of this name has always had the handle's method, and keeps it.
+	// If the service has an rpc named IdempotencyKey, the handle's method of that name calls the
+	// rpc.
 	if !slices.ContainsFunc(k.Methods, func(m *protogen.Method) bool { return m.GoName == "IdempotencyKey" }) {
 		g.P()
 		g.P("// IdempotencyKey is a synonym for Once.")

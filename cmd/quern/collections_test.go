@@ -197,7 +197,7 @@ func TestImportOfQuestionableCollections(t *testing.T) {
 	wantOutput(t, importLines(t, 1, n, other+end), "different contents")
 	wantOutput(t, importLines(t, 1, n, line("whole", "", `{"key":3,"value":"other"},`+four)+end), "different contents")
 
-	// A grain that the file ends in is not imported.
+	// If the file ends in the middle of a grain, that grain is not imported.
 	wantOutput(t, importLines(t, 0, n, good+line("cut", `"more":true,`, three), "--cut"), "1 added\n")
 	wantRoom(t, n, "cut", roomSummary{})
 
@@ -243,8 +243,8 @@ func TestShowCollections(t *testing.T) {
 	}
 }
 
-// TestBackupOfCollections checks that a backup gets a version that earlier releases refuse once
-// the store has a collection, and that it restores the entries.
+// TestBackupOfCollections checks that a backup gets a version that earlier releases refuse once the
+// store has a collection, and that restoring the backup restores the entries.
 func TestBackupOfCollections(t *testing.T) {
 	t.Parallel()
 	n, backups, restored := openRooms(t, quern.Config{DataDir: t.TempDir()}), t.TempDir(), t.TempDir()

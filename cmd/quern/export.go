@@ -145,12 +145,12 @@ type exportLines struct {
 	lines []byte // reused for each page
 	keys  int
 	part  uint32 // the number of the next line within its key
-	// changed counts the keys that were written while they were read.
+	// The field changed counts the keys that were written while they were read.
 	changed      int
 	firstChanged string
 }
 
-// add writes the lines of a page, preceded by a header if they need one.
+// add writes the lines of a page, preceded by a header if the lines need a header.
 func (f *exportLines) add(out io.Writer, page *quernv1.TransferServiceExportResponse) (err error) {
 	f.lines = f.lines[:0]
 	if f.head.Version == 0 {

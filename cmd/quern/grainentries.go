@@ -21,7 +21,7 @@ import (
 // entriesPage is the maximum number of entries per request.
 const entriesPage = 10_000
 
-// showEntries prints the entries of one collection, a line for each.
+// showEntries prints the entries of one collection, one per line.
 func (k *grainShowCommand) showEntries(ctx context.Context, a *app) error {
 	switch {
 	case k.Limit < 0:

@@ -89,8 +89,8 @@ func (i *importer) compareKeys(ctx context.Context) error {
 	return errors.Join(err, i.awaitAsync())
 }
 
-// comparePiece validates a piece of a key, and reports whether the store already has its entries.
-// b must be empty.
+// comparePiece validates a piece of a key, and reports whether the store already has the piece's
+// entries. b must be empty.
 func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, piece *quernv1.KeyRecord) (same bool, err error) {
 	b.add(line, piece)
 	if err := checkRest(piece); err != nil {
@@ -107,9 +107,9 @@ func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, p
 	return slices.Contains(a.GetOutcomes(), quernv1.KeyOutcome_KEY_OUTCOME_SAME), err
 }
 
-// comparedOf returns the parts of a record that the node needs for its checks. These are the
-// state, the collections, and the keys of the record's guards and message recipients, for which the
-// importing user also needs rights.
+// comparedOf returns the parts of a record that the node needs for its checks. Those parts are the
+// state, the collections, and the keys of the record's guards and message recipients. The importing
+// user needs rights for those keys too.
 func comparedOf(kind string, record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Answers == nil && record.Messages == nil {
 		return record

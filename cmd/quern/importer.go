@@ -93,8 +93,9 @@ type importer struct {
 	// number is the position in the file of the key that is being read, starting at 1. lastWhole is
 	// the number of the last key whose lines the first pass found complete.
 	number, lastWhole int
-	// present marks, by their numbers, the grains with collections that the store already has. A turn
-	// cannot compare collections, so the second pass relies on the first.
+	// The field present is indexed by key number, and marks the grains whose collections the store
+	// already has. A turn cannot compare collections, so the second pass relies on the comparison
+	// in the first pass.
 	present []bool
 }
 
@@ -153,8 +154,9 @@ func (b *importBatch) lineError(index uint32, reason failure.Reason, message str
 	return &keyfile.LineError{Line: b.lines[index], Err: failure.New(reason, "%s %.512q: %s", b.kind, b.keys[index].GetKey(), message)}
 }
 
-// each reads the file from the start and calls take for every key that matches the filters. If a key
-// is split, each first calls piece for its entries and stored results; see splitter.
+// each reads the file from the start and calls the function take for every key that matches the
+// filters. If a key is split, the function piece is called first, for the key's entries and stored
+// results; see splitter.
 func (i *importer) each(ctx context.Context, what string, piece, take visit) error {
 	lines := splitter{piece: piece, key: take}
 	i.head = keyfile.Header{}
@@ -303,7 +305,7 @@ func (i *importer) write(ctx context.Context) error {
 }
 
 // isPresent reports whether the first pass found the current key in the store, with the same
-// collections. That no longer holds if another line of the file may overwrite the key.
+// collections. The result is false if another line of the file may overwrite the key.
 func (i *importer) isPresent() bool {
 	return i.number < len(i.present) && i.present[i.number] && (!i.order.broken || !i.Overwrite)
 }
@@ -338,8 +340,8 @@ func (i *importer) writeBatches(ctx context.Context, all []*importBatch) error {
 	return failed
 }
 
-// writeParts writes a record that may be too large for one request. Its state is sent last. If
-// count is set, the outcome of the last part counts as that of a key.
+// writeParts writes a record that may be too large for one request. The record's state is sent
+// last. If count is set, the outcome of the last part is counted as the outcome of a key.
 func (i *importer) writeParts(ctx context.Context, kind string, line int, record *quernv1.KeyRecord, count bool) error {
 	if err := i.awaitAsync(); err != nil {
 		return err

@@ -9,8 +9,9 @@ import (
 )
 
 // A grain may have far more entries and stored results than fit in memory. The import therefore
-// passes them on in pieces as it reads them, and keeps only the rest of the key until its last line.
-// The node hides the entries until it gets that rest, and then replaces the grain in one turn.
+// sends the entries and results to the node in pieces as it reads them. The import holds back only
+// the rest of the key, such as the state, until the key's last line. The node hides the entries
+// until the rest of the key arrives, and then replaces the grain in one turn.
 
 // visit takes a record of the given kind from a line of the file.
 type visit func(kind string, line int, record *quernv1.KeyRecord) error
@@ -19,7 +20,7 @@ type visit func(kind string, line int, record *quernv1.KeyRecord) error
 type splitter struct {
 	piece, key visit
 
-	rest *quernv1.KeyRecord // of the key that is being split, or nil
+	rest *quernv1.KeyRecord // the held-back part of the key that is being split, or nil
 	line int                // the first line of that key
 }
 
@@ -76,8 +77,8 @@ func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEnt
 	return piece, entries[n:]
 }
 
-// marked marks the state of a key that has collections. A node of a release without collections
-// then rejects the key instead of importing only its state.
+// marked adds kind.Mark to the state of a key that has collections. A node of a release without
+// collections then rejects the key instead of importing only its state.
 func marked(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Collections != nil {
 		record.State = slices.Concat([]byte(kind.Mark), record.GetState())

@@ -40,7 +40,7 @@ type kindAndKey struct{ kind, key string }
 func skipPiece(string, int, *quernv1.KeyRecord) error { return nil }
 
 // contentOf returns the bytes by which repeats of a key are compared. Collections may be too large
-// for that, so a key that has any differs from every repeat.
+// to compare, so a key that has collections counts as different from every repeat.
 func (i *importer) contentOf(record *quernv1.KeyRecord) []byte {
 	if record.Collections != nil {
 		return fmt.Appendf(nil, "key %d of the file", i.number)
@@ -48,9 +48,9 @@ func (i *importer) contentOf(record *quernv1.KeyRecord) []byte {
 	return record.GetState()
 }
 
-// checkRepeats returns an error if two lines have different states for the same key. It compares
-// hashes, which take 16 bytes per line, and rereads the file only to find the line numbers for the
-// error.
+// checkRepeats returns an error if two lines have different states for the same key. The check
+// compares hashes, which take 16 bytes per line, and rereads the file only to find the line
+// numbers for the error.
 func (i *importer) checkRepeats(ctx context.Context) error {
 	type hashes struct{ key, state uint64 }
 	seed := maphash.MakeSeed()

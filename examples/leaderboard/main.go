@@ -41,8 +41,8 @@ type Result struct {
 	Points int64
 }
 
-// Standing is a player's total. As the key of a table it is ordered field by field: by points, and
-// then by name.
+// Standing is a player's total. As the key of a table, a Standing is ordered field by field: by
+// points, and then by name.
 type Standing struct {
 	Points int64
 	Player string
@@ -109,8 +109,8 @@ func (*Board) Around(v *grains.View, player string) ([]Standing, error) {
 	return append(around, first(neighbors, Ranking.Before(v, own))...), nil
 }
 
-// History returns a page of games, the latest one first. If before is not 0, the page starts below
-// that number, so the last number of one page selects the next page.
+// History returns a page of games, the latest one first. If the argument before is not 0, the page
+// starts below that number, so the last number of one page selects the next page.
 func (*Board) History(v *grains.View, before uint64) ([]Game, error) {
 	if before == 0 {
 		before = Results.Last(v) + 1
@@ -124,7 +124,8 @@ func (*Board) History(v *grains.View, before uint64) ([]Game, error) {
 	return games, nil
 }
 
-// first returns the first n standings. It ends the loop there, so the rest of the table is not read.
+// The function first returns the first n standings. It stops iterating after those standings, so
+// the rest of the table is not read.
 func first(n int, standings iter.Seq2[Standing, struct{}]) []Standing {
 	var found []Standing
 	for s := range standings {

@@ -154,8 +154,8 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	return changed, s.reload(name, t)
 }
 
-// watchedRead is a read that runs again, on a copy of the state, after a miss. before is the JSON
-// of that copy before the run.
+// watchedRead is a read that runs again, on a copy of the state, after a miss. The field before is
+// the JSON that the copy had before the run.
 type watchedRead struct { //nolint:errname // it is returned as an error but is not a failure
 	kind.Rerun
 

@@ -21,8 +21,8 @@
 //     discarded, as if the power had failed just as the handler finished. An external call
 //     that does not use the ID as an idempotency key therefore takes effect twice. A handler
 //     that returns an error is not run again.
-//   - An ordinary handler that reads or changes a table, or iterates over a feed, is interrupted
-//     there and runs again, as if the entries had not been in memory.
+//   - An ordinary handler that reads or changes a table, or iterates over a feed, is interrupted at
+//     that point and runs again, as if the entries had not been in memory.
 //
 // # Time
 //

@@ -37,8 +37,8 @@ func (r *Request) Read(b []byte) error {
 	return r.generated.UnmarshalVTUnsafe(b)
 }
 
-// Decode decodes a request into Message and returns its key. plain is false if the request cannot
-// be decoded, has no key field, or has a guard.
+// Decode decodes a request into Message and returns the request's key. The result plain is false if
+// the request cannot be decoded, has no key field, or has a guard.
 //
 // The key and the message's strings and bytes may alias b, so a caller that retains them must copy
 // them. Strings may be invalid UTF-8.
@@ -49,8 +49,8 @@ func (r *Request) Decode(b []byte) (key string, plain bool) {
 	return r.keyed.GetKey(), true
 }
 
-// IdempotencyKey returns the idempotency key of the decoded request, or "" if it has none. It may
-// alias the encoded request.
+// IdempotencyKey returns the idempotency key of the decoded request, or "" if the request has none.
+// The result may alias the encoded request.
 func (r *Request) IdempotencyKey() string {
 	if r.once == nil {
 		return ""

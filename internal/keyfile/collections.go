@@ -76,8 +76,9 @@ type openKey struct {
 	tally     kind.Tally
 }
 
-// parts reads the members of a line that concern collections and keys in several lines. It checks
-// that the line continues the previous one if it has to, and that the entries are in order.
+// The method parts reads the JSON members that describe collections, and the members of a key that
+// takes several lines. It checks that a key's lines follow each other, and that the entries are in
+// order.
 func (r *Reader) parts(to *quernv1.KeyRecord) (err error) {
 	m, o := &r.members, &r.open
 	if o.parts == 0 && m.part == nil && m.more == nil && m.changed == nil && m.collections == nil {
@@ -116,7 +117,7 @@ func (o *openKey) missing() error {
 	return fmt.Errorf("part %d of %s %.512q is missing; a filter may have dropped it", o.parts, o.kind, o.key)
 }
 
-// collections parses the collections of one line into to.
+// collections parses the collections of one line into the given record.
 func (o *openKey) collections(to *quernv1.KeyRecord, value []byte) error {
 	lines, err := parseList[collectionLine]("collections", value)
 	if err != nil {
@@ -152,7 +153,7 @@ func (o *openKey) collections(to *quernv1.KeyRecord, value []byte) error {
 	return nil
 }
 
-// fill converts the entry into to, and returns its encoded key.
+// fill converts the entry into the given message, and returns the entry's encoded key.
 func (e *entryLine) fill(to *quernv1.KeyEntry, keyType kind.KeyType) (key []byte, err error) {
 	switch {
 	case isNull(e.Key):

@@ -12,10 +12,11 @@
 // of earlier versions. The store's ID is nested under "state" because earlier versions would
 // reject a new JSON member, but ignore the member "state" in the first line.
 //
-// Version 2 adds the collections of grains, and keys that take several lines. Those lines follow
-// each other and are numbered by "part", and all but the last have "more". Only the first has the
-// state. A file starts as version 1, and repeats its first line with version 2 before the first key
-// that needs it. So earlier releases can read a file without such keys, and refuse any other.
+// Version 2 adds the collections of grains, and keys that take several lines. The lines of such a
+// key follow each other and are numbered by "part", and all but the last have "more". Only the
+// key's first line has the state. A file starts as version 1, and repeats its first line with
+// version 2 before the first key that needs version 2. So earlier releases can read a file without
+// such keys, and refuse a file that has such a key.
 //
 // Numbers that can exceed 2^53 are quoted, since many programs would round them. The reader
 // accepts any number with or without quotes, members in any order, any white space and line breaks

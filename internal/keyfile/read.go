@@ -78,11 +78,12 @@ func NewReader(in io.Reader) (*Reader, error) {
 	return &Reader{in: textfile.NewReader(in), buffer: make([]byte, 0, defaultBuffer), line: 1}, nil
 }
 
-// Read reads the next key into an empty record, and returns its kind and line number. It returns
-// io.EOF after the last key. A truncated file yields [ErrCut], and an invalid line a [*LineError].
+// Read reads the next key into an empty record, and returns the key's kind and line number. Read
+// returns io.EOF after the last key. A truncated file yields [ErrCut], and an invalid line yields a
+// [*LineError].
 //
-// A key in several lines takes one call for each. All its records but the last have More set, and
-// the last one lists all of the key's collections with their lengths.
+// If a key has several lines, each call returns one line. All of the key's records but the last
+// have More set, and the last record lists all of the key's collections with their lengths.
 func (r *Reader) Read(to *quernv1.KeyRecord) (of string, line int, err error) {
 	for {
 		line, err := r.object()

@@ -20,7 +20,7 @@ import (
 )
 
 // Version is the highest version of the file format. A file has version 1 up to the first key that
-// needs more; see [NeedsVersion2].
+// needs version 2; see [NeedsVersion2].
 const Version = 2
 
 // Header holds the data from the first and last lines of a file.

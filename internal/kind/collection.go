@@ -27,15 +27,15 @@ type Collection struct {
 // Keeper is a Kind whose grains can have collections. Its methods may be called concurrently.
 type Keeper interface {
 	Kind
-	// Collections returns the collections that the kind declares. A grain may also have others,
-	// which another version of the program has stored.
+	// Collections returns the collections that the kind declares. A grain may also have other
+	// collections, which another version of the program has stored.
 	Collections() []Collection
 	// EntryToJSON returns a copy of an entry in which the value is JSON and the type is 0. It
 	// returns false if the conversion would lose data.
 	EntryToJSON(collection string, e Entry) (Entry, bool)
 	// EntryFromJSON converts an imported entry into the form that the kind stores, and checks that
-	// the kind can decode it, which runs a program's code. Version 0 means the current version. An
-	// entry whose type is not 0 is only checked. Any error is a *failure.Error.
+	// the kind can decode the entry. The check runs the user's code. Version 0 means the current
+	// version. An entry whose type is not 0 is only checked. Any error is a *failure.Error.
 	EntryFromJSON(collection string, e Entry) (Entry, error)
 }
 
@@ -79,9 +79,10 @@ func ParseEntry(record []byte) (Entry, error) {
 	return Entry{Version: uint32(version), Type: uint32(typ), Time: int64(at), Value: record}, nil
 }
 
-// Mark precedes the state record of a grain that has entries, even if the state is empty. It is
+// Mark precedes the state record of a grain that has entries, even if the state is empty. Mark is
 // the encoding of a field that GrainState does not have, so releases without collections answer
-// STATE_TOO_NEW instead of ignoring the entries. The runtime adds the mark, and a [Keeper] skips it.
+// STATE_TOO_NEW instead of ignoring the entries. The runtime adds the mark, and a [Keeper] skips
+// it.
 const Mark = "\x20\x01"
 
 // CutMark returns a state record without its [Mark], and reports whether it had one.

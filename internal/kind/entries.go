@@ -16,14 +16,15 @@ type Rerun interface {
 }
 
 // Entries gives one run of a handler access to the collections of its grain. The run sees its own
-// changes, and nothing else sees them until its turn has succeeded.
+// changes, and nothing else sees those changes until its turn has succeeded.
 //
 // Entries and the collections that it returns are not safe for concurrent use, but a handler that
-// its shard has abandoned may keep calling them. They copy their arguments. The slices that they
-// return must not be modified, and are valid until the turn ends. Every error is either [ErrMiss]
-// or a *failure.Error, and the turn must fail after it.
+// its shard has abandoned may keep calling their methods. The methods copy their arguments. The
+// slices that the methods return must not be modified, and are valid until the turn ends. Every
+// error is either [ErrMiss] or a *failure.Error, and the turn must fail after any error.
 type Entries interface {
-	// Table and Feed open a collection. They fail if it has entries with another type of key.
+	// Table and Feed open a collection. They fail if the collection has entries with a different
+	// key type.
 	Table(c *Collection) (Table, error)
 	Feed(c *Collection) (Feed, error)
 	// Clear removes all entries of a collection, whatever the type of their keys.
@@ -39,8 +40,8 @@ type Entries interface {
 type Ordered interface {
 	// Len returns the number of entries.
 	Len() uint64
-	// Seek returns the entry that is nearest to the key from in a direction. ok is false if there
-	// is none.
+	// Seek returns the entry that is nearest to the given key in the given direction. ok is false
+	// if there is no such entry.
 	Seek(from []byte, to Direction) (key, record []byte, ok bool, err error)
 }
 
@@ -69,6 +70,6 @@ type Feed interface {
 	// Last returns the highest sequence number that the feed has issued.
 	Last() uint64
 	Append(record []byte) (seq uint64, err error)
-	// Trim removes all but the newest keep entries.
+	// Trim removes the oldest entries, so that at most the given number of entries remain.
 	Trim(keep uint64)
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // The key of an entry is encoded so that the order of the bytes is the order of the keys, field by
-// field. An integer takes 8 bytes, big-endian, and a signed one has its highest bit inverted. A
+// field. An integer takes 8 bytes, big-endian, and a signed integer has its highest bit inverted. A
 // string that is the last field is stored as it is. In any other string, each 0x00 is followed by
 // 0xff, and the string ends with 0x00 0x01. The key of a feed's entry is its sequence number,
 // encoded as an unsigned integer.
@@ -42,7 +42,8 @@ func AppendKeyUint(b []byte, v uint64) []byte { return binary.BigEndian.AppendUi
 // AppendKeyInt appends a signed field of a key.
 func AppendKeyInt(b []byte, v int64) []byte { return AppendKeyUint(b, uint64(v)^signBit) }
 
-// AppendKeyString appends a string field of a key. last reports whether it is the key's last field.
+// AppendKeyString appends a string field of a key. The argument last reports whether the string is
+// the key's last field.
 func AppendKeyString(b []byte, s string, last bool) []byte {
 	if last {
 		return append(b, s...)
@@ -98,7 +99,7 @@ func (t KeyType) fields() []string {
 }
 
 // ToJSON returns an encoded key as JSON: a number or a string if the key has one field, and an
-// array of them otherwise. It returns [ErrEntryKey] if the key is malformed.
+// array of numbers and strings otherwise. It returns [ErrEntryKey] if the key is malformed.
 func (t KeyType) ToJSON(key []byte) ([]byte, error) {
 	fields := t.fields()
 	values := make([]any, len(fields))

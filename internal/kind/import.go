@@ -16,9 +16,9 @@ type Import struct {
 	// Trial means that the resulting state will be discarded, and asks Apply to set the field
 	// Unknown.
 	Trial bool
-	// HasEntries reports whether the grain has entries in collections, and EntriesDiffer whether
-	// the import would change its collections. The runtime sets both, and replaces the collections
-	// if Apply has replaced the state.
+	// HasEntries reports whether the grain has entries in collections, and EntriesDiffer reports
+	// whether the import would change the grain's collections. The runtime sets both fields, and
+	// replaces the collections if Apply has replaced the state.
 	HasEntries, EntriesDiffer bool
 	// Entries is the result of [ConvertEntries].
 	Entries [][]ImportedEntry

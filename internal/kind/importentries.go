@@ -18,7 +18,7 @@ import (
 type ImportedEntry struct{ Key, Record []byte }
 
 // ConvertEntries converts the entries of an imported record into the form in which k stores them.
-// The result has one slice for each of the record's collections. ConvertEntries runs a program's
+// The result has one slice for each of the record's collections. ConvertEntries runs the user's
 // code. Any error is a *failure.Error.
 func ConvertEntries(k Kind, r *quernv1.KeyRecord) ([][]ImportedEntry, error) {
 	var declared []Collection
@@ -80,7 +80,7 @@ func convertEntry(k Keeper, of Collection, e *quernv1.KeyEntry) (ImportedEntry, 
 }
 
 // Tally counts the entries of one imported grain, which may arrive in many parts, and checks their
-// order. Because the keys of each collection must ascend, it needs no memory per entry.
+// order. Because the keys of each collection must ascend, a Tally needs no memory per entry.
 type Tally struct{ Collections []*Tallied }
 
 // Tallied is what a [Tally] knows about one collection.
@@ -99,7 +99,7 @@ type Tallied struct {
 // maxTallied limits the number of collections of an imported grain.
 const maxTallied = 1024
 
-// Declare returns the tally of a collection, which it adds if necessary.
+// Declare returns the tally of a collection, and adds that tally if it is missing.
 func (t *Tally) Declare(c *quernv1.KeyCollection) (*Tallied, error) {
 	of := collectionOf(c)
 	at := slices.IndexFunc(t.Collections, func(one *Tallied) bool { return one.Name == of.Name })
@@ -169,7 +169,8 @@ func HasUploadedValue(r *quernv1.KeyRecord) bool {
 }
 
 // WithUpload returns a record with the key and the collections of r, and the data that was sent
-// ahead of r. That data is the value of an entry if r says so, and otherwise the state.
+// ahead of r. That data is the value of an entry if [HasUploadedValue] is true for r, and is the
+// state otherwise.
 func WithUpload(r *quernv1.KeyRecord, data []byte) *quernv1.KeyRecord {
 	whole := &quernv1.KeyRecord{Key: r.GetKey(), Collections: r.GetCollections()}
 	if !HasUploadedValue(r) {

@@ -36,7 +36,8 @@ type SlowRun struct {
 	// Message identifies the message that caused the run, directly or through other handlers. The
 	// field is empty if no message caused the run.
 	Message string
-	// Entries holds the collections of the grain, as in [Turn]. It reads the store if necessary.
+	// Entries holds the collections of the grain, as in [Turn]. Entries reads the store if
+	// necessary.
 	Entries Entries
 
 	mu        sync.Mutex // guards the fields below

@@ -35,10 +35,11 @@ type Turn struct {
 	Returned *Returned
 	// Ended is set if the turn adopts the result of a slow handler.
 	Ended Slow
-	// Entries holds the collections of the grain. It is valid only for a [Keeper], and is nil if the
-	// grain cannot have any.
+	// Entries holds the collections of the grain. The field is valid only for a [Keeper], and is
+	// nil if the grain cannot have any.
 	Entries Entries
-	// Cold makes a handler miss even if its entries are in memory; see [ErrMiss]. Tests set it.
+	// Cold makes a handler miss even if its entries are in memory; see [ErrMiss]. Only tests set
+	// Cold.
 	Cold bool
 	// Sent receives the messages that the turn sends, if the handler succeeds.
 	Sent []Message

@@ -104,9 +104,10 @@ func getOf(kind, key string) *handles.Operation {
 	return op
 }
 
-// GetKeys reads the values of many keys, each from its owner. It returns the error of the first
-// key that cannot be read, or LIMIT if the values are too large for one response. If the
-// request asks for entries, GetKeys returns a page of them instead.
+// GetKeys reads the values of many keys, each from the node that owns the key. GetKeys returns the
+// error of the first key that cannot be read, or LIMIT if the values are too large for one
+// response. If the request asks for the entries of a collection, GetKeys returns a page of entries
+// instead.
 func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	if in.GetEntries() != nil {
 		return n.getEntries(ctx, in)

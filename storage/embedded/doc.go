@@ -93,14 +93,14 @@
 // Let T be TailBytes (32 MiB by default, less if memory is scarce) and F the size of the largest
 // commit.
 //
-//   - A tail holds at most 2T+F bytes of frames, plus up to T bytes of raises. There are two
-//     tails, one active and one frozen. Their hash tables add 21 to 43 bytes per distinct key,
-//     and about 16 more once the shard has been scanned. With the defaults, that is about 128 MiB
-//     at worst and typically 32 to 64 MiB.
-//   - The journal consists of at most three files of that size, including the spare, plus one
-//     growth step. A recovery adds one more file.
-//   - A recovery reads at most two of these files and writes at most one record for each distinct
-//     key in them. With the defaults, that takes about a second on a 200 MB/s disk.
+//   - A tail holds at most 2T+F bytes of frames, plus up to T bytes of raises. There are two tails,
+//     one active and one frozen. Their hash tables add 21 to 43 bytes per distinct key, and about
+//     16 more bytes per key once the shard has been scanned. With the defaults, the two tails use
+//     about 128 MiB at worst and typically 32 to 64 MiB.
+//   - The journal consists of at most three files, including the spare file, each at most as large
+//     as a tail, plus one growth step. A recovery adds one more file.
+//   - A recovery reads at most two journal files and writes at most one record for each distinct
+//     key in those files. With the defaults, a recovery takes about a second on a 200 MB/s disk.
 //   - An encoded batch is limited to MaxBatchBytes and a frame to MaxFrameBytes. Larger
 //     commits are split into several frames.
 //   - Pebble uses a block cache of CacheBytes, at most 1,000 open files, and memtables of 8 MiB

@@ -42,12 +42,12 @@ type shard struct {
 	// records maps keys to values. A value is replaced rather than modified, so a reader may use
 	// the value after releasing mu.
 	records map[string]*[]byte
-	// order holds the sorted keys for scans. Many shards are rarely scanned, so a shard with up to
-	// maxUnordered records drops it when more than half of its keys were added since the last scan.
-	// It is then nil until a scan needs it.
+	// The field order is a sorted index of the keys for scans, and is nil until a scan needs the
+	// index. Many shards are rarely scanned, so a shard with up to maxUnordered records drops the
+	// index when more than half of the keys were added since the last scan.
 	order     *btreemap.BTreeMap[string, struct{}]
 	unscanned int // new keys since the last scan
-	// copy is the copy being made for the shard's next owner. It is usually nil.
+	// copy is the copy being made for the shard's next owner. The field is usually nil.
 	copy *Copy
 
 	incoming incoming
@@ -160,7 +160,8 @@ func (s *Store) scan(ctx context.Context, shard uint32, keys span, yield func(ke
 	if err := s.check(ctx, shard); err != nil {
 		return err
 	}
-	// Most readers want a few records or all of them.
+	// Start with a small page and double the page size each time, because most callers want either
+	// a few records or all records.
 	for size := 4; ; size = min(2*size, 1024) {
 		page := s.shards[shard].page(keys, size)
 		for _, r := range page {
@@ -200,11 +201,12 @@ func (sh *shard) page(keys span, size int) []storage.Record {
 	return page
 }
 
-// maxUnordered is the number of records above which a shard always keeps its keys in order. It
-// bounds the time for which a scan sorts keys while it holds the shard's lock.
+// maxUnordered is the number of records above which a shard always keeps its keys in order. This
+// limit bounds the time for which a scan sorts keys while it holds the shard's lock.
 const maxUnordered = 1 << 14
 
-// orderDegree is the degree of the B-tree of keys. A node holds up to twice that many keys.
+// orderDegree is the degree of the B-tree of keys. A node of the tree holds up to twice that many
+// keys.
 const orderDegree = 32
 
 func (sh *shard) sort() {

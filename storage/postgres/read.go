@@ -41,7 +41,7 @@ func (s *Store) ScanBackward(ctx context.Context, shard uint32, from, to []byte,
 	return s.scan(ctx, shard, span{from: from, to: to, backward: true}, yield)
 }
 
-// span selects the records with from <= key < to. An empty to means the end of the shard.
+// span selects the records with from <= key < to. An empty upper bound means the end of the shard.
 type span struct {
 	from, to []byte
 	backward bool
@@ -51,7 +51,8 @@ func (s *Store) scan(ctx context.Context, shard uint32, keys span, yield func(ke
 	if err := s.check(shard); err != nil {
 		return err
 	}
-	// A lookup can outlive this call, so it gets copies. A nil from would be sent as NULL.
+	// A lookup can outlive this call, so the lookup gets copies of the bounds. A nil lower bound
+	// would be sent as NULL.
 	keys.from, keys.to = append([]byte{}, keys.from...), bytes.Clone(keys.to)
 	for limit := firstPage; ; {
 		l := &lookup{shard: shard, span: keys, limit: limit}

@@ -15,8 +15,8 @@ const (
 	// maxDirect is the number of entries that a turn can trim from a feed without the sweep, so that
 	// a feed of constant length costs one deletion per append.
 	maxDirect = 64
-	// maxPreserved limits the size of the previous values that the snapshots of a node keep.
-	// Beyond it, a snapshot fails if it grows and has more than an equal share.
+	// maxPreserved limits the size of the previous values that the snapshots of a node keep. Above
+	// the limit, a snapshot that grows fails if it holds more than an equal share of the limit.
 	maxPreserved = 32 << 20
 )
 
@@ -24,7 +24,7 @@ var errOvertaken = failure.New(failure.Overloaded,
 	"too many entries changed while the handler was reading them: the reads of a node can keep 32 MiB of previous values; read fewer entries per call").After(time.Second)
 
 // Apply makes the changes of the Tx visible and adds them to the next commit. It returns the number
-// of bytes by which that commit grows. g is the grain of the Tx, or a new one if it has none.
+// of bytes by which that commit grows. g is the grain of the Tx, or a new Grain if the Tx has none.
 func (tx *Tx) Apply(g *Grain) (size int) {
 	s := tx.shard
 	tx.Close()
@@ -109,8 +109,8 @@ func (g *Grain) discard(v *view) (size int) {
 	return s.discard(g, garbage)
 }
 
-// retire frees the pages of a generation that has ended. If a snapshot may still need them, it
-// leaves them to be evicted.
+// retire frees the pages of a generation that has ended. If a snapshot may still need the pages,
+// retire leaves them for the cache to evict.
 func (g *Grain) retire(r *run) {
 	if len(g.forks) == 0 {
 		r.drop(0, len(r.pages))

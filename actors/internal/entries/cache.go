@@ -18,7 +18,7 @@ type Cache struct {
 	hand *page // the next page to visit in the ring of all pages
 }
 
-// SetLimit sets the limit in bytes, and evicts the pages beyond it.
+// SetLimit sets the limit in bytes, and evicts pages until the cache is within the limit.
 func (c *Cache) SetLimit(bytes int64) {
 	c.limit.Store(bytes)
 	c.trim()
@@ -67,7 +67,7 @@ func (c *Cache) recharge(p *page) {
 	}
 }
 
-// maxPinned is the number of pages that cannot be evicted after which trim gives up.
+// maxPinned is the number of unevictable pages that trim visits before it gives up.
 const maxPinned = 32
 
 // trim evicts pages until the cache is within its limit. The caller must not hold the mutex of a

@@ -17,22 +17,22 @@
 // applies the overlay to the pages and to the [Shard]'s log, which the next commit writes. Undoing
 // a turn costs nothing. If a commit fails, the runtime discards the whole [Grain].
 //
-// The Tx of a turn fails with kind.ErrMiss when it reaches a gap, or has read so many entries that
-// it would delay the shard. A fork is a Tx for a handler that runs off the shard, and reads gaps
-// from the store. The runtime holds back the grain's other writes while a fork may write. A
-// read-only fork is a snapshot instead: each turn that changes an entry adds the previous value to
-// the snapshot's overlay. The snapshot may thus use a page or the store as they were at any time
-// since it began.
+// The Tx of a turn fails with kind.ErrMiss when it reaches a gap, or when the handler has read so
+// many entries that continuing would delay the shard. A fork is a Tx for a handler that runs off
+// the shard, and reads gaps from the store. The runtime holds back the grain's other writes while a
+// fork may write. A read-only fork is a snapshot instead: each turn that changes an entry adds the
+// previous value to the snapshot's overlay. The snapshot may thus use a page or the store as they
+// were at any time since the snapshot began.
 //
 // # The sweep
 //
-// Clearing a collection only ends its generation, and trimming a feed only shortens its length.
-// The same commit stores the range of keys that has become garbage. The sweep deletes such ranges
-// in the background, once no earlier fork is open.
+// Clearing a collection only ends its generation, and trimming a feed only shortens its length. The
+// same commit stores the range of keys that has become garbage. The sweep deletes such ranges in
+// the background, once all forks that began before the range became garbage are closed.
 //
 // # Concurrency
 //
-// Only a shard's turn may use its Shard. The mutex of a Grain guards its heads, its pages and the
-// overlays of its forks. It is never held during I/O or while a program's code runs, and it is
-// acquired before the mutex of the Cache.
+// Only a shard's turn may use the shard's [Shard]. The mutex of a Grain guards its heads, its pages
+// and the overlays of its forks. That mutex is never held during I/O or while the user's code runs,
+// and is acquired before the mutex of the Cache.
 package entries

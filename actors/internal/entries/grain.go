@@ -11,10 +11,10 @@ import (
 type Grain struct {
 	shard     *Shard
 	kind, key string
-	listed    bool // it is in Shard.changed
+	listed    bool // the grain is in Shard.changed
 
-	// mu guards the fields below. Only the shard's turn changes them, so it may read them without
-	// the mutex.
+	// mu guards the fields below. Only the shard's turn changes those fields, so the turn may read
+	// them without the mutex.
 	mu     sync.Mutex
 	heads  []record.Head
 	runs   []*run // indexed like heads; nil for an empty collection
@@ -37,7 +37,7 @@ func (g *Grain) newRun(generation uint64) *run {
 	return &run{grain: g, ahead: firstAhead, prefix: record.AppendEntryPrefix(nil, g.kind, g.key, generation)}
 }
 
-// index returns the index of a collection's head, or -1 if it has none.
+// index returns the index of a collection's head, or -1 if the collection has no head.
 func (g *Grain) index(name string) int {
 	for i := range g.heads {
 		if g.heads[i].Name == name {
@@ -55,8 +55,8 @@ func (g *Grain) HasEntries() bool {
 // InUse reports whether a handler is reading the collections off the shard. g may be nil.
 func (g *Grain) InUse() bool { return g != nil && len(g.forks) > 0 }
 
-// Close frees the pages of a grain that leaves memory, and discards its changes that no commit has
-// taken. Its forks fail from now on. g may be nil.
+// Close frees the pages of a grain that leaves memory, and discards the grain's changes that are
+// not part of a commit yet. The grain's forks fail from now on. g may be nil.
 func (g *Grain) Close() {
 	if g == nil {
 		return

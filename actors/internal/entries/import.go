@@ -10,15 +10,16 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Import replaces all collections of a grain with imported ones. Entries that arrive in several
-// requests are staged: they are stored under generations that no head refers to, and that are
-// recorded as garbage. This activation's sweep spares that garbage, but a later one deletes it. So
-// an import that is interrupted leaves nothing behind. Only the shard's turn may use an Import.
+// Import replaces all collections of a grain with imported collections. Entries that arrive in
+// several requests are staged: they are stored under generations that no head refers to, and that
+// are recorded as garbage. This activation's sweep spares that garbage, but the sweep of a later
+// activation deletes it. So an import that is interrupted leaves nothing behind. Only the shard's
+// turn may use an Import.
 type Import struct {
 	shard     *Shard
 	kind, key string
 	tally     kind.Tally
-	// staged describes the stored entries by the names of their collections.
+	// The field staged describes the stored entries, by collection name.
 	staged map[string]*staged
 	commit uint64 // the commit that writes the latest staged entries
 }
@@ -37,7 +38,8 @@ func (st *staged) all() record.Range {
 // NewImport starts an import into a grain.
 func (s *Shard) NewImport(kind, key string) *Import { return &Import{shard: s, kind: kind, key: key} }
 
-// count adds the entries of a record to the tally. converted is the result of kind.ConvertEntries.
+// count adds the entries of a record to the tally. The argument converted is the result of
+// kind.ConvertEntries.
 func (in *Import) count(r *quernv1.KeyRecord, converted [][]kind.ImportedEntry) error {
 	for i, c := range r.GetCollections() {
 		counted, err := in.tally.Declare(c)
@@ -53,8 +55,8 @@ func (in *Import) count(r *quernv1.KeyRecord, converted [][]kind.ImportedEntry) 
 	return nil
 }
 
-// Stage adds the entries of a part to the next commit, and returns their size in it. If it fails,
-// the import must be abandoned.
+// Stage adds the entries of a part to the next commit, and returns their size in that commit. If
+// Stage fails, the import must be abandoned.
 func (in *Import) Stage(r *quernv1.KeyRecord, converted [][]kind.ImportedEntry) (size int, err error) {
 	if err := in.count(r, converted); err != nil {
 		return 0, err
@@ -96,7 +98,8 @@ func (in *Import) Abandon() (size int) {
 }
 
 // Finish checks the last part of the import, and reports whether Install would change the
-// collections of g. It assumes that entries differ if there are any. g may be nil.
+// collections of g. Finish does not compare entries: if there are any entries, it assumes that they
+// differ. g may be nil.
 func (in *Import) Finish(g *Grain, r *quernv1.KeyRecord, converted [][]kind.ImportedEntry) (differs bool, err error) {
 	if in.staged != nil && slices.ContainsFunc(converted, func(e []kind.ImportedEntry) bool { return len(e) > 0 }) {
 		return false, errors.New("the last part of an upload must not have entries")
@@ -119,8 +122,8 @@ func (in *Import) Finish(g *Grain, r *quernv1.KeyRecord, converted [][]kind.Impo
 }
 
 // Install replaces the collections of g, and returns the size of that change in the next commit. r
-// and converted are as for Finish, which must have succeeded. The staged entries must be stored,
-// and g must have no fork that may write.
+// and converted are as for Finish, which must have succeeded. The staged entries must already be in
+// the store, and g must have no fork that may write.
 func (in *Import) Install(g *Grain, r *quernv1.KeyRecord, converted [][]kind.ImportedEntry) (size int) {
 	s := in.shard
 	defer s.Cache.trim()
@@ -160,7 +163,7 @@ func (in *Import) Install(g *Grain, r *quernv1.KeyRecord, converted [][]kind.Imp
 	return size + overhead(g.kind, g.key)*(1+len(g.heads)) + in.Abandon()
 }
 
-// adopt makes staged entries those of the collection h.
+// adopt turns staged entries into the entries of the collection h.
 func (in *Import) adopt(g *Grain, h *record.Head, st *staged) (size int) {
 	s := in.shard
 	h.Generation = st.generation
@@ -181,16 +184,16 @@ func (r *run) fill(h *record.Head, from *quernv1.KeyRecord, converted [][]kind.I
 	}
 	s := r.grain.shard
 	r.insert(0, &page{hi: kind.KeyEnd, commit: s.commit})
-	for _, e := range all[uint64(len(all))-h.Len:] { // without those before a gap
+	for _, e := range all[uint64(len(all))-h.Len:] { // skip the entries before a gap
 		r.write(e.Key, change{e.Record, true}, true)
 		size += s.add(r.grain, r.prefix, e.Key, change{e.Record, true})
 	}
 	return size
 }
 
-// ForgetImports lets the sweep delete all staged entries. It is called after a rollback, which ends
-// all imports, and reports whether there may be such entries. A step of the sweep that was read
-// before this call must not be used.
+// ForgetImports lets the sweep delete all staged entries, and reports whether there may be any. It
+// is called after a rollback, which ends all imports. A step of the sweep that was read before this
+// call must not be used.
 func (s *Shard) ForgetImports() (staged bool) {
 	staged, s.spared = len(s.spared) > 0, nil
 	return staged

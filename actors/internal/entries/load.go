@@ -23,12 +23,14 @@ const (
 const (
 	// maxSeekAhead limits the number of entries that one miss of a long iteration reads.
 	maxSeekAhead = 512
-	// aheadBytes is the size that a miss allows for each entry. It reads fewer if they are larger.
+	// aheadBytes is the size that a miss allows for each entry. A miss reads fewer entries if the
+	// entries are larger.
 	aheadBytes = 512
 )
 
-// pageAt returns the page that covers key or, if the side is downward, the keys just below it. It
-// requires the grain's mutex, and reports whether it has released the mutex to read the store.
+// pageAt returns the page that covers key or, if the side is downward, the keys just below key.
+// pageAt requires the grain's mutex, and reports whether it has released the mutex to read the
+// store.
 func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
 	below := to == downward
 	if v.finger != nil && v.finger.covers(key, below) {
@@ -88,7 +90,7 @@ type loader struct {
 	all    page // the entries that have been read
 }
 
-// read returns adjacent pages that cover one or both sides of key, within the range from lo to hi.
+// read returns adjacent pages that cover one or both sides of key, within the range [lo, hi).
 func (l *loader) read(ctx context.Context, lo, key, hi []byte, to side) (pages []*page, err error) {
 	ctx, cancel := context.WithTimeout(ctx, l.shard.ReadTimeout)
 	defer cancel()
@@ -128,8 +130,8 @@ func (l *loader) storeKey(key []byte) []byte {
 	return slices.Concat(l.prefix, key)
 }
 
-// collect returns the callback for the scan of one side. It takes at least one entry, and passes
-// the key of the first entry that it leaves out to stop.
+// collect returns the callback for the scan of one side. The callback takes at least one entry, and
+// calls the function stop with the key of the first entry that is left out.
 func (l *loader) collect(stop func(next []byte)) func(key, value []byte) bool {
 	n, size := 0, 0
 	return func(key, value []byte) bool {

@@ -25,12 +25,13 @@ type page struct {
 	live   int    // the bytes of data that slots refer to
 
 	run *run
-	// commit is the number of the commit that writes the page's latest change. It is 0 if the
-	// page has not changed since it was read.
+	// commit is the number of the commit that writes the page's latest change. The number is 0 if
+	// the page has not changed since it was read.
 	commit uint64
-	// charged is the size that the cache has counted. It is 0 if the page is not in the cache.
+	// The field charged is the size that the cache has counted, and is 0 if the page is not in the
+	// cache.
 	charged int
-	touched bool // it has been used since the eviction hand last passed it
+	touched bool // the page has been used since the clock hand last passed it
 
 	prev, next *page // guarded by Cache.mu
 }
@@ -58,7 +59,8 @@ func (p *page) size() int {
 
 func (p *page) full() bool { return len(p.slots) >= pageEntries || p.live >= pageBytes }
 
-// covers reports whether the page covers key or, if below is set, the keys just below it.
+// covers reports whether the page covers key or, if the argument below is true, the keys just below
+// key.
 func (p *page) covers(key []byte, below bool) bool {
 	lo, hi := bytes.Compare(p.lo, key), bytes.Compare(key, p.hi)
 	if below {
@@ -94,7 +96,7 @@ func (p *page) remove(i int) {
 	p.slots = slices.Delete(p.slots, i, i+1)
 }
 
-// compact moves the entries to a new buffer that has room for spare more bytes.
+// compact moves the entries to a new buffer that has the given number of spare bytes.
 func (p *page) compact(spare int) {
 	data := slices.Grow([]byte(nil), p.live+spare)
 	for i, s := range p.slots {
@@ -104,7 +106,8 @@ func (p *page) compact(spare int) {
 	p.data = data
 }
 
-// copyOf returns a page without a range that has the entries with the indexes from i up to j.
+// copyOf returns a new page with the entries whose indexes are in [i, j). The new page's key range
+// is not set.
 func (p *page) copyOf(i, j int) *page {
 	part := &page{data: p.data, slots: slices.Clone(p.slots[i:j]), commit: p.commit}
 	for _, s := range part.slots {
@@ -124,7 +127,7 @@ func (p *page) split() *page {
 	return upper
 }
 
-// cut divides an oversized page into pages that are at most full.
+// cut divides an oversized page into pages that do not exceed the limits of a full page.
 func (p *page) cut() (pages []*page) {
 	lo := p.lo
 	for i := 0; i < len(p.slots) || pages == nil; {

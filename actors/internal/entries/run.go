@@ -8,8 +8,8 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// A miss reads between minAhead and maxAhead entries on each side of its key. The first one
-// reads firstAhead.
+// A miss reads between minAhead and maxAhead entries on each side of its key. The first miss reads
+// firstAhead entries on each side.
 const (
 	minAhead   = 8
 	firstAhead = 32
@@ -21,16 +21,17 @@ type run struct {
 	grain  *Grain
 	prefix []byte  // the prefix of the entries' keys in the store
 	pages  []*page // in key order; their ranges do not overlap
-	// ahead is the number of entries that the next miss reads. Each miss doubles it and each
-	// eviction halves it. A collection that fits into the cache is thus soon complete, and one
-	// that does not fit wastes little.
+	// The field ahead is the number of entries that the next miss reads. Each miss doubles the
+	// number and each eviction halves it. A collection that fits into the cache is thus soon cached
+	// completely, and a larger collection wastes few reads.
 	ahead int
-	// forgotten counts the changed pages that have left the cache; see install.
+	// The field forgotten counts the changed pages that have left the cache; see install.
 	forgotten uint64
 }
 
-// find returns the index of the page that covers key or, if below is set, the keys just below it.
-// If that is a gap, it returns false and the index of the page after the gap.
+// find returns the index of the page that covers key or, if the argument below is true, the keys
+// just below key. If no page covers that position, find returns false and the index of the page
+// after the gap.
 func (r *run) find(key []byte, below bool) (i int, covered bool) {
 	n := len(r.pages)
 	if n > 0 && r.pages[n-1].covers(key, below) { // the common case in a feed or a small table
@@ -74,9 +75,10 @@ func (r *run) drop(i, j int) {
 	r.pages = slices.Delete(r.pages, i, j)
 }
 
-// install caches adjacent pages that were read from the store, unless they may be stale. forgotten
-// is the value of that field before the read. If an entry has changed since then, its page either
-// overlaps the new ones or has been forgotten.
+// install caches adjacent pages that were read from the store, unless they may be stale. The
+// argument forgotten is the value that r.forgotten had before the read. If an entry has changed
+// since then, the entry's page either overlaps the new pages, or has left the cache and been
+// counted in r.forgotten.
 func (r *run) install(pages []*page, forgotten uint64) {
 	lo, hi := pages[0].lo, pages[len(pages)-1].hi
 	i, _ := r.find(lo, false)
@@ -144,8 +146,9 @@ func (r *run) write(key []byte, c change, isLast bool) {
 	shard.Cache.recharge(p)
 }
 
-// dissolve gives the range of the empty page i to an adjacent page, and reports whether there is
-// one. Otherwise a table that serves as a queue would collect empty pages for every seek to pass.
+// dissolve gives the range of the empty page i to an adjacent page, and reports whether an adjacent
+// page exists. Without this step, a table that is used as a queue would accumulate empty pages, and
+// every seek would have to skip them.
 func (r *run) dissolve(i int) bool {
 	empty := r.pages[i]
 	var heir *page

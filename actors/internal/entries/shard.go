@@ -23,13 +23,13 @@ type Config struct {
 	Store Store
 	// ID is the shard's number in the store.
 	ID uint32
-	// Reads holds an element for each miss that is reading the store. All shards share it, so its
-	// capacity bounds the memory of these reads. Further misses wait.
+	// Reads holds an element for each miss that is reading the store. All shards share the channel,
+	// so its capacity bounds the memory of these reads. Further misses wait.
 	Reads chan struct{}
 	// ReadTimeout limits each read of the store.
 	ReadTimeout time.Duration
 	// Next returns a number that is higher than any that it has returned for this shard, even in
-	// another process. Only the shard's turn calls it.
+	// another process. Only the shard's turn calls Next.
 	Next func() uint64
 	// MayStore returns a *failure.Error if entries must not be stored now. It is called from any
 	// goroutine, before the first entry is added to an empty collection.
@@ -40,36 +40,37 @@ type Config struct {
 type Shard struct {
 	Config
 
-	// commit is the number of the next commit, and durable is that of the latest one that has
-	// succeeded.
+	// commit is the number of the next commit, and durable is the number of the latest commit that
+	// has succeeded.
 	commit  uint64
 	durable atomic.Uint64
 
-	// log holds the records of the next commit, and inFlight those of the commit in flight. Each is
-	// nil if that commit has none.
+	// log holds the records of the next commit, and inFlight holds the records of the commit in
+	// flight. Each field is nil if its commit has no records.
 	log, inFlight *commitLog
 	changed       []*Grain // the grains whose heads the next commit writes
 	garbage       bool     // log has a new range for the sweep
 
 	forks     []*Tx // the open forks, oldest first
-	snapshots int   // how many of them are read-only
-	// spared holds the numbers of the ranges of garbage in which an Import has staged entries. They
-	// stay after the import has ended, because the sweep may have read such a range before.
+	snapshots int   // the number of read-only forks
+	// The field spared holds the numbers of the ranges of garbage in which an Import has staged
+	// entries. The numbers stay after the import has ended, because the sweep may have read such a
+	// range earlier.
 	spared map[uint64]bool
 }
 
 // commitLog holds the records of one commit.
 type commitLog struct {
 	records []logged
-	arena   []byte // their keys and values
+	arena   []byte // the records' keys and values
 }
 
-// commitLogs holds unused logs, so that a busy shard does not allocate and an idle one keeps
-// nothing.
+// commitLogs holds unused logs, so that a busy shard does not allocate and an idle shard keeps no
+// buffers.
 var commitLogs sync.Pool
 
-// recycle returns the log to the pool, unless it is large and was mostly empty. Small commits
-// would otherwise keep the buffers of a past burst alive.
+// recycle returns the log to the pool, unless the log is large and was mostly empty. If such logs
+// were reused, small commits would keep the buffers of a past burst alive.
 func (l *commitLog) recycle() {
 	const small = 64 << 10
 	if cap(l.arena) <= max(small, 8*len(l.arena)) {
@@ -125,8 +126,8 @@ func (s *Shard) discard(g *Grain, r record.Range) (size int) {
 	return s.add(g, record.AppendGarbageKey(nil, s.Next()), nil, change{value: record.AppendGarbage(nil, r), exists: true})
 }
 
-// Encode appends the changes to the records of a commit that is starting, and reports whether they
-// include new work for the sweep. The records are valid until the commit has ended.
+// Encode appends the changes to the records of a commit that is starting, and reports whether the
+// changes include new work for the sweep. The records are valid until the commit has ended.
 func (s *Shard) Encode(records []storage.Record) (_ []storage.Record, garbage bool) {
 	if s.commit++; !s.Changed() {
 		return records, false
@@ -152,7 +153,7 @@ func (s *Shard) Encode(records []storage.Record) (_ []storage.Record, garbage bo
 	return records, garbage
 }
 
-// Committed lets the pages that the commit in flight has written be evicted.
+// Committed allows the cache to evict the pages that the commit in flight has written.
 func (s *Shard) Committed() {
 	if s.inFlight != nil {
 		s.inFlight.recycle()
@@ -162,7 +163,8 @@ func (s *Shard) Committed() {
 	s.Cache.trim()
 }
 
-// Rollback discards the changes that are not durable. The caller must have closed their grains.
+// Rollback discards the changes that are not durable. The caller must have closed the changed
+// grains.
 func (s *Shard) Rollback() {
 	s.inFlight = nil
 	s.forgetChanges()
@@ -188,7 +190,7 @@ func (g *Grain) Fork(ctx context.Context, readOnly bool) *Tx {
 	return tx
 }
 
-// count adds n to the number of open snapshots if the fork is one.
+// count adds n to the number of open snapshots if the fork is a snapshot.
 func (s *Shard) count(f *fork, n int) {
 	if f.readOnly {
 		s.snapshots += n
@@ -199,7 +201,7 @@ func (s *Shard) count(f *fork, n int) {
 // Snapshots returns the number of open read-only forks.
 func (s *Shard) Snapshots() int { return s.snapshots }
 
-// Close ends the reads of a fork, whose changes can still be applied. It may be called more than
+// Close ends the reads of a fork, whose changes can still be applied. Close may be called more than
 // once, and on a Tx that is nil or not a fork.
 func (tx *Tx) Close() {
 	if tx == nil || tx.fork == nil {
@@ -231,5 +233,6 @@ func (tx *Tx) endReads(err error) {
 	}
 }
 
-// holds reports whether the range of garbage with the given number may still be read.
+// The method named "holds" reports whether an open fork may still read the range of garbage with
+// the given number.
 func (s *Shard) holds(number uint64) bool { return len(s.forks) > 0 && s.forks[0].fork.number < number }

@@ -30,12 +30,13 @@ type garbageRange struct {
 	key     []byte
 	number  uint64
 	entries [][]byte
-	// rest is the part of the range that follows entries. Its From is nil if that part is empty.
+	// rest is the part of the range after the entries that were read. rest.From is nil if that part
+	// is empty.
 	rest record.Range
 }
 
-// ReadGarbage reads the next step of the sweep. It starts at the key from in the table of garbage,
-// or at the start of that table if from is nil. Any goroutine may call it.
+// ReadGarbage reads the next step of the sweep. Reading starts at the given key in the table of
+// garbage, or at the start of that table if the key is nil. Any goroutine may call ReadGarbage.
 func (s *Shard) ReadGarbage(ctx context.Context, from []byte) (*Garbage, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.ReadTimeout)
 	defer cancel()
@@ -67,9 +68,10 @@ func (s *Shard) ReadGarbage(ctx context.Context, from []byte) (*Garbage, error) 
 	return found, errors.Join(err, failed)
 }
 
-// Sweep adds the deletion of garbage to the next commit, and returns its size in bytes. The record
-// of a range is shortened or deleted in the same commit, so the sweep resumes after a crash. held
-// reports whether the step ended early, at a range that a fork may still read.
+// Sweep adds the deletion of garbage to the next commit, and returns the size of the deletion in
+// bytes. The record of a range is shortened or deleted in the same commit, so the sweep resumes
+// after a crash. The result held reports whether the step ended early, at a range that a fork may
+// still read.
 func (s *Shard) Sweep(found *Garbage) (size int, held bool) {
 	for _, r := range found.ranges {
 		if s.spared[r.number] {

@@ -19,7 +19,8 @@ type Tx struct {
 	views []*view
 	// arena holds the keys and values in the overlays.
 	arena []byte
-	// written is the size of the changes, including overhead bytes for each.
+	// The field written is the size of the changes. The field overhead is the number of extra bytes
+	// that each change adds to that size.
 	written, overhead int
 	// work estimates the time that the handler has spent on reading entries; see pace.
 	work int
@@ -27,7 +28,7 @@ type Tx struct {
 
 // fork is the state of a Tx whose handler runs off the shard.
 type fork struct {
-	ctx      context.Context //nolint:containedctx // the context of the handler, which reads without one
+	ctx      context.Context //nolint:containedctx // the context of the handler, because reads take no context
 	readOnly bool
 	number   uint64 // garbage with a higher number was discarded after the fork began
 	// The grain's mutex guards the fields below.
@@ -40,8 +41,8 @@ var errClosed = failure.New(failure.StoreUnavailable, "the grain left memory whi
 // keptTxArena is the largest buffer that a Tx reuses for the next turn.
 const keptTxArena = 16 << 10
 
-// overhead returns the bytes that each entry of a grain adds to a commit, apart from its own key
-// and value.
+// overhead returns the bytes that each entry of a grain adds to a commit, apart from the entry's
+// own key and value.
 func overhead(kind, key string) int { return record.Overhead + len(kind) + len(key) }
 
 // NewTx returns a Tx for the turns of the shard.
@@ -119,8 +120,9 @@ const (
 	forkWork = 256
 )
 
-// pace counts a read, and keeps a long handler from delaying other grains even if all its entries
-// are cached. On the shard such a handler misses, and off the shard it yields periodically.
+// pace counts a read, and keeps a long handler from delaying other grains even if all of the
+// handler's entries are cached. On the shard, a long handler gets kind.ErrMiss. Off the shard, a
+// long handler yields its processor periodically.
 func (tx *Tx) pace() error {
 	switch tx.work++; {
 	case tx.fork == nil && tx.work > turnWork:
@@ -132,7 +134,7 @@ func (tx *Tx) pace() error {
 	return nil
 }
 
-// opened returns the view of a collection, or nil if the Tx has not used it yet.
+// opened returns the view of a collection, or nil if the Tx has not used the collection yet.
 func (tx *Tx) opened(name string) *view {
 	for _, v := range tx.views {
 		if v.head.Name == name {
@@ -171,13 +173,14 @@ func (tx *Tx) view(name string) *view {
 	}
 	tx.lock()
 	defer tx.unlock()
-	if tx.fork != nil { // it has opened all collections that existed when it began
+	if tx.fork != nil { // a fork has already opened all collections that existed when it began
 		return tx.addView(record.Head{Collection: kind.Collection{Name: name}}, nil)
 	}
 	return tx.open(name)
 }
 
-// typed returns the view of a collection, unless it has entries with another type of key.
+// typed returns the view of a collection, or an error if the collection has entries with a
+// different key type.
 func (tx *Tx) typed(c *kind.Collection) (*view, error) {
 	v := tx.view(c.Name)
 	if v.head.KeyType != c.KeyType {
@@ -234,15 +237,15 @@ func (tx *Tx) keep(b []byte) []byte {
 	return tx.arena[start:len(tx.arena):len(tx.arena)]
 }
 
-// A handler waits for up to featureWait until the cluster has recorded that it stores entries,
+// A handler waits for up to featureWait until the cluster has recorded the feature for collections,
 // and checks every featurePoll.
 const (
 	featureWait = 2 * time.Second
 	featurePoll = 10 * time.Millisecond
 )
 
-// mayStore returns an error if entries must not be stored. The first use in a cluster has to wait
-// briefly, so it counts as a miss.
+// mayStore returns an error if entries must not be stored. The first use of collections in a
+// cluster has to wait briefly until the feature is recorded, so that use counts as a miss.
 func (tx *Tx) mayStore() error {
 	for waited := time.Duration(0); ; waited += featurePoll {
 		err := tx.shard.MayStore()

@@ -9,20 +9,21 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// view is one collection as a Tx sees it: the entries of run, overridden by those of overlay. It
-// implements kind.Table and kind.Feed.
+// view is one collection as a Tx sees it: the entries of the run, overridden by the entries of the
+// overlay. A view implements kind.Table and kind.Feed.
 type view struct {
 	tx *Tx
-	// base is the head when the Tx opened the collection, and head includes the changes since.
+	// base is the head when the Tx opened the collection, and head includes the changes that the Tx
+	// has made since then.
 	base, head record.Head
 	run        *run                                 // nil if base is empty
 	overlay    *btreemap.BTreeMap[[]byte, override] // nil until it is needed
-	// cleared means that all entries of run have been removed at once.
+	// The field cleared is set if all entries of the run have been removed in one step.
 	cleared bool
 	changed bool
-	// finger is the page that was used last. It remains usable if it leaves the cache.
+	// finger is the page that was used last. That page remains usable even if it leaves the cache.
 	finger *page
-	// ahead is the number of entries that the next miss of a seek reads.
+	// The field ahead is the number of entries that the next miss of a seek reads.
 	ahead int
 	// scratch holds encoded sequence numbers; see seqKey.
 	scratch [3][8]byte
@@ -229,7 +230,7 @@ func (v *view) Seek(from []byte, to kind.Direction) (key, record []byte, ok bool
 		if err != nil {
 			return nil, nil, false, err
 		}
-		// The overlay is consulted last, because that of a snapshot grows during a miss.
+		// The overlay is consulted last, because a snapshot's overlay grows during a miss.
 		found, hidden := v.nearest(from, to, stored)
 		if !hidden {
 			v.tx.work += len(found.value) / workBytes
@@ -249,9 +250,9 @@ type entry struct {
 	key []byte
 }
 
-// nearest returns the first entry that the overlay has on the way from a key to stored, which is
-// the nearest entry of the run. If there is none, it returns stored, and reports whether the
-// overlay has deleted it.
+// nearest returns the overlay's first entry between the given key and the argument stored, which is
+// the nearest entry of the run. If the overlay has no such entry, nearest returns the run's entry,
+// and reports whether the overlay has deleted that entry.
 func (v *view) nearest(from []byte, to kind.Direction, stored entry) (found entry, hidden bool) {
 	if v.overlay == nil || v.overlay.Len() == 0 {
 		return stored, false
@@ -280,7 +281,8 @@ func (v *view) nearest(from []byte, to kind.Direction, stored entry) (found entr
 	return found, hidden
 }
 
-// storedAbove returns the run's first entry at or above a key, or only above it if skip is set.
+// storedAbove returns the run's first entry at or above a key, or strictly above the key if skip is
+// set.
 func (v *view) storedAbove(key []byte, skip bool) (entry, error) {
 	lo, hi := v.bounds()
 	if bytes.Compare(key, lo) < 0 {

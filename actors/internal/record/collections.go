@@ -20,9 +20,9 @@ const (
 type Head struct {
 	kind.Collection
 
-	// Generation is part of the keys of the collection's entries. A collection gets a new one
-	// whenever it stops being empty, so entries that wait for the sweep never reappear. It is 0
-	// if the collection is empty.
+	// Generation is part of the keys of the collection's entries. A collection gets a new
+	// generation whenever it stops being empty, so entries that wait for the sweep never reappear.
+	// Generation is 0 if the collection is empty.
 	Generation uint64
 	// Len is the number of entries.
 	Len uint64
@@ -105,7 +105,7 @@ func DecodeHeads(b []byte) (heads []Head, err error) {
 }
 
 // AppendEntryPrefix appends the prefix that the keys of one generation of a collection share. The
-// entry's own key follows it.
+// entry's own key follows the prefix.
 func AppendEntryPrefix(b []byte, kind, key string, generation uint64) []byte {
 	return binary.BigEndian.AppendUint64(appendName(appendName(append(b, TableEntry), kind), key), generation)
 }

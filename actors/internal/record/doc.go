@@ -26,5 +26,6 @@
 // internal/kind defines the keys and the values of entries. All other values are defined in
 // proto/quern/store/v1/records.proto.
 //
-// Keys and values are a stored format that released versions read, so they must not change.
+// Keys and values are a stored format that released versions read, so their encodings must not
+// change.
 package record

@@ -55,8 +55,8 @@ func HasCollections(ctx context.Context, store Reader, shards uint32) (found boo
 	return found, err
 }
 
-// Describe sets the collections of keys of the kind k, without their entries. A key whose
-// collections cannot be decoded gets none.
+// Describe adds to each key of the kind k a description of the key's collections, without the
+// entries. If a key's collections cannot be decoded, the key gets no description.
 func (s *Scanner) Describe(ctx context.Context, k Kind, keys []*quernv1.ListedKey) error {
 	byShard := make([][]*quernv1.ListedKey, s.Shards)
 	for _, one := range keys {
@@ -81,11 +81,12 @@ func (s *Scanner) Describe(ctx context.Context, k Kind, keys []*quernv1.ListedKe
 	})
 }
 
-// entryPageBytes limits the size of a page of entries. A page may exceed it by one entry.
+// entryPageBytes limits the size of a page of entries. A page may exceed the limit by one entry.
 const entryPageBytes = 1 << 20
 
 // Entries returns a page of one collection of a grain of the kind k. It fails with INVALID_FIELD if
-// the collection is neither declared nor stored, or if q.After is not one of its keys.
+// the collection is neither declared nor stored, or if q.After is not a valid key for the
+// collection.
 func (s *Scanner) Entries(ctx context.Context, k Kind, key string, q *quernv1.EntryQuery) (*quernv1.EntryPage, error) {
 	shard := keyspace.Shard(key, uint32(s.Shards))
 	h, err := s.findHead(ctx, k, shard, key, q.GetCollection())

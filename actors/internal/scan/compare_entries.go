@@ -9,9 +9,10 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// compareEntries compares the collections in a trial import with the stored ones, and sets
-// in.HasEntries and in.EntriesDiffer. If more parts of the key follow, it compares only the entries
-// of this part. It returns the reason why the import would fail, or the error of a read.
+// compareEntries compares the collections in a trial import with the stored collections, and sets
+// in.HasEntries and in.EntriesDiffer. If more parts of the key follow, only the entries of this
+// part are compared. compareEntries returns the reason why the import would fail, or the error of a
+// read.
 func (s *Scanner) compareEntries(ctx context.Context, shard uint32, k Kind, in *kind.Import, storedHeads []byte) (rejected, err error) {
 	heads, rejected := record.DecodeHeads(storedHeads)
 	if rejected != nil {

@@ -14,19 +14,20 @@
 //
 // # Consistency of an export
 //
-// An export also finds keys that have kept results, fencing tokens, messages or the numbers of
-// feeds, but no state. The store has no snapshots, so the export reads a key's results, its messages
-// and the heads of its collections before and after its state, and tries again if the reads
-// disagree. It gives up after a few attempts, and then marks the key as changed.
+// An export also finds keys that have kept results, fencing tokens, messages or the sequence number
+// of a feed, but no state. The store has no snapshots, so the export reads a key's results, its
+// messages and the heads of its collections twice, before and after reading the state. The export
+// tries again if the two reads disagree. The export gives up after a few attempts, and then marks
+// the key as changed.
 //
 // A large key takes several pages, whose cursor carries the heads that belong to the exported state.
 // The entries of a feed never change, so appends do not disturb an export. The key is marked as
 // changed if an entry of a feed has been swept, or if a table's head changes before the table has
 // been read.
 //
-// Kept results are read after the state if they are many or keep changing. They then include the
-// result of every write that the state reflects, so no retry is applied twice, but they may also
-// include the results of later writes.
+// If a key's kept results are numerous or keep changing, they are read only after the state. The
+// results then include the result of every write that the state reflects, so no retry is applied
+// twice, but they may also include the results of later writes.
 //
 // A message in transit is exported with its recipient. The export takes the message from the outbox
 // of the sender's shard, unless the recipient's shard has already accepted the message. The highest

@@ -116,7 +116,7 @@ func (p *exporter) first(ctx context.Context) (string, error) {
 	return name, err
 }
 
-// sends reports whether grains of the kind can have messages and collections.
+// The method named "sends" reports whether grains of the kind can have messages and collections.
 func (p *exporter) sends() bool { return p.kind == nil || p.kind.UserCode }
 
 // keys adds the keys of the page to p.out. It returns the cursor of the next page, or "" if the kind

@@ -20,7 +20,8 @@ const (
 	// maxAttempts is how often a key is read before the export accepts that it keeps changing.
 	maxAttempts = 8
 	// A key's results are exported together with its state unless they exceed wholeAnswers or
-	// wholeAnswerBytes. Releases that cannot import a key in parts keep no more than that.
+	// wholeAnswerBytes. Releases that cannot import a key in parts keep no more results than these
+	// limits allow.
 	wholeAnswers     = 10_000
 	wholeAnswerBytes = 33 << 20
 )
@@ -34,8 +35,9 @@ type related struct {
 	manyAnswers bool
 }
 
-// readKey reads a key as it was at one point in time, if it can do so in maxAttempts. If the key is
-// too large for one record, r becomes its first part, and readKey returns the cursor of the rest.
+// readKey reads a key as it was at one point in time, if that succeeds within maxAttempts attempts.
+// If the key is too large for one record, r becomes its first part, and readKey returns the cursor
+// of the rest.
 func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *partCursor, err error) {
 	key := r.GetKey()
 	shard := keyspace.Shard(key, uint32(p.s.Shards))
@@ -77,7 +79,8 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 }
 
 // readState reads a key's state into r, and the heads of its collections into c. It reads the heads
-// before and after the state, in one call, so that even a busy grain rarely changes in between.
+// before and after the state, in one call, so that even a busy grain rarely changes between the two
+// reads.
 func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRecord, c *partCursor) error {
 	keys := [][]byte{record.AppendStateKey(nil, p.name, c.Key)}
 	if p.sends() {
@@ -93,8 +96,8 @@ func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRe
 	return err
 }
 
-// readGuards reads a key's fencing tokens. Tokens only increase, so reading them after the state is
-// safe: they reject more writes, never fewer.
+// readGuards reads a key's fencing tokens. Tokens only increase, so reading the tokens after the
+// state is safe: higher tokens reject more writes, never fewer.
 func (p *exporter) readGuards(ctx context.Context, shard uint32, r *quernv1.KeyRecord) error {
 	marks, err := p.s.readRecord(ctx, shard, record.AppendGuardKey(nil, p.name, r.GetKey()))
 	if err != nil {
@@ -160,8 +163,8 @@ func (p *exporter) addAnswer(r *quernv1.KeyRecord, id, stored []byte) error {
 	return nil
 }
 
-// addRelated adds the records that readRelated found to r, followed by the messages that are still
-// in transit.
+// addRelated adds to r the records that readRelated has returned, followed by the messages that are
+// still in transit.
 func (p *exporter) addRelated(r *quernv1.KeyRecord, records []storage.Record) error {
 	taken, named := make(map[uint32]uint64), len(record.AppendDedupPrefix(nil, p.name, r.GetKey()))
 	for _, one := range records {

@@ -16,7 +16,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// partBytes limits the entries or results in one part of a key. A part may exceed it by one record.
+// partBytes limits the size of the entries or results in one part of a key. A part may exceed the
+// limit by one record.
 const partBytes = 2 << 20
 
 // partCursor is the position of an export within a key. The key's collections come first, and then
@@ -119,8 +120,8 @@ func (p *exporter) readAnswers(ctx context.Context, shard uint32, r *quernv1.Key
 }
 
 // scanPart calls add for the records of a range from c.From on, with their keys stripped of prefix,
-// and subtracts their sizes from room. If records remain when the room is used up, it moves c.From
-// to the next one and returns true.
+// and subtracts their sizes from the argument room. If records remain when the room is used up,
+// scanPart moves c.From to the next record and returns true.
 func (p *exporter) scanPart(
 	ctx context.Context, shard uint32, c *partCursor, keys record.Range, prefix []byte, room *int, add func(key, value []byte) error,
 ) (more bool, err error) {
@@ -140,7 +141,8 @@ func (p *exporter) scanPart(
 	return more, cmp.Or(err, failed)
 }
 
-// exportEntry converts a stored entry. Its value becomes JSON if k is not nil and can convert it.
+// exportEntry converts a stored entry. The entry's value becomes JSON if k is not nil and can
+// convert the value.
 func exportEntry(k *Kind, h *record.Head, key, stored []byte) (*quernv1.KeyEntry, error) {
 	text, err := h.KeyType.ToJSON(key)
 	if err != nil {

@@ -48,8 +48,8 @@ func (g *largeGrain) commit() {
 	g.put(shardOfK, record.AppendHeadsKey(nil, "Box", "k"), record.AppendHeads(nil, []record.Head{g.head}))
 }
 
-// TestExportOfGrainThatChangesBetweenParts checks that a grain is marked as changed exactly if the
-// export does not show it as it was when the first part was read.
+// TestExportOfGrainThatChangesBetweenParts checks that a grain is marked as changed if and only if
+// the export does not show the grain as it was when the first part was read.
 func TestExportOfGrainThatChangesBetweenParts(t *testing.T) {
 	t.Parallel()
 	trim := func(n uint64) func(*largeGrain) {

@@ -79,7 +79,7 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 }
 
 // complete calls readKey for each key that has More set, in key order. It returns the number of
-// keys that fit in the page, which is at least one. If the last of them is too large for one
+// keys that fit in the page, which is at least one. If the last of those keys is too large for one
 // record, complete also returns the cursor of its next part.
 func (p *exporter) complete(ctx context.Context, records []quernv1.KeyRecord) (n int, rest *partCursor, err error) {
 	var size atomic.Int64 // approximate bytes read for the page

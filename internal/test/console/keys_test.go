@@ -132,8 +132,8 @@ func TestCollectionPages(t *testing.T) {
 	b.shows("#entries tbody", `^1\s`)
 }
 
-// TestRights checks that the page shows and changes only the data that its user has rights to, and
-// that a page from another site cannot change anything.
+// TestRights checks that the page shows and changes only the data that the signed-in user has
+// rights to, and that a page from another site cannot change anything.
 func TestRights(t *testing.T) {
 	t.Parallel()
 	b := newBrowser(t)

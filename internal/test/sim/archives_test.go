@@ -18,9 +18,9 @@ import (
 
 // archives is the workload for collections. An archive has a table and a feed, and its state holds
 // a copy of both. Ordinary handlers, slow handlers and messages change the collections and the
-// copies alike, and many of them are then refused or fail. An entry that is lost, doubled,
-// resurrected or out of order therefore contradicts the state. The clients check the state in turn,
-// against the sequence numbers that they were given.
+// copies alike, and many of those turns are then refused or fail. An entry that is lost, doubled,
+// resurrected or out of order therefore contradicts the state. The clients, in turn, check the
+// state against the sequence numbers that they were given.
 type archives struct {
 	world *world
 	keys  []string // new in each round, because a restore lets sequence numbers repeat
@@ -52,8 +52,8 @@ type archive struct {
 	// Folders and Lines are the copies of the table and the feed.
 	Folders map[int]int
 	Lines   []archiveLine
-	// Filed lists the first line of each filing since the archive was deleted, even if it has been
-	// trimmed. Last is the sequence number of the latest line.
+	// Filed lists the first line of each filing since the archive was deleted, even if that line
+	// has been trimmed. Last is the sequence number of the latest line.
 	Filed []archiveLine
 	Last  uint64
 	// Wrong is the first contradiction that a write found.

@@ -14,10 +14,10 @@ import (
 // briefRetention makes the results of idempotency keys expire many times during a round.
 const briefRetention = 6 * time.Second
 
-// tills is the workload for idempotency keys on busy counters. It sends batches of increments,
-// some with new keys and some with keys of any age. The reply to an increment identifies the turn
-// that ran it. The workload checks that a repeat gets the first reply during the retention period
-// and a new one afterwards, and that no increment runs without a reason.
+// tills is the workload for idempotency keys on busy counters. It sends batches of increments, some
+// with new keys and some with keys of any age. The reply to an increment identifies the turn that
+// ran it. The workload checks that a repeat gets the first reply during the retention period and a
+// new reply afterwards, and that no increment runs without a reason.
 type tills struct {
 	world *world
 	round int
@@ -40,9 +40,9 @@ type till struct {
 type tillKey struct {
 	id    string
 	value int64 // the last reply, or 0 if there was none
-	// The increment that returned value ran between from and to.
+	// The increment that returned value ran between these two times.
 	from, to time.Time
-	// doubt is the start of the first attempt since then whose outcome is unknown, or zero.
+	// doubt is the start of the first later attempt whose outcome is unknown, or zero.
 	doubt time.Time
 }
 
@@ -88,7 +88,7 @@ func (r *tills) take(k *worker, c *till) (taken []*tillKey) {
 	return taken
 }
 
-// note checks and records the result of an increment that was sent at began.
+// note checks and records the result of an increment that was sent at the given time.
 func (r *tills) note(c *till, one *tillKey, began time.Time, value int64, err error) {
 	const rounding = 5 * time.Millisecond // of the shards' clocks
 	w, now := r.world, time.Now()

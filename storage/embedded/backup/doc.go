@@ -21,7 +21,7 @@
 // # BACKUP
 //
 // The manifest consists of JSON lines: a [header], an [entry] for each file that has been durably
-// stored, and a [footer], which is written only when all files are present. After that, the
-// directory gets its final name. Later versions of Quern read manifest versions 1 and 2, which
-// have the same layout; see [Options].
+// stored, and a [footer], which is written only when all files are present. Once the footer is
+// written, the backup's directory gets its final name. Later versions of Quern read manifest
+// versions 1 and 2, which have the same layout; see [Options].
 package backup

@@ -19,11 +19,12 @@ const (
 	listTemp   = "BACKUP.new"
 	unfinished = "unfinished"
 	lockFile   = "LOCK"
-	// A manifest has baseVersion unless the store holds records that release 0.2.0 would not see. It
-	// then has extendedVersion, which has the same layout, so that this release refuses it.
+	// A manifest has baseVersion unless the store holds records that release 0.2.0 would not see.
+	// If the store holds such records, the manifest has extendedVersion, so that release 0.2.0
+	// refuses the backup. Both versions have the same layout.
 	baseVersion, extendedVersion = 1, 2
-	// nameForm is the time layout of a backup's name. It avoids characters that are special to
-	// file systems or to tar.
+	// nameForm is the time layout of a backup's name. The layout avoids characters that are
+	// special to file systems or to tar.
 	nameForm = "2006-01-02T15-04-05Z"
 )
 

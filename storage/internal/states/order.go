@@ -11,8 +11,8 @@ import (
 
 // order is the sorted index of one shard's keys in a tail. The hash tables are unordered, because
 // writes and point reads need no order, so scans maintain the index. After the first scan of a
-// shard, the writer notes each new key, and the next scan inserts those keys. A scan therefore
-// pays a logarithmic cost for each new key, and the writer does not wait while it inserts many.
+// shard, the writer notes each new key, and the next scan inserts those keys. A scan therefore pays
+// a logarithmic cost for each new key, and the writer does not wait while a scan inserts many keys.
 type order struct {
 	mu sync.Mutex
 	// keys holds, for each key, the ref of a record with that key. The record may have been
@@ -25,9 +25,10 @@ type order struct {
 }
 
 const (
-	// soughtRef is not the ref of any record; see slot. It lets the index be searched for any key.
+	// soughtRef is not the ref of any record; see slot. soughtRef stands for the key in
+	// order.sought, so that the index can be searched for any key.
 	soughtRef = 0
-	// orderDegree is the degree of the B-tree. A node holds up to twice that many keys.
+	// orderDegree is the degree of the B-tree. A node of the tree holds up to twice that many keys.
 	orderDegree = 32
 	// maxLockedInserts is the number of keys that a scan may insert while it blocks the writer.
 	maxLockedInserts = 64
@@ -67,8 +68,8 @@ func (o *order) walk(r Range, yield func(key []byte) bool) {
 	o.sought = nil
 }
 
-// first appends the first records of r to items, until items has the length most. The records are
-// those of one moment between two batches.
+// The method first appends the first records of r to items, until len(items) reaches the given
+// maximum. The records all come from one moment between two batches.
 func (t *Tail) first(items []Item, r Range, most int) []Item {
 	s := &t.shards[r.Shard]
 	s.order.mu.Lock()
@@ -104,8 +105,8 @@ func (t *Tail) sort(s *shardTail) {
 		refs := s.added
 		s.added = []uint64{}
 		s.mu.Unlock()
-		// In the order of writing, the records are read sequentially, and runs of ascending keys
-		// go into the same nodes.
+		// If the keys are inserted in the order in which they were written, the records are read
+		// sequentially, and runs of ascending keys go into the same nodes.
 		slices.Sort(refs)
 		o.insert(refs)
 		s.mu.Lock()

@@ -32,7 +32,7 @@ func (r *Range) precedes(a, b []byte) bool {
 	return bytes.Compare(a, b) < 0
 }
 
-// skip shrinks r to the keys that a scan reaches after key.
+// skip shrinks r to the keys that a scan reaches after the given key.
 func (r *Range) skip(key []byte) {
 	switch {
 	case !r.Backward:
@@ -97,14 +97,15 @@ func upperBound(shard uint32, to []byte) []byte {
 // scanCheck is the number of records between checks of the context.
 const scanCheck = 1024
 
-// A scan fetches firstItems records from a tail at first, because most scans need only a few. Each
-// further fetch is four times as large, up to maxItems, which bounds how long the writer waits.
+// The first fetch of a scan takes firstItems records from a tail, because most scans need only a
+// few. Each further fetch is four times as large, up to maxItems, which bounds how long the writer
+// waits.
 const (
 	firstItems = 64
 	maxItems   = 1024
 )
 
-// run iterates over the records of a tail during a scan, fetching them in parts.
+// run iterates over the records of a tail during a scan, fetching the records in parts.
 type run struct {
 	tail  *Tail
 	keys  Range // starts with the keys of part
@@ -113,7 +114,7 @@ type run struct {
 	most  int    // the size of the next part; 0 if no records follow items
 }
 
-// runs pools finished runs to reuse their buffers.
+// runs is a pool of finished runs, whose buffers are reused.
 var runs = sync.Pool{New: func() any { return new(run) }}
 
 func newRun(t *Tail, keys Range) *run {
@@ -123,7 +124,7 @@ func newRun(t *Tail, keys Range) *run {
 	return r
 }
 
-// end returns the run to the pool, after clearing the references that would keep its tail in
+// end returns the run to the pool, after clearing the references that would keep the run's tail in
 // memory.
 func (r *run) end() {
 	clear(r.part)
@@ -142,7 +143,7 @@ func (r *run) take() {
 	}
 }
 
-// is reports whether the next record has the given key.
+// The method named "is" reports whether the next record has the given key.
 func (r *run) is(key []byte) bool { return len(r.items) > 0 && bytes.Equal(r.items[0].Key, key) }
 
 // next returns the next record and advances past it.
@@ -155,8 +156,8 @@ func (r *run) next() Item {
 	return one
 }
 
-// merge yields the records of three sources in the order of r. If a key is in several sources,
-// active takes precedence over frozen, and frozen over Pebble.
+// merge yields the records of three sources in the order of r. If a key is in several sources, the
+// active tail takes precedence over the frozen tail, and the frozen tail over Pebble.
 func (r *Range) merge(ctx context.Context, active, frozen *run, it *pebble.Iterator, yield func(key, value []byte) bool) error {
 	const prefix = 5
 	start, advance := it.First, it.Next

@@ -50,8 +50,8 @@ type shardTail struct {
 	mu    sync.RWMutex
 	slots []slot
 	count int
-	// added holds the refs of the keys that are not in order yet. It is nil until the shard is
-	// scanned.
+	// added holds the refs of the keys that have not been inserted into the field order yet. The
+	// slice is nil until the shard is scanned.
 	added []uint64
 
 	order order // has its own lock, which is taken before mu
