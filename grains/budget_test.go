@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// TestStatesAndEntriesShareTheBudget checks that cached entries may use the whole memory budget,
-// and that the entries give up half of the budget when states need the memory.
+// TestStatesAndEntriesShareTheBudget checks that states may use the whole memory budget, and that they
+// give up half of it when cached entries need the memory.
 func TestStatesAndEntriesShareTheBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -38,15 +38,16 @@ func TestStatesAndEntriesShareTheBudget(t *testing.T) {
 				t.Errorf("states use %.2f of the budget and entries %.2f; want at least %.2f and %.2f, and at most 1 together", s, e, states, entries)
 			}
 		}
-		for range 20 {
-			if _, err := grow.Call(t.Context(), r, "log", 100); err != nil {
+		for i := range 300 {
+			r.write(jot, strconv.Itoa(i), strings.Repeat(text, 4))
+			letPass(10 * time.Millisecond)
+		}
+		want(0.8, 0)
+		for range 100 {
+			if _, err := grow.Call(t.Context(), r, "log", 10); err != nil {
 				t.Fatal(err)
 			}
-		}
-		want(0, 0.8)
-		for i := range 500 {
-			r.write(jot, "{d}"+strconv.Itoa(i), strings.Repeat(text, 4)) // in another shard, which does not evict the log
-			letPass(10 * time.Millisecond)
+			letPass(50 * time.Millisecond)
 		}
 		want(0.35, 0.4)
 	})
