@@ -49,7 +49,7 @@ type counterKey struct {
 type writeKey struct {
 	counterKey
 	guarded
-	ID string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID within 24 hours is applied only once."`
+	ID string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID is applied only once. By default, nodes remember an ID for 24 hours."`
 }
 
 func (k *writeKey) handle(c connection) handles.Counter {

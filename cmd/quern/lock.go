@@ -74,7 +74,7 @@ type lockKey struct {
 type lockWrite struct {
 	lockKey
 	guarded
-	ID string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID within 24 hours is applied only once."`
+	ID string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID is applied only once. By default, nodes remember an ID for 24 hours."`
 }
 
 // print prints the argument result as JSON if --json is set. Without --json, it prints the

@@ -26,7 +26,7 @@ import (
 
 type txnCommand struct {
 	remote
-	ID   string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID within 24 hours is applied only once."`
+	ID   string `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID is applied only once. By default, nodes remember an ID for 24 hours."`
 	File string `arg:"" optional:"" default:"-" local:"" help:"The file with the commands, or - to read them from stdin."`
 }
 
