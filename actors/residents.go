@@ -199,6 +199,9 @@ func (r *residents) visit(now int64) (evicted int) {
 		return 0
 	}
 	r.drop(g)
+	// The last grain of the ring has taken g's position. Skip that grain, because the hand may have
+	// only just cleared its touched flag.
+	r.hand++
 	if ses := g.session(); ses != nil {
 		*ses = session.Session{} // free the results, because a handles.Memo may still refer to the grain
 	}

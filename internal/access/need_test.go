@@ -57,6 +57,9 @@ func TestEveryKeyIsLookedAt(t *testing.T) {
 			if path == "key" && (method == "Commit" || method == "Import") || n == Known || strings.HasPrefix(path, "callers.") {
 				return // the key only selects a shard
 			}
+			if strings.HasSuffix(path, "collections.entries.key") {
+				return // An entry is covered by the right for its grain's key.
+			}
 			for i := 0; ; i++ {
 				r, more := n.at(request, i)
 				if !more {
