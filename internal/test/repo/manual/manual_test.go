@@ -44,7 +44,7 @@ func TestTables(t *testing.T) {
 		"errors":          {"| `OUTCOME_UNKNOWN` | unknown |", "| `LIMIT` | no |"},
 		"metrics":         {"| `quern_store_open` | | 1 while"},
 		"limits":          {"| key | 512 bytes | `INVALID_KEY` |", "| request | 1 MiB |", "| lease or wait time of a lock | 24 hours |"},
-		"go-lock":         {"| `Permits` | the number of exclusive owners that can hold the lock at once |"},
+		"go-lock":         {"| `Permits` | the number of exclusive owners that can hold the lock at the same time |"},
 		"go-put":          {"| `IfAbsent` | requires that the entry does not exist |"},
 	} {
 		text, err := tables[name](s)
