@@ -138,7 +138,7 @@ var errSlow = failure.New(failure.Slow, "the method has a slow handler; call it 
 // will see is durable.
 func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 	s := wt.shard
-	_, rerun := handler.(kind.Rerun) //nolint:errorlint // handlers return it bare
+	_, rerun := handler.(kind.Rerun)
 	switch {
 	case c.short && !rerun:
 		c.complete(errSlow)

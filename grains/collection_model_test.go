@@ -20,7 +20,7 @@ import (
 )
 
 // twin is a grain of the kind Library, made of a map and a slice.
-type twin struct {
+type twin struct { //nolint:recvcheck // Only play changes a twin, and the others are called on map values.
 	turns   int
 	shelves map[shelfMark][]int
 	loans   []string
@@ -187,7 +187,7 @@ func (m *modelRun) turn(key string, step int) twin {
 		}
 		switch ending {
 		case 0:
-			return "", closedToday
+			return "", errClosedToday
 		case 1:
 			return "", errBroken
 		case 2:
@@ -227,7 +227,7 @@ func (m *modelRun) turn(key string, step int) twin {
 	}
 	m.store.set(func() { m.store.verdict = nil })
 	switch {
-	case ending == 0 && errors.Is(err, closedToday), (ending == 1 || ending == 2) && errors.Is(err, failure.HandlerFailed):
+	case ending == 0 && errors.Is(err, errClosedToday), (ending == 1 || ending == 2) && errors.Is(err, failure.HandlerFailed):
 		after = before
 	case ending < 3 || err != nil || reply != "done":
 		m.t.Fatalf("step %d with ending %d: %q, %v", step, ending, reply, err)

@@ -36,7 +36,7 @@ var (
 	doRead  = grains.Read[int, string]("Library", "Read")
 )
 
-const closedToday = failure.Refusal("CLOSED_TODAY")
+const errClosedToday = failure.Refusal("CLOSED_TODAY")
 
 type (
 	writing = func(s *library, t grains.AnyTurn) (string, error)

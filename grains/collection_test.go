@@ -372,7 +372,7 @@ func TestMessagesKeepTheirOrderDuringMiss(t *testing.T) {
 		k.want("[2=a 3=b 4=c]", func(t grains.Reader) string { return fmt.Sprint(listLoans(loans.After(t, 1), 9)) })
 
 		k.change(func(t grains.AnyTurn) {
-			doWrite.Send(t, "closed", k.task(func(*library, grains.AnyTurn) (string, error) { return "", closedToday }))
+			doWrite.Send(t, "closed", k.task(func(*library, grains.AnyTurn) (string, error) { return "", errClosedToday }))
 		})
 		pass(time.Second)
 		k.want("closedtrue", book(title(0)))

@@ -13,7 +13,7 @@ import (
 // rerun is the second run of an ordinary handler whose first run needed entries that were not in
 // memory. A rerun has its own copies of the state, the request and the reply, so that it can run
 // off the shard. It implements kind.Rerun.
-type rerun[S any] struct { //nolint:errname // it is returned as an error but is not a failure
+type rerun[S any] struct {
 	handle  func(s *S, t *Turn, q *command, a *answer) error
 	writes  bool
 	state   state[S]

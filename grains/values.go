@@ -176,10 +176,10 @@ func (f *valueForm[V]) read(e kind.Entry) (value V, err error) {
 }
 
 // losses implements transcoder.
-func (f *valueForm[V]) losses() []string { return f.coder.plan.Losses() } //nolint:unused // called through an interface
+func (f *valueForm[V]) losses() []string { return f.coder.plan.Losses() }
 
 // toJSON implements transcoder.
-func (f *valueForm[V]) toJSON(e kind.Entry) (kind.Entry, bool) { //nolint:unused // as above
+func (f *valueForm[V]) toJSON(e kind.Entry) (kind.Entry, bool) {
 	of, err := f.typeOf(e.Version)
 	if err != nil || of.empty == nil || of.hash() != e.Type {
 		return e, false
@@ -192,7 +192,7 @@ func (f *valueForm[V]) toJSON(e kind.Entry) (kind.Entry, bool) { //nolint:unused
 }
 
 // fromJSON implements transcoder.
-func (f *valueForm[V]) fromJSON(e kind.Entry) (kind.Entry, error) { //nolint:unused // as above
+func (f *valueForm[V]) fromJSON(e kind.Entry) (kind.Entry, error) {
 	e.Version = cmp.Or(e.Version, f.version)
 	of, err := f.typeOf(e.Version)
 	switch {

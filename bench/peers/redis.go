@@ -149,7 +149,7 @@ func (r *Redis) benchmark(ctx context.Context, n, connections, keys, pipeline in
 	return parseRedisRate(string(out))
 }
 
-// The method For returns a function that runs Incr for about a given duration, for use as
+// For returns a function that runs Incr for about a given duration, for use as
 // Contender.Run.
 func (r *Redis) For(connections, keys, pipeline int) func(context.Context, time.Duration) (float64, error) {
 	return sized(connections*pipeline, func(ctx context.Context, n int) (float64, error) {

@@ -122,7 +122,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	if !t.ReadOnly && !s.of.Reads(command.GetMethod()) {
 		s.before, s.call = before, command.GetMethod()+" of "+name
 	}
-	switch ended := t.Ended.(type) { //nolint:errorlint // the runtime does not wrap it
+	switch ended := t.Ended.(type) {
 	case *twice:
 		t.Ended = ended.Slow
 	case *watchedRead:

@@ -104,7 +104,7 @@ func (t KeyType) ToJSON(key []byte) ([]byte, error) {
 	fields := t.fields()
 	values := make([]any, len(fields))
 	for i, field := range fields {
-		ok := false
+		var ok bool
 		switch field {
 		case KeyInt:
 			values[i], key, ok = CutKeyInt(key)
@@ -143,7 +143,7 @@ func (t KeyType) FromJSON(text []byte) (key []byte, err error) {
 	}
 	key = []byte{}
 	for i, field := range fields {
-		ok := false
+		var ok bool
 		if key, ok = appendKeyJSON(key, field, values[i], i == len(fields)-1); !ok {
 			return nil, fmt.Errorf("the key field %.100s is not a valid %s", values[i], field)
 		}
