@@ -141,7 +141,7 @@ func (d *dedup) result(e *dedupEntry) (_ record.Result, found bool, err error) {
 // returned until its record is deleted.
 func (d *dedup) answers(at int64, keptFor string) bool { return at > d.expiredUntil() || keptFor != "" }
 
-// expiredUntil returns the time of the latest result that has expired.
+// expiredUntil returns the cutoff for expiry: results stored at or before this time have expired.
 func (d *dedup) expiredUntil() int64 { return d.shard.now() - d.retention() }
 
 func (d *dedup) retention() int64 { return d.shard.rt.cfg.Dedup.Retention.Milliseconds() }

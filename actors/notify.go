@@ -79,8 +79,8 @@ type ownershipEvents struct {
 	events map[uint32]ownershipEvent // for the shards in queue; guarded by mu
 }
 
-// ownershipEvent holds the changes of one shard that must be reported to the lease owner. An epoch
-// of 0 means that there is no event of that type.
+// ownershipEvent records that a shard has raised its epoch or was fenced, until the component that
+// manages the leases has been told. An epoch of 0 means that there is no event of that type.
 type ownershipEvent struct {
 	raised, fenced uint64
 	known          uint64 // the store's epoch, which fenced the shard

@@ -154,8 +154,8 @@ func (s *shard) endBatch() {
 		s.ownership.raiseForImport()
 	}
 	s.settlers.settle()
-	// Reading the next page of timers, shutting down and Settle can each continue only when no call
-	// remains. If any of the three is pending, the next batch must check again.
+	// The next page of timers, a shutdown, Settle and an import all wait for calls to finish. While
+	// any of them is waiting, endBatch must also run after the next batch.
 	s.needsFlush = s.timers.hasBacklog() || s.ownership.stopping() || s.settlers.any() || s.transitions.importWaits()
 	if s.ownership.stopping() && s.quiet() {
 		s.ownership.close()

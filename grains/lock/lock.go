@@ -163,8 +163,8 @@ func leaseTime(d *durationpb.Duration) (int64, error) {
 	return kind.Millis("ttl", d, 1, grains.MaxLease)
 }
 
-// setTTL sets a duration in a reply. If the caller has preallocated the duration, setTTL reuses
-// that value.
+// setTTL sets a TTL field of a reply to ms milliseconds. If the field already points to a
+// Duration, setTTL overwrites that Duration instead of allocating one.
 func setTTL(to **durationpb.Duration, ms int64) {
 	d := *to
 	if d == nil {
