@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -236,6 +237,9 @@ func startSmallNode(t *testing.T, key string, entries int) *shelfNode {
 // TestCompareCollectionMemory measures random reads and writes of a table that is several times
 // larger than the node's memory, and reports the peak of the node's resident memory.
 func TestCompareCollectionMemory(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the peak of resident memory is known only on Linux")
+	}
 	rounds, d := comparison(t)
 	entries := shrunk(t, 10_000_000)
 	node := startSmallNode(t, "large", entries)
@@ -257,7 +261,7 @@ func TestCompareCollectionMemory(t *testing.T) {
 	report(t, result, err)
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", node.process.PID()))
 	if err != nil {
-		t.Skipf("the peak of resident memory is known only on Linux: %v", err)
+		t.Fatalf("cannot read the peak of resident memory: %v", err)
 	}
 	peakKiB, err := figureAfter(status, "VmHWM:")
 	if err != nil {
