@@ -25,6 +25,9 @@ type view struct {
 	finger *page
 	// The field ahead is the number of entries that the next miss of a seek reads.
 	ahead int
+	// vacant lets seeks skip the entries that the overlay has deleted. It is nil until a seek has
+	// passed such an entry.
+	vacant *vacancies
 	// scratch holds encoded sequence numbers; see seqKey.
 	scratch [3][8]byte
 }
@@ -47,6 +50,7 @@ const overlayDegree = 16
 
 func (v *view) reset(base record.Head, r *run) {
 	v.base, v.head, v.run, v.cleared, v.changed, v.finger, v.ahead = base, base, r, false, false, nil, 0
+	v.vacant = nil
 	if v.overlay != nil {
 		v.overlay.Clear(true)
 	}
@@ -148,6 +152,7 @@ func (v *view) write(key []byte, c change) error {
 		v.head.Len--
 	case !o.exists:
 		v.head.Len++
+		v.vacant.occupy(key)
 	}
 	return nil
 }
@@ -220,6 +225,24 @@ func (v *view) Seek(from []byte, to kind.Direction) (key, record []byte, ok bool
 	if err := v.tx.usable(); err != nil {
 		return nil, nil, false, err
 	}
+	start, direction, skipped := v.vacant.skip(from, to)
+	work := v.tx.work
+	found, err := v.seek(start, direction)
+	if err != nil {
+		return nil, nil, false, err
+	}
+	if v.tx.work > work { // the seek has passed deleted entries
+		if v.vacant == nil {
+			v.vacant = new(vacancies)
+		}
+		v.vacant.note(from, to, found, skipped)
+	}
+	v.tx.work += len(found.value) / workBytes
+	return found.key, found.value, found.exists, nil
+}
+
+// seek returns the nearest entry that the view sees. It requires the grain's mutex.
+func (v *view) seek(from []byte, to kind.Direction) (_ entry, err error) {
 	for {
 		var stored entry
 		if to == kind.Below {
@@ -228,15 +251,12 @@ func (v *view) Seek(from []byte, to kind.Direction) (key, record []byte, ok bool
 			stored, err = v.storedAbove(from, to == kind.Above)
 		}
 		if err != nil {
-			return nil, nil, false, err
+			return entry{}, err
 		}
 		// The overlay is consulted last, because a snapshot's overlay grows during a miss.
-		found, hidden := v.nearest(from, to, stored)
-		if !hidden {
-			v.tx.work += len(found.value) / workBytes
-			return found.key, found.value, found.exists, nil
+		if found, hidden := v.nearest(from, to, stored); !hidden {
+			return found, nil
 		}
-		v.tx.work++
 		if from = stored.key; to == kind.AtOrAbove {
 			to = kind.Above
 		}
@@ -252,7 +272,8 @@ type entry struct {
 
 // nearest returns the overlay's first entry between the given key and the argument stored, which is
 // the nearest entry of the run. If the overlay has no such entry, nearest returns the run's entry,
-// and reports whether the overlay has deleted that entry.
+// and reports whether the overlay has deleted that entry. Each deleted entry that nearest passes
+// is one unit of work.
 func (v *view) nearest(from []byte, to kind.Direction, stored entry) (found entry, hidden bool) {
 	if v.overlay == nil || v.overlay.Len() == 0 {
 		return stored, false
@@ -263,6 +284,7 @@ func (v *view) nearest(from []byte, to kind.Direction, stored entry) (found entr
 			found = entry{o.change, key}
 			return false
 		}
+		v.tx.work++
 		hidden = stored.exists && bytes.Equal(key, stored.key)
 		return !hidden
 	}
