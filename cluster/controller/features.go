@@ -114,13 +114,22 @@ func (c *core) recordFeatures(ctx context.Context) {
 		ctl.events.post(func(c *core) {
 			f.writing, f.retryAt = false, c.now()+writeRetry
 			if err != nil {
-				ctl.cfg.Logger.WarnContext(ctx, "recording features failed", slog.String("features", string(next.Features)), slog.Any("err", err))
+				ctl.cfg.Logger.Log(ctx, writeLevel(err), "recording features failed", slog.String("features", string(next.Features)), slog.Any("err", err))
 				return
 			}
 			ctl.cfg.Logger.InfoContext(ctx, "recorded features, which all nodes must have from now on", slog.String("features", string(next.Features)))
 			c.learnFeatures(next.Features)
 		})
 	})
+}
+
+// writeLevel returns the log level for a failed compare-and-set. If another node's write came
+// first, nothing is wrong: the write is repeated if it is still needed.
+func writeLevel(err error) slog.Level {
+	if errors.Is(err, cluster.ErrIndexMoved) {
+		return slog.LevelDebug
+	}
+	return slog.LevelWarn
 }
 
 // putFeatures writes the cluster record. If the write adds features, putFeatures first checks the

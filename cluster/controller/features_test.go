@@ -3,6 +3,7 @@ package controller_test
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -225,6 +226,33 @@ func TestOlderNodeJoinsWhileFeatureIsRecorded(t *testing.T) {
 			w.Error(err)
 		}
 	})
+}
+
+// TestLostRaceForFeatureIsNoWarning lets several nodes record the same feature at the same time.
+func TestLostRaceForFeatureIsNoWarning(t *testing.T) {
+	t.Parallel()
+	var warnings strings.Builder // the handler's mutex guards the writes
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		proceed := make(chan struct{})
+		w.log = slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		w.authority = func(a cluster.Authority) cluster.Authority { return slowRecord{a, proceed} }
+		nodes := []*node{w.startWith("a", feeds), w.startWith("b", feeds), w.startWith("c", feeds)}
+		w.settle(10*time.Second, nodes...)
+		for _, n := range nodes {
+			if err := n.controller.UseFeature(feeds); !errors.Is(err, controller.ErrFeaturePending) {
+				w.Error(err)
+			}
+		}
+		w.run(100 * time.Millisecond)
+		close(proceed)
+		w.run(100 * time.Millisecond)
+		for _, n := range nodes {
+			w.use(n)
+		}
+	})
+	if strings.Contains(warnings.String(), "recording features") {
+		t.Errorf("the nodes warned about a lost race:\n%s", &warnings)
+	}
 }
 
 // TestMemberWithoutFeatureGetsNoShards covers nodes of older releases, which remain members

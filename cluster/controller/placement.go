@@ -413,17 +413,17 @@ func (c *core) writePlacement(ctx context.Context, next *placement.Record, value
 		wrote, err := ctl.cfg.Authority.PutPlacement(ctx, session, index, value)
 		cancel()
 		ctl.noteCall("place", err)
-		ctl.events.post(func(c *core) { c.placementDone(next, wrote, err) })
+		ctl.events.post(func(c *core) { c.placementDone(ctx, next, wrote, err) })
 	})
 }
 
-func (c *core) placementDone(next *placement.Record, wrote uint64, err error) {
+func (c *core) placementDone(ctx context.Context, next *placement.Record, wrote uint64, err error) {
 	p := &c.placement
 	p.writing = false
 	if err != nil {
 		// The next table shows whether this write, or another node's, was applied.
 		p.writeAt = c.now() + writeRetry
-		c.ctl.cfg.Logger.Warn("writing the placement failed", slog.Any("err", err))
+		c.ctl.cfg.Logger.Log(ctx, writeLevel(err), "writing the placement failed", slog.Any("err", err))
 		return
 	}
 	c.ctl.stats.placements.Inc()
