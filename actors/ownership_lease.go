@@ -168,6 +168,7 @@ func (o *ownership) runNoTurns() {
 	o.continueLiveRaise()
 	switch {
 	case o.phase == frozen:
+		s.waits.advanceFinished()
 		o.checkFrozen()
 	case o.remainingWork() == nil:
 		o.noteValidToEnd()

@@ -34,6 +34,10 @@ func (c *call) outcome(err error) error {
 		return c.unknown(e, "the handler refused with "+string(e.Refusal())+" without knowing whether its write to another grain was applied")
 	case c.task == taskMail && e.Reason == failure.HandlerFailed && traces.Hindrance != nil:
 		return failure.New(traces.Hindrance.Reason, "%s", e.Message) // a retryable reason keeps later messages from overtaking this message
+	case c.task == taskMail && e.Reason == failure.StoreUnavailable && traces.Hindrance == nil && c.finished && c.slow.overran():
+		// A single read times out much earlier, so the handler reads too much. With a retryable
+		// reason, the message would block the later messages of its sender forever.
+		return failure.New(failure.HandlerFailed, "the handler was still reading entries after %v; divide the work among several messages (%s)", kind.SlowLimit, e.Message)
 	case e.Reason == failure.Refused, c.task == taskMail: // a message is retried in any case
 		return e
 	case traces.Wrote || c.wroteOthers:

@@ -236,7 +236,7 @@ func (r *slowCall) sendBack() {
 // finishSlow admits the second turn of a call whose handler has ended. If the grain's state was
 // discarded while the handler ran, finishSlow returns false, and the call starts again from the
 // beginning. The same happens if the shard is frozen and its next commit is full, because a frozen
-// shard resumes no stalled calls.
+// shard stalls no calls.
 func (wt *waits) finishSlow(c *call) (handled bool) {
 	s := wt.shard
 	r := c.slow
@@ -251,6 +251,19 @@ func (wt *waits) finishSlow(c *call) (handled bool) {
 	}
 	return true
 }
+
+// advanceFinished lets the calls of handlers that have ended get their second turn in a frozen
+// shard. Such a call may be waiting for room in a commit, or for a load of its session. The drain
+// waits for the call, and cutSlow cannot interrupt it. The shard holds all other resumed calls.
+func (wt *waits) advanceFinished() {
+	if wt.anySlow() {
+		wt.shard.residents.startLoad()
+		wt.shard.gate.unstall()
+	}
+}
+
+// overran reports whether the deadline of a handler that has started has passed.
+func (r *slowCall) overran() bool { return time.Since(clockOrigin) >= r.until }
 
 // restartSlow discards the changes of a call's handler, so that the call can start again.
 func (wt *waits) restartSlow(c *call) {

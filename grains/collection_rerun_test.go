@@ -1,6 +1,7 @@
 package grains_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -141,29 +142,36 @@ func TestSnapshotsShareOneLimit(t *testing.T) {
 	})
 }
 
+// newLeasedKeeper returns a keeper whose shard has a lease at epoch 1, so that the shard can be
+// drained. It must be called in a synctest bubble.
+func newLeasedKeeper(t *testing.T) *keeper {
+	t.Helper()
+	k := &keeper{store: &shaky{Store: newStore()}, kept: []grains.Collection{loans}}
+	engines, err := grains.Engines([]*grains.Kind{k.kind()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	rt, err := actors.New(actors.Config{Store: k.store, Kinds: engines, Node: "n1", Leased: true, Clock: func() time.Duration { return 0 }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = k.store.Raise(t.Context(), []storage.Raise{{Epoch: 1}})
+	if err := errors.Join(err, rt.Start(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	k.rig = &rig{t, rt}
+	t.Cleanup(k.stop)
+	rt.Serve(actors.Lease{Epoch: 1, Until: time.Hour})
+	synctest.Wait()
+	return k
+}
+
 // TestDrainKeepsCommitsSmall lets handlers with large changes end while their shard is frozen and a
 // commit is in flight. A store would refuse a commit that contained all of those changes.
 func TestDrainKeepsCommitsSmall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		k := &keeper{store: &shaky{Store: newStore()}, kept: []grains.Collection{loans}}
-		engines, err := grains.Engines([]*grains.Kind{k.kind()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		rt, err := actors.New(actors.Config{Store: k.store, Kinds: engines, Node: "n1", Leased: true, Clock: func() time.Duration { return 0 }})
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, err = k.store.Raise(t.Context(), []storage.Raise{{Epoch: 1}})
-		if err := errors.Join(err, rt.Start(t.Context())); err != nil {
-			t.Fatal(err)
-		}
-		k.rig = &rig{t, rt}
-		defer k.stop()
-		rt.Serve(actors.Lease{Epoch: 1, Until: time.Hour})
-		synctest.Wait()
-
+		k := newLeasedKeeper(t)
 		var calls sync.WaitGroup
 		ended, committed, big := make(chan struct{}), make(chan struct{}), strings.Repeat("x", 1_000_000)
 		for i := range 6 {
@@ -193,10 +201,10 @@ func TestDrainKeepsCommitsSmall(t *testing.T) {
 		calls.Go(func() { k.change(func(t grains.AnyTurn) { loans.Append(t, "") }) })
 		synctest.Wait()
 		calls.Go(func() {
-			if err := rt.Drain(t.Context(), 0, 1); err != nil {
+			if err := k.rt.Drain(t.Context(), 0, 1); err != nil {
 				t.Error(err)
 			}
-			rt.Resume(0, 1)
+			k.rt.Resume(0, 1)
 		})
 		synctest.Wait()
 		close(ended)
@@ -204,4 +212,123 @@ func TestDrainKeepsCommitsSmall(t *testing.T) {
 		close(committed)
 		calls.Wait()
 	})
+}
+
+// wantDrained checks that a drain ends, and then lets the shard resume.
+func (k *keeper) wantDrained() {
+	k.t.Helper()
+	ctx, cancel := context.WithTimeout(k.t.Context(), 5*time.Second)
+	defer cancel()
+	if err := k.rt.Drain(ctx, 0, 1); err != nil {
+		k.t.Errorf("the drain failed: %v", err)
+	}
+	k.rt.Resume(0, 1)
+}
+
+// TestDrainAppliesStalledResult begins a drain while the result of a slow handler is waiting for
+// room in the next commit.
+func TestDrainAppliesStalledResult(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		k := newLeasedKeeper(t)
+		var calls sync.WaitGroup
+		start := func(f func()) { calls.Go(f); pass(10 * time.Millisecond) }
+		write := func(m grains.WriteMethod[int, string], key string, f func(t grains.AnyTurn)) {
+			start(func() {
+				if _, err := m.Call(t.Context(), k, key, k.task(func(_ *library, t grains.AnyTurn) (string, error) { f(t); return "", nil })); err != nil {
+					t.Errorf("the write to %s failed: %v", key, err)
+				}
+			})
+		}
+		ended, committed, big := make(chan struct{}), make(chan struct{}), strings.Repeat("x", 1_000_000)
+		write(doSlow, "main", func(t grains.AnyTurn) { <-ended; loans.Append(t, "") })
+		k.store.set(func() {
+			k.store.verdict = func(storage.Batch) (storage.Status, bool) { <-committed; return storage.Done, true }
+		})
+		for i := range 4 { // The first write is in flight, the next two fill a commit, and the last one stalls.
+			write(doWrite, title(i), func(t grains.AnyTurn) { loans.Append(t, big); loans.Append(t, big); loans.Append(t, big) })
+		}
+		start(func() { close(ended) })
+		start(k.wantDrained)
+		close(committed)
+		calls.Wait()
+		k.want("1", func(t grains.Reader) string { return fmt.Sprint(loans.Len(t)) })
+	})
+}
+
+// TestDrainLoadsSessionOfResult lets a slow handler end during a drain, after the session of its
+// call has left memory.
+func TestDrainLoadsSessionOfResult(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		k := newLeasedKeeper(t)
+		b, opened := &batched{rig: k.rig}, make(chan string, 1)
+		b.rt.OpenSession(0, func(id string, _ uint64, _ error) { opened <- id })
+		b.id = <-opened
+		var calls sync.WaitGroup
+		ended := make(chan struct{})
+		calls.Go(func() {
+			got, err := b.waiting(1, k.command("Slow", "main", func(t grains.AnyTurn) string { <-ended; return fmt.Sprint(loans.Append(t, "")) }))
+			if got != `"1"` || err != nil {
+				t.Errorf("the slow call returned %s, %v; want the sequence number 1", got, err)
+			}
+		})
+		pass(10 * time.Millisecond)
+		k.store.set(func() { k.store.verdict = func(storage.Batch) (storage.Status, bool) { return storage.Refused, false } })
+		if _, err := b.one(1, k.command("Write", "other", func(grains.AnyTurn) string { return "" })); err == nil {
+			t.Error("a write succeeded although its commit was refused")
+		}
+		k.store.set(func() { k.store.verdict = nil })
+		calls.Go(k.wantDrained)
+		synctest.Wait()
+		close(ended)
+		calls.Wait()
+	})
+}
+
+// TestMessageThatReadsTooLong checks that later messages overtake a message whose handler keeps
+// running out of time while it reads entries, but not a message whose reads fail.
+func TestMessageThatReadsTooLong(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		scan func() error
+		want string
+	}{
+		"many reads":   {func() error { time.Sleep(time.Second); return nil }, "later first"},
+		"broken store": {func() error { time.Sleep(10 * time.Second); return errBroken }, "first later"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				k := newKeeper(t, actors.Config{EntryCacheBytes: 1, Mail: actors.MailLimits{FirstRetry: 10 * time.Millisecond}})
+				k.stock(2000)
+				k.restart()
+				k.store.set(func() { k.store.scan = row.scan })
+				note := func(text string, lookups int) int {
+					return k.task(func(s *library, t grains.AnyTurn) (string, error) {
+						for i := range lookups {
+							books.Has(t, title(i*700%2000))
+						}
+						s.Note = strings.TrimSpace(s.Note + " " + text)
+						return "", nil
+					})
+				}
+				first, later := note("first", 100), note("later", 0)
+				if _, err := doWrite.Call(t.Context(), k, "sender", k.task(func(_ *library, t grains.AnyTurn) (string, error) {
+					doWrite.Send(t, "main", first)
+					doWrite.Send(t, "main", later)
+					return "", nil
+				})); err != nil {
+					t.Fatal(err)
+				}
+				pass(7 * time.Minute)
+				k.store.set(func() { k.store.scan = nil })
+				pass(2 * time.Minute)
+				got, err := doRead.Call(t.Context(), k, "main", k.task(func(s *library, _ grains.Reader) string { return s.Note }))
+				if got != row.want || err != nil {
+					t.Errorf("the messages were applied in the order %q, %v; want %q", got, err, row.want)
+				}
+			})
+		})
+	}
 }
