@@ -62,9 +62,10 @@ func (a *activation) post(event func()) {
 	box.submit(c)
 }
 
-// postAfter posts an event after a delay.
-func (a *activation) postAfter(delay time.Duration, event func()) {
-	time.AfterFunc(delay, func() { a.post(event) })
+// postAfter posts an event after a delay. The timer keeps the activation in memory, so a part that
+// uses a long delay must stop the timer when the activation ends.
+func (a *activation) postAfter(delay time.Duration, event func()) *time.Timer {
+	return time.AfterFunc(delay, func() { a.post(event) })
 }
 
 // readStore runs the function read on a goroutine of the loader, and posts the event that the

@@ -160,3 +160,6 @@ func (cs *collections) rollback() {
 	cs.sweep.restart()
 	cs.rollbackUploads()
 }
+
+// reset ends the uploads, whose timers would keep the activation in memory.
+func (cs *collections) reset() { cs.dropUploads() }

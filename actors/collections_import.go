@@ -23,7 +23,8 @@ type upload struct {
 	*entries.Import
 
 	id    string
-	parts uint32 // the number of parts that have arrived
+	parts uint32      // the number of parts that have arrived
+	idle  *time.Timer // see watchUpload
 }
 
 // uploadKey identifies a grain, which may be evicted between the parts of its upload.
@@ -100,7 +101,7 @@ func (cs *collections) beginUpload(g *grain, at uploadKey, id string) *upload {
 // watchUpload abandons an upload once its sender has stopped.
 func (cs *collections) watchUpload(at uploadKey, u *upload) {
 	parts := u.parts
-	cs.shard.activation.postAfter(uploadIdle, func() {
+	u.idle = cs.shard.activation.postAfter(uploadIdle, func() {
 		switch {
 		case cs.uploads[at] != u:
 		case u.parts == parts && cs.shard.ownership.is(serving):
@@ -115,6 +116,7 @@ func (cs *collections) watchUpload(at uploadKey, u *upload) {
 func (cs *collections) abandonUpload(at uploadKey) {
 	if u := cs.uploads[at]; u != nil {
 		delete(cs.uploads, at)
+		u.idle.Stop()
 		cs.shard.gate.charge(u.Abandon())
 		cs.shard.needsFlush = true
 	}
@@ -157,7 +159,15 @@ func (cs *collections) replace(g *grain, st *Step, in *kind.Import, apply func()
 // rollbackUploads ends all uploads, because a part may have been lost, and lets the sweep delete
 // the parts that were stored.
 func (cs *collections) rollbackUploads() {
-	if cs.uploads = nil; cs.entries.ForgetImports() {
+	if cs.dropUploads(); cs.entries.ForgetImports() {
 		cs.sweep.startOver()
 	}
+}
+
+// dropUploads forgets all uploads and stops their timers.
+func (cs *collections) dropUploads() {
+	for _, u := range cs.uploads {
+		u.idle.Stop()
+	}
+	cs.uploads = nil
 }

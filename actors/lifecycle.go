@@ -117,5 +117,6 @@ func (s *shard) endActivation(err error) {
 	s.outbox.reset() // before waits.reset, so that interrupting a slow handler does not start a message's turn
 	s.mail.reset()
 	s.waits.reset()
+	s.collections.reset()
 	s.residents.reset() // last, because the other parts find their calls through the grains
 }

@@ -3,9 +3,13 @@ package grains_test
 import (
 	"errors"
 	"fmt"
+	"runtime"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+	"unsafe"
+	"weak"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
@@ -112,6 +116,39 @@ func TestInterruptedImportLeavesNothingBehind(t *testing.T) {
 				}
 				k.wantSwept(20)
 				k.want("10 10 10", lengths)
+			})
+		})
+	}
+}
+
+// TestEndedUploadIsFreed checks that no timer keeps an upload, and with it the upload's activation,
+// in memory. The test observes the upload through the bytes of its ID.
+func TestEndedUploadIsFreed(t *testing.T) {
+	t.Parallel()
+	for name, status := range map[string]storage.Status{"replaced": storage.Done, "rolled back": storage.Refused, "activation ends": storage.Unclear} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				k := newKeeper(t, actors.Config{})
+				id := strings.Repeat("a", 64)
+				held := weak.Make(unsafe.StringData(id))
+				k.mustImportPart(id, 0, false)
+				if status == storage.Done {
+					k.mustImportPart("b", 0, false)
+				} else {
+					k.store.set(func() { k.store.verdict = func(storage.Batch) (storage.Status, bool) { return status, false } })
+					if err := k.importPart(strings.Clone(id), 1, false); err == nil {
+						t.Error("a part was acknowledged without its commit")
+					}
+					k.store.set(func() { k.store.verdict = nil })
+				}
+				pass(3 * time.Second)
+				for range 3 { // a sync.Pool keeps its items for two collections
+					runtime.GC()
+				}
+				if held.Value() != nil {
+					t.Error("the upload is still in memory")
+				}
 			})
 		})
 	}
