@@ -30,6 +30,9 @@ type partCursor struct {
 	Done int
 	// From is the lowest key of an entry or a result that remains, without the prefix.
 	From []byte
+	// LastAnswer is the highest key of a result, without the prefix, at the time when the export
+	// reached the results. It is nil until then.
+	LastAnswer []byte
 	// Seen is the number of entries of the current collection that have been exported.
 	Seen uint64
 	// Changed is set once the export has read anything that does not belong to the exported state.
@@ -111,10 +114,21 @@ func (p *exporter) checkTables(ctx context.Context, shard uint32, c *partCursor,
 }
 
 // readAnswers adds the kept results at the cursor to r, and advances the cursor. It reports whether
-// results remain.
+// results remain. The export stops at c.LastAnswer, because it might never catch up with a grain
+// whose idempotency keys ascend. Any result beyond that key is newer than the exported state.
 func (p *exporter) readAnswers(ctx context.Context, shard uint32, r *quernv1.KeyRecord, c *partCursor) (more bool, err error) {
 	prefix, room := record.AppendDedupPrefix(nil, p.name, c.Key), partBytes
-	return p.scanPart(ctx, shard, c, record.Range{From: prefix, To: record.PrefixEnd(prefix)}, prefix, &room, func(id, value []byte) error {
+	if c.LastAnswer == nil {
+		err := p.s.Records.ScanBackward(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, _ []byte) bool {
+			c.LastAnswer = bytes.Clone(key[len(prefix):])
+			return false
+		})
+		if err != nil || c.LastAnswer == nil {
+			return false, err
+		}
+	}
+	answers := record.Range{From: prefix, To: slices.Concat(prefix, c.LastAnswer, []byte{0})}
+	return p.scanPart(ctx, shard, c, answers, prefix, &room, func(id, value []byte) error {
 		return p.addAnswer(r, id, value)
 	})
 }
@@ -127,6 +141,9 @@ func (p *exporter) scanPart(
 ) (more bool, err error) {
 	if from := slices.Concat(prefix, c.From); bytes.Compare(from, keys.From) > 0 {
 		keys.From = from
+	}
+	if bytes.Compare(keys.From, keys.To) >= 0 {
+		return false, nil
 	}
 	var failed error
 	err = p.s.Records.Scan(ctx, shard, keys.From, keys.To, func(key, value []byte) bool {

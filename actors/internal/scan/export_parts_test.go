@@ -185,3 +185,33 @@ func TestExportOfManyResults(t *testing.T) {
 		t.Errorf("%d results were exported, want %d", len(seen), results)
 	}
 }
+
+// TestExportOfAscendingResultsEnds adds more results after each part than a part holds.
+func TestExportOfAscendingResultsEnds(t *testing.T) {
+	t.Parallel()
+	const step = 12_000
+	var records table
+	added, exported := 0, 0
+	add := func() {
+		for range step {
+			records.put(shardOfK, fmt.Appendf(record.AppendDedupPrefix(nil, "Box", "k"), "%0128d", added), nil)
+			added++
+		}
+	}
+	add()
+	q := &quernv1.TransferServiceExportRequest{Kind: "Box", Limit: 10, Parts: true}
+	for parts, more := 0, true; more; parts++ {
+		out, err := newScanner(&records).Export(t.Context(), q)
+		if err != nil || parts == 5 {
+			t.Fatalf("the export has not ended after %d parts: %v", parts, err)
+		}
+		r := out.GetKeys()[0]
+		more, q.After, exported = r.GetMore(), out.GetNext(), exported+len(r.GetAnswers())
+		if more && parts > 0 {
+			add()
+		}
+	}
+	if exported != step || added == step {
+		t.Errorf("%d of %d results were exported, want the first %d", exported, added, step)
+	}
+}
