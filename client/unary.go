@@ -119,14 +119,14 @@ func (c *Client) ListKeys(ctx context.Context, in *quernv1.KeyServiceListRequest
 // GetKeys reads the values of up to 10,000 keys of a kind in one call.
 func (c *Client) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	out := new(quernv1.KeyServiceGetResponse)
-	return out, c.ask(ctx, quernv1.KeyService_Get_FullMethodName, in, out)
+	return out, c.ask(ctx, quernv1.KeyService_Get_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()))
 }
 
 // ExportKeys returns a page of stored keys with all of their data. The command "quern export" uses
 // this method.
 func (c *Client) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	out := new(quernv1.TransferServiceExportResponse)
-	return out, c.ask(ctx, quernv1.TransferService_Export_FullMethodName, in, out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	return out, c.ask(ctx, quernv1.TransferService_Export_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()), grpc.MaxCallRecvMsgSize(math.MaxInt32))
 }
 
 // CompareKeys reports what an import of the same keys would do. The command "quern import" uses

@@ -4,6 +4,7 @@ import (
 	"google.golang.org/grpc/encoding"
 	grpcproto "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
 
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -25,6 +26,11 @@ func NewGRPCFrame(b []byte) *GRPCFrame {
 // uses generated code for pages of keys, which are large and are produced only by nodes.
 type GRPCCodec struct{ encoding.CodecV2 }
 
+// maxPooled is the largest size class of gRPC's buffer pool. All larger buffers share one list. If
+// the first buffer of that list is too small, the pool allocates a new buffer and later keeps both,
+// so a long series of large messages, such as an export, would fill the memory.
+const maxPooled = 1 << 20
+
 // NewGRPCCodec returns a GRPCCodec.
 func NewGRPCCodec() GRPCCodec { return GRPCCodec{encoding.GetCodecV2(grpcproto.Name)} }
 
@@ -38,6 +44,10 @@ func (c GRPCCodec) Marshal(v any) (mem.BufferSlice, error) {
 		_, err := page.MarshalToSizedBufferVT(*b)
 		return mem.BufferSlice{mem.NewBuffer(b, mem.DefaultBufferPool())}, err
 	}
+	if page, ok := v.(*quernv1.TransferServiceExportResponse); ok { // see maxPooled
+		b, err := proto.Marshal(page)
+		return mem.BufferSlice{mem.SliceBuffer(b)}, err
+	}
 	return c.CodecV2.Marshal(v)
 }
 
@@ -46,6 +56,9 @@ func (c GRPCCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if f, ok := v.(*GRPCFrame); ok {
 		f.Bytes = data.Materialize()
 		return nil
+	}
+	if data.Len() > maxPooled {
+		data = mem.BufferSlice{mem.SliceBuffer(data.Materialize())}
 	}
 	if page, ok := v.(*quernv1.KeyServiceListResponse); ok {
 		page.Reset()
