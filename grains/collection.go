@@ -2,6 +2,7 @@ package grains
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -59,6 +60,9 @@ type collection struct {
 type transcoder interface {
 	toJSON(e kind.Entry) (kind.Entry, bool)
 	fromJSON(e kind.Entry) (kind.Entry, error)
+	// plainType returns the value type, or nil if that type is a protobuf message or the version is
+	// not the current one. Version 0 means the current version.
+	plainType(version uint32) reflect.Type
 	// losses lists the fields of the value type that JSON omits.
 	losses() []string
 }

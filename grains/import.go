@@ -2,6 +2,7 @@ package grains
 
 import (
 	"bytes"
+	"cmp"
 	"reflect"
 
 	"google.golang.org/protobuf/proto"
@@ -44,8 +45,8 @@ func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err e
 	if !q.Replaces(absent, same) {
 		return false, nil
 	}
-	if q.Trial {
-		q.Unknown = h.unknownFieldOf(record)
+	if q.Trial && !q.Unknown.GetSuspect() {
+		q.Unknown = cmp.Or(h.unknownFieldOf(record), q.Unknown)
 	}
 	return true, s.replace(t, next)
 }

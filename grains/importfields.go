@@ -13,7 +13,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// An imported state may have JSON members for which the state's Go type has no field. Such members
+// An imported state or entry may have JSON members for which its Go type has no field. Such members
 // are normal if the program has removed a field, but a misspelled member would silently leave the
 // intended field zero.
 
@@ -21,28 +21,54 @@ import (
 // no field. If there are several such members, a member that looks like a typo is preferred. The
 // result is nil if there is no such member.
 func unknownField(t reflect.Type, state []byte) *quernv1.UnknownField {
-	var value any
-	d := json.NewDecoder(bytes.NewReader(state))
-	d.UseNumber()
-	if d.Decode(&value) != nil {
-		return nil // the error is reported when the state is decoded
+	s := fieldSearch{subject: "the state", fields: make(map[reflect.Type][]namedField)}
+	s.text(t, state)
+	return s.found
+}
+
+// UnknownEntryField implements kind.Keeper.
+func (m *machine[S]) UnknownEntryField(collections []*quernv1.KeyCollection) *quernv1.UnknownField {
+	s := fieldSearch{subject: "the value", fields: make(map[reflect.Type][]namedField)}
+	for _, imported := range collections {
+		c := m.collection(imported.GetName())
+		if c == nil {
+			continue
+		}
+		for _, e := range imported.GetEntries() {
+			t, before := c.values.plainType(e.GetVersion()), s.found
+			if t == nil || !bytes.ContainsRune(e.GetValue(), '{') {
+				continue
+			}
+			if s.text(t, e.GetValue()); s.found != before {
+				s.found.Message = fmt.Sprintf("entry %.100s of %s: %s", e.GetKey(), c.Name, s.found.GetMessage())
+			}
+		}
 	}
-	s := fieldSearch{fields: make(map[reflect.Type][]namedField)}
-	s.value(t, value)
 	return s.found
 }
 
 // fieldSearch walks a JSON value and its Go type together.
 type fieldSearch struct {
-	fields map[reflect.Type][]namedField
-	path   []string
-	found  *quernv1.UnknownField
+	subject string // the name of the value in messages
+	fields  map[reflect.Type][]namedField
+	path    []string
+	found   *quernv1.UnknownField
 }
 
 // namedField is a struct field with its JSON name.
 type namedField struct {
 	name string
 	typ  reflect.Type
+}
+
+// text searches a JSON text. Invalid JSON is skipped, because decoding reports that error.
+func (s *fieldSearch) text(t reflect.Type, text []byte) {
+	var value any
+	d := json.NewDecoder(bytes.NewReader(text))
+	d.UseNumber()
+	if d.Decode(&value) == nil {
+		s.value(t, value)
+	}
 }
 
 func (s *fieldSearch) value(t reflect.Type, value any) {
@@ -112,7 +138,7 @@ func (s *fieldSearch) report(name string, missing []namedField, allMissing bool)
 	}
 	if s.found == nil || hint != "" {
 		path := strings.Join(append(slices.Clip(s.path), name), ".")
-		s.found = &quernv1.UnknownField{Message: fmt.Sprintf("the state has no field %.100q%s", path, hint), Suspect: hint != ""}
+		s.found = &quernv1.UnknownField{Message: fmt.Sprintf("%s has no field %.100q%s", s.subject, path, hint), Suspect: hint != ""}
 	}
 }
 

@@ -175,6 +175,14 @@ func (f *valueForm[V]) read(e kind.Entry) (value V, err error) {
 	}
 }
 
+// plainType implements transcoder.
+func (f *valueForm[V]) plainType(version uint32) reflect.Type {
+	if f.typ.empty != nil || version != 0 && version != f.version {
+		return nil
+	}
+	return reflect.TypeFor[V]()
+}
+
 // losses implements transcoder.
 func (f *valueForm[V]) losses() []string { return f.coder.plan.Losses() }
 

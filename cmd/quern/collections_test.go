@@ -7,10 +7,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/schollz/progressbar/v3"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 type (
@@ -36,6 +38,7 @@ type (
 var (
 	roomLines = grains.NewFeed[string]("Room", "lines")
 	roomSeats = grains.NewTable[seat, int]("Room", "seats")
+	roomGuest = grains.NewFeed[seat]("Room", "guests")
 	roomPost  = grains.Write[posting, uint64]("Room", "Post")
 	roomSum   = grains.Read[struct{}, roomSummary]("Room", "Sum")
 
@@ -75,7 +78,7 @@ func sumRoom(r *room, v *grains.View, _ struct{}) (roomSummary, error) {
 func openRooms(t *testing.T, config quern.Config) *quern.Node {
 	t.Helper()
 	config.Shards, config.Kinds = 4, []*grains.Kind{
-		grains.New("Room", grains.OnWrite(roomPost, postToRoom), grains.OnRead(roomSum, sumRoom)).Keeps(roomLines, roomSeats),
+		grains.New("Room", grains.OnWrite(roomPost, postToRoom), grains.OnRead(roomSum, sumRoom)).Keeps(roomLines, roomSeats, roomGuest),
 		grains.New("Tags", grains.OnWrite(tagPut, func(_ *wrapperspb.BoolValue, t *grains.Turn, in *wrapperspb.StringValue) (*wrapperspb.Int64Value, error) {
 			tagValues.Put(t, in.GetValue(), wrapperspb.Int64(7))
 			return wrapperspb.Int64(int64(tagValues.Len(t))), nil
@@ -208,6 +211,64 @@ func TestImportOfQuestionableCollections(t *testing.T) {
 	wantRoom(t, n, "whole", roomSummary{Topic: "new", Last: 4})
 }
 
+func TestImportOfUnknownFieldsInEntries(t *testing.T) {
+	t.Parallel()
+	n := openRooms(t, quern.Config{Store: quern.StoreMemory})
+	const end = `{"quern_export":"end"}`
+	const good, removed, typo = `{"Row":1,"Name":"a"}`, `{"Row":1,"Name":"a","Colour":"red"}`, `{"Row":1,"Nmae":"a"}`
+	line := func(members string, first int, values ...string) string {
+		for i := range values {
+			values[i] = fmt.Sprintf(`{"key":%d,"value":%s}`, first+i, values[i])
+		}
+		return `{"kind":"Room","key":"k",` + members + `"collections":[{"name":"guests","last":2,"entries":[` + strings.Join(values, ",") + "]}]}\n"
+	}
+	parts := func(first, second string) string {
+		return line(`"more":true,`, 1, first) + line(`"part":1,`, 2, second)
+	}
+	for lines, number := range map[string]string{
+		line("", 1, removed, typo):                                   "2",
+		line(`"state":{"Topic":"a","Old":1},`, 1, good, typo):        "2",
+		line("", 1, good, `{"Nmae":"`+strings.Repeat("x", 6e5)+`"}`): "2",
+		parts(removed, typo):                                         "3",
+	} {
+		wantOutput(t, importLines(t, 1, n, lines+end),
+			`nothing was written: line `+number+`: Room "k": entry 2 of guests: the value has no field "Nmae"; did you mean "Name"?`)
+	}
+	wantOutput(t, importLines(t, 0, n, parts(removed, removed)+end), `line 2: Room "k": entry 1 of guests: the value has no field "Colour"`+"\n")
+	wantOutput(t, importLines(t, 0, n, parts(good, typo)+end, "--overwrite", "--allow-unknown-fields"), "1 replaced")
+	wantOutput(t, importLines(t, 0, n, parts(good, typo)+end), "1 unchanged")
+}
+
+func TestImportShowsProgressWithinAKey(t *testing.T) {
+	t.Parallel()
+	in, err := os.Open(writeFile(t, "file", exportOf(`{"kind":"Room","key":"k","more":true}`, `{"kind":"Room","key":"k","part":1}`)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer in.Close()
+	var shown strings.Builder
+	i := &importer{importCommand: new(importCommand), in: in, shown: &progress{bar: progressbar.NewOptions(steps, progressbar.OptionSetWriter(&shown))}}
+	err = i.each(t.Context(), "compared", skipPiece, func(string, int, *quernv1.KeyRecord) error {
+		wantOutput(t, shown.String(), " B ")
+		return nil
+	})
+	if err != nil || i.read != 1 {
+		t.Errorf("read %d keys, %v; want 1 key", i.read, err)
+	}
+}
+
+func TestShowOmitsTheFeedsOfADeletedGrain(t *testing.T) {
+	t.Parallel()
+	n := openRooms(t, quern.Config{Store: quern.StoreMemory})
+	post(t, n, "k", posting{Topic: "tea", N: 3})
+	post(t, n, "k", posting{Deletes: true})
+	if got := command(t, 0, n, "grain", "show", "Room", "k"); strings.Contains(got, "lines") {
+		t.Errorf("the deleted grain is shown as %q", got)
+	}
+	post(t, n, "k", posting{Topic: "coffee"})
+	wantOutput(t, command(t, 0, n, "grain", "show", "Room", "k"), "feed, last number 3")
+}
+
 func TestShowCollections(t *testing.T) {
 	t.Parallel()
 	n := openRooms(t, quern.Config{Store: quern.StoreMemory})
@@ -227,7 +288,7 @@ func TestShowCollections(t *testing.T) {
 		}
 	}
 	wantOutput(t, command(t, 0, n, "grain", "show", "Room", "k", "--json"), `"collections":[{"name":"lines","len":2,"last":3},`)
-	wantOutput(t, command(t, 1, n, "grain", "show", "Room", "k", "line"), `no collection "line"; it keeps ["lines" "seats"]`)
+	wantOutput(t, command(t, 1, n, "grain", "show", "Room", "k", "line"), `no collection "line"; it keeps ["lines" "seats" "guests"]`)
 	wantOutput(t, command(t, 1, n, "grain", "show", "Room", "k", "lines", "--after", `"a"`), "not a valid uint")
 	wantOutput(t, command(t, 2, n, "grain", "show", "Room", "k", "--reverse"), "need the name of a collection")
 

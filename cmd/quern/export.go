@@ -124,7 +124,11 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 			if page.GetKind() != of {
 				of, total = page.GetKind(), total+int64(page.GetCount())
 			}
-			shown.amount("exported", int64(file.keys), total, "keys")
+			if file.part > 0 { // the number of keys stands still during a large key
+				shown.amount("exported", file.bytes, 0, "B")
+			} else {
+				shown.amount("exported", int64(file.keys), total, "keys")
+			}
 		}
 	}
 	_, _ = out.Write(keyfile.AppendEnd(nil, file.head, file.keys)) // Flush reports the error
@@ -144,6 +148,7 @@ type exportLines struct {
 	head  keyfile.Header
 	lines []byte // reused for each page
 	keys  int
+	bytes int64
 	part  uint32 // the number of the next line within its key
 	// The field changed counts the keys that were written while they were read.
 	changed      int
@@ -175,6 +180,7 @@ func (f *exportLines) add(out io.Writer, page *quernv1.TransferServiceExportResp
 			f.firstChanged = cmp.Or(f.firstChanged, page.GetKind()+" "+strconv.Quote(one.GetKey()))
 		}
 	}
+	f.bytes += int64(len(f.lines))
 	_, err = out.Write(f.lines)
 	return err
 }

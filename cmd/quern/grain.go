@@ -84,8 +84,8 @@ type grainShowCommand struct {
 	Key  string `arg:"" type:"name" help:"The grain's key."`
 
 	Collection string `arg:"" optional:"" type:"name" help:"A table or a feed whose entries to print."`
-	After      string `placeholder:"KEY" help:"Start after the entry with this key, given as JSON."`
-	Limit      int    `placeholder:"N" help:"Print at most N entries (default: all)."`
+	After      string `placeholder:"KEY" help:"Start after the entry with this key, given as JSON. A struct key is an array of its fields."`
+	Limit      int    `placeholder:"N" help:"Print at most N entries, or all entries if N is 0 (default: all)."`
 	Reverse    bool   `help:"Print the entries in descending order."`
 }
 

@@ -104,7 +104,10 @@ func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, p
 		i.unchecked.add(b, 0, "an entry is too large for this node to validate before it is written")
 		return false, nil
 	}
-	return slices.Contains(a.GetOutcomes(), quernv1.KeyOutcome_KEY_OUTCOME_SAME), err
+	if err != nil {
+		return false, err
+	}
+	return slices.Contains(a.GetOutcomes(), quernv1.KeyOutcome_KEY_OUTCOME_SAME), i.checkUnknown(b, a)
 }
 
 // comparedOf returns the parts of a record that the node needs for its checks. Those parts are the
@@ -195,13 +198,18 @@ func (i *importer) compareBatch(ctx context.Context, b *importBatch) error {
 			i.present = append(append(i.present, make([]bool, b.numbers[at]-len(i.present))...), true)
 		}
 	}
+	i.note(&i.found, b, a.GetOutcomes())
+	return i.checkUnknown(b, a)
+}
+
+// checkUnknown rejects an unknown field that looks misspelled, and notes a warning for the others.
+func (i *importer) checkUnknown(b *importBatch, a *quernv1.TransferServiceCompareResponse) error {
 	for _, f := range a.GetUnknownFields() {
 		if f.GetSuspect() && !i.Unknown {
 			return b.lineError(f.GetIndex(), failure.InvalidField, f.GetMessage()+" (use --allow-unknown-fields to accept it)")
 		}
 		i.unknown.add(b, f.GetIndex(), f.GetMessage())
 	}
-	i.note(&i.found, b, a.GetOutcomes())
 	return nil
 }
 
@@ -238,9 +246,15 @@ func (i *importer) compareInParts(ctx context.Context, q *quernv1.TransferServic
 type warning struct {
 	first string
 	keys  int
+	last  kindAndKey // a key in several pieces counts once
 }
 
 func (w *warning) add(b *importBatch, index uint32, message string) {
+	name := kindAndKey{b.kind, b.keys[index].GetKey()}
+	if name == w.last {
+		return
+	}
+	w.last = name
 	if w.keys++; w.keys == 1 {
 		w.first = fmt.Sprintf("line %d: %s %q: %s", b.lines[index], b.kind, b.keys[index].GetKey(), message)
 	}

@@ -87,8 +87,8 @@ type importer struct {
 	order          keyOrder
 	found, written imported
 	differ         []string // examples of keys that exist with different contents
-	// The field unknown is the warning about states that have a member that their kind lacks. The
-	// field unchecked is the warning about states that the node could not compare.
+	// The field unknown is the warning about states and entries that have a member that their kind
+	// lacks. The field unchecked is the warning about those that the node could not compare.
 	unknown, unchecked warning
 	// number is the position in the file of the key that is being read, starting at 1. lastWhole is
 	// the number of the last key whose lines the first pass found complete.
@@ -97,6 +97,9 @@ type importer struct {
 	// already has. A turn cannot compare collections, so the second pass relies on the comparison
 	// in the first pass.
 	present []bool
+	// hasLarge is set once a key has had collections or several lines. One such key may take most
+	// of the time, so progress is then shown in bytes instead of keys.
+	hasLarge bool
 }
 
 const (
@@ -189,9 +192,9 @@ func (i *importer) each(ctx context.Context, what string, piece, take visit) err
 		case err != nil:
 			return err
 		}
-		if file.Keys%batchKeys == 0 || record.GetMore() {
-			at, _ := i.in.Seek(0, io.SeekCurrent)
-			i.shown.amount(what, int64(file.Keys), int64(float64(file.Keys)*float64(info.Size())/float64(max(at, 1))), "keys")
+		large := keyfile.NeedsVersion2(record)
+		if i.hasLarge = i.hasLarge || large; large || file.Keys%batchKeys == 0 {
+			i.showProgress(what, file.Keys, info.Size())
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
@@ -201,13 +204,23 @@ func (i *importer) each(ctx context.Context, what string, piece, take visit) err
 			continue
 		}
 		room, i.head, i.number = room[1:], file.Header, file.Keys
-		if keyfile.NeedsVersion2(record) { // such records are large, and would keep each other in memory
+		if large { // such records are large, and would keep each other in memory
 			room, together = nil, 1
 		}
 		if err := lines.add(kind, line, record); err != nil {
 			return err
 		}
 	}
+}
+
+// showProgress shows how much of the file has been read. The argument size is the file's size.
+func (i *importer) showProgress(what string, keys int, size int64) {
+	at, _ := i.in.Seek(0, io.SeekCurrent)
+	if i.hasLarge {
+		i.shown.amount(what, at, size, "B")
+		return
+	}
+	i.shown.amount(what, int64(keys), int64(float64(keys)*float64(size)/float64(max(at, 1))), "keys")
 }
 
 // startAsync waits for the previous background call to finish. If that call succeeded, startAsync

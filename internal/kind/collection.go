@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"math"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // The limits of tables and feeds, in bytes.
@@ -37,6 +39,10 @@ type Keeper interface {
 	// the kind can decode the entry. The check runs the user's code. Version 0 means the current
 	// version. An entry whose type is not 0 is only checked. Any error is a *failure.Error.
 	EntryFromJSON(collection string, e Entry) (Entry, error)
+	// UnknownEntryField describes a member of an imported JSON value for which the collection's
+	// value type has no field, and prefers a member that looks like a typo. The result is nil if
+	// there is no such member.
+	UnknownEntryField(collections []*quernv1.KeyCollection) *quernv1.UnknownField
 }
 
 // Entry is the stored value of one entry of a collection. Its record consists of the version, the

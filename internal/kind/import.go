@@ -24,7 +24,8 @@ type Import struct {
 	Entries [][]ImportedEntry
 
 	Outcome quernv1.KeyOutcome
-	// Unknown describes a member of a JSON state for which the kind has no field, or is nil.
+	// Unknown describes a member of a JSON state or entry for which the kind has no field, or is
+	// nil. The runtime sets the field for the entries, before it calls Apply.
 	Unknown *quernv1.UnknownField
 }
 

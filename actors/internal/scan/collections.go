@@ -63,22 +63,39 @@ func (s *Scanner) Describe(ctx context.Context, k Kind, keys []*quernv1.ListedKe
 		shard := keyspace.Shard(one.GetKey(), uint32(s.Shards))
 		byShard[shard] = append(byShard[shard], one)
 	}
-	return s.eachShard(func(shard uint32) error {
-		if len(byShard[shard]) == 0 {
-			return nil
+	return s.eachShard(func(shard uint32) error { return s.describeShard(ctx, shard, k.Name(), byShard[shard]) })
+}
+
+// describeShard is like Describe for the keys of one shard.
+func (s *Scanner) describeShard(ctx context.Context, shard uint32, name string, keys []*quernv1.ListedKey) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	records := make([][]byte, len(keys))
+	for i, one := range keys {
+		records[i] = record.AppendHeadsKey(nil, name, one.GetKey())
+	}
+	// A deleted grain keeps the sequence numbers of its feeds, so a grain without entries is
+	// described only if it has a state.
+	var states [][]byte
+	var empty []int
+	heads := make([][]record.Head, len(keys))
+	describe := func(i int) {
+		for _, h := range heads[i] {
+			keys[i].Collections = append(keys[i].Collections, &quernv1.ListedCollection{Name: h.Name, KeyType: string(h.KeyType), Len: h.Len, Last: h.Last})
 		}
-		records := make([][]byte, len(byShard[shard]))
-		for i, one := range byShard[shard] {
-			records[i] = record.AppendHeadsKey(nil, k.Name(), one.GetKey())
+	}
+	err := s.Records.Read(ctx, shard, records, func(i int, value []byte) {
+		if heads[i], _ = record.DecodeHeads(value); record.HasEntries(heads[i]) {
+			describe(i)
+		} else {
+			empty, states = append(empty, i), append(states, record.AppendStateKey(nil, name, keys[i].GetKey()))
 		}
-		return s.Records.Read(ctx, shard, records, func(i int, value []byte) {
-			heads, _ := record.DecodeHeads(value)
-			for _, h := range heads {
-				one := byShard[shard][i]
-				one.Collections = append(one.Collections, &quernv1.ListedCollection{Name: h.Name, KeyType: string(h.KeyType), Len: h.Len, Last: h.Last})
-			}
-		})
 	})
+	if err != nil || states == nil {
+		return err
+	}
+	return s.Records.Read(ctx, shard, states, func(n int, _ []byte) { describe(empty[n]) })
 }
 
 // entryPageBytes limits the size of a page of entries. A page may exceed the limit by one entry.
@@ -104,6 +121,9 @@ func (s *Scanner) Entries(ctx context.Context, k Kind, key string, q *quernv1.En
 		} else {
 			keys.From = slices.MaxFunc([][]byte{keys.From, append(after, 0)}, bytes.Compare)
 		}
+	}
+	if bytes.Compare(keys.From, keys.To) >= 0 {
+		return new(quernv1.EntryPage), nil
 	}
 	scan := s.Records.Scan
 	if q.GetBackward() {
