@@ -97,6 +97,10 @@ func tiny(id uint64) *quernv1.GrainServiceStreamRequest {
 }
 
 func TestMain(m *testing.M) {
+	if os.Getenv(archiveEnv) != "" {
+		serveArchives()
+		return
+	}
 	if kind := os.Getenv(neighbourEnv); kind != "" {
 		fmt.Fprintln(os.Stderr, kind, neighbours[kind](os.Getenv(neighbourAddrEnv)))
 		os.Exit(1)
