@@ -14,6 +14,9 @@ import (
 // briefRetention makes the results of idempotency keys expire many times during a round.
 const briefRetention = 6 * time.Second
 
+// retriedAfter is the duration from which a client or a node may have retried a call.
+const retriedAfter = 100 * time.Millisecond
+
 // tills is the workload for idempotency keys on busy counters. It sends batches of increments, some
 // with new keys and some with keys of any age. The reply to an increment identifies the turn that
 // ran it. The workload checks that a repeat gets the first reply during the retention period and a
@@ -42,7 +45,7 @@ type tillKey struct {
 	value int64 // the last reply, or 0 if there was none
 	// The increment that returned value ran between these two times.
 	from, to time.Time
-	// doubt is the start of the first later attempt whose outcome is unknown, or zero.
+	// doubt is the start of the first attempt that may have run another increment, or zero.
 	doubt time.Time
 }
 
@@ -115,6 +118,12 @@ func (r *tills) note(c *till, one *tillKey, began time.Time, value int64, err er
 		}
 		c.replies[value] = one.id
 		*one = tillKey{id: one.id, value: value, from: cmp.Or(one.doubt, began), to: now}
+	}
+	// A slow call may have been sent twice. The copy whose reply was not used runs as a new increment
+	// if it reaches the shard after the result has expired.
+	if err == nil && retention == briefRetention && now.Sub(began) >= retriedAfter {
+		c.unsettled++
+		one.doubt = cmp.Or(one.doubt, began)
 	}
 }
 
