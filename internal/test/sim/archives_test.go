@@ -22,9 +22,10 @@ import (
 // resurrected or out of order therefore contradicts the state. The clients, in turn, check the
 // state against the sequence numbers that they were given.
 type archives struct {
-	world *world
-	keys  []string // new in each round, because a restore lets sequence numbers repeat
-	round int
+	world   *world
+	quitter *quitter
+	keys    []string // new in each round, because a restore lets sequence numbers repeat
+	round   int
 
 	mu    sync.Mutex // guards calls
 	calls map[string][]filingCall
@@ -45,6 +46,8 @@ const (
 	deletedArchives = 2
 	// An archive has up to folderKeys folders, which is more than a scan reads at once.
 	folderKeys = 200
+	// An ordinary handler that makes this many lookups has to run again off its shard.
+	manyLookups = 1200
 )
 
 // archive is the state of the kind Archive.
@@ -73,6 +76,8 @@ type filing struct {
 	Ends  ending
 	// Deletes makes the write delete the archive at its end.
 	Deletes bool
+	// Lingers is how long the handler waits off the shard after its edits.
+	Lingers time.Duration
 }
 
 // edit is an operation on the folders from Key up to Key+N, or on N lines.
@@ -156,6 +161,9 @@ func (a *archive) file(t grains.AnyTurn, f filing, pause func()) (first uint64, 
 			a.Wrong = fmt.Sprintf("in filing %+v: %s", f, wrong)
 		}
 	}
+	if f.Lingers > 0 {
+		linger(t, f.Lingers)
+	}
 	if f.Deletes && a.Wrong == "" {
 		t.Delete()
 	}
@@ -167,6 +175,15 @@ func (a *archive) file(t grains.AnyTurn, f filing, pause func()) (first uint64, 
 	default:
 		return first, nil
 	}
+}
+
+// linger makes a handler leave its shard and wait. It stands in for a miss on a slow disk, because
+// reads of the simulated disks take no time.
+func linger(t grains.AnyTurn, d time.Duration) {
+	for range manyLookups {
+		folders.Has(t, 0)
+	}
+	pass(d)
 }
 
 // edit applies an edit to a collection and to its copy. It returns any contradiction that it finds.
@@ -293,6 +310,10 @@ func (l *archives) step(k *worker) {
 	for range k.IntN(4) {
 		f.Edits = append(f.Edits, drawEdit(k.dice))
 	}
+	if k.oneIn(12) {
+		l.abandon(k, oneOf(k.dice, file, fileSlowly), key, f)
+		return
+	}
 	switch k.IntN(8) {
 	case 0, 1:
 		k.attempt(func(ctx context.Context) error {
@@ -306,24 +327,46 @@ func (l *archives) step(k *worker) {
 			return err
 		})
 	default:
-		l.file(k, key, f)
+		l.file(k, oneOf(k.dice, file, file, fileSlowly), key, f, true)
+	}
+}
+
+// abandon gives up on a filing whose handler is off the shard, and immediately makes further
+// filings through the same client. None of them must get the result of the abandoned filing.
+func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing) {
+	hangsUp := !k.oneIn(3)
+	if hangsUp {
+		k.client = l.quitter.client
+	}
+	f.Lingers = oneOf(k.dice, 100*time.Millisecond, 600*time.Millisecond)
+	k.abandonNext(f.Lingers / 2)
+	// A call with an idempotency key has no number.
+	if l.file(k, method, key, f, !hangsUp); hangsUp {
+		l.quitter.hangUp()
+	}
+	// A session keeps its results in a ring, whose first slot is used again after eight calls.
+	for n := oneOf(k.dice, 1, 9, 9); n > 0 && !k.load.stopping.Load(); n-- {
+		l.file(k, method, key, filing{ID: k.newID(), Lines: 1}, false)
 	}
 }
 
 // file calls a filing handler, and records the outcome.
-func (l *archives) file(k *worker, key string, f filing) {
-	method, c := oneOf(k.dice, file, file, fileSlowly), filingCall{id: f.ID}
+func (l *archives) file(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing, mayHaveKey bool) {
+	c := filingCall{id: f.ID}
 	call := func(ctx context.Context, id string) (err error) {
 		c.seq, err = once(method, id).Call(ctx, k.client, key, f)
 		return err
 	}
 	if k.oneIn(8) { // retries would fail forever
-		f.Ends = endsInError
-		c.result = k.attempt(func(ctx context.Context) error { return call(ctx, "") })
-	} else {
-		c.result = k.write(call)
+		f.Ends, mayHaveKey = endsInError, false
 	}
-	if c.err == nil && f.Ends != endsWell || errors.Is(c.err, failure.HandlerFailed) && f.Ends != endsInError {
+	if mayHaveKey {
+		c.result = k.write(call)
+	} else {
+		c.result = k.attempt(func(ctx context.Context) error { return call(ctx, "") })
+	}
+	if c.err == nil && f.Ends != endsWell || errors.Is(c.err, failure.HandlerFailed) && f.Ends != endsInError ||
+		errors.Is(c.err, failure.Refused) && f.Ends != endsRefused {
 		l.world.violate("%s: the filing %+v returned %v", key, f, c.err)
 	}
 	if f.Ends != endsWell {

@@ -105,6 +105,9 @@ func (c *clerks) step(k *worker) {
 		return
 	}
 	key := oneOf(k.dice, "", fmt.Sprint("op-", e.ID))
+	if k.oneIn(4) {
+		k.abandonNext(50 * time.Millisecond)
+	}
 	r := k.attempt(func(ctx context.Context) error {
 		_, err := once(runErrand, key).Call(ctx, k.client, e.At, e)
 		return err

@@ -15,8 +15,10 @@
 // While the schedule runs, clients use counters, map entries, transactions, locks, watches and
 // reminders. The clients also call handlers that change a grain's state, tables and feeds and then
 // refuse the call, and make accounts pay each other with messages. The clients repeat writes with
-// idempotency keys, whose results expire within seconds in some plans. In a third of the plans, the
-// clients stop before the faults do, because traffic can hide a bug by repairing the bug's effects.
+// idempotency keys, whose results expire within seconds in some plans. The clients also abandon
+// calls whose handlers are running off the shard, and go on with other calls. In a third of the
+// plans, the clients stop before the faults do, because traffic can hide a bug by repairing the
+// bug's effects.
 //
 // After the last fault, everything must make progress again within a time limit. The run then
 // checks the guarantees against the histories, the accounts and the replicas. If the plan included

@@ -49,28 +49,33 @@ func newLoad(w *world) *load {
 	l := &load{world: w, ledger: newLedger(w)}
 	d := newDice(w.seed, 1)
 	for i, ip := range clientIPs {
-		var addrs []string
-		for _, at := range d.Perm(maxNodes) {
-			addrs = append(addrs, w.machines[at].addr())
-		}
 		o := clientOptions[i]
 		o.Dial = w.network.Host(ip).Dial
-		ctx, cancel := context.WithTimeout(context.Background(), progressBound)
-		c, err := client.DialWith(ctx, strings.Join(addrs, ","), o)
-		cancel()
-		if err != nil {
-			w.violate("a client does not connect: %v", err)
-		}
-		l.clients = append(l.clients, c)
+		l.clients = append(l.clients, w.connect(d, o))
 	}
 	l.workloads = []workload{
 		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w},
-		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w}, &tills{world: w},
+		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: newQuitter(w, d)}, &tills{world: w},
 	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than that
 		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
 	}
 	return l
+}
+
+// connect returns a new client, which tries the nodes in a random order.
+func (w *world) connect(d dice, o client.Options) *client.Client {
+	var addrs []string
+	for _, at := range d.Perm(maxNodes) {
+		addrs = append(addrs, w.machines[at].addr())
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), progressBound)
+	defer cancel()
+	c, err := client.DialWith(ctx, strings.Join(addrs, ","), o)
+	if err != nil {
+		w.violate("a client does not connect: %v", err)
+	}
+	return c
 }
 
 func (l *load) start() {
@@ -146,6 +151,8 @@ type worker struct {
 
 	load   *load
 	client *client.Client
+	// patience, if not zero, is the time after which the worker abandons its next call.
+	patience time.Duration
 }
 
 // result is a call's outcome as the worker observed it, with the logical times at which the call
@@ -166,10 +173,30 @@ const (
 
 func (k *worker) newID() int { return int(k.load.lastID.Add(1)) }
 
+// abandonNext makes the worker give up on its next call within the given time.
+func (k *worker) abandonNext(within time.Duration) { k.patience = time.Millisecond + k.upTo(within) }
+
+// callContext returns the context for the worker's next call. A call is abandoned either by a
+// deadline, which the node knows in advance, or by a cancellation.
+func (k *worker) callContext() (context.Context, context.CancelFunc) {
+	patience := k.patience
+	k.patience = 0
+	switch {
+	case patience == 0:
+		return context.WithTimeout(context.Background(), oneOf(k.dice, 300*time.Millisecond, 2*time.Second, 8*time.Second, 8*time.Second))
+	case k.oneIn(2):
+		return context.WithTimeout(context.Background(), patience)
+	default:
+		ctx, cancel := context.WithCancel(context.Background())
+		time.AfterFunc(patience, cancel)
+		return ctx, cancel
+	}
+}
+
 // attempt makes one call, with a timeout that is sometimes too short.
 func (k *worker) attempt(call func(context.Context) error) result {
 	w := k.load.world
-	ctx, cancel := context.WithTimeout(context.Background(), oneOf(k.dice, 300*time.Millisecond, 2*time.Second, 8*time.Second, 8*time.Second))
+	ctx, cancel := k.callContext()
 	defer cancel()
 	w.operations.Add(1)
 	r := result{called: w.steps.Add(1)}

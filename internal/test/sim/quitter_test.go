@@ -1,0 +1,45 @@
+package sim_test
+
+import (
+	"context"
+	"net"
+	"sync"
+
+	"github.com/quern-io/quern/client"
+)
+
+// quitter is a client whose connections a workload can break. A client settles the number of an
+// abandoned call only when the reply arrives or the connection breaks, so a broken connection lets
+// the client settle a number whose handler is still running. The other clients keep their
+// connections, because reconnecting could hide a bug that leaves a connection stuck.
+type quitter struct {
+	client *client.Client
+
+	mu    sync.Mutex // guards conns
+	conns []net.Conn
+}
+
+func newQuitter(w *world, d dice) *quitter {
+	q, host := new(quitter), w.network.Host(clientIPs[0])
+	q.client = w.connect(d, client.Options{OneNode: d.oneIn(3), Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+		conn, err := host.Dial(ctx, addr)
+		if err == nil {
+			q.mu.Lock()
+			defer q.mu.Unlock()
+			q.conns = append(q.conns, conn)
+		}
+		return conn, err
+	}})
+	return q
+}
+
+// hangUp closes all connections of the client, which then reconnects.
+func (q *quitter) hangUp() {
+	q.mu.Lock()
+	conns := q.conns
+	q.conns = nil
+	q.mu.Unlock()
+	for _, conn := range conns {
+		conn.Close()
+	}
+}
