@@ -79,7 +79,12 @@ func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) er
 
 // begin gives the turn that is starting access to the grain's collections. If the turn adopts the
 // result of a handler that ran off the shard, the turn continues with the changes of that handler.
+// Only the kinds of a program can have collections, so the turns of other kinds do not call begin.
 func (cs *collections) begin(g *grain, c *call) {
+	if !g.is(keeps) {
+		cs.shard.turnArg.Entries = nil
+		return
+	}
 	if c.finished {
 		cs.current = c.slow.entries
 	} else {

@@ -274,7 +274,13 @@ func (s *shard) commandsFrom(r *batchRun) {
 			r.number++
 		}
 		found := s.residentGrain(m, b.Requests[r.next])
-		if found == nil || number != 0 && !r.window.Accepts(number) || len(b.Replies)-r.start > batchReplies || !s.identifyCommand(r, m, found, number) {
+		if found == nil || number != 0 && !r.window.Accepts(number) || len(b.Replies)-r.start > batchReplies {
+			r.deferToCaller(r.next)
+			continue
+		}
+		if id := m.request.IdempotencyKey(); id == "" {
+			s.identifyByNumber(r, number)
+		} else if !s.identifyByKey(r, found, id) {
 			r.deferToCaller(r.next)
 			continue
 		}
@@ -284,8 +290,9 @@ func (s *shard) commandsFrom(r *batchRun) {
 		before := found.size()
 		r.call.method = m.method.Procedure
 		g = found
-		s.begin(g, r.call)
+		g.begin()
 		if g.kind.detaches {
+			s.collections.begin(g, r.call)
 			last = s.turnArg.Outside.Last()
 			r.call.command, r.call.running = m.request.Message, commandItem{g, r.next, number}
 		}

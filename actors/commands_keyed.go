@@ -43,18 +43,17 @@ func (r *Runtime) hashCommand(m *methodMessages, request []byte) kind.Hash {
 	return hash
 }
 
-// identifyCommand passes the identity of the batch's next command to the turn. It returns false if
-// the command has an idempotency key and must run as an operation, for example because the command
-// may be a repeat.
-func (s *shard) identifyCommand(r *batchRun, m *methodMessages, g *grain, number uint64) bool {
-	id := m.request.IdempotencyKey()
-	if id == "" {
-		if r.id != "" {
-			r.id, s.turnArg.Identity = "", kind.Identity{}
-		}
-		s.turnArg.Identity.Number = number << 1
-		return true
+// identifyByNumber passes the identity of a command without an idempotency key to the turn.
+func (s *shard) identifyByNumber(r *batchRun, number uint64) {
+	if r.id != "" {
+		r.id, s.turnArg.Identity = "", kind.Identity{}
 	}
+	s.turnArg.Identity.Number = number << 1
+}
+
+// identifyByKey passes the identity of a command with the idempotency key id to the turn. It
+// returns false if the command must run as an operation, for example because it may be a repeat.
+func (s *shard) identifyByKey(r *batchRun, g *grain, id string) bool {
 	if hashes := r.call.hashes; len(hashes) == 0 || hashes[r.next] == (kind.Hash{}) || !s.dedup.acceptsCommand(g, id) {
 		return false
 	}

@@ -165,9 +165,10 @@ func (s *shard) applyGuarded(g *grain, c *call, command proto.Message) (changed 
 // tells the state that its due time has passed. The turn with the nil command precedes the call's
 // own turn.
 func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, err error) {
-	s.begin(g, c)
+	g.begin()
 	returned, last := false, uint64(0)
 	if g.kind.detaches {
+		s.collections.begin(g, c)
 		last = s.turnArg.Outside.Last()
 	}
 	defer func() {
@@ -205,16 +206,6 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 		changed = false
 	}
 	return changed, err
-}
-
-// begin starts the turn of a call.
-func (s *shard) begin(g *grain, c *call) {
-	g.begin()
-	if g.is(keeps) {
-		s.collections.begin(g, c)
-	} else if g.kind.detaches {
-		s.turnArg.Entries = nil
-	}
 }
 
 // begin saves the information that shard.undo needs to restore the state.
