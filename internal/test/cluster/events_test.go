@@ -74,7 +74,7 @@ func TestMemory(t *testing.T) {
 // TestMemoryHandedOver checks that nodes with the memory store transfer the grains' states when
 // shards move to another node.
 func TestMemoryHandedOver(t *testing.T) {
-	t.Parallel()
+	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
 	w.witness.Durable = true // no node is lost, so no write may be lost either
 	w.all([]event{
@@ -90,7 +90,7 @@ func TestMemoryHandedOver(t *testing.T) {
 // next to it off from the other servers and nodes. The long version also cuts off a Consul
 // follower in the same way, and kills the Consul leader.
 func TestThreeServers(t *testing.T) {
-	t.Parallel()
+	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, servers: true, rate: 1200})
 	minority := func(name string, choose func(leader int) int) event {
 		return event{name, takeover, func(w *testCluster, o *observed) {
