@@ -13,7 +13,6 @@ import (
 type message[T any] interface {
 	*T
 	proto.Message
-	Reset()
 }
 
 // call bundles an operation with its request and reply, so that a call needs only one pooled
@@ -61,8 +60,8 @@ func (p *pool[Q, R, PQ, PR]) get(key, once string) *call[Q, R] {
 		c.op.Reply = PR(&c.reply)
 	}
 	c.op.Key, c.op.IdempotencyKey, c.op.Origin, c.op.Err = key, once, Origin{}, nil
-	PQ(&c.request).Reset()
-	PR(&c.reply).Reset()
+	// The messages' Reset methods would also make two atomic writes, which only reflection needs.
+	c.request, c.reply = *new(Q), *new(R)
 	return c
 }
 
