@@ -34,7 +34,7 @@ type access struct {
 type slowAccess struct {
 	// mu guards the access, and is not held while the user's code runs.
 	mu     sync.Mutex
-	cancel context.CancelCauseFunc
+	cancel context.CancelCauseFunc // nil if the grain cannot have collections
 }
 
 // keptRecord is the capacity of the largest buffer that is reused for the next entry.
@@ -71,7 +71,9 @@ func (a *access) check(err error) bool {
 	if a.slow == nil {
 		panic(unwound{}) //nolint:forbidigo // see access; Turn.attempt recovers it
 	}
-	a.slow.cancel(a.failed)
+	if a.slow.cancel != nil {
+		a.slow.cancel(a.failed)
+	}
 	return false
 }
 

@@ -123,14 +123,13 @@ func (c *slowCall[S, Q, A]) Error() string { return "grains: " + c.of.String() +
 
 // Run implements kind.Slow.
 func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
-	cancel := context.CancelCauseFunc(func(error) {})
 	if run.Entries != nil {
-		ctx, cancel = context.WithCancelCause(ctx)
+		ctx, c.turn.sharing.cancel = context.WithCancelCause(ctx)
+		defer c.turn.sharing.cancel(nil)
 	}
-	defer cancel(nil)
 	c.turn.ctx, c.turn.run, c.turn.identity = ctx, run, run.Identity //nolint:fatcontext // Run is called only once
 	a := &c.turn.access
-	a.entries, a.cold, a.slow, c.turn.sharing.cancel = run.Entries, false, &c.turn.sharing, cancel
+	a.entries, a.cold, a.slow = run.Entries, false, &c.turn.sharing
 	defer func() {
 		a.lock()
 		defer a.unlock()
