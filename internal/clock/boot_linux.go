@@ -2,6 +2,7 @@ package clock
 
 import (
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -10,6 +11,8 @@ import (
 // which takes about 0.2 µs.
 func SinceBoot() time.Duration {
 	var ts unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts) // fails only on kernels older than 2.6.39
+	// The call never blocks, so the scheduler need not know about it. It fails only on kernels older
+	// than 2.6.39.
+	unix.RawSyscallNoError(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&ts)), 0) //nolint:gosec // the kernel writes only to ts
 	return time.Duration(ts.Nano())
 }
