@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -90,6 +91,10 @@ type loader struct {
 	all    page // the entries that have been read
 }
 
+// loadBuffers holds pages whose data and slots the next miss can reuse. A miss returns only copies
+// of what it has collected.
+var loadBuffers = sync.Pool{New: func() any { return new(page) }}
+
 // read returns adjacent pages that cover one or both sides of key, within the range [lo, hi).
 func (l *loader) read(ctx context.Context, lo, key, hi []byte, to side) (pages []*page, err error) {
 	ctx, cancel := context.WithTimeout(ctx, l.shard.ReadTimeout)
@@ -100,6 +105,12 @@ func (l *loader) read(ctx context.Context, lo, key, hi []byte, to side) (pages [
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+	buffers, _ := loadBuffers.Get().(*page)
+	l.all.data, l.all.slots = buffers.data[:0], buffers.slots[:0]
+	defer func() {
+		buffers.data, buffers.slots = l.all.data, l.all.slots
+		loadBuffers.Put(buffers)
+	}()
 	l.all.lo = bytes.Clone(key)
 	l.all.hi = l.all.lo
 	if to != upward && bytes.Compare(lo, key) < 0 {
