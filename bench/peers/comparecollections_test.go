@@ -63,6 +63,15 @@ func startShelves(t *testing.T, data string) *shelfNode {
 	return n
 }
 
+// restart replaces the process, which empties the node's cache.
+func (n *shelfNode) restart(t *testing.T, data string) {
+	t.Helper()
+	if _, err := n.process.Stop(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	*n = *startShelves(t, data)
+}
+
 // figureAfter returns the number that follows label at the start of a line.
 func figureAfter(text []byte, label string) (float64, error) {
 	_, rest, _ := strings.Cut(string(text), "\n"+label)
@@ -212,12 +221,7 @@ func TestCompareCollectionSizes(t *testing.T) {
 	// A restart empties the node's cache, and a prime stride visits every entry before it repeats.
 	var visited atomic.Int64
 	cold := putting("large", func(*rand.Rand) int { return int(visited.Add(1) * 611_953 % int64(many)) })
-	cold.before = func() {
-		if _, err := node.process.Stop(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		*node = *startShelves(t, data)
-	}
+	cold.before = func() { node.restart(t, data) }
 	warm := putting("small", anyOfFew)
 	warm.before = func() { fillWith(t, node, fillTable, "small", few) }
 	compare("cold put", cold, warm)
@@ -276,19 +280,36 @@ func TestCompareCollectionMemory(t *testing.T) {
 }
 
 // TestCompareColdScan measures the p99 latency of writes to the grains of a shard while another
-// grain of that shard scans a table that does not fit in memory, and compares it with their p99
-// latency without the scan.
+// grain of that shard scans a table that is not in memory, and compares it with their p99 latency
+// without the scan.
 func TestCompareColdScan(t *testing.T) {
-	rounds, d := comparison(t)
-	const scanned, perScan = "{shard}large", 10_000 // the tag selects the shard
+	comparison(t)
 	entries := shrunk(t, 2_000_000)
-	node := startSmallNode(t, scanned, entries)
+	var figures table
+	t.Run("default", func(t *testing.T) {
+		data := t.TempDir()
+		node := startShelves(t, data)
+		fillWith(t, node, fillTable, scanned, entries)
+		compareColdScan(t, &figures, "default settings", node, entries, func() { node.restart(t, data) })
+	})
+	t.Run("small", func(t *testing.T) {
+		compareColdScan(t, &figures, "256 MiB", startSmallNode(t, scanned, entries), entries, func() {})
+	})
+	figures.publish(t)
+}
+
+// scanned is the key of the grain that TestCompareColdScan scans. The tag selects the shard.
+const scanned = "{shard}large"
+
+// compareColdScan adds a row to figures. It calls the function cool before each round.
+func compareColdScan(t *testing.T, figures *table, row string, node *shelfNode, entries int, cool func()) {
+	t.Helper()
+	rounds, d := comparison(t)
+	const perScan, warmUp = 10_000, 200 * time.Millisecond
 	neighbors := Keys("{shard}", 100)
-	alone := func(ctx context.Context, d time.Duration) (float64, error) {
-		return p99(ctx, d, func(ctx context.Context, chance *rand.Rand) error {
-			_, err := appendEntry.Call(ctx, node, neighbors[chance.IntN(len(neighbors))], filler)
-			return err
-		})
+	write := func(ctx context.Context, chance *rand.Rand) error {
+		_, err := appendEntry.Call(ctx, node, neighbors[chance.IntN(len(neighbors))], filler)
+		return err
 	}
 	from := 0
 	scan := calling(1, func(ctx context.Context, _ *rand.Rand) error {
@@ -296,27 +317,28 @@ func TestCompareColdScan(t *testing.T) {
 		from = (from + n) % entries
 		return err
 	})
-	result, err := Compare(t.Context(), rounds, d,
-		Contender{"during a scan", func(ctx context.Context, d time.Duration) (float64, error) {
+	round := func(scans bool) func(context.Context, time.Duration) (float64, error) {
+		return func(ctx context.Context, d time.Duration) (float64, error) {
+			cool()
+			_, failed := p99(ctx, warmUp, write)
 			var scanning sync.WaitGroup
-			var failed error
-			scanning.Go(func() { _, failed = scan(ctx, d) })
-			latency, err := alone(ctx, d)
+			if scans && failed == nil {
+				scanning.Go(func() { _, failed = scan(ctx, d) })
+			}
+			latency, err := p99(ctx, d, write)
 			scanning.Wait()
 			return latency, errors.Join(err, failed)
-		}},
-		Contender{"without a scan", alone})
+		}
+	}
+	result, err := Compare(t.Context(), rounds, d, Contender{"during a scan", round(true)}, Contender{"without a scan", round(false)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	const load = "appends to 100 grains of one shard"
-	var figures table
 	for i, name := range result.Names {
-		figures.set(load, "", "p99 "+name, short(result.Rate(i).Median)+" ms")
+		figures.set(row, "", "p99 "+name, short(result.Rate(i).Median)+" ms")
 	}
 	ratio := result.Ratio(0, 1)
-	figures.set(load, "", "latency ratio", fmt.Sprintf("**%s** (%s to %s)", short(ratio.Median), short(ratio.Min), short(ratio.Max)))
-	figures.publish(t)
+	figures.set(row, "", "latency ratio", fmt.Sprintf("**%s** (%s to %s)", short(ratio.Median), short(ratio.Min), short(ratio.Max)))
 }
 
 // p99 runs a closed loop for d, and returns the 99th percentile of the calls' latencies in
