@@ -109,8 +109,9 @@ test-race: ## Run the short tests with the race detector, except those in test-r
 test-faults: services ## Run the fault and scale tests on real processes; needs an idle machine (PKG=… RUN=… TESTFLAGS=…)
 	nice -n -5 go test -vet=off -tags=long -count=1 -timeout=45m -p=1 -v -run='$(RUN)' $(if $(filter ./...,$(PKG)),$(TIMED),$(PKG)) $(TESTFLAGS)
 
+# With the race detector, one cluster under load can use two CPUs, so the tests run one at a time.
 test-race-faults: services ## Run the cluster fault tests with the race detector enabled in the nodes
-	CGO_ENABLED=1 CGO_CFLAGS="-O0 -g0" GOFLAGS=-race go test -vet=off -count=1 -timeout=45m ./internal/test/cluster
+	CGO_ENABLED=1 CGO_CFLAGS="-O0 -g0" GOFLAGS=-race go test -vet=off -count=1 -parallel=1 -timeout=45m ./internal/test/cluster $(TESTFLAGS)
 
 .PHONY: lint
 lint: lint-go lint-proto ## Run lint-go and lint-proto
