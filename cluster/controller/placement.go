@@ -74,8 +74,8 @@ type placementState struct {
 	raiseAt time.Duration
 }
 
-// resetMissing records that members may be missing only because the authority was unavailable or
-// has lost its data.
+// resetMissing starts a grace period for missing members. After the authority has been unavailable
+// or has lost its data, a live member can appear to be missing.
 func (p *placementState) resetMissing(c *core) {
 	p.authorityBackAt, p.sessionless, p.recompute = c.now(), nil, true
 	p.missing.reset(p.authorityBackAt)

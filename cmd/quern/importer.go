@@ -450,7 +450,7 @@ func (i *importer) raiseEpochs(ctx context.Context) error {
 	if i.order.kinds != nil {
 		like.kind = i.order.kinds[0]
 	}
-	prefix, _, _ := strings.Cut(i.order.first, "{") // cut off any tag, which would put all these keys in one shard
+	prefix, _, _ := strings.Cut(i.order.first, "{") // cut off any tag, because a tag would put all these keys in one shard
 	prefix = strings.ToValidUTF8(prefix[:min(len(prefix), keyspace.MaxKeyBytes-10)], "")
 	shards := i.Shards()
 	ops, found := make([]*handles.Operation, shards), uint32(0)

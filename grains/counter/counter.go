@@ -37,7 +37,7 @@ type counter struct {
 func (c *counter) Apply(t *kind.Turn, command, reply proto.Message) (bool, error) {
 	switch q := command.(type) {
 	case nil:
-		*c = counter{} // a counter is due only when it expires
+		*c = counter{} // a nil command means that the counter's TTL has passed
 		return true, nil
 	case *quernv1.CounterServiceAddRequest:
 		return answer(reply, q, c.add)
