@@ -35,7 +35,7 @@ func (b *budget) init(cfg *Config, shards int) {
 	b.divide()
 }
 
-// serve notes that the node serves delta more shards.
+// serve adds delta to the number of shards that the node serves.
 func (b *budget) serve(delta int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -43,7 +43,8 @@ func (b *budget) serve(delta int64) {
 	b.divide()
 }
 
-// shareWithCache notes the size of the cached entries, and returns their limit.
+// shareWithCache records the current size of the cached entries, and returns the size that they
+// may reach.
 func (b *budget) shareWithCache(cached int64) (limit int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -66,8 +67,8 @@ func comfortable(limit int64) int64 { return limit - limit/8 }
 // grainsPerShard returns the number of grains that a shard may keep.
 func (b *budget) grainsPerShard() int { return int(b.grainsEach.Load()) }
 
-// excess returns how many bytes a shard should free, given the bytes that the shard uses. The
-// number may be negative. urgent reports whether the reserve is used up.
+// excess returns how many bytes a shard should free, given how many it uses. The number may be
+// negative. The second result reports whether the reserve is used up.
 func (b *budget) excess(own int64) (bytes int64, urgent bool) {
 	if bytes = own - b.bytesEach.Load(); bytes <= 0 {
 		return bytes, false

@@ -35,8 +35,8 @@ func (r *rig) fill(t *testing.T, prefix string) {
 	}
 }
 
-// TestMemoryBudget checks that large states are evicted even if there are only a few of them, that
-// one shard can use the whole budget, and that this shard gives up the excess when other shards
+// TestMemoryBudget checks that large states are evicted even if there are only a few of them. It
+// also checks that one shard can use the whole budget, but gives up the excess when other shards
 // need their shares.
 func TestMemoryBudget(t *testing.T) {
 	t.Parallel()
@@ -57,7 +57,7 @@ func TestMemoryBudget(t *testing.T) {
 		if bytes := r.RingAt(hot) * valueBytes; bytes > testBudget*2/3 {
 			t.Errorf("the idle shard still keeps %d bytes", bytes)
 		}
-		for i := range 200 { // loads count, too
+		for i := range 200 { // loading a grain also counts against the budget
 			if v, err := r.entry("{hot}" + strconv.Itoa(i)).Get(t.Context()); len(v.Value) != valueBytes || err != nil {
 				t.Fatal(len(v.Value), err)
 			}

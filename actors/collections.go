@@ -8,13 +8,15 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// collections is the part that keeps the tables and feeds of grains; see package entries. The
-// heads of a grain's collections are loaded, evicted and rolled back with the grain.
+// collections is the part of a shard that keeps the tables and feeds of grains; see package
+// entries. Each collection is described by a head, which is loaded, evicted and rolled back with
+// its grain.
 type collections struct {
 	shard   *shard
 	entries *entries.Shard
-	// The field own is the Tx that the turns on the shard reuse. The field current is the Tx of the
-	// latest turn of a grain that can have collections, or nil if that turn has ended.
+	// The field own is the Tx that is reused by all turns that run on the shard. The field current
+	// is the Tx of the running turn. It is set only for grains that can have collections, and is
+	// nil after the turn has ended.
 	own, current *entries.Tx
 	sweep        entrySweep
 	uploads      map[uploadKey]*upload // see collections_import.go
@@ -48,8 +50,8 @@ func (cs *collections) of(g *grain) *entries.Grain {
 	return x.collections
 }
 
-// install sets the collections of a grain that has just been read, from the grain's record of
-// heads. The collections are set even if the kind no longer declares any, so that they can be
+// install gives a grain that has just been loaded the collections that its stored heads describe.
+// It does so even if the kind no longer declares any collections, so that they can still be
 // deleted.
 func (cs *collections) install(g *grain, stored []byte) error {
 	heads, err := record.DecodeHeads(stored)
@@ -63,8 +65,8 @@ func (cs *collections) install(g *grain, stored []byte) error {
 	return nil
 }
 
-// readLateHeads reads the heads of a grain whose state has a kind.Mark although the grain's kind
-// declares no collections.
+// readLateHeads reads a grain's heads if its kind declares no collections but its state turns out
+// to have a kind.Mark.
 func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) error {
 	k := w.grain.kind
 	if _, marked := kind.CutMark(w.state); !marked || k.keeps || !k.detaches {
@@ -77,9 +79,9 @@ func (r *Runtime) readLateHeads(ctx context.Context, shard uint32, w *wanted) er
 	return nil
 }
 
-// begin gives the turn that is starting access to the grain's collections. If the turn adopts the
-// result of a handler that ran off the shard, the turn continues with the changes of that handler.
-// Only the kinds of a program can have collections, so the turns of other kinds do not call begin.
+// begin gives a new turn access to the grain's collections. If the turn applies the result of a
+// handler that ran off the shard, it takes over that handler's changes. Built-in kinds cannot have
+// collections, so their turns do not call begin.
 func (cs *collections) begin(g *grain, c *call) {
 	if !g.is(keeps) {
 		cs.shard.turnArg.Entries = nil
@@ -123,8 +125,9 @@ func (cs *collections) written(g *grain) bool {
 	return g.is(keeps) && cs.current != nil && cs.current.Changed()
 }
 
-// finish applies the changes of a turn that has succeeded. The state is written again only if its
-// kind.Mark is added or removed, so the cost of an entry does not depend on the size of the state.
+// finish applies the changes of a turn that has succeeded. Those changes cause the state to be
+// rewritten only if its kind.Mark is added or removed, so the cost of writing an entry does not
+// depend on the size of the state.
 func (cs *collections) finish(g *grain) {
 	s, tx, written := cs.shard, cs.current, cs.written(g)
 	if cs.current = nil; !written {

@@ -10,11 +10,10 @@ import (
 )
 
 const (
-	// maxUploads is the number of grains of a shard whose entries can be imported in parts at the
-	// same time.
+	// maxUploads limits the number of uploads that a shard can have in progress at the same time.
 	maxUploads = 64
-	// An upload is abandoned if no part has arrived for a time between uploadIdle and twice
-	// uploadIdle.
+	// An upload is abandoned once it has received no part for uploadIdle. The check is periodic,
+	// so this can take up to twice as long.
 	uploadIdle = 5 * time.Minute
 )
 
@@ -45,8 +44,8 @@ func (cs *collections) admitImport(c *call) error {
 		if err := cs.entries.MayStore(); err != nil {
 			return err
 		}
-		// Handlers read staged entries from the store, but replies do not always wait until the
-		// store has committed the entries.
+		// Handlers read staged entries from the store, so the last part must wait until they are
+		// committed. The replies to the earlier parts do not always wait for that commit.
 		if u := cs.uploads[uploadKey{st.KindIndex, st.Key}]; u != nil && !st.Imported.GetMore() && !u.Stored() {
 			return failure.New(failure.Overloaded, "earlier parts of the grain's entries are still being stored").After(50 * time.Millisecond)
 		}
@@ -54,7 +53,7 @@ func (cs *collections) admitImport(c *call) error {
 	return nil
 }
 
-// stage stores the entries of a part that is not the last one.
+// stage stores the entries of one part of an upload. It is not called for the last part.
 func (cs *collections) stage(g *grain, st *Step, in *kind.Import) error {
 	at, r := uploadKey{st.KindIndex, st.Key}, st.Imported
 	u := cs.uploads[at]
@@ -98,7 +97,7 @@ func (cs *collections) beginUpload(g *grain, at uploadKey, id string) *upload {
 	return u
 }
 
-// watchUpload abandons an upload once its sender has stopped.
+// watchUpload abandons an upload once no more parts arrive.
 func (cs *collections) watchUpload(at uploadKey, u *upload) {
 	parts := u.parts
 	u.idle = cs.shard.activation.postAfter(uploadIdle, func() {

@@ -21,8 +21,8 @@ type entrySweep struct {
 	incoming bool
 	// round is incremented by each rollback. A step that was read before a rollback is dropped.
 	round uint64
-	// retryAt is when a sweep that was held up continues, by the shard's clock, or 0. The sweeper
-	// reads this field.
+	// retryAt is the time on the shard's clock at which a paused sweep resumes, or 0 if the sweep
+	// is not paused. The sweeper reads this field.
 	retryAt atomic.Int64
 }
 
@@ -35,8 +35,8 @@ const (
 	sweepCommitting            // the step is in the commit in flight
 )
 
-// sweepRetry is how long a sweep pauses after a failure, or while a handler is still reading the
-// entries, in milliseconds.
+// sweepRetry is how many milliseconds a sweep pauses after a failure, or after finding that a
+// handler may still read the entries.
 const sweepRetry = int64(time.Second / time.Millisecond)
 
 func (sw *entrySweep) encoded(garbage bool) {
@@ -52,8 +52,8 @@ func (sw *entrySweep) committed() {
 	sw.due, sw.incoming = sw.due || sw.incoming, false
 }
 
-// restart makes the sweep start over after a rollback, once the sweeper ticks. If the sweep
-// restarted immediately, a store that refuses commits would make the shard spin.
+// restart is called after a rollback, and makes the sweep start over at the sweeper's next tick.
+// If the sweep restarted immediately, a store that refuses commits would make the shard spin.
 func (sw *entrySweep) restart() {
 	if sw.phase != sweepIdle {
 		sw.startOver()
@@ -68,19 +68,20 @@ func (sw *entrySweep) startOver() {
 	sw.retryAt.Store(1)
 }
 
-// start looks for garbage that an earlier activation has left, when the shard begins to serve.
+// start is called when the shard begins to serve. It makes the sweep look for garbage that an
+// earlier activation left behind.
 func (cs *collections) start() { cs.sweep.due = cs.shard.rt.keepsCollections() }
 
-// busy reports whether the sweep will continue without being called.
+// busy reports whether a step of the sweep is in progress or due.
 func (cs *collections) busy() bool { return cs.sweep.phase != sweepIdle || cs.sweep.due }
 
-// retryDue reports whether a sweep that was held up should continue. Any goroutine may call it.
+// retryDue reports whether a paused sweep should resume. Any goroutine may call it.
 func (cs *collections) retryDue() bool {
 	at := cs.sweep.retryAt.Load()
 	return at != 0 && at <= cs.shard.clock.seen()
 }
 
-// retry continues a sweep that was held up.
+// retry resumes a paused sweep.
 func (cs *collections) retry() {
 	cs.sweep.retryAt.Store(0)
 	cs.sweep.due = true
@@ -107,7 +108,7 @@ func (cs *collections) continueSweep() {
 	})
 }
 
-// sweepStep adds a step that has been read to the next commit.
+// sweepStep adds the deletion of the garbage that was just read to the next commit.
 func (cs *collections) sweepStep(found *entries.Garbage, err error) {
 	s, sw := cs.shard, &cs.sweep
 	sw.phase = sweepIdle

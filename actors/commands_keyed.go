@@ -10,15 +10,15 @@ import (
 	"github.com/quern-io/quern/internal/op"
 )
 
-// mayHaveKeys reports whether a batch may contain writes with idempotency keys. Such writes have no
-// numbers in a session.
+// mayHaveKeys reports whether a batch may contain writes with idempotency keys. A session does not
+// number such writes.
 func mayHaveKeys(b *op.Commands) bool {
 	return !b.Numbered() && slices.ContainsFunc(b.Methods, func(m *handles.Method) bool { return m.Write })
 }
 
 // hashCommands sets c.hashes to the hash of each request in the call's batch. The hash is zero
 // unless the command is a valid write with an idempotency key. Hashing may run the user's code, so
-// requests are hashed before the batch is submitted, as the request of a single operation is.
+// it is done before the batch is submitted to the shard, as it is for a single operation.
 func (r *Runtime) hashCommands(c *call, cache *methodCache) {
 	for i, request := range c.commands.Requests {
 		c.hashes = append(c.hashes, r.hashCommand(cache.of(r, c.commands.Method(i)), request))
@@ -43,7 +43,8 @@ func (r *Runtime) hashCommand(m *methodMessages, request []byte) kind.Hash {
 	return hash
 }
 
-// identifyByNumber passes the identity of a command without an idempotency key to the turn.
+// identifyByNumber tells the turn that its command is identified by a write number, not by an
+// idempotency key.
 func (s *shard) identifyByNumber(r *batchRun, number uint64) {
 	if r.id != "" {
 		r.id, s.turnArg.Identity = "", kind.Identity{}
@@ -51,8 +52,9 @@ func (s *shard) identifyByNumber(r *batchRun, number uint64) {
 	s.turnArg.Identity.Number = number << 1
 }
 
-// identifyByKey passes the identity of a command with the idempotency key id to the turn. It
-// returns false if the command must run as an operation, for example because it may be a repeat.
+// identifyByKey tells the turn that its command is identified by the idempotency key id. It
+// returns false if the command must run as a separate operation, for example because it may be a
+// retry.
 func (s *shard) identifyByKey(r *batchRun, g *grain, id string) bool {
 	if hashes := r.call.hashes; len(hashes) == 0 || hashes[r.next] == (kind.Hash{}) || !s.dedup.acceptsCommand(g, id) {
 		return false

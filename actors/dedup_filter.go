@@ -2,18 +2,17 @@ package actors
 
 import "github.com/cespare/xxhash/v2"
 
-// keyFilter is a set of idempotency keys that may report a key that was never added, but never
-// misses a key that was added. The set is a series of split block Bloom filters (Putze, Sanders and
-// Singler, "Cache-, Hash- and Space-Efficient Bloom Filters", 2007). Each of those filters is a
-// layer. When the last layer is full, a larger layer is added, so the number of keys need not be
-// known in advance.
+// keyFilter is an approximate set of idempotency keys. It can have false positives, but no false
+// negatives. It consists of layers, each of which is a split block Bloom filter (Putze, Sanders
+// and Singler, "Cache-, Hash- and Space-Efficient Bloom Filters", 2007). When the last layer is
+// full, a larger one is added, so the number of keys need not be known in advance.
 //
 // Each full layer has a false positive rate of about 0.04%. A filter that has reached maxBytes
 // keeps filling its last layer, so its false positive rate keeps rising.
 type keyFilter struct {
 	layers   [][]filterBlock
 	blocks   int // in all layers
-	room     int // the number of further keys that the last layer is meant for
+	room     int // how many more keys fit in the last layer
 	maxBytes int
 }
 
@@ -24,8 +23,8 @@ type filterBlock [8]uint32
 const (
 	filterBlockBytes = 32
 	keysPerBlock     = 12
-	// A filter quadruples until it has smallFilter blocks, which keeps the number of layers small.
-	// A larger filter doubles, which wastes less memory.
+	// A filter grows by a factor of four until it has smallFilter blocks, which keeps the number
+	// of layers small. After that it grows by a factor of two, which wastes less memory.
 	smallFilter = 2048
 )
 
@@ -38,8 +37,9 @@ func newKeyFilter(expected, maxBytes int) *keyFilter {
 	return f
 }
 
-// grow adds a layer of up to n blocks. It adds none if maxBytes leaves room only for a layer that
-// is smaller than the last layer, because such a small layer would soon report every key.
+// grow adds a layer of n blocks, or fewer if maxBytes requires it. It does nothing if the new
+// layer would be smaller than the previous one, because a small layer would soon fill up and
+// report every key as present.
 func (f *keyFilter) grow(n int) {
 	n = min(n, f.maxBytes/filterBlockBytes-f.blocks)
 	if last := len(f.layers) - 1; last >= 0 && n < len(f.layers[last]) {
@@ -87,12 +87,12 @@ func (f *keyFilter) mayContain(hash uint64) bool {
 	return false
 }
 
-// blockOf selects a block with the upper half of the hash.
+// blockOf uses the upper half of the hash to select a block.
 func blockOf(layer []filterBlock, hash uint64) *filterBlock {
 	return &layer[(hash>>32)*uint64(len(layer))>>32]
 }
 
-// maskOf selects one bit of each word with the lower 40 bits of the hash.
+// maskOf uses the lower 40 bits of the hash to select one bit in each word.
 func maskOf(hash uint64) (mask filterBlock) {
 	for i := range mask {
 		mask[i] = 1 << (hash >> (5 * i) & 31)

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestKeyFilter checks that a filter misses no key, even beyond its size limit, and that a filter
-// within that limit is small and has few false positives.
+// TestKeyFilter checks that a filter has no false negatives, even after it has reached its size
+// limit. Below that limit, the filter must be small and have few false positives.
 func TestKeyFilter(t *testing.T) {
 	t.Parallel()
 	const keys = 200_000

@@ -12,18 +12,20 @@ import (
 // DedupLimits holds the settings for the results of operations with idempotency keys. Zero means
 // the default. Only tests change the fields other than Retention.
 type DedupLimits struct {
-	// Retention is how long a result is returned to repeats. The default is 24 hours.
+	// Retention is how long retries of an operation get its stored result. The default is 24
+	// hours.
 	Retention time.Duration
-	// Page is the number of records that a pass reads in one page. The default is 1,024.
+	// Page is the number of records that a pass over a grain's results reads at a time. The
+	// default is 1,024.
 	Page int
 	// FilterBytes limits the size of one grain's filter. The default is a sixteenth of
 	// Config.MemoryBudget, but at most 64 MiB.
 	FilterBytes int
-	// HeldBytes limits the size of the results that a shard keeps in memory only because a page is
-	// being read. The default is 32 MiB.
+	// HeldBytes limits the size of the results that a shard must hold in memory until the read of
+	// a page has finished. The default is 32 MiB.
 	HeldBytes int
-	// Loadable is the number of results per grain up to which the runtime does not use
-	// featureManyResults. The default is 10,000, which is the limit of earlier releases.
+	// Loadable is the number of results that a grain can have before it needs featureManyResults.
+	// The default is 10,000, which is the limit of earlier releases.
 	Loadable int
 }
 
@@ -46,8 +48,8 @@ func (l DedupLimits) withDefaults(budget int64) (DedupLimits, error) {
 	}, nil
 }
 
-// Earlier releases load all results of a grain together. Those releases limit the results to
-// loadableResults and loadableBytes, and make room by removing the results that are older than
+// Earlier releases load all results of a grain together. They keep at most loadableResults
+// results, with a total size of loadableBytes, and make room by removing those older than
 // loadableMinAge. A grain that grows past these limits uses featureManyResults. If a member of the
 // cluster lacks that feature, the grain follows the rules of the earlier releases.
 const (
@@ -56,7 +58,7 @@ const (
 	loadableMinAge  = int64(10 * time.Minute / time.Millisecond)
 )
 
-// tally summarizes records.
+// tally holds the number, total size and age of a set of stored results.
 type tally struct {
 	count, bytes int
 	oldest       int64 // the time of the oldest result, or 0 if there is none
@@ -88,8 +90,9 @@ func (d *dedup) useFeature() error {
 	return err
 }
 
-// makeRoom returns nil if a grain may keep a further result, and a retryable error otherwise. It
-// removes results early only if a member lacks the feature, not while the feature is being recorded.
+// makeRoom returns nil if a grain may keep another result, and a retryable error otherwise. It
+// removes unexpired results only if a member lacks featureManyResults, not if the cluster is
+// merely still recording that feature.
 func (d *dedup) makeRoom(t *dedupTable) error {
 	limit := d.shard.rt.cfg.Dedup.Loadable
 	if !t.total.reaches(limit) {

@@ -6,8 +6,9 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
-// lookup is a request to read the record of one idempotency key. Lookups are part of the shard's
-// loads, so all lookups that are requested during one load share the next read.
+// lookup is a request to read the record of one idempotency key. The shard reads these records
+// when it loads grains, so all lookups that are requested during one load are combined in the
+// next.
 type lookup struct {
 	entry  *dedupEntry
 	record []byte // set by the loader; nil if there is no record

@@ -13,16 +13,17 @@ import (
 // expired, and builds a new filter and a new tally from the remaining records. Turns continue
 // meanwhile, with the previous filter if there is one.
 //
-// A page is not a snapshot, and it lacks the changes that are not durable. But no entry leaves the
-// table while a page is being read. So a key has an entry when the page arrives if the key changed
-// during the read, or had a change that was not durable when the read began. That entry takes
-// precedence over the page.
+// A page is not a snapshot, and it lacks the changes that are not durable. It can therefore be out
+// of date for a key that changed during the read, or whose change was not yet durable when the
+// read began. Such a key still has an entry in the table when the page arrives, because no entry
+// is removed during the read. That entry takes precedence over the page.
 type pass struct {
-	// cursor is the lowest idempotency key that no page has covered.
+	// cursor is the idempotency key at which the next page starts.
 	cursor string
 	filter *keyFilter
 	seen   tally
-	// removeUntil, if not 0, makes the pass delete the results up to that time before they expire.
+	// removeUntil, if not 0, makes the pass delete all results stored up to that time, even if
+	// they have not expired.
 	removeUntil int64
 	// queued is set while the pass waits for a page, and keeps the grain resident. reading is set
 	// while that page is being read, unless the pass has abandoned the page. The field held lists
@@ -31,7 +32,7 @@ type pass struct {
 	held            []*dedupEntry
 }
 
-// note adds a record that is not deleted to the pass's filter and tally.
+// note adds a surviving record to the pass's filter and tally.
 func (p *pass) note(id string, at int64, bytes int) {
 	p.filter.add(hashID(id))
 	p.seen.add(at, bytes)
@@ -48,13 +49,13 @@ type pageQueue struct {
 const (
 	// pagesAtOnce is the maximum number of grains in one read.
 	pagesAtOnce = 64
-	// pagesQueued is the queue length at which lookups stop adding passes, and a backlog of timers
-	// starts to wait.
+	// pagesQueued is the queue length at which lookups no longer start passes, and a backlog of
+	// due timers has to wait.
 	pagesQueued = 256
 	// pageBytes limits the size of the records in one read. A read may exceed the limit by one
 	// record.
 	pageBytes = 4 << 20
-	// entryBytes is the memory of an entry in addition to its key and its record.
+	// entryBytes is the memory that an entry occupies, not counting its key and its record.
 	entryBytes = 128
 )
 
@@ -64,9 +65,9 @@ func (d *dedup) busy() bool { return d.pages.inProgress || len(d.pages.waiting) 
 // backedUp reports whether many passes wait for a page.
 func (d *dedup) backedUp() bool { return len(d.pages.waiting) >= pagesQueued }
 
-// advanceFilter requests a page for a grain that needed a lookup because the grain has no filter.
-// Each lookup advances the pass by at most one page, so a grain with many results pays for a filter
-// only if the grain keeps needing lookups.
+// advanceFilter is called after a lookup, and requests the next page if the grain has no filter
+// yet. Each lookup advances the pass by at most one page, so a grain with many results pays for
+// building a filter only if it keeps needing lookups.
 func (d *dedup) advanceFilter(t *dedupTable) {
 	if t.filter == nil && !d.backedUp() {
 		d.requestPage(t)
@@ -94,9 +95,10 @@ func (d *dedup) requestPage(t *dedupTable) {
 	}
 }
 
-// holdForPage keeps an entry until the page that is being read arrives, because that page may have
-// an older record of the key. If the read is so slow that too many entries have accumulated,
-// holdForPage returns false, and the pass abandons the page and reads it again later.
+// holdForPage keeps an entry in memory until the current read finishes, because the page may
+// contain an older record for the same key. If the read is so slow that too many entries have
+// accumulated, holdForPage returns false. The pass then abandons the page and reads it again
+// later.
 func (d *dedup) holdForPage(p *pass, e *dedupEntry) bool {
 	if d.pages.heldBytes += entryBytes + len(e.id) + len(e.record); d.pages.heldBytes <= d.shard.rt.cfg.Dedup.HeldBytes {
 		p.held = append(p.held, e)
@@ -128,8 +130,8 @@ type pagedResult struct {
 	at    int64 // 0 if the record cannot be decoded; such a record is not deleted
 	bytes int
 	due   bool // the record is to be deleted
-	// The field kept holds the result if the result is due for deletion but its message may still
-	// be waiting.
+	// The field kept is set if the result is due for deletion, but belongs to a message that may
+	// still be waiting.
 	kept *record.Result
 }
 
@@ -159,7 +161,8 @@ func (d *dedup) startPages() {
 	})
 }
 
-// readPages reads pages from the store, until their total size reaches that of a full page.
+// readPages reads the requested pages from the store. It stops once they add up to the size of one
+// full page.
 func (r *Runtime) readPages(ctx context.Context, shard uint32, pages []resultPage) {
 	records, bytes := r.cfg.Dedup.Page, pageBytes
 	for i := 0; i < len(pages) && records > 0 && bytes > 0; i++ {
@@ -223,8 +226,8 @@ func (d *dedup) abandonPass(t *dedupTable) {
 	t.pass, t.timers.fired = nil, nil
 }
 
-// applyPage deletes the page's due records, and notes all other records in the page's range of
-// keys.
+// applyPage deletes the page's records that are due for deletion. It adds all other records in the
+// page's range of keys to the pass's filter and tally.
 func (d *dedup) applyPage(t *dedupTable, page *resultPage) {
 	p := t.pass
 	for _, r := range page.records {

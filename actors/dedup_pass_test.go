@@ -77,8 +77,9 @@ func TestNewKeysRunInBatchesWithoutReads(t *testing.T) {
 	})
 }
 
-// TestKeyedCommandsShareResultsWithOperations checks that a reply or refusal that a batch has kept
-// answers a single operation, and that a batch runs a key only once.
+// TestKeyedCommandsShareResultsWithOperations checks that a reply or refusal from a batch is
+// returned again if the call is repeated as a single operation. It also checks that an idempotency
+// key that appears twice in a batch is applied only once.
 func TestKeyedCommandsShareResultsWithOperations(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, start starter) {
@@ -146,8 +147,8 @@ func TestStalePageKeepsANewResult(t *testing.T) {
 	})
 }
 
-// TestSlowPageHoldsFewResults checks that the results that are written during the read of a page do
-// not accumulate in memory without limit, and that the filter still contains their keys.
+// TestSlowPageHoldsFewResults writes results while a page is being read. They must not accumulate
+// in memory without limit, and the filter must still contain their keys.
 func TestSlowPageHoldsFewResults(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -177,8 +178,9 @@ func TestSlowPageHoldsFewResults(t *testing.T) {
 	})
 }
 
-// TestResultsOfEarlierReleases checks that a result and a timer in the form of earlier releases
-// answer a repeat, and are deleted although no call touches their grain.
+// TestResultsOfEarlierReleases stores results and a timer as earlier releases did. A retry must
+// get its stored result, and the results must be deleted later even if their grain is not called
+// again.
 func TestResultsOfEarlierReleases(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -218,9 +220,9 @@ func TestResultsOfEarlierReleases(t *testing.T) {
 	})
 }
 
-// The helper named "limited" starts a runtime on which a grain needs the feature for more than 16
-// results. Each use of the feature is counted, and gets the error that the argument answer points
-// to.
+// The helper named "limited" starts a runtime on which a grain needs the many-results feature to
+// keep more than 16 results. Each attempt to use the feature is counted in *uses, and fails with
+// the error in *answer, if there is one.
 func limited(t *testing.T, uses *atomic.Int64, answer *atomic.Pointer[failure.Error]) *rig {
 	t.Helper()
 	return newRig(t, smallStore(), actors.SweepSeldom, func(c *actors.Config) {
@@ -279,8 +281,9 @@ func TestLimitHoldsUntilAllNodesHaveTheFeature(t *testing.T) {
 	})
 }
 
-// TestCallsContinueWhileTheFeatureIsRecorded checks that the first use of the feature fails no call
-// within the margin, and removes no result however long the cluster takes to record the feature.
+// TestCallsContinueWhileTheFeatureIsRecorded checks that calls succeed while the cluster records
+// the feature, until the grain exceeds its limit by more than the allowed margin. No result may be
+// removed, however long the recording takes.
 func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -303,8 +306,9 @@ func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
 	})
 }
 
-// TestImportedResults checks that imported results reach the filter of a resident grain, do not
-// replace the grain's own results, and exceed the limit of earlier releases only with the feature.
+// TestImportedResults checks that imported results are added to the filter of a resident grain,
+// and do not replace the grain's own results. They may exceed the limit of earlier releases only
+// if the feature is available.
 func TestImportedResults(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

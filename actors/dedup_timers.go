@@ -7,26 +7,27 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// A grain that has kept results has a timer, which starts a pass once the oldest result has
-// expired. A pass reads all results of its grain, so the timers of a grain are limited to
-// passesPerRetention fixed times in each retention period. A record is therefore read about that
-// many times, and is deleted within about one such interval after it has expired. Because the times
-// are fixed, a grain that is loaded again stores the same timer as before, although the grain does
-// not know which timers are stored.
+// A grain with stored results has a timer, which starts a pass once the oldest result has expired.
+// A pass reads all of the grain's results, so the timer may fire only at fixed times, of which
+// there are passesPerRetention in each retention period. A record is therefore read about that
+// many times, and after it expires, it is deleted at about the next fixed time. The fixed times
+// also prevent duplicate timers: a reloaded grain does not know which timers are stored, but it
+// computes the same time as before.
 const passesPerRetention = 8
 
 // dedupTimers is what a resident grain knows about the timers of its results.
 type dedupTimers struct {
-	// The field stored is the due time of a timer that has been stored and has not been replaced,
-	// or 0 if none is known.
+	// The field stored is the due time of the grain's current timer in the store, or 0 if no such
+	// timer is known.
 	stored int64
-	// The field wanted is the earliest expiry that the next commit must have a timer for, or 0.
+	// The field wanted is the earliest expiry for which the next commit must ensure a timer, or 0
+	// if there is none.
 	wanted int64
 	// The field fired holds the timers that wait for the pass in progress. Those timers stay in the
 	// store until the pass ends, so that a pass that is interrupted starts again.
 	fired []int64
-	// The field replaced holds the timers that the next commit deletes. replacedAt is the last time
-	// at which a pass has replaced all timers that were due.
+	// The field replaced holds the timers that the next commit deletes. replacedAt is when a pass
+	// last replaced all due timers.
 	replaced   []int64
 	replacedAt int64
 }
@@ -46,8 +47,8 @@ func (d *dedup) timerFired(g *grain, due int64) {
 	}
 }
 
-// replaceFired replaces the timers that waited for a pass with one timer for the oldest remaining
-// result.
+// replaceFired is called when a pass ends. It replaces the timers that have fired with a single
+// timer for the oldest remaining result.
 func (d *dedup) replaceFired(t *dedupTable) {
 	ts := &t.timers
 	if len(ts.fired) == 0 {
@@ -69,15 +70,16 @@ func (d *dedup) encodeTimers(f *pendingCommit, t *dedupTable) {
 	}
 	if ts.wanted != 0 && (ts.stored == 0 || ts.wanted < ts.stored) {
 		if due := d.passTime(t.grain, ts.wanted); due != ts.stored {
-			ts.stored = 0 // a later timer stays, and is replaced when it fires
+			ts.stored = 0 // any later timer stays in the store until it fires
 			s.timers.encode(f, t.grain, record.TableDedup, &ts.stored, due)
 		}
 	}
 	ts.replaced, ts.wanted = nil, 0
 }
 
-// passTime returns the first of a grain's fixed times that is in the future and not before expiry.
-// The times depend on the key, so that the passes of different grains are spread out.
+// passTime rounds expiry up to the next of the grain's fixed times. The result is always in the
+// future. The fixed times depend on the key, so that the passes of different grains are spread
+// out.
 func (d *dedup) passTime(g *grain, expiry int64) int64 {
 	interval := max(1, d.retention()/passesPerRetention)
 	at := max(min(expiry, kind.MaxDue), d.shard.now()+1)

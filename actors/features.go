@@ -1,16 +1,17 @@
 package actors
 
-// featureManyResults lets a grain keep more results of idempotency keys than earlier releases load.
+// featureManyResults lets a grain keep results for more idempotency keys than earlier releases can
+// load.
 const featureManyResults = "many-results"
 
-// FeatureCollections covers the records of tables and feeds, and the mark on the states of their
-// grains.
+// FeatureCollections covers the records of tables and feeds, and the kind.Mark in the state of a
+// grain that has entries.
 const FeatureCollections = "collections"
 
-// Features returns the names of the stored forms that earlier releases cannot handle. The runtime
-// calls Config.UseFeature before it writes data in such a form; see docs/adr/0037-features.md.
-// Never remove a name, because a cluster that has recorded a feature rejects nodes that lack the
-// feature.
+// Features returns the names of the features, which are forms of stored data that earlier releases
+// cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
+// docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
+// rejects nodes that lack it.
 func Features() []string {
 	return []string{featureManyResults, FeatureCollections}
 }

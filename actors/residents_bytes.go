@@ -6,13 +6,15 @@ package actors
 type residentBytes struct {
 	each      []uint32 // indexed like residents.ring
 	total     int64
-	published int64 // the part of total that the node's budget knows of
-	// lapped is the sweeper's tick at which the hand last started a lap to free bytes.
+	published int64 // the part of total that has been added to the node's budget
+	// lapped is the sweeper's tick at which the clock hand last started a new lap in order to free
+	// memory.
 	lapped uint64
 }
 
 const (
-	// grainBytes is the memory of a grain in addition to its key and its state; see memory_test.go.
+	// grainBytes is the memory that a grain occupies, not counting its key and its state; see
+	// memory_test.go.
 	grainBytes = 150
 	// collectionsBytes is the memory of the heads of a few collections. The cache counts the
 	// collections' entries.
@@ -44,8 +46,8 @@ func (r *residents) measure(g *grain) {
 	*was = n
 }
 
-// publishBytes adds the shard's bytes to the node's budget, if the shard's bytes have changed by at
-// least the given amount.
+// publishBytes reports the shard's total to the node's budget, if that total has changed by at
+// least granule bytes.
 func (r *residents) publishBytes(granule int64) {
 	s, b := r.shard, &r.bytes
 	if change := b.total - b.published; change != 0 && max(change, -change) >= granule {

@@ -12,19 +12,20 @@ import (
 )
 
 const (
-	// maxDirect is the number of entries that a turn can trim from a feed without the sweep, so that
-	// a feed of constant length costs one deletion per append.
+	// maxDirect is the largest number of entries that trimming a feed deletes directly, without
+	// the sweep. A feed of constant length thus costs one deletion per append.
 	maxDirect = 64
-	// maxPreserved limits the size of the previous values that the snapshots of a node keep. Above
-	// the limit, a snapshot that grows fails if it holds more than an equal share of the limit.
+	// maxPreserved limits the total size of the previous values that a node keeps for its
+	// snapshots. Once the limit is exceeded, a snapshot fails if it grows beyond its equal share.
 	maxPreserved = 32 << 20
 )
 
 var errOvertaken = failure.New(failure.Overloaded,
 	"too many entries changed while the handler was reading them: the reads of a node can keep 32 MiB of previous values; read fewer entries per call").After(time.Second)
 
-// Apply makes the changes of the Tx visible and adds them to the next commit. It returns the number
-// of bytes by which that commit grows. g is the grain of the Tx, or a new Grain if the Tx has none.
+// Apply makes the changes of the Tx visible and adds them to the next commit. It returns the
+// number of bytes by which that commit grows. The argument g must be the Tx's grain, or a new
+// Grain if the Tx has none.
 func (tx *Tx) Apply(g *Grain) (size int) {
 	s := tx.shard
 	tx.Close()
@@ -117,7 +118,8 @@ func (g *Grain) retire(r *run) {
 	}
 }
 
-// preserve gives the snapshots of a run the value that an entry has before it changes.
+// preserve is called before an entry changes. It saves the old value in each snapshot that reads
+// the run r.
 func (g *Grain) preserve(r *run, key []byte, was change) {
 	c, size := g.shard.Cache, int64(record.Overhead+len(key)+len(was.value))
 	for _, tx := range g.forks {

@@ -5,8 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// Cache limits the memory of the pages of all shards. It may exceed its limit by the pages whose
-// changes are not durable yet. Its methods may be called concurrently.
+// Cache limits the memory that the pages of all shards use. Pages with changes that are not yet
+// durable cannot be evicted, so they may push the cache over its limit. Its methods may be called
+// concurrently.
 type Cache struct {
 	limit, used atomic.Int64 // in bytes
 	misses      atomic.Uint64
@@ -30,8 +31,8 @@ func (c *Cache) Used() int64 { return c.used.Load() }
 // Misses returns how often a handler has read entries from the store.
 func (c *Cache) Misses() uint64 { return c.misses.Load() }
 
-// add puts a page just behind the hand. Like remove and recharge, it requires the mutex of the
-// page's grain.
+// add puts a page just behind the clock hand. Like remove and recharge, it requires the mutex of
+// the page's grain.
 func (c *Cache) add(p *page) {
 	c.recharge(p)
 	c.mu.Lock()

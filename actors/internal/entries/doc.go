@@ -4,12 +4,12 @@
 //
 // # Pages
 //
-// A collection is cached in pages. A page holds all entries of one range of keys, so it also proves
-// that the other keys in that range do not exist. The ranges between pages are gaps. One [Cache]
-// evicts the pages of all shards by the clock algorithm.
+// A collection is cached in pages. A page holds all entries of one range of keys, so it also
+// proves that the other keys in that range do not exist. The ranges between pages are gaps. One
+// [Cache] evicts the pages of all shards by the clock algorithm.
 //
-// Every change goes into a page, which cannot be evicted until the change is durable. For a gap,
-// the store is therefore always up to date.
+// Every change goes into a page, which cannot be evicted until the change is durable. The store is
+// therefore always up to date for the keys in a gap.
 //
 // # Transactions
 //
@@ -18,21 +18,21 @@
 // a turn costs nothing. If a commit fails, the runtime discards the whole [Grain].
 //
 // The Tx of a turn fails with kind.ErrMiss when it reaches a gap, or when the handler has read so
-// many entries that continuing would delay the shard. A fork is a Tx for a handler that runs off
-// the shard, and reads gaps from the store. The runtime holds back the grain's other writes while a
-// fork may write. A read-only fork is a snapshot instead: each turn that changes an entry adds the
-// previous value to the snapshot's overlay. The snapshot may thus use a page or the store as they
-// were at any time since the snapshot began.
+// many entries that continuing would delay the shard. A handler that runs off the shard uses a
+// fork, which is a Tx that reads missing entries from the store. While a writable fork is open,
+// the runtime holds back the grain's other writes. A read-only fork holds nothing back, because it
+// is a snapshot: each turn that changes an entry adds the previous value to the fork's overlay. The
+// snapshot can therefore read pages and the store even after later turns have changed them.
 //
 // # The sweep
 //
-// Clearing a collection only ends its generation, and trimming a feed only shortens its length. The
-// same commit stores the range of keys that has become garbage. The sweep deletes such ranges in
-// the background, once all forks that began before the range became garbage are closed.
+// Clearing a collection only ends its generation, and trimming a feed only shortens its length.
+// The same commit stores the range of keys that has become garbage. The sweep deletes such a range
+// in the background, but first waits for all forks that began before the range became garbage.
 //
 // # Concurrency
 //
-// Only a shard's turn may use the shard's [Shard]. The mutex of a Grain guards its heads, its pages
-// and the overlays of its forks. That mutex is never held during I/O or while the user's code runs,
-// and is acquired before the mutex of the Cache.
+// A [Shard] may be used only from its shard's turn. The mutex of a Grain guards its heads, its
+// pages and the overlays of its forks. That mutex is never held during I/O or while the user's
+// code runs, and is acquired before the mutex of the Cache.
 package entries

@@ -22,7 +22,7 @@ type Grain struct {
 	closed bool
 }
 
-// NewGrain returns the collections that have the given stored heads.
+// NewGrain returns a Grain with the collections that the stored heads describe.
 func (s *Shard) NewGrain(kind, key string, heads []record.Head) *Grain {
 	g := &Grain{shard: s, kind: kind, key: key, heads: heads, runs: make([]*run, len(heads))}
 	for i := range heads {

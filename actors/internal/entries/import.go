@@ -10,11 +10,11 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Import replaces all collections of a grain with imported collections. Entries that arrive in
-// several requests are staged: they are stored under generations that no head refers to, and that
-// are recorded as garbage. This activation's sweep spares that garbage, but the sweep of a later
-// activation deletes it. So an import that is interrupted leaves nothing behind. Only the shard's
-// turn may use an Import.
+// Import replaces all collections of a grain with imported ones. Entries that arrive in several
+// requests are staged: they are stored under generations that no head refers to yet, and are
+// recorded as garbage. The sweep skips that garbage during this activation, but deletes it in a
+// later one. So an import that is interrupted leaves nothing behind. Only the shard's turn may use
+// an Import.
 type Import struct {
 	shard     *Shard
 	kind, key string
@@ -26,7 +26,7 @@ type Import struct {
 
 // staged describes the entries that have been stored for one collection.
 type staged struct {
-	generation uint64 // also the number of the record of garbage
+	generation uint64 // also the number of its garbage record
 	prefix     []byte
 	entries    uint64
 }
@@ -121,9 +121,9 @@ func (in *Import) Finish(g *Grain, r *quernv1.KeyRecord, converted [][]kind.Impo
 	return record.HasEntries(imported) || !record.SameCounts(stored, imported), nil
 }
 
-// Install replaces the collections of g, and returns the size of that change in the next commit. r
-// and converted are as for Finish, which must have succeeded. The staged entries must already be in
-// the store, and g must have no fork that may write.
+// Install replaces the collections of g, and returns the size of that change in the next commit.
+// Finish must have succeeded with the same r and converted. The staged entries must already be in
+// the store, and g must have no writable fork.
 func (in *Import) Install(g *Grain, r *quernv1.KeyRecord, converted [][]kind.ImportedEntry) (size int) {
 	s := in.shard
 	defer s.Cache.trim()
@@ -163,7 +163,7 @@ func (in *Import) Install(g *Grain, r *quernv1.KeyRecord, converted [][]kind.Imp
 	return size + overhead(g.kind, g.key)*(1+len(g.heads)) + in.Abandon()
 }
 
-// adopt turns staged entries into the entries of the collection h.
+// adopt makes the collection h use the staged entries.
 func (in *Import) adopt(g *Grain, h *record.Head, st *staged) (size int) {
 	s := in.shard
 	h.Generation = st.generation
@@ -174,7 +174,7 @@ func (in *Import) adopt(g *Grain, h *record.Head, st *staged) (size int) {
 	return size + s.add(g, record.AppendGarbageKey(nil, st.generation), nil, change{})
 }
 
-// fill writes the entries that a record has for the collection h into a new run.
+// fill writes the imported entries of the collection h into r, which must be a new run.
 func (r *run) fill(h *record.Head, from *quernv1.KeyRecord, converted [][]kind.ImportedEntry) (size int) {
 	var all []kind.ImportedEntry
 	for i, c := range from.GetCollections() {
@@ -192,8 +192,8 @@ func (r *run) fill(h *record.Head, from *quernv1.KeyRecord, converted [][]kind.I
 }
 
 // ForgetImports lets the sweep delete all staged entries, and reports whether there may be any. It
-// is called after a rollback, which ends all imports. A step of the sweep that was read before this
-// call must not be used.
+// is called after a rollback, which ends all imports. The caller must discard any Garbage that was
+// read before this call.
 func (s *Shard) ForgetImports() (staged bool) {
 	staged, s.spared = len(s.spared) > 0, nil
 	return staged

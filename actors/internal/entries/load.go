@@ -22,16 +22,17 @@ const (
 )
 
 const (
-	// maxSeekAhead limits the number of entries that one miss of a long iteration reads.
+	// maxSeekAhead limits the number of entries that are read for one miss during a long
+	// iteration.
 	maxSeekAhead = 512
-	// aheadBytes is the size that a miss allows for each entry. A miss reads fewer entries if the
-	// entries are larger.
+	// aheadBytes is the expected size of an entry. A miss reads fewer entries if they are larger
+	// than this.
 	aheadBytes = 512
 )
 
-// pageAt returns the page that covers key or, if the side is downward, the keys just below key.
-// pageAt requires the grain's mutex, and reports whether it has released the mutex to read the
-// store.
+// pageAt returns the page that covers key. If the side is downward, it returns the page that
+// covers the keys just below key instead. The caller must hold the grain's mutex. The result
+// loaded reports whether pageAt released the mutex in order to read the store.
 func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
 	below := to == downward
 	if v.finger != nil && v.finger.covers(key, below) {
@@ -54,7 +55,8 @@ func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
 	return v.finger, true, nil
 }
 
-// load reads the entries near key in the gap before the page i, and caches them if possible.
+// load reads the entries near key from the store, and caches them if possible. It reads only
+// within the gap that precedes page i.
 func (v *view) load(i int, key []byte, to side) ([]*page, error) {
 	r, s := v.run, v.tx.shard
 	lo, hi := v.bounds()
@@ -91,8 +93,8 @@ type loader struct {
 	all    page // the entries that have been read
 }
 
-// loadBuffers holds pages whose data and slots the next miss can reuse. A miss returns only copies
-// of what it has collected.
+// loadBuffers holds pages whose data and slots can be reused for the next miss. Reuse is safe
+// because a loader returns only copies of the entries that it has collected.
 var loadBuffers = sync.Pool{New: func() any { return new(page) }}
 
 // read returns adjacent pages that cover one or both sides of key, within the range [lo, hi).
@@ -141,8 +143,8 @@ func (l *loader) storeKey(key []byte) []byte {
 	return slices.Concat(l.prefix, key)
 }
 
-// collect returns the callback for the scan of one side. The callback takes at least one entry, and
-// calls the function stop with the key of the first entry that is left out.
+// collect returns the callback for the scan of one side. The callback accepts at least one entry.
+// When it has enough entries, it calls stop with the first key that it leaves out.
 func (l *loader) collect(stop func(next []byte)) func(key, value []byte) bool {
 	n, size := 0, 0
 	return func(key, value []byte) bool {

@@ -157,7 +157,7 @@ func (w *world) handle(tx *Tx, m *model, seed uint64) (err error) {
 				delete(m.table, key)
 				err = table.Delete([]byte(key))
 			}
-		case op < 52: // adjacent keys, which empties pages
+		case op < 52: // adjacent keys, so that whole pages become empty
 			keys := slices.Sorted(maps.Keys(m.table))
 			for keys = keys[random.IntN(len(keys)+1):]; times > 0 && len(keys) > 0 && err == nil; times, keys = times-1, keys[1:] {
 				delete(m.table, keys[0])
@@ -189,7 +189,8 @@ func (w *world) handle(tx *Tx, m *model, seed uint64) (err error) {
 	return err
 }
 
-// check compares the lengths, one lookup and a walk of up to steps entries with the model.
+// check compares what tx sees with the model: the lengths, one lookup, and a walk whose length is
+// limited by the argument steps.
 func (w *world) check(tx *Tx, m model, random *rand.Rand, steps int) error {
 	table, _ := tx.Table(aTable)
 	feed, _ := tx.Feed(aFeed)

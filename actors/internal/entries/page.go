@@ -59,8 +59,8 @@ func (p *page) size() int {
 
 func (p *page) full() bool { return len(p.slots) >= pageEntries || p.live >= pageBytes }
 
-// covers reports whether the page covers key or, if the argument below is true, the keys just below
-// key.
+// covers reports whether key is in the page's range. If the argument below is true, it checks the
+// position just below key instead.
 func (p *page) covers(key []byte, below bool) bool {
 	lo, hi := bytes.Compare(p.lo, key), bytes.Compare(key, p.hi)
 	if below {
@@ -127,7 +127,8 @@ func (p *page) split() *page {
 	return upper
 }
 
-// cut divides an oversized page into pages that do not exceed the limits of a full page.
+// cut divides an oversized page into pages of at most pageEntries entries. Each page may exceed
+// pageBytes by one entry.
 func (p *page) cut() (pages []*page) {
 	lo := p.lo
 	for i := 0; i < len(p.slots) || pages == nil; {

@@ -29,9 +29,9 @@ type run struct {
 	forgotten uint64
 }
 
-// find returns the index of the page that covers key or, if the argument below is true, the keys
-// just below key. If no page covers that position, find returns false and the index of the page
-// after the gap.
+// find returns the index of the page that covers key. If the argument below is true, it looks for
+// the position just below key instead. If the position is in a gap, find returns false and the
+// index of the page after the gap.
 func (r *run) find(key []byte, below bool) (i int, covered bool) {
 	n := len(r.pages)
 	if n > 0 && r.pages[n-1].covers(key, below) { // the common case in a feed or a small table
@@ -76,9 +76,9 @@ func (r *run) drop(i, j int) {
 }
 
 // install caches adjacent pages that were read from the store, unless they may be stale. The
-// argument forgotten is the value that r.forgotten had before the read. If an entry has changed
-// since then, the entry's page either overlaps the new pages, or has left the cache and been
-// counted in r.forgotten.
+// argument forgotten is the value that r.forgotten had before the read. Any change since then is
+// detected in one of two ways. If the changed page is still cached, it overlaps the new pages. If
+// it has left the cache, r.forgotten has increased.
 func (r *run) install(pages []*page, forgotten uint64) {
 	lo, hi := pages[0].lo, pages[len(pages)-1].hi
 	i, _ := r.find(lo, false)
@@ -88,7 +88,7 @@ func (r *run) install(pages []*page, forgotten uint64) {
 }
 
 // evict drops a page if it is durable and has not been used recently. It reports whether the page
-// has to stay for now, however full the cache is.
+// is pinned, which means that it cannot be evicted yet even if the cache is full.
 func (r *run) evict(p *page) (pinned bool) {
 	g := r.grain
 	if !g.mu.TryLock() { // a shard must not wait for another shard
@@ -126,7 +126,7 @@ func (r *run) write(key []byte, c change, isLast bool) {
 	switch {
 	case found:
 		p.remove(i)
-	case c.exists && i == len(p.slots) && p.full(): // ascending keys leave full pages behind
+	case c.exists && i == len(p.slots) && p.full(): // start a new page, so that keys written in ascending order fill their pages
 		next := &page{lo: bytes.Clone(key), hi: p.hi, data: make([]byte, 0, min(p.live, 2*pageBytes)), slots: make([]slot, 0, i)}
 		p.hi, p, at, i = next.lo, next, at+1, 0
 		r.insert(at, next)

@@ -23,20 +23,20 @@ type Config struct {
 	Store Store
 	// ID is the shard's number in the store.
 	ID uint32
-	// Reads holds an element for each miss that is reading the store. All shards share the channel,
-	// so its capacity bounds the memory of these reads. Further misses wait.
+	// Reads is a semaphore for the misses that are reading the store. All shards share it, so its
+	// capacity bounds the memory of these reads. Further misses wait.
 	Reads chan struct{}
 	// ReadTimeout limits each read of the store.
 	ReadTimeout time.Duration
-	// Next returns a number that is higher than any that it has returned for this shard, even in
-	// another process. Only the shard's turn calls Next.
+	// Next returns a higher number than it has ever returned for this shard, in any process. Only
+	// the shard's turn calls Next.
 	Next func() uint64
 	// MayStore returns a *failure.Error if entries must not be stored now. It is called from any
 	// goroutine, before the first entry is added to an empty collection.
 	MayStore func() error
 }
 
-// Shard holds the uncommitted changes to the collections of one activation of a shard.
+// Shard holds the uncommitted changes to a shard's collections. Each activation has its own Shard.
 type Shard struct {
 	Config
 
@@ -53,9 +53,9 @@ type Shard struct {
 
 	forks     []*Tx // the open forks, oldest first
 	snapshots int   // the number of read-only forks
-	// The field spared holds the numbers of the ranges of garbage in which an Import has staged
-	// entries. The numbers stay after the import has ended, because the sweep may have read such a
-	// range earlier.
+	// The field spared identifies, by number, the garbage ranges that hold an Import's staged
+	// entries. A number stays in the map after the import has ended, because the sweep may already
+	// have read its range.
 	spared map[uint64]bool
 }
 
@@ -90,7 +90,7 @@ func (l *commitLog) cut(key, value int, remove bool) storage.Record {
 type logged struct {
 	storage.Record
 
-	grain *Grain // nil for a record of the sweep
+	grain *Grain // nil for the records of the sweep and of staged imports
 }
 
 // NewShard returns a Shard without changes.
@@ -126,8 +126,9 @@ func (s *Shard) discard(g *Grain, r record.Range) (size int) {
 	return s.add(g, record.AppendGarbageKey(nil, s.Next()), nil, change{value: record.AppendGarbage(nil, r), exists: true})
 }
 
-// Encode appends the changes to the records of a commit that is starting, and reports whether the
-// changes include new work for the sweep. The records are valid until the commit has ended.
+// Encode is called when a commit starts. It appends the changes to the commit's records, and
+// reports whether they include new work for the sweep. The records are valid until the commit has
+// ended.
 func (s *Shard) Encode(records []storage.Record) (_ []storage.Record, garbage bool) {
 	if s.commit++; !s.Changed() {
 		return records, false
@@ -175,8 +176,9 @@ func (s *Shard) forgetChanges() {
 	s.log, s.changed, s.garbage = nil, s.changed[:0], false
 }
 
-// Fork returns a Tx for a handler that runs off the shard, until ctx ends. If readOnly is set, the
-// Tx is a snapshot. Otherwise no other Tx of the grain may be applied until the fork is closed.
+// Fork returns a Tx for a handler that runs off the shard. The Tx can read the store until ctx
+// ends. If readOnly is set, the Tx is a snapshot. Otherwise no other Tx of the grain may be
+// applied until the fork is closed.
 func (g *Grain) Fork(ctx context.Context, readOnly bool) *Tx {
 	s := g.shard
 	tx := &Tx{shard: s, grain: g, overhead: overhead(g.kind, g.key), fork: &fork{ctx: ctx, readOnly: readOnly, number: s.Next()}}
@@ -190,7 +192,7 @@ func (g *Grain) Fork(ctx context.Context, readOnly bool) *Tx {
 	return tx
 }
 
-// count adds n to the number of open snapshots if the fork is a snapshot.
+// count adds n to the number of open snapshots if f is read-only.
 func (s *Shard) count(f *fork, n int) {
 	if f.readOnly {
 		s.snapshots += n
@@ -201,8 +203,8 @@ func (s *Shard) count(f *fork, n int) {
 // Snapshots returns the number of open read-only forks.
 func (s *Shard) Snapshots() int { return s.snapshots }
 
-// Close ends the reads of a fork, whose changes can still be applied. Close may be called more than
-// once, and on a Tx that is nil or not a fork.
+// Close stops a fork from reading. The fork's changes can still be applied afterwards. Close may
+// be called more than once, and on a Tx that is nil or not a fork.
 func (tx *Tx) Close() {
 	if tx == nil || tx.fork == nil {
 		return

@@ -25,7 +25,8 @@ type Garbage struct {
 	Malformed int
 }
 
-// garbageRange is a stored range of garbage, and the first of its entries.
+// garbageRange is a stored range of garbage, with the keys of the entries that this step deletes
+// from it.
 type garbageRange struct {
 	key     []byte
 	number  uint64
@@ -68,10 +69,10 @@ func (s *Shard) ReadGarbage(ctx context.Context, from []byte) (*Garbage, error) 
 	return found, errors.Join(err, failed)
 }
 
-// Sweep adds the deletion of garbage to the next commit, and returns the size of the deletion in
-// bytes. The record of a range is shortened or deleted in the same commit, so the sweep resumes
-// after a crash. The result held reports whether the step ended early, at a range that a fork may
-// still read.
+// Sweep adds the deletion of garbage to the next commit, and returns the number of bytes by which
+// that commit grows. The same commit shortens or deletes the record of each range, so the sweep
+// can resume after a crash. The result held is true if the step ended early, at a range that a
+// fork may still read.
 func (s *Shard) Sweep(found *Garbage) (size int, held bool) {
 	for _, r := range found.ranges {
 		if s.spared[r.number] {

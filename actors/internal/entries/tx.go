@@ -114,15 +114,16 @@ func (tx *Tx) usable() error {
 const (
 	// Reading an entry is one unit of work, plus one for each workBytes of its value.
 	workBytes = 256
-	// turnWork is the work after which a handler has to leave its shard.
+	// turnWork is the number of units of work that a handler may do on its shard.
 	turnWork = 1000
-	// forkWork is the work after which a handler off the shard yields its processor.
+	// forkWork is the number of units of work after which a handler off the shard yields its
+	// processor.
 	forkWork = 256
 )
 
-// pace counts a read, and keeps a long handler from delaying other grains even if all of the
-// handler's entries are cached. On the shard, a long handler gets kind.ErrMiss. Off the shard, a
-// long handler yields its processor periodically.
+// pace counts a read. It keeps a long-running handler from delaying other grains, which could
+// otherwise happen if all of its entries are cached. On the shard, such a handler gets
+// kind.ErrMiss. Off the shard, it yields its processor periodically.
 func (tx *Tx) pace() error {
 	switch tx.work++; {
 	case tx.fork == nil && tx.work > turnWork:
@@ -237,15 +238,16 @@ func (tx *Tx) keep(b []byte) []byte {
 	return tx.arena[start:len(tx.arena):len(tx.arena)]
 }
 
-// A handler waits for up to featureWait until the cluster has recorded the feature for collections,
-// and checks every featurePoll.
+// A handler waits at most featureWait for the cluster to record the collections feature, and
+// checks at intervals of featurePoll.
 const (
 	featureWait = 2 * time.Second
 	featurePoll = 10 * time.Millisecond
 )
 
-// mayStore returns an error if entries must not be stored. The first use of collections in a
-// cluster has to wait briefly until the feature is recorded, so that use counts as a miss.
+// mayStore returns an error if entries must not be stored. The first handler in a cluster to use
+// collections has to wait briefly until the feature is recorded. It cannot wait on the shard, so
+// there it gets kind.ErrMiss.
 func (tx *Tx) mayStore() error {
 	for waited := time.Duration(0); ; waited += featurePoll {
 		err := tx.shard.MayStore()

@@ -19,8 +19,9 @@ func (r *vacancy) contains(key []byte) bool {
 	return bytes.Compare(r.lo, key) <= 0 && bytes.Compare(key, r.hi) < 0
 }
 
-// skip returns the arguments of a seek that has the same result as the given seek, and reports
-// whether that seek starts at the far end of a vacancy. vs may be nil.
+// skip moves the start of a seek to the far end of the vacancy that contains it, which does not
+// change the seek's result. It returns the new arguments for the seek, and reports whether there
+// was such a vacancy. vs may be nil.
 func (vs *vacancies) skip(from []byte, to kind.Direction) (start []byte, direction kind.Direction, skipped bool) {
 	switch {
 	case vs == nil:
@@ -32,8 +33,9 @@ func (vs *vacancies) skip(from []byte, to kind.Direction) (start []byte, directi
 	return from, to, false
 }
 
-// note records the range between the start of a seek and its result. If the argument extends is
-// true, the seek started within the vacancy of its direction, and that vacancy grows.
+// note records the range between the start of a seek and its result as a vacancy. The argument
+// extends is true if the seek started within the existing vacancy for its direction, which then
+// grows.
 func (vs *vacancies) note(from []byte, to kind.Direction, found entry, extends bool) {
 	if to == kind.Below {
 		if !extends {

@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// fill commits a table with the keys from "0000" up to n, and returns its entries.
+// fill commits a table with n keys, numbered from "0000", and returns its entries.
 func (w *world) fill(n int) map[string]string {
 	w.t.Helper()
 	w.shard.Cache.SetLimit(1 << 30)
@@ -29,7 +29,7 @@ func (w *world) fill(n int) map[string]string {
 }
 
 // TestEmptyingTableTakesLinearWork removes entries from both ends of a table in one turn. If each
-// seek passed the entries that the turn has deleted, the turn would exceed turnWork.
+// seek had to step over all the entries deleted so far, the turn would exceed turnWork.
 func TestEmptyingTableTakesLinearWork(t *testing.T) {
 	t.Parallel()
 	const n = 200

@@ -23,7 +23,7 @@ type view struct {
 	changed bool
 	// finger is the page that was used last. That page remains usable even if it leaves the cache.
 	finger *page
-	// The field ahead is the number of entries that the next miss of a seek reads.
+	// The field ahead is the number of entries to read the next time that a seek misses.
 	ahead int
 	// vacant lets seeks skip the entries that the overlay has deleted. It is nil until a seek has
 	// passed such an entry.
@@ -270,10 +270,10 @@ type entry struct {
 	key []byte
 }
 
-// nearest returns the overlay's first entry between the given key and the argument stored, which is
-// the nearest entry of the run. If the overlay has no such entry, nearest returns the run's entry,
-// and reports whether the overlay has deleted that entry. Each deleted entry that nearest passes
-// is one unit of work.
+// nearest merges the overlay into the result of a seek. The argument stored is the nearest entry
+// of the run. If the overlay has an entry that is at least as near, nearest returns that entry.
+// Otherwise it returns the run's entry, and reports whether the overlay has deleted it. Skipping a
+// deleted entry costs one unit of work.
 func (v *view) nearest(from []byte, to kind.Direction, stored entry) (found entry, hidden bool) {
 	if v.overlay == nil || v.overlay.Len() == 0 {
 		return stored, false

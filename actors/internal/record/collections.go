@@ -20,9 +20,9 @@ const (
 type Head struct {
 	kind.Collection
 
-	// Generation is part of the keys of the collection's entries. A collection gets a new
-	// generation whenever it stops being empty, so entries that wait for the sweep never reappear.
-	// Generation is 0 if the collection is empty.
+	// Generation is part of the store key of each entry. A collection gets a new generation
+	// whenever it stops being empty, so deleted entries cannot reappear while they wait for the
+	// sweep. Generation is 0 if the collection is empty.
 	Generation uint64
 	// Len is the number of entries.
 	Len uint64
@@ -104,8 +104,8 @@ func DecodeHeads(b []byte) (heads []Head, err error) {
 	return heads, nil
 }
 
-// AppendEntryPrefix appends the prefix that the keys of one generation of a collection share. The
-// entry's own key follows the prefix.
+// AppendEntryPrefix appends the key prefix that is shared by all entries in one generation of a
+// collection. The entry's own key follows the prefix.
 func AppendEntryPrefix(b []byte, kind, key string, generation uint64) []byte {
 	return binary.BigEndian.AppendUint64(appendName(appendName(append(b, TableEntry), kind), key), generation)
 }

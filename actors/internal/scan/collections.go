@@ -55,8 +55,8 @@ func HasCollections(ctx context.Context, store Reader, shards uint32) (found boo
 	return found, err
 }
 
-// Describe adds to each key of the kind k a description of the key's collections, without the
-// entries. If a key's collections cannot be decoded, the key gets no description.
+// Describe adds a description of its collections to each of the keys, which must be of the kind k.
+// The description includes no entries, and is omitted if the collections cannot be decoded.
 func (s *Scanner) Describe(ctx context.Context, k Kind, keys []*quernv1.ListedKey) error {
 	byShard := make([][]*quernv1.ListedKey, s.Shards)
 	for _, one := range keys {
@@ -146,7 +146,8 @@ func (s *Scanner) Entries(ctx context.Context, k Kind, key string, q *quernv1.En
 	return page, cmp.Or(err, failed)
 }
 
-// findHead returns the head of a collection. A declared collection that is not stored is empty.
+// findHead returns the head of a collection. If the collection is declared but not stored,
+// findHead returns an empty head.
 func (s *Scanner) findHead(ctx context.Context, k Kind, shard uint32, key, name string) (*record.Head, error) {
 	heads, err := s.readHeads(ctx, shard, k.Name(), key)
 	if err != nil {

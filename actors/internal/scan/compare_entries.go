@@ -9,10 +9,10 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// compareEntries compares the collections in a trial import with the stored collections, and sets
+// compareEntries compares the collections in a trial import with the stored ones, and sets
 // in.HasEntries and in.EntriesDiffer. If more parts of the key follow, only the entries of this
-// part are compared. compareEntries returns the reason why the import would fail, or the error of a
-// read.
+// part are compared. The first result is the reason why the import would fail, and the second is
+// an error from reading the store.
 func (s *Scanner) compareEntries(ctx context.Context, shard uint32, k Kind, in *kind.Import, storedHeads []byte) (rejected, err error) {
 	heads, rejected := record.DecodeHeads(storedHeads)
 	if rejected != nil {

@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// maxAttempts is how often a key is read before the export accepts that it keeps changing.
+	// maxAttempts limits how many times the export reads a key that keeps changing.
 	maxAttempts = 8
 	// A key's results are exported together with its state unless they exceed wholeAnswers or
-	// wholeAnswerBytes. Releases that cannot import a key in parts keep no more results than these
-	// limits allow.
+	// wholeAnswerBytes. Earlier releases cannot import a key in parts, but their grains never
+	// exceed these limits.
 	wholeAnswers     = 10_000
 	wholeAnswerBytes = 33 << 20
 )
@@ -35,9 +35,9 @@ type related struct {
 	manyAnswers bool
 }
 
-// readKey reads a key as it was at one point in time, if that succeeds within maxAttempts attempts.
-// If the key is too large for one record, r becomes its first part, and readKey returns the cursor
-// of the rest.
+// readKey tries up to maxAttempts times to read a key as it was at one point in time. If the key
+// is too large for one record, r becomes its first part, and readKey returns a cursor for the
+// rest.
 func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *partCursor, err error) {
 	key := r.GetKey()
 	shard := keyspace.Shard(key, uint32(p.s.Shards))
@@ -56,7 +56,7 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 			return nil, err
 		}
 		c.Changed = c.Changed || !sameRecords(before.mail, after.mail)
-		// Results that were added meanwhile are no reason for a warning; see doc.go.
+		// New results cause another attempt, but do not mark the key as changed; see doc.go.
 		retry := attempt < maxAttempts && (c.Changed || !sameRecords(before.answers, after.answers))
 		if !retry {
 			if r.More, err = p.readEntries(ctx, shard, r, c); err != nil {
@@ -124,8 +124,8 @@ func (p *exporter) readRelated(ctx context.Context, shard uint32, key string) (f
 		found.mail = append(found.mail, cloneRecord(key, value))
 		return true
 	}
-	// Read the accepted numbers first. By the time the inbox is read, every accepted message is
-	// then either in the inbox or already applied.
+	// Read the numbers of the accepted messages before the inbox. Each of those messages is then
+	// either found in the inbox or has already been applied.
 	if incoming := p.incoming[key]; incoming != nil {
 		marks := make([][]byte, len(incoming))
 		for i, sent := range incoming {

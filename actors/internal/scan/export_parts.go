@@ -24,18 +24,19 @@ const partBytes = 2 << 20
 // its kept results.
 type partCursor struct {
 	Kind, Key string
-	// Heads is the record of the key's collections that belongs to the exported state.
+	// Heads is the record of the key's collections as it was when the exported state was read.
 	Heads []byte
 	// Done is the number of collections that have been exported.
 	Done int
-	// From is the lowest key of an entry or a result that remains, without the prefix.
+	// From is the key of the next entry or result to export, without its prefix.
 	From []byte
-	// LastAnswer is the highest key of a result, without the prefix, at the time when the export
-	// reached the results. It is nil until then.
+	// LastAnswer is the highest idempotency key that the grain had when the export reached its
+	// results. It is nil until then.
 	LastAnswer []byte
 	// Seen is the number of entries of the current collection that have been exported.
 	Seen uint64
-	// Changed is set once the export has read anything that does not belong to the exported state.
+	// Changed is set once the export has read anything that may be inconsistent with the exported
+	// state.
 	Changed bool
 }
 
@@ -113,9 +114,10 @@ func (p *exporter) checkTables(ctx context.Context, shard uint32, c *partCursor,
 	return err
 }
 
-// readAnswers adds the kept results at the cursor to r, and advances the cursor. It reports whether
-// results remain. The export stops at c.LastAnswer, because it might never catch up with a grain
-// whose idempotency keys ascend. Any result beyond that key is newer than the exported state.
+// readAnswers adds the kept results at the cursor to r, and advances the cursor. It reports
+// whether results remain. The export stops at c.LastAnswer, because otherwise it might never catch
+// up with a grain that keeps adding higher idempotency keys. Any result beyond c.LastAnswer is
+// newer than the exported state.
 func (p *exporter) readAnswers(ctx context.Context, shard uint32, r *quernv1.KeyRecord, c *partCursor) (more bool, err error) {
 	prefix, room := record.AppendDedupPrefix(nil, p.name, c.Key), partBytes
 	if c.LastAnswer == nil {
@@ -133,9 +135,9 @@ func (p *exporter) readAnswers(ctx context.Context, shard uint32, r *quernv1.Key
 	})
 }
 
-// scanPart calls add for the records of a range from c.From on, with their keys stripped of prefix,
-// and subtracts their sizes from the argument room. If records remain when the room is used up,
-// scanPart moves c.From to the next record and returns true.
+// scanPart calls add for each record in a range, starting at c.From, and passes the key without
+// its prefix. It subtracts the size of each record from *room. If the room is used up before the
+// range ends, scanPart moves c.From to the next record and returns true.
 func (p *exporter) scanPart(
 	ctx context.Context, shard uint32, c *partCursor, keys record.Range, prefix []byte, room *int, add func(key, value []byte) error,
 ) (more bool, err error) {

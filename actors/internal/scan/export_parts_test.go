@@ -16,7 +16,8 @@ import (
 
 var shardOfK = keyspace.Shard("k", shards)
 
-// largeGrain is the grain Box/k with one collection, which takes three parts of an export.
+// largeGrain is the grain Box/k. Its only collection is so large that it is exported in three
+// parts.
 type largeGrain struct {
 	table
 
@@ -186,7 +187,8 @@ func TestExportOfManyResults(t *testing.T) {
 	}
 }
 
-// TestExportOfAscendingResultsEnds adds more results after each part than a part holds.
+// TestExportOfAscendingResultsEnds checks that an export ends even if results are added faster
+// than they are exported.
 func TestExportOfAscendingResultsEnds(t *testing.T) {
 	t.Parallel()
 	const step = 12_000
