@@ -21,7 +21,7 @@ func (v *View) reader() *View { return v }
 // unwound by a panic. A slow handler continues with empty results, and its context is canceled.
 // In both cases the error becomes the result of the turn, whatever the handler returns.
 type access struct {
-	entries kind.Entries // nil if the grain has none, or the slow handler has returned
+	entries kind.Entries // nil if the grain cannot have collections, or the slow handler has returned
 	kept    []*collection
 	cold    bool  // see kind.Turn.Cold
 	failed  error // the first error
@@ -43,7 +43,7 @@ const keptRecord = 4 << 10
 // unwound is the value of the panic that unwinds an ordinary handler.
 type unwound struct{}
 
-// Error implements error, for the benefit of a handler that logs the panics that it recovers.
+// Error implements error, in case a handler recovers the panic and logs it.
 func (unwound) Error() string {
 	return "grains: the turn was abandoned while it used a collection; this is not a bug"
 }
@@ -77,14 +77,15 @@ func (a *access) check(err error) bool {
 	return false
 }
 
-// fail is like check for a caller that does not hold the lock.
+// fail is like check, but acquires the lock itself.
 func (a *access) fail(err error) {
 	a.lock()
 	defer a.unlock()
 	a.check(err)
 }
 
-// buffer returns an empty buffer for encoding a value. The encoding may run the user's code.
+// buffer returns an empty buffer for encoding a value. A slow handler gets no shared buffer,
+// because encoding may run the user's code and is therefore done without the lock.
 func (a *access) buffer() []byte {
 	if a.slow != nil {
 		return nil
@@ -127,7 +128,7 @@ func (v *View) table(c *collection, mayMiss bool) kind.Table {
 	return nil
 }
 
-// feed is like table.
+// feed is like table, but opens a feed.
 func (v *View) feed(c *collection, mayMiss bool) kind.Feed {
 	if v.use(c, mayMiss) {
 		if opened, err := v.access.entries.Feed(&c.Collection); v.access.check(err) {

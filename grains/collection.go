@@ -13,8 +13,8 @@ import (
 // The limits of tables and feeds. A turn that exceeds a limit fails with LIMIT. The number of
 // entries is not limited.
 const (
-	// MaxEntryKeyBytes is the maximum size of the encoded key of a table's entry. An integer takes
-	// 8 bytes, and a string takes its length plus 2 bytes unless it is the last field.
+	// MaxEntryKeyBytes is the maximum size of an encoded key in a table. An integer takes 8 bytes.
+	// A string takes its length, plus 2 bytes if it is not the key's last field.
 	MaxEntryKeyBytes = kind.MaxEntryKey
 	// MaxEntryBytes is the maximum size of the encoded value of an entry.
 	MaxEntryBytes = kind.MaxEntryValue
@@ -60,8 +60,8 @@ type collection struct {
 type transcoder interface {
 	toJSON(e kind.Entry) (kind.Entry, bool)
 	fromJSON(e kind.Entry) (kind.Entry, error)
-	// plainType returns the value type, or nil if that type is a protobuf message or the version is
-	// not the current one. Version 0 means the current version.
+	// plainType returns the value type, or nil if that type is a protobuf message or the given
+	// version is not the current one. Version 0 stands for the current version.
 	plainType(version uint32) reflect.Type
 	// losses lists the fields of the value type that JSON omits.
 	losses() []string

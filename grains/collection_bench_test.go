@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// BenchmarkCollectionTurn compares turns that change cached collections with one that changes a
-// field, on the memory store.
+// BenchmarkCollectionTurn compares turns that change cached collections with a turn that changes a
+// field of the state. It uses the memory store.
 func BenchmarkCollectionTurn(b *testing.B) {
 	text := strings.Repeat("x", 100)
 	counts := grains.NewTable[int, int]("Library", "counts")

@@ -19,7 +19,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// partEntries is the number of books in a part of an import. It exceeds one step of the sweep.
+// partEntries is the number of books in one part of an import. It is more than the sweep deletes
+// in one step.
 const partEntries = 1100
 
 // importPart sends a part of an import that overwrites the grain "main". The last part has no
@@ -121,8 +122,9 @@ func TestInterruptedImportLeavesNothingBehind(t *testing.T) {
 	}
 }
 
-// TestEndedUploadIsFreed checks that no timer keeps an upload, and with it the upload's activation,
-// in memory. The test observes the upload through the bytes of its ID.
+// TestEndedUploadIsFreed checks that no timer keeps an ended upload in memory, which would also
+// keep the shard's activation there. The test detects this by watching whether the upload's ID is
+// garbage collected.
 func TestEndedUploadIsFreed(t *testing.T) {
 	t.Parallel()
 	for name, status := range map[string]storage.Status{"replaced": storage.Done, "rolled back": storage.Refused, "activation ends": storage.Unclear} {
@@ -143,7 +145,7 @@ func TestEndedUploadIsFreed(t *testing.T) {
 					k.store.set(func() { k.store.verdict = nil })
 				}
 				pass(3 * time.Second)
-				for range 3 { // a sync.Pool keeps its items for two collections
+				for range 3 { // a sync.Pool keeps its items for two garbage collections
 					runtime.GC()
 				}
 				if held.Value() != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// twin is a grain of the kind Library, made of a map and a slice.
+// twin is the model of a Library grain. It uses a map and a slice in place of the collections.
 type twin struct { //nolint:recvcheck // Only play changes a twin, and the others are called on map values.
 	turns   int
 	shelves map[shelfMark][]int

@@ -25,9 +25,9 @@ func (k *keeper) command(method, key string, f func(t grains.AnyTurn) string) *q
 	return &quernv1.GrainCommand{Kind: "Library", Key: key, Method: method, Request: fmt.Append(nil, task)}
 }
 
-// TestNumberIsSettledWhileHandlerRuns lets a client give up on a call whose handler is off the
-// shard. The handler's result must not become the result of a later write number. A slow handler's
-// changes are still applied, because the handler may have had external effects.
+// TestNumberIsSettledWhileHandlerRuns lets a client give up on a call whose handler is running off
+// the shard. A later write in the same session must not get that handler's result. A slow
+// handler's changes are still applied, because the handler may have had external effects.
 func TestNumberIsSettledWhileHandlerRuns(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
@@ -99,8 +99,8 @@ func TestReadsThatRunAgainAreLimited(t *testing.T) {
 	})
 }
 
-// TestSnapshotsShareOneLimit replaces 4 MiB of entries while many reads use snapshots of them, and
-// then while only a few do.
+// TestSnapshotsShareOneLimit replaces 4 MiB of entries twice: first while many reads have
+// snapshots of those entries, and then while only a few do.
 func TestSnapshotsShareOneLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -120,7 +120,7 @@ func TestSnapshotsShareOneLimit(t *testing.T) {
 			for range row.readers {
 				readers.Go(func() {
 					_, err := k.look(func(t grains.Reader) string {
-						for range 1500 { // enough to leave the shard
+						for range 1500 { // enough reads to move the handler off the shard
 							books.Has(t, "")
 						}
 						<-hold
@@ -256,8 +256,8 @@ func TestDrainAppliesStalledResult(t *testing.T) {
 	})
 }
 
-// TestDrainLoadsSessionOfResult lets a slow handler end during a drain, after the session of its
-// call has left memory.
+// TestDrainLoadsSessionOfResult lets a slow handler end during a drain, after the caller's session
+// has been evicted from memory.
 func TestDrainLoadsSessionOfResult(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -287,7 +287,7 @@ func TestDrainLoadsSessionOfResult(t *testing.T) {
 }
 
 // TestMessageThatReadsTooLong checks that later messages overtake a message whose handler keeps
-// running out of time while it reads entries, but not a message whose reads fail.
+// timing out while it reads entries. They must not overtake a message whose reads fail.
 func TestMessageThatReadsTooLong(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {

@@ -43,7 +43,7 @@ type (
 	reading = func(s *library, t grains.Reader) string
 )
 
-// shaky is a durable store that counts its use, and that a test can block or make fail.
+// shaky is a durable store that counts the calls to it. A test can make it block or fail.
 type shaky struct {
 	storage.Store
 
@@ -115,7 +115,7 @@ type keeper struct {
 	store *shaky
 	more  []grains.Part[library]
 	kept  []grains.Collection
-	tasks sync.Map // of writing and reading, by number
+	tasks sync.Map // the functions that handlers run, by task number
 	last  atomic.Int64
 }
 

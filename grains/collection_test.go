@@ -116,8 +116,8 @@ func TestBadUseFailsWholeTurn(t *testing.T) {
 	})
 }
 
-// TestOnlyLastRunCounts checks a handler that changes its state, sends a message, misses, and
-// recovers from the panic.
+// TestOnlyLastRunCounts uses a handler that changes its state, sends a message, and then needs an
+// entry that is not in memory. The handler recovers from the resulting panic.
 func TestOnlyLastRunCounts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -157,7 +157,9 @@ func TestOnlyLastRunCounts(t *testing.T) {
 	})
 }
 
-// TestRerunGetsOriginalRequest checks a protobuf request that is passed without being encoded.
+// TestRerunGetsOriginalRequest checks that a handler's second run does not see the changes that
+// the first run made to the request. The request is a protobuf message that is passed without
+// being encoded.
 func TestRerunGetsOriginalRequest(t *testing.T) {
 	t.Parallel()
 	seen := grains.NewTable[int, int]("Place", "seen")
@@ -204,8 +206,8 @@ func TestStoreFailureDuringMissIsRetryable(t *testing.T) {
 	k.want("4 5 5", lengths)
 }
 
-// TestReadThatMissesSeesOneMoment also checks that a read that misses delays no write, and that the
-// sweep spares the entries that the read can see.
+// TestReadThatMissesSeesOneMoment also checks that such a read delays no write, and that the sweep
+// does not delete the entries that the read can see.
 func TestReadThatMissesSeesOneMoment(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -244,7 +246,8 @@ func TestReadThatMissesSeesOneMoment(t *testing.T) {
 	})
 }
 
-// TestLongIterationLeavesTheShard checks a read whose entries are all in memory.
+// TestLongIterationLeavesTheShard checks that a long read does not delay other calls, even if all
+// of its entries are in memory.
 func TestLongIterationLeavesTheShard(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -291,7 +294,8 @@ func TestSlowHandlerSharesCollectionsWithItsGoroutines(t *testing.T) {
 	k.want("oldtrue", book(title(107)))
 }
 
-// TestSlowHandlerCanReadItsOwnGrain checks that a read that misses does not wait for the handler.
+// TestSlowHandlerCanReadItsOwnGrain checks that a read does not wait for the slow handler, even if
+// the read has to load entries.
 func TestSlowHandlerCanReadItsOwnGrain(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -307,7 +311,8 @@ func TestSlowHandlerCanReadItsOwnGrain(t *testing.T) {
 	})
 }
 
-// TestReadsNeverRevealUncommittedEntries checks a read on the shard and a read that misses.
+// TestReadsNeverRevealUncommittedEntries covers both a read that runs on the shard and a read that
+// has to load entries.
 func TestReadsNeverRevealUncommittedEntries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -338,7 +343,7 @@ func TestReadsNeverRevealUncommittedEntries(t *testing.T) {
 	})
 }
 
-// TestMessagesKeepTheirOrderDuringMiss also checks a refusal handler that misses.
+// TestMessagesKeepTheirOrderDuringMiss also covers a refusal handler that has to load entries.
 func TestMessagesKeepTheirOrderDuringMiss(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -379,8 +384,9 @@ func TestMessagesKeepTheirOrderDuringMiss(t *testing.T) {
 	})
 }
 
-// TestBatchLeavesMissToCaller checks that a command that misses in a batch is then applied once
-// under its number.
+// TestBatchLeavesMissToCaller checks that a batch hands a command back to the caller if the
+// command has to load entries. When the caller resends the command with the same write number, it
+// is applied only once.
 func TestBatchLeavesMissToCaller(t *testing.T) {
 	t.Parallel()
 	k := newKeeper(t, actors.Config{})

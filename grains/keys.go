@@ -22,7 +22,8 @@ type keyField struct {
 	signed bool
 }
 
-// newKeyForm describes K, and sets the key type and any problem of the table c.
+// newKeyForm returns the description of K. It also records the key type, and any problems with it,
+// in the table c.
 func newKeyForm[K any](c *collection) keyForm[K] {
 	var (
 		form  keyForm[K]
@@ -50,7 +51,8 @@ func newKeyForm[K any](c *collection) keyForm[K] {
 	return form
 }
 
-// hasPrivateFields reports whether a struct has fields whose order its package may change.
+// hasPrivateFields reports whether a struct has unexported fields, which its package is free to
+// reorder.
 func hasPrivateFields(t reflect.Type) bool {
 	for f := range t.Fields() {
 		if !f.IsExported() && !f.Anonymous {

@@ -24,8 +24,8 @@ type rerun[S any] struct {
 	err     error
 }
 
-// runAgain undoes a turn that has missed, and returns the rerun of its handler. The argument writes
-// reports whether the handler may change the grain.
+// runAgain undoes a turn that needed entries that were not in memory, and returns a rerun of its
+// handler. The argument named "writes" is true if the handler may change the grain.
 func (s *state[S]) runAgain(t *kind.Turn, request proto.Message, writes bool, handle func(*S, *Turn, *command, *answer) error) error {
 	h, q := s.sharedState, encodedCommand(request)
 	s.Undo()
@@ -65,7 +65,7 @@ func (r *rerun[S]) finish(_ *kind.Turn, to proto.Message) (*state[S], *effects, 
 	case a == nil:
 		return nil, nil, failure.New(failure.UnknownMethod, "%s does not support message type %T", r.command.GetMethod(), to)
 	}
-	// The buffer of a reply may be reused, and the turn may have to run again.
+	// Copy the reply, because the caller may reuse its buffer and the turn may have to run again.
 	if a.Reply, a.Encoding = append(a.Reply[:0], r.answer.GetReply()...), r.answer.GetEncoding(); !r.writes {
 		return nil, nil, nil
 	}

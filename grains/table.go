@@ -9,19 +9,20 @@ import (
 )
 
 // Table is an ordered map that belongs to a grain. Each entry is stored in its own record, so a
-// table can be far larger than a state, and a change costs the same at any size. Changes are
-// committed together with the turn, and are undone if the turn's handler returns an error.
+// table can be far larger than a state, and the cost of a change does not depend on the table's
+// size. Changes are committed together with the turn, and are undone if the turn's handler returns
+// an error.
 //
-// A Table is a declaration, and holds no data. Its methods work on the grain of the turn t, whose
-// kind must have been given the table with [Kind.Keeps].
+// A Table is a declaration, and holds no data. Its methods work on the grain of the turn t. That
+// grain's kind must list the table in [Kind.Keeps].
 //
 // A turn never waits for the disk. If an ordinary handler needs an entry that is not in memory, or
 // uses more than about 1,000 entries, its turn is undone and the handler runs again on a separate
 // goroutine. Only the last run counts, so the handler must have no effects outside its grain.
 //
 // If a method cannot do its work, for example because a value is too large, the whole turn fails.
-// An ordinary handler does not continue. A slow handler gets empty results from then on, and its
-// context is canceled.
+// An ordinary handler is stopped at that call. A slow handler gets empty results from then on, and
+// its context is canceled.
 type Table[K comparable, V any] struct {
 	_      [0]func() // prevents comparison, so that fields can be added later
 	of     *collection
@@ -29,13 +30,13 @@ type Table[K comparable, V any] struct {
 	values *valueForm[V]
 }
 
-// NewTable declares a table of a kind. The name consists of letters, digits and underscores, and
-// identifies the table in the store.
+// NewTable declares a table that belongs to the given kind. The name consists of letters, digits
+// and underscores, and identifies the table in the store.
 //
-// K is a string, an integer, or a struct of strings and integers. Keys are ordered field by field,
-// and strings by their bytes, which must be valid UTF-8. Once a table has entries, the order, the
-// signedness and the number of the key's fields cannot change. V is a plain Go type, which is
-// stored as JSON, or a pointer to a protobuf message.
+// K is a string, an integer, or a struct of strings and integers. Keys are ordered field by field.
+// Strings are compared byte by byte, and must be valid UTF-8. Once a table has entries, you cannot
+// add, remove or reorder the key's fields, or change whether they are signed. V is either a plain
+// Go type, which is stored as JSON, or a pointer to a protobuf message.
 func NewTable[K comparable, V any](kind Name, name string, upgrades ...ValueUpgrade[V]) Table[K, V] {
 	tb := Table[K, V]{of: &collection{of: kind, site: caller()}}
 	tb.of.Name = name
@@ -102,7 +103,7 @@ func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
 	}
 }
 
-// Delete removes a key, if the table has it. It also removes an entry that cannot be decoded.
+// Delete removes a key, if the table has it. Delete works even if the entry cannot be decoded.
 func (tb Table[K, V]) Delete(t AnyTurn, key K) {
 	v := t.reader()
 	a := &v.access

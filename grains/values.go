@@ -83,7 +83,8 @@ type valueForm[V any] struct {
 	upgrades []ValueUpgrade[V]
 }
 
-// newValueForm describes V, and sets the transcoder and any problems of the collection c.
+// newValueForm returns the description of V. It also records the transcoder, and any problems with
+// V or the upgrades, in the collection c.
 func newValueForm[V any](c *collection, upgrades []ValueUpgrade[V]) *valueForm[V] {
 	f := &valueForm[V]{of: c, coder: newCoder[V](), version: 1}
 	f.typ, c.values = f.coder.valueType(), f

@@ -9,8 +9,8 @@ import (
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
-// TestHandlersWithCollectionsRunTwice checks that a world repeats the handlers that a node may
-// repeat, and that only their last run counts.
+// TestHandlersWithCollectionsRunTwice checks that a World runs a handler twice if a real node
+// might do so, and that only the last run counts.
 func TestHandlersWithCollectionsRunTwice(t *testing.T) {
 	t.Parallel()
 	var (
