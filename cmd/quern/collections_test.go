@@ -21,7 +21,8 @@ type (
 		Row  int
 		Name string
 	}
-	// posting adds N lines of Bytes bytes and N seats, and then keeps Keep lines unless Keep is 0.
+	// posting is a request to add N seats and N lines, each line with the size Bytes. If Keep is
+	// not 0, the feed is then trimmed to that many lines.
 	posting struct {
 		Topic          string
 		N, Bytes, Keep int
@@ -189,13 +190,13 @@ func TestImportOfQuestionableCollections(t *testing.T) {
 	}
 	wantRoom(t, n, "good", roomSummary{})
 
-	// A feed that was trimmed during its export keeps the entries after the gap.
+	// If a feed was trimmed during its export, only the entries after the gap are imported.
 	gaps := line("whole", `"changed":true,`, one+","+three+","+four) + line("parts", `"more":true,`, one) + line("parts", `"part":1,"changed":true,`, three+","+four)
 	importLines(t, 0, n, gaps+end, "--allow-changed")
 	wantRoom(t, n, "whole", roomSummary{Lines: 2, Bytes: 6, Last: 4})
 	wantRoom(t, n, "parts", roomSummary{Lines: 2, Bytes: 6, Last: 4})
 
-	// Entries differ although their number and the state are the same.
+	// The import notices different entries even if their number and the state are unchanged.
 	other := line("parts", `"more":true,`, `{"key":3,"value":"other"}`) + line("parts", `"part":1,`, four)
 	wantOutput(t, importLines(t, 1, n, other+end), "different contents")
 	wantOutput(t, importLines(t, 1, n, line("whole", "", `{"key":3,"value":"other"},`+four)+end), "different contents")
@@ -304,8 +305,8 @@ func TestShowCollections(t *testing.T) {
 	}
 }
 
-// TestBackupOfCollections checks that a backup gets a version that earlier releases refuse once the
-// store has a collection, and that restoring the backup restores the entries.
+// TestBackupOfCollections checks that once the store has a collection, its backups have a format
+// version that earlier releases refuse. It also checks that a restore brings the entries back.
 func TestBackupOfCollections(t *testing.T) {
 	t.Parallel()
 	n, backups, restored := openRooms(t, quern.Config{DataDir: t.TempDir()}), t.TempDir(), t.TempDir()

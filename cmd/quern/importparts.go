@@ -9,14 +9,15 @@ import (
 )
 
 // A grain may have far more entries and stored results than fit in memory. The import therefore
-// sends the entries and results to the node in pieces as it reads them. The import holds back only
-// the rest of the key, such as the state, until the key's last line. The node hides the entries
-// until the rest of the key arrives, and then replaces the grain in one turn.
+// sends them to the node in pieces while it reads the file. It holds back the grain's other data,
+// such as the state, until it has read the key's last line. The node hides the entries until that
+// data arrives, and then replaces the grain in one turn.
 
-// visit takes a record of the given kind from a line of the file.
+// visit is a callback that receives a record, with its kind and its line number in the file.
 type visit func(kind string, line int, record *quernv1.KeyRecord) error
 
-// splitter turns the lines of a file into pieces, which have More set, and whole keys.
+// splitter turns the lines of a file into two sorts of records: pieces of a key, in which More is
+// set, and records that complete a key.
 type splitter struct {
 	piece, key visit
 
@@ -24,7 +25,7 @@ type splitter struct {
 	line int                // the first line of that key
 }
 
-// add takes the next line.
+// add processes the next line of the file.
 func (s *splitter) add(of string, line int, record *quernv1.KeyRecord) error {
 	if s.rest == nil {
 		if !record.GetMore() && (record.Collections == nil || sizeOf(record) < batchBytes) {
@@ -58,8 +59,9 @@ func (s *splitter) add(of string, line int, record *quernv1.KeyRecord) error {
 	return s.key(of, s.line, marked(rest))
 }
 
-// nextPiece returns a piece with the first entries of a collection, and the remaining entries. A
-// value that is too large for a request travels as the piece's state, which is sent in parts.
+// nextPiece puts the first of the given entries into a piece, as many as fit, and returns the
+// piece and the remaining entries. If one value is too large for a request, it goes into the
+// piece's State field, which is sent in parts.
 func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEntry) (*quernv1.KeyRecord, []*quernv1.KeyEntry) {
 	const overhead = 40 // an upper bound for the other fields of an entry
 	n, size := 0, 0
@@ -77,8 +79,8 @@ func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEnt
 	return piece, entries[n:]
 }
 
-// marked adds kind.Mark to the state of a key that has collections. A node of a release without
-// collections then rejects the key instead of importing only its state.
+// The function marked adds kind.Mark to the state of a key that has collections. A node whose
+// release does not support collections then rejects the key instead of importing only its state.
 func marked(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Collections != nil {
 		record.State = slices.Concat([]byte(kind.Mark), record.GetState())
