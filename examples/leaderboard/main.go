@@ -56,8 +56,8 @@ type Game struct {
 }
 
 var (
-	// Totals finds a player's points, and Ranking orders the players. A turn changes both or
-	// neither, so they always agree.
+	// Totals maps each player to their points, and Ranking orders the players. A turn changes both
+	// tables or neither, so they always agree.
 	Totals  = grains.NewTable[string, int64]("Board", "totals")
 	Ranking = grains.NewTable[Standing, struct{}]("Board", "ranking")
 	Results = grains.NewFeed[Result]("Board", "results")
@@ -109,8 +109,8 @@ func (*Board) Around(v *grains.View, player string) ([]Standing, error) {
 	return append(around, first(neighbors, Ranking.Before(v, own))...), nil
 }
 
-// History returns a page of games, the latest one first. If the argument before is not 0, the page
-// starts below that number, so the last number of one page selects the next page.
+// History returns a page of games, the latest one first. If the argument before is not 0, only
+// games with lower numbers are returned. To get the next page, pass the last number of this page.
 func (*Board) History(v *grains.View, before uint64) ([]Game, error) {
 	if before == 0 {
 		before = Results.Last(v) + 1

@@ -87,7 +87,8 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// TestCrashes cuts the power at each commit in turn, and checks that every game counts once.
+// TestCrashes simulates a power failure at each commit, one after another, and checks that every
+// game is counted exactly once.
 func TestCrashes(t *testing.T) {
 	for commit := range 5 {
 		w := grainstest.New(t, boards)
