@@ -13,7 +13,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// collectionLine is a table or a feed, with the entries that one line holds.
+// collectionLine is a table or a feed as it appears in one line of the file, which may hold only
+// some of its entries.
 type collectionLine struct {
 	Name    string          `json:"name"`
 	KeyType string          `json:"key_type"`
@@ -76,9 +77,9 @@ type openKey struct {
 	tally     kind.Tally
 }
 
-// The method parts reads the JSON members that describe collections, and the members of a key that
-// takes several lines. It checks that a key's lines follow each other, and that the entries are in
-// order.
+// The method parts reads the JSON members that describe collections, and those that link the lines
+// of a key that spans several lines. It checks that a key's lines are consecutive, and that the
+// entries are in order.
 func (r *Reader) parts(to *quernv1.KeyRecord) (err error) {
 	m, o := &r.members, &r.open
 	if o.parts == 0 && m.part == nil && m.more == nil && m.changed == nil && m.collections == nil {
@@ -180,7 +181,8 @@ func (e *entryLine) fill(to *quernv1.KeyEntry, keyType kind.KeyType) (key []byte
 	return keyType.FromJSON(e.Key)
 }
 
-// finish makes the last line of a key list all of its collections, with their lengths.
+// finish completes the record for a key's last line, so that it lists all of the key's collections
+// and their lengths.
 func (o *openKey) finish(to *quernv1.KeyRecord) error {
 	if err := o.tally.Finish(to.GetChanged()); err != nil {
 		return err

@@ -39,9 +39,9 @@ type Keeper interface {
 	// the kind can decode the entry. The check runs the user's code. Version 0 means the current
 	// version. An entry whose type is not 0 is only checked. Any error is a *failure.Error.
 	EntryFromJSON(collection string, e Entry) (Entry, error)
-	// UnknownEntryField describes a member of an imported JSON value for which the collection's
-	// value type has no field, and prefers a member that looks like a typo. The result is nil if
-	// there is no such member.
+	// UnknownEntryField looks in the imported JSON values for a member that matches no field of
+	// the collection's value type. It prefers a member that looks like a typo, and returns nil if
+	// there is no unknown member.
 	UnknownEntryField(collections []*quernv1.KeyCollection) *quernv1.UnknownField
 }
 
@@ -86,9 +86,9 @@ func ParseEntry(record []byte) (Entry, error) {
 }
 
 // Mark precedes the state record of a grain that has entries, even if the state is empty. Mark is
-// the encoding of a field that GrainState does not have, so releases without collections answer
-// STATE_TOO_NEW instead of ignoring the entries. The runtime adds the mark, and a [Keeper] skips
-// it.
+// the encoding of a field that GrainState does not have, so releases that do not support
+// collections fail with STATE_TOO_NEW instead of ignoring the entries. The runtime adds the mark,
+// and a [Keeper] skips it.
 const Mark = "\x20\x01"
 
 // CutMark returns a state record without its [Mark], and reports whether it had one.

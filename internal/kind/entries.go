@@ -16,12 +16,12 @@ type Rerun interface {
 }
 
 // Entries gives one run of a handler access to the collections of its grain. The run sees its own
-// changes, and nothing else sees those changes until its turn has succeeded.
+// changes, and nothing else sees them until its turn has succeeded.
 //
-// Entries and the collections that it returns are not safe for concurrent use, but a handler that
-// its shard has abandoned may keep calling their methods. The methods copy their arguments. The
-// slices that the methods return must not be modified, and are valid until the turn ends. Every
-// error is either [ErrMiss] or a *failure.Error, and the turn must fail after any error.
+// An Entries and the collections that it returns are not safe for concurrent use. However, a
+// handler may keep calling their methods after the shard has abandoned it. The methods copy their
+// arguments. The slices that they return must not be modified, and are valid until the turn ends.
+// Every error is either [ErrMiss] or a *failure.Error, and the turn must fail after any error.
 type Entries interface {
 	// Table and Feed open a collection. They fail if the collection has entries with a different
 	// key type.

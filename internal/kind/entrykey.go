@@ -11,11 +11,11 @@ import (
 	"unicode/utf8"
 )
 
-// The key of an entry is encoded so that the order of the bytes is the order of the keys, field by
-// field. An integer takes 8 bytes, big-endian, and a signed integer has its highest bit inverted. A
-// string that is the last field is stored as it is. In any other string, each 0x00 is followed by
-// 0xff, and the string ends with 0x00 0x01. The key of a feed's entry is its sequence number,
-// encoded as an unsigned integer.
+// The keys of entries are encoded so that comparing the bytes gives the same order as comparing
+// the keys field by field. An integer takes 8 bytes, big-endian, and a signed integer has its
+// highest bit inverted. A string that is the last field is stored as it is. In any other string,
+// each 0x00 is followed by 0xff, and the string ends with 0x00 0x01. The key of a feed's entry is
+// its sequence number, encoded as an unsigned integer.
 
 // KeyType lists the fields of a table's key, separated by commas, such as "int,string". The width
 // of an integer is not part of the type.
@@ -31,7 +31,7 @@ const (
 // KeyEnd is greater than every key that can be stored. It must not be modified.
 var KeyEnd = bytes.Repeat([]byte{0xff}, MaxEntryKey+1)
 
-// ErrEntryKey reports a key that is not an encoding of its type.
+// ErrEntryKey means that the bytes of a key cannot be decoded as the collection's key type.
 var ErrEntryKey = errors.New("the key is malformed")
 
 const signBit = 1 << 63
@@ -90,7 +90,7 @@ func CutKeyString(b []byte, last bool) (s string, rest []byte, ok bool) {
 	}
 }
 
-// fields returns the types of the key's fields. A feed has one unsigned field.
+// fields returns the types of the key's fields. The key of a feed has one unsigned field.
 func (t KeyType) fields() []string {
 	if t == "" {
 		return []string{KeyUint}

@@ -10,7 +10,8 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// FuzzEntryKey checks that encoded keys sort like their fields, and survive a trip through JSON.
+// FuzzEntryKey checks that encoded keys sort like their fields, and survive a round trip through
+// JSON.
 func FuzzEntryKey(f *testing.F) {
 	f.Add("a", int64(-1), "", "a\x00", int64(-2), "")
 	f.Add("a\x00\x01", int64(1)<<62+1, "<\x00", "a\x00\x01", int64(-1)<<63, "\xff")

@@ -99,7 +99,7 @@ type Tallied struct {
 // maxTallied limits the number of collections of an imported grain.
 const maxTallied = 1024
 
-// Declare returns the tally of a collection, and adds that tally if it is missing.
+// Declare returns the tally of a collection, and creates it if necessary.
 func (t *Tally) Declare(c *quernv1.KeyCollection) (*Tallied, error) {
 	of := collectionOf(c)
 	at := slices.IndexFunc(t.Collections, func(one *Tallied) bool { return one.Name == of.Name })
@@ -148,8 +148,8 @@ func (c *Tallied) expect(seq uint64) {
 	}
 }
 
-// Finish ends the tally. A feed may have gaps only if the grain changed while it was exported,
-// which means that the entries before the gap had been trimmed.
+// Finish ends the tally. A feed may have gaps only if the grain changed during its export. In that
+// case, the entries before the gap were trimmed while the export was running.
 func (t *Tally) Finish(changed bool) error {
 	for _, c := range t.Collections {
 		if c.KeyType != "" {
@@ -168,9 +168,9 @@ func HasUploadedValue(r *quernv1.KeyRecord) bool {
 	return len(c) == 1 && len(c[0].GetEntries()) == 1 && c[0].GetEntries()[0].GetUploaded()
 }
 
-// WithUpload returns a record with the key and the collections of r, and the data that was sent
-// ahead of r. That data is the value of an entry if [HasUploadedValue] is true for r, and is the
-// state otherwise.
+// WithUpload returns a record that combines the key and the collections of r with data, which was
+// uploaded before r. If [HasUploadedValue] is true for r, the data becomes the value of the only
+// entry. Otherwise it becomes the state.
 func WithUpload(r *quernv1.KeyRecord, data []byte) *quernv1.KeyRecord {
 	whole := &quernv1.KeyRecord{Key: r.GetKey(), Collections: r.GetCollections()}
 	if !HasUploadedValue(r) {

@@ -145,8 +145,9 @@ func fillArchive(t *testing.T, addr string) {
 	}
 }
 
-// checkArchive checks the keys and values that grain show has printed for the table and then for the
-// feed. It returns a hash of the output, which also covers the times of the feed's entries.
+// checkArchive checks the output of "quern grain show", which lists the keys and values of the
+// table and then those of the feed. It returns a hash of the output, which also covers the times
+// of the feed's entries.
 func checkArchive(t *testing.T, shown *os.File) string {
 	t.Helper()
 	if _, err := shown.Seek(0, io.SeekStart); err != nil {

@@ -55,8 +55,8 @@ type archive struct {
 	// Folders and Lines are the copies of the table and the feed.
 	Folders map[int]int
 	Lines   []archiveLine
-	// Filed lists the first line of each filing since the archive was deleted, even if that line
-	// has been trimmed. Last is the sequence number of the latest line.
+	// The field Filed lists the first line of each filing since the archive was last deleted, even
+	// if that line has been trimmed. Last is the sequence number of the latest line.
 	Filed []archiveLine
 	Last  uint64
 	// Wrong is the first contradiction that a write found.
@@ -74,13 +74,13 @@ type filing struct {
 	Lines int
 	Edits []edit
 	Ends  ending
-	// Deletes makes the write delete the archive at its end.
+	// If Deletes is set, the handler deletes the archive after the edits.
 	Deletes bool
-	// Lingers is how long the handler waits off the shard after its edits.
+	// The field Lingers is how long the handler waits off the shard after its edits.
 	Lingers time.Duration
 }
 
-// edit is an operation on the folders from Key up to Key+N, or on N lines.
+// edit is an operation on N entries: either the folders starting at Key, or lines of the feed.
 type edit struct {
 	Op     editOp
 	Key, N int
@@ -105,7 +105,7 @@ type dispatch struct {
 	Filing filing
 }
 
-// inspection is a read's view of an archive.
+// inspection is the reply of the method Inspect.
 type inspection struct {
 	State         archive
 	Contradiction string
@@ -332,7 +332,7 @@ func (l *archives) step(k *worker) {
 }
 
 // abandon gives up on a filing whose handler is off the shard, and immediately makes further
-// filings through the same client. None of them must get the result of the abandoned filing.
+// filings through the same client. None of them may get the result of the abandoned filing.
 func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing) {
 	hangsUp := !k.oneIn(3)
 	if hangsUp {
@@ -340,7 +340,8 @@ func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64],
 	}
 	f.Lingers = oneOf(k.dice, 100*time.Millisecond, 600*time.Millisecond)
 	k.abandonNext(f.Lingers / 2)
-	// A call with an idempotency key has no number.
+	// The call that is cut off must have no idempotency key, because a call with a key has no
+	// write number.
 	if l.file(k, method, key, f, !hangsUp); hangsUp {
 		l.quitter.hangUp()
 	}
@@ -357,7 +358,7 @@ func (l *archives) file(k *worker, method grains.WriteMethod[filing, uint64], ke
 		c.seq, err = once(method, id).Call(ctx, k.client, key, f)
 		return err
 	}
-	if k.oneIn(8) { // retries would fail forever
+	if k.oneIn(8) { // without an idempotency key, because retries would fail forever
 		f.Ends, mayHaveKey = endsInError, false
 	}
 	if mayHaveKey {

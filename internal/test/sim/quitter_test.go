@@ -8,10 +8,10 @@ import (
 	"github.com/quern-io/quern/client"
 )
 
-// quitter is a client whose connections a workload can break. A client settles the number of an
-// abandoned call only when the reply arrives or the connection breaks, so a broken connection lets
-// the client settle a number whose handler is still running. The other clients keep their
-// connections, because reconnecting could hide a bug that leaves a connection stuck.
+// quitter is a client whose connections a workload can break. A client settles the write number of
+// an abandoned call only when the reply arrives or the connection breaks. Breaking the connection
+// is therefore the way to settle a number while its handler is still running. The other clients
+// keep their connections, because reconnecting could hide a bug that leaves a connection stuck.
 type quitter struct {
 	client *client.Client
 

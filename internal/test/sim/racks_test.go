@@ -25,7 +25,7 @@ var (
 	showRack  = grains.Read[*racksv1.Crate, *racksv1.Rack]("racks.v1.Rack", "Show")
 )
 
-// racks is the furniture of the shelves workload that uses racks.
+// racks adapts the shelves workload to the kind Rack.
 var racks = furniture{
 	name: "rack",
 	stock: func(ctx context.Context, to handles.Invoker, key, id string, in stocking) error {
@@ -95,8 +95,8 @@ func rackContradiction(r *racksv1.Rack) string {
 	return ""
 }
 
-// rackCopiesDiffer compares the collections with the state. Entries are copies, so no crate in the
-// feed is marked as followed.
+// rackCopiesDiffer compares the collections with the state. The feed holds copies of the crates,
+// so setting Followed in the state must not have changed them.
 func rackCopiesDiffer(r *racksv1.Rack, v *grains.View) string {
 	for at := range int64(shelfBins) {
 		if b, found := rackBins.Get(v, at); found != (r.GetBins()[at] != nil) || found && !proto.Equal(b, r.GetBins()[at]) {

@@ -14,13 +14,14 @@ import (
 // briefRetention makes the results of idempotency keys expire many times during a round.
 const briefRetention = 6 * time.Second
 
-// retriedAfter is the duration from which a client or a node may have retried a call.
+// A call that takes at least retriedAfter may have been retried by a client or a node.
 const retriedAfter = 100 * time.Millisecond
 
-// tills is the workload for idempotency keys on busy counters. It sends batches of increments, some
-// with new keys and some with keys of any age. The reply to an increment identifies the turn that
-// ran it. The workload checks that a repeat gets the first reply during the retention period and a
-// new reply afterwards, and that no increment runs without a reason.
+// tills is the workload for idempotency keys on busy counters. It sends batches of increments,
+// some with new keys and some with keys that were used before. The reply to an increment
+// identifies the turn that ran it. The workload checks that a repeat gets the first reply during
+// the retention period and a new reply afterwards. It also checks that the calls account for the
+// counter's final value.
 type tills struct {
 	world *world
 	round int
@@ -34,7 +35,7 @@ type till struct {
 	key  string
 	idle []*tillKey // the keys that no worker is using
 	// replies maps each value that an increment has returned to the increment's key. unsettled
-	// counts the increments that may have run although no reply has revealed them.
+	// counts the increments that may have run although their replies never arrived.
 	replies   map[int64]string
 	unsettled int64
 }
@@ -43,9 +44,10 @@ type till struct {
 type tillKey struct {
 	id    string
 	value int64 // the last reply, or 0 if there was none
-	// The increment that returned value ran between these two times.
+	// The increment that produced the field value ran between these two times.
 	from, to time.Time
-	// doubt is the start of the first attempt that may have run another increment, or zero.
+	// doubt is when the first attempt began that may have incremented the counter again unnoticed.
+	// It is zero if there was no such attempt.
 	doubt time.Time
 }
 
@@ -93,7 +95,7 @@ func (r *tills) take(k *worker, c *till) (taken []*tillKey) {
 
 // note checks and records the result of an increment that was sent at the given time.
 func (r *tills) note(c *till, one *tillKey, began time.Time, value int64, err error) {
-	const rounding = 5 * time.Millisecond // of the shards' clocks
+	const rounding = 5 * time.Millisecond // allows for rounding in the shards' clocks
 	w, now := r.world, time.Now()
 	retention := cmp.Or(w.dedup.Retention, 24*time.Hour)
 	// With a brief retention, the client's own retries can run an increment again.
