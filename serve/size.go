@@ -15,7 +15,7 @@ import (
 // byteSize is a number of bytes, which may be given with a unit, as in 512MiB or 1.5GB.
 type byteSize int64
 
-// byteUnits holds the units in lower case. The units without a final b are the units that
+// byteUnits holds the units in lower case. Those without a final b are the spellings that
 // Kubernetes uses.
 var byteUnits = map[string]float64{
 	"": 1, "b": 1,
