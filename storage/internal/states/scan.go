@@ -97,9 +97,9 @@ func upperBound(shard uint32, to []byte) []byte {
 // scanCheck is the number of records between checks of the context.
 const scanCheck = 1024
 
-// The first fetch of a scan takes firstItems records from a tail, because most scans need only a
-// few. Each further fetch is four times as large, up to maxItems, which bounds how long the writer
-// waits.
+// A scan first fetches firstItems records from a tail, because most scans need only a few. Each
+// further fetch is four times as large, up to maxItems. That limit bounds how long a fetch blocks
+// the writer.
 const (
 	firstItems = 64
 	maxItems   = 1024
@@ -108,7 +108,7 @@ const (
 // run iterates over the records of a tail during a scan, fetching the records in parts.
 type run struct {
 	tail  *Tail
-	keys  Range // starts with the keys of part
+	keys  Range // the range from which part was fetched
 	part  []Item
 	items []Item // the unread rest of part
 	most  int    // the size of the next part; 0 if no records follow items
