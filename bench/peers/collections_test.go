@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// This file defines the kinds with which collections are measured.
+// This file defines the kinds that the benchmarks of collections use.
 
 const valueBytes = 100
 

@@ -22,7 +22,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// shrinkEnv divides the sizes of the large collections, to try the comparisons quickly.
+// shrinkEnv names an environment variable by which the sizes of the large collections are divided,
+// for a quick trial run.
 const shrinkEnv = "QUERN_BENCH_PEERS_SHRINK"
 
 // shrunk returns the size of a large collection.
@@ -144,10 +145,10 @@ func TestCompareCollections(t *testing.T) {
 	figures.publish(t)
 }
 
-// metered is a load on one node that also counts the bytes written for it.
+// metered is a load on one node. It also counts the bytes that the node writes to its journal.
 type metered struct {
 	node   *shelfNode
-	before func() // if not nil, it prepares each round
+	before func() // if not nil, called before each round
 	call   func(context.Context, *rand.Rand) error
 
 	calls atomic.Int64
@@ -212,7 +213,7 @@ func TestCompareCollectionSizes(t *testing.T) {
 	small := appending(&feed)
 	small.before = func() {
 		feeds++
-		feed = fmt.Sprintf("f%04d", feeds) // as long as the key of the large one
+		feed = fmt.Sprintf("f%04d", feeds) // the same length as the large feed's key
 		fillWith(t, node, fillFeed, feed, few)
 	}
 	compare("append", appending(new("large")), small)
@@ -228,8 +229,8 @@ func TestCompareCollectionSizes(t *testing.T) {
 	figures.publish(t)
 }
 
-// startSmallNode starts a node that has 256 MiB of memory, and fills a table. A node assumes that it
-// has twice its GOMEMLIMIT.
+// startSmallNode starts a node that has 256 MiB of memory, and fills a table. A node assumes that
+// its memory is twice its GOMEMLIMIT.
 func startSmallNode(t *testing.T, key string, entries int) *shelfNode {
 	t.Helper()
 	t.Setenv("GOMEMLIMIT", "128MiB")
@@ -279,9 +280,8 @@ func TestCompareCollectionMemory(t *testing.T) {
 	figures.publish(t)
 }
 
-// TestCompareColdScan measures the p99 latency of writes to the grains of a shard while another
-// grain of that shard scans a table that is not in memory, and compares it with their p99 latency
-// without the scan.
+// TestCompareColdScan measures the p99 latency of writes to a shard while one of its grains scans
+// a table that is not in memory. The baseline is the same writes without the scan.
 func TestCompareColdScan(t *testing.T) {
 	comparison(t)
 	entries := shrunk(t, 2_000_000)

@@ -11,9 +11,9 @@ import (
 	"github.com/quern-io/quern/client"
 )
 
-// TestCompareIdempotent measures adds with idempotency keys to one counter over loopback, on the
-// embedded store, once that counter has the results of a million keys. It compares them with adds
-// without keys. Each contender has its own node, so that neither pays for the other's compactions
+// TestCompareIdempotent compares adds to one counter with and without idempotency keys, over
+// loopback on the embedded store. The counter that gets the keys already has a million stored
+// results. Each contender has its own node, so that neither pays for the other's compactions
 // directly.
 func TestCompareIdempotent(t *testing.T) {
 	const results = 1_000_000
@@ -27,7 +27,8 @@ func TestCompareIdempotent(t *testing.T) {
 	addKeyed := func(ctx context.Context, d time.Duration) (float64, error) {
 		return loop(overLoopback, d, func(chance *rand.Rand, _ int) func() (int, error) {
 			return func() (int, error) {
-				// Random keys are as long as a UUID, and as hard on the store.
+				// Like UUIDs, these keys are long and random, so they put the same load on the
+				// store.
 				id := strconv.FormatUint(chance.Uint64(), 16) + "-id-" + strconv.FormatUint(chance.Uint64(), 16)
 				_, err := keyed.IdempotencyKey(id).Add(ctx, 1)
 				return 1, err
