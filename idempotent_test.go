@@ -31,9 +31,9 @@ func openAndDial(t *testing.T, kinds ...*grains.Kind) (*quern.Node, *client.Clie
 	return node, c
 }
 
-// TestKeyedCallsInBatches checks that a call with an idempotency key has the same ID and the same
-// result in a client's batch as in the node's process. The test also checks that no other call
-// loses its result if a handler exits its goroutine.
+// TestKeyedCallsInBatches checks that a call with an idempotency key has the same ID and result
+// whether it arrives in a client's batch or is made in the node's process. The test also checks
+// that if a handler exits its goroutine, no other call loses its result.
 func TestKeyedCallsInBatches(t *testing.T) {
 	t.Parallel()
 	type tally struct{ N int }
@@ -67,8 +67,9 @@ func TestKeyedCallsInBatches(t *testing.T) {
 	}
 }
 
-// TestLockCallsWithIdempotencyKeys checks that a repeated ForceRelease does not end a later hold, and
-// that a lease does not inherit its handle's key.
+// TestLockCallsWithIdempotencyKeys checks that a repeated ForceRelease does not release a lock
+// that has been acquired again since. It also checks that a lease does not inherit the idempotency
+// key of its lock handle.
 func TestLockCallsWithIdempotencyKeys(t *testing.T) {
 	t.Parallel()
 	_, c := openAndDial(t)
