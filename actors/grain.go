@@ -15,7 +15,8 @@ type grain struct {
 	timer     int64
 	kind      *kindGrains
 	flags     grainFlags
-	ringIndex int32 // index in residents.ring
+	charged   shortSize // the grain's part of residentBytes.total
+	ringIndex int32     // index in residents.ring
 }
 
 type grainFlags uint16

@@ -15,7 +15,7 @@ import (
 func TestIdleCounterIsSmall(t *testing.T) {
 	const counters, bound, state = 1_000_000, 150, 16
 	if testing.Short() || raced {
-		t.Skip("needs a million counters; make test runs it")
+		t.Skip("needs a million counters; make test-long runs it")
 	}
 	keys := make([]string, counters)
 	for i := range keys {

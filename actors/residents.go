@@ -69,7 +69,7 @@ func (r *residents) reset() {
 	for i := range r.kinds {
 		r.kinds[i].grains = nil
 	}
-	r.ring, r.bytes.each, r.bytes.total = nil, nil, 0
+	r.ring, r.bytes.total = nil, 0
 	r.publishBytes(0)
 	s.counts.resident.Store(0)
 }
@@ -169,7 +169,6 @@ func (r *residents) add(g *grain) {
 	g.ringIndex = int32(len(r.ring))
 	r.ring = append(r.ring, g)
 	r.weight += g.weight()
-	r.bytes.each = append(r.bytes.each, 0)
 	r.measure(g)
 }
 
@@ -215,9 +214,8 @@ func (r *residents) drop(g *grain) {
 	g.set(dropped)
 	g.collections().Close()
 	last := len(r.ring) - 1
-	moved, sizes := r.ring[last], r.bytes.each
-	r.bytes.total -= int64(sizes[g.ringIndex])
-	sizes[g.ringIndex], r.bytes.each = sizes[last], sizes[:last]
+	moved := r.ring[last]
+	r.bytes.total -= g.charged.bytes()
 	r.ring[g.ringIndex], moved.ringIndex = moved, g.ringIndex
 	r.ring[last] = nil
 	r.ring = r.ring[:last]

@@ -1,10 +1,11 @@
 package actors
 
+import "math/bits"
+
 // residentBytes estimates the memory of a shard's resident grains. A grain is measured when it is
 // loaded and when it is committed, so measuring adds no cost to a turn. The limit on a commit
 // bounds a grain's growth between two measurements.
 type residentBytes struct {
-	each      []uint32 // indexed like residents.ring
 	total     int64
 	published int64 // the part of total that has been added to the node's budget
 	// lapped is the sweeper's tick at which the clock hand last started a new lap in order to free
@@ -41,10 +42,23 @@ func (r *residents) measure(g *grain) {
 	if g.is(dropped) {
 		return
 	}
-	n, was := uint32(g.bytes()), &r.bytes.each[g.ringIndex]
-	r.bytes.total += int64(n) - int64(*was)
-	*was = n
+	was := g.charged
+	g.charged = shorten(g.bytes())
+	r.bytes.total += g.charged.bytes() - was.bytes()
 }
+
+// shortSize is a number of bytes in a floating-point form that fits into the padding of a grain.
+// It is exact below 2 KiB, and is at most 0.1 % too low above that.
+type shortSize uint16
+
+const shortSizeDigits = 11 // the remaining bits hold the exponent
+
+func shorten(bytes int) shortSize {
+	exponent := max(bits.Len(uint(bytes))-shortSizeDigits, 0)
+	return shortSize(exponent<<shortSizeDigits | bytes>>exponent)
+}
+
+func (s shortSize) bytes() int64 { return int64(s&(1<<shortSizeDigits-1)) << (s >> shortSizeDigits) }
 
 // publishBytes reports the shard's total to the node's budget, if that total has changed by at
 // least granule bytes.
