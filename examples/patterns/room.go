@@ -38,7 +38,7 @@ func (*Room) Post(t *grains.Turn, line Line) (uint64, error) {
 	return Lines.Append(t, line), nil
 }
 
-// History returns up to 100 lines that follow the line with the number after.
+// History returns up to 100 lines that follow the given sequence number.
 func (*Room) History(t *grains.View, after uint64) (page []grains.Entry[Line], _ error) {
 	for entry := range Lines.After(t, after) {
 		if page = append(page, entry); len(page) == 100 {
