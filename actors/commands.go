@@ -288,8 +288,7 @@ func (s *shard) commandsFrom(r *batchRun) {
 			s.rt.activity.ran(found, r.call, m.method.Write)
 		}
 		before := found.size()
-		r.call.method = m.method.Procedure
-		g = found
+		g, r.call.method = found, m.method.Procedure
 		g.begin()
 		if g.kind.detaches {
 			s.collections.begin(g, r.call)

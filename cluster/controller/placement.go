@@ -427,7 +427,7 @@ func (c *core) placementDone(ctx context.Context, next *placement.Record, wrote 
 		return
 	}
 	c.ctl.stats.placements.Inc()
-	c.ctl.cfg.Logger.Info("wrote a new placement", slog.Any("version", next.Version()))
+	c.ctl.cfg.Logger.InfoContext(ctx, "wrote a new placement", slog.Any("version", next.Version()))
 	p.index, p.writtenIndex, p.writtenAt, p.recompute = wrote, wrote, c.now(), true
 	p.adopt(c, next)
 }

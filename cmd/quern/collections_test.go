@@ -216,7 +216,7 @@ func TestImportOfUnknownFieldsInEntries(t *testing.T) {
 	t.Parallel()
 	n := openRooms(t, quern.Config{Store: quern.StoreMemory})
 	const end = `{"quern_export":"end"}`
-	const good, removed, typo = `{"Row":1,"Name":"a"}`, `{"Row":1,"Name":"a","Colour":"red"}`, `{"Row":1,"Nmae":"a"}`
+	const good, removed, typo = `{"Row":1,"Name":"a"}`, `{"Row":1,"Name":"a","Colour":"red"}`, `{"Row":1,"Namme":"a"}`
 	line := func(members string, first int, values ...string) string {
 		for i := range values {
 			values[i] = fmt.Sprintf(`{"key":%d,"value":%s}`, first+i, values[i])
@@ -229,11 +229,11 @@ func TestImportOfUnknownFieldsInEntries(t *testing.T) {
 	for lines, number := range map[string]string{
 		line("", 1, removed, typo):                                   "2",
 		line(`"state":{"Topic":"a","Old":1},`, 1, good, typo):        "2",
-		line("", 1, good, `{"Nmae":"`+strings.Repeat("x", 6e5)+`"}`): "2",
+		line("", 1, good, `{"Namme":"`+strings.Repeat("x", 6e5)+`"}`): "2",
 		parts(removed, typo):                                         "3",
 	} {
 		wantOutput(t, importLines(t, 1, n, lines+end),
-			`nothing was written: line `+number+`: Room "k": entry 2 of guests: the value has no field "Nmae"; did you mean "Name"?`)
+			`nothing was written: line `+number+`: Room "k": entry 2 of guests: the value has no field "Namme"; did you mean "Name"?`)
 	}
 	wantOutput(t, importLines(t, 0, n, parts(removed, removed)+end), `line 2: Room "k": entry 1 of guests: the value has no field "Colour"`+"\n")
 	wantOutput(t, importLines(t, 0, n, parts(good, typo)+end, "--overwrite", "--allow-unknown-fields"), "1 replaced")
