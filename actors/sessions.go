@@ -40,7 +40,7 @@ func (ss *sessions) init(s *shard) { ss.shard = s }
 // encode adds the dirty sessions to the commit.
 func (ss *sessions) encode(f *pendingCommit) error { return ss.shard.gate.encodeDirty(f, true) }
 
-// rollback makes the next call that opens a session count the sessions again.
+// rollback invalidates the count of sessions, so they are counted again when the next one opens.
 func (ss *sessions) rollback() {
 	ss.counted = false
 	ss.round++

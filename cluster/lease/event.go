@@ -195,7 +195,7 @@ func (w Reason) String() string {
 	return [...]string{"lapsed", "not_held", "session_ended", "superseded", "given_up"}[w]
 }
 
-// Release requests that a lock be released, in one transaction that checks the index and writes
+// Release tells the caller to release a lock, in one transaction that checks the index and writes
 // the value. Whatever the outcome, the shard is never served under that epoch again. Pass the
 // outcome to [Machine.Released].
 type Release struct {
