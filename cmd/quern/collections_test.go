@@ -227,10 +227,10 @@ func TestImportOfUnknownFieldsInEntries(t *testing.T) {
 		return line(`"more":true,`, 1, first) + line(`"part":1,`, 2, second)
 	}
 	for lines, number := range map[string]string{
-		line("", 1, removed, typo):                                   "2",
-		line(`"state":{"Topic":"a","Old":1},`, 1, good, typo):        "2",
+		line("", 1, removed, typo):                                    "2",
+		line(`"state":{"Topic":"a","Old":1},`, 1, good, typo):         "2",
 		line("", 1, good, `{"Namme":"`+strings.Repeat("x", 6e5)+`"}`): "2",
-		parts(removed, typo):                                         "3",
+		parts(removed, typo):                                          "3",
 	} {
 		wantOutput(t, importLines(t, 1, n, lines+end),
 			`nothing was written: line `+number+`: Room "k": entry 2 of guests: the value has no field "Namme"; did you mean "Name"?`)
