@@ -69,7 +69,7 @@ type exportOrigin interface {
 func checkExportEpoch(epoch, highest uint64, now time.Time) *failure.Error {
 	if limit := max(ceiling(now), highest); epoch > limit {
 		return failure.New(failure.InvalidField,
-			"the export's epoch %d is more than %d days ahead of the clock, limit %d: check the file and the clocks of both clusters",
+			"the export's epoch %d is more than %d days ahead of this node's clock (the highest epoch allowed is %d); check the file and the clocks of both clusters",
 			epoch, maxLead/day, limit)
 	}
 	return nil

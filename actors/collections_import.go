@@ -138,7 +138,7 @@ func (cs *collections) replace(g *grain, st *Step, in *kind.Import, apply func()
 		defer cs.abandonUpload(at)
 	}
 	if g.is(busy) {
-		return failure.New(failure.Overloaded, "a handler of the grain is running; stop the calls to it, and import it again")
+		return failure.New(failure.Overloaded, "a handler of the grain is running; stop calling the grain, then import it again")
 	}
 	var err error
 	if in.EntriesDiffer, err = imported.Finish(g.collections(), r, in.Entries); err != nil {

@@ -444,7 +444,7 @@ func (s *shard) loseCommand(c *call, why *failure.Error) error {
 	return nil
 }
 
-var errReplyLost = failure.New(failure.OutcomeUnknown, "the reply was lost when the handler of another call failed; a retry returns it")
+var errReplyLost = failure.New(failure.OutcomeUnknown, "the reply was lost when the handler of another call failed; retry the call to get the reply")
 
 // takeBackCommands fails the commands that changed a grain whose change is rolled back. It removes
 // those commands' results from the session, and adds the keys of the results to the map in the

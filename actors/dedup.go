@@ -188,7 +188,7 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 		return r.Refusal
 	}
 	if err := proto.Unmarshal(r.Reply, c.reply); err != nil {
-		return failure.Wrap(err, failure.Internal, "cannot decode the kept result")
+		return failure.Wrap(err, failure.Internal, "cannot decode the stored result")
 	}
 	if replayer := d.shard.rt.kinds[c.kindIndex].replayer; replayer != nil {
 		return replayer.Replay(c.command, c.reply)
@@ -206,7 +206,7 @@ func (d *dedup) keepAnswer(g *grain, c *call, err error) error {
 	if err != nil {
 		r.Refusal, _ = err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
 	} else if r.Reply, err = codec.Append(nil, c.reply); err != nil {
-		return failure.Wrap(err, failure.Internal, "cannot encode the reply; it was not kept")
+		return failure.Wrap(err, failure.Internal, "cannot encode the reply, so it was not stored for retries")
 	}
 	if broken := d.keep(g.dedup().entries[c.idempotencyKey], &r); broken != nil {
 		return broken
@@ -218,7 +218,7 @@ func (d *dedup) keepAnswer(g *grain, c *call, err error) error {
 func (d *dedup) keep(e *dedupEntry, r *record.Result) error {
 	encoded, err := r.Encode()
 	if err != nil {
-		return failure.Wrap(err, failure.Internal, "cannot encode the result; it was not kept")
+		return failure.Wrap(err, failure.Internal, "cannot encode the result, so it was not stored for retries")
 	}
 	d.store(e, encoded, r.At)
 	return nil

@@ -114,6 +114,6 @@ func (d *dedup) makeRoom(t *dedupTable) error {
 		}
 	}
 	return failure.New(failure.Overloaded,
-		"too many idempotency keys for this key in the last 10 minutes: limit %d, or 16 MiB of results, until all nodes are upgraded (%s)",
+		"too many idempotency keys for this grain in the last 10 minutes: limit %d keys or 16 MiB of results; the limit applies until all nodes are upgraded (%s)",
 		limit, asFailure(why).Message).After(refusedRetryAfter)
 }

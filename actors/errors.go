@@ -21,13 +21,13 @@ var (
 	errMemoryFull = failure.New(failure.Overloaded,
 		"too many held locks and open sessions in memory on this key's shard; release some, or raise the node's resident limit").After(time.Second)
 	errWindow = failure.New(failure.Overloaded,
-		"too many unsettled operations in the session; try again after the oldest are settled").After(fullRetryAfter)
+		"too many operations in the session are unfinished; try again after the client has acknowledged the oldest results").After(fullRetryAfter)
 	errSessionFull = failure.New(failure.Overloaded,
 		"the results stored for this session's retries are too large; try again after the client has acknowledged the oldest ones").After(fullRetryAfter)
 	errSessionsFull = failure.New(failure.Overloaded, "too many sessions on the shard: limit 8192; try again later").After(time.Minute)
 	errParkFull     = failure.New(failure.Overloaded, "too many waiting operations on this node; try again later").After(time.Second)
 	errNoSession    = failure.New(failure.SessionExpired, "unknown session: it has expired or was closed; open a new one")
-	errSettled      = failure.New(failure.SessionExpired, "the client has already settled this operation's number, so its result is no longer kept")
+	errSettled      = failure.New(failure.SessionExpired, "the client has already reported this operation as finished, so its result is no longer stored")
 	errGuardsFull   = failure.New(failure.Overloaded,
 		"too many locks have guarded this key in the last 7 days: limit 16; guard it with fewer locks").After(time.Minute)
 )

@@ -122,10 +122,10 @@ func (ml *mail) reportRunaway(g *grain, msg *message) {
 	p.last.Store(&Runaway{name, g.key, msg.GetMethod(), now})
 	if now.Sub(p.logged) >= runawayReported {
 		p.logged = now
-		s.rt.log.Warn("runaway chain of messages without a delay; check the period of the grain's reminder",
+		s.rt.log.Warn("runaway chain of messages: each one sends the next without a delay; check the period of the grain's reminder",
 			slog.String("kind", name), slog.String("key", g.key), slog.String("method", msg.GetMethod()), slog.Any("messages", msg.chain))
 	}
 	if int(msg.chain)/endlessChain >= s.rt.cfg.Mail.Chain && s.settlers.any() {
-		s.settlers.end(settled{err: fmt.Errorf("%s of %s/%s continues a chain of %d messages without a delay", msg.GetMethod(), name, g.key, msg.chain)})
+		s.settlers.end(settled{err: fmt.Errorf("%s of %s/%s continues a chain of %d messages that were each sent without a delay", msg.GetMethod(), name, g.key, msg.chain)})
 	}
 }

@@ -80,7 +80,7 @@ func (ml *mail) survey(ctx context.Context, v *survey) (err error) {
 	found, paused, now := make(map[keyID]inboxFailure), s.rt.startsPaused.Load(), s.clock.seen()
 	visit := func(id keyID, msg *message) {
 		if paused && !msg.kept() && msg.firstDue() <= now {
-			s.rt.logOverdue(ctx, "overdue message is waiting for quern grain resume", id, msg)
+			s.rt.logOverdue(ctx, "overdue message is waiting because grains are paused; run quern grain resume to deliver it", id, msg)
 		}
 		if msg.failedOrRefused() {
 			one := found[id]

@@ -43,7 +43,7 @@ func (p *suspects) level(msg *message) slog.Level {
 func (ml *mail) logSuspect(g *grain, msg *message) {
 	if msg.firstDue() < ml.activated && !msg.logged {
 		msg.logged = true
-		ml.shard.rt.logOverdue(context.Background(), "running an overdue message; if the node dies now, start it with --paused", keyID{g.kind.kind.Name(), g.key}, msg)
+		ml.shard.rt.logOverdue(context.Background(), "running an overdue message; if the node crashes now, restart it with --paused", keyID{g.kind.kind.Name(), g.key}, msg)
 	}
 }
 

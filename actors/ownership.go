@@ -220,7 +220,7 @@ func (o *ownership) reload(err error) {
 // and the argument known is the store's epoch, or 0 if that epoch is unknown.
 func (o *ownership) onFenced(why error, known uint64) {
 	s := o.shard
-	s.rt.log.Error("shard lost: the store rejected its epoch",
+	s.rt.log.Error("shard lost: the store rejected this node's epoch",
 		slog.Any("shard", s.id), slog.Uint64("epoch", o.epoch()), slog.Any("err", why))
 	o.fence(known)
 }

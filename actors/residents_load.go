@@ -238,7 +238,7 @@ func (r *residents) failLoad(g *grain, err error) {
 		s.rt.log.Error("cannot load grain", attrs...)
 	case !g.kind.behind: // log only once, because callers retry until the node is upgraded
 		g.kind.behind = true
-		s.rt.log.Warn("grains were stored by a newer version of their kind; their calls wait for an upgrade", attrs...)
+		s.rt.log.Warn("grains were stored by a newer version of their kind; this node cannot serve them until it is upgraded", attrs...)
 	}
 	var waiting callList
 	if g.extra != nil {

@@ -52,7 +52,7 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 	}
 	epoch := EpochBeyond(highest, at, now)
 	if epoch >= math.MaxUint32 {
-		return fmt.Errorf("actors: the store needs epoch %d, limit %d", epoch, uint32(math.MaxUint32-1))
+		return fmt.Errorf("actors: the store's next epoch would be too large: %d, limit %d", epoch, uint32(math.MaxUint32-1))
 	}
 	if rows, err = raise(epoch); err != nil {
 		return err

@@ -340,7 +340,7 @@ func (c *call) replay(r *session.Result) error {
 		return refusal
 	}
 	if err := codec.Unmarshal(reply, c.reply); err != nil {
-		return failure.Wrap(err, failure.Internal, "cannot decode the session's kept result")
+		return failure.Wrap(err, failure.Internal, "cannot decode the session's stored result")
 	}
 	return nil
 }

@@ -178,7 +178,7 @@ func (tx *transactions) awaitsImport(c *call) bool {
 		return false
 	case s.ownership.leased() && !s.rt.gated:
 		c.complete(failure.New(failure.ConditionFailed,
-			"this cluster keeps its states in memory and cannot raise its epoch %d above the export's %d, so versions and tokens would go back: start a new cluster after %s",
+			"this cluster uses the memory store, so it cannot raise its epoch %d above the export's epoch %d; to keep versions and fencing tokens from decreasing, import into a new cluster started after %s",
 			current, q.GetEpoch(), time.Unix(int64(needed), 0).UTC().Format(time.RFC3339)))
 	default:
 		s.ownership.holdForImport(c, needed)

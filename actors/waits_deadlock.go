@@ -87,7 +87,7 @@ func (wt *waits) deadlock(g *grain, c *call) error {
 
 // deadlockError describes a cycle by the keys of its grains. The first grain is of the given kind.
 func deadlockError(kind string, keys []string) error {
-	return failure.New(failure.Deadlock, "%s/%s is waiting for this call (%s → %s); use Send", kind, keys[0], strings.Join(keys, " → "), keys[0])
+	return failure.New(failure.Deadlock, "%s/%s is waiting for this call (%s → %s); use Send to avoid the deadlock", kind, keys[0], strings.Join(keys, " → "), keys[0])
 }
 
 // waitsOf returns a grain's part of the wait-for graph.

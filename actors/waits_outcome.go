@@ -31,7 +31,7 @@ func (c *call) outcome(err error) error {
 	}
 	switch {
 	case e.Reason == failure.Refused && traces.Unsettled:
-		return c.unknown(e, "the handler refused with "+string(e.Refusal())+" without knowing whether its write to another grain was applied")
+		return c.unknown(e, "the handler returned the refusal "+string(e.Refusal())+" without knowing whether its write to another grain was applied")
 	case c.task == taskMail && e.Reason == failure.HandlerFailed && traces.Hindrance != nil:
 		return failure.New(traces.Hindrance.Reason, "%s", e.Message) // a retryable reason keeps later messages from overtaking this message
 	case c.task == taskMail && e.Reason == failure.StoreUnavailable && traces.Hindrance == nil && c.finished && c.slow.overran():

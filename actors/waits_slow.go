@@ -148,7 +148,7 @@ func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 		return
 	case c.readOnly && s.collections.snapshots() >= maxSnapshots:
 		s.counts.overloaded.Add(1)
-		c.complete(failure.New(failure.Overloaded, "too many reads of the shard are waiting for entries: limit %d; try again later", maxSnapshots).After(fullRetryAfter))
+		c.complete(failure.New(failure.Overloaded, "too many reads on this shard are waiting for collection entries to load: limit %d; try again later", maxSnapshots).After(fullRetryAfter))
 		return
 	}
 	r := &slowCall{shard: s, call: c, grain: g, handler: handler, activation: s.activation, index: -1, rerun: rerun}

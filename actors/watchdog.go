@@ -90,7 +90,7 @@ func (wd *watchdog) loseHandler() {
 	method, key := wd.running()
 	c := s.current
 	s.current = nil
-	s.rt.log.Error(fmt.Sprintf("%s has been blocked in its turn for %v, possibly by a call to its own shard; use Send", method, lostAfter), //nolint:sloglint // as above
+	s.rt.log.Error(fmt.Sprintf("%s has been blocked in its turn for %v, possibly by a call to its own shard; use Send instead of such a call", method, lostAfter), //nolint:sloglint // as above
 		slog.String("method", method), slog.String("key", key),
 		slog.Duration("after", lostAfter), slog.String("stack", wd.stack()))
 	s.counts.panics.Add(1)

@@ -347,7 +347,7 @@ func (st *stream) bound(b *batch, before int) {
 	}
 	for _, c := range b.calls { // exactly one call, because batch.fits keeps batches of several calls small
 		c.leaveBatch()
-		err := failure.New(failure.Limit, "operation is too large: %d bytes, node's limit %d", len(last), limit)
+		err := failure.New(failure.Limit, "operation is too large: %d bytes, but the node's limit is %d", len(last), limit)
 		if c.maybeApplied && c.method.Write {
 			err = failure.New(failure.OutcomeUnknown, "the operation may have been applied; it cannot be sent again: %s", err.Message)
 		}

@@ -57,7 +57,7 @@ func (t *tokens) get() (string, error) {
 			err = checkToken(token)
 		}
 		if err != nil && t.last == "" {
-			return "", failure.Wrap(err, failure.Unauthenticated, "no token: %v", err)
+			return "", failure.Wrap(err, failure.Unauthenticated, "cannot get a token: %v", err)
 		}
 		if err == nil {
 			t.last = token

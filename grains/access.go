@@ -45,7 +45,7 @@ type unwound struct{}
 
 // Error implements error, in case a handler recovers the panic and logs it.
 func (unwound) Error() string {
-	return "grains: the turn was abandoned while it used a collection; this is not a bug"
+	return "grains: this panic stops a turn that cannot continue to use a collection; it is intentional, not a bug"
 }
 
 func (a *access) lock() {
@@ -106,7 +106,7 @@ func (v *View) use(c *collection, mayMiss bool) bool {
 	a := &v.access
 	switch {
 	case c == nil:
-		return a.check(failure.New(failure.HandlerFailed, "a handler of %s used an empty collection; create collections with NewTable or NewFeed", v.of))
+		return a.check(failure.New(failure.HandlerFailed, "a handler of %s used an uninitialized collection; create collections with NewTable or NewFeed", v.of))
 	case !slices.Contains(a.kept, c):
 		return a.check(failure.New(failure.HandlerFailed, "%s does not keep the collection %s, which was declared at %s; pass it to Keeps", v.of, c, c.site))
 	case a.entries == nil:

@@ -71,7 +71,7 @@ func (c *collection) String() string { return string(c.of) + "/" + c.Name }
 
 func (m *machine[S]) addCollection(c kept, report func(site, format string, args ...any)) {
 	if c.collection == nil {
-		report(c.site, "a collection of %s is empty; create collections with NewTable or NewFeed", m.name)
+		report(c.site, "a collection of %s is uninitialized; create collections with NewTable or NewFeed", m.name)
 		return
 	}
 	declared := c.collection.site

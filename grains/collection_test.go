@@ -54,17 +54,17 @@ func TestInvalidCollections(t *testing.T) {
 	t.Parallel()
 	keep := func(n int) (int, error) { return n, nil }
 	for want, kept := range map[string][]grains.Collection{
-		"key has the unsupported type float64":   {grains.NewTable[float64, int]("Library", "a")},
-		"key.At has the unsupported type time.T": {grains.NewTable[struct{ At time.Time }, int]("Library", "a")},
-		"key has the unsupported type struct {}": {grains.NewTable[struct{}, int]("Library", "a")},
-		"is a chan":                              {grains.NewFeed[chan int]("Library", "a")},
-		"two collections named books":            {books, grains.NewFeed[int]("Library", "books")},
-		"for another kind":                       {grains.NewFeed[int]("Other", "a")},
-		`collection name "a/b"`:                  {grains.NewFeed[int]("Library", "a/b")},
-		"a method and a collection named Read":   {grains.NewFeed[int]("Library", "Read")},
-		"a collection of Library is empty":       {grains.Feed[int]{}, nil},
-		"two upgrades from version 1":            {grains.NewFeed("Library", "a", grains.UpgradeValue(1, keep), grains.UpgradeValue(1, keep))},
-		"is from version 0":                      {grains.NewFeed("Library", "a", grains.UpgradeValue(0, keep))},
+		"key has the unsupported type float64":     {grains.NewTable[float64, int]("Library", "a")},
+		"key.At has the unsupported type time.T":   {grains.NewTable[struct{ At time.Time }, int]("Library", "a")},
+		"key has the unsupported type struct {}":   {grains.NewTable[struct{}, int]("Library", "a")},
+		"is a chan":                                {grains.NewFeed[chan int]("Library", "a")},
+		"two collections named books":              {books, grains.NewFeed[int]("Library", "books")},
+		"for another kind":                         {grains.NewFeed[int]("Other", "a")},
+		`collection name "a/b"`:                    {grains.NewFeed[int]("Library", "a/b")},
+		"a method and a collection named Read":     {grains.NewFeed[int]("Library", "Read")},
+		"a collection of Library is uninitialized": {grains.Feed[int]{}, nil},
+		"two upgrades from version 1":              {grains.NewFeed("Library", "a", grains.UpgradeValue(1, keep), grains.UpgradeValue(1, keep))},
+		"converts from version 0":                  {grains.NewFeed("Library", "a", grains.UpgradeValue(0, keep))},
 	} {
 		_, err := grains.Engines([]*grains.Kind{(&keeper{kept: kept}).kind()})
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "_test.go:") {
@@ -94,7 +94,7 @@ func TestBadUseFailsWholeTurn(t *testing.T) {
 		{failure.HandlerFailed, "cannot store a value in Library/loans", func(t grains.AnyTurn) { loans.Append(t, "\xff") }},
 		{failure.HandlerFailed, "must not be negative", func(t grains.AnyTurn) { loans.Trim(t, -1) }},
 		{failure.HandlerFailed, "does not keep the collection Library/other", func(t grains.AnyTurn) { grains.NewFeed[int]("Library", "other").Len(t) }},
-		{failure.HandlerFailed, "an empty collection", func(t grains.AnyTurn) { grains.Table[int, int]{}.Put(t, 1, 1) }},
+		{failure.HandlerFailed, "an uninitialized collection", func(t grains.AnyTurn) { grains.Table[int, int]{}.Put(t, 1, 1) }},
 	} {
 		for _, m := range []grains.WriteMethod[int, string]{doWrite, doSlow} {
 			wantFailure(t, k.try(m, func(turn grains.AnyTurn) {

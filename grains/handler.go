@@ -168,7 +168,7 @@ func (d *declaration) checkMembers(q *command) error {
 		return nil
 	}
 	if unknown, missing := d.members.Renamed(q.GetRequest()); unknown != "" {
-		return failure.New(failure.HandlerFailed, "the request of %s has the unknown member %.100s and lacks %s; if the field was renamed, give it its old name with a json tag",
+		return failure.New(failure.HandlerFailed, "the request of %s has the unknown field %.100s and lacks %s; if the field was renamed, keep its old name in a json tag",
 			d, unknown, missing)
 	}
 	return nil
@@ -221,7 +221,7 @@ func refused(m fmt.Stringer, err error) error {
 			return checkRefusal(m, e)
 		}
 	}
-	hint := " (not a refusal: use failure.Refusal, so that callers can tell)"
+	hint := " (not a refusal: use failure.Refusal if the handler meant to decline the request)"
 	inner, foreign := errors.AsType[*failure.Error](err)
 	_, bare := errors.AsType[failure.Refusal](err)
 	switch {

@@ -59,7 +59,7 @@ func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
 	case err == nil:
 	case e != nil && e.Reason == failure.IDReused:
 		return failure.New(failure.IDReused, "an earlier run of this handler sent a different request to %s; "+
-			"each run must make the same writes to a grain in the same order, so keep t.Now(), random numbers and changing state out of them", w.grain)
+			"every run must make the same writes to a grain in the same order, so the requests must not depend on t.Now(), random numbers or state that can change", w.grain)
 	case e == nil || !wire.Recorded(e.Reason):
 		t.mu.Lock()
 		defer t.mu.Unlock()

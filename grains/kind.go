@@ -152,7 +152,7 @@ func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {
 		case p.upgrade != nil:
 			m.addUpgrade(p.upgrade(), p.site, report)
 		default:
-			report(k.site, "a Part of %s is empty; create parts with OnWrite, OnRead, OnRefusal or Upgrade", k.name)
+			report(k.site, "a Part of %s is uninitialized; create parts with OnWrite, OnRead, OnRefusal or Upgrade", k.name)
 		}
 	}
 	for _, c := range k.kept {

@@ -146,14 +146,14 @@ func TestDeclarations(t *testing.T) {
 		},
 		"no handler":    {[]*grains.Kind{grains.New[account]("Account")}, `Account has no handlers`},
 		"a nil handler": {[]*grains.Kind{grains.New("Account", grains.OnWrite(deposit, noHandler))}, `Account/Deposit: the handler is nil`},
-		"an empty part": {[]*grains.Kind{grains.New("Account", grains.Part[account]{})}, `a Part of Account is empty`},
+		"an empty part": {[]*grains.Kind{grains.New("Account", grains.Part[account]{})}, `a Part of Account is uninitialized`},
 		"two upgrades": {
 			[]*grains.Kind{grains.New("Account", grains.OnWrite(deposit, (*account).Deposit), fromCents(1), fromCents(1))},
 			`Account has two Upgrades from version 1`,
 		},
 		"an upgrade from nothing": {
 			[]*grains.Kind{grains.New("Account", grains.OnWrite(deposit, (*account).Deposit), fromCents(0))},
-			`the Upgrade of Account is from version 0; versions begin at 1`,
+			`an Upgrade of Account converts from version 0, but versions begin at 1`,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -55,7 +55,7 @@ func (m *machine[S]) envelope(record []byte) (*storev1.GrainState, error) {
 	return &e, nil
 }
 
-var errDecodeHangs = errors.New("its Upgrade or an unmarshaler did not return")
+var errDecodeHangs = errors.New("its Upgrade function or an unmarshaler did not return")
 
 // Open implements kind.Opener. If Open fails, the state stays sealed and the next turn tries
 // again.

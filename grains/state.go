@@ -201,7 +201,7 @@ func (s *state[S]) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (cha
 func (s *state[S]) deleteUnreadable(t *kind.Turn, a *answer) (changed bool, err error) {
 	h := s.sharedState
 	if s.readable(t) {
-		return false, failure.New(failure.ConditionFailed, "the state of %s/%s can be read, so only its own handlers may delete it", h.name, t.Key())
+		return false, failure.New(failure.ConditionFailed, "the state of %s/%s is readable, so only the grain's handlers may delete it", h.name, t.Key())
 	}
 	if err := h.remember(s); err != nil {
 		return false, err

@@ -57,7 +57,7 @@ func TestUnreadableGrain(t *testing.T) {
 	if err := b.run(runInBox.Once("id"), set); err != nil {
 		t.Error(err)
 	}
-	wantFailure(t, b.deleteBox(), failure.ConditionFailed, "can be read")
+	wantFailure(t, b.deleteBox(), failure.ConditionFailed, "is readable")
 	b.wantJSON(`{"Level":"silver","Cents":0}`)
 }
 

@@ -37,7 +37,7 @@ func newUpgrade[Old, S any](from int, convert func(old *Old, state *S) error) *u
 func (m *machine[S]) addUpgrade(u *upgrade[S], site string, report func(site, format string, args ...any)) {
 	switch {
 	case u.from < 1:
-		report(site, "the Upgrade of %s is from version %d; versions begin at 1", m.name, u.from)
+		report(site, "an Upgrade of %s converts from version %d, but versions begin at 1", m.name, u.from)
 		return
 	case u.wrong != "":
 		report(site, "the old state of %s: %s", m.name, u.wrong)

@@ -38,7 +38,7 @@ func UpgradeValue[Old, V any](from int, convert func(old Old) (V, error)) ValueU
 	old := newCoder[Old]()
 	u := ValueUpgrade[V]{from: from, old: old.valueType(), problems: problemsOf(reflect.TypeFor[Old]())}
 	if convert == nil {
-		u.problems = append(u.problems, "the function of an UpgradeValue is nil")
+		u.problems = append(u.problems, "the function passed to UpgradeValue is nil")
 	}
 	u.read = func(b []byte) (value V, err error) {
 		was, err := old.decode(b, own(old.message != nil), false)
@@ -93,7 +93,7 @@ func newValueForm[V any](c *collection, upgrades []ValueUpgrade[V]) *valueForm[V
 		c.problems = append(c.problems, u.problems...)
 		switch {
 		case u.from < 1 || u.from >= math.MaxInt32:
-			c.problems = append(c.problems, fmt.Sprintf("an UpgradeValue is from version %d; versions range from 1 to %d", u.from, math.MaxInt32-1))
+			c.problems = append(c.problems, fmt.Sprintf("an UpgradeValue converts from version %d, but versions range from 1 to %d", u.from, math.MaxInt32-1))
 		case f.upgrade(uint32(u.from)) != nil:
 			c.problems = append(c.problems, fmt.Sprintf("it has two upgrades from version %d", u.from))
 		default:
@@ -168,7 +168,7 @@ func (f *valueForm[V]) read(e kind.Entry) (value V, err error) {
 	case err != nil:
 		return value, err
 	case of.hash() != e.Type:
-		return value, fmt.Errorf("it is stored as %s, but version %d of its collection has %s; declare an UpgradeValue", storedAs(e.Type), e.Version, storedAs(of.hash()))
+		return value, fmt.Errorf("it is stored as %s, but version %d of its collection stores values as %s; declare an UpgradeValue", storedAs(e.Type), e.Version, storedAs(of.hash()))
 	case e.Version < f.version:
 		return f.upgrade(e.Version).read(e.Value)
 	default:

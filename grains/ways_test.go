@@ -210,7 +210,7 @@ func TestFailuresLeaveNothing(t *testing.T) {
 			kept    bool
 		}{
 			{"panic", failure.HandlerFailed, "", false},
-			{"error", failure.HandlerFailed, kind + "/Spoil: no money (not a refusal: use failure.Refusal, so that callers can tell)", false},
+			{"error", failure.HandlerFailed, kind + "/Spoil: no money (not a refusal: use failure.Refusal if the handler meant to decline the request)", false},
 			{"foreign", failure.HandlerFailed, kind + "/Spoil: quern: NOT_OWNER: of an inner call", false},
 			{"bare", failure.Refused, "NO_FUNDS", true},
 			{"long", failure.Limit, "the reply of " + kind + "/Spoil is too large: 655", true},

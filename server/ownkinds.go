@@ -33,7 +33,7 @@ type rawMessage struct {
 	json  bool
 }
 
-var errNoGrain = failure.New(failure.InvalidKey, "missing grain key: set the metadata %s, or ?key= in the URL", wire.HeaderKey)
+var errNoGrain = failure.New(failure.InvalidKey, "missing grain key: set the header or gRPC metadata %s, or add ?key= to the URL", wire.HeaderKey)
 
 // ownKind splits a procedure into kind and method, and reports whether it could belong to a
 // user-defined kind. The name of such a kind contains a dot or an upper-case letter.
@@ -105,7 +105,7 @@ func only(names ...[]string) (string, *failure.Error) {
 	case 1:
 		return found[0], nil
 	default:
-		return "", failure.New(failure.InvalidKey, "the call names %d grains, want one: got %q and %q", len(found), found[0], found[1])
+		return "", failure.New(failure.InvalidKey, "the call has %d grain keys, including %q and %q; it must have only one", len(found), found[0], found[1])
 	}
 }
 
@@ -151,7 +151,7 @@ func grainOf(r *http.Request) *calledGrain {
 	inHeaders := slices.Concat(r.Header.Values(wire.HeaderKey), encoded)
 	inQuery, wrong := keysInQuery(r.URL.RawQuery)
 	if wrong != nil && (len(inHeaders) == 0 || strings.Contains("&"+r.URL.RawQuery, "&key=")) {
-		to.err = failure.New(failure.InvalidKey, "the query is malformed: %v; escape the key, as in %%26 for &, %%25 for %% and %%3B for ;", wrong)
+		to.err = failure.New(failure.InvalidKey, "the URL's query is malformed: %v; percent-encode the grain's key (write '&' as %%26, '%%' as %%25 and ';' as %%3B)", wrong)
 		return to
 	}
 	to.key, to.err = only(inQuery, inHeaders)

@@ -150,4 +150,4 @@ func (s *stream) checkLeases() {
 	s.out, s.sealed = outgoing{}, nil
 }
 
-var errLeaseLost = failure.New(failure.OutcomeUnknown, "this node may have lost shards before it could reply; unanswered calls may have been applied")
+var errLeaseLost = failure.New(failure.OutcomeUnknown, "this node may have lost ownership of shards before it could reply; unanswered calls may have been applied")

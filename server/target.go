@@ -28,5 +28,5 @@ func (c *core) verifyTarget(ctx context.Context) *failure.Error {
 	if len(to) == 1 && to[0] == self {
 		return nil
 	}
-	return failure.New(failure.NotOwner, "this is %s, but the call is addressed to %s", wire.DescribeIdentity(self), wire.DescribeIdentity(to[0]))
+	return failure.New(failure.NotOwner, "the call reached %s, but is addressed to %s", wire.DescribeIdentity(self), wire.DescribeIdentity(to[0]))
 }

@@ -289,7 +289,7 @@ func TestShowCollections(t *testing.T) {
 		}
 	}
 	wantOutput(t, command(t, 0, n, "grain", "show", "Room", "k", "--json"), `"collections":[{"name":"lines","len":2,"last":3},`)
-	wantOutput(t, command(t, 1, n, "grain", "show", "Room", "k", "line"), `no collection "line"; it keeps ["lines" "seats" "guests"]`)
+	wantOutput(t, command(t, 1, n, "grain", "show", "Room", "k", "line"), `no collection "line"; its collections are ["lines" "seats" "guests"]`)
 	wantOutput(t, command(t, 1, n, "grain", "show", "Room", "k", "lines", "--after", `"a"`), "not a valid uint")
 	wantOutput(t, command(t, 2, n, "grain", "show", "Room", "k", "--reverse"), "need the name of a collection")
 

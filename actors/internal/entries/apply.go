@@ -21,7 +21,7 @@ const (
 )
 
 var errOvertaken = failure.New(failure.Overloaded,
-	"too many entries changed while the handler was reading them: the reads of a node can keep 32 MiB of previous values; read fewer entries per call").After(time.Second)
+	"too many entries changed while the handler was reading them: a node keeps at most 32 MiB of old values for reads in progress; read fewer entries per call").After(time.Second)
 
 // Apply makes the changes of the Tx visible and adds them to the next commit. It returns the
 // number of bytes by which that commit grows. The argument g must be the Tx's grain, or a new

@@ -36,7 +36,7 @@ type fork struct {
 	err       error // why the fork can no longer read
 }
 
-var errClosed = failure.New(failure.StoreUnavailable, "the grain left memory while its handler was reading entries").After(20 * time.Millisecond)
+var errClosed = failure.New(failure.StoreUnavailable, "the grain was unloaded while its handler was reading entries").After(20 * time.Millisecond)
 
 // keptTxArena is the largest buffer that a Tx reuses for the next turn.
 const keptTxArena = 16 << 10

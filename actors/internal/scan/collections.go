@@ -114,7 +114,7 @@ func (s *Scanner) Entries(ctx context.Context, k Kind, key string, q *quernv1.En
 	if q.GetAfter() != "" {
 		after, err := h.KeyType.FromJSON([]byte(q.GetAfter()))
 		if err != nil {
-			return nil, failure.New(failure.InvalidField, "cannot start after %.100s in %s: %v", q.GetAfter(), h.Name, err)
+			return nil, failure.New(failure.InvalidField, "cannot start listing after the key %.100s in collection %s: %v", q.GetAfter(), h.Name, err)
 		}
 		if after = slices.Concat(prefix, after); q.GetBackward() {
 			keys.To = slices.MinFunc([][]byte{keys.To, after}, bytes.Compare)
@@ -161,7 +161,7 @@ func (s *Scanner) findHead(ctx context.Context, k Kind, shard uint32, key, name 
 	}
 	at := slices.IndexFunc(heads, func(h record.Head) bool { return h.Name == name })
 	if at < 0 {
-		return nil, failure.New(failure.InvalidField, "%s has no collection %.100q; it keeps %q", k.Name(), name, names)
+		return nil, failure.New(failure.InvalidField, "%s has no collection %.100q; its collections are %q", k.Name(), name, names)
 	}
 	return &heads[at], nil
 }

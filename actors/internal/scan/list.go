@@ -77,7 +77,7 @@ func (s *Scanner) valueOf(ctx context.Context, ev *evaluator, e *entry, q *Query
 	case value = <-done:
 		return value, true
 	case <-timeout.C:
-		s.Log.ErrorContext(ctx, "decoding a state for a list timed out; its Upgrade function or an unmarshaler hangs",
+		s.Log.ErrorContext(ctx, "timed out decoding a grain's state while listing keys; the kind's Upgrade function or an unmarshaler has not returned",
 			slog.String("kind", ev.kind.Name()), slog.String("key", e.key), slog.Duration("after", s.DecodeTimeout))
 	case <-ctx.Done():
 	}
