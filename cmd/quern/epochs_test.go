@@ -82,7 +82,7 @@ func TestImportsBetweenStores(t *testing.T) {
 		from, to = to, from
 	}
 	if ahead := time.Until(time.Unix(int64(epochOf(t, from)), 0)); ahead > 25*time.Hour {
-		t.Errorf("the epoch is %v ahead of the clock", ahead)
+		t.Errorf("the epoch is %v ahead of this node's clock", ahead)
 	}
 }
 
@@ -95,13 +95,13 @@ func TestImportRefusesEpochs(t *testing.T) {
 	const lines = `{"quern_export":1,"epoch":"%d"}` + "\n" + `{"kind":"Purse","key":"p","state":{"Cents":1}}` + "\n" + `{"quern_export":"end","epoch":"%d"}`
 	for _, epoch := range []uint64{before + 101*24*3600, before + 1000*24*3600, 1<<32 - 1, 1<<64 - 1} {
 		for _, text := range []string{fmt.Sprintf(lines, epoch, 1), fmt.Sprintf(lines, 1, epoch)} {
-			if said := command(t, 1, n, "import", writeFile(t, "keys", text)); !strings.Contains(said, "nothing was written") || !strings.Contains(said, "ahead of the clock") {
+			if said := command(t, 1, n, "import", writeFile(t, "keys", text)); !strings.Contains(said, "nothing was written") || !strings.Contains(said, "ahead of this node's clock") {
 				t.Errorf("epoch %d: %s", epoch, said)
 			}
 		}
 		q := &quernv1.TransferServiceImportRequest{Key: "l", Kind: handles.KindLock, Epoch: epoch}
 		err := n.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "l", Request: q, Reply: new(quernv1.TransferServiceImportResponse)})
-		if err == nil || !strings.Contains(err.Error(), "ahead of the clock") {
+		if err == nil || !strings.Contains(err.Error(), "ahead of this node's clock") {
 			t.Errorf("epoch %d without a comparison: %v", epoch, err)
 		}
 	}
