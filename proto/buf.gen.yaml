@@ -34,6 +34,8 @@ plugins:
       - quern.store.v1.OnceRecord
       - quern.store.v1.GuardMark
       - quern.store.v1.MessageRecord
+      - quern.store.v1.TaskRecord
+      - quern.store.v1.RepeatRecord
       - quern.store.v1.Refusal
       # Of a benchmark of users' kinds.
       - quern.v1.StreamOrigin

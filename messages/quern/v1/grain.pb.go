@@ -199,7 +199,11 @@ type GrainCaller struct {
 	Key   string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The handler's ID, which is the same each time the handler is run for the same call or
 	// message. It is also the default owner of the handler's locks.
-	Id            string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	// If the caller is a task, its number in the task queue and the number of its attempt. The
+	// task's own grain rejects a write with FENCED_TOKEN unless that attempt is still current.
+	Task          uint64 `protobuf:"varint,4,opt,name=task,proto3" json:"task,omitempty"`
+	Attempt       uint32 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -253,6 +257,20 @@ func (x *GrainCaller) GetId() string {
 		return x.Id
 	}
 	return ""
+}
+
+func (x *GrainCaller) GetTask() uint64 {
+	if x != nil {
+		return x.Task
+	}
+	return 0
+}
+
+func (x *GrainCaller) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
 }
 
 // GrainReply is the response to a GrainCommand.
@@ -1784,11 +1802,13 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\bencoding\x18\x06 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\x12%\n" +
 	"\x05guard\x18\a \x01(\v2\x0f.quern.v1.GuardR\x05guard\x12\x16\n" +
 	"\x06strict\x18\b \x01(\bR\x06strict\x12/\n" +
-	"\acallers\x18\t \x03(\v2\x15.quern.v1.GrainCallerR\acallers\"C\n" +
+	"\acallers\x18\t \x03(\v2\x15.quern.v1.GrainCallerR\acallers\"q\n" +
 	"\vGrainCaller\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x0e\n" +
-	"\x02id\x18\x03 \x01(\tR\x02id\"R\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\x12\x12\n" +
+	"\x04task\x18\x04 \x01(\x04R\x04task\x12\x18\n" +
+	"\aattempt\x18\x05 \x01(\rR\aattempt\"R\n" +
 	"\n" +
 	"GrainReply\x12\x14\n" +
 	"\x05reply\x18\x01 \x01(\fR\x05reply\x12.\n" +

@@ -943,7 +943,12 @@ type MessageRecord struct {
 	NextAtMs int64  `protobuf:"varint,15,opt,name=next_at_ms,json=nextAtMs,proto3" json:"next_at_ms,omitempty"`
 	// Set if the recipient refused the message. The message is then on its way back to the
 	// sender, or has arrived there.
-	Refusal       *Refusal `protobuf:"bytes,16,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	Refusal *Refusal `protobuf:"bytes,16,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	// At most one of these fields is set, and only if a grain has addressed the message to itself.
+	// The method then starts with "task:" or "tick:". No handler has such a name, so an earlier
+	// release keeps the record and does not run it.
+	Task          *TaskRecord   `protobuf:"bytes,17,opt,name=task,proto3" json:"task,omitempty"`
+	Repeat        *RepeatRecord `protobuf:"bytes,18,opt,name=repeat,proto3" json:"repeat,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1090,6 +1095,194 @@ func (x *MessageRecord) GetRefusal() *Refusal {
 	return nil
 }
 
+func (x *MessageRecord) GetTask() *TaskRecord {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+func (x *MessageRecord) GetRepeat() *RepeatRecord {
+	if x != nil {
+		return x.Repeat
+	}
+	return nil
+}
+
+// TaskRecord holds the settings and the progress of a task. Until the task has ended,
+// MessageRecord.failures counts its failed attempts. From then on, that field counts the failures
+// of the handler that receives the result.
+type TaskRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The time limit of each attempt.
+	TimeoutMs int64 `protobuf:"varint,1,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	// The number of failed attempts after which the task ends. 0 means no limit.
+	MaxAttempts uint32 `protobuf:"varint,2,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
+	// The number of the latest attempt. It is stored before that attempt starts.
+	Attempt uint32 `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// The task's number in its shard's task queue, or 0 if the task is not in the queue.
+	Ticket uint64 `protobuf:"varint,4,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	// The latest attempt has started, and neither its result nor an orderly interruption has been
+	// recorded.
+	Running bool `protobuf:"varint,5,opt,name=running,proto3" json:"running,omitempty"`
+	// The number of consecutive attempts that were lost in a crash.
+	Crashes uint32 `protobuf:"varint,6,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	// The task has ended, with either a reply or an error.
+	Ended         bool     `protobuf:"varint,7,opt,name=ended,proto3" json:"ended,omitempty"`
+	Reply         []byte   `protobuf:"bytes,8,opt,name=reply,proto3" json:"reply,omitempty"`
+	Error         *Refusal `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TaskRecord) Reset() {
+	*x = TaskRecord{}
+	mi := &file_quern_store_v1_records_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TaskRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TaskRecord) ProtoMessage() {}
+
+func (x *TaskRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_store_v1_records_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TaskRecord.ProtoReflect.Descriptor instead.
+func (*TaskRecord) Descriptor() ([]byte, []int) {
+	return file_quern_store_v1_records_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *TaskRecord) GetTimeoutMs() int64 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+func (x *TaskRecord) GetMaxAttempts() uint32 {
+	if x != nil {
+		return x.MaxAttempts
+	}
+	return 0
+}
+
+func (x *TaskRecord) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *TaskRecord) GetTicket() uint64 {
+	if x != nil {
+		return x.Ticket
+	}
+	return 0
+}
+
+func (x *TaskRecord) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
+func (x *TaskRecord) GetCrashes() uint32 {
+	if x != nil {
+		return x.Crashes
+	}
+	return 0
+}
+
+func (x *TaskRecord) GetEnded() bool {
+	if x != nil {
+		return x.Ended
+	}
+	return false
+}
+
+func (x *TaskRecord) GetReply() []byte {
+	if x != nil {
+		return x.Reply
+	}
+	return nil
+}
+
+func (x *TaskRecord) GetError() *Refusal {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+// RepeatRecord makes a reminder periodic. MessageRecord.due_at_ms is the time of its current tick.
+type RepeatRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The schedule, such as "every 1m30s" or "cron Europe/Berlin 30 2 * * *".
+	Schedule string `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	// The handler has started for the current tick, so a retry must keep the tick's time.
+	Started       bool `protobuf:"varint,2,opt,name=started,proto3" json:"started,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepeatRecord) Reset() {
+	*x = RepeatRecord{}
+	mi := &file_quern_store_v1_records_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepeatRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepeatRecord) ProtoMessage() {}
+
+func (x *RepeatRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_store_v1_records_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepeatRecord.ProtoReflect.Descriptor instead.
+func (*RepeatRecord) Descriptor() ([]byte, []int) {
+	return file_quern_store_v1_records_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *RepeatRecord) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
+func (x *RepeatRecord) GetStarted() bool {
+	if x != nil {
+		return x.Started
+	}
+	return false
+}
+
 var File_quern_store_v1_records_proto protoreflect.FileDescriptor
 
 const file_quern_store_v1_records_proto_rawDesc = "" +
@@ -1159,7 +1352,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"GrainState\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\aR\x04type\x12\x14\n" +
-	"\x05state\x18\x03 \x01(\fR\x05state\"\xd8\x03\n" +
+	"\x05state\x18\x03 \x01(\fR\x05state\"\xbe\x04\n" +
 	"\rMessageRecord\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
@@ -1179,7 +1372,24 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\afailure\x18\x0e \x01(\tR\afailure\x12\x1c\n" +
 	"\n" +
 	"next_at_ms\x18\x0f \x01(\x03R\bnextAtMs\x121\n" +
-	"\arefusal\x18\x10 \x01(\v2\x17.quern.store.v1.RefusalR\arefusalB;Z9github.com/quern-io/quern/messages/quern/store/v1;storev1b\x06proto3"
+	"\arefusal\x18\x10 \x01(\v2\x17.quern.store.v1.RefusalR\arefusal\x12.\n" +
+	"\x04task\x18\x11 \x01(\v2\x1a.quern.store.v1.TaskRecordR\x04task\x124\n" +
+	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\"\x8f\x02\n" +
+	"\n" +
+	"TaskRecord\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x01 \x01(\x03R\ttimeoutMs\x12!\n" +
+	"\fmax_attempts\x18\x02 \x01(\rR\vmaxAttempts\x12\x18\n" +
+	"\aattempt\x18\x03 \x01(\rR\aattempt\x12\x16\n" +
+	"\x06ticket\x18\x04 \x01(\x04R\x06ticket\x12\x18\n" +
+	"\arunning\x18\x05 \x01(\bR\arunning\x12\x18\n" +
+	"\acrashes\x18\x06 \x01(\rR\acrashes\x12\x14\n" +
+	"\x05ended\x18\a \x01(\bR\x05ended\x12\x14\n" +
+	"\x05reply\x18\b \x01(\fR\x05reply\x12-\n" +
+	"\x05error\x18\t \x01(\v2\x17.quern.store.v1.RefusalR\x05error\"D\n" +
+	"\fRepeatRecord\x12\x1a\n" +
+	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x18\n" +
+	"\astarted\x18\x02 \x01(\bR\astartedB;Z9github.com/quern-io/quern/messages/quern/store/v1;storev1b\x06proto3"
 
 var (
 	file_quern_store_v1_records_proto_rawDescOnce sync.Once
@@ -1193,7 +1403,7 @@ func file_quern_store_v1_records_proto_rawDescGZIP() []byte {
 	return file_quern_store_v1_records_proto_rawDescData
 }
 
-var file_quern_store_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_quern_store_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_quern_store_v1_records_proto_goTypes = []any{
 	(*CounterState)(nil),    // 0: quern.store.v1.CounterState
 	(*OnceRecord)(nil),      // 1: quern.store.v1.OnceRecord
@@ -1208,11 +1418,13 @@ var file_quern_store_v1_records_proto_goTypes = []any{
 	(*GuardMark)(nil),       // 10: quern.store.v1.GuardMark
 	(*GrainState)(nil),      // 11: quern.store.v1.GrainState
 	(*MessageRecord)(nil),   // 12: quern.store.v1.MessageRecord
-	nil,                     // 13: quern.store.v1.Refusal.DetailsEntry
+	(*TaskRecord)(nil),      // 13: quern.store.v1.TaskRecord
+	(*RepeatRecord)(nil),    // 14: quern.store.v1.RepeatRecord
+	nil,                     // 15: quern.store.v1.Refusal.DetailsEntry
 }
 var file_quern_store_v1_records_proto_depIdxs = []int32{
 	2,  // 0: quern.store.v1.OnceRecord.refusal:type_name -> quern.store.v1.Refusal
-	13, // 1: quern.store.v1.Refusal.details:type_name -> quern.store.v1.Refusal.DetailsEntry
+	15, // 1: quern.store.v1.Refusal.details:type_name -> quern.store.v1.Refusal.DetailsEntry
 	4,  // 2: quern.store.v1.SessionRecord.results:type_name -> quern.store.v1.SessionResult
 	4,  // 3: quern.store.v1.SessionRecord.waits:type_name -> quern.store.v1.SessionResult
 	2,  // 4: quern.store.v1.SessionResult.refusal:type_name -> quern.store.v1.Refusal
@@ -1220,11 +1432,14 @@ var file_quern_store_v1_records_proto_depIdxs = []int32{
 	7,  // 6: quern.store.v1.LockState.queue:type_name -> quern.store.v1.LockWaiterState
 	10, // 7: quern.store.v1.GuardRecord.marks:type_name -> quern.store.v1.GuardMark
 	2,  // 8: quern.store.v1.MessageRecord.refusal:type_name -> quern.store.v1.Refusal
-	9,  // [9:9] is the sub-list for method output_type
-	9,  // [9:9] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	13, // 9: quern.store.v1.MessageRecord.task:type_name -> quern.store.v1.TaskRecord
+	14, // 10: quern.store.v1.MessageRecord.repeat:type_name -> quern.store.v1.RepeatRecord
+	2,  // 11: quern.store.v1.TaskRecord.error:type_name -> quern.store.v1.Refusal
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_quern_store_v1_records_proto_init() }
@@ -1246,7 +1461,7 @@ func file_quern_store_v1_records_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_store_v1_records_proto_rawDesc), len(file_quern_store_v1_records_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
