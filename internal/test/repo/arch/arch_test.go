@@ -76,6 +76,7 @@ var confined = []struct {
 	{"github.com/asynkron/protoactor-go", []string{"actors", "bench/peers"}, "the engine is hidden behind actors"},
 	{"github.com/cockroachdb/pebble", []string{"storage/embedded", "storage/internal", "storage/replicated", "internal/node", "internal/test/rig/faultfs"}, "other code must use the storage.Store interface; a node only passes on its file system"},
 	{"go.etcd.io/raft", []string{"storage/replicated"}, "other code must use the storage.Store interface"},
+	{"github.com/netresearch/go-cron", []string{"internal/schedule"}, "only package schedule handles daylight saving time correctly"},
 	{"github.com/jackc/pgx", []string{"storage/postgres"}, "other code must use the storage.Store interface"},
 	{"database/sql", []string{"storage/postgres"}, "other code must use the storage.Store interface"},
 	{"google.golang.org/grpc", []string{"messages", "server", "client", "cluster", "internal/wire", "bench/peers"}, "handles and kinds must not depend on a transport"},
