@@ -87,6 +87,22 @@ const (
 	Unauthenticated
 	// Denied means that the caller lacks a required right. The message names the right.
 	Denied
+	// NotPublic means that the feed cannot be followed, because its kind does not declare the feed
+	// as public.
+	NotPublic
+	// InvalidCursor means that the position from which to follow a feed is malformed. Pass the
+	// sequence number of the last entry that you have, or 0.
+	InvalidCursor
+	// CursorTrimmed means that the feed no longer has the entry that the follower needs next. Read
+	// the grain's current state, and follow the feed again from 0 or from its newest entry.
+	CursorTrimmed
+	// CursorAhead means that the feed has not reached the follower's position. The position belongs
+	// to another feed, or the store was restored from a backup. The remedy is the same as for
+	// CursorTrimmed.
+	CursorAhead
+	// TooManyFollowers means that a node or a connection has reached its limit of followers and
+	// watchers. Retry after [Error.RetryAfter].
+	TooManyFollowers
 	reasonCount
 )
 
@@ -148,6 +164,11 @@ var table = [reasonCount]row{
 	Unauthenticated:  {"UNAUTHENTICATED", codeUnauthenticated, http.StatusUnauthorized, NotDone, false},
 	Denied:           {"DENIED", codePermissionDenied, http.StatusForbidden, NotDone, false},
 	StateTooNew:      {"STATE_TOO_NEW", codeUnavailable, http.StatusServiceUnavailable, NotDone, true},
+	NotPublic:        {"NOT_PUBLIC", codePermissionDenied, http.StatusForbidden, NotDone, false},
+	InvalidCursor:    {"INVALID_CURSOR", codeInvalidArgument, http.StatusBadRequest, NotDone, false},
+	CursorTrimmed:    {"CURSOR_TRIMMED", codeOutOfRange, http.StatusBadRequest, NotDone, false},
+	CursorAhead:      {"CURSOR_AHEAD", codeOutOfRange, http.StatusBadRequest, NotDone, false},
+	TooManyFollowers: {"TOO_MANY_FOLLOWERS", codeResourceExhausted, http.StatusTooManyRequests, NotDone, true},
 }
 
 // String returns the reason's name on the wire, such as NOT_OWNER.

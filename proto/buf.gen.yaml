@@ -27,6 +27,8 @@ plugins:
       - quern.v1.MapServiceGetResponse
       - quern.v1.GrainCommand
       - quern.v1.GrainReply
+      - quern.v1.GrainServicePollRequest
+      - quern.v1.GrainServicePollResponse
       - quern.v1.KeyServiceListResponse
       - quern.v1.KeyRecord
       - quern.v1.KeptAnswer

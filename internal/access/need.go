@@ -76,6 +76,9 @@ var needs = map[string]*Need{
 	quernv1.GrainService_Write_FullMethodName:     {verb: write},
 	quernv1.GrainService_WriteSlow_FullMethodName: {verb: write},
 	quernv1.GrainService_Read_FullMethodName:      {verb: read},
+	quernv1.GrainService_Watch_FullMethodName:     {verb: read},
+	quernv1.GrainService_Follow_FullMethodName:    {verb: read},
+	quernv1.GrainService_Poll_FullMethodName:      {verb: read},
 	quernv1.GrainService_Stream_FullMethodName:    {verb: anything}, // each operation on the stream is checked separately
 
 	quernv1.KeyService_List_FullMethodName: {verb: read, parts: listPart},

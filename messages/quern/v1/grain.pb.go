@@ -9,6 +9,7 @@ package quernv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -328,6 +329,533 @@ func (x *GrainReply) GetEncoding() Encoding {
 	return Encoding_ENCODING_UNSPECIFIED
 }
 
+// GrainServiceWatchRequest names the read to watch. The fields are as in GrainCommand.
+type GrainServiceWatchRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Key    string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Kind   string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Method string                 `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	// At most 16 KiB.
+	Request       []byte   `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`
+	Encoding      Encoding `protobuf:"varint,5,opt,name=encoding,proto3,enum=quern.v1.Encoding" json:"encoding,omitempty"`
+	Strict        bool     `protobuf:"varint,6,opt,name=strict,proto3" json:"strict,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GrainServiceWatchRequest) Reset() {
+	*x = GrainServiceWatchRequest{}
+	mi := &file_quern_v1_grain_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GrainServiceWatchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GrainServiceWatchRequest) ProtoMessage() {}
+
+func (x *GrainServiceWatchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GrainServiceWatchRequest.ProtoReflect.Descriptor instead.
+func (*GrainServiceWatchRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *GrainServiceWatchRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *GrainServiceWatchRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *GrainServiceWatchRequest) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *GrainServiceWatchRequest) GetRequest() []byte {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *GrainServiceWatchRequest) GetEncoding() Encoding {
+	if x != nil {
+		return x.Encoding
+	}
+	return Encoding_ENCODING_UNSPECIFIED
+}
+
+func (x *GrainServiceWatchRequest) GetStrict() bool {
+	if x != nil {
+		return x.Strict
+	}
+	return false
+}
+
+// GrainServiceWatchResponse is a reply of the watched method, or a heartbeat.
+type GrainServiceWatchResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The method's reply, in the encoding of the request.
+	Reply []byte `protobuf:"bytes,1,opt,name=reply,proto3" json:"reply,omitempty"`
+	// Set if the response only shows that the stream is alive, and has no reply.
+	Heartbeat     bool `protobuf:"varint,2,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GrainServiceWatchResponse) Reset() {
+	*x = GrainServiceWatchResponse{}
+	mi := &file_quern_v1_grain_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GrainServiceWatchResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GrainServiceWatchResponse) ProtoMessage() {}
+
+func (x *GrainServiceWatchResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GrainServiceWatchResponse.ProtoReflect.Descriptor instead.
+func (*GrainServiceWatchResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GrainServiceWatchResponse) GetReply() []byte {
+	if x != nil {
+		return x.Reply
+	}
+	return nil
+}
+
+func (x *GrainServiceWatchResponse) GetHeartbeat() bool {
+	if x != nil {
+		return x.Heartbeat
+	}
+	return false
+}
+
+// GrainServiceFollowRequest names the feed to follow, and the position at which to start.
+type GrainServiceFollowRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Kind  string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Feed  string                 `protobuf:"bytes,3,opt,name=feed,proto3" json:"feed,omitempty"`
+	// The sequence number of the last entry that the client has. 0 starts at the oldest entry
+	// that the feed still keeps.
+	After uint64 `protobuf:"varint,4,opt,name=after,proto3" json:"after,omitempty"`
+	// If set, the stream starts after the feed's newest entry, and `after` must be 0.
+	FromNow bool `protobuf:"varint,5,opt,name=from_now,json=fromNow,proto3" json:"from_now,omitempty"`
+	// The encoding of the entries' values.
+	Encoding      Encoding `protobuf:"varint,6,opt,name=encoding,proto3,enum=quern.v1.Encoding" json:"encoding,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GrainServiceFollowRequest) Reset() {
+	*x = GrainServiceFollowRequest{}
+	mi := &file_quern_v1_grain_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GrainServiceFollowRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GrainServiceFollowRequest) ProtoMessage() {}
+
+func (x *GrainServiceFollowRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GrainServiceFollowRequest.ProtoReflect.Descriptor instead.
+func (*GrainServiceFollowRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *GrainServiceFollowRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *GrainServiceFollowRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *GrainServiceFollowRequest) GetFeed() string {
+	if x != nil {
+		return x.Feed
+	}
+	return ""
+}
+
+func (x *GrainServiceFollowRequest) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *GrainServiceFollowRequest) GetFromNow() bool {
+	if x != nil {
+		return x.FromNow
+	}
+	return false
+}
+
+func (x *GrainServiceFollowRequest) GetEncoding() Encoding {
+	if x != nil {
+		return x.Encoding
+	}
+	return Encoding_ENCODING_UNSPECIFIED
+}
+
+// GrainServiceFollowResponse holds the next entries of a feed. A response without entries is a
+// heartbeat.
+type GrainServiceFollowResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Entries []*FeedEntry           `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
+	// The value of `after` with which a new stream continues after this response.
+	Cursor        uint64 `protobuf:"varint,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GrainServiceFollowResponse) Reset() {
+	*x = GrainServiceFollowResponse{}
+	mi := &file_quern_v1_grain_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GrainServiceFollowResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GrainServiceFollowResponse) ProtoMessage() {}
+
+func (x *GrainServiceFollowResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GrainServiceFollowResponse.ProtoReflect.Descriptor instead.
+func (*GrainServiceFollowResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *GrainServiceFollowResponse) GetEntries() []*FeedEntry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *GrainServiceFollowResponse) GetCursor() uint64 {
+	if x != nil {
+		return x.Cursor
+	}
+	return 0
+}
+
+// FeedEntry is an entry of a feed.
+type FeedEntry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The entry's sequence number.
+	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	// When the entry was appended.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
+	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedEntry) Reset() {
+	*x = FeedEntry{}
+	mi := &file_quern_v1_grain_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedEntry) ProtoMessage() {}
+
+func (x *FeedEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedEntry.ProtoReflect.Descriptor instead.
+func (*FeedEntry) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *FeedEntry) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *FeedEntry) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *FeedEntry) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+// GrainServicePollRequest is a read that waits for a new reply. The first six fields are as in
+// GrainServiceWatchRequest.
+type GrainServicePollRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Kind     string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Method   string                 `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	Request  []byte                 `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`
+	Encoding Encoding               `protobuf:"varint,5,opt,name=encoding,proto3,enum=quern.v1.Encoding" json:"encoding,omitempty"`
+	Strict   bool                   `protobuf:"varint,6,opt,name=strict,proto3" json:"strict,omitempty"`
+	// The `version` of the previous response, or 0. The method does not run while the grain still
+	// has this version.
+	Version uint64 `protobuf:"fixed64,7,opt,name=version,proto3" json:"version,omitempty"`
+	// The digest of the reply that the client already has. If it is empty, any reply is new.
+	Digest []byte `protobuf:"bytes,8,opt,name=digest,proto3" json:"digest,omitempty"`
+	// How long to wait for a new reply. 0 means 30 s, which is also the maximum.
+	WaitMs        uint32 `protobuf:"varint,9,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GrainServicePollRequest) Reset() {
+	*x = GrainServicePollRequest{}
+	mi := &file_quern_v1_grain_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GrainServicePollRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GrainServicePollRequest) ProtoMessage() {}
+
+func (x *GrainServicePollRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GrainServicePollRequest.ProtoReflect.Descriptor instead.
+func (*GrainServicePollRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *GrainServicePollRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *GrainServicePollRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *GrainServicePollRequest) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *GrainServicePollRequest) GetRequest() []byte {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *GrainServicePollRequest) GetEncoding() Encoding {
+	if x != nil {
+		return x.Encoding
+	}
+	return Encoding_ENCODING_UNSPECIFIED
+}
+
+func (x *GrainServicePollRequest) GetStrict() bool {
+	if x != nil {
+		return x.Strict
+	}
+	return false
+}
+
+func (x *GrainServicePollRequest) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *GrainServicePollRequest) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+func (x *GrainServicePollRequest) GetWaitMs() uint32 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+// GrainServicePollResponse is the response to a poll.
+type GrainServicePollResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The method's new reply, if `digest` is set.
+	Reply []byte `protobuf:"bytes,1,opt,name=reply,proto3" json:"reply,omitempty"`
+	// The first 16 bytes of the SHA-256 hash of `reply`. It is empty if the response has no new
+	// reply, and the client should then poll again.
+	Digest []byte `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	// An opaque value for the next poll.
+	Version       uint64 `protobuf:"fixed64,3,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GrainServicePollResponse) Reset() {
+	*x = GrainServicePollResponse{}
+	mi := &file_quern_v1_grain_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GrainServicePollResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GrainServicePollResponse) ProtoMessage() {}
+
+func (x *GrainServicePollResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GrainServicePollResponse.ProtoReflect.Descriptor instead.
+func (*GrainServicePollResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *GrainServicePollResponse) GetReply() []byte {
+	if x != nil {
+		return x.Reply
+	}
+	return nil
+}
+
+func (x *GrainServicePollResponse) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+func (x *GrainServicePollResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 // GrainServiceStreamRequest is a frame sent by the client. Its fields take effect in the order
 // of their field numbers.
 type GrainServiceStreamRequest struct {
@@ -367,7 +895,7 @@ type GrainServiceStreamRequest struct {
 
 func (x *GrainServiceStreamRequest) Reset() {
 	*x = GrainServiceStreamRequest{}
-	mi := &file_quern_v1_grain_proto_msgTypes[3]
+	mi := &file_quern_v1_grain_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -379,7 +907,7 @@ func (x *GrainServiceStreamRequest) String() string {
 func (*GrainServiceStreamRequest) ProtoMessage() {}
 
 func (x *GrainServiceStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[3]
+	mi := &file_quern_v1_grain_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -392,7 +920,7 @@ func (x *GrainServiceStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrainServiceStreamRequest.ProtoReflect.Descriptor instead.
 func (*GrainServiceStreamRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GrainServiceStreamRequest) GetMethods() []*StreamMethod {
@@ -485,7 +1013,7 @@ type StreamMethod struct {
 
 func (x *StreamMethod) Reset() {
 	*x = StreamMethod{}
-	mi := &file_quern_v1_grain_proto_msgTypes[4]
+	mi := &file_quern_v1_grain_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -497,7 +1025,7 @@ func (x *StreamMethod) String() string {
 func (*StreamMethod) ProtoMessage() {}
 
 func (x *StreamMethod) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[4]
+	mi := &file_quern_v1_grain_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -510,7 +1038,7 @@ func (x *StreamMethod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMethod.ProtoReflect.Descriptor instead.
 func (*StreamMethod) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *StreamMethod) GetRef() uint32 {
@@ -548,7 +1076,7 @@ type StreamSession struct {
 
 func (x *StreamSession) Reset() {
 	*x = StreamSession{}
-	mi := &file_quern_v1_grain_proto_msgTypes[5]
+	mi := &file_quern_v1_grain_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -560,7 +1088,7 @@ func (x *StreamSession) String() string {
 func (*StreamSession) ProtoMessage() {}
 
 func (x *StreamSession) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[5]
+	mi := &file_quern_v1_grain_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -573,7 +1101,7 @@ func (x *StreamSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamSession.ProtoReflect.Descriptor instead.
 func (*StreamSession) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StreamSession) GetShard() uint32 {
@@ -650,7 +1178,7 @@ type StreamOperation struct {
 
 func (x *StreamOperation) Reset() {
 	*x = StreamOperation{}
-	mi := &file_quern_v1_grain_proto_msgTypes[6]
+	mi := &file_quern_v1_grain_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -662,7 +1190,7 @@ func (x *StreamOperation) String() string {
 func (*StreamOperation) ProtoMessage() {}
 
 func (x *StreamOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[6]
+	mi := &file_quern_v1_grain_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -675,7 +1203,7 @@ func (x *StreamOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOperation.ProtoReflect.Descriptor instead.
 func (*StreamOperation) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StreamOperation) GetId() uint64 {
@@ -777,7 +1305,7 @@ type StreamBatch struct {
 
 func (x *StreamBatch) Reset() {
 	*x = StreamBatch{}
-	mi := &file_quern_v1_grain_proto_msgTypes[7]
+	mi := &file_quern_v1_grain_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -789,7 +1317,7 @@ func (x *StreamBatch) String() string {
 func (*StreamBatch) ProtoMessage() {}
 
 func (x *StreamBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[7]
+	mi := &file_quern_v1_grain_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -802,7 +1330,7 @@ func (x *StreamBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamBatch.ProtoReflect.Descriptor instead.
 func (*StreamBatch) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StreamBatch) GetId() uint64 {
@@ -912,7 +1440,7 @@ type StreamColumn struct {
 
 func (x *StreamColumn) Reset() {
 	*x = StreamColumn{}
-	mi := &file_quern_v1_grain_proto_msgTypes[8]
+	mi := &file_quern_v1_grain_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +1452,7 @@ func (x *StreamColumn) String() string {
 func (*StreamColumn) ProtoMessage() {}
 
 func (x *StreamColumn) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[8]
+	mi := &file_quern_v1_grain_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +1465,7 @@ func (x *StreamColumn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamColumn.ProtoReflect.Descriptor instead.
 func (*StreamColumn) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StreamColumn) GetId() uint64 {
@@ -1031,7 +1559,7 @@ type StreamPuts struct {
 
 func (x *StreamPuts) Reset() {
 	*x = StreamPuts{}
-	mi := &file_quern_v1_grain_proto_msgTypes[9]
+	mi := &file_quern_v1_grain_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1043,7 +1571,7 @@ func (x *StreamPuts) String() string {
 func (*StreamPuts) ProtoMessage() {}
 
 func (x *StreamPuts) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[9]
+	mi := &file_quern_v1_grain_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1056,7 +1584,7 @@ func (x *StreamPuts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamPuts.ProtoReflect.Descriptor instead.
 func (*StreamPuts) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StreamPuts) GetVersions() []uint64 {
@@ -1100,7 +1628,7 @@ type GrainServiceStreamResponse struct {
 
 func (x *GrainServiceStreamResponse) Reset() {
 	*x = GrainServiceStreamResponse{}
-	mi := &file_quern_v1_grain_proto_msgTypes[10]
+	mi := &file_quern_v1_grain_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1112,7 +1640,7 @@ func (x *GrainServiceStreamResponse) String() string {
 func (*GrainServiceStreamResponse) ProtoMessage() {}
 
 func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[10]
+	mi := &file_quern_v1_grain_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1125,7 +1653,7 @@ func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrainServiceStreamResponse.ProtoReflect.Descriptor instead.
 func (*GrainServiceStreamResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GrainServiceStreamResponse) GetHello() *StreamHello {
@@ -1194,14 +1722,16 @@ type StreamHello struct {
 	// Whether columns may contain puts.
 	ColumnPuts bool `protobuf:"varint,7,opt,name=column_puts,json=columnPuts,proto3" json:"column_puts,omitempty"`
 	// Whether the node accepts batches.
-	Batches       bool `protobuf:"varint,8,opt,name=batches,proto3" json:"batches,omitempty"`
+	Batches bool `protobuf:"varint,8,opt,name=batches,proto3" json:"batches,omitempty"`
+	// Whether the node has GrainService.Poll.
+	Polls         bool `protobuf:"varint,9,opt,name=polls,proto3" json:"polls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StreamHello) Reset() {
 	*x = StreamHello{}
-	mi := &file_quern_v1_grain_proto_msgTypes[11]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1213,7 +1743,7 @@ func (x *StreamHello) String() string {
 func (*StreamHello) ProtoMessage() {}
 
 func (x *StreamHello) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[11]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1226,7 +1756,7 @@ func (x *StreamHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamHello.ProtoReflect.Descriptor instead.
 func (*StreamHello) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StreamHello) GetNode() string {
@@ -1285,6 +1815,13 @@ func (x *StreamHello) GetBatches() bool {
 	return false
 }
 
+func (x *StreamHello) GetPolls() bool {
+	if x != nil {
+		return x.Polls
+	}
+	return false
+}
+
 // StreamOrigin identifies the node that serves a shard.
 type StreamOrigin struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1298,7 +1835,7 @@ type StreamOrigin struct {
 
 func (x *StreamOrigin) Reset() {
 	*x = StreamOrigin{}
-	mi := &file_quern_v1_grain_proto_msgTypes[12]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1847,7 @@ func (x *StreamOrigin) String() string {
 func (*StreamOrigin) ProtoMessage() {}
 
 func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[12]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1860,7 @@ func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOrigin.ProtoReflect.Descriptor instead.
 func (*StreamOrigin) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StreamOrigin) GetShard() uint32 {
@@ -1362,7 +1899,7 @@ type StreamReply struct {
 
 func (x *StreamReply) Reset() {
 	*x = StreamReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[13]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1374,7 +1911,7 @@ func (x *StreamReply) String() string {
 func (*StreamReply) ProtoMessage() {}
 
 func (x *StreamReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[13]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1387,7 +1924,7 @@ func (x *StreamReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamReply.ProtoReflect.Descriptor instead.
 func (*StreamReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StreamReply) GetId() uint64 {
@@ -1437,7 +1974,7 @@ type StreamBatchReply struct {
 
 func (x *StreamBatchReply) Reset() {
 	*x = StreamBatchReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[14]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1449,7 +1986,7 @@ func (x *StreamBatchReply) String() string {
 func (*StreamBatchReply) ProtoMessage() {}
 
 func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[14]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1462,7 +1999,7 @@ func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamBatchReply.ProtoReflect.Descriptor instead.
 func (*StreamBatchReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StreamBatchReply) GetId() uint64 {
@@ -1507,7 +2044,7 @@ type StreamColumnReply struct {
 
 func (x *StreamColumnReply) Reset() {
 	*x = StreamColumnReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[15]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1519,7 +2056,7 @@ func (x *StreamColumnReply) String() string {
 func (*StreamColumnReply) ProtoMessage() {}
 
 func (x *StreamColumnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[15]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1532,7 +2069,7 @@ func (x *StreamColumnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamColumnReply.ProtoReflect.Descriptor instead.
 func (*StreamColumnReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StreamColumnReply) GetId() uint64 {
@@ -1568,7 +2105,7 @@ type StreamPartError struct {
 
 func (x *StreamPartError) Reset() {
 	*x = StreamPartError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1580,7 +2117,7 @@ func (x *StreamPartError) String() string {
 func (*StreamPartError) ProtoMessage() {}
 
 func (x *StreamPartError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1593,7 +2130,7 @@ func (x *StreamPartError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamPartError.ProtoReflect.Descriptor instead.
 func (*StreamPartError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StreamPartError) GetPart() uint32 {
@@ -1634,7 +2171,7 @@ type StreamError struct {
 
 func (x *StreamError) Reset() {
 	*x = StreamError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[17]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1646,7 +2183,7 @@ func (x *StreamError) String() string {
 func (*StreamError) ProtoMessage() {}
 
 func (x *StreamError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[17]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1659,7 +2196,7 @@ func (x *StreamError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamError.ProtoReflect.Descriptor instead.
 func (*StreamError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StreamError) GetReason() string {
@@ -1732,7 +2269,7 @@ type StreamOwner struct {
 
 func (x *StreamOwner) Reset() {
 	*x = StreamOwner{}
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +2281,7 @@ func (x *StreamOwner) String() string {
 func (*StreamOwner) ProtoMessage() {}
 
 func (x *StreamOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +2294,7 @@ func (x *StreamOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOwner.ProtoReflect.Descriptor instead.
 func (*StreamOwner) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StreamOwner) GetShard() uint32 {
@@ -1792,7 +2329,7 @@ var File_quern_v1_grain_proto protoreflect.FileDescriptor
 
 const file_quern_v1_grain_proto_rawDesc = "" +
 	"\n" +
-	"\x14quern/v1/grain.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x14quern/v1/guard.proto\"\xaf\x02\n" +
+	"\x14quern/v1/grain.proto\x12\bquern.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x16quern/v1/counter.proto\x1a\x14quern/v1/guard.proto\"\xaf\x02\n" +
 	"\fGrainCommand\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x12\n" +
@@ -1812,7 +2349,45 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\n" +
 	"GrainReply\x12\x14\n" +
 	"\x05reply\x18\x01 \x01(\fR\x05reply\x12.\n" +
-	"\bencoding\x18\x02 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\"\xb5\x03\n" +
+	"\bencoding\x18\x02 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\"\xba\x01\n" +
+	"\x18GrainServiceWatchRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\x12\x18\n" +
+	"\arequest\x18\x04 \x01(\fR\arequest\x12.\n" +
+	"\bencoding\x18\x05 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\x12\x16\n" +
+	"\x06strict\x18\x06 \x01(\bR\x06strict\"O\n" +
+	"\x19GrainServiceWatchResponse\x12\x14\n" +
+	"\x05reply\x18\x01 \x01(\fR\x05reply\x12\x1c\n" +
+	"\theartbeat\x18\x02 \x01(\bR\theartbeat\"\xb6\x01\n" +
+	"\x19GrainServiceFollowRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04feed\x18\x03 \x01(\tR\x04feed\x12\x14\n" +
+	"\x05after\x18\x04 \x01(\x04R\x05after\x12\x19\n" +
+	"\bfrom_now\x18\x05 \x01(\bR\afromNow\x12.\n" +
+	"\bencoding\x18\x06 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\"c\n" +
+	"\x1aGrainServiceFollowResponse\x12-\n" +
+	"\aentries\x18\x01 \x03(\v2\x13.quern.v1.FeedEntryR\aentries\x12\x16\n" +
+	"\x06cursor\x18\x02 \x01(\x04R\x06cursor\"c\n" +
+	"\tFeedEntry\x12\x10\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x14\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\"\x84\x02\n" +
+	"\x17GrainServicePollRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\x12\x18\n" +
+	"\arequest\x18\x04 \x01(\fR\arequest\x12.\n" +
+	"\bencoding\x18\x05 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\x12\x16\n" +
+	"\x06strict\x18\x06 \x01(\bR\x06strict\x12\x18\n" +
+	"\aversion\x18\a \x01(\x06R\aversion\x12\x16\n" +
+	"\x06digest\x18\b \x01(\fR\x06digest\x12\x17\n" +
+	"\await_ms\x18\t \x01(\rR\x06waitMs\"b\n" +
+	"\x18GrainServicePollResponse\x12\x14\n" +
+	"\x05reply\x18\x01 \x01(\fR\x05reply\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\fR\x06digest\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x06R\aversion\"\xb5\x03\n" +
 	"\x19GrainServiceStreamRequest\x120\n" +
 	"\amethods\x18\x01 \x03(\v2\x16.quern.v1.StreamMethodR\amethods\x123\n" +
 	"\bsessions\x18\x02 \x03(\v2\x17.quern.v1.StreamSessionR\bsessions\x12#\n" +
@@ -1889,7 +2464,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\areplies\x18\x04 \x03(\v2\x15.quern.v1.StreamReplyR\areplies\x12\x12\n" +
 	"\x04pong\x18\x05 \x01(\x04R\x04pong\x125\n" +
 	"\acolumns\x18\x06 \x03(\v2\x1b.quern.v1.StreamColumnReplyR\acolumns\x124\n" +
-	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\"\xed\x01\n" +
+	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\"\x83\x02\n" +
 	"\vStreamHello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x16\n" +
@@ -1900,7 +2475,8 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"cluster_id\x18\x06 \x01(\fR\tclusterId\x12\x1f\n" +
 	"\vcolumn_puts\x18\a \x01(\bR\n" +
 	"columnPuts\x12\x18\n" +
-	"\abatches\x18\b \x01(\bR\abatches\"N\n" +
+	"\abatches\x18\b \x01(\bR\abatches\x12\x14\n" +
+	"\x05polls\x18\t \x01(\bR\x05polls\"N\n" +
 	"\fStreamOrigin\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -1942,11 +2518,14 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\bEncoding\x12\x18\n" +
 	"\x14ENCODING_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eENCODING_PROTO\x10\x01\x12\x11\n" +
-	"\rENCODING_JSON\x10\x022\x8f\x02\n" +
+	"\rENCODING_JSON\x10\x022\x89\x04\n" +
 	"\fGrainService\x125\n" +
 	"\x05Write\x12\x16.quern.v1.GrainCommand\x1a\x14.quern.v1.GrainReply\x129\n" +
 	"\tWriteSlow\x12\x16.quern.v1.GrainCommand\x1a\x14.quern.v1.GrainReply\x124\n" +
-	"\x04Read\x12\x16.quern.v1.GrainCommand\x1a\x14.quern.v1.GrainReply\x12W\n" +
+	"\x04Read\x12\x16.quern.v1.GrainCommand\x1a\x14.quern.v1.GrainReply\x12R\n" +
+	"\x05Watch\x12\".quern.v1.GrainServiceWatchRequest\x1a#.quern.v1.GrainServiceWatchResponse0\x01\x12U\n" +
+	"\x06Follow\x12#.quern.v1.GrainServiceFollowRequest\x1a$.quern.v1.GrainServiceFollowResponse0\x01\x12M\n" +
+	"\x04Poll\x12!.quern.v1.GrainServicePollRequest\x1a\".quern.v1.GrainServicePollResponse\x12W\n" +
 	"\x06Stream\x12#.quern.v1.GrainServiceStreamRequest\x1a$.quern.v1.GrainServiceStreamResponse(\x010\x01B5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
 
 var (
@@ -1962,69 +2541,88 @@ func file_quern_v1_grain_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_grain_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_quern_v1_grain_proto_goTypes = []any{
 	(Encoding)(0),                      // 0: quern.v1.Encoding
 	(*GrainCommand)(nil),               // 1: quern.v1.GrainCommand
 	(*GrainCaller)(nil),                // 2: quern.v1.GrainCaller
 	(*GrainReply)(nil),                 // 3: quern.v1.GrainReply
-	(*GrainServiceStreamRequest)(nil),  // 4: quern.v1.GrainServiceStreamRequest
-	(*StreamMethod)(nil),               // 5: quern.v1.StreamMethod
-	(*StreamSession)(nil),              // 6: quern.v1.StreamSession
-	(*StreamOperation)(nil),            // 7: quern.v1.StreamOperation
-	(*StreamBatch)(nil),                // 8: quern.v1.StreamBatch
-	(*StreamColumn)(nil),               // 9: quern.v1.StreamColumn
-	(*StreamPuts)(nil),                 // 10: quern.v1.StreamPuts
-	(*GrainServiceStreamResponse)(nil), // 11: quern.v1.GrainServiceStreamResponse
-	(*StreamHello)(nil),                // 12: quern.v1.StreamHello
-	(*StreamOrigin)(nil),               // 13: quern.v1.StreamOrigin
-	(*StreamReply)(nil),                // 14: quern.v1.StreamReply
-	(*StreamBatchReply)(nil),           // 15: quern.v1.StreamBatchReply
-	(*StreamColumnReply)(nil),          // 16: quern.v1.StreamColumnReply
-	(*StreamPartError)(nil),            // 17: quern.v1.StreamPartError
-	(*StreamError)(nil),                // 18: quern.v1.StreamError
-	(*StreamOwner)(nil),                // 19: quern.v1.StreamOwner
-	nil,                                // 20: quern.v1.StreamError.DetailsEntry
-	(*Guard)(nil),                      // 21: quern.v1.Guard
-	(*AddManyFailure)(nil),             // 22: quern.v1.AddManyFailure
+	(*GrainServiceWatchRequest)(nil),   // 4: quern.v1.GrainServiceWatchRequest
+	(*GrainServiceWatchResponse)(nil),  // 5: quern.v1.GrainServiceWatchResponse
+	(*GrainServiceFollowRequest)(nil),  // 6: quern.v1.GrainServiceFollowRequest
+	(*GrainServiceFollowResponse)(nil), // 7: quern.v1.GrainServiceFollowResponse
+	(*FeedEntry)(nil),                  // 8: quern.v1.FeedEntry
+	(*GrainServicePollRequest)(nil),    // 9: quern.v1.GrainServicePollRequest
+	(*GrainServicePollResponse)(nil),   // 10: quern.v1.GrainServicePollResponse
+	(*GrainServiceStreamRequest)(nil),  // 11: quern.v1.GrainServiceStreamRequest
+	(*StreamMethod)(nil),               // 12: quern.v1.StreamMethod
+	(*StreamSession)(nil),              // 13: quern.v1.StreamSession
+	(*StreamOperation)(nil),            // 14: quern.v1.StreamOperation
+	(*StreamBatch)(nil),                // 15: quern.v1.StreamBatch
+	(*StreamColumn)(nil),               // 16: quern.v1.StreamColumn
+	(*StreamPuts)(nil),                 // 17: quern.v1.StreamPuts
+	(*GrainServiceStreamResponse)(nil), // 18: quern.v1.GrainServiceStreamResponse
+	(*StreamHello)(nil),                // 19: quern.v1.StreamHello
+	(*StreamOrigin)(nil),               // 20: quern.v1.StreamOrigin
+	(*StreamReply)(nil),                // 21: quern.v1.StreamReply
+	(*StreamBatchReply)(nil),           // 22: quern.v1.StreamBatchReply
+	(*StreamColumnReply)(nil),          // 23: quern.v1.StreamColumnReply
+	(*StreamPartError)(nil),            // 24: quern.v1.StreamPartError
+	(*StreamError)(nil),                // 25: quern.v1.StreamError
+	(*StreamOwner)(nil),                // 26: quern.v1.StreamOwner
+	nil,                                // 27: quern.v1.StreamError.DetailsEntry
+	(*Guard)(nil),                      // 28: quern.v1.Guard
+	(*timestamppb.Timestamp)(nil),      // 29: google.protobuf.Timestamp
+	(*AddManyFailure)(nil),             // 30: quern.v1.AddManyFailure
 }
 var file_quern_v1_grain_proto_depIdxs = []int32{
 	0,  // 0: quern.v1.GrainCommand.encoding:type_name -> quern.v1.Encoding
-	21, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
+	28, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
 	2,  // 2: quern.v1.GrainCommand.callers:type_name -> quern.v1.GrainCaller
 	0,  // 3: quern.v1.GrainReply.encoding:type_name -> quern.v1.Encoding
-	5,  // 4: quern.v1.GrainServiceStreamRequest.methods:type_name -> quern.v1.StreamMethod
-	6,  // 5: quern.v1.GrainServiceStreamRequest.sessions:type_name -> quern.v1.StreamSession
-	7,  // 6: quern.v1.GrainServiceStreamRequest.operations:type_name -> quern.v1.StreamOperation
-	9,  // 7: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
-	8,  // 8: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
-	18, // 9: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
-	22, // 10: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
-	12, // 11: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
-	13, // 12: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
-	6,  // 13: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
-	14, // 14: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
-	16, // 15: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
-	15, // 16: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
-	18, // 17: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
-	17, // 18: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
-	17, // 19: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
-	18, // 20: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
-	19, // 21: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
-	20, // 22: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
-	1,  // 23: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
-	1,  // 24: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
-	1,  // 25: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
-	4,  // 26: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
-	3,  // 27: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
-	3,  // 28: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
-	3,  // 29: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
-	11, // 30: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
-	27, // [27:31] is the sub-list for method output_type
-	23, // [23:27] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	0,  // 4: quern.v1.GrainServiceWatchRequest.encoding:type_name -> quern.v1.Encoding
+	0,  // 5: quern.v1.GrainServiceFollowRequest.encoding:type_name -> quern.v1.Encoding
+	8,  // 6: quern.v1.GrainServiceFollowResponse.entries:type_name -> quern.v1.FeedEntry
+	29, // 7: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
+	0,  // 8: quern.v1.GrainServicePollRequest.encoding:type_name -> quern.v1.Encoding
+	12, // 9: quern.v1.GrainServiceStreamRequest.methods:type_name -> quern.v1.StreamMethod
+	13, // 10: quern.v1.GrainServiceStreamRequest.sessions:type_name -> quern.v1.StreamSession
+	14, // 11: quern.v1.GrainServiceStreamRequest.operations:type_name -> quern.v1.StreamOperation
+	16, // 12: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
+	15, // 13: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
+	25, // 14: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
+	30, // 15: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
+	19, // 16: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
+	20, // 17: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
+	13, // 18: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
+	21, // 19: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
+	23, // 20: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
+	22, // 21: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
+	25, // 22: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
+	24, // 23: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
+	24, // 24: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
+	25, // 25: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
+	26, // 26: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
+	27, // 27: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
+	1,  // 28: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
+	1,  // 29: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
+	1,  // 30: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
+	4,  // 31: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
+	6,  // 32: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
+	9,  // 33: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
+	11, // 34: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
+	3,  // 35: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
+	3,  // 36: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
+	3,  // 37: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
+	5,  // 38: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
+	7,  // 39: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
+	10, // 40: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
+	18, // 41: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
+	35, // [35:42] is the sub-list for method output_type
+	28, // [28:35] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_grain_proto_init() }
@@ -2040,7 +2638,7 @@ func file_quern_v1_grain_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_grain_proto_rawDesc), len(file_quern_v1_grain_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   20,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,6 +22,9 @@ const (
 	GrainService_Write_FullMethodName     = "/quern.v1.GrainService/Write"
 	GrainService_WriteSlow_FullMethodName = "/quern.v1.GrainService/WriteSlow"
 	GrainService_Read_FullMethodName      = "/quern.v1.GrainService/Read"
+	GrainService_Watch_FullMethodName     = "/quern.v1.GrainService/Watch"
+	GrainService_Follow_FullMethodName    = "/quern.v1.GrainService/Follow"
+	GrainService_Poll_FullMethodName      = "/quern.v1.GrainService/Poll"
 	GrainService_Stream_FullMethodName    = "/quern.v1.GrainService/Stream"
 )
 
@@ -44,6 +47,17 @@ type GrainServiceClient interface {
 	// Read is like Write, for a read-only method. It fails with INVALID_FIELD for any other
 	// method.
 	Read(ctx context.Context, in *GrainCommand, opts ...grpc.CallOption) (*GrainReply, error)
+	// Watch sends the reply of a read-only method, and then a new reply after each durable change
+	// that alters the reply. A slow client skips replies, but always gets the latest one. If the
+	// method's handler refuses or fails, the stream ends with that error.
+	Watch(ctx context.Context, in *GrainServiceWatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GrainServiceWatchResponse], error)
+	// Follow sends the entries of a public feed, each once and in order, as they become durable.
+	// It can fail with NOT_PUBLIC, CURSOR_TRIMMED, CURSOR_AHEAD or TOO_MANY_FOLLOWERS. It fails
+	// with UNKNOWN_METHOD if the kind has no feed with the given name.
+	Follow(ctx context.Context, in *GrainServiceFollowRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GrainServiceFollowResponse], error)
+	// Poll is like Read, but waits until the reply differs from a reply that the client already
+	// has. Nodes and the Go client implement Watch and Follow by calling Poll repeatedly.
+	Poll(ctx context.Context, in *GrainServicePollRequest, opts ...grpc.CallOption) (*GrainServicePollResponse, error)
 	// Stream carries many concurrent operations on many keys. Replies are sent in the order in
 	// which the operations complete. The node's first frame is a hello, but the client may start
 	// sending before it arrives.
@@ -51,7 +65,8 @@ type GrainServiceClient interface {
 	// A client may have at most `hello.window` operations in flight, or 1,024 until it has
 	// received the hello. If it exceeds the window, the node ends the stream with OVERLOADED.
 	// LockService.Acquire and WriteSlow do not count towards the window; up to 65,536 of them may
-	// be waiting. Operations that are waiting for a lock are canceled when the stream ends.
+	// be waiting. The same holds for Poll, which has a separate limit of 65,536. Polls, and
+	// operations that are waiting for a lock, are canceled when the stream ends.
 	//
 	// The node stops reading while it is overloaded or its replies are backing up, and it ends a
 	// stream whose client does not read replies. Put operations that are ready at the same time
@@ -102,9 +117,57 @@ func (c *grainServiceClient) Read(ctx context.Context, in *GrainCommand, opts ..
 	return out, nil
 }
 
+func (c *grainServiceClient) Watch(ctx context.Context, in *GrainServiceWatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GrainServiceWatchResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &GrainService_ServiceDesc.Streams[0], GrainService_Watch_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[GrainServiceWatchRequest, GrainServiceWatchResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type GrainService_WatchClient = grpc.ServerStreamingClient[GrainServiceWatchResponse]
+
+func (c *grainServiceClient) Follow(ctx context.Context, in *GrainServiceFollowRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GrainServiceFollowResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &GrainService_ServiceDesc.Streams[1], GrainService_Follow_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[GrainServiceFollowRequest, GrainServiceFollowResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type GrainService_FollowClient = grpc.ServerStreamingClient[GrainServiceFollowResponse]
+
+func (c *grainServiceClient) Poll(ctx context.Context, in *GrainServicePollRequest, opts ...grpc.CallOption) (*GrainServicePollResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GrainServicePollResponse)
+	err := c.cc.Invoke(ctx, GrainService_Poll_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *grainServiceClient) Stream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[GrainServiceStreamRequest, GrainServiceStreamResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &GrainService_ServiceDesc.Streams[0], GrainService_Stream_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &GrainService_ServiceDesc.Streams[2], GrainService_Stream_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -134,6 +197,17 @@ type GrainServiceServer interface {
 	// Read is like Write, for a read-only method. It fails with INVALID_FIELD for any other
 	// method.
 	Read(context.Context, *GrainCommand) (*GrainReply, error)
+	// Watch sends the reply of a read-only method, and then a new reply after each durable change
+	// that alters the reply. A slow client skips replies, but always gets the latest one. If the
+	// method's handler refuses or fails, the stream ends with that error.
+	Watch(*GrainServiceWatchRequest, grpc.ServerStreamingServer[GrainServiceWatchResponse]) error
+	// Follow sends the entries of a public feed, each once and in order, as they become durable.
+	// It can fail with NOT_PUBLIC, CURSOR_TRIMMED, CURSOR_AHEAD or TOO_MANY_FOLLOWERS. It fails
+	// with UNKNOWN_METHOD if the kind has no feed with the given name.
+	Follow(*GrainServiceFollowRequest, grpc.ServerStreamingServer[GrainServiceFollowResponse]) error
+	// Poll is like Read, but waits until the reply differs from a reply that the client already
+	// has. Nodes and the Go client implement Watch and Follow by calling Poll repeatedly.
+	Poll(context.Context, *GrainServicePollRequest) (*GrainServicePollResponse, error)
 	// Stream carries many concurrent operations on many keys. Replies are sent in the order in
 	// which the operations complete. The node's first frame is a hello, but the client may start
 	// sending before it arrives.
@@ -141,7 +215,8 @@ type GrainServiceServer interface {
 	// A client may have at most `hello.window` operations in flight, or 1,024 until it has
 	// received the hello. If it exceeds the window, the node ends the stream with OVERLOADED.
 	// LockService.Acquire and WriteSlow do not count towards the window; up to 65,536 of them may
-	// be waiting. Operations that are waiting for a lock are canceled when the stream ends.
+	// be waiting. The same holds for Poll, which has a separate limit of 65,536. Polls, and
+	// operations that are waiting for a lock, are canceled when the stream ends.
 	//
 	// The node stops reading while it is overloaded or its replies are backing up, and it ends a
 	// stream whose client does not read replies. Put operations that are ready at the same time
@@ -170,6 +245,15 @@ func (UnimplementedGrainServiceServer) WriteSlow(context.Context, *GrainCommand)
 }
 func (UnimplementedGrainServiceServer) Read(context.Context, *GrainCommand) (*GrainReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
+}
+func (UnimplementedGrainServiceServer) Watch(*GrainServiceWatchRequest, grpc.ServerStreamingServer[GrainServiceWatchResponse]) error {
+	return status.Error(codes.Unimplemented, "method Watch not implemented")
+}
+func (UnimplementedGrainServiceServer) Follow(*GrainServiceFollowRequest, grpc.ServerStreamingServer[GrainServiceFollowResponse]) error {
+	return status.Error(codes.Unimplemented, "method Follow not implemented")
+}
+func (UnimplementedGrainServiceServer) Poll(context.Context, *GrainServicePollRequest) (*GrainServicePollResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Poll not implemented")
 }
 func (UnimplementedGrainServiceServer) Stream(grpc.BidiStreamingServer[GrainServiceStreamRequest, GrainServiceStreamResponse]) error {
 	return status.Error(codes.Unimplemented, "method Stream not implemented")
@@ -249,6 +333,46 @@ func _GrainService_Read_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _GrainService_Watch_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(GrainServiceWatchRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(GrainServiceServer).Watch(m, &grpc.GenericServerStream[GrainServiceWatchRequest, GrainServiceWatchResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type GrainService_WatchServer = grpc.ServerStreamingServer[GrainServiceWatchResponse]
+
+func _GrainService_Follow_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(GrainServiceFollowRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(GrainServiceServer).Follow(m, &grpc.GenericServerStream[GrainServiceFollowRequest, GrainServiceFollowResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type GrainService_FollowServer = grpc.ServerStreamingServer[GrainServiceFollowResponse]
+
+func _GrainService_Poll_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GrainServicePollRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GrainServiceServer).Poll(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: GrainService_Poll_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GrainServiceServer).Poll(ctx, req.(*GrainServicePollRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _GrainService_Stream_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(GrainServiceServer).Stream(&grpc.GenericServerStream[GrainServiceStreamRequest, GrainServiceStreamResponse]{ServerStream: stream})
 }
@@ -275,8 +399,22 @@ var GrainService_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "Read",
 			Handler:    _GrainService_Read_Handler,
 		},
+		{
+			MethodName: "Poll",
+			Handler:    _GrainService_Poll_Handler,
+		},
 	},
 	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Watch",
+			Handler:       _GrainService_Watch_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Follow",
+			Handler:       _GrainService_Follow_Handler,
+			ServerStreams: true,
+		},
 		{
 			StreamName:    "Stream",
 			Handler:       _GrainService_Stream_Handler,

@@ -39,6 +39,12 @@ const (
 	GrainServiceWriteSlowProcedure = "/quern.v1.GrainService/WriteSlow"
 	// GrainServiceReadProcedure is the fully-qualified name of the GrainService's Read RPC.
 	GrainServiceReadProcedure = "/quern.v1.GrainService/Read"
+	// GrainServiceWatchProcedure is the fully-qualified name of the GrainService's Watch RPC.
+	GrainServiceWatchProcedure = "/quern.v1.GrainService/Watch"
+	// GrainServiceFollowProcedure is the fully-qualified name of the GrainService's Follow RPC.
+	GrainServiceFollowProcedure = "/quern.v1.GrainService/Follow"
+	// GrainServicePollProcedure is the fully-qualified name of the GrainService's Poll RPC.
+	GrainServicePollProcedure = "/quern.v1.GrainService/Poll"
 	// GrainServiceStreamProcedure is the fully-qualified name of the GrainService's Stream RPC.
 	GrainServiceStreamProcedure = "/quern.v1.GrainService/Stream"
 )
@@ -58,6 +64,17 @@ type GrainServiceClient interface {
 	// Read is like Write, for a read-only method. It fails with INVALID_FIELD for any other
 	// method.
 	Read(context.Context, *v1.GrainCommand) (*v1.GrainReply, error)
+	// Watch sends the reply of a read-only method, and then a new reply after each durable change
+	// that alters the reply. A slow client skips replies, but always gets the latest one. If the
+	// method's handler refuses or fails, the stream ends with that error.
+	Watch(context.Context, *v1.GrainServiceWatchRequest) (*connect.ServerStreamForClient[v1.GrainServiceWatchResponse], error)
+	// Follow sends the entries of a public feed, each once and in order, as they become durable.
+	// It can fail with NOT_PUBLIC, CURSOR_TRIMMED, CURSOR_AHEAD or TOO_MANY_FOLLOWERS. It fails
+	// with UNKNOWN_METHOD if the kind has no feed with the given name.
+	Follow(context.Context, *v1.GrainServiceFollowRequest) (*connect.ServerStreamForClient[v1.GrainServiceFollowResponse], error)
+	// Poll is like Read, but waits until the reply differs from a reply that the client already
+	// has. Nodes and the Go client implement Watch and Follow by calling Poll repeatedly.
+	Poll(context.Context, *v1.GrainServicePollRequest) (*v1.GrainServicePollResponse, error)
 	// Stream carries many concurrent operations on many keys. Replies are sent in the order in
 	// which the operations complete. The node's first frame is a hello, but the client may start
 	// sending before it arrives.
@@ -65,7 +82,8 @@ type GrainServiceClient interface {
 	// A client may have at most `hello.window` operations in flight, or 1,024 until it has
 	// received the hello. If it exceeds the window, the node ends the stream with OVERLOADED.
 	// LockService.Acquire and WriteSlow do not count towards the window; up to 65,536 of them may
-	// be waiting. Operations that are waiting for a lock are canceled when the stream ends.
+	// be waiting. The same holds for Poll, which has a separate limit of 65,536. Polls, and
+	// operations that are waiting for a lock, are canceled when the stream ends.
 	//
 	// The node stops reading while it is overloaded or its replies are backing up, and it ends a
 	// stream whose client does not read replies. Put operations that are ready at the same time
@@ -107,6 +125,24 @@ func NewGrainServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(grainServiceMethods.ByName("Read")),
 			connect.WithClientOptions(opts...),
 		),
+		watch: connect.NewClient[v1.GrainServiceWatchRequest, v1.GrainServiceWatchResponse](
+			httpClient,
+			baseURL+GrainServiceWatchProcedure,
+			connect.WithSchema(grainServiceMethods.ByName("Watch")),
+			connect.WithClientOptions(opts...),
+		),
+		follow: connect.NewClient[v1.GrainServiceFollowRequest, v1.GrainServiceFollowResponse](
+			httpClient,
+			baseURL+GrainServiceFollowProcedure,
+			connect.WithSchema(grainServiceMethods.ByName("Follow")),
+			connect.WithClientOptions(opts...),
+		),
+		poll: connect.NewClient[v1.GrainServicePollRequest, v1.GrainServicePollResponse](
+			httpClient,
+			baseURL+GrainServicePollProcedure,
+			connect.WithSchema(grainServiceMethods.ByName("Poll")),
+			connect.WithClientOptions(opts...),
+		),
 		stream: connect.NewClient[v1.GrainServiceStreamRequest, v1.GrainServiceStreamResponse](
 			httpClient,
 			baseURL+GrainServiceStreamProcedure,
@@ -121,6 +157,9 @@ type grainServiceClient struct {
 	write     *connect.Client[v1.GrainCommand, v1.GrainReply]
 	writeSlow *connect.Client[v1.GrainCommand, v1.GrainReply]
 	read      *connect.Client[v1.GrainCommand, v1.GrainReply]
+	watch     *connect.Client[v1.GrainServiceWatchRequest, v1.GrainServiceWatchResponse]
+	follow    *connect.Client[v1.GrainServiceFollowRequest, v1.GrainServiceFollowResponse]
+	poll      *connect.Client[v1.GrainServicePollRequest, v1.GrainServicePollResponse]
 	stream    *connect.Client[v1.GrainServiceStreamRequest, v1.GrainServiceStreamResponse]
 }
 
@@ -151,6 +190,25 @@ func (c *grainServiceClient) Read(ctx context.Context, req *v1.GrainCommand) (*v
 	return nil, err
 }
 
+// Watch calls quern.v1.GrainService.Watch.
+func (c *grainServiceClient) Watch(ctx context.Context, req *v1.GrainServiceWatchRequest) (*connect.ServerStreamForClient[v1.GrainServiceWatchResponse], error) {
+	return c.watch.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// Follow calls quern.v1.GrainService.Follow.
+func (c *grainServiceClient) Follow(ctx context.Context, req *v1.GrainServiceFollowRequest) (*connect.ServerStreamForClient[v1.GrainServiceFollowResponse], error) {
+	return c.follow.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// Poll calls quern.v1.GrainService.Poll.
+func (c *grainServiceClient) Poll(ctx context.Context, req *v1.GrainServicePollRequest) (*v1.GrainServicePollResponse, error) {
+	response, err := c.poll.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // Stream calls quern.v1.GrainService.Stream.
 func (c *grainServiceClient) Stream(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.GrainServiceStreamRequest, v1.GrainServiceStreamResponse], error) {
 	return c.stream.CallBidiStreamSimple(ctx)
@@ -171,6 +229,17 @@ type GrainServiceHandler interface {
 	// Read is like Write, for a read-only method. It fails with INVALID_FIELD for any other
 	// method.
 	Read(context.Context, *v1.GrainCommand) (*v1.GrainReply, error)
+	// Watch sends the reply of a read-only method, and then a new reply after each durable change
+	// that alters the reply. A slow client skips replies, but always gets the latest one. If the
+	// method's handler refuses or fails, the stream ends with that error.
+	Watch(context.Context, *v1.GrainServiceWatchRequest, *connect.ServerStream[v1.GrainServiceWatchResponse]) error
+	// Follow sends the entries of a public feed, each once and in order, as they become durable.
+	// It can fail with NOT_PUBLIC, CURSOR_TRIMMED, CURSOR_AHEAD or TOO_MANY_FOLLOWERS. It fails
+	// with UNKNOWN_METHOD if the kind has no feed with the given name.
+	Follow(context.Context, *v1.GrainServiceFollowRequest, *connect.ServerStream[v1.GrainServiceFollowResponse]) error
+	// Poll is like Read, but waits until the reply differs from a reply that the client already
+	// has. Nodes and the Go client implement Watch and Follow by calling Poll repeatedly.
+	Poll(context.Context, *v1.GrainServicePollRequest) (*v1.GrainServicePollResponse, error)
 	// Stream carries many concurrent operations on many keys. Replies are sent in the order in
 	// which the operations complete. The node's first frame is a hello, but the client may start
 	// sending before it arrives.
@@ -178,7 +247,8 @@ type GrainServiceHandler interface {
 	// A client may have at most `hello.window` operations in flight, or 1,024 until it has
 	// received the hello. If it exceeds the window, the node ends the stream with OVERLOADED.
 	// LockService.Acquire and WriteSlow do not count towards the window; up to 65,536 of them may
-	// be waiting. Operations that are waiting for a lock are canceled when the stream ends.
+	// be waiting. The same holds for Poll, which has a separate limit of 65,536. Polls, and
+	// operations that are waiting for a lock, are canceled when the stream ends.
 	//
 	// The node stops reading while it is overloaded or its replies are backing up, and it ends a
 	// stream whose client does not read replies. Put operations that are ready at the same time
@@ -216,6 +286,24 @@ func NewGrainServiceHandler(svc GrainServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(grainServiceMethods.ByName("Read")),
 		connect.WithHandlerOptions(opts...),
 	)
+	grainServiceWatchHandler := connect.NewServerStreamHandlerSimple(
+		GrainServiceWatchProcedure,
+		svc.Watch,
+		connect.WithSchema(grainServiceMethods.ByName("Watch")),
+		connect.WithHandlerOptions(opts...),
+	)
+	grainServiceFollowHandler := connect.NewServerStreamHandlerSimple(
+		GrainServiceFollowProcedure,
+		svc.Follow,
+		connect.WithSchema(grainServiceMethods.ByName("Follow")),
+		connect.WithHandlerOptions(opts...),
+	)
+	grainServicePollHandler := connect.NewUnaryHandlerSimple(
+		GrainServicePollProcedure,
+		svc.Poll,
+		connect.WithSchema(grainServiceMethods.ByName("Poll")),
+		connect.WithHandlerOptions(opts...),
+	)
 	grainServiceStreamHandler := connect.NewBidiStreamHandler(
 		GrainServiceStreamProcedure,
 		svc.Stream,
@@ -230,6 +318,12 @@ func NewGrainServiceHandler(svc GrainServiceHandler, opts ...connect.HandlerOpti
 			grainServiceWriteSlowHandler.ServeHTTP(w, r)
 		case GrainServiceReadProcedure:
 			grainServiceReadHandler.ServeHTTP(w, r)
+		case GrainServiceWatchProcedure:
+			grainServiceWatchHandler.ServeHTTP(w, r)
+		case GrainServiceFollowProcedure:
+			grainServiceFollowHandler.ServeHTTP(w, r)
+		case GrainServicePollProcedure:
+			grainServicePollHandler.ServeHTTP(w, r)
 		case GrainServiceStreamProcedure:
 			grainServiceStreamHandler.ServeHTTP(w, r)
 		default:
@@ -251,6 +345,18 @@ func (UnimplementedGrainServiceHandler) WriteSlow(context.Context, *v1.GrainComm
 
 func (UnimplementedGrainServiceHandler) Read(context.Context, *v1.GrainCommand) (*v1.GrainReply, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.GrainService.Read is not implemented"))
+}
+
+func (UnimplementedGrainServiceHandler) Watch(context.Context, *v1.GrainServiceWatchRequest, *connect.ServerStream[v1.GrainServiceWatchResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.GrainService.Watch is not implemented"))
+}
+
+func (UnimplementedGrainServiceHandler) Follow(context.Context, *v1.GrainServiceFollowRequest, *connect.ServerStream[v1.GrainServiceFollowResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.GrainService.Follow is not implemented"))
+}
+
+func (UnimplementedGrainServiceHandler) Poll(context.Context, *v1.GrainServicePollRequest) (*v1.GrainServicePollResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.GrainService.Poll is not implemented"))
 }
 
 func (UnimplementedGrainServiceHandler) Stream(context.Context, *connect.BidiStream[v1.GrainServiceStreamRequest, v1.GrainServiceStreamResponse]) error {
