@@ -28,12 +28,18 @@ const (
 	GrainDrop     = "$drop"
 )
 
+// GrainFollow is a built-in method that reads a page of a public feed. Every user-defined kind has
+// this method. Programs use it through [FollowFeed].
+const GrainFollow = "$follow"
+
 // The methods that carry calls to user-defined kinds, for use by implementations of [Invoker].
 var (
 	GrainWrite = &Method{Kind: KindGrain, Name: "Write", Procedure: quernv1.GrainService_Write_FullMethodName, Write: true}
 	// GrainWriteSlow is like GrainWrite, for methods with slow handlers.
 	GrainWriteSlow = &Method{Kind: KindGrain, Name: "WriteSlow", Procedure: quernv1.GrainService_WriteSlow_FullMethodName, Write: true, Waits: true}
 	GrainRead      = &Method{Kind: KindGrain, Name: "Read", Procedure: quernv1.GrainService_Read_FullMethodName}
+	// GrainPoll is a read that waits for a new reply; see [WatchRead] and [FollowFeed].
+	GrainPoll = &Method{Kind: KindGrain, Name: "Poll", Procedure: quernv1.GrainService_Poll_FullMethodName, Waits: true}
 )
 
 // Kind returns the name of the kind that the operation is for.

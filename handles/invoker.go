@@ -113,10 +113,10 @@ type Passage struct {
 }
 
 // MayWait is for the engine; programs do not need it. It reports whether the operation can block
-// on other operations, which is the case if the operation's method can block and the request asks
-// to wait.
+// on other operations, which is the case if the operation's method can block and, for a built-in
+// kind, the request asks to wait.
 func (o *Operation) MayWait() bool {
-	if !o.Method.Waits || o.Method == GrainWriteSlow {
+	if !o.Method.Waits || o.Method.Kind == KindGrain {
 		return o.Method.Waits
 	}
 	q, ok := o.Request.(interface{ GetWait() *durationpb.Duration })

@@ -1,0 +1,94 @@
+// Package feedpage encodes the request and the reply of handles.GrainFollow, the built-in method
+// that reads a page of a feed.
+//
+// A request consists of a byte for the [Start], the cursor as a uvarint, and the feed's name. A
+// page consists of a byte that is 1 if more entries follow and 0 otherwise, the cursor that
+// precedes the page's first entry as a uvarint, and the entries. Each entry consists of its time
+// and the length of its value, both as uvarints, and the value. The entries have consecutive
+// sequence numbers.
+//
+// If the request has the start [After] and the feed has no later entry, the reply is empty. All
+// followers that are up to date therefore have the same reply, whatever their cursor is.
+package feedpage
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+)
+
+// Start selects the position at which a page starts.
+type Start byte
+
+// The positions at which a page can start.
+const (
+	After  Start = iota // after the request's cursor
+	Oldest              // at the oldest entry that the feed keeps
+	Newest              // after the newest entry
+)
+
+// Request asks for a page.
+type Request struct {
+	Feed   string
+	Start  Start
+	Cursor uint64
+}
+
+// Append appends the encoded request to b.
+func (r Request) Append(b []byte) []byte {
+	return append(binary.AppendUvarint(append(b, byte(r.Start)), r.Cursor), r.Feed...)
+}
+
+// ParseRequest decodes a request. It returns false if the request is malformed.
+func ParseRequest(b []byte) (Request, bool) {
+	if len(b) == 0 || Start(b[0]) > Newest {
+		return Request{}, false
+	}
+	cursor, feed, ok := cutUvarint(b[1:])
+	return Request{Feed: string(feed), Start: Start(b[0]), Cursor: cursor}, ok
+}
+
+// Begin returns a page without entries, whose first entry will be the one after cursor.
+func Begin(cursor uint64) []byte { return binary.AppendUvarint([]byte{0}, cursor) }
+
+// AppendEntry appends an entry to a page. The time is in Unix milliseconds.
+func AppendEntry(page []byte, time int64, value []byte) []byte {
+	page = binary.AppendUvarint(page, uint64(time))
+	return append(binary.AppendUvarint(page, uint64(len(value))), value...)
+}
+
+// SetMore records in a page that the feed has further entries.
+func SetMore(page []byte) { page[0] = 1 }
+
+var errPage = errors.New("the page of entries is malformed")
+
+// Parse calls visit for each entry of a page that is not empty. The values share memory with the
+// page. Parse returns the cursor that follows the page, and whether the feed has further entries.
+func Parse(page []byte, visit func(seq uint64, time int64, value []byte)) (cursor uint64, more bool, err error) {
+	if len(page) == 0 || page[0] > 1 {
+		return 0, false, errPage
+	}
+	cursor, rest, ok := cutUvarint(page[1:])
+	if !ok {
+		return 0, false, errPage
+	}
+	for len(rest) > 0 {
+		time, sized, hasTime := cutUvarint(rest)
+		size, value, hasSize := cutUvarint(sized)
+		if !hasTime || !hasSize || time > math.MaxInt64 || size > uint64(len(value)) || cursor == math.MaxUint64 {
+			return 0, false, errPage
+		}
+		cursor++
+		visit(cursor, int64(time), value[:size:size])
+		rest = value[size:]
+	}
+	return cursor, page[0] == 1, nil
+}
+
+func cutUvarint(b []byte) (n uint64, rest []byte, ok bool) {
+	n, width := binary.Uvarint(b)
+	if width <= 0 {
+		return 0, nil, false
+	}
+	return n, b[width:], true
+}
