@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/browser"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
@@ -16,9 +17,9 @@ const mostWork = 200 * time.Millisecond
 
 // audit runs the checks that every view must pass. The checks apply to the view that the browser
 // currently shows.
-func (b *browser) audit(view string) {
+func (b *page) audit(view string) {
 	b.Helper()
-	if n := b.run(`() => document.querySelectorAll("main img, main script, main b").length`); n != "0" {
+	if n := b.Run(`() => document.querySelectorAll("main img, main script, main b").length`); n != "0" {
 		b.Errorf("%s: text has become %s elements", view, n)
 	}
 	b.auditWork(view)
@@ -29,14 +30,14 @@ func (b *browser) audit(view string) {
 // auditWork measures the CPU time to render the view from scratch. The result is the minimum of
 // several attempts, because an attempt may also include the time to handle responses that happen
 // to arrive during that attempt.
-func (b *browser) auditWork(view string) {
+func (b *page) auditWork(view string) {
 	b.Helper()
 	least := time.Hour
 	for try := 0; try < 5 && least > mostWork; try++ {
-		before := b.worked()
-		b.run(`() => { document.getElementById("view").replaceChildren(); dispatchEvent(new Event("hashchange")); }`)
-		b.drawn()
-		least = min(least, b.worked()-before)
+		before := b.Worked()
+		b.Run(`() => { document.getElementById("view").replaceChildren(); dispatchEvent(new Event("hashchange")); }`)
+		b.Drawn()
+		least = min(least, b.Worked()-before)
 	}
 	if b.Logf("%s: %v of work", view, least.Round(time.Millisecond)); least > mostWork {
 		b.Errorf("%s takes more than %v", view, mostWork)
@@ -45,16 +46,16 @@ func (b *browser) auditWork(view string) {
 
 // auditTabs presses Tab to step through the first controls of the page. Each press must move the
 // focus to the next control, which must show a focus outline.
-func (b *browser) auditTabs(view string) {
+func (b *page) auditTabs(view string) {
 	b.Helper()
-	b.run(`() => {
+	b.Run(`() => {
 		const controls = () => [...document.querySelectorAll("a, button, input, textarea, pre")];
 		controls()[0].focus();
 		window.onkeydown = () => (window.expected = controls()[controls().indexOf(document.activeElement) + 1]);
 	}`)
 	for range 20 {
-		b.press(tabKey)
-		switch got := b.run(`() => !expected?.isConnected ? "end" :
+		b.Press(browser.TabKey)
+		switch got := b.Run(`() => !expected?.isConnected ? "end" :
 			expected === document.activeElement && getComputedStyle(expected).outlineStyle !== "none" ? "" : expected.outerHTML`); got {
 		case "":
 		case "end":
@@ -65,34 +66,34 @@ func (b *browser) auditTabs(view string) {
 	}
 }
 
-func (b *browser) auditAccessibility(view string) {
+func (b *page) auditAccessibility(view string) {
 	b.Helper()
-	if b.run(`() => typeof axe`) == "undefined" {
+	if b.Run(`() => typeof axe`) == "undefined" {
 		axe, err := os.ReadFile(filepath.Join(nodeproc.Tools(), "axe", "axe.min.js"))
 		if err != nil {
 			testservice.Lacking(b.T, "axe-core", "make chromium fetches it, with npm")
 		}
-		b.call("Runtime.evaluate", object{"expression": string(axe)})
+		b.Call("Runtime.evaluate", object{"expression": string(axe)})
 	}
-	for _, s := range []screen{phone, desktop} {
-		b.screen(s)
-		if found := b.run(`async () => (await axe.run({ preload: false, resultTypes: ["violations"] })).violations.map((v) => v.help + ": " + v.nodes[0].html).join("\n")`); found != "" {
+	for _, s := range []browser.Screen{browser.Phone, browser.Desktop} {
+		b.SetScreen(s)
+		if found := b.Run(`async () => (await axe.run({ preload: false, resultTypes: ["violations"] })).violations.map((v) => v.help + ": " + v.nodes[0].html).join("\n")`); found != "" {
 			b.Errorf("%s, %v: %s", view, s, found)
 		}
-		if b.run(`() => document.documentElement.scrollWidth > innerWidth`) != "false" {
+		if b.Run(`() => document.documentElement.scrollWidth > innerWidth`) != "false" {
 			b.Errorf("%s is wider than %v", view, s)
 		}
 	}
 }
 
 // picture saves a screenshot of the current view if the -pictures flag is set.
-func (b *browser) picture(name string, s screen) {
+func (b *page) picture(name string, s browser.Screen) {
 	b.Helper()
 	if *pictures == "" {
 		return
 	}
-	b.screen(s)
-	b.run(`() => { document.activeElement.blur(); scrollTo(0, 0); }`)
-	must(b.T, os.WriteFile(filepath.Join(*pictures, name+".png"), b.call("Page.captureScreenshot", nil).Data, 0o600))
-	b.screen(desktop)
+	b.SetScreen(s)
+	b.Run(`() => { document.activeElement.blur(); scrollTo(0, 0); }`)
+	b.SavePicture(filepath.Join(*pictures, name+".png"))
+	b.SetScreen(browser.Desktop)
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/browser"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -81,47 +82,47 @@ func traffic(t *testing.T, n *quern.Node) {
 // TestOverview uses only the keyboard to find the information that an operator needs first.
 func TestOverview(t *testing.T) {
 	t.Parallel()
-	b := newBrowser(t)
+	b := newPage(t)
 	member := quern.Config{Consul: testservice.Consul(t, consulproc.Options{}).Addr(), Cluster: "shop", Shards: 32}
 	nodes := openNodes(t, member, member, member)
 	traffic(t, nodes[0])
 	if *pictures != "" {
 		<-time.After(2 * time.Minute)
 	}
-	b.open("http://" + nodes[0].HTTPAddr())
-	b.shows("main", "3 nodes serve 32 of 32 shards")
-	b.shows("#hot tbody", `^stock\s.*page:home`)
-	b.shows("#waits tbody", `^nightly\s+billing-1\s`)
+	b.Open("http://" + nodes[0].HTTPAddr())
+	b.Shows("main", "3 nodes serve 32 of 32 shards")
+	b.Shows("#hot tbody", `^stock\s.*page:home`)
+	b.Shows("#waits tbody", `^nightly\s+billing-1\s`)
 	b.audit("overview")
-	b.use("writes")
-	b.use("counter")
-	b.shows("#hot tbody", `^page:home\s+counter[^\n]*\s+page:cart`)
-	b.use("nightly")
-	b.shows("#queue", "billing-2")
+	b.Use("writes")
+	b.Use("counter")
+	b.Shows("#hot tbody", `^page:home\s+counter[^\n]*\s+page:cart`)
+	b.Use("nightly")
+	b.Shows("#queue", "billing-2")
 
-	b.use("Nodes")
-	b.shows("#nodes", "(ready, voter.*){3}")
-	b.use("Drain n3")
+	b.Use("Nodes")
+	b.Shows("#nodes", "(ready, voter.*){3}")
+	b.Use("Drain n3")
 	b.auditAccessibility("question")
-	b.use("Drain")
-	b.shows("#nodes", `n3\s+draining, voter\s+0\s`)
-	b.shows("#arrivals", "n3 was drained or stopped")
+	b.Use("Drain")
+	b.Shows("#nodes", `n3\s+draining, voter\s+0\s`)
+	b.Shows("#arrivals", "n3 was drained or stopped")
 	b.audit("nodes")
-	b.fill("[name=shard]", "17")
-	b.shows("#arrivals tbody", `^[^\n]+shard 17\s+n[12]\s[^\n]+\s*$`)
+	b.Fill("[name=shard]", "17")
+	b.Shows("#arrivals tbody", `^[^\n]+shard 17\s+n[12]\s[^\n]+\s*$`)
 
 	must(t, nodes[2].Close(t.Context()))
-	b.use("Overview")
-	b.shows("main", "urgent problem.*n3: the node is not responding.*restart it")
+	b.Use("Overview")
+	b.Shows("main", "urgent problem.*n3: the node is not responding.*restart it")
 	b.audit("overview with a finding")
-	b.picture("console", desktop)
-	b.picture("console-phone", phone)
+	b.picture("console", browser.Desktop)
+	b.picture("console-phone", browser.Phone)
 
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	b.refusals = true
+	b.Refusals = true
 	_ = nodes[0].Close(ended) // stop the node without draining it
-	b.shows("#away", "The node has not responded")
+	b.Shows("#away", "The node has not responded")
 }
 
 // TestThousandNodes feeds the page the status of a simulated cluster with 1,000 nodes and 65,536
@@ -149,15 +150,15 @@ func TestThousandNodes(t *testing.T) {
 	server := httptest.NewServer(mux)
 	t.Cleanup(server.Close)
 
-	b := newBrowser(t)
-	b.open(server.URL)
-	b.shows("main", "999 nodes serve")
+	b := newPage(t)
+	b.Open(server.URL)
+	b.Shows("main", "999 nodes serve")
 	b.auditWork("overview")
-	b.use("Nodes")
-	b.shows("#nodes tbody", `^n999\s+unreachable`)
+	b.Use("Nodes")
+	b.Shows("#nodes tbody", `^n999\s+unreachable`)
 	b.auditWork("nodes")
-	b.fill("[name=node]", "n765")
-	b.shows("#nodes tbody", `^n765\s`)
-	b.fill("[name=shard]", "65017")
-	b.shows("#arrivals tbody", `shard 65017\s+n17\s+former was lost`)
+	b.Fill("[name=node]", "n765")
+	b.Shows("#nodes tbody", `^n765\s`)
+	b.Fill("[name=shard]", "65017")
+	b.Shows("#arrivals tbody", `shard 65017\s+n17\s+former was lost`)
 }

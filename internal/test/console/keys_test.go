@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/browser"
 )
 
 // odd contains markup, quotes, characters that are special in URLs, right-to-left text and emoji.
@@ -46,16 +47,16 @@ func accounts() *grains.Kind {
 }
 
 // openKey opens the view of a key.
-func (b *browser) openKey(kind, key string) {
+func (b *page) openKey(kind, key string) {
 	b.Helper()
-	b.run(`(kind, key) => { location.hash = "#/key?" + new URLSearchParams({ kind, key }); }`, kind, key)
-	b.shows("main", `^`+regexp.QuoteMeta(key)+`\s+Kind `+kind+`[,.]`)
+	b.Run(`(kind, key) => { location.hash = "#/key?" + new URLSearchParams({ kind, key }); }`, kind, key)
+	b.Shows("main", `^`+regexp.QuoteMeta(key)+`\s+Kind `+kind+`[,.]`)
 }
 
 // TestKeyPages finds and changes a key of each kind.
 func TestKeyPages(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBrowser(t), t.Context()
+	b, ctx := newPage(t), t.Context()
 	n := openNodes(t, quern.Config{Shards: 8, Kinds: []*grains.Kind{accounts()}})[0]
 	_, err := handles.AddMany(ctx, n, []string{odd, "x\u202etxt.exe"}, nil)
 	must(t, err)
@@ -66,50 +67,50 @@ func TestKeyPages(t *testing.T) {
 	_, err = pay.Call(ctx, n, odd, 2)
 	must(t, err)
 
-	b.open("http://" + n.HTTPAddr())
-	b.shows("#troubles", oddText+".*needs attention")
+	b.Open("http://" + n.HTTPAddr())
+	b.Shows("#troubles", oddText+".*needs attention")
 	b.audit("overview")
-	b.fill("#search input", "x")
-	b.press(enterKey)
-	b.shows("main", `5 keys.*xU\+202Etxt.exe.*held by `+oddText)
+	b.Fill("#search input", "x")
+	b.Press(browser.EnterKey)
+	b.Shows("main", `5 keys.*xU\+202Etxt.exe.*held by `+oddText)
 	b.audit("search")
 
-	b.use(odd) // the account
-	b.shows("#messages", "refused.*CLOSED")
+	b.Use(odd) // the account
+	b.Shows("#messages", "refused.*CLOSED")
 	b.audit("grain")
-	b.fill("[name=method]", "Deposit")
-	b.fill("[name=request]", "9007199254740995") // a float64 cannot represent this number
-	b.use("Call")
-	b.shows("main", `Deposit returned 9007199254740993.*\{\n  "Cents": 9007199254740993\n\}`)
+	b.Fill("[name=method]", "Deposit")
+	b.Fill("[name=request]", "9007199254740995") // a float64 cannot represent this number
+	b.Use("Call")
+	b.Shows("main", `Deposit returned 9007199254740993.*\{\n  "Cents": 9007199254740993\n\}`)
 
 	b.openKey("counter", odd)
 	b.audit("counter")
-	b.fill("[name=delta]", "41")
-	b.use("Add")
-	b.shows(".value", "^42$")
+	b.Fill("[name=delta]", "41")
+	b.Use("Add")
+	b.Shows(".value", "^42$")
 
 	b.openKey("map", odd)
 	b.audit("map")
-	b.fill("textarea", "one\ntwo")
-	b.use("Save")
-	b.shows("main", "Saved.*Expires in")
+	b.Fill("textarea", "one\ntwo")
+	b.Use("Save")
+	b.Shows("main", "Saved.*Expires in")
 	if e, err := n.Map(odd).Get(ctx); err != nil || string(e.Value) != "one\r\ntwo" {
 		t.Errorf("the entry is %+v, %v", e, err)
 	}
 
 	b.openKey("lock", odd)
-	b.shows("#holders", oddText)
+	b.Shows("#holders", oddText)
 	b.audit("lock")
-	b.use("Force release")
-	b.fill("dialog input", "its machine is gone")
-	b.use("Release")
-	b.shows("main", "The lock is free")
+	b.Use("Force release")
+	b.Fill("dialog input", "its machine is gone")
+	b.Use("Release")
+	b.Shows("main", "The lock is free")
 }
 
 // TestCollectionPages pages through a feed in both directions.
 func TestCollectionPages(t *testing.T) {
 	t.Parallel()
-	b := newBrowser(t)
+	b := newPage(t)
 	lines, post := grains.NewFeed[string]("Room", "lines"), grains.Write[int, int]("Room", "Post")
 	n := openNodes(t, quern.Config{Shards: 8, Kinds: []*grains.Kind{grains.New("Room", grains.OnWrite(post, func(_ *struct{}, t *grains.Turn, n int) (int, error) {
 		for range n {
@@ -120,24 +121,24 @@ func TestCollectionPages(t *testing.T) {
 	_, err := post.Call(t.Context(), n, odd, 60)
 	must(t, err)
 
-	b.open("http://" + n.HTTPAddr())
+	b.Open("http://" + n.HTTPAddr())
 	b.openKey("Room", odd)
-	b.shows("#collections", `lines\s+feed\s+60`)
-	b.use("lines")
-	b.shows("#entries tbody", `^60\s.*b.*text.*\s11\s`)
+	b.Shows("#collections", `lines\s+feed\s+60`)
+	b.Use("lines")
+	b.Shows("#entries tbody", `^60\s.*b.*text.*\s11\s`)
 	b.audit("entries")
-	b.use("Next page")
-	b.shows("#entries tbody", `^10\s`)
-	b.use("Reverse the order")
-	b.shows("#entries tbody", `^1\s`)
+	b.Use("Next page")
+	b.Shows("#entries tbody", `^10\s`)
+	b.Use("Reverse the order")
+	b.Shows("#entries tbody", `^1\s`)
 }
 
 // TestRights checks that the page shows and changes only the data that the signed-in user has
 // rights to, and that a page from another site cannot change anything.
 func TestRights(t *testing.T) {
 	t.Parallel()
-	b := newBrowser(t)
-	b.refusals = true
+	b := newPage(t)
+	b.Refusals = true
 	access := filepath.Join(t.TempDir(), "access.yaml")
 	must(t, os.WriteFile(access, fmt.Appendf(nil, `enforce: true
 users:
@@ -146,32 +147,32 @@ users:
 `, sha256.Sum256([]byte("of-the-shop")), sha256.Sum256([]byte("of-the-operator"))), 0o600))
 	nodes := openNodes(t, quern.Config{Shards: 8, Access: access}, quern.Config{Shards: 8})
 	signIn := func(token string) {
-		b.shows("#sign", "Sign in")
-		b.use("Sign in")
-		b.fill("dialog input", token)
-		b.press(enterKey)
+		b.Shows("#sign", "Sign in")
+		b.Use("Sign in")
+		b.Fill("dialog input", token)
+		b.Press(browser.EnterKey)
 	}
-	b.open("http://" + nodes[0].HTTPAddr())
-	b.shows("h1", "Sign in to see this")
+	b.Open("http://" + nodes[0].HTTPAddr())
+	b.Shows("h1", "Sign in to see this")
 	b.audit("signed out")
 	signIn("of-the-operator")
-	b.shows("main", "1 node serves")
+	b.Shows("main", "1 node serves")
 	b.openKey("counter", "page:1")
-	b.shows("main .bad", "read counter page:1")
-	b.use("Sign out")
+	b.Shows("main .bad", "read counter page:1")
+	b.Use("Sign out")
 	signIn("of-the-shop")
-	b.shows(".value", "^0$")
-	b.fill("[name=delta]", "1")
-	b.use("Add")
-	b.shows(".said", "write counter page:1")
-	b.use("Nodes")
-	b.shows("h1", "Access denied")
+	b.Shows(".value", "^0$")
+	b.Fill("[name=delta]", "1")
+	b.Use("Add")
+	b.Shows(".said", "write counter page:1")
+	b.Use("Nodes")
+	b.Shows("h1", "Access denied")
 
 	other := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(other.Close)
-	b.open(other.URL)
-	b.shows("body", "not found")
-	b.run(`async (url) => { await fetch(url, { method: "POST", mode: "no-cors", body: new Blob(['{"key":"k"}'], { type: "application/json" }) }).catch(() => {}); }`,
+	b.Open(other.URL)
+	b.Shows("body", "not found")
+	b.Run(`async (url) => { await fetch(url, { method: "POST", mode: "no-cors", body: new Blob(['{"key":"k"}'], { type: "application/json" }) }).catch(() => {}); }`,
 		"http://"+nodes[1].HTTPAddr()+"/quern.v1.CounterService/Add")
 	if value, err := nodes[1].Counter("k").Get(t.Context()); value != 0 || err != nil {
 		t.Errorf("another site's page has made the counter %d, %v", value, err)

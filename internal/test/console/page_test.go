@@ -1,0 +1,28 @@
+package console
+
+import (
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/browser"
+)
+
+// patience is the timeout for events that take only seconds on an idle machine.
+const patience = 2 * time.Minute
+
+type object = map[string]any
+
+// page is a browser that shows the console.
+type page struct{ *browser.Browser }
+
+func newPage(t *testing.T) *page {
+	t.Helper()
+	return &page{browser.New(t)}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
