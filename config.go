@@ -92,6 +92,10 @@ type Config struct {
 	// AllowPlaintext makes the listeners accept plain-text connections as well as TLS, even from
 	// other nodes.
 	AllowPlaintext bool
+	// AllowOrigins lists the web origins, such as https://app.example.com, whose pages may call the
+	// HTTP listener from a browser (CORS). Wildcards are not supported. By default no origin is
+	// allowed. The pages of an allowed origin can make every call that Access permits.
+	AllowOrigins []string
 	// Shards is the number of shards in a new store, a power of two up to 65,536. The default is
 	// 256, or 64 for the embedded store and for a memory store without Listen. With fewer shards,
 	// each batch holds more operations. The number of shards cannot be changed later: Open fails

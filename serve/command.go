@@ -52,6 +52,7 @@ type Command struct {
 	TLSKey        string        `name:"tls-key" env:"QUERN_TLS_KEY" placeholder:"FILE" local:"" help:"Private key for --tls-cert."`
 	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Certificate authorities for verifying clients and other nodes."`
 	AllowPlain    bool          `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Accept plain-text connections as well as TLS on the same ports."`
+	AllowOrigins  []string      `name:"allow-origin" env:"QUERN_ALLOW_ORIGIN" placeholder:"ORIGIN" help:"Web origin, such as https://app.example.com, whose pages may call the HTTP listener from a browser (CORS). Separate several origins with commas (default: none)."`
 	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards in a new store, a power of two (default: the existing store's number; for a new store 256, or 64 if it is embedded)."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains to keep in memory (default: one per 2 KiB of memory)."`
 	MemoryBudget  byteSize      `env:"QUERN_MEMORY_BUDGET" placeholder:"SIZE" help:"Memory for grains and for the cached entries of tables and feeds, such as 512MiB (default: a quarter of the memory)."`
@@ -236,7 +237,7 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		DataDir: k.dataDir(), Store: k.store(), Reads: k.Reads, Listen: k.Listen, HTTP: k.HTTP, Advertise: k.Advertise,
 		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Access: k.Access, Secure: k.Secure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
-		Paused: k.Paused, MemoryBudget: int64(k.MemoryBudget), IdempotencyRetention: k.Retention,
+		Paused: k.Paused, MemoryBudget: int64(k.MemoryBudget), IdempotencyRetention: k.Retention, AllowOrigins: k.AllowOrigins,
 	}
 	if k.Shards != nil {
 		cfg.Shards = *k.Shards

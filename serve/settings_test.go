@@ -180,3 +180,20 @@ func TestAuthoritiesOfCommandsDoNotConcernAPlainNode(t *testing.T) {
 		t.Error("the flag is ignored too, so the node does not report the missing certificate")
 	}
 }
+
+func TestAllowOrigin(t *testing.T) {
+	clearEnv(t)
+	const first, second = "https://a.example", "http://localhost:3000"
+	check := func(args ...string) {
+		t.Helper()
+		f := newFake()
+		if got := f.try(t, append(args, "--store", "memory")...); got.code != 0 || strings.Join(f.cfg.AllowOrigins, " ") != first+" "+second {
+			t.Errorf("%q: got the origins %q: %v", args, f.cfg.AllowOrigins, got)
+		}
+	}
+	check("--allow-origin", first+","+second)
+	check("--allow-origin", first, "--allow-origin", second)
+	check("--config", serveFile(t, "allow-origin: "+first+","+second))
+	t.Setenv("QUERN_ALLOW_ORIGIN", first+","+second)
+	check()
+}

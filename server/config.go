@@ -120,6 +120,8 @@ type Config struct {
 	// listeners' addresses. A browser request for a host in any other domain is rejected, unless
 	// the request uses TLS or carries a token.
 	Names []string
+	// AllowOrigins lists the web origins whose pages may call the HTTP listener; see ParseOrigins.
+	AllowOrigins []string
 	// Reads reports whether a method of a user-defined kind is known to be read-only. If Reads is
 	// nil, no method is treated as read-only.
 	Reads func(kind, method string) bool

@@ -34,7 +34,7 @@ func (s *Server) newHTTP(bound string) *http.Server {
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
-	handler := s.counted(localOnly(bound, s.cfg.HTTP, s.ownPages(s.bounded(s.routes()))))
+	handler := s.counted(localOnly(bound, s.cfg.HTTP, s.crossOrigin(s.ownPages(s.bounded(s.routes())))))
 	if s.cfg.TLS != nil {
 		protocols.SetHTTP2(true)
 		if !s.cfg.AllowPlaintext {

@@ -28,6 +28,7 @@ type Server struct {
 	core     *core
 	grains   *grainService
 	health   *health
+	origins  []string      // the parsed Config.AllowOrigins; set by Start
 	stopping chan struct{} // closed when the first call to Stop begins
 	stopped  chan struct{} // closed when the first call to Stop has finished
 
@@ -108,6 +109,11 @@ func (s *Server) Start(ctx context.Context) error {
 	case s.life.started:
 		return errors.New("server: already started")
 	}
+	origins, err := ParseOrigins(s.cfg.AllowOrigins)
+	if err != nil {
+		return fmt.Errorf("server: %w", err)
+	}
+	s.origins = origins
 	grpcLis, httpLis, err := s.listen(ctx)
 	if err != nil {
 		return err

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/internal/secret"
 	"github.com/quern-io/quern/keyspace"
+	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage/postgres"
 )
 
@@ -50,6 +51,7 @@ type Config struct {
 	Secure                  bool
 	TLSCert, TLSKey, TLSCA  string
 	AllowPlaintext          bool
+	AllowOrigins            []string
 	Shards                  uint32
 	ResidentLimit           int
 	MemoryBudget            int64
@@ -121,6 +123,9 @@ func (c Config) validate() error {
 		return err
 	}
 	if err := c.validateTLS(); err != nil {
+		return err
+	}
+	if _, err := server.ParseOrigins(c.AllowOrigins); err != nil {
 		return err
 	}
 	switch {
