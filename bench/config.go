@@ -143,7 +143,7 @@ func (c *Config) complete() error {
 func (c *Config) validatePayload() error {
 	switch {
 	case c.workload.entries == noEntries && c.Payload != 0:
-		return fmt.Errorf("%w: payload %d, but %s does not use a payload", ErrConfig, c.Payload, c.Workload)
+		return fmt.Errorf("%w: payload is %d, but workload %s does not use a payload", ErrConfig, c.Payload, c.Workload)
 	case c.workload.entries == noEntries:
 		return nil
 	case c.Payload < MinPayload || c.Payload > MaxPayload:
@@ -161,12 +161,12 @@ func (c *Config) validateRounds() error {
 	case c.Concurrency*c.Pipeline > maxInFlight:
 		return fmt.Errorf("%w: %d workers with %d operations each exceed the limit of %d operations in flight", ErrConfig, c.Concurrency, c.Pipeline, maxInFlight)
 	case c.workload.columns && c.Keys < c.Pipeline:
-		return fmt.Errorf("%w: keys %d, but %s needs %d distinct keys per call (its pipeline)", ErrConfig, c.Keys, c.Workload, c.Pipeline)
+		return fmt.Errorf("%w: the number of keys is %d, but workload %s needs at least %d to fill its pipeline with distinct keys", ErrConfig, c.Keys, c.Workload, c.Pipeline)
 	case c.workload.locks && c.Pipeline > 1:
-		return fmt.Errorf("%w: pipeline %d, but %s sends one operation at a time", ErrConfig, c.Pipeline, c.Workload)
+		return fmt.Errorf("%w: pipeline is %d, but workload %s sends one operation at a time", ErrConfig, c.Pipeline, c.Workload)
 	}
 	if _, ok := c.Target.(handles.Batcher); !ok && c.Pipeline > 1 && !c.workload.columns {
-		return fmt.Errorf("%w: pipeline %d, but the target does not support batches", ErrConfig, c.Pipeline)
+		return fmt.Errorf("%w: pipeline is %d, but the target does not support batches", ErrConfig, c.Pipeline)
 	}
 	return nil
 }
@@ -180,11 +180,11 @@ func (c *Config) validate() error {
 	case c.Keys < 1 || c.Keys > maxKeys:
 		return fmt.Errorf("%w: keys %d must be between 1 and %d", ErrConfig, c.Keys, maxKeys)
 	case c.workload.oneKey && c.Keys != 1:
-		return fmt.Errorf("%w: keys %d, but %s works on one key", ErrConfig, c.Keys, c.Workload)
+		return fmt.Errorf("%w: the number of keys is %d, but workload %s uses only one key", ErrConfig, c.Keys, c.Workload)
 	case c.Dist != Uniform && c.Dist != Zipf:
 		return fmt.Errorf("%w: dist %q must be uniform or zipf", ErrConfig, c.Dist)
 	case c.workload.fresh && c.Dist != Uniform:
-		return fmt.Errorf("%w: dist %s, but %s uses each key once", ErrConfig, c.Dist, c.Workload)
+		return fmt.Errorf("%w: the key distribution is %s, but workload %s uses each key only once", ErrConfig, c.Dist, c.Workload)
 	case !(c.Rate >= 0) || c.Rate > maxRate:
 		return fmt.Errorf("%w: rate %v must be between 0 and %d", ErrConfig, c.Rate, maxRate)
 	case len(c.Prefix) > maxPrefix:

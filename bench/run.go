@@ -37,7 +37,7 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 	if err != nil {
 		r.Notes = append(r.Notes, fmt.Sprintf("%d keys could not be read back: %v", unread, err))
 	} else if err := g.expire(ctx); err != nil {
-		r.Notes = append(r.Notes, fmt.Sprintf("not every key will expire: %v", err))
+		r.Notes = append(r.Notes, fmt.Sprintf("cannot set all of the run's keys to expire: %v", err))
 	}
 	if cfg.workload.oneKey && !g.checkedAll {
 		r.Notes = append(r.Notes, "there were too many replies to check all of them for duplicates")

@@ -438,20 +438,20 @@ func TestAnUnreachableTargetIsAnError(t *testing.T) {
 
 func TestConfigIsRefusedByName(t *testing.T) {
 	for want, cfg := range map[string]Config{
-		`unknown workload "x"`:    {Workload: "x"},
-		"duration -1s":            {Workload: "spawn", Duration: -time.Second},
-		"concurrency -1":          {Workload: "spawn", Concurrency: -1},
-		"keys 10000001":           {Workload: "spawn", Keys: 10_000_001},
-		"keys 2, but counter-hot": {Workload: "counter-hot", Keys: 2},
-		`dist "x"`:                {Workload: "counter-add", Dist: "x"},
-		"dist zipf, but spawn":    {Workload: "spawn", Dist: Zipf},
-		"rate NaN":                {Workload: "spawn", Rate: math.NaN()},
-		"rate -1":                 {Workload: "spawn", Rate: -1},
-		"pipeline -1":             {Workload: "spawn", Pipeline: -1},
-		"pipeline 10001":          {Workload: "spawn", Pipeline: 10_001},
-		"101 workers with 10000":  {Workload: "counter-columns", Pipeline: 10_000, Concurrency: 101},
-		"keys 999, but counter":   {Workload: "counter-columns", Keys: 999},
-		"too long: 481 bytes":     {Workload: "spawn", Prefix: strings.Repeat("x", 481)},
+		`unknown workload "x"`:                {Workload: "x"},
+		"duration -1s":                        {Workload: "spawn", Duration: -time.Second},
+		"concurrency -1":                      {Workload: "spawn", Concurrency: -1},
+		"keys 10000001":                       {Workload: "spawn", Keys: 10_000_001},
+		"keys is 2, but workload counter-hot": {Workload: "counter-hot", Keys: 2},
+		`dist "x"`:                            {Workload: "counter-add", Dist: "x"},
+		"is zipf, but workload spawn":         {Workload: "spawn", Dist: Zipf},
+		"rate NaN":                            {Workload: "spawn", Rate: math.NaN()},
+		"rate -1":                             {Workload: "spawn", Rate: -1},
+		"pipeline -1":                         {Workload: "spawn", Pipeline: -1},
+		"pipeline 10001":                      {Workload: "spawn", Pipeline: 10_001},
+		"101 workers with 10000":              {Workload: "counter-columns", Pipeline: 10_000, Concurrency: 101},
+		"keys is 999, but workload counter":   {Workload: "counter-columns", Keys: 999},
+		"too long: 481 bytes":                 {Workload: "spawn", Prefix: strings.Repeat("x", 481)},
 	} {
 		cfg.Target = newFake()
 		_, err := Run(t.Context(), cfg)

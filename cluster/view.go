@@ -142,7 +142,7 @@ func BaseEpoch(now time.Time, highest uint64) uint64 {
 // not compared, because the cluster's values always apply.
 func (r Record) Fit(own Record) error {
 	differ := func(what string, cluster, own any) error {
-		return fmt.Errorf("%w: %s is %v, this node has %v", ErrRecord, what, cluster, own)
+		return fmt.Errorf("%w: %s is %v, but this node has %v", ErrRecord, what, cluster, own)
 	}
 	switch {
 	case own.Format != 0 && r.Format != own.Format:
@@ -159,7 +159,7 @@ func (r Record) Fit(own Record) error {
 		return differ("the cluster's id", uuid.UUID(r.ClusterID), uuid.UUID(own.ClusterID))
 	case own.Founders[0] != 0 && r.Founders[0] != 0 && r.Founders != own.Founders:
 		// A restore keeps the cluster ID but starts a new Raft log.
-		return fmt.Errorf("%w: the cluster's store was bootstrapped by replica %016x, but this node's by %016x, which happens after a restore: give the node an empty directory",
+		return fmt.Errorf("%w: the cluster's store was bootstrapped by replica %016x, but this node's data comes from a store bootstrapped by replica %016x; this happens after a restore, so give the node an empty data directory",
 			ErrRecord, r.Founders[0], own.Founders[0])
 	default:
 		return nil

@@ -22,9 +22,9 @@ func TestRecordFit(t *testing.T) {
 		{"the same", record, ""},
 		{"nothing of its own", cluster.Record{}, ""},
 		{"another delay and base", cluster.Record{LockDelay: time.Second, Base: 99}, ""},
-		{"other shards", cluster.Record{Shards: 128}, "number of shards is 256, this node has 128"},
-		{"another id", cluster.Record{ClusterID: [16]byte{2}}, "id is 01000000-0000-0000-0000-000000000000, this node has 02"},
-		{"another format", cluster.Record{Format: 2}, "format is 1, this node has 2"},
+		{"other shards", cluster.Record{Shards: 128}, "number of shards is 256, but this node has 128"},
+		{"another id", cluster.Record{ClusterID: [16]byte{2}}, "id is 01000000-0000-0000-0000-000000000000, but this node has 02"},
+		{"another format", cluster.Record{Format: 2}, "format is 1, but this node has 2"},
 		{"a higher protocol", cluster.Record{Protocol: 3}, ""},
 	}
 	for _, test := range tests {
@@ -43,7 +43,7 @@ func TestRecordFit(t *testing.T) {
 
 func TestLowerProtocolDoesNotFit(t *testing.T) {
 	t.Parallel()
-	for own, want := range map[cluster.Record]string{{Protocol: 1}: "start it with --access", {Protocol: 3}: "protocol is 4, this node has 3"} {
+	for own, want := range map[cluster.Record]string{{Protocol: 1}: "start it with --access", {Protocol: 3}: "protocol is 4, but this node has 3"} {
 		r := cluster.Record{Protocol: own.Protocol + 1}
 		if err := r.Fit(own); !errors.Is(err, cluster.ErrRecord) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%d for %d: %v", r.Protocol, own.Protocol, err)

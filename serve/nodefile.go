@@ -85,7 +85,7 @@ func claimDir(dir string) (undo func(), err error) {
 	}
 	for _, e := range entries {
 		if name := e.Name(); name != nodeFileName && name != nodeFileTemp {
-			return nil, fmt.Errorf("--data %s: contains %s, which does not belong to a node with this store; use an empty directory", dir, name)
+			return nil, fmt.Errorf("--data %s: contains %s, which a node with this type of store does not create; use an empty directory", dir, name)
 		}
 	}
 	return undo, nil

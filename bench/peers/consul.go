@@ -30,7 +30,7 @@ func NewConsulLocks(ctx context.Context, addr string, callers int) (*ConsulLocks
 		id, _, err := client.Session().CreateNoChecks(&api.SessionEntry{TTL: peerSession.String()}, new(api.WriteOptions).WithContext(ctx))
 		if err != nil {
 			l.Close()
-			return nil, fmt.Errorf("peers: consul: a session: %w", err)
+			return nil, fmt.Errorf("peers: consul: create a session: %w", err)
 		}
 		l.sessions = append(l.sessions, id)
 	}

@@ -99,14 +99,14 @@ func (asBytes) Marshal(v any) ([]byte, error) {
 	if b, ok := v.([]byte); ok {
 		return b, nil
 	}
-	return nil, fmt.Errorf("peers: a %T as an encoded message", v)
+	return nil, fmt.Errorf("peers: cannot marshal %T: want []byte", v)
 }
 
 // Unmarshal implements encoding.Codec.
 func (asBytes) Unmarshal(data []byte, v any) error {
 	to, ok := v.(*[]byte)
 	if !ok {
-		return fmt.Errorf("peers: a %T for an encoded message", v)
+		return fmt.Errorf("peers: cannot unmarshal into %T: want *[]byte", v)
 	}
 	*to = append([]byte(nil), data...)
 	return nil

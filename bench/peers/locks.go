@@ -30,7 +30,7 @@ type Locks interface {
 
 // ErrLock means that a caller failed to acquire a lock or lost a lock, although no other caller
 // uses that lock.
-var ErrLock = errors.New("peers: a caller's own lock was refused or lost")
+var ErrLock = errors.New("peers: a caller failed to acquire or keep a lock that no other caller uses")
 
 // LoadLocks runs a closed loop in which each caller acquires and releases a random lock from its
 // own share of the keys. LoadLocks returns the cycles per second.

@@ -99,7 +99,7 @@ func tokenAdvice(err error, needs string) string {
 	if contains(err, msgNoSuchToken) {
 		return "the token is invalid, expired or deleted: put a valid token in CONSUL_HTTP_TOKEN, or in the file named by CONSUL_HTTP_TOKEN_FILE"
 	}
-	return "the token in CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE is missing, or needs " + needs
+	return "the token in CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE is missing or lacks permissions; it needs " + needs
 }
 
 // hints maps fragments of connection and agent errors to advice for the operator.

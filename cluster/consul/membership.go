@@ -232,7 +232,7 @@ func (a *Authority) KeepAlive(ctx context.Context, s cluster.Session) error {
 	due := a.session != s || time.Since(a.renewed) >= cluster.SessionTTL/2
 	a.mu.Unlock()
 	if id == "" || s == "" {
-		return fmt.Errorf("cluster/consul: keep alive: %w: never joined", cluster.ErrSessionLost)
+		return fmt.Errorf("cluster/consul: keep alive: %w: this node has not joined the cluster", cluster.ErrSessionLost)
 	}
 	// Mark the check as passing first. The agent handles this request by itself, so the request
 	// may succeed even if the servers are down.
@@ -310,7 +310,7 @@ func (a *Authority) passCheck(ctx context.Context, id string) error {
 		// session.
 		return fmt.Errorf("cluster/consul: %s: %w: the member is temporarily unknown to the agent: %w", what, cluster.ErrUnreachable, err)
 	}
-	return fmt.Errorf("cluster/consul: %s: %w: the agent has forgotten the member: %w", what, cluster.ErrSessionLost, err)
+	return fmt.Errorf("cluster/consul: %s: %w: the member is no longer registered with the agent: %w", what, cluster.ErrSessionLost, err)
 }
 
 // Leave implements cluster.Membership.

@@ -80,7 +80,7 @@ func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	_ = resp.Body.Close() // this body has already been read too
 	reportToken(r, previous)
-	t.warn("Consul rejected the new token; still using the previous one", errors.New("the token is invalid, expired or lacks permissions"))
+	t.warn("Consul rejected the new token; this node continues to use the previous token", errors.New("the new token is invalid, has expired, or lacks the required permissions"))
 	return again, nil
 }
 

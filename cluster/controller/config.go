@@ -36,7 +36,7 @@ var (
 // ErrReplaced is returned by Peers.Highest if another process of the same node responds at the
 // member's address. The member's own process must then have exited, because two processes cannot
 // listen on one address.
-var ErrReplaced = errors.New("controller: another process of the node is listening at its address")
+var ErrReplaced = errors.New("controller: a different process of the same node now responds at the member's address")
 
 // Config configures a Controller.
 type Config struct {

@@ -234,7 +234,7 @@ func (ctl *Controller) noteCall(call string, err error) {
 	ctl.refusals.note(ctl.cfg.Logger, call, err)
 	ctl.noteLeader(call, err)
 	if errors.Is(err, cluster.ErrSeveralAgents) && !ctl.severalAgents.Swap(true) {
-		ctl.cfg.Logger.Error("several Consul agents respond to this node; use the address of a single agent, not a load balancer",
+		ctl.cfg.Logger.Error("several Consul agents respond at the configured address; use the address of a single agent, not a load balancer",
 			slog.String("node", ctl.cfg.Member.Name), slog.Any("err", err))
 	}
 }

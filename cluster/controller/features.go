@@ -15,9 +15,9 @@ import (
 // Errors returned by UseFeature. The caller may retry after either error.
 var (
 	// ErrFeatureLacking means that a node lacks the feature, or may lack it. The error names the node.
-	ErrFeatureLacking = errors.New("controller: not all nodes have the feature")
+	ErrFeatureLacking = errors.New("controller: not all nodes support the feature")
 	// ErrFeaturePending means that the feature is not in the cluster record yet.
-	ErrFeaturePending = errors.New("controller: the feature is being recorded")
+	ErrFeaturePending = errors.New("controller: the feature is still being added to the cluster record")
 )
 
 // UseFeature returns nil if the cluster has recorded a feature, which means that the feature's
@@ -54,7 +54,7 @@ func (v *View) allHave(features cluster.Features) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(v.Replicas)) {
 		if !slices.ContainsFunc(nodes, func(m cluster.Member) bool { return m.Name == name }) {
-			return fmt.Errorf("%w: %s has a replica but is not running, so it may lack %s: start it, or remove it from the cluster", ErrFeatureLacking, name, features)
+			return fmt.Errorf("%w: %s has a replica but is not running, so its support for %s is unknown: start that node, or remove it from the cluster", ErrFeatureLacking, name, features)
 		}
 	}
 	for shard := range v.Shards {
@@ -114,10 +114,10 @@ func (c *core) recordFeatures(ctx context.Context) {
 		ctl.events.post(func(c *core) {
 			f.writing, f.retryAt = false, c.now()+writeRetry
 			if err != nil {
-				ctl.cfg.Logger.Log(ctx, writeLevel(err), "recording features failed", slog.String("features", string(next.Features)), slog.Any("err", err))
+				ctl.cfg.Logger.Log(ctx, writeLevel(err), "adding features to the cluster record failed", slog.String("features", string(next.Features)), slog.Any("err", err))
 				return
 			}
-			ctl.cfg.Logger.InfoContext(ctx, "recorded features, which all nodes must have from now on", slog.String("features", string(next.Features)))
+			ctl.cfg.Logger.InfoContext(ctx, "added features to the cluster record; all nodes must support them from now on", slog.String("features", string(next.Features)))
 			c.learnFeatures(next.Features)
 		})
 	})

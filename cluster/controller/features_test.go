@@ -250,7 +250,7 @@ func TestLostRaceForFeatureIsNoWarning(t *testing.T) {
 			w.use(n)
 		}
 	})
-	if strings.Contains(warnings.String(), "recording features") {
+	if strings.Contains(warnings.String(), "adding features") {
 		t.Errorf("the nodes warned about a lost race:\n%s", &warnings)
 	}
 }

@@ -127,7 +127,7 @@ func (f *founding) join(ctx context.Context) (cluster.Record, error) {
 	switch id := f.self.ClusterID; {
 	case err != nil:
 	case r.Store != f.want.Store: // an old record may name no store
-		err = fmt.Errorf("controller: %w: the record names no store, but this node uses %s: configure the store that the cluster uses", cluster.ErrRecord, f.want.Store)
+		err = fmt.Errorf("controller: %w: the cluster record names no store, but this node uses %s: configure the store that the cluster uses", cluster.ErrRecord, f.want.Store)
 	case id != [16]byte{} && id != r.ClusterID:
 		err = fmt.Errorf("%w: this cluster uses store %s, but the data directory of %s belongs to store %s: give that node an empty directory; "+
 			"to use that data instead, stop all nodes, delete the cluster's keys in Consul, empty the other nodes' directories, and start that node first",

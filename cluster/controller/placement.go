@@ -232,7 +232,7 @@ func (c *core) raiseProtocol(ctx context.Context) {
 		ctl.events.post(func(c *core) {
 			p.raising, p.raiseAt = false, c.now()+writeRetry
 			if err == nil {
-				ctl.cfg.Logger.InfoContext(ctx, "raised the cluster's protocol version, which all nodes must support from now on", slog.Uint64("protocol", uint64(least)))
+				ctl.cfg.Logger.InfoContext(ctx, "raised the cluster's protocol version; all nodes must support the new version from now on", slog.Uint64("protocol", uint64(least)))
 				c.rereadTable()
 			}
 		})

@@ -88,7 +88,7 @@ func (r *rivals) runs(ctx context.Context, m cluster.Member) bool {
 	if known == nil {
 		known = &rival{seenAt: time.Now()}
 		r.known[m.Incarnation] = known
-		cfg.Logger.InfoContext(ctx, "name or address still registered, waiting for its TTL", slog.String("node", m.Name), slog.String("addr", m.Addr))
+		cfg.Logger.InfoContext(ctx, "this node's name or address is still registered in Consul; waiting for that registration to expire", slog.String("node", m.Name), slog.String("addr", m.Addr))
 	}
 	known.passed += min(time.Since(known.seenAt), cfg.CheckTTL/2)
 	known.seenAt = time.Now()

@@ -29,7 +29,7 @@ func TestSeveralAgents(t *testing.T) {
 		w.start("a")
 		w.run(5 * time.Second)
 	})
-	if n := strings.Count(log.String(), "level=ERROR msg=\"several Consul agents respond to this node"); n != 1 {
+	if n := strings.Count(log.String(), "level=ERROR msg=\"several Consul agents respond at the configured address"); n != 1 {
 		t.Errorf("told %d times:\n%s", n, log.String())
 	}
 }

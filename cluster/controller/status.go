@@ -218,7 +218,7 @@ func (ctl *Controller) measureSkew(ctx context.Context) (time.Duration, error) {
 	defer cancel()
 	skew, err := ctl.cfg.Skew(ctx)
 	if err != nil {
-		ctl.cfg.Logger.DebugContext(ctx, "comparing the clock failed", slog.Any("err", err))
+		ctl.cfg.Logger.DebugContext(ctx, "measuring this node's clock skew failed", slog.Any("err", err))
 	}
 	return skew, err
 }

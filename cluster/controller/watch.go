@@ -223,7 +223,7 @@ func (c *core) tableFailed(call string, err error) {
 	if errors.Is(err, cluster.ErrRecord) {
 		c.setRecordErr(err)
 	}
-	c.ctl.cfg.Logger.Debug("reading from the authority failed", slog.String("call", call), slog.Any("err", err))
+	c.ctl.cfg.Logger.Debug("reading from Consul failed", slog.String("call", call), slog.Any("err", err))
 }
 
 // watchMembers reads the members repeatedly until ctx is done.

@@ -109,9 +109,9 @@ func Decode(b []byte, shards uint32) (*Record, error) {
 	}
 	switch {
 	case m.GetFormat() != format:
-		return nil, fmt.Errorf("%w: the record has format %d, this version reads format %d", ErrFormat, m.GetFormat(), format)
+		return nil, fmt.Errorf("%w: the record has format %d, but this release reads format %d", ErrFormat, m.GetFormat(), format)
 	case m.GetShards() != shards:
-		return nil, fmt.Errorf("%w: the record has %d, this node has %d", ErrShards, m.GetShards(), shards)
+		return nil, fmt.Errorf("%w: the record has %d shards, but this node has %d", ErrShards, m.GetShards(), shards)
 	case len(m.GetOwners()) != int(shards):
 		return nil, fmt.Errorf("%w: it lists owners for %d shards, want %d", ErrDamaged, len(m.GetOwners()), shards)
 	}
@@ -130,7 +130,7 @@ func read(m *clusterv1.PlacementRecord) (*Record, error) {
 	used := make([]bool, len(nodes))
 	for shard, owner := range m.GetOwners() {
 		if uint64(owner) > uint64(len(nodes)) {
-			return nil, fmt.Errorf("%w: shard %d is on node %d of %d", ErrDamaged, shard, owner, len(nodes))
+			return nil, fmt.Errorf("%w: shard %d is assigned to node %d, but the record lists only %d nodes", ErrDamaged, shard, owner, len(nodes))
 		}
 		r.owners[shard] = int32(owner) - 1
 		if owner > 0 {

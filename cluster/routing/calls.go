@@ -253,7 +253,7 @@ func (r *Router) ReadAtOwner(ctx context.Context, in *quernv1.PeerServiceReadReq
 		return out, err
 	})
 	if !known {
-		return nil, failure.New(failure.UnknownMethod, "node %s runs a release that cannot list in-memory keys: upgrade it", owner.peer.node)
+		return nil, failure.New(failure.UnknownMethod, "node %s runs a release that cannot list the keys of the memory store: upgrade it", owner.peer.node)
 	}
 	return out, err
 }

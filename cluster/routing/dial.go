@@ -75,7 +75,7 @@ func (d *nodeDialer) connect(ctx context.Context, addr string, protocols ...stri
 // connectPlain opens a plaintext connection. It logs the reason once per address.
 func (d *nodeDialer) connectPlain(ctx context.Context, addr string, reason error) (net.Conn, error) {
 	if _, known := d.plain.LoadOrStore(addr, nil); !known {
-		d.log.WarnContext(ctx, "TLS to node failed, falling back to plaintext",
+		d.log.WarnContext(ctx, "TLS connection to another node failed; falling back to plaintext",
 			slog.String("addr", addr), slog.Any("err", reason))
 	}
 	conn, err := d.dial(ctx, addr)

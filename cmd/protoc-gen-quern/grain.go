@@ -78,7 +78,7 @@ func checkMethods(service *protogen.Service) []error {
 		}
 		name := handleMethod(m)
 		if other, ok := taken[name]; ok {
-			wrong = append(wrong, refuse(m.Desc, "%s.%s is %s in Go, and so is %s: rename one of them",
+			wrong = append(wrong, refuse(m.Desc, "%s.%s gets the Go name %s, which %s also gets: rename one of them",
 				service.Desc.Name(), m.Desc.Name(), name, other))
 		}
 		taken[name] = m.Desc.Name()
@@ -93,7 +93,7 @@ func checkNames(service *protogen.Service, owners map[string]protoreflect.FullNa
 	var wrong []error
 	for _, name := range declared(service) {
 		if owner := owners[name]; owner != service.Desc.FullName() {
-			wrong = append(wrong, refuse(service.Desc, "%s declares %s in Go, and so does %s: rename one of them",
+			wrong = append(wrong, refuse(service.Desc, "the code for %s declares the Go name %s, which the code for %s also declares: rename one of them",
 				service.Desc.Name(), name, owner))
 		}
 	}

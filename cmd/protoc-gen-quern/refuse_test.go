@@ -35,35 +35,35 @@ func TestRefusals(t *testing.T) {
 		},
 		"a message with a name of the kind": {
 			proto: "service Account {}\nmessage AccountKind {}",
-			want:  "bank.proto:6:1: Account declares AccountKind in Go, and so does bank.v1.AccountKind: rename one of them",
+			want:  "bank.proto:6:1: the code for Account declares the Go name AccountKind, which the code for bank.v1.AccountKind also declares: rename one of them",
 		},
 		"an enum with a name of the handle": {
 			proto: "service Account {}\nenum AccountHandle { ZERO = 0; }",
-			want:  "bank.proto:6:1: Account declares AccountHandle in Go, and so does bank.v1.AccountHandle: rename one of them",
+			want:  "bank.proto:6:1: the code for Account declares the Go name AccountHandle, which the code for bank.v1.AccountHandle also declares: rename one of them",
 		},
 		"a nested message": {
 			proto: "service My_Account {}\nmessage My_AccountState {}\nmessage My { message AccountAt {} }",
-			want:  "bank.proto:6:1: My_Account declares My_AccountAt in Go, and so does bank.v1.My.AccountAt: rename one of them",
+			want:  "bank.proto:6:1: the code for My_Account declares the Go name My_AccountAt, which the code for bank.v1.My.AccountAt also declares: rename one of them",
 		},
 		"a value of an enum": {
 			proto: "service My_Account {}\nmessage My_AccountState {}\nenum My { AccountKind = 0; }",
-			want:  "bank.proto:6:1: My_Account declares My_AccountKind in Go, and so does bank.v1.AccountKind: rename one of them",
+			want:  "bank.proto:6:1: the code for My_Account declares the Go name My_AccountKind, which the code for bank.v1.AccountKind also declares: rename one of them",
 		},
 		"a field of a oneof": {
 			proto: "service My_Account {}\nmessage My_AccountState {}\nmessage My { oneof one { bool account_at = 1; } }",
-			want:  "bank.proto:6:1: My_Account declares My_AccountAt in Go, and so does bank.v1.My.account_at: rename one of them",
+			want:  "bank.proto:6:1: the code for My_Account declares the Go name My_AccountAt, which the code for bank.v1.My.account_at also declares: rename one of them",
 		},
 		"two services": {
 			proto: "service Account {}\nservice NewAccount {}\nmessage NewAccountState {}",
-			want:  "bank.proto:7:1: NewAccount declares NewAccountKind in Go, and so does bank.v1.Account: rename one of them",
+			want:  "bank.proto:7:1: the code for NewAccount declares the Go name NewAccountKind, which the code for bank.v1.Account also declares: rename one of them",
 		},
 		"two rpcs": {
 			proto: "service Account {\n  rpc get_all(Q) returns (Q);\n  rpc GetAll(Q) returns (Q);\n}",
-			want:  "bank.proto:8:3: Account.GetAll is GetAll in Go, and so is get_all: rename one of them",
+			want:  "bank.proto:8:3: Account.GetAll gets the Go name GetAll, which get_all also gets: rename one of them",
 		},
 		"an rpc with the name that another gets": {
 			proto: "service Account {\n  rpc Once(Q) returns (Q);\n  rpc Once_(Q) returns (Q);\n}",
-			want:  "bank.proto:8:3: Account.Once_ is Once_ in Go, and so is Once: rename one of them",
+			want:  "bank.proto:8:3: Account.Once_ gets the Go name Once_, which Once also gets: rename one of them",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -107,7 +107,7 @@ func (k *accessCheckCommand) checkRight(a *app, p *access.Policy) error {
 			By      string `json:"by,omitempty"`
 		}{by != "", by})
 	case by != "":
-		fmt.Fprintf(a.stdout, "yes, by: %s\n", by)
+		fmt.Fprintf(a.stdout, "yes, granted by: %s\n", by)
 	default:
 		fmt.Fprintf(a.stdout, "no: no line of the file grants this to %s; add a line such as: %s\n", k.User, k.Right)
 	}

@@ -62,7 +62,7 @@ ops, identified by certificate ops.example, expired after 2001-01-01
 	}{
 		{nil, 0, ", enforced\n" + users, ""},
 		{[]string{"--user", "ops"}, 0, "expired after 2001-01-01\n  operate\n", ""},
-		{[]string{"--user", "shop", "read counter page:7"}, 0, "yes, by: write counter page:*\n", ""},
+		{[]string{"--user", "shop", "read counter page:7"}, 0, "yes, granted by: write counter page:*\n", ""},
 		{[]string{"--user", "shop", "write map price:1"}, 1, "no: no line of the file grants this to shop; add a line such as: write map price:1\n", ""},
 		{[]string{"--user", "shop", "write map price:1", "--json"}, 1, `{"allowed":false}` + "\n", ""},
 		{[]string{"--user", "shop", "counter"}, 2, "", `invalid right "counter"`},

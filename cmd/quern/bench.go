@@ -35,9 +35,9 @@ type benchRunCommand struct {
 	Concurrency int           `default:"64" placeholder:"N" help:"Number of workers. Each one waits for its replies before it sends again."`
 	Pipeline    *int          `placeholder:"N" help:"Number of operations that a worker sends at once. For the workload counter-columns, it is the number of keys per call (default 1; 1000 for counter-columns)."`
 	Connections int           `default:"1" placeholder:"N" help:"Number of connections to the target."`
-	Processes   int           `default:"1" placeholder:"N" help:"Multiply --connections by N. Despite its name, this flag starts no processes."`
+	Processes   int           `default:"1" placeholder:"N" help:"Open N times as many connections as --connections specifies. Despite its name, this flag starts no processes."`
 	Keys        *int          `placeholder:"N" help:"Number of keys (default 10000; 1 for counter-hot; 1000000 for spawn)."`
-	Payload     *int          `placeholder:"BYTES" help:"Value size for map-put and map-get (default 100)."`
+	Payload     *int          `placeholder:"BYTES" help:"Size of each value in bytes, for the workloads map-put and map-get (default 100)."`
 	Dist        string        `default:"uniform" enum:"uniform,zipf" placeholder:"NAME" help:"Key distribution: uniform, or zipf with exponent 0.99."`
 	Rate        *float64      `placeholder:"OPS" help:"Target rate in operations per second. Latency is measured from each operation's scheduled time (default: send as fast as replies arrive)."`
 	Prefix      string        `type:"name" placeholder:"P" help:"Prefix of the generated keys. Each key is the prefix followed by a number (default bench:RUN:)."`

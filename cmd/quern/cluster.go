@@ -175,7 +175,7 @@ func (a *app) printMoves(nodes []statusNode) {
 	}
 	for _, n := range nodes {
 		if r := n.Received; r != nil {
-			fmt.Fprintf(a.stdout, "\n%s recently received %d shards; their calls waited %.0f ms (median), %.0f ms (max)\n", n.Node, r.Shards, 1000*r.Median, 1000*r.Longest)
+			fmt.Fprintf(a.stdout, "\n%s recently received %d shards; calls to those shards waited %.0f ms (median), %.0f ms (max)\n", n.Node, r.Shards, 1000*r.Median, 1000*r.Longest)
 		}
 	}
 }

@@ -242,7 +242,7 @@ func (k *expireCommand) Run(ctx context.Context, a *app) error {
 			Found bool `json:"found"`
 		}{newCounted(k.Key, reply.GetValue(), 0), reply.GetFound()})
 		if !k.JSON && !reply.GetFound() {
-			fmt.Fprintln(a.stderr, "quern: absent: there is no counter to expire")
+			fmt.Fprintln(a.stderr, "quern: the counter does not exist, so no expiry was set")
 		}
 		return nil
 	})

@@ -45,7 +45,7 @@ type exportCommand struct {
 // Help implements kong.HelpProvider.
 func (k *exportCommand) Help() string {
 	return `Writes one line of JSON for each key, with its state and all related records. A grain with large collections takes
-several lines. Each key is read as it was at one moment, and a warning names any key that kept changing. Different keys
+several lines. Each key is read as a consistent whole, unless it keeps changing, which causes a warning. Different keys
 are read at different times; use "quern backup" for a consistent snapshot of the store. "quern import" reads the output.`
 }
 

@@ -83,7 +83,7 @@ type grainShowCommand struct {
 	Kind string `arg:"" type:"name" help:"The kind, such as Account."`
 	Key  string `arg:"" type:"name" help:"The grain's key."`
 
-	Collection string `arg:"" optional:"" type:"name" help:"A table or a feed whose entries to print."`
+	Collection string `arg:"" optional:"" type:"name" help:"The name of a table or feed. If it is given, the entries of that collection are printed."`
 	After      string `placeholder:"KEY" help:"Start after the entry with this key, given as JSON. A struct key is an array of its fields."`
 	Limit      int    `placeholder:"N" help:"Print at most N entries, or all entries if N is 0 (default: all)."`
 	Reverse    bool   `help:"Print the entries in descending order."`
@@ -276,7 +276,7 @@ func (r *remote) setPause(ctx context.Context, a *app, paused bool, set func(con
 				Paused bool `json:"paused"`
 			}{paused})
 		case paused:
-			fmt.Fprintln(a.stdout, "paused; run quern grain resume to resume")
+			fmt.Fprintln(a.stdout, "paused; run quern grain resume to deliver messages again")
 		default:
 			fmt.Fprintln(a.stdout, "resumed")
 		}

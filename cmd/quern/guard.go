@@ -35,7 +35,7 @@ func (g *guard) Decode(ctx *kong.DecodeContext) error {
 
 // guarded adds the --guard flag to a command that writes.
 type guarded struct {
-	Guard *guard `placeholder:"LOCKKEY:TOKEN" help:"Reject the write if the key has been written with a higher fencing token of this lock."`
+	Guard *guard `placeholder:"LOCKKEY:TOKEN" help:"Guard the write with a lock's fencing token. The write is rejected if an earlier write to the key carried a higher token of the same lock."`
 }
 
 func (g guarded) message() *quernv1.Guard {

@@ -135,7 +135,7 @@ const maxIdempotencyKey = 128
 func checkRest(record *quernv1.KeyRecord) error {
 	for _, a := range record.GetAnswers() {
 		if id := a.GetIdempotencyKey(); id == "" || len(id) > maxIdempotencyKey {
-			return fmt.Errorf("invalid idempotency key in answers: %d bytes, want 1 to %d", len(id), maxIdempotencyKey)
+			return fmt.Errorf("invalid idempotency key in the field answers: %d bytes, want 1 to %d", len(id), maxIdempotencyKey)
 		}
 	}
 	if sizeOf(record)-len(record.GetState()) < batchBytes {

@@ -20,7 +20,7 @@ type lister struct {
 	Timeout  time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
 	JSON     bool          `name:"json" help:"Print the result as one line of JSON."`
 	Prefix   string        `type:"name" placeholder:"P" help:"List only keys with the prefix P."`
-	KeysOnly bool          `help:"Print only the keys, unescaped, one per line."`
+	KeysOnly bool          `help:"Print only the keys, one per line. Special characters in keys are not escaped unless the output is a terminal or JSON."`
 	identity
 }
 

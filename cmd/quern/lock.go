@@ -23,7 +23,7 @@ type lockCommands struct {
 	Get          lockGetCommand     `cmd:"" help:"Print a lock's holders and waiters."`
 	List         lockListCommand    `cmd:"" help:"List locks in key order, with their holders."`
 	ForceRelease lockForceCommand   `cmd:"" help:"Take a lock away from all of its holders."`
-	Watch        lockWatchCommand   `cmd:"" help:"Print a lock's holder and every change to it, until interrupted."`
+	Watch        lockWatchCommand   `cmd:"" help:"Print a lock's holder and every change to the lock, until interrupted."`
 }
 
 // lockState is the --json output of all lock commands. A field that is unknown or does not apply
@@ -91,7 +91,7 @@ func (k *lockKey) print(a *app, text string, result any) {
 type lockTerms struct {
 	TTL     time.Duration `name:"ttl" default:"30s" placeholder:"D" help:"Lease duration: how long the lock is held without a renewal, at most 24h."`
 	Shared  bool          `help:"Acquire the lock in shared mode, together with other shared owners."`
-	Permits uint32        `default:"1" placeholder:"N" help:"Number of exclusive owners that may hold the lock at once. All owners must pass the same value."`
+	Permits uint32        `default:"1" placeholder:"N" help:"Number of owners that may hold the lock at once without --shared, as with a semaphore. All owners must pass the same value."`
 }
 
 // options validates the flags and converts them to lock options. A wait of 0 means not to wait.

@@ -187,7 +187,7 @@ func (k *lockRunCommand) runHeld(ctx context.Context, a *app, path string, lease
 	case lost != nil:
 		return k.failed(lockLost, fmt.Errorf("the program was terminated: %w", lost))
 	case errors.Is(err, failure.NotHolder):
-		return k.failed(lockLost, fmt.Errorf("it was revoked before the program exited with code %d: %w", started.Code(), err))
+		return k.failed(lockLost, fmt.Errorf("it was revoked while the program was running (the program exited with code %d): %w", started.Code(), err))
 	case err != nil:
 		fmt.Fprintf(a.stderr, "quern: the lock may stay held for up to %v, because releasing it failed: %v\n", k.TTL, err)
 	}

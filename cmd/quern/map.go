@@ -177,7 +177,7 @@ func (k *mapGetCommand) Run(ctx context.Context, a *app) error {
 				TTLMillis int64 `json:"ttl_ms"`
 			}{newEntry(k.Key, v.Value, v.Version, v.Found()), millis(v.TTL)})
 		case !v.Found():
-			fmt.Fprintln(a.stderr, "quern: absent: there is no entry")
+			fmt.Fprintln(a.stderr, "quern: the entry does not exist")
 		case !k.Raw && a.out.terminal:
 			fmt.Fprintln(a.stdout, printableLines(string(v.Value)))
 		case !k.Raw && utf8.Valid(v.Value):
@@ -208,7 +208,7 @@ func (k *mapDeleteCommand) Run(ctx context.Context, a *app) error {
 		}
 		k.print(a, strconv.FormatUint(reply.GetVersion(), 10), newEntry(k.Key, nil, reply.GetVersion(), reply.GetFound()))
 		if !k.JSON && !reply.GetFound() {
-			fmt.Fprintln(a.stderr, "quern: absent: there was nothing to delete")
+			fmt.Fprintln(a.stderr, "quern: the entry does not exist, so nothing was deleted")
 		}
 		return nil
 	})

@@ -45,9 +45,9 @@ func TestMapCommands(t *testing.T) {
 		stdout string // N stands for a version higher than the last version
 		stderr string // a substring of stderr; if empty, stderr must be empty
 	}{
-		{"get k", 1, "", "absent"},
+		{"get k", 1, "", "does not exist"},
 		{"get k --json", 1, `{"key":"k","value":"","version":"0","found":false,"ttl_ms":0}`, ""},
-		{"delete k", 0, "0", "absent"},
+		{"delete k", 0, "0", "does not exist"},
 		{"delete k --json", 0, `{"key":"k","value":"","version":"0","found":false}`, ""},
 		{"delete k --if-version 7", 1, "", "CONDITION_FAILED"},
 		{"put k v --if-version 7", 1, "", "CONDITION_FAILED"},

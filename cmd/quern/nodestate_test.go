@@ -47,7 +47,7 @@ func TestStatusOfMoves(t *testing.T) {
 	for _, want := range []string{
 		"from n1 to n2 (drain): shards 3 9\n", "from n1 to n3 (drain): shards 8\n",
 		"shard 9 is still served by its owner; its move was rolled back 2 times: a commit hangs\n",
-		"n2 recently received 12 shards; their calls waited 40 ms (median), 310 ms (max)\n",
+		"n2 recently received 12 shards; calls to those shards waited 40 ms (median), 310 ms (max)\n",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q is not in:\n%s", want, out.String())

@@ -67,7 +67,7 @@ func (k *restoreCommand) Run(ctx context.Context, a *app) error {
 	case k.DryRun:
 		fmt.Fprintf(a.stdout, "%s is intact: %s, created %s\n", b.Path, size(b.Bytes), made.Format(time.DateTime))
 	case b.Replica:
-		fmt.Fprintf(a.stdout, "%s now starts a new store. Stop all nodes, run consul kv delete -recurse quern/CLUSTER/ with your cluster's name, and start "+
+		fmt.Fprintf(a.stdout, "%s now holds a new store. Stop all nodes, run consul kv delete -recurse quern/CLUSTER/ with your cluster's name, and start "+
 			"this node. Then start the others with empty data directories.\n%s\n", k.Data, resumeHint)
 	default:
 		fmt.Fprintf(a.stdout, "Restored %s to its state at %s. In a cluster, start this node first.\n%s\n", k.Data, made.Format(time.DateTime), resumeHint)
@@ -78,7 +78,7 @@ func (k *restoreCommand) Run(ctx context.Context, a *app) error {
 // prepare checks a restored PostgreSQL store and prepares the store for use by nodes.
 func (k *restoreCommand) prepare(ctx context.Context, a *app) error {
 	if k.Backup != "" || k.DryRun {
-		return cli.Usagef("%s: restore a PostgreSQL store with psql, then run this command with --store only; see quern help backup", cmp.Or(k.Backup, "--dry-run"))
+		return cli.Usagef("%s: cannot be combined with --store, which only prepares a PostgreSQL store that you have already restored with psql; see quern help backup", cmp.Or(k.Backup, "--dry-run"))
 	}
 	n, err := quern.RestoredPostgres(ctx, k.Store)
 	if err != nil {
@@ -88,6 +88,6 @@ func (k *restoreCommand) prepare(ctx context.Context, a *app) error {
 		a.printJSON(restored{Records: n})
 		return nil
 	}
-	fmt.Fprintf(a.stdout, "The store is ready for its nodes. Records: %d.\n%s\n", n, resumeHint)
+	fmt.Fprintf(a.stdout, "The store is ready, and you can start its nodes. Records: %d.\n%s\n", n, resumeHint)
 	return nil
 }

@@ -131,7 +131,7 @@ func (k *topCommand) resultOf(a *quernv1.MaintenanceServiceActivityResponse) top
 // command is interrupted. Other output is printed once.
 func (k *topCommand) Run(ctx context.Context, a *app) error {
 	if k.Every <= 0 || k.Lines <= 0 {
-		return cli.Usagef("--every %v, --lines %d: must be greater than 0", k.Every, k.Lines)
+		return cli.Usagef("--every %v, --lines %d: both must be greater than 0", k.Every, k.Lines)
 	}
 	screen, _ := a.out.Writer.(*os.File)
 	if !a.out.terminal || k.JSON || k.Check {

@@ -374,6 +374,6 @@ func condition(words []string) (*quernv1.TransactionCondition, error) {
 			Lock: &quernv1.LockCondition{Key: words[1], Token: token},
 		}}, nil
 	default:
-		return nil, errors.New("invalid condition: must be one of if counter KEY >= N, if map KEY present|absent|VERSION, or if lock KEY TOKEN")
+		return nil, errors.New(`invalid condition: must have the form "if counter KEY >= N", "if map KEY present|absent|VERSION" or "if lock KEY TOKEN"`)
 	}
 }

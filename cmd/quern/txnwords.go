@@ -45,7 +45,7 @@ func splitJSON(line string) ([]string, error) {
 // cutWord returns the first word of line and the rest of the line.
 func cutWord(line string) (first, rest string, err error) {
 	if r, _ := utf8.DecodeRuneInString(line); strings.ContainsRune("“”„‘’‚", r) {
-		return "", "", fmt.Errorf(`the typographic quote %c cannot quote a word; use ' or ", or put the whole word in quotes`, r)
+		return "", "", fmt.Errorf(`the typographic quote %c cannot quote a word; use ' or ", or put the whole word in plain quotes if the character is part of it`, r)
 	}
 	start, line, err := cutQuoted(line)
 	if err != nil {

@@ -166,7 +166,7 @@ func (f *file) poll() (*Policy, error) {
 func parse(text []byte, must bool) (*Policy, error) {
 	p, err := Parse(text)
 	if err == nil && must && !p.Enforce {
-		return nil, errors.New("a secure node requires an enforced file: set enforce: true")
+		return nil, errors.New("secure mode requires the access file to be enforced: put 'enforce: true' in the file")
 	}
 	return p, err
 }
@@ -198,7 +198,7 @@ func (c *Control) adopt(p *Policy, now time.Time) {
 	if c.Enforced() {
 		c.log.Info("access file loaded and enforced", about...)
 	} else {
-		c.log.Warn("access file loaded but not enforced, because enforce is false or not all nodes have one yet; all requests are allowed, and missing rights are logged", about...)
+		c.log.Warn("access file loaded but not enforced, because enforce is false or some nodes have no access file yet; all requests are allowed, and missing rights are logged", about...)
 	}
 	c.warn(now)
 	c.decideAgain()
@@ -300,7 +300,7 @@ func (c *Control) refuse(who *identity, r right, refusal *failure.Error) *failur
 	enforce := who.under.enforce
 	c.set.GetOrCreateCounter(fmt.Sprintf("quern_access_refusals_total{user=%q,reason=%q,enforced=\"%t\"}", who.user.name, refusal.Reason, enforce)).Inc()
 	if text := who.user.name + " " + refusal.Message; c.logged.first(time.Now(), text) {
-		c.log.Warn("a request lacks a right", slog.Bool("refused", enforce), slog.String("user", who.user.name),
+		c.log.Warn("a caller lacks a right that its request requires", slog.Bool("refused", enforce), slog.String("user", who.user.name),
 			slog.String("reason", refusal.Reason.String()), slog.String("lacks", refusal.Message))
 	}
 	if !enforce {
@@ -320,7 +320,7 @@ func lacking(u *user, r right) *failure.Error {
 			return e
 		}
 		if r.kind == "" || len(r.kind) > maxKind {
-			return failure.New(failure.UnknownKind, "a kind's name must have 1 to %d bytes", maxKind)
+			return failure.New(failure.UnknownKind, "the kind name in the request is empty or too long: it must be 1 to %d bytes long", maxKind)
 		}
 	}
 	if u.name == anonymous {

@@ -49,7 +49,7 @@ func (p *Policy) May(name, line string) (by string, err error) {
 	r := right{verb: verbs[word]}
 	r.kind, r.key, _ = strings.Cut(rest, " ")
 	if r.verb == undeclared || (r.verb == read || r.verb == write) != (r.key != "") {
-		return "", fmt.Errorf("invalid right %q: a right looks like write counter page:7", line)
+		return "", fmt.Errorf("invalid right %q: an example of a valid right is 'write counter page:7'", line)
 	}
 	for _, u := range p.users {
 		if u.name != name {

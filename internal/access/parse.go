@@ -189,11 +189,11 @@ func (p *parser) parseUser(name, value *yaml.Node) error {
 	case err != nil:
 		return err
 	case !rights:
-		return errorAt(name, "user %s has no rights field; write rights: [] to grant none", u.name)
+		return errorAt(name, "user %s has no rights field; write 'rights: []' to grant none", u.name)
 	case u.name == anonymous && len(u.secrets)+len(u.certificates) > 0:
-		return errorAt(name, "user anonymous stands for callers without credentials, so it cannot have secrets or a certificate")
+		return errorAt(name, "the user named anonymous stands for callers without credentials, so it cannot have secrets or a certificate")
 	case u.name != anonymous && len(u.secrets)+len(u.certificates) == 0:
-		return errorAt(name, "user %s has neither secrets nor a certificate; quern token new prints a secret", u.name)
+		return errorAt(name, "user %s has neither secrets nor a certificate; run 'quern token new' to create a secret", u.name)
 	}
 	u.compile()
 	p.users = append(p.users, u)
@@ -214,7 +214,7 @@ func (p *parser) parseSecret(u *user, v *yaml.Node) error {
 	code, ok := strings.CutPrefix(v.Value, digestPrefix)
 	b, err := hex.DecodeString(code)
 	if !ok || err != nil || len(b) != sha256.Size {
-		return errorAt(v, "a secret must be sha256: followed by 64 hexadecimal digits; quern token new prints a token and its secret")
+		return errorAt(v, "a secret must be 'sha256:' followed by 64 hexadecimal digits; run 'quern token new' to create a token and its secret")
 	}
 	d := digest(b)
 	if other := p.owners[d]; other != nil {
@@ -241,7 +241,7 @@ func (p *parser) parseCertificate(u *user, v *yaml.Node) error {
 func (u *user) parseUntil(v *yaml.Node) error {
 	day, err := time.Parse(time.DateOnly, v.Value)
 	if err != nil {
-		return errorAt(v, "until must be the last valid day, such as 2027-12-31")
+		return errorAt(v, "the field until must be a date (the last day on which the user has access), such as 2027-12-31")
 	}
 	u.until = day.AddDate(0, 0, 1)
 	return nil
@@ -285,7 +285,7 @@ func (p pattern) check(v *yaml.Node) error {
 	case kind != handles.KindCounter && kind != handles.KindMap && kind != handles.KindLock && !own:
 		return errorAt(v, "%q: unknown kind %q; use counter, map, lock or one of your own kinds", v.Value, kind)
 	case !whole && (!p.prefix || !own), whole && key == "" && !p.prefix:
-		return errorAt(v, "%q: a key is missing; write %s * for all keys", v.Value, kind)
+		return errorAt(v, "%q: a key is missing; write '%s *' for all keys", v.Value, kind)
 	case strings.HasPrefix(key, " "):
 		return errorAt(v, "%q: there are two spaces before the key", v.Value)
 	default:

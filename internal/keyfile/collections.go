@@ -160,7 +160,7 @@ func (e *entryLine) fill(to *quernv1.KeyEntry, keyType kind.KeyType) (key []byte
 	case isNull(e.Key):
 		return nil, errors.New("missing key")
 	case (e.Value == nil) == (e.ValueBase64 == nil):
-		return nil, errors.New("want either value or value_base64")
+		return nil, errors.New("exactly one of the fields value and value_base64 must be set")
 	case e.Value != nil:
 		to.Value = appendCompact(nil, e.Value)
 	default:

@@ -83,7 +83,7 @@ func TestInvalidCollections(t *testing.T) {
 		first + line(`"part":1,"state":{}`):     "only the first part",
 		line(`"more":"yes"`):                    "neither true nor false",
 		line(table(`{"key":"a","value":0}`)):    "not a valid int",
-		line(table(`{"key":1}`)):                "want either value or value_base64",
+		line(table(`{"key":1}`)):                "exactly one of the fields value and value_base64",
 		line(table(`{"value":1}`)):              "missing key",
 		line(table(`{"key":1,"valeu":0}`)):      `unknown field "valeu"`,
 		line(feed(`{"key":4,"value":0}`)):       "entry 4 of f is not between 1 and",

@@ -160,7 +160,7 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 	shard, wrong := strconv.ParseUint(shardText, 10, 32)
 	origin, err := strconv.ParseUint(numberText, 36, 64)
 	if !from || !to || wrong != nil || err != nil {
-		return nil, fmt.Errorf("message %.40q has an invalid id, from or to", m.ID)
+		return nil, fmt.Errorf("message %.40q has an invalid value in one of the fields 'id', 'from' and 'to'", m.ID)
 	}
 	request := m.RequestBase64
 	if len(m.Request) > 0 {

@@ -323,7 +323,7 @@ func checkKind(name string) error {
 func (r *Reader) only(others ...[]byte) error {
 	for _, other := range others {
 		if !isNull(other) {
-			return fmt.Errorf("a %s line must not have the field whose value is %s", r.kind, excerpt(other))
+			return fmt.Errorf("this %s line has a field that its kind does not use; the field's value is %s", r.kind, excerpt(other))
 		}
 	}
 	return nil
@@ -387,7 +387,7 @@ func (r *Reader) entry() error {
 		}
 		r.states = protowire.AppendBytes(protowire.AppendTag(r.states, 1, protowire.BytesType), value)
 	case m.text != nil || m.base64 != nil || version != 0 || !isNull(m.expires):
-		return errors.New("missing text or base64")
+		return errors.New("one of the fields text and base64 must be set")
 	default: // the entry was removed, but its stored results may remain
 		return nil
 	}

@@ -63,7 +63,7 @@ func (i *Import) Over(t *Turn, end int64) bool {
 // issues later would be lower than the imported one.
 func (i *Import) CheckNumber(t *Turn, number uint64) error {
 	if next := t.Next(); number >= next {
-		return failure.New(failure.InvalidField, "imported version or token %d is not below this cluster's next number %d: the epoch given for the import is too low", number, next)
+		return failure.New(failure.InvalidField, "the imported version or fencing token %d is not below %d, the next one that this cluster will issue: the epoch given for the import is too low", number, next)
 	}
 	return nil
 }

@@ -127,7 +127,7 @@ func (c *Tallied) Add(key []byte) error {
 	if c.Len > 0 && bytes.Compare(key, c.key) <= 0 {
 		this, _ := c.KeyType.ToJSON(key)
 		previous, _ := c.KeyType.ToJSON(c.key)
-		return fmt.Errorf("entry %.100s of %s follows entry %.100s, but the keys must ascend", this, c.Name, previous)
+		return fmt.Errorf("entry %.100s of %s follows entry %.100s, but the keys must be in ascending order", this, c.Name, previous)
 	}
 	if c.KeyType == "" {
 		seq, _, _ := CutKeyUint(key)
@@ -156,7 +156,7 @@ func (t *Tally) Finish(changed bool) error {
 			continue
 		}
 		if c.expect(c.Last + 1); c.gap != 0 && !changed {
-			return fmt.Errorf("entry %d of %s is missing, but a feed must have every entry from its first to its last sequence number, %d", c.gap, c.Name, c.Last)
+			return fmt.Errorf("entry %d of %s is missing, but a feed must have no gaps between its first entry and its last sequence number (%d)", c.gap, c.Name, c.Last)
 		}
 	}
 	return nil

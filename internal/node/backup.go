@@ -156,7 +156,7 @@ func (b *backups) find(id, dir string, begin func() *backupJob) (*backupJob, err
 	running := b.job != nil && !b.job.ended()
 	switch {
 	case id != "" && (b.job == nil || b.job.id != id):
-		return nil, failure.New(failure.ConditionFailed, "that backup is no longer running: start it again to resume it")
+		return nil, failure.New(failure.ConditionFailed, "that backup is no longer running: run the backup command again to resume it")
 	case running && b.job.dir != dir:
 		return nil, failure.New(failure.Overloaded, "another backup is already being written to %s", b.job.dir).After(backupIdleTimeout)
 	case id == "":

@@ -159,7 +159,7 @@ func TestReplicasRememberFeatures(t *testing.T) {
 			w.Fatal(err)
 		}
 		w.pass(10 * time.Second)
-		wantRetryable(all[0].UseFeature(feeds), failure.StoreUnavailable, "being recorded")
+		wantRetryable(all[0].UseFeature(feeds), failure.StoreUnavailable, "still being added")
 		w.pass(100 * time.Millisecond)
 		for _, p := range all {
 			if err := p.UseFeature(feeds); err != nil {

@@ -173,7 +173,7 @@ func (c Config) validateCluster() error {
 	case !c.clustered():
 		return nil
 	case c.Consul == "":
-		return fmt.Errorf("cluster %q needs Consul: set it to the address of a Consul agent", c.Cluster)
+		return fmt.Errorf("cluster %q needs Consul: set Consul to the address of a Consul agent", c.Cluster)
 	case c.Cluster == "":
 		return errors.New("missing cluster name: set Cluster together with Consul")
 	case !consul.ValidCluster(c.Cluster):

@@ -71,7 +71,7 @@ func (n *Node) findings(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 		add(false, "QuernGrainsPaused", `If the pause is no longer needed, run "quern grain resume".`, "messages and reminders of %d shards are paused", paused)
 	}
 	for _, r := range n.runtime.Runaways() {
-		add(false, "", `Check the period of its reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,
+		add(false, "", `Check the period of the grain's reminder. "quern grain pause" stops all messages, and "quern grain drop" deletes one.`,
 			"%s of %s/%s keeps causing further messages without a delay", r.Method, r.Kind, r.Key)
 	}
 	return append(found, findingsOf(now)...)
@@ -209,6 +209,6 @@ func clusterFindings(s *quernv1.ClusterServiceStatusResponse) (found []*quernv1.
 // respond.
 func notAnswering(node, asked string, err error) *quernv1.Finding {
 	return &quernv1.Finding{
-		Nodes: []string{node}, Urgent: true, What: fmt.Sprintf("the node is not responding to %s: %v", asked, err), Remedy: "Check the network between the two nodes, and the load on this one.",
+		Nodes: []string{node}, Urgent: true, What: fmt.Sprintf("the node is not responding to %s: %v", asked, err), Remedy: "Check the network between the two nodes, and the load on the node that is not responding.",
 	}
 }

@@ -143,7 +143,7 @@ func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*
 // getEntries returns a page of a collection of one grain.
 func (n *Node) getEntries(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	if len(in.GetKeys()) != 1 {
-		return nil, failure.New(failure.InvalidField, "invalid number of keys for a page of entries: %d, want 1", len(in.GetKeys()))
+		return nil, failure.New(failure.InvalidField, "a request for the entries of a collection has %d grain keys; it must have exactly one", len(in.GetKeys()))
 	}
 	key, q := in.GetKeys()[0], proto.CloneOf(in.GetEntries())
 	if err := cmp.Or(keyspace.Check(key), checkPage("", q.GetLimit(), MaxPage)); err != nil {

@@ -166,7 +166,7 @@ func (m *member) verifyTarget(to, from []byte) (*controller.Controller, cluster.
 	}
 	ctl := m.controller.Load()
 	if ctl == nil || cluster.Incarnation(to) != m.node.incarnation {
-		return nil, cluster.Incarnation{}, failure.New(failure.NotOwner, "this is incarnation %s, not %s", m.node.incarnation, cluster.Incarnation(to))
+		return nil, cluster.Incarnation{}, failure.New(failure.NotOwner, "the request reached incarnation %s of this node, but is addressed to incarnation %s", m.node.incarnation, cluster.Incarnation(to))
 	}
 	return ctl, cluster.Incarnation(from), nil
 }

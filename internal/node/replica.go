@@ -289,8 +289,8 @@ var (
 // advised adds instructions for the operator to a store error that waiting will not resolve.
 func advised(err error) error {
 	if errors.Is(err, replicated.ErrVotersGone) {
-		return fmt.Errorf("%w. Bring one of those disks back. Otherwise stop all nodes and restore from the directory whose log has "+
-			"the highest term and then the highest entry; see quern help backup", err)
+		return fmt.Errorf("%w. Bring one of those disks back. If you cannot, stop all nodes and restore from the data directory whose log ends with "+
+			"the highest term (in a tie, the highest entry); see quern help backup", err)
 	}
 	return err
 }

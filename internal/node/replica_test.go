@@ -190,7 +190,7 @@ func TestReplicaReadiness(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w.readyz(n1.HTTPAddr(), http.StatusServiceUnavailable, "restore from the directory")
+	w.readyz(n1.HTTPAddr(), http.StatusServiceUnavailable, "restore from the data directory")
 }
 
 // TestReplicaRevived stops a replica twice with a panic. The replica must be reopened after the

@@ -106,6 +106,6 @@ func (r *replica) checkTwin() error {
 }
 
 func (r *replica) errCopy(owner string) error {
-	return fmt.Errorf("quern: the data directory %s holds the replica of node %s, or a copy of it. Start %s on an empty directory, "+
-		"which the other nodes will fill; or, if this is %[2]s, start it under that name", r.dir, owner, r.member.node.cfg.Node)
+	return fmt.Errorf("quern: the data directory %s holds the replica of node %s, or a copy of that replica. If %s is a different node, start it with an empty directory; "+
+		"it will copy the data from the other nodes. If this node is meant to be %[2]s, start it under that name", r.dir, owner, r.member.node.cfg.Node)
 }

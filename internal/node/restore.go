@@ -72,7 +72,7 @@ func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o Restor
 func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former [16]byte, dryRun bool) (Backup, error) {
 	found := Backup{Path: from, MadeAt: time.Now(), Replica: true}
 	if !sameDir(from, data) {
-		return found, fmt.Errorf("%w: %s is a replica of a replicated store, which can only be restored in place: copy the directory if you want to keep the original, then also pass it as --data", ErrConfig, from)
+		return found, fmt.Errorf("%w: %s is a replica of a replicated store, which can only be restored in place: pass the same directory as --data (to keep the original, work on a copy)", ErrConfig, from)
 	}
 	if dryRun {
 		return found, nil

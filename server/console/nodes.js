@@ -87,7 +87,7 @@ function moves(nodes) {
     list.length > 0 && table("moves", "A drain moves all shards off a node; balancing evens out the shards across the nodes.", ["Shard", "From", "To", "Reason", "Rolled back"],
       list.slice(0, shown).map(({ shard, from, to, why, takenBack, setback }) =>
         [String(shard), name(from), to ? name(to) : "no node available", why, takenBack ? `${plural(takenBack, "time")}: ${setback}` : "never"])),
-    received.slice(0, shown).map((node) => h("p", {}, name(node.node), ` recently received ${plural(node.movesReceived, "shard")}; their calls waited ${took(node.movePauseMedian)} (median), ${took(node.movePauseLongest)} (max).`)));
+    received.slice(0, shown).map((node) => h("p", {}, name(node.node), ` recently received ${plural(node.movesReceived, "shard")}; calls to those shards waited ${took(node.movePauseMedian)} (median), ${took(node.movePauseLongest)} (max).`)));
 }
 
 const causes = { balance: " had more than its share", drain: " was drained or stopped", lost: " was lost: it crashed, hung or was cut off" };

@@ -111,7 +111,7 @@ func (r *replayer) file(f journal.File, until uint64) (uint64, int64, error) {
 		return nil
 	})
 	if err == nil && f.Rewritten && until == 0 && !ended && !r.directory.Lenient() {
-		err = files.Corrupt(f.Path, end, "bad frame %d in the part that was synced before the file was published", next)
+		err = files.Corrupt(f.Path, end, "bad frame %d in a part of the file that had already been synced to disk", next)
 	}
 	return next, end, err
 }

@@ -23,7 +23,7 @@ func (s *Store) Check(ctx context.Context) (records int64, err error) {
 		return conn.QueryRow(ctx, fmt.Sprintf(query, quote(s.schema)), s.schema, int32(s.info.Shards)).Scan(&keys, &rows, &strays, &records)
 	})
 	if err == nil && (keys < tables || rows != int64(s.info.Shards) || strays > 0) {
-		err = fmt.Errorf("%w: the schema %s has %d of %d primary keys, %d of %d shards and %d records that belong to no shard: drop it and restore again with psql --set=ON_ERROR_STOP=1",
+		err = fmt.Errorf("%w: the schema %s has %d of %d primary keys and %d of %d shards, and %d of its records belong to no shard: drop the schema and restore again with psql --set=ON_ERROR_STOP=1",
 			ErrHalf, s.schema, keys, tables, rows, s.info.Shards, strays)
 	}
 	return records, err

@@ -109,7 +109,7 @@ func (g *guard) lock(ctx context.Context, conn *pgx.Conn) error {
 	}
 	_, err := conn.Exec(ctx, `SELECT pg_advisory_lock($1)`, key)
 	if sqlState(err) == codeLockNotAvailable {
-		return fmt.Errorf("%w: schema %q of server %s%s: stop that node, or choose another schema with ?schema=NAME in the URL; several nodes on one store need Consul", ErrTaken, s.schema, s.where(), g.holder(ctx, conn))
+		return fmt.Errorf("%w: schema %q of server %s%s: stop that node, or choose another schema with ?schema=NAME in the URL; nodes can share a store only if they use Consul", ErrTaken, s.schema, s.where(), g.holder(ctx, conn))
 	}
 	if err != nil {
 		return s.explain(err)
@@ -141,11 +141,11 @@ func (g *guard) terminateLostSessions(ctx context.Context, conn *pgx.Conn) error
 	log := g.store.options.Logger
 	switch {
 	case refused(err):
-		log.WarnContext(ctx, "cannot terminate lost sessions with this role, waiting for the server to drop them", slog.Any("err", err))
+		log.WarnContext(ctx, "this role may not terminate the node's disconnected PostgreSQL sessions; waiting for the server to drop them", slog.Any("err", err))
 	case err != nil:
 		return err
 	case ended > 0:
-		log.InfoContext(ctx, "terminated this node's lost sessions", slog.Int("sessions", ended))
+		log.InfoContext(ctx, "terminated this node's disconnected PostgreSQL sessions", slog.Int("sessions", ended))
 	}
 	return nil
 }

@@ -128,7 +128,7 @@ func (s *Store) lineage(q *storage.Raise, epoch uint64, timeline string) error {
 		return nil
 	}
 	if first := s.timeline.Load(); s.options.Cluster != "" && first != nil && *first != timeline {
-		return fmt.Errorf("%w: this node raised its first epoch on %q, but the server is on %q: verify that no commits are missing, then restart the nodes", ErrTimeline, *first, timeline)
+		return fmt.Errorf("%w: this node raised its first epoch on timeline %q, but the server is now on timeline %q: verify that no commits are missing, then restart the nodes", ErrTimeline, *first, timeline)
 	}
 	return s.claims[q.Shard].check(q.Shard, epoch, timeline)
 }

@@ -115,7 +115,7 @@ func (s *Store) persist(ctx context.Context, f func(ctx context.Context, conn *p
 		err := s.attempt(ctx, f)
 		if err == nil {
 			if s.open.Swap(1) == 0 {
-				s.options.Logger.InfoContext(ctx, "the PostgreSQL server answers", slog.String("server", s.where()))
+				s.options.Logger.InfoContext(ctx, "the PostgreSQL server is responding", slog.String("server", s.where()))
 			}
 			return nil
 		}
@@ -139,7 +139,7 @@ func (s *Store) failed(ctx context.Context, err error) error {
 	}
 	err = s.explain(err)
 	if errors.Is(err, ErrUnavailable) && s.open.Swap(0) == 1 {
-		s.options.Logger.WarnContext(ctx, "the PostgreSQL server does not answer", slog.Any("err", err))
+		s.options.Logger.WarnContext(ctx, "the PostgreSQL server is not responding", slog.Any("err", err))
 	}
 	return err
 }

@@ -116,7 +116,7 @@ func (o dirOptions) recoverStore(ctx context.Context, member uint64, cluster [16
 	if _, err := d.link(ctx, dir); err != nil {
 		return err
 	}
-	o.log.InfoContext(ctx, "recovering a new store from this replica's data", slog.Uint64("entries", d.Applied()))
+	o.log.InfoContext(ctx, "creating a new store from this replica's data", slog.Uint64("entries", d.Applied()))
 	return o.refound(dir, identity{cluster, member, d.id.shards})
 }
 

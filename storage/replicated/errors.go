@@ -37,7 +37,7 @@ var (
 	// that the replica had acknowledged more entries than the directory contains. The replica must
 	// never vote again. The replica must be replaced by a new replica, which gets its data from
 	// the rest of the group.
-	ErrOldFolder = errors.New("replicated: the data directory is an old copy that lacks entries this replica has acknowledged")
+	ErrOldFolder = errors.New("replicated: the data directory is an old copy that lacks log entries that this replica has already acknowledged")
 	// ErrCorrupt is the reason for ErrStopped if the data is corrupt. The message names the file.
 	ErrCorrupt = files.ErrCorrupt
 

@@ -229,7 +229,7 @@ func receivePieces(ctx context.Context, r io.Reader, b *states.Builder) error {
 func (d *dirDisk) Install(image received) error {
 	r, ok := image.(*dirReceived)
 	if !ok || r.d != d {
-		return errors.New("replicated: snapshot was received by another disk")
+		return errors.New("replicated: cannot install a snapshot that was received into another data directory")
 	}
 	d.applying.Lock()
 	defer d.applying.Unlock()

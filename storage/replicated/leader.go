@@ -22,7 +22,7 @@ func (c *core) tickElection() {
 	if c.turn--; c.turn == 0 && c.leader == raft.None {
 		c.turn = turnsTicks // try again later: the other replicas may not know yet that the leader is gone
 		if err := c.raw.Campaign(); err != nil {
-			c.log.Debug("campaign not started", slog.Any("err", err))
+			c.log.Debug("cannot start a leader election", slog.Any("err", err))
 		}
 	}
 }

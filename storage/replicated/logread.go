@@ -64,7 +64,7 @@ func (l *entryLog) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		moved := r.mark.file.Path != r.file.Path
 		l.mu.Unlock()
 		if !moved {
-			l.log.Error("part of the log is corrupt, replicas that need it will get a snapshot", slog.String("err", err.Error()))
+			l.log.Error("part of the log is corrupt; replicas that need that part will get a snapshot", slog.String("err", err.Error()))
 			return nil, raft.ErrCompacted
 		}
 	}

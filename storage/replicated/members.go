@@ -137,7 +137,7 @@ func (c *core) checkMembership() {
 		c.log.Info("changing replica role", slog.Uint64("member", change.GetNodeId()), slog.String("to", roles[change.GetType()]))
 	}
 	if err := c.raw.ProposeConfChange(&raftpb.ConfChangeV2{Changes: changes}); err != nil {
-		c.log.Debug("membership change not proposed", slog.Any("err", err)) // the next review tries again
+		c.log.Debug("cannot propose a membership change", slog.Any("err", err)) // the next review tries again
 	}
 }
 

@@ -63,7 +63,7 @@ func (b *badDays) beside(t *testing.T) {
 		{"an advertised address that is taken", []string{"--advertise", b.good}, 1, regexp.QuoteMeta(b.good) + `.*n1|n1.*` + regexp.QuoteMeta(b.good)},
 		{"no Consul", []string{"--consul", nobody}, waits, regexp.QuoteMeta(nobody)},
 		{"no permission", []string{"--consul", denying(t)}, waits, `permission denied by the authority.*key_prefix`},
-		{"no store named", []string{"--store", ""}, 1, `cluster's store is postgres, this node has replicated`},
+		{"no store named", []string{"--store", ""}, 1, `cluster's store is postgres, but this node has replicated`},
 		{"the embedded store", []string{"--store", "embedded"}, 2, `embedded.*take over`},
 		{"no cluster named", []string{"--cluster", ""}, 2, `--cluster`},
 	} {

@@ -197,7 +197,7 @@ func TestReplicatedRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = m.Close(context.WithoutCancel(t.Context())) }()
-	if _, err := quern.Open(t.Context(), moved); err == nil || !strings.Contains(err.Error(), "the cluster's store is memory, this node has replicated") {
+	if _, err := quern.Open(t.Context(), moved); err == nil || !strings.Contains(err.Error(), "the cluster's store is memory, but this node has replicated") {
 		t.Errorf("in another cluster: %v", err)
 	}
 }

@@ -30,7 +30,7 @@ const (
 
 var (
 	// ErrNone means that there is no complete backup.
-	ErrNone = errors.New("backup: no backup")
+	ErrNone = errors.New("backup: no backup found")
 	// ErrNewer means that a newer version of Quern created the backup.
 	ErrNewer = errors.New("backup: created by a newer version")
 	// ErrDamaged means that a file is missing or does not match the backup's manifest.

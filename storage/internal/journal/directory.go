@@ -158,7 +158,7 @@ func (f *Directory) checkEnd(file File, data []byte, seq uint64, off int64, unti
 	}
 	if until != 0 {
 		if seq != until {
-			return files.Corrupt(file.Path, off, "bad frame %d, and the next file begins with %d", seq, until)
+			return files.Corrupt(file.Path, off, "bad frame %d, and the next file begins with frame %d", seq, until)
 		}
 		return nil
 	}
