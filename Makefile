@@ -240,11 +240,11 @@ linter:
 plugins: $(PLUGINS)/.built
 	go build -o $(PLUGINS)/ ./cmd/protoc-gen-quern
 
-# The caller's GOFLAGS, such as -race, are meant for Quern and not for the tools. Only -gcflags is
-# kept, because without it the standard library would be compiled a second time.
+# The caller's GOFLAGS, such as -race, are meant for Quern and not for the tools. Only -gcflags and
+# -trimpath are kept, because without them the standard library would be compiled a second time.
 $(PLUGINS)/.built: tools/go.mod tools/go.sum
 	mkdir -p $(PLUGINS)
-	GOFLAGS='$(filter -gcflags=%,$(GOFLAGS))' go build -modfile=tools/go.mod -o $(PLUGINS)/ \
+	GOFLAGS='$(filter -trimpath -gcflags=%,$(GOFLAGS))' go build -modfile=tools/go.mod -o $(PLUGINS)/ \
 	  google.golang.org/protobuf/cmd/protoc-gen-go \
 	  google.golang.org/grpc/cmd/protoc-gen-go-grpc \
 	  connectrpc.com/connect/cmd/protoc-gen-connect-go \
