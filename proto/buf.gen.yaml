@@ -39,5 +39,9 @@ plugins:
       - quern.store.v1.TaskRecord
       - quern.store.v1.RepeatRecord
       - quern.store.v1.Refusal
+      - quern.store.v1.Subscription
+      - quern.store.v1.SubscriptionGap
+      - quern.store.v1.FeedMessage
+      - quern.store.v1.FeedEnvelope
       # Of a benchmark of users' kinds.
       - quern.v1.StreamOrigin

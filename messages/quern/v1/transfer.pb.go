@@ -239,7 +239,11 @@ type KeyCollection struct {
 	// In ascending key order, also across parts.
 	Entries []*KeyEntry `protobuf:"bytes,4,rep,name=entries,proto3" json:"entries,omitempty"`
 	// In the last part of a comparison, the number of entries in all parts.
-	Len           uint64 `protobuf:"varint,5,opt,name=len,proto3" json:"len,omitempty"`
+	Len uint64 `protobuf:"varint,5,opt,name=len,proto3" json:"len,omitempty"`
+	// If a feed has subscribers, the sequence number of the first entry that they may still need.
+	Needed uint64 `protobuf:"varint,6,opt,name=needed,proto3" json:"needed,omitempty"`
+	// The entries up to this sequence number have been trimmed, and are kept only for subscribers.
+	Trimmed       uint64 `protobuf:"varint,7,opt,name=trimmed,proto3" json:"trimmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -305,6 +309,20 @@ func (x *KeyCollection) GetEntries() []*KeyEntry {
 func (x *KeyCollection) GetLen() uint64 {
 	if x != nil {
 		return x.Len
+	}
+	return 0
+}
+
+func (x *KeyCollection) GetNeeded() uint64 {
+	if x != nil {
+		return x.Needed
+	}
+	return 0
+}
+
+func (x *KeyCollection) GetTrimmed() uint64 {
+	if x != nil {
+		return x.Trimmed
 	}
 	return 0
 }
@@ -1069,13 +1087,15 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\achanged\x18\t \x01(\bR\achanged\x12\x1b\n" +
 	"\tupload_id\x18\n" +
 	" \x01(\tR\buploadId\x12\x12\n" +
-	"\x04part\x18\v \x01(\rR\x04part\"\x92\x01\n" +
+	"\x04part\x18\v \x01(\rR\x04part\"\xc4\x01\n" +
 	"\rKeyCollection\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bkey_type\x18\x02 \x01(\tR\akeyType\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x04R\x04last\x12,\n" +
 	"\aentries\x18\x04 \x03(\v2\x12.quern.v1.KeyEntryR\aentries\x12\x10\n" +
-	"\x03len\x18\x05 \x01(\x04R\x03len\"\x91\x01\n" +
+	"\x03len\x18\x05 \x01(\x04R\x03len\x12\x16\n" +
+	"\x06needed\x18\x06 \x01(\x04R\x06needed\x12\x18\n" +
+	"\atrimmed\x18\a \x01(\x04R\atrimmed\"\x91\x01\n" +
 	"\bKeyEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x12\n" +

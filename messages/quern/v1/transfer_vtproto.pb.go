@@ -207,6 +207,16 @@ func (m *KeyCollection) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Trimmed != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Trimmed))
+		i--
+		dAtA[i] = 0x38
+	}
+	if m.Needed != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Needed))
+		i--
+		dAtA[i] = 0x30
+	}
 	if m.Len != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Len))
 		i--
@@ -554,6 +564,12 @@ func (m *KeyCollection) SizeVT() (n int) {
 	}
 	if m.Len != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Len))
+	}
+	if m.Needed != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Needed))
+	}
+	if m.Trimmed != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Trimmed))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -1186,6 +1202,44 @@ func (m *KeyCollection) UnmarshalVT(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Len |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 6:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Needed", wireType)
+			}
+			m.Needed = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Needed |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 7:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Trimmed", wireType)
+			}
+			m.Trimmed = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Trimmed |= uint64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -2293,6 +2347,44 @@ func (m *KeyCollection) UnmarshalVTUnsafe(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Len |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 6:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Needed", wireType)
+			}
+			m.Needed = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Needed |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 7:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Trimmed", wireType)
+			}
+			m.Trimmed = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Trimmed |= uint64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}

@@ -928,7 +928,8 @@ type MessageRecord struct {
 	FromKind string `protobuf:"bytes,6,opt,name=from_kind,json=fromKind,proto3" json:"from_kind,omitempty"`
 	FromKey  string `protobuf:"bytes,7,opt,name=from_key,json=fromKey,proto3" json:"from_key,omitempty"`
 	// The shard that sent the message, and the message's sequence number in that shard. They
-	// never change.
+	// never change. If the message arrived in a FeedEnvelope, the upper 16 bits of `origin_shard`
+	// hold its position in the envelope, starting at 1.
 	OriginShard  uint32 `protobuf:"varint,8,opt,name=origin_shard,json=originShard,proto3" json:"origin_shard,omitempty"`
 	OriginNumber uint64 `protobuf:"varint,9,opt,name=origin_number,json=originNumber,proto3" json:"origin_number,omitempty"`
 	// All times are in Unix milliseconds on the shard's clock.
