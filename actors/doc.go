@@ -35,6 +35,7 @@
 //	dedup*.go         the results of operations with idempotency keys
 //	guard*.go         fencing tokens
 //	collections*.go   tables and feeds, and the sweep of their deleted entries
+//	locals*.go        local values, such as connections
 //	timers*.go        the timer table and its sweeps
 //	watches*.go       watchers and their events
 //
@@ -202,6 +203,13 @@
 // head of each collection (record.Head) is loaded, evicted and rolled back with the grain, and the
 // entries are cached within Config.MemoryBudget. A handler that needs an entry that is not cached
 // runs again like a slow handler; see waits_slow.go.
+//
+// # Local values
+//
+// The local values of a shard's grains are in a set of package internal/locals, whose documentation
+// describes the design. Slow handlers and tasks use that set directly, under its own lock. The shard
+// only reports to it that a grain has had a turn, was deleted or was evicted, and that the
+// activation has ended; see locals.go.
 //
 // # Leases
 //

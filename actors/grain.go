@@ -47,6 +47,9 @@ const (
 	// keeps means that the grain's kind declares collections, or that the grain has stored
 	// collections.
 	keeps
+	// mayHaveLocals means that the grain has run a slow handler or a task, which can open local
+	// values.
+	mayHaveLocals
 )
 
 // extra holds the fields that few grains use.

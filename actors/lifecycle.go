@@ -107,6 +107,7 @@ func (s *shard) rollback(err error) {
 // next activation, in the order of the parts below.
 func (s *shard) endActivation(err error) {
 	defer s.replaceActivation() // deferred, so that late results are dropped even if a part panics
+	defer s.locals.reset()      // after the contexts of slow handlers and tasks have been canceled
 	s.dropSent()                // a panic may have interrupted a turn
 	s.ownership.endFreeze()
 	s.watches.reset()

@@ -79,6 +79,9 @@ func (r *Runtime) register(set *metrics.Set) error {
 	}
 	set.NewGauge(metricPrefix+"entry_cache_bytes", func() float64 { return float64(r.entryCache.Used()) })
 	set.NewGauge(metricPrefix+"entry_misses_total", func() float64 { return float64(r.entryCache.Misses()) })
+	set.NewGauge(metricPrefix+"local_values", func() float64 { return float64(r.openLocals()) })
+	set.NewGauge(metricPrefix+"local_opens_total", func() float64 { return float64(r.localCounts.Opened.Load()) })
+	set.NewGauge(metricPrefix+"local_failures_total", func() float64 { return float64(r.localCounts.Failures.Load()) })
 	set.NewGauge(metricPrefix+"commit_records_total", func() float64 { return float64(r.committer.counts.records.Load()) })
 	set.NewGauge(metricPrefix+"commits_not_done_total", func() float64 { return float64(r.committer.counts.failed.Load()) })
 	r.committer.counts.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")

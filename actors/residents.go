@@ -213,6 +213,7 @@ func (r *residents) drop(g *grain) {
 	delete(g.kind.grains, g.key)
 	g.set(dropped)
 	g.collections().Close()
+	r.shard.locals.evict(g)
 	last := len(r.ring) - 1
 	moved := r.ring[last]
 	r.bytes.total -= g.charged.bytes()

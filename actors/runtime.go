@@ -23,6 +23,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/locals"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -231,6 +232,7 @@ type Runtime struct {
 	dispatcher      dispatcher
 	messagePool     messagePool
 	suspects        suspects
+	localCounts     locals.Counts
 	startsPaused    atomic.Bool                  // Config.Paused, until the grains are resumed
 	mailDelay       *metrics.PrometheusHistogram // nil without metrics
 
@@ -436,6 +438,7 @@ func (r *Runtime) Stop(ctx context.Context) error {
 	r.stopped = true
 	err := r.shutDownShards(ctx)
 	r.cancel()
+	r.closeLocals(ctx)
 	ended := make(chan error, 1)
 	go func() { ended <- r.end() }()
 	select {

@@ -47,6 +47,7 @@ type lasting struct {
 	runaways runaways
 	watchdog watchdog
 	settlers settlers
+	locals   localValues
 }
 
 // shardCounts holds the counters and gauges of a shard that the metrics read.
@@ -86,6 +87,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 	s.numbers.init(s)
 	s.watchdog.init(s)
 	s.settlers.init(s)
+	s.locals.init(s)
 	s.replaceActivation()
 	return s
 }
@@ -177,6 +179,7 @@ func (s *shard) tick(now time.Time) {
 	if a.collections.retryDue() {
 		a.post(a.collections.retry)
 	}
+	s.locals.closeIdle()
 	s.watchdog.check(now)
 	if a.waits.overdue(elapsed) {
 		a.post(a.waits.endOverdue)

@@ -22,7 +22,10 @@ func (r *Runtime) Settle(ctx context.Context, shard uint32) (next time.Duration,
 	s.box.post(func() { s.settlers.waiting = append(s.settlers.waiting, answer) })
 	select {
 	case a := <-answer:
-		return a.next, a.err
+		if a.err != nil {
+			return a.next, a.err
+		}
+		return s.locals.settle(ctx, a.next)
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}

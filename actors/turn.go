@@ -101,6 +101,9 @@ func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQue
 	if g.is(keeps) {
 		s.collections.finish(g)
 	}
+	if g.is(mayHaveLocals) {
+		s.locals.finish(g, s.turnArg.Sent)
+	}
 	if len(s.turnArg.Sent) > 0 {
 		behind = s.mail.send(g)
 	}

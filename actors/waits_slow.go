@@ -200,6 +200,9 @@ func (r *slowCall) start() {
 	if c.task == taskMail {
 		r.inner.Message = messageName(r.grain, c.message)
 	}
+	if !r.rerun {
+		s.locals.begin(&r.inner.Locals, r.grain)
+	}
 	s.rt.workers.run(r)
 }
 
@@ -218,6 +221,7 @@ func (r *slowCall) run() {
 		if !returned {
 			r.broken = &brokenHandler{recover(), debug.Stack()}
 		}
+		r.inner.Locals.End()
 		r.sendBack()
 	}()
 	r.handler.Run(&r.slowContext, &r.inner)

@@ -42,6 +42,8 @@
 //		return a.Balance, nil
 //	})
 //
+// A slow handler can keep a connection or a similar resource between calls; see [Local].
+//
 // To reject a call, a handler returns a [failure.Refusal]. The state is left unchanged, and a
 // retry with the same idempotency key gets the same refusal. Any other error, or a panic, also
 // rolls back the call, but a retry runs the handler again.

@@ -28,9 +28,9 @@
 //
 // For grains, time stands still until you call [World.Advance]. Advance runs everything that
 // becomes due, in order and without real delay, with the clock set to each event's due time. The
-// events include scheduled messages and the expiry of counters, map entries and lock leases. A
-// call that blocks, such as one that waits for a lock, does not time out until another goroutine
-// advances the time.
+// events include scheduled messages, the closing of idle local values, and the expiry of counters,
+// map entries and lock leases. A call that blocks, such as one that waits for a lock, does not time
+// out until another goroutine advances the time.
 //
 // Inside a testing/synctest bubble, grains also follow the bubble's clock. Advance has no effect
 // on contexts or on the test's own code.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/locals"
 )
 
 // SlowLimit is the time within which a [Slow] handler must finish.
@@ -39,6 +40,8 @@ type SlowRun struct {
 	// Entries holds the collections of the grain, as in [Turn]. Entries reads the store if
 	// necessary.
 	Entries Entries
+	// Locals gives access to the local values of the grain.
+	Locals locals.Use
 
 	mu        sync.Mutex // guards the fields below
 	open      []Write    // writes that are in progress

@@ -20,6 +20,9 @@
 // plans, the clients stop before the faults do, because traffic can hide a bug by repairing the
 // bug's effects.
 //
+// Some grains keep local values, whose open and close functions are slow and sometimes fail. Every
+// value must be closed exactly once, and never while it is in use.
+//
 // After the last fault, everything must make progress again within a time limit. The run then
 // checks the guarantees against the histories, the accounts and the replicas. If the plan included
 // a backup, the cluster is then restored from that backup and runs a second schedule.

@@ -1,0 +1,91 @@
+package actors
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/locals"
+)
+
+// localValues is the part that tells the shard's locals.Set what happens to the grains. The part
+// outlives activations, because a value can still be in use or closing when its activation has
+// ended, and both the value's successor and a stopping node wait for it.
+type localValues struct {
+	set *locals.Set
+}
+
+func (lv *localValues) init(s *shard) {
+	lv.set = locals.NewSet(s.clock.seen, s.rt.log, &s.rt.localCounts)
+}
+
+func (g *grain) localName() locals.Grain { return locals.Grain{Kind: g.kind.kind.Name(), Key: g.key} }
+
+// begin gives a slow handler or a task access to the values of its grain.
+func (lv *localValues) begin(u *locals.Use, g *grain) {
+	g.set(mayHaveLocals)
+	lv.set.Begin(u, g.localName())
+}
+
+// finish is called after a turn of a grain, with the messages that the turn has sent. If a deletion
+// is rolled back later, the grain opens its values again.
+func (lv *localValues) finish(g *grain, sent []kind.Message) {
+	switch {
+	case lv.set.Empty():
+	case slices.ContainsFunc(sent, func(m kind.Message) bool { return m.Cancel && m.Name == "" }): // only a deletion cancels all messages
+		lv.set.Delete(g.localName())
+	default:
+		lv.set.Touch(g.localName())
+	}
+}
+
+// evict closes the values of a grain that leaves memory.
+func (lv *localValues) evict(g *grain) {
+	if g.is(mayHaveLocals) && !lv.set.Empty() {
+		lv.set.Evict(g.localName())
+	}
+}
+
+// reset closes all values. Any goroutine may call it.
+func (lv *localValues) reset() { lv.set.Reset() }
+
+// closeIdle closes the values of idle grains. Any goroutine may call it.
+func (lv *localValues) closeIdle() { lv.set.CloseIdle() }
+
+// settle closes the values of idle grains, and waits until no value is closing. Given the time until
+// the shard's next timer, it returns the time until that timer or the next idle value, whichever is
+// first. Zero means never. settle must not be called in a turn.
+func (lv *localValues) settle(ctx context.Context, timer time.Duration) (next time.Duration, err error) {
+	if next = lv.set.CloseIdle(); next == 0 || timer != 0 && timer < next {
+		next = timer
+	}
+	return next, lv.set.AwaitCloses(ctx)
+}
+
+// closeLocals closes the local values of a stopping node. It waits for at most locals.CloseLimit,
+// and leaves half of the time until ctx's deadline for the rest of the shutdown.
+func (r *Runtime) closeLocals(ctx context.Context) {
+	for _, s := range r.shards {
+		s.locals.reset() // a shard whose commit hangs has not ended its activation
+	}
+	limit := locals.CloseLimit
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for _, s := range r.shards {
+		if s.locals.set.AwaitEmpty(ctx) != nil {
+			r.log.WarnContext(ctx, "stopping although some local values are still in use or closing", slog.Uint64("values", r.openLocals()))
+			return
+		}
+	}
+}
+
+// openLocals returns the number of local values that have been opened and not closed.
+func (r *Runtime) openLocals() uint64 {
+	closed := r.localCounts.Closed.Load() // first, so that the difference cannot be negative
+	return r.localCounts.Opened.Load() - closed
+}

@@ -1,0 +1,104 @@
+package locals
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+// Use gives one run of a slow handler or a task access to the values of its grain. A Use that asks
+// for no value allocates nothing and takes no lock. After [Set.Begin], its methods are safe for
+// concurrent use.
+type Use struct {
+	set    *Set
+	grain  Grain
+	resets uint64   // Set.resets when the run began
+	held   []*value // guarded by Set.mu
+	// Get sets the field asked before it reads the field ended, and End does the opposite. So at
+	// least one of two concurrent calls notices the other.
+	asked, ended atomic.Bool
+}
+
+var errEnded = errors.New("cannot use a local value: the handler or task has returned, or its grain has left this node")
+
+// Begin prepares u for a run at a grain. The caller must call [Use.End] when the run has returned.
+func (s *Set) Begin(u *Use, g Grain) { u.set, u.grain, u.resets = s, g, s.resets.Load() }
+
+// Get returns the grain's value, and opens it if necessary. The value stays open until End or
+// Discard is called, and then until the grain has been idle for the given time. If that time is not
+// positive, the value stays open in an idle grain.
+//
+// Get fails with the error of the open function, or with the error of ctx.
+func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (any, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	s := u.set
+	u.asked.Store(true)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if u.over() {
+		return nil, errEnded
+	}
+	v := s.acquire(u.grain, d)
+	if v.idleFor = 0; idleFor > 0 {
+		v.idleFor = max(1, idleFor.Milliseconds())
+	}
+	var err error
+	if !v.ready {
+		s.mu.Unlock()
+		select {
+		case <-v.opened:
+			err = v.err
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+		s.mu.Lock()
+	}
+	if err == nil && u.over() {
+		err = errEnded
+	}
+	if err != nil {
+		s.release(v)
+		return nil, err
+	}
+	if slices.Contains(u.held, v) {
+		s.release(v) // a run counts as one user
+	} else {
+		u.held = append(u.held, v)
+	}
+	return v.content, nil
+}
+
+func (u *Use) over() bool { return u.ended.Load() || u.resets != u.set.resets.Load() }
+
+// Discard retires the values of a definition that Get has returned to this run, and ends the run's
+// use of them.
+func (u *Use) Discard(d *Definition) {
+	s := u.set
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	u.held = slices.DeleteFunc(u.held, func(v *value) bool {
+		if v.definition != d {
+			return false
+		}
+		s.retire(v)
+		s.release(v)
+		return true
+	})
+}
+
+// End ends the run's use of all values. It may be called even if [Set.Begin] was not.
+func (u *Use) End() {
+	if u.ended.Store(true); !u.asked.Load() {
+		return
+	}
+	u.set.mu.Lock()
+	defer u.set.mu.Unlock()
+	for _, v := range u.held {
+		u.set.release(v)
+	}
+	u.held = nil
+}
