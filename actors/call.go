@@ -122,6 +122,7 @@ const (
 	taskOpen           // opens a session
 	taskClose          // closes a session
 	taskWatch          // starts a watch
+	taskPolled         // runs a read on behalf of polls
 	taskMail           // handles a message from a grain's inbox
 	taskDeliver        // receives messages from another shard
 	taskPause          // pauses or resumes the grains

@@ -136,6 +136,7 @@ func (cs *collections) finish(g *grain) {
 	all := cs.of(g)
 	marked := all.HasEntries()
 	s.gate.charge(tx.Apply(all))
+	s.wakePolls(g)
 	switch {
 	case marked != all.HasEntries():
 		s.gate.markDirty(g)

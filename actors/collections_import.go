@@ -151,6 +151,7 @@ func (cs *collections) replace(g *grain, st *Step, in *kind.Import, apply func()
 	if in.Outcome == quernv1.KeyOutcome_KEY_OUTCOME_ADDED || in.Outcome == quernv1.KeyOutcome_KEY_OUTCOME_REPLACED {
 		cs.shard.gate.charge(imported.Install(cs.of(g), r, in.Entries))
 		cs.shard.gate.markDirty(g)
+		cs.shard.wakePolls(g)
 	}
 	return nil
 }

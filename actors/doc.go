@@ -169,6 +169,12 @@
 // only stores the event; the watchNotifier wakes the watchers on another goroutine. Topics outlive
 // the eviction of their grains, and end with the activation.
 //
+// # Polls
+//
+// Watchers and followers of user-defined kinds send polls, which wait outside the shard; see
+// internal/polls. A turn only reports that it has changed a grain (shard.wakePolls). The polls then
+// cause ordinary reads, so their replies pass the output gate and the lease check like any others.
+//
 // # Transactions
 //
 // A transaction is one call on several grains of a shard. Its steps run in one turn, once all those

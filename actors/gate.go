@@ -289,6 +289,7 @@ func (gt *gate) markChanged(g *grain, before int) {
 }
 
 func (gt *gate) noteChange(g *grain, before int) {
+	gt.shard.wakePolls(g)
 	if g.is(watched) {
 		gt.shard.watches.noteChanged(g)
 		gt.shard.needsFlush = true

@@ -111,6 +111,7 @@ func (s *shard) endActivation(err error) {
 	s.dropSent()                // a panic may have interrupted a turn
 	s.ownership.endFreeze()
 	s.watches.reset()
+	s.polls.ChangedAll()
 	s.replies.reset()
 	s.ownership.endLiveRaise()
 	s.gate.reset(err)

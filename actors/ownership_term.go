@@ -76,6 +76,7 @@ func (o *ownership) onLeaseExpired() {
 	s.rt.noteLeaseExpired(o.term)
 	s.replies.withhold(&s.replies.outgoing)
 	s.watches.reset()
+	s.polls.ChangedAll()
 }
 
 // noteLeaseExpired records that the lease has ended, unless the lease was extended in the meantime.

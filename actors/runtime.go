@@ -19,6 +19,7 @@ import (
 	pactor "github.com/asynkron/protoactor-go/actor"
 
 	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/handles"
@@ -79,6 +80,9 @@ type Config struct {
 	// WatchersPerKey and WatchersPerShard limit the number of watchers. Further watches fail with
 	// OVERLOADED. Zero means 16,384 and 65,536, respectively.
 	WatchersPerKey, WatchersPerShard int
+	// FollowerLimit is the number of waiting polls at which new watchers and followers of
+	// user-defined kinds fail with TOO_MANY_FOLLOWERS. Zero means 250,000.
+	FollowerLimit int
 	// Mail sets the limits for messages between grains.
 	Mail MailLimits
 	// Dedup holds the settings for idempotency keys.
@@ -157,6 +161,7 @@ func (c Config) withDefaults() (Config, error) {
 		{"ParkLimit", &c.ParkLimit, defaultParkLimit},
 		{"WatchersPerKey", &c.WatchersPerKey, defaultWatchersPerKey},
 		{"WatchersPerShard", &c.WatchersPerShard, defaultWatchersPerShard},
+		{"FollowerLimit", &c.FollowerLimit, defaultFollowerLimit},
 	} {
 		if *n.value < 0 {
 			return c, fmt.Errorf("actors: Config.%s is %d, must not be negative", n.name, *n.value)
@@ -228,6 +233,7 @@ type Runtime struct {
 	surveys         chan struct{}  // signals that a survey is pending
 	workers         workers
 	watchNotifier   watchNotifier
+	polls           *polls.Hub
 	ownershipEvents ownershipEvents
 	dispatcher      dispatcher
 	messagePool     messagePool
@@ -277,6 +283,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.startsPaused.Store(cfg.Paused)
 	r.behind, r.surveys = make(chan *shard, shards), make(chan struct{}, 1)
 	r.confirmer.witness = cfg.Witness
+	r.polls = polls.New(polls.Config{Shards: shards, Limit: cfg.FollowerLimit, Submit: r.submitPolled, Unpaced: cfg.Now != nil})
 	for id := range info.Shards {
 		r.shards = append(r.shards, newShard(r, id))
 	}
@@ -409,11 +416,12 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 	}
 }
 
-// EndWaits returns STOPPING to all calls that wait for a wake-up, and rejects such waits from now
-// on. The calls' entries stay in the states, so that clients can resume waiting on another node. A
-// node that is stopping calls EndWaits before it waits for its callers.
+// EndWaits returns STOPPING to all polls and all calls that wait for a wake-up, and rejects such
+// waits from now on. The calls' entries stay in the states, so that clients can resume waiting on
+// another node. A node that is stopping calls EndWaits before it waits for its callers.
 func (r *Runtime) EndWaits() {
 	r.noWaits.Store(true)
+	r.polls.Close(errStopping)
 	for _, s := range r.shards {
 		s.box.post(func() {
 			s.waits.failParked(errStopping)
@@ -431,6 +439,7 @@ func (r *Runtime) Stop(ctx context.Context) error {
 	r.life.Lock()
 	defer r.life.Unlock()
 	r.stopping.Store(true)
+	r.polls.Close(errStopping)
 	if r.stopped || !r.started {
 		r.stopped = true
 		return nil
@@ -467,6 +476,7 @@ func (r *Runtime) end() error {
 	r.sweeper.Wait()
 	r.askers.Wait()
 	r.watchNotifier.end()
+	r.polls.Wait()
 	r.dispatcher.remote.Wait()
 	r.workers.close()
 	if r.cfg.Leased {

@@ -6,13 +6,14 @@ import (
 
 	pactor "github.com/asynkron/protoactor-go/actor"
 
+	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
 
 // shard is the actor that owns all grains of one shard. Its own fields are the core that every
 // turn uses; all other state belongs to a part, as the package comment describes. Only turns may
-// touch the fields, except for rt, id, box and the atomic fields.
+// touch the fields, except for rt, id, box, polls and the atomic fields.
 //
 // With many shards, a small turn spends most of its time on cache misses. The fields that every
 // turn needs are therefore adjacent, both here and in [activation].
@@ -36,6 +37,7 @@ type shard struct {
 	counts     shardCounts
 
 	published atomic.Pointer[activation]
+	polls     *polls.Table // has its own mutex
 	lasting
 }
 
@@ -67,7 +69,7 @@ type shardCounts struct {
 const batchCalls = 64
 
 func newShard(rt *Runtime, id uint32) *shard {
-	s := &shard{id: id, rt: rt, box: newMailbox(rt.cfg.QueueLimit, &rt.calls)}
+	s := &shard{id: id, rt: rt, box: newMailbox(rt.cfg.QueueLimit, &rt.calls), polls: rt.polls.Table(id)}
 	s.clock.simulated = rt.cfg.Now
 	s.box.interrupted = s.interrupted
 	s.box.dead = func(c *call) {

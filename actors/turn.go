@@ -124,6 +124,8 @@ func (s *shard) taskTurn(g *grain, c *call) {
 		s.sessions.closeSession(g, c)
 	case taskWatch:
 		s.watches.turn(g, c)
+	case taskPolled:
+		s.polledTurn(g, c)
 	case taskOperation, taskOpen, taskDeliver, taskPause: // these are handled elsewhere
 	}
 }

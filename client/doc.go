@@ -48,6 +48,9 @@
 // A watch, such as handles.Counter.Watch, survives broken connections and node restarts. The watch
 // ends when its context is done, or if the node rejects the watch before the first event.
 //
+// The same holds for grains.ReadMethod.Watch and grains.Feed.Follow. These share the client's
+// connections with its other operations, and a loop that blocks delays none of those operations.
+//
 // # Connections
 //
 // The client keeps one TCP connection to the gRPC port of the first address that responds, and one

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire"
 )
 
 // engine sends operations to nodes over streams. Callers add their operations to a stream's next
@@ -360,6 +361,9 @@ func (e *engine) onReply(c *call, st *stream, reply []byte, err *failure.Error) 
 		c.reply.to = uint32(len(g.replies))
 		e.answer(c, nil)
 		return
+	}
+	if c.method == handles.GrainPoll && !st.hello.GetPolls() {
+		err = wire.NoPolls(st.hello.GetNode())
 	}
 	e.updateOwner(err.Owner)
 	st.stopping = st.stopping || err.Reason == failure.Stopping

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/failure"
@@ -11,6 +12,14 @@ import (
 // Invoke implements handles.Invoker. In addition to the operation's own errors, it can return the
 // errors that the package documentation lists.
 func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
+	err := c.invoke(ctx, op)
+	if op.Method == handles.GrainPoll && errors.Is(err, failure.Stopping) { // STOPPING would end the watcher or follower
+		return failure.New(failure.Unreachable, "the node is stopping, and no other node can be reached")
+	}
+	return err
+}
+
+func (c *Client) invoke(ctx context.Context, op *handles.Operation) error {
 	if err := check(op); err != nil {
 		return err
 	}

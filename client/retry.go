@@ -20,7 +20,7 @@ func (e *engine) onError(c *call, err *failure.Error) {
 		return
 	case err.Outcome() == failure.Unknown && err.Reason != failure.Internal && c.repeatable():
 		c.maybeApplied = true
-	case !err.Retryable():
+	case !err.Retryable() || err.Reason == failure.TooManyFollowers: // a new follower must be refused quickly
 		e.answer(c, c.verdict(err))
 		return
 	}

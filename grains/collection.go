@@ -54,10 +54,17 @@ type collection struct {
 	site     string
 	problems []string // validation errors for its types
 	values   transcoder
+	public   bool // see Feed.Public
 }
 
-// transcoder converts the values of a collection for export and import; see kind.Keeper.
+// transcoder converts the values of a collection for followers, and for export and import; see
+// kind.Keeper.
 type transcoder interface {
+	// form returns the encoding to use, or an error if the values do not support the requested one.
+	form(asked encoding) (encoding, error)
+	// recode returns the value in a record, in the current version and the given encoding, and the
+	// time at which the value was appended. The value may share memory with the record.
+	recode(record []byte, as encoding) (value []byte, at int64, err error)
 	toJSON(e kind.Entry) (kind.Entry, bool)
 	fromJSON(e kind.Entry) (kind.Entry, error)
 	// plainType returns the value type, or nil if that type is a protobuf message or the given

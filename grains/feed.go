@@ -75,21 +75,22 @@ func (f Feed[V]) Trim(t AnyTurn, keep int) {
 
 // Len returns the number of entries that have not been trimmed.
 func (f Feed[V]) Len(t Reader) int {
-	n, _ := f.extent(t.reader())
+	n, _ := t.reader().extent(f.of)
 	return int(min(n, math.MaxInt))
 }
 
 // Last returns the sequence number of the latest entry that was appended, even if it has been
 // removed since. It returns 0 if the feed has never had an entry.
 func (f Feed[V]) Last(t Reader) (seq uint64) {
-	_, seq = f.extent(t.reader())
+	_, seq = t.reader().extent(f.of)
 	return seq
 }
 
-func (f Feed[V]) extent(v *View) (n, last uint64) {
+// extent returns the number of entries in a feed, and the feed's last sequence number.
+func (v *View) extent(c *collection) (n, last uint64) {
 	v.access.lock()
 	defer v.access.unlock()
-	if feed := v.feed(f.of, false); feed != nil {
+	if feed := v.feed(c, false); feed != nil {
 		return feed.Len(), feed.Last()
 	}
 	return 0, 0
@@ -115,7 +116,7 @@ func (f Feed[V]) Before(t Reader, seq uint64) iter.Seq[Entry[V]] {
 func (f Feed[V]) walk(t Reader, from []byte, to kind.Direction) iter.Seq[Entry[V]] {
 	v := t.reader()
 	return func(yield func(Entry[V]) bool) {
-		_, last := f.extent(v)
+		_, last := v.extent(f.of)
 		v.walk(f.of, from, to, func(key, record []byte) bool {
 			seq, _, _ := kind.CutKeyUint(key)
 			if seq > last {

@@ -118,6 +118,7 @@ type handler[S any] struct {
 type machine[S any] struct {
 	name, stored Name
 	handlers     []*handler[S]
+	pages        *handler[S] // the handler of handles.GrainFollow
 	refusals     []*refusal[S]
 	upgrades     []*upgrade[S]
 	collections  []*collection
@@ -164,7 +165,7 @@ func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {
 	if err := errors.Join(wrong...); err != nil {
 		return nil, err
 	}
-	m.shared.machine = m
+	m.shared.machine, m.pages = m, m.pageHandler()
 	return m, nil
 }
 
@@ -198,7 +199,7 @@ func (m *machine[S]) Reads(method string) bool {
 	if h := m.find(method); h != nil {
 		return !h.write
 	}
-	return method == handles.GrainState || method == handles.GrainMessages
+	return method == handles.GrainState || method == handles.GrainMessages || method == handles.GrainFollow
 }
 
 // find returns a method's handler, or nil if there is none. A linear search is enough, because

@@ -59,6 +59,11 @@ func (r *rig) stop() {
 
 // Invoke implements handles.Invoker.
 func (r *rig) Invoke(ctx context.Context, op *handles.Operation) error {
+	if in, ok := op.Request.(*quernv1.GrainServicePollRequest); ok {
+		out, _ := op.Reply.(*quernv1.GrainServicePollResponse)
+		_, err := r.rt.Poll(ctx, 0, in, out)
+		return err
+	}
 	_, err := r.rt.Invoke(ctx, 0, &actors.Operation{
 		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure, ReadOnly: !op.Method.Write,
 		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Command: op.Request, Reply: op.Reply,

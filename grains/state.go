@@ -137,7 +137,9 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 	h, m := s.sharedState, (*handler[S])(nil)
 	q, plain := request.(*command)
 	if plain {
-		m = h.find(q.GetMethod())
+		if m = h.find(q.GetMethod()); m == nil && q.GetMethod() == handles.GrainFollow {
+			m = h.pages
+		}
 	} else if handed, ok := request.(carrier); ok {
 		m = h.find(handed.method())
 	} else if in, ok := request.(*kind.Import); ok {

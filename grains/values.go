@@ -176,6 +176,24 @@ func (f *valueForm[V]) read(e kind.Entry) (value V, err error) {
 	}
 }
 
+// form implements transcoder.
+func (f *valueForm[V]) form(asked encoding) (encoding, error) {
+	return form(f.coder.message != nil, asked)
+}
+
+// recode implements transcoder.
+func (f *valueForm[V]) recode(record []byte, as encoding) (_ []byte, at int64, err error) {
+	e, err := kind.ParseEntry(record)
+	if err != nil || e.Version == f.version && e.Type == f.typ.hash() && as == own(f.coder.message != nil) {
+		return e.Value, e.Time, err
+	}
+	value, err := f.read(e)
+	if err == nil {
+		e.Value, err = f.coder.append(nil, value, as)
+	}
+	return e.Value, e.Time, err
+}
+
 // plainType implements transcoder.
 func (f *valueForm[V]) plainType(version uint32) reflect.Type {
 	if f.typ.empty != nil || version != 0 && version != f.version {

@@ -56,6 +56,7 @@ type Command struct {
 	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards to create in a new store. It must be a power of two. An existing store keeps the number that it was created with (default: 64 for a new embedded store, 256 for other new stores)."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains to keep in memory (default: one per 2 KiB of memory)."`
 	MemoryBudget  byteSize      `env:"QUERN_MEMORY_BUDGET" placeholder:"SIZE" help:"Memory for grains and for the cached entries of tables and feeds, such as 512MiB (default: a quarter of the memory)."`
+	MaxFollowers  int           `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Number of followers and watchers of this node's grains at which it refuses new ones (default: 250,000)."`
 	Retention     time.Duration `name:"idempotency-retention" default:"24h" env:"QUERN_IDEMPOTENCY_RETENTION" placeholder:"D" help:"How long to keep the result of a write with an idempotency key, at least 1m. Use the same value on all nodes."`
 	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"" help:"Directory in which the command 'quern backup' stores backups (default: none, which disables backups of the running node)."`
 	Paused        bool          `env:"QUERN_PAUSED" help:"Pause the delivery of messages and reminders in the shards that this node acquires, until you run 'quern grain resume'."`
@@ -237,7 +238,7 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		DataDir: k.dataDir(), Store: k.store(), Reads: k.Reads, Listen: k.Listen, HTTP: k.HTTP, Advertise: k.Advertise,
 		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Access: k.Access, Secure: k.Secure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
-		Paused: k.Paused, MemoryBudget: int64(k.MemoryBudget), IdempotencyRetention: k.Retention, AllowOrigins: k.AllowOrigins,
+		Paused: k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, AllowOrigins: k.AllowOrigins,
 	}
 	if k.Shards != nil {
 		cfg.Shards = *k.Shards
@@ -261,6 +262,8 @@ func (k *Command) check() error {
 		return cli.Usagef("--resident-limit %d: must not be negative", k.ResidentLimit)
 	case k.MemoryBudget != 0 && k.MemoryBudget < 1<<20:
 		return cli.Usagef("--memory-budget %d: must be at least 1MiB; a number without a unit means bytes", k.MemoryBudget)
+	case k.MaxFollowers < 0:
+		return cli.Usagef("--max-followers %d: must not be negative", k.MaxFollowers)
 	case k.Retention != 0 && k.Retention < time.Minute:
 		return cli.Usagef("--idempotency-retention %v: must be at least 1m", k.Retention)
 	case k.DrainTimeout <= 0:

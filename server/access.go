@@ -121,10 +121,10 @@ func (c *caller) reading(in *quernv1.GrainCommand) *caller {
 	return &as
 }
 
-// authorize authorizes a call. A call that waits for a lock is canceled if its caller loses the
-// permission.
+// authorize authorizes a call. A poll or a call that waits for a lock is canceled if its caller
+// loses the permission.
 func (c *caller) authorize(ctx context.Context, request proto.Message) (_ context.Context, done func(), refused *failure.Error) {
-	if c.method == handles.LockAcquire {
+	if isRevocable(c.method) {
 		return c.follow(ctx, c.need, request)
 	}
 	return ctx, func() {}, c.check(ctx, c.need, request)
@@ -215,7 +215,10 @@ func (s *stream) checkBatch(b *streamBatch) bool {
 	return true
 }
 
-// revocable is an operation that is waiting for a lock, and that is canceled if the client loses
+// isRevocable reports whether the waiting calls of a method end if their caller loses the permission.
+func isRevocable(m *handles.Method) bool { return m == handles.LockAcquire || m == handles.GrainPoll }
+
+// revocable is a poll or an operation that is waiting for a lock. It is canceled if the client loses
 // the permission.
 type revocable struct {
 	lasting *access.Lasting
@@ -225,10 +228,10 @@ type revocable struct {
 	why    *failure.Error
 }
 
-// follow is like check for an operation that waits for a lock. It cancels the operation if the
+// follow is like check for a waiting operation. It cancels a revocable operation if the
 // permission is revoked later.
 func (s *stream) follow(o *streamOp) (refused *failure.Error) {
-	if s.who == nil || s.fromPeer || o.spec.method != handles.LockAcquire {
+	if s.who == nil || s.fromPeer || !isRevocable(o.spec.method) {
 		return nil
 	}
 	r := new(revocable)

@@ -98,6 +98,7 @@ var grainMethods = []endpoint{
 	command(handles.GrainWrite),
 	command(handles.GrainWriteSlow),
 	command(handles.GrainRead),
+	operation[quernv1.GrainServicePollRequest, quernv1.GrainServicePollResponse](handles.GrainPoll),
 }
 
 // unary returns the endpoint for a method with one request and one reply.

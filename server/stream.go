@@ -109,6 +109,7 @@ type stream struct {
 	// waits maps the ID of each operation that may wait to the function that cancels the
 	// operation. These operations are not counted in the field pending.
 	waits   map[uint64]func(final bool)
+	polls   pollReplies
 	out     outgoing
 	sealed  [][]byte // complete frames, which are sent before the contents of s.out
 	corked  bool     // the reader is about to add more replies
@@ -224,7 +225,7 @@ func (s *stream) hello() error {
 	s.out.origins, err = wire.AppendHello(s.out.origins, &quernv1.StreamHello{
 		Node: s.grains.backend.Name(), Shards: s.grains.backend.Shards(),
 		Window: streamWindow, MaxFrameBytes: uint32(s.grains.maxFrame),
-		Columns: true, ColumnPuts: s.grains.takesPuts(), ClusterId: cluster, Batches: s.grains.commands != nil,
+		Columns: true, ColumnPuts: s.grains.takesPuts(), ClusterId: cluster, Batches: s.grains.commands != nil, Polls: true,
 	})
 	s.wakeWriter()
 	return err

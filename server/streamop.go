@@ -101,8 +101,8 @@ type streamOp struct {
 	once    idempotent // nil for reads
 	reset   interface{ Reset() }
 	passage handles.Passage
-	// revocable is set only for operations that wait for a lock, and only if there is an access
-	// file.
+	// revocable is set only for polls and for operations that wait for a lock, and only if there is
+	// an access file.
 	revocable *revocable
 }
 
@@ -304,9 +304,14 @@ func (o *streamOp) answer(err error) {
 		succeeded = nil
 	}
 	s.mu.Lock()
-	s.countFinished(succeeded, o.spec.method.Waits && !o.batched)
+	poll := o.waits && o.spec.method == handles.GrainPoll
+	if !poll {
+		s.countFinished(succeeded, o.spec.method.Waits && !o.batched)
+	} else if e == nil { // the poll has left the limiter in beginWait
+		succeeded.ok.Inc()
+	}
 	s.origin(&o.sub.Op.Origin)
-	if e == nil {
+	if e == nil && (!poll || !s.deferPoll(o)) {
 		s.seal()
 		var encodeErr error
 		if raw := o.passage.Reply; raw != nil {
@@ -320,7 +325,7 @@ func (o *streamOp) answer(err error) {
 	}
 	bytes := o.bytes
 	if o.waits {
-		s.endWait(o.id)
+		s.endWait(o)
 		bytes = 0
 	}
 	o.recycle()

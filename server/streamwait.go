@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 )
 
 // streamWaits is the maximum number of waiting operations on a stream.
@@ -14,7 +15,7 @@ var errTwice = failure.New(failure.InvalidField, "duplicate operation ID on this
 
 var errStreamWaits = failure.New(failure.Overloaded, "too many waiting operations on this stream: limit %d", streamWaits)
 
-// beginWait submits an operation that may wait for a lock. The operation does not count against
+// beginWait submits an operation that may wait, for example for a lock. It does not count against
 // the stream's window. If waiting operations counted, they could fill the window, and the lock's
 // holder could not send its release.
 //
@@ -29,9 +30,10 @@ func (s *stream) beginWait(o *streamOp) error {
 		o.Completed(0, errTwice)
 		return errTwice
 	}
-	if len(s.waits) >= streamWaits || s.ended {
+	poll := o.spec.method == handles.GrainPoll
+	if refused := s.refuseWait(poll); refused != nil {
 		s.mu.Unlock()
-		o.Completed(0, errStreamWaits)
+		o.Completed(0, refused)
 		return nil
 	}
 	if s.waits == nil {
@@ -40,7 +42,11 @@ func (s *stream) beginWait(o *streamOp) error {
 	s.waits[id] = nil
 	s.pending--
 	s.bytes -= o.bytes
-	o.waits = true
+	if o.waits = true; poll {
+		s.polls.waiting++
+		s.grains.limiter.leaveAs(true) // polls have their own limits
+		o.passage.Request = nil        // a poll must not keep its frame in memory
+	}
 	s.mu.Unlock()
 	if refused := s.follow(o); refused != nil { // the permission was revoked after prepare checked it
 		o.Completed(0, refused)
@@ -65,9 +71,24 @@ func (s *stream) beginWait(o *streamOp) error {
 	return nil
 }
 
+// refuseWait returns an error if the stream has no room for another poll or for another waiting
+// operation of any other method. s.mu must be held.
+func (s *stream) refuseWait(poll bool) *failure.Error {
+	switch {
+	case s.ended || !poll && len(s.waits)-s.polls.waiting >= streamWaits:
+		return errStreamWaits
+	case poll && s.polls.waiting >= streamPolls && (s.peer.node == "" || !s.fromNode):
+		return errStreamPolls
+	default:
+		return nil
+	}
+}
+
 // endWait unregisters a waiting operation that has been answered. s.mu must be held.
-func (s *stream) endWait(id uint64) {
-	delete(s.waits, id)
+func (s *stream) endWait(o *streamOp) {
+	if delete(s.waits, o.id); o.spec.method == handles.GrainPoll {
+		s.polls.waiting--
+	}
 	s.pending++ // offsets the decrement in s.answered, which the caller calls next
 }
 

@@ -135,6 +135,7 @@ func (s *stream) flush() error {
 	s.mu.Lock()
 	s.unsent -= sent
 	s.sending = false
+	s.resumePolls()
 	stalled, more := s.stalled, s.leaving || !s.corked && s.out.len() > 0
 	s.mu.Unlock()
 	if stalled {

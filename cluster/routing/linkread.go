@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -122,6 +123,9 @@ func (l *link) Reply(id uint64, _ uint32, reply []byte, err *failure.Error) erro
 	l.releaseID(t)
 	if reply == nil {
 		reply = noReply
+	}
+	if err != nil && t.op.Method == handles.GrainPoll && !l.hello.GetPolls() {
+		err = wire.NoPolls(l.hello.GetNode())
 	}
 	t.reply, t.err, t.origin = reply, err, l.origins[t.shard]
 	t.origin.Shard = t.shard

@@ -55,6 +55,7 @@ type Config struct {
 	Shards                  uint32
 	ResidentLimit           int
 	MemoryBudget            int64
+	MaxFollowers            int
 	IdempotencyRetention    time.Duration
 	MinFreeBytes            int64
 	BackupDir               string
@@ -155,6 +156,8 @@ func (c Config) validate() error {
 		return fmt.Errorf("invalid resident limit %d: must not be negative", c.ResidentLimit)
 	case c.MemoryBudget < 0:
 		return fmt.Errorf("invalid memory budget %d: must not be negative", c.MemoryBudget)
+	case c.MaxFollowers < 0:
+		return fmt.Errorf("invalid limit of followers %d: must not be negative", c.MaxFollowers)
 	case c.IdempotencyRetention != 0 && c.IdempotencyRetention < minRetention:
 		return fmt.Errorf("invalid idempotency retention %v: must be at least %v", c.IdempotencyRetention, minRetention)
 	default:

@@ -23,17 +23,32 @@ func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 }
 
 // invokeHere runs an operation on a shard of this node.
-func (n *Node) invokeHere(ctx context.Context, op *handles.Operation) error {
+func (n *Node) invokeHere(ctx context.Context, op *handles.Operation) (err error) {
 	if op.Method.Many {
 		ops := [1]*handles.Operation{op}
 		n.submitAll(ctx, ops[:])
 		return op.Err
 	}
 	shard := keyspace.Shard(op.Key, n.info.Shards)
-	of := operation(op)
-	epoch, err := n.runtime.Invoke(ctx, shard, &of)
+	var epoch uint64
+	if in, out := pollOf(op); in != nil {
+		epoch, err = n.runtime.Poll(ctx, shard, in, out)
+	} else {
+		of := operation(op)
+		epoch, err = n.runtime.Invoke(ctx, shard, &of)
+	}
 	op.Origin = handles.Origin{Node: n.cfg.Node, Shard: shard, Epoch: epoch}
 	return err
+}
+
+// pollOf returns the messages of a poll, or nil if the operation is not a poll.
+func pollOf(op *handles.Operation) (*quernv1.GrainServicePollRequest, *quernv1.GrainServicePollResponse) {
+	if in, ok := op.Request.(*quernv1.GrainServicePollRequest); ok {
+		if out, ok := op.Reply.(*quernv1.GrainServicePollResponse); ok {
+			return in, out
+		}
+	}
+	return nil, nil
 }
 
 // Watch implements handles.Watcher, for handles.Counter.Watch and similar methods. It fails with
@@ -114,7 +129,11 @@ func (n *Node) setOrigin(op *handles.Operation) (shard uint32) {
 // SubmitWait implements server.Backend. A canceled operation fails with CANCELED, unless its
 // result was already determined.
 func (n *Node) SubmitWait(op *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool)) {
-	shard, of := n.setOrigin(op), operation(op)
+	shard := n.setOrigin(op)
+	if in, out := pollOf(op); in != nil {
+		return n.runtime.SubmitPoll(shard, in, out, done)
+	}
+	of := operation(op)
 	return n.runtime.Submit(shard, &of, deadline, done).Cancel
 }
 

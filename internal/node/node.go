@@ -157,6 +157,7 @@ func (n *Node) start(ctx context.Context) error {
 		ResidentLimit: n.cfg.ResidentLimit, Now: n.env.Now, Mail: n.env.Mail, Paused: n.cfg.Paused, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	}
 	cfg.MemoryBudget, cfg.EntryCacheBytes, cfg.Dedup = n.cfg.MemoryBudget, n.env.EntryCacheBytes, n.env.Dedup
+	cfg.FollowerLimit = n.cfg.MaxFollowers
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)
 	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
 		cfg.Witness, _ = n.store.(storage.Witness)

@@ -174,3 +174,8 @@ func Recorded(r failure.Reason) bool {
 		return false
 	}
 }
+
+// NoPolls returns the error for a poll that was sent to a node whose hello does not offer polls.
+func NoPolls(node string) *failure.Error {
+	return failure.New(failure.UnknownMethod, "node %s runs a release of Quern that cannot watch methods or follow feeds; upgrade the node", node)
+}

@@ -25,6 +25,7 @@ var reasons = []reasonText{
 	{failure.Internal, "Quern has a bug, or a record is damaged.", "Read the node's log and report the problem. Retry with the same idempotency key."},
 
 	{failure.Overloaded, "A queue, a table or the disk is full. The message says which.", "Retry after the delay that the error gives, and reduce your load."},
+	{failure.TooManyFollowers, "The node or the connection has reached its limit of followers and watchers.", "Retry after the delay that the error gives, or raise `--max-followers`."},
 	{failure.StoreUnavailable, "The disk or PostgreSQL is not responding.", "Retry. If the error persists, [repair the store](operations.md#troubleshooting)."},
 	{failure.Moving, "The key's shard is moving to another node, which takes up to 5 s.", "Retry."},
 	{failure.NotOwner, "This node does not serve the key.", "Retry on the node that the error names, or on any other node."},
@@ -44,6 +45,10 @@ var reasons = []reasonText{
 	{failure.HandlerFailed, "Your handler returned an error or panicked.", "Fix the handler. The message and the node's log give the cause."},
 	{failure.Deadlock, "The call would wait for a grain or a lock that is itself waiting for the call.", "Change one of the handlers to use `Send` instead."},
 	{failure.Slow, "The method has a slow handler, but was called with `GrainService.Write` on a stream.", "Call `WriteSlow` instead, as the Go client does automatically."},
+	{failure.CursorTrimmed, "The feed no longer has the entry that the follower needs next.", "Read the grain's current state, then follow the feed from 0 or from now."},
+	{failure.CursorAhead, "The feed has not reached the follower's cursor. The cursor belongs to another feed, or the store was restored.", "Read the grain's current state, then follow the feed from 0 or from now."},
+	{failure.InvalidCursor, "The cursor from which to follow a feed is malformed.", "Pass the sequence number of the last entry that you have, or 0."},
+	{failure.NotPublic, "The feed is not declared as public.", "Declare the feed with `Public`, or watch a method that reads the feed."},
 	{failure.InvalidKey, "The key is empty, longer than 512 bytes, or not valid UTF-8.", "Correct the key."},
 	{failure.InvalidField, "An argument is invalid. The message names it.", "Correct the argument."},
 	{failure.Unauthenticated, "The node could not identify the caller, or does not accept plain text. The message says what is missing.", "Supply the missing token or certificate, or use TLS."},

@@ -1,0 +1,33 @@
+// Package polls holds the polls of a node's watchers and followers, and runs the reads that answer
+// them. It is part of Quern's engine; programs do not import it.
+//
+// A poll asks for the reply of a read, as soon as that reply differs from the one that the client
+// has. A waiting poll needs no goroutine. Every reply comes straight from an ordinary read, which
+// has passed the output gate and the lease check. The package keeps no replies and knows nothing of
+// feeds: a follower polls the read that returns the entries after its cursor.
+//
+// # Topics and queries
+//
+// A grain with polls has a topic, and each change of the grain gives the topic a new version. The
+// polls of a topic that have equal requests form a query, and share its reads.
+//
+// A poll is current if it has the topic's version, and stale otherwise. A query with stale polls is
+// due. A read takes all stale polls of its query, and notes the topic's version before it starts.
+// A poll whose digest differs from that of the reply gets the reply. Every other poll takes the
+// noted version and waits again, so it is still stale if the grain has changed during the read.
+//
+// A topic outlives its last poll for a moment, so that a client that polls again with the version
+// of its last reply causes no read.
+//
+// # Pacing
+//
+// The turn that changes a grain does a constant amount of work here. Reads queue in the shard like
+// other calls, but a topic has only one read in that queue at a time, and a shard has only a few.
+// Each topic also has a budget of time, from which it pays for its reads and its replies. A topic
+// that has used up its budget pauses, and its next read then covers all changes during the pause.
+//
+// # Concurrency
+//
+// Each shard has a [Table], whose mutex guards all of its topics, queries and polls. The mutex is
+// never held while a read is submitted or a poll is completed.
+package polls

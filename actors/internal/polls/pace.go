@@ -1,0 +1,68 @@
+package polls
+
+import "time"
+
+// The limits of reads in progress. A read is queued until it has had its turn, and may then still
+// wait for a commit or for entries from the store.
+const (
+	topicQueued, topicReads = 1, 32
+	shardQueued, shardReads = 4, 256
+)
+
+// The prices in a topic's budget. The budget grows by one second per second.
+const (
+	// turnWeight multiplies the time that a read spends in its turn, so that the reads of one grain
+	// take at most a quarter of the shard's time.
+	turnWeight = 4
+	// replyCost is the price of answering one poll, and the minimum price of a read. It limits a
+	// grain to 20,000 replies a second. Without this limit, many followers would use up the
+	// processors to receive entries one by one, and would slow down the writers.
+	replyCost = 50 * time.Microsecond
+	// maxRepliesCost limits the price of the replies from one read, and so the delay that any number
+	// of followers can cause.
+	maxRepliesCost = 100 * time.Millisecond
+	// burst is the amount that a topic may spend in advance.
+	burst = 50 * time.Millisecond
+)
+
+// load counts the reads in progress of a topic or a shard.
+type load struct{ queued, reads int32 }
+
+func (l *load) add(queued, reads int32) { l.queued, l.reads = l.queued+queued, l.reads+reads }
+
+func (l *load) below(queued, reads int32) bool { return l.queued < queued && l.reads < reads }
+
+// budget is a token bucket.
+type budget struct {
+	repaid time.Time   // when all that has been spent will have been earned
+	pause  *time.Timer // runs while the topic waits for its budget
+}
+
+// charge takes an amount from a topic's budget.
+func (tb *Table) charge(t *topic, cost time.Duration) {
+	if tb.hub.cfg.Unpaced {
+		return
+	}
+	if now := time.Now(); t.budget.repaid.Before(now) {
+		t.budget.repaid = now
+	}
+	t.budget.repaid = t.budget.repaid.Add(cost)
+}
+
+// schedule adds a topic to Table.ready if the topic has a query that is due and may start a read.
+func (tb *Table) schedule(t *topic) {
+	if t.due.alone() || !t.link.alone() || t.budget.pause != nil || !t.load.below(topicQueued, topicReads) || tb.closed != nil {
+		return
+	}
+	debt := time.Until(t.budget.repaid)
+	if debt <= burst {
+		tb.ready.push(&t.link)
+		return
+	}
+	t.budget.pause = time.AfterFunc(debt-burst, func() {
+		tb.mu.Lock()
+		t.budget.pause = nil
+		tb.schedule(t)
+		tb.startReads()
+	})
+}

@@ -1,0 +1,94 @@
+package actors
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/polls"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// This file connects the runtime to package polls, which serves watchers and followers.
+
+const defaultFollowerLimit = 250_000
+
+var errPollCanceled = failure.New(failure.Canceled, "the poll was canceled")
+
+// SubmitPoll starts a poll. The completer receives the result, possibly before SubmitPoll returns.
+// Both messages belong to the poll until then. The returned function cancels the poll.
+func (r *Runtime) SubmitPoll(shard uint32, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse, done op.Completer) (cancel func(final bool)) {
+	var p *polls.Poll
+	if kind, err := r.polledKind(in); err != nil {
+		done.Completed(0, err)
+	} else {
+		p = r.polls.Table(shard).Submit(kind, in, out, done)
+	}
+	return func(bool) { p.Cancel(errPollCanceled) }
+}
+
+// Poll is like SubmitPoll, but waits for the result as [Runtime.Invoke] does.
+func (r *Runtime) Poll(ctx context.Context, shard uint32, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse) (epoch uint64, err error) {
+	w := NewWaiter(1)
+	cancel := r.SubmitPoll(shard, in, out, w.For(0))
+	if abandoned := w.Wait(ctx); abandoned {
+		defer cancel(true) // after Answer, which must report why ctx ended
+	}
+	return w.Answer(0)
+}
+
+// polledKind validates the target of a poll, and returns the name under which its kind is stored.
+func (r *Runtime) polledKind(in *quernv1.GrainServicePollRequest) (string, error) {
+	if err := keyspace.Check(in.GetKey()); err != nil {
+		return "", err
+	}
+	index, method := r.kindOf(in.GetKind()), in.GetMethod()
+	switch {
+	case index < 0:
+		return "", r.unknownKind(in.GetKind())
+	case !r.kinds[index].userCode:
+		return "", failure.New(failure.UnknownMethod, "%s is a built-in kind, which has neither read methods nor feeds", in.GetKind())
+	case len(method) > polls.MaxRequestBytes:
+		return "", failure.New(failure.UnknownMethod, "the method's name is too long: %d bytes, limit %d", len(method), polls.MaxRequestBytes)
+	case strings.HasPrefix(method, "$") && method != handles.GrainState && method != handles.GrainFollow:
+		return "", failure.New(failure.UnknownMethod, "%.200s cannot be watched; of the built-in methods, only %s can", method, handles.GrainState)
+	default:
+		return r.kinds[index].kind.Name(), nil
+	}
+}
+
+// submitPolled starts a read on behalf of polls.
+func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
+	in := &read.Command
+	c, err := r.fillCall(&Operation{
+		Kind: in.GetKind(), Key: in.GetKey(), Method: handles.GrainRead.Procedure, ReadOnly: true, Command: in, Reply: &read.Reply,
+		Short: true, // keeps the call off the fast path, which ignores its task
+	})
+	if err != nil {
+		read.Completed(0, err)
+		return
+	}
+	c.task = taskPolled
+	r.shards[shard].submit(c, read)
+}
+
+// polledTurn runs the first turn of a read on behalf of polls, and reports how long the turn took.
+// From then on, the call is an ordinary operation.
+func (s *shard) polledTurn(g *grain, c *call) {
+	read, _ := c.done.(*polls.Read)
+	began := time.Now()
+	c.task = taskOperation
+	s.turn(g, c)
+	read.Ran(time.Since(began))
+}
+
+// wakePolls tells the grain's polls that its state or its collections have changed.
+func (s *shard) wakePolls(g *grain) {
+	if g.kind.detaches && s.polls.InUse() {
+		s.polls.Changed(g.kind.kind.Name(), g.key)
+	}
+}

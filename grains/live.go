@@ -1,0 +1,126 @@
+package grains
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"strings"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Watch yields the method's current reply, and then a new reply after each durable change of the
+// grain that alters the reply. A slow loop skips replies, but always gets the latest one. Watchers
+// with equal requests share one run of the handler. The passing of time is not a change, so the
+// handler should not depend on [View.Now].
+//
+// The watch survives restarts, moved shards and broken connections. It ends with a *failure.Error
+// when ctx is done, if the handler refuses or fails, or if the caller loses the right to read the
+// grain. A node that has reached its limit refuses a new watch with TOO_MANY_FOLLOWERS. The encoded
+// request may have up to 16 KiB.
+func (m ReadMethod[Q, A]) Watch(ctx context.Context, to handles.Invoker, key string, in Q) iter.Seq2[A, error] {
+	of := m.to
+	q := &quernv1.GrainServiceWatchRequest{Key: key, Kind: string(of.kind), Method: of.name, Encoding: own(of.request.message != nil)}
+	var wrong error
+	if len(of.problems) > 0 {
+		wrong = failure.New(failure.InvalidField, "%s cannot be watched: %s", of, of.problems[0])
+	} else if q.Request, wrong = of.request.append(nil, in, q.GetEncoding()); wrong != nil {
+		wrong = failure.Wrap(wrong, failure.InvalidField, "cannot send the request of %s: %v", of, wrong)
+	}
+	return yielding(func(emit func(A) error) error {
+		if wrong != nil {
+			return wrong
+		}
+		return handles.WatchRead(ctx, to, q, 0, func(u *handles.Update) error {
+			out, err := of.reply.decode(u.Reply, q.GetEncoding(), false)
+			if err != nil {
+				return failure.Wrap(err, failure.Internal, "the reply of %s cannot be decoded: %v", of, err)
+			}
+			return emit(out)
+		})
+	})
+}
+
+// Public lets everyone who may read a grain follow this feed of the grain, and returns f. Call it
+// where the feed is declared. The entries of any other feed are visible only to the kind's
+// handlers.
+func (f Feed[V]) Public() Feed[V] {
+	if f.of != nil {
+		f.of.public = true
+	}
+	return f
+}
+
+// Follow yields the entries of a public feed whose sequence numbers are greater than after, and then
+// waits for new entries. It yields each entry once and in order, as soon as the entry is durable.
+// If after is 0, Follow starts at the oldest entry that the feed still keeps. A slow loop costs the
+// node nothing, and delays no other follower.
+//
+// The follower survives restarts, moved shards and broken connections. It ends with a
+// *failure.Error when ctx is done, if the caller loses the right to read the grain, or for one of
+// these reasons:
+//
+//   - CURSOR_TRIMMED: [Feed.Trim] or [Turn.Delete] has removed the next entry.
+//   - CURSOR_AHEAD: after is greater than [Feed.Last].
+//   - NOT_PUBLIC: the node's declaration of the feed lacks [Feed.Public].
+//   - TOO_MANY_FOLLOWERS: the node has reached its limit. Only a new follower is refused.
+func (f Feed[V]) Follow(ctx context.Context, to handles.Invoker, key string, after uint64) iter.Seq2[Entry[V], error] {
+	return f.follow(ctx, to, &quernv1.GrainServiceFollowRequest{Key: key, After: after})
+}
+
+// FollowNew is like [Feed.Follow], but skips the entries that the feed has when the loop starts.
+func (f Feed[V]) FollowNew(ctx context.Context, to handles.Invoker, key string) iter.Seq2[Entry[V], error] {
+	return f.follow(ctx, to, &quernv1.GrainServiceFollowRequest{Key: key, FromNow: true})
+}
+
+func (f Feed[V]) follow(ctx context.Context, to handles.Invoker, q *quernv1.GrainServiceFollowRequest) iter.Seq2[Entry[V], error] {
+	var wrong error
+	switch {
+	case f.of == nil:
+		wrong = failure.New(failure.InvalidField, "cannot follow an empty feed; create feeds with NewFeed")
+	case len(f.of.problems) > 0:
+		wrong = failure.New(failure.InvalidField, "%s cannot be followed: %s", f.of, strings.Join(f.of.problems, "; "))
+	default:
+		q.Kind, q.Feed, q.Encoding = string(f.of.of), f.of.Name, own(f.values.coder.message != nil)
+	}
+	return yielding(func(emit func(Entry[V]) error) error {
+		if wrong != nil {
+			return wrong
+		}
+		return handles.FollowFeed(ctx, to, q, 0, func(u *handles.Update) error {
+			for i := range u.Entries {
+				e := &u.Entries[i]
+				value, err := f.values.coder.decode(e.Value, q.GetEncoding(), false)
+				if err != nil {
+					return failure.Wrap(err, failure.Internal, "entry %d of %s cannot be decoded: %v", e.Seq, f.of, err)
+				}
+				if err := emit(Entry[V]{Seq: e.Seq, Time: e.Time, Value: value}); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	})
+}
+
+// errLoopEnded ends a watcher or a follower whose caller has stopped iterating.
+var errLoopEnded = errors.New("grains: the caller stopped iterating")
+
+// yielding returns an iterator over the values that the function run emits. The error with which
+// run returns is the iterator's last element.
+func yielding[T any](run func(emit func(T) error) error) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		err := run(func(value T) error {
+			if !yield(value, nil) {
+				return errLoopEnded
+			}
+			return nil
+		})
+		if !errors.Is(err, errLoopEnded) {
+			var none T
+			yield(none, err)
+		}
+	}
+}

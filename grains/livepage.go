@@ -1,0 +1,92 @@
+package grains
+
+import (
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/feedpage"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// This file implements handles.GrainFollow, the read that gives a follower its next entries.
+
+// pageBytes is the size at which a page takes no further entry.
+const pageBytes = 64 << 10
+
+// pageHandler returns the handler of handles.GrainFollow. It runs like the handler of any read, so
+// it runs again off the shard if its entries are not in memory.
+func (m *machine[S]) pageHandler() *handler[S] {
+	return &handler[S]{
+		declaration: &declaration{kind: m.name, name: handles.GrainFollow},
+		encoded: func(_ *S, t *Turn, q *command, a *answer) (err error) {
+			in, ok := feedpage.ParseRequest(q.GetRequest())
+			if !ok {
+				return failure.New(failure.InvalidCursor, "the request of %s/%s is malformed", m.name, handles.GrainFollow)
+			}
+			feed, err := m.publicFeed(in.Feed)
+			if err != nil {
+				return err
+			}
+			as, err := feed.values.form(q.GetEncoding())
+			if err != nil {
+				return failure.Wrap(err, failure.InvalidField, "cannot follow %s: %v", feed, err)
+			}
+			t.begin() // converting a value can run the user's code
+			page, err := t.page(feed, in, as)
+			t.end()
+			a.Reply = page
+			return err
+		},
+	}
+}
+
+// publicFeed returns the feed with the given name, or an error if that feed cannot be followed.
+func (m *machine[S]) publicFeed(name string) (*collection, error) {
+	switch c := m.collection(name); {
+	case c == nil:
+		return nil, failure.New(failure.UnknownMethod, "%s has no feed named %.200q", m.name, name)
+	case c.KeyType != "":
+		return nil, failure.New(failure.NotPublic, "%s is a table, and only public feeds can be followed; watch a method that reads the table", c)
+	case !c.public:
+		return nil, failure.New(failure.NotPublic, "the feed %s is not public; declare it with Public to allow followers", c)
+	default:
+		return c, nil
+	}
+}
+
+// page returns the page of a feed that a request asks for, with the values in the given encoding.
+func (v *View) page(feed *collection, in feedpage.Request, as encoding) ([]byte, error) {
+	n, last := v.extent(feed)
+	cursor, trimmed := in.Cursor, last-n
+	switch {
+	case in.Start == feedpage.Oldest:
+		cursor = trimmed
+	case in.Start == feedpage.Newest:
+		cursor = last
+	case cursor > last:
+		return nil, failure.New(failure.CursorAhead, "cannot follow %s of %.200q after entry %d: the feed has only reached entry %d", feed, v.key, cursor, last)
+	case cursor < trimmed:
+		return nil, failure.New(failure.CursorTrimmed, "cannot follow %s of %.200q after entry %d: the entries up to %d have been removed", feed, v.key, cursor, trimmed)
+	case cursor == last:
+		return nil, nil
+	}
+	page, start := feedpage.Begin(cursor), cursor
+	if cursor == last {
+		return page, nil
+	}
+	v.walk(feed, kind.AppendKeyUint(nil, cursor+1), kind.AtOrAbove, func(key, record []byte) bool {
+		value, at, err := feed.values.recode(record, as)
+		if err != nil {
+			if cursor == start { // otherwise the follower first gets the entries that precede this one
+				v.unreadable(feed, key, err)
+			}
+			return false
+		}
+		page = feedpage.AppendEntry(page, at, value)
+		cursor++
+		return cursor < last && len(page) < pageBytes
+	})
+	if cursor < last {
+		feedpage.SetMore(page)
+	}
+	return page, nil
+}
