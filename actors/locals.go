@@ -14,11 +14,11 @@ import (
 // outlives activations, because a value can still be in use or closing when its activation has
 // ended, and both the value's successor and a stopping node wait for it.
 type localValues struct {
-	set *locals.Set
+	valueSet *locals.Set
 }
 
 func (lv *localValues) init(s *shard) {
-	lv.set = locals.NewSet(s.clock.seen, s.rt.log, &s.rt.localCounts)
+	lv.valueSet = locals.NewSet(s.clock.seen, s.rt.log, &s.rt.localCounts)
 }
 
 func (g *grain) localName() locals.Grain { return locals.Grain{Kind: g.kind.kind.Name(), Key: g.key} }
@@ -26,42 +26,42 @@ func (g *grain) localName() locals.Grain { return locals.Grain{Kind: g.kind.kind
 // begin gives a slow handler or a task access to the values of its grain.
 func (lv *localValues) begin(u *locals.Use, g *grain) {
 	g.set(mayHaveLocals)
-	lv.set.Begin(u, g.localName())
+	lv.valueSet.Begin(u, g.localName())
 }
 
 // finish is called after a turn of a grain, with the messages that the turn has sent. If a deletion
 // is rolled back later, the grain opens its values again.
 func (lv *localValues) finish(g *grain, sent []kind.Message) {
 	switch {
-	case lv.set.Empty():
+	case lv.valueSet.Empty():
 	case slices.ContainsFunc(sent, func(m kind.Message) bool { return m.Cancel && m.Name == "" }): // only a deletion cancels all messages
-		lv.set.Delete(g.localName())
+		lv.valueSet.Delete(g.localName())
 	default:
-		lv.set.Touch(g.localName())
+		lv.valueSet.Touch(g.localName())
 	}
 }
 
 // evict closes the values of a grain that leaves memory.
 func (lv *localValues) evict(g *grain) {
-	if g.is(mayHaveLocals) && !lv.set.Empty() {
-		lv.set.Evict(g.localName())
+	if g.is(mayHaveLocals) && !lv.valueSet.Empty() {
+		lv.valueSet.Evict(g.localName())
 	}
 }
 
 // reset closes all values. Any goroutine may call it.
-func (lv *localValues) reset() { lv.set.Reset() }
+func (lv *localValues) reset() { lv.valueSet.Reset() }
 
 // closeIdle closes the values of idle grains. Any goroutine may call it.
-func (lv *localValues) closeIdle() { lv.set.CloseIdle() }
+func (lv *localValues) closeIdle() { lv.valueSet.CloseIdle() }
 
 // settle closes the values of idle grains, and waits until no value is closing. Given the time until
 // the shard's next timer, it returns the time until that timer or the next idle value, whichever is
 // first. Zero means never. settle must not be called in a turn.
 func (lv *localValues) settle(ctx context.Context, timer time.Duration) (next time.Duration, err error) {
-	if next = lv.set.CloseIdle(); next == 0 || timer != 0 && timer < next {
+	if next = lv.valueSet.CloseIdle(); next == 0 || timer != 0 && timer < next {
 		next = timer
 	}
-	return next, lv.set.AwaitCloses(ctx)
+	return next, lv.valueSet.AwaitCloses(ctx)
 }
 
 // closeLocals closes the local values of a stopping node. It waits for at most locals.CloseLimit,
@@ -77,7 +77,7 @@ func (r *Runtime) closeLocals(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for _, s := range r.shards {
-		if s.locals.set.AwaitEmpty(ctx) != nil {
+		if s.locals.valueSet.AwaitEmpty(ctx) != nil {
 			r.log.WarnContext(ctx, "stopping although some local values are still in use or closing", slog.Uint64("values", r.openLocals()))
 			return
 		}
