@@ -54,6 +54,11 @@
 // posted plain JSON. The sink interface hides the differences between these transports. Each event
 // is encoded once for all watchers of its key.
 //
+// Following a feed and watching a read method of a user-defined kind count as watches too. They are
+// served as methods of GrainService, and as server-sent events (GET /Kind/name). Such a stream asks
+// the backend for more only after it has written the previous update, so a client that stops reading
+// costs one update.
+//
 // # Requests that are rejected early
 //
 // The server rejects a call without passing it to the backend if the call's message is malformed

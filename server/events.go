@@ -1,14 +1,192 @@
 package server
 
 import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
 	"net/http"
-	"strings"
+	"strconv"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// eventsType is the media type of server-sent events.
-const eventsType = "text/event-stream"
+// A browser's EventSource reconnects whenever a response with status 200 ends. After any other
+// status it stops for good, and the page learns neither the status nor the body. A failure is
+// therefore reported in one of three ways:
+//
+//   - A temporary failure is an event named "failure", even at the start. The browser reconnects.
+//   - A wrong request gets its usual status. If the stream has already begun, the failure is an
+//     event, and the browser gets the status when it reconnects.
+//   - Any other failure, such as a trimmed cursor, is an event, so that the page can act on it. The
+//     event has the ID endID, and a request with that ID gets status 204, which stops the browser.
 
-// wantsEvents reports whether a request asks for server-sent events.
-func wantsEvents(r *http.Request) bool {
-	return r.Method == http.MethodGet && strings.Contains(strings.ToLower(strings.Join(r.Header.Values("Accept"), ",")), eventsType)
+const (
+	// endID is the ID of the last event of a stream that must not be resumed.
+	endID = "end"
+	// reconnectDelay is the average time that a browser waits before it reconnects.
+	reconnectDelay = time.Second
+)
+
+// eventsMethod names server-sent events in the metrics, and selects the right that they need.
+var eventsMethod = &handles.Method{Kind: "grain", Name: "Events", Procedure: quernv1.GrainService_Follow_FullMethodName}
+
+// sendEvents serves a request for server-sent events.
+func (c *caller) sendEvents(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Cache-Control", "no-store")
+	stream := &eventStream{w: w, id: r.Header.Get("Last-Event-ID")}
+	if stream.id == endID {
+		w.WriteHeader(http.StatusNoContent)
+		return
+	}
+	q, wrong := parseEventsRequest(r)
+	if wrong != nil {
+		c.metrics.fail(wrong.Reason)
+		stream.end(r, wrong)
+		return
+	}
+	endRequest(w, r)
+	on := *c
+	on.transport = stream
+	err := on.runWatch(r.Context(), r.RemoteAddr, q.grain(), func(ctx context.Context, b Backend) error {
+		return q.serve(ctx, b, c.heartbeat, stream)
+	})
+	if e, ok := errors.AsType[*failure.Error](err); ok && r.Context().Err() == nil {
+		stream.end(r, e)
+	}
+}
+
+// eventStream writes server-sent events, and serves as their transport. Only the request's
+// goroutine uses it. It keeps no buffer between updates, and blocks while the client does not read.
+type eventStream struct {
+	w     http.ResponseWriter
+	begun bool
+	// id is the position from which the client would resume. Each block without an entry repeats
+	// it, because the standard lets a client forget the ID of an earlier connection.
+	id string
+}
+
+func (s *eventStream) answered(_ context.Context, o handles.Origin) { setOrigin(s.w.Header(), o) }
+
+func (*eventStream) fail(_ context.Context, e *failure.Error) error { return e }
+
+// sendEntries sends one event for each entry of a feed. The data is the JSON of a grains.Entry.
+func (s *eventStream) sendEntries(u *handles.Update) error {
+	var events bytes.Buffer
+	for _, e := range u.Entries {
+		b := strconv.AppendUint(append(events.AvailableBuffer(), "id: "...), e.Seq, 10)
+		b = strconv.AppendUint(append(b, "\ndata: {\"Seq\":"...), e.Seq, 10)
+		b = e.Time.UTC().AppendFormat(append(b, `,"Time":"`...), time.RFC3339Nano)
+		events.Write(append(b, `","Value":`...))
+		if err := writeOneLine(&events, e.Value); err != nil {
+			return err
+		}
+		events.WriteString("}\n\n")
+	}
+	s.id = strconv.FormatUint(u.Cursor, 10)
+	return s.send(u, &events)
+}
+
+// sendReply sends the reply of a read as an event. The event has no ID, because a watch that is
+// restarted begins with the current reply.
+func (s *eventStream) sendReply(u *handles.Update) error {
+	var events bytes.Buffer
+	if !u.Heartbeat {
+		events.WriteString("data: ")
+		if err := writeOneLine(&events, u.Reply); err != nil {
+			return err
+		}
+		events.WriteString("\n\n")
+	}
+	return s.send(u, &events)
+}
+
+// writeOneLine writes JSON without white space. A JSON string cannot contain a raw line break, so
+// no value can end its event or start another.
+func writeOneLine(to *bytes.Buffer, value []byte) error {
+	if err := json.Compact(to, value); err != nil {
+		return fmt.Errorf("server: the data of an event is not JSON: %w", err)
+	}
+	return nil
+}
+
+// send sends the events of an update, or a heartbeat if there are none.
+func (s *eventStream) send(u *handles.Update, events *bytes.Buffer) error {
+	if events.Len() == 0 {
+		events.WriteString(": heartbeat\n" + s.idField() + "\n")
+	}
+	if !s.begun {
+		setOrigin(s.w.Header(), u.Origin)
+		s.begin(0)
+	}
+	if _, err := events.WriteTo(s.w); err != nil {
+		return sendError{err}
+	}
+	if err := http.NewResponseController(s.w).Flush(); err != nil {
+		return sendError{err}
+	}
+	return nil
+}
+
+func (s *eventStream) idField() string {
+	if s.id == "" {
+		return ""
+	}
+	return "id: " + s.id + "\n"
+}
+
+// begin starts the response, and tells the client to wait at least for the given time before it
+// reconnects. The delay is random, so that the clients of a restarted node do not return together.
+func (s *eventStream) begin(retryAfter time.Duration) {
+	s.begun = true
+	h := s.w.Header()
+	h.Set("Content-Type", eventsType)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("X-Accel-Buffering", "no")                                    // nginx would otherwise hold events back
+	delay := max(retryAfter, reconnectDelay/2) + rand.N(reconnectDelay) //nolint:gosec // jitter need not be secure
+	fmt.Fprintf(s.w, "retry: %d\n", delay.Milliseconds())
+}
+
+// end reports why the stream has ended.
+func (s *eventStream) end(r *http.Request, e *failure.Error) {
+	temporary := e.Retryable() || e.Reason == failure.OutcomeUnknown || e.Reason == failure.DeadlineExceeded
+	if wrongRequest(e.Reason) && !s.begun {
+		_ = connect.NewErrorWriter().Write(s.w, r, connectFailure(e))
+		return
+	}
+	if !temporary && !wrongRequest(e.Reason) {
+		s.id = endID
+	}
+	if !s.begun {
+		s.w.Header()[httpReason] = []string{e.Reason.String()}
+		s.begin(e.RetryAfter)
+	}
+	data, err := json.Marshal(struct {
+		Reason  string          `json:"reason"`
+		Refusal failure.Refusal `json:"refusal,omitempty"`
+		Message string          `json:"message"`
+		Retry   bool            `json:"retry"`
+	}{e.Reason.String(), e.Refusal(), e.Message, temporary})
+	if err == nil {
+		fmt.Fprintf(s.w, "event: failure\n%sdata: %s\n\n", s.idField(), data)
+	}
+}
+
+// wrongRequest reports whether a failure is caused by the request or by the caller's rights, and
+// not by the state of the grain or the node.
+func wrongRequest(reason failure.Reason) bool {
+	switch reason {
+	case failure.InvalidKey, failure.InvalidField, failure.InvalidCursor, failure.UnknownKind, failure.UnknownMethod,
+		failure.NotPublic, failure.Unauthenticated, failure.Denied:
+		return true
+	default:
+		return false
+	}
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"math"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -65,7 +66,7 @@ func (s *Server) newGRPC() *grpc.Server {
 	for _, service := range services {
 		register(g, *service.desc, on, service.methods, nil)
 	}
-	register(g, quernv1.GrainService_ServiceDesc, on, grainMethods, []grpc.StreamDesc{grainStream(s.grains, s.cutConn)})
+	register(g, quernv1.GrainService_ServiceDesc, on, slices.Concat(grainMethods, liveMethods), []grpc.StreamDesc{grainStream(s.grains, s.cutConn)})
 	if s.core.peers != nil {
 		register(g, quernv1.PeerService_ServiceDesc, on, peerMethods, nil)
 	}

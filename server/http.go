@@ -73,6 +73,9 @@ func (s *Server) routes() http.Handler {
 			mux.Handle(m.method.Procedure, typed(m.http(on, options...)))
 		}
 	}
+	for _, m := range liveMethods {
+		mux.Handle(m.method.Procedure, typed(m.http(on, options...)))
+	}
 	mux.Handle("GET "+consolePath, s.newConsole())
 	mux.HandleFunc("/{$}", func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet {
@@ -92,7 +95,7 @@ func (s *Server) routes() http.Handler {
 		}
 		writeText(w, http.StatusOK, "ok")
 	})
-	return newOwnKinds(on).before(mux, options...)
+	return newOwnKinds(on).before(mux, on(eventsMethod), options...)
 }
 
 func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {

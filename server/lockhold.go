@@ -56,9 +56,9 @@ func sendHold(ctx context.Context, c *watchCaller, lease *handles.Lease, epoch u
 	ticker := time.NewTicker(c.heartbeat)
 	defer ticker.Stop()
 	for n := uint64(1); ; n++ {
-		err := to.Send(handles.NewEvent(&quernv1.LockServiceHoldResponse{
+		err := to.Send(&quernv1.LockServiceHoldResponse{
 			Epoch: epoch, Sequence: n, Token: lease.Token(), Owner: lease.Owner(), Ttl: durationpb.New(lease.TTL()),
-		}))
+		})
 		if err != nil {
 			return sendError{err}
 		}

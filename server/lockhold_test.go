@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/failure"
@@ -63,7 +64,7 @@ func (anyClient) answered(context.Context, handles.Origin) {}
 
 func (anyClient) fail(_ context.Context, e *failure.Error) error { return e }
 
-func (anyClient) Send(*handles.Event) error { return nil }
+func (anyClient) Send(proto.Message) error { return nil }
 
 func holdOf(ctx context.Context, l *oneLock, ttl time.Duration) error {
 	c := &watchCaller{caller: &caller{core: &core{heartbeat: time.Second}, transport: anyClient{}}}

@@ -19,7 +19,8 @@ const jsonType = "application/json"
 func typed(service http.Handler) http.Handler {
 	refused := connectFailure(failure.New(failure.InvalidField,
 		"call methods with POST, a JSON object as the body, and the header Content-Type: application/json "+
-			"(curl -H 'Content-Type: application/json' -d '{…}'); a missing or different content type is rejected because any web page could send such a request"))
+			"(curl -H 'Content-Type: application/json' -d '{…}'); a missing or different content type is rejected because any web page could send such a request; "+
+			"to follow a feed or watch a read method, use GET with the header Accept: "+eventsType))
 	errorWriter := connect.NewErrorWriter()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {

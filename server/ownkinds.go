@@ -110,8 +110,9 @@ func only(names ...[]string) (string, *failure.Error) {
 }
 
 // before is middleware. It returns a handler that serves POST /Kind/Method as JSON, Connect or
-// gRPC-Web, and passes all other requests to the handler next.
-func (s ownKinds) before(next http.Handler, options ...connect.HandlerOption) http.Handler {
+// gRPC-Web, serves GET /Kind/name as server-sent events, and passes all other requests to the
+// handler next.
+func (s ownKinds) before(next http.Handler, events *caller, options ...connect.HandlerOption) http.Handler {
 	for _, name := range []string{"json", "json; charset=utf-8", "proto"} {
 		options = append(options, connect.WithCodec(rawCodec(name)))
 	}
@@ -123,11 +124,14 @@ func (s ownKinds) before(next http.Handler, options ...connect.HandlerOption) ht
 		return s.run(ctx, to.procedure, to.key, to.once, in)
 	}, options...))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if _, _, ok := ownKind(r.URL.Path); !ok {
+		switch _, _, own := ownKind(r.URL.Path); {
+		case !own:
 			next.ServeHTTP(w, r)
-			return
+		case wantsEvents(r):
+			events.sendEvents(w, r)
+		default:
+			handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, grainOf(r))))
 		}
-		handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, grainOf(r))))
 	})
 }
 

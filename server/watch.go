@@ -12,10 +12,10 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// sink receives a watch's events on any transport. Send may block for as long as the client does
-// not read. While Send is blocked, only the latest new event is kept.
+// sink receives a watch's messages on any transport. Send may block for as long as the client does
+// not read. No messages are queued while Send is blocked.
 type sink interface {
-	Send(e *handles.Event) error
+	Send(m proto.Message) error
 }
 
 // sharedMessage wraps an event's message so that the codecs encode it only once for all watchers
@@ -122,6 +122,12 @@ type sendError struct{ error }
 // watch sends a key's events until the client disconnects, the backend ends the watch or the
 // server stops. The argument conn is the remote address of the client's connection.
 func (c *watchCaller) watch(ctx context.Context, conn string, in keyedMessage, to sink) error {
+	return c.runWatch(ctx, conn, in, func(ctx context.Context, b Backend) error { return c.serve(ctx, b, c, in, to) })
+}
+
+// runWatch is like run for a long-lived call. It ends the work if the caller loses the permission
+// or the server stops.
+func (c *caller) runWatch(ctx context.Context, conn string, in proto.Message, w workFunc) error {
 	if refused := c.verifyTarget(ctx); refused != nil {
 		c.metrics.fail(refused.Reason)
 		return c.transport.fail(ctx, refused)
@@ -140,8 +146,7 @@ func (c *watchCaller) watch(ctx context.Context, conn string, in keyedMessage, t
 		return c.transport.fail(ctx, refused)
 	}
 	defer c.watches.leave(open)
-	err := c.guarded(ctx, workFunc(func(ctx context.Context, b Backend) error { return c.serve(ctx, b, c, in, to) }))
-	return c.ended(ctx, whyEnded(ctx, err))
+	return c.ended(ctx, whyEnded(ctx, c.guarded(ctx, w)))
 }
 
 // serveEvents sends the events of a key.
@@ -159,7 +164,7 @@ func serveEvents(ctx context.Context, b Backend, c *watchCaller, in keyedMessage
 	}
 	w.Each = func(e *handles.Event) error {
 		announce()
-		if err := to.Send(e); err != nil {
+		if err := to.Send(shared(e)); err != nil {
 			return sendError{err}
 		}
 		return nil
@@ -171,7 +176,7 @@ func serveEvents(ctx context.Context, b Backend, c *watchCaller, in keyedMessage
 
 // ended records the end of a watch in the metrics, and converts the watch's error for the
 // transport.
-func (c *watchCaller) ended(ctx context.Context, err error) error {
+func (c *caller) ended(ctx context.Context, err error) error {
 	if lost, ok := errors.AsType[sendError](err); ok {
 		c.metrics.ok.Inc() // the client has disconnected
 		return lost.error

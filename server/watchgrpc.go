@@ -6,8 +6,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
-
-	"github.com/quern-io/quern/handles"
 )
 
 // grpcWatch returns the gRPC description of a watch method.
@@ -36,8 +34,8 @@ func grpcWatch(c *watchCaller) grpc.StreamDesc {
 type grpcSink struct{ stream grpc.ServerStream }
 
 // Send implements sink.
-func (s grpcSink) Send(e *handles.Event) error {
-	if err := s.stream.SendMsg(shared(e)); err != nil {
+func (s grpcSink) Send(m proto.Message) error {
+	if err := s.stream.SendMsg(m); err != nil {
 		return fmt.Errorf("server: send an event: %w", err)
 	}
 	return nil

@@ -43,8 +43,8 @@ func endRequest(w http.ResponseWriter, r *http.Request) {
 type connectSink struct{ conn connect.StreamingHandlerConn }
 
 // Send implements sink.
-func (s connectSink) Send(e *handles.Event) error {
-	return s.conn.Send(shared(e))
+func (s connectSink) Send(m proto.Message) error {
+	return s.conn.Send(m)
 }
 
 // orLines wraps the Connect handler of a watch method. A client that posts plain JSON, as for any
@@ -97,8 +97,8 @@ type lineSink struct {
 }
 
 // Send implements sink.
-func (s *lineSink) Send(e *handles.Event) error {
-	line, err := shared(e).encoded("json", marshalJSON)
+func (s *lineSink) Send(m proto.Message) error {
+	line, err := jsonCodec{}.Marshal(m)
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ func openCluster(tb testing.TB, nodes int, store string, kinds ...*grains.Kind) 
 		opening.Go(func() {
 			var err error
 			all[i], err = quern.Open(ctx, quern.Config{
-				Consul: consul.Addr(), Cluster: "test", Node: fmt.Sprintf("n%d", i+1), Store: store, Shards: 32, Kinds: kinds,
+				Consul: consul.Addr(), Cluster: "test", Node: fmt.Sprintf("n%d", i+1), Store: store, Shards: 32, Kinds: kinds, HTTP: "127.0.0.1:0",
 			})
 			if err != nil {
 				tb.Errorf("node %d: %v", i+1, err)

@@ -1,0 +1,165 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// eventsType is the media type of server-sent events.
+const eventsType = "text/event-stream"
+
+// wantsEvents reports whether a request asks for server-sent events.
+func wantsEvents(r *http.Request) bool {
+	return r.Method == http.MethodGet && strings.Contains(strings.ToLower(strings.Join(r.Header.Values("Accept"), ",")), eventsType)
+}
+
+// eventsRequest is a request for server-sent events. Its URL names a feed or a read method, and
+// only a node that has the kind knows which. A field is nil if the request rules that meaning out.
+type eventsRequest struct {
+	follow *quernv1.GrainServiceFollowRequest
+	watch  *quernv1.GrainServiceWatchRequest
+}
+
+// parseEventsRequest parses GET /Kind/name?key=KEY, with the optional parameter after for a feed or
+// request for a read method.
+func parseEventsRequest(r *http.Request) (*eventsRequest, *failure.Error) {
+	query, wrong := eventsQuery(r.URL.RawQuery)
+	if wrong != nil {
+		return nil, wrong
+	}
+	to := grainOf(r)
+	if to.err != nil {
+		return nil, to.err
+	}
+	kind, name, _ := ownKind(to.procedure)
+	const encoding = quernv1.Encoding_ENCODING_JSON
+	q := new(eventsRequest)
+	if !query.Has("request") {
+		q.follow = &quernv1.GrainServiceFollowRequest{Key: to.key, Kind: kind, Feed: name, Encoding: encoding}
+		if wrong := q.setCursor(query, r.Header.Get("Last-Event-ID")); wrong != nil {
+			return nil, wrong
+		}
+	}
+	if !query.Has("after") {
+		q.watch = &quernv1.GrainServiceWatchRequest{
+			Key: to.key, Kind: kind, Method: name, Request: []byte(query.Get("request")), Encoding: encoding, Strict: true,
+		}
+	}
+	return q, nil
+}
+
+// eventsQuery parses the query of a request for events. It rejects unknown parameters, because a
+// misspelled cursor would otherwise repeat the whole feed.
+func eventsQuery(raw string) (url.Values, *failure.Error) {
+	query, err := url.ParseQuery(raw)
+	if err != nil {
+		return nil, failure.New(failure.InvalidField, "the URL's query is malformed: %v; percent-encode the value of each parameter", err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(query)) {
+		switch {
+		case strings.Contains(strings.ToLower(name), "token"):
+			return nil, failure.New(failure.InvalidField, "a token is not accepted in the URL, because URLs get logged; send it in the Authorization header")
+		case name != "key" && name != "after" && name != "request":
+			return nil, failure.New(failure.InvalidField, "unknown parameter %.40q in the URL: use key, and either after (for a feed) or request (for a read method)", name)
+		case name != "key" && len(query[name]) > 1:
+			return nil, failure.New(failure.InvalidField, "the URL has the parameter %s %d times; it must have it only once", name, len(query[name]))
+		}
+	}
+	if query.Has("after") && query.Has("request") {
+		return nil, failure.New(failure.InvalidField, "the URL has both after, which is for a feed, and request, which is for a read method")
+	}
+	return query, nil
+}
+
+// setCursor sets the position from which to follow. The ID of the client's last event takes
+// precedence over the parameter after, because EventSource reconnects with its original URL.
+func (q *eventsRequest) setCursor(query url.Values, lastEventID string) *failure.Error {
+	var err error
+	switch after := query.Get("after"); {
+	case lastEventID != "":
+		if q.follow.After, err = strconv.ParseUint(lastEventID, 10, 64); err != nil {
+			return failure.New(failure.InvalidCursor, "the header Last-Event-ID is %.40q, which is not a sequence number", lastEventID)
+		}
+	case after == "now":
+		q.follow.FromNow = true
+	case query.Has("after"):
+		if q.follow.After, err = strconv.ParseUint(after, 10, 64); err != nil {
+			return failure.New(failure.InvalidCursor, "the parameter after is %.40q, which is neither a sequence number nor the word now", after)
+		}
+	}
+	return nil
+}
+
+// grain returns a message that names the grain, for the access check. Following a feed and watching
+// a read need the same right.
+func (q *eventsRequest) grain() keyedMessage {
+	if q.follow != nil {
+		return q.follow
+	}
+	return q.watch
+}
+
+// serve sends the feed's entries, or the read method's replies if the kind has no such feed.
+func (q *eventsRequest) serve(ctx context.Context, b Backend, heartbeat time.Duration, to *eventStream) error {
+	ctx, alive, stop := untilSilent(ctx, heartbeat)
+	defer stop()
+	var noFeed *failure.Error
+	if q.follow != nil {
+		err := handles.FollowFeed(ctx, b, q.follow, heartbeat, alive(to.sendEntries))
+		if noFeed = unknownName(err); noFeed == nil || q.watch == nil || to.begun {
+			return err
+		}
+	}
+	err := handles.WatchRead(ctx, b, q.watch, heartbeat, alive(to.sendReply))
+	if noMethod := unknownName(err); noMethod != nil && noFeed != nil {
+		return failure.New(failure.UnknownMethod, "%s, and %s", noFeed.Message, noMethod.Message)
+	}
+	return err
+}
+
+// unknownName returns err if its reason is UNKNOWN_METHOD, and nil otherwise.
+func unknownName(err error) *failure.Error {
+	if e, ok := errors.AsType[*failure.Error](err); ok && e.Reason == failure.UnknownMethod {
+		return e
+	}
+	return nil
+}
+
+// sendUpdate sends an update to a client.
+type sendUpdate = func(*handles.Update) error
+
+var errSilent = failure.New(failure.Unreachable, "the node that owns the grain is not responding")
+
+// untilSilent returns a context that is canceled if the backend misses two heartbeats in a row.
+// Package handles retries silently while a grain has no owner. A proxy would answer such a silent
+// request with an error status, after which a browser never reconnects. The function alive wraps the
+// callback that receives the updates, and the time spent in that callback does not count.
+func untilSilent(ctx context.Context, heartbeat time.Duration) (_ context.Context, alive func(sendUpdate) sendUpdate, stop func()) {
+	limit := cmp.Or(2*heartbeat, math.MaxInt64)
+	ctx, cancel := context.WithCancelCause(ctx)
+	timer := time.AfterFunc(limit, func() { cancel(errSilent) })
+	alive = func(send sendUpdate) sendUpdate {
+		return func(u *handles.Update) error {
+			timer.Stop()
+			defer timer.Reset(limit)
+			return send(u)
+		}
+	}
+	return ctx, alive, func() {
+		timer.Stop()
+		cancel(nil)
+	}
+}
