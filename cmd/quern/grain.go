@@ -22,6 +22,8 @@ import (
 
 type grainCommands struct {
 	Call   grainCallCommand   `cmd:"" help:"Call a method of a grain."`
+	Watch  grainWatchCommand  `cmd:"" help:"Print the reply of a read method and every change to it, until interrupted."`
+	Follow grainFollowCommand `cmd:"" help:"Print the entries of a public feed as they are appended, until interrupted."`
 	Show   grainShowCommand   `cmd:"" help:"Print a grain's state, collections and pending messages, or the entries of one collection."`
 	List   grainListCommand   `cmd:"" help:"List the grains of a kind in key order, with their states and the sizes of their collections."`
 	Retry  grainRetryCommand  `cmd:"" help:"Resend a refused message, or retry a failed one immediately."`
@@ -36,17 +38,23 @@ type grainCommands struct {
 type grainMethod struct{ Kind, Method string }
 
 // Decode implements kong.MapperValue.
-func (m *grainMethod) Decode(ctx *kong.DecodeContext) error {
+func (m *grainMethod) Decode(ctx *kong.DecodeContext) (err error) {
+	m.Kind, m.Method, err = kindAndName(ctx, "KIND/METHOD, such as Account/Deposit")
+	return err
+}
+
+// kindAndName decodes an argument of the form KIND/NAME. The string form describes the argument in
+// an error.
+func kindAndName(ctx *kong.DecodeContext, form string) (kind, name string, err error) {
 	text, err := cli.Argument(ctx)
 	if err != nil {
-		return err
+		return "", "", err
 	}
-	kind, method, ok := strings.Cut(strings.TrimPrefix(text, "/"), "/")
-	if !ok || kind == "" || method == "" {
-		return cli.Usagef("%q is not KIND/METHOD, such as Account/Deposit", text)
+	kind, name, ok := strings.Cut(strings.TrimPrefix(text, "/"), "/")
+	if !ok || kind == "" || name == "" {
+		return "", "", cli.Usagef("%q is not %s", text, form)
 	}
-	*m = grainMethod{kind, method}
-	return cli.CheckName(text)
+	return kind, name, cli.CheckName(text)
 }
 
 type grainCallCommand struct {

@@ -68,13 +68,14 @@ func (k *grainShowCommand) readPage(ctx context.Context, c connection, after str
 	return out.GetEntries(), out.GetEntries().GetNext(), err
 }
 
-func (k *grainShowCommand) printEntry(a *app, e *quernv1.ListedEntry) {
+// printEntry prints an entry of a table or a feed on one line.
+func (r *remote) printEntry(a *app, e *quernv1.ListedEntry) {
 	var at time.Time
 	if e.GetAtMs() != 0 {
 		at = time.UnixMilli(e.GetAtMs()).UTC()
 	}
 	switch {
-	case k.JSON:
+	case r.JSON:
 		a.printJSON(struct {
 			Key   json.RawMessage `json:"key"`
 			At    time.Time       `json:"at,omitzero"`

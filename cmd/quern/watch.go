@@ -31,9 +31,7 @@ type watchPosition struct {
 // suppress such duplicates, watchEvents compares the summaries that the function state returns for
 // consecutive events.
 func watchEvents[E any](ctx context.Context, r *remote, a *app, events func(context.Context, connection) iter.Seq2[E, error], state func(E) any, show func(E)) error {
-	ctx, release := untilSignal(ctx)
-	defer release()
-	err := r.untilInterrupted(ctx, a, func(ctx context.Context, begun func(), c connection) error {
+	return r.untilStopped(ctx, a, func(ctx context.Context, begun func(), c connection) error {
 		var last any
 		for e, err := range events(ctx, c) {
 			if err != nil {
@@ -51,7 +49,15 @@ func watchEvents[E any](ctx context.Context, r *remote, a *app, events func(cont
 		}
 		return nil
 	})
-	if ctx.Err() != nil && (err == nil || errors.Is(err, context.Canceled)) {
+}
+
+// untilStopped is like untilInterrupted, but returns nil if f ends because of SIGINT or SIGTERM, or
+// because the output can no longer be written.
+func (r *remote) untilStopped(ctx context.Context, a *app, f func(ctx context.Context, begun func(), c connection) error) error {
+	ctx, release := untilSignal(ctx)
+	defer release()
+	err := r.untilInterrupted(ctx, a, f)
+	if a.out.err != nil || ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil
 	}
 	return err
