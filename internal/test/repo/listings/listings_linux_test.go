@@ -51,8 +51,10 @@ var (
 	// starts matches a section that starts its own node.
 	starts = regexp.MustCompile(`quern serve|go (?:build|run)`)
 	target = regexp.MustCompile(`(?m)^make ([\w-]+)`)
+	// streams matches a listing that has begun once it has printed a line.
+	streams = regexp.MustCompile(`watch|follow|curl -N`)
 	// lasts matches a listing that runs until Ctrl-C.
-	lasts = regexp.MustCompile(`(?:^|\n)(?:\w+=\S+ )?(?:bin/)?(?:quern (?:serve|\w+ watch) .*[^&]|account)\n$|/Watch\n$|^go run .*\n$`)
+	lasts = regexp.MustCompile(`(?:^|\n)(?:\w+=\S+ )?(?:bin/)?(?:quern (?:serve|\w+ watch|grain follow) .*[^&]|account)\n$|^curl -N .*\n$|^go run .*\n$`)
 )
 
 func TestMain(m *testing.M) { os.Exit(enter(m)) }
@@ -119,6 +121,10 @@ func TestListings(t *testing.T) {
 						case "go":
 							if !exemplified(t, text) {
 								s.program(t, text)
+							}
+						case "js":
+							if !exemplified(t, text) {
+								t.Errorf("no example contains this listing:\n%s", text)
 							}
 						case "hcl":
 							configure(t, text)
@@ -289,7 +295,7 @@ func start(t *testing.T, folder, text string) *process {
 		begun := sync.OnceFunc(func() { close(l.begun) })
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			l.output.WriteString(lines.Text() + "\n")
-			if strings.Contains(strings.ToLower(text), "watch") || strings.Contains(lines.Text(), "node is ready") {
+			if streams.MatchString(text) || strings.Contains(lines.Text(), "node is ready") {
 				begun()
 			}
 		}
@@ -326,19 +332,19 @@ func made(t *testing.T, name string) bool {
 	return slices.ContainsFunc(needs, func(m []string) bool { return made(t, m[1]) })
 }
 
-// exemplified reports whether a Go listing is an excerpt from an example, ignoring indentation.
+// exemplified reports whether a listing is an excerpt from an example, ignoring indentation.
 // Examples have their own tests.
 func exemplified(t *testing.T, text string) bool {
 	t.Helper()
 	var files []string
-	for _, pattern := range []string{"examples/*/*.go", "example*_test.go", "*/example*_test.go", "*/*/example*_test.go"} {
+	for _, pattern := range []string{"examples/*/*.go", "examples/*/page/*.js", "example*_test.go", "*/example*_test.go", "*/*/example*_test.go"} {
 		found, err := filepath.Glob(filepath.Join(root, pattern))
 		if err != nil {
 			t.Fatal(err)
 		}
 		files = append(files, found...)
 	}
-	indent := regexp.MustCompile(`(?m)^\t+`)
+	indent := regexp.MustCompile(`(?m)^[\t ]+`)
 	return slices.ContainsFunc(files, func(file string) bool {
 		whole := read(t, strings.TrimPrefix(file, root))
 		return strings.Contains(indent.ReplaceAllString(whole, ""), indent.ReplaceAllString(text, ""))

@@ -1,0 +1,170 @@
+import { node } from "./node.js";
+
+const $ = (id) => document.getElementById(id);
+const room = new URLSearchParams(location.search).get("room") || "lobby";
+const key = encodeURIComponent(room);
+
+let me = sessionStorage.getItem("name"); // each window has its own user
+let first = 0; // the sequence number of the first line on the page
+
+// Talking to the node.
+
+// call calls a method of the room. It retries until it knows the outcome. Every attempt carries the
+// same idempotency key, so a write counts once even if the node crashes before it can reply.
+async function call(method, request) {
+  const headers = { "Content-Type": "application/json", "Idempotency-Key": crypto.randomUUID() };
+  for (;;) {
+    let response, reply;
+    try {
+      response = await fetch(`${node}/Room/${method}?key=${key}`, {
+        method: "POST", headers, body: JSON.stringify(request), signal: AbortSignal.timeout(10_000),
+      });
+      reply = await response.json();
+    } catch {
+      response = null; // the node is unreachable, or the reply was lost
+    }
+    if (response?.ok) return reply;
+    if (response && response.status < 500 && response.status !== 429) throw new Error(reply.message);
+    await new Promise((retry) => setTimeout(retry, 250 + 500 * Math.random()));
+  }
+}
+
+// follow shows the latest lines, and then each new line. If the connection breaks, EventSource
+// reconnects and resumes after the last line that it has received.
+async function follow() {
+  const latest = await call("History", 0);
+  $("lines").replaceChildren();
+  prepend(latest);
+  scrollDown();
+  showMembers();
+
+  const events = new EventSource(`${node}/Room/lines?key=${key}&after=${latest.at(-1)?.Seq ?? 0}`);
+  events.onmessage = (event) => append(JSON.parse(event.data));
+  events.onopen = () => showStatus("Live");
+  events.onerror = () => showStatus(events.readyState === EventSource.CLOSED ? "Disconnected" : "Reconnecting…");
+  events.addEventListener("failure", (event) => {
+    const { reason, message, retry } = JSON.parse(event.data);
+    if (retry) return;
+    events.close();
+    if (reason === "CURSOR_TRIMMED" || reason === "CURSOR_AHEAD") {
+      follow().catch(report); // the page's lines no longer connect to the feed, so start again
+    } else {
+      showStatus("Disconnected");
+      report({ message });
+    }
+  });
+}
+
+// The page could watch Who instead of calling it after each change. But a browser opens at most six
+// HTTP/1.1 connections to a node for all its windows together, and each stream occupies one.
+const showMembers = inTurn(async () => {
+  const names = await call("Who", {});
+  $("members").replaceChildren(...names.map((name) => element("li", "", avatar(name), element("bdi", "", name))));
+  const joined = names.includes(me);
+  $("join").hidden = joined;
+  $("post").hidden = $("leave").hidden = !joined;
+  $("post").elements.text.placeholder = `Write as ${me}`;
+  if (!document.activeElement.matches("form:not([hidden]) input")) $(joined ? "post" : "join").elements[0].focus();
+});
+
+// post sends one line at a time, so that a retry cannot change the order of a user's lines.
+const post = inTurn((line, unsent) => call("Post", line).finally(() => unsent.remove()));
+
+// inTurn returns a function whose calls of f run one after another.
+function inTurn(f) {
+  let last = Promise.resolve();
+  return (...args) => (last = last.then(() => f(...args)).catch(report));
+}
+
+// Showing the room.
+
+// element creates an element. Strings among the children become text nodes, and never markup.
+function element(tag, className, ...children) {
+  const e = Object.assign(document.createElement(tag), { className });
+  e.append(...children);
+  return e;
+}
+
+function avatar(name) {
+  const e = element("span", "avatar", [...name.trim()][0].toUpperCase());
+  e.style.setProperty("--hue", [...name].reduce((hue, c) => (hue * 31 + c.codePointAt(0)) % 360, 0));
+  e.ariaHidden = "true";
+  return e;
+}
+
+// item returns the list item for a line. A line that is still being sent has no time.
+function item({ Time, Value: { From, Text, Event } }) {
+  const when = Time ? new Date(Time).toLocaleTimeString([], { timeStyle: "short" }) : "sending…";
+  const about = [element("bdi", "from", From), Event ? ` ${Event}` : "", element("span", "when", when)];
+  if (Event) return element("li", "event", ...about);
+  const text = Object.assign(element("p", "text", Text), { dir: "auto" });
+  return element("li", "line", avatar(From), element("p", "about", ...about), text);
+}
+
+function append(entry) {
+  const log = $("log");
+  const atEnd = log.scrollHeight - log.scrollTop - log.clientHeight < 40;
+  $("lines").append(item(entry));
+  if (atEnd) scrollDown();
+  if (entry.Value.Event) showMembers();
+}
+
+function prepend(entries) {
+  $("lines").prepend(...entries.map(item));
+  first = entries[0]?.Seq ?? 0;
+  $("earlier").hidden = first <= 1;
+}
+
+function scrollDown() {
+  $("log").scrollTop = $("log").scrollHeight;
+}
+
+function showStatus(status) {
+  $("status").textContent = status;
+  $("status").classList.toggle("live", status === "Live");
+}
+
+function report(error) {
+  $("problem").textContent = error.message;
+}
+
+// showRooms lists the rooms that this browser has visited.
+function showRooms() {
+  const rooms = [...new Set(["lobby", ...JSON.parse(localStorage.getItem("rooms") ?? "[]"), room])];
+  localStorage.setItem("rooms", JSON.stringify(rooms));
+  $("rooms").replaceChildren(...rooms.map((name) => element("li", "", Object.assign(element("a", "", element("bdi", "", name)), {
+    href: `?room=${encodeURIComponent(name)}`, ariaCurrent: name === room ? "page" : null,
+  }))));
+  $("room").textContent = room;
+  document.title = `${room} · Quern chat`;
+}
+
+// What the user does.
+
+// onSubmit passes the text of a form's field to handle, and empties the field.
+function onSubmit(id, handle) {
+  $(id).onsubmit = (event) => {
+    event.preventDefault();
+    const text = $(id).elements[0].value.trim();
+    $(id).reset();
+    $("problem").textContent = "";
+    if (text) handle(text);
+  };
+}
+
+onSubmit("join", (name) => {
+  sessionStorage.setItem("name", (me = name));
+  call("Join", name).then(showMembers, report);
+});
+
+onSubmit("post", (text) => {
+  const line = { From: me, Text: text };
+  post(line, $("unsent").appendChild(item({ Value: line })));
+  scrollDown();
+});
+
+$("leave").onclick = () => call("Leave", me).catch(report);
+$("earlier").onclick = inTurn(async () => first > 1 && prepend(await call("History", first)));
+
+showRooms();
+follow().catch(report);

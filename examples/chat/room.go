@@ -1,0 +1,130 @@
+package main
+
+import (
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+)
+
+const (
+	maxName       = 32    // characters
+	maxText       = 2_000 // characters
+	maxMembers    = 1_000
+	historyPage   = 50
+	historyLength = 10_000
+
+	BadText    = failure.Refusal("BAD_TEXT")     //nolint:errname // a refusal is named after its cause
+	RoomFull   = failure.Refusal("ROOM_FULL")    //nolint:errname // as above
+	NotAMember = failure.Refusal("NOT_A_MEMBER") //nolint:errname // as above
+)
+
+// Room is the state of a chat room. It is empty, because the room's data is in its collections.
+// The grain's key is the room's name.
+type Room struct{}
+
+// Line is something that a member has written or done.
+type Line struct {
+	From  string
+	Text  string `json:",omitempty"`
+	Event string `json:",omitempty"` // "joined" or "left"; empty if the line has a text
+}
+
+var (
+	Members = grains.NewTable[string, struct{}]("Room", "members")
+	Lines   = grains.NewFeed[Line]("Room", "lines").Public()
+
+	Join    = grains.Write[string, struct{}]("Room", "Join")
+	Leave   = grains.Write[string, struct{}]("Room", "Leave")
+	Post    = grains.Write[Line, uint64]("Room", "Post")
+	Who     = grains.Read[struct{}, []string]("Room", "Who")
+	History = grains.Read[uint64, []grains.Entry[Line]]("Room", "History")
+)
+
+// Join makes a user a member of the room. It does nothing if the user is already a member.
+func (*Room) Join(t *grains.Turn, name string) (none struct{}, _ error) {
+	if err := checkText("name", name, maxName); err != nil {
+		return none, err
+	}
+	if Members.Has(t, name) {
+		return none, nil
+	}
+	if Members.Len(t) >= maxMembers {
+		return none, RoomFull.Refuse("the room already has %d members", maxMembers)
+	}
+	Members.Put(t, name, none)
+	add(t, Line{From: name, Event: "joined"})
+	return none, nil
+}
+
+// Leave removes a member from the room.
+func (*Room) Leave(t *grains.Turn, name string) (none struct{}, _ error) {
+	if Members.Has(t, name) {
+		Members.Delete(t, name)
+		add(t, Line{From: name, Event: "left"})
+	}
+	return none, nil
+}
+
+// Post adds a member's text to the room, and returns the line's sequence number.
+func (*Room) Post(t *grains.Turn, line Line) (uint64, error) {
+	if err := checkText("text", line.Text, maxText); err != nil {
+		return 0, err
+	}
+	if !Members.Has(t, line.From) {
+		return 0, NotAMember.Refuse("%.40q has not joined this room", line.From)
+	}
+	return add(t, Line{From: line.From, Text: line.Text}), nil
+}
+
+// Who returns the names of the members in order.
+func (*Room) Who(v *grains.View, _ struct{}) ([]string, error) {
+	names := []string{}
+	for name := range Members.All(v) {
+		names = append(names, name)
+	}
+	return names, nil
+}
+
+// History returns the page of lines that precedes the given sequence number, oldest first. If the
+// number is 0, History returns the latest lines.
+func (*Room) History(v *grains.View, before uint64) ([]grains.Entry[Line], error) {
+	if before == 0 {
+		before = Lines.Last(v) + 1
+	}
+	page := []grains.Entry[Line]{}
+	for entry := range Lines.Before(v, before) {
+		if page = append(page, entry); len(page) == historyPage {
+			break
+		}
+	}
+	slices.Reverse(page)
+	return page, nil
+}
+
+// add appends a line, which every follower of the room receives once the turn is durable.
+func add(t *grains.Turn, line Line) uint64 {
+	seq := Lines.Append(t, line)
+	Lines.Trim(t, historyLength)
+	return seq
+}
+
+func checkText(what, text string, limit int) error {
+	if strings.TrimSpace(text) == "" {
+		return BadText.Refuse("the %s is empty", what)
+	}
+	if n := utf8.RuneCountInString(text); n > limit {
+		return BadText.Refuse("the %s is too long: %d characters, limit %d", what, n, limit)
+	}
+	return nil
+}
+
+var rooms = grains.New("Room",
+	grains.OnWrite(Join, (*Room).Join),
+	grains.OnWrite(Leave, (*Room).Leave),
+	grains.OnWrite(Post, (*Room).Post),
+	grains.OnRead(Who, (*Room).Who),
+	grains.OnRead(History, (*Room).History),
+).Keeps(Members, Lines)
