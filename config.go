@@ -120,6 +120,9 @@ type Config struct {
 	// to the shards that it serves. The value must exceed the longest deadline of a call: a client
 	// retries until its deadline, and a retry after this period is applied again.
 	IdempotencyRetention time.Duration
+	// TaskLimit is the maximum number of tasks that the node runs at the same time. Further tasks
+	// wait in the store. The default is 4,096.
+	TaskLimit int
 	// MinFreeBytes is the amount of free disk space below which a store in DataDir rejects writes.
 	// The default is 256 MiB or an eighth of the disk, whichever is less. A negative value
 	// disables the check.

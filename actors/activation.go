@@ -27,6 +27,7 @@ type activation struct {
 	transactions transactions
 	outbox       outbox
 	mail         mail
+	tasks        tasks
 	collections  collections
 
 	owner *shard
@@ -47,6 +48,7 @@ func (s *shard) replaceActivation() {
 	a.transactions.init(s)
 	a.outbox.init(s)
 	a.mail.init(s)
+	a.tasks.init(s)
 	a.collections.init(s)
 	s.activation = a
 	s.published.Store(a)

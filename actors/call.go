@@ -109,6 +109,7 @@ type rare struct {
 	localQueue     *localQueue      // the local messages of a taskDeliver
 	opened         kind.Opened      // holds the request and reply of the message being handled
 	message        *message         // the message being handled
+	attempt        *attempt         // the attempt of a taskAttempt
 	activation     *activation      // the activation in which the event may run; nil means any
 	pauses         bool             // for taskPause: true to pause, false to resume
 }
@@ -126,6 +127,7 @@ const (
 	taskMail           // handles a message from a grain's inbox
 	taskDeliver        // receives messages from another shard
 	taskPause          // pauses or resumes the grains
+	taskAttempt        // claims an attempt of a grain's task, or stores the attempt's result
 )
 
 // callPool recycles the calls of one runtime. Runtimes do not share a pool, because a channel that
@@ -311,6 +313,9 @@ func (l *callList) take() callList {
 	return taken
 }
 
-// internal reports whether the call was caused by a timer or a message. No client waits for such a
-// call, and if the call is dropped, the shard creates another one later.
-func (c *call) internal() bool { return c.task == taskDue || c.task == taskMail }
+// internal reports whether the call was caused by a timer, a message or an attempt. No client waits for
+// such a call, and if the call is dropped, the shard creates another one later.
+func (c *call) internal() bool { return c.task == taskDue || c.needsInbox() }
+
+// needsInbox reports whether the inbox of the call's grain must be loaded before the call's turn.
+func (c *call) needsInbox() bool { return c.task == taskMail || c.task == taskAttempt }

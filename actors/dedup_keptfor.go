@@ -24,7 +24,7 @@ const inquiriesAtOnce = 256
 // messageName returns the name of a message in the inbox of g. Only the last part of the name can
 // contain a slash.
 func messageName(g *grain, msg *message) string {
-	return g.kind.kind.Name() + "/" + msg.id() + "/" + g.key
+	return g.kind.kind.Name() + "/" + msg.id() + msg.tick() + "/" + g.key
 }
 
 // adopt ties an existing result to the message whose handler has repeated the write. The result may

@@ -8,10 +8,13 @@ const featureManyResults = "many-results"
 // grain that has entries.
 const FeatureCollections = "collections"
 
+// featureBackground covers the messages that are tasks or periodic reminders, and the task queue.
+const featureBackground = "background-work"
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
 // rejects nodes that lack it.
 func Features() []string {
-	return []string{featureManyResults, FeatureCollections}
+	return []string{featureManyResults, FeatureCollections, featureBackground}
 }

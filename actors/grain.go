@@ -107,7 +107,7 @@ func (g *grain) dedup() *dedupTable {
 func (g *grain) evictable(now int64) bool {
 	if g.flags&(loading|dirty|committing|quarantined|busy) != 0 ||
 		g.extra != nil && (g.extra.loadWaiters.n > 0 || g.extra.holds > 0 || g.extra.loadGuards || g.extra.loadInbox || len(g.extra.waiters) > 0 ||
-			g.extra.inbox != nil && g.extra.inbox.away > 0 || g.extra.collections.InUse()) {
+			g.extra.inbox != nil && g.extra.inbox.inUse() || g.extra.collections.InUse()) {
 		return false
 	}
 	if g.kind.pins {

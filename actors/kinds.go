@@ -23,6 +23,7 @@ type kindInfo struct {
 	userCode bool // the kind's handlers are the user's code
 	plain    bool // the kind's calls never wait for a wake-up, and the kind is not a Composer
 	keeps    bool // the kind declares collections
+	tasks    bool // the kind has tasks
 
 	// Each of these fields holds the kind itself if the kind implements the field's interface, and
 	// is nil otherwise.
@@ -40,6 +41,9 @@ func newKindInfo(k Kind) kindInfo {
 	_, info.userCode = state.(kind.Detacher)
 	if keeper, ok := k.(kind.Keeper); ok {
 		info.keeps = len(keeper.Collections()) > 0
+	}
+	if tasker, ok := k.(kind.Tasker); ok {
+		info.tasks = tasker.HasTasks()
 	}
 	info.plain = !info.parks && info.composer == nil
 	return info
@@ -99,6 +103,11 @@ func (r *Runtime) namesOf(name string) (names []string) {
 // keepsCollections reports whether any kind declares collections.
 func (r *Runtime) keepsCollections() bool {
 	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.keeps })
+}
+
+// hasTasks reports whether any kind has tasks.
+func (r *Runtime) hasTasks() bool {
+	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.tasks })
 }
 
 // gathers reports whether the kind is a Gatherer, whose commands consist of independent steps.

@@ -36,6 +36,7 @@ func (s *shard) encode(f *pendingCommit) error {
 		return err
 	}
 	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
+	s.tasks.encode()        // after the states, for the same reason
 	return cmp.Or(s.outbox.encode(f), s.mail.encode(f))
 }
 
@@ -83,6 +84,7 @@ func (s *shard) committed() {
 	s.dedup.committed()
 	s.collections.committed()
 	s.mail.committed()
+	s.tasks.committed()
 	s.outbox.committed()
 	s.watches.committed()
 	s.gate.answerCommitted()
@@ -97,6 +99,7 @@ func (s *shard) rollback(err error) {
 	s.watches.rollback()
 	s.outbox.rollback()
 	s.mail.rollback()
+	s.tasks.rollback()
 	s.timers.rollback()
 	s.sessions.rollback()
 	s.gate.answerRolledBack(err)
@@ -109,6 +112,7 @@ func (s *shard) endActivation(err error) {
 	defer s.replaceActivation() // deferred, so that late results are dropped even if a part panics
 	defer s.locals.reset()      // after the contexts of slow handlers and tasks have been canceled
 	s.dropSent()                // a panic may have interrupted a turn
+	s.tasks.reset()             // first, so that the calls that the other parts drop are not repeated
 	s.ownership.endFreeze()
 	s.watches.reset()
 	s.polls.ChangedAll()

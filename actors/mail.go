@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // Messages between grains. A message becomes durable together with the turn that sends it. The
@@ -100,6 +101,11 @@ func (ml *mail) refuseSend(g *grain, of *message) error {
 		g.kind.sends = true
 		return errInboxUnread
 	}
+	if slices.ContainsFunc(s.turnArg.Sent, func(sent kind.Message) bool { return sent.Background() }) {
+		if err := s.rt.cfg.UseFeature(featureBackground); err != nil {
+			return err
+		}
+	}
 	waiting := ib.own
 	if of == nil { // Count the outbox only if a call caused the turn. A rejected caller can retry as soon as the outbox has emptied, but a rejected message would wait out its retry delay.
 		waiting += ib.away
@@ -185,9 +191,15 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 		if sent.Due <= s.now() {
 			msg.chain = ml.pace.chain
 		}
-		if sent.Due == 0 {
+		switch {
+		case sent.Due == 0:
 			behind = cmp.Or(ml.route(msg, ib), behind)
 			continue
+		case sent.Timeout != 0:
+			ml.startTask(g, ib, msg, sent)
+			continue
+		case sent.Schedule != "":
+			msg.Method, msg.Repeat = kind.TickPrefix+sent.Method, &storev1.RepeatRecord{Schedule: sent.Schedule}
 		}
 		// Even a reminder that is already due first waits in its sender's inbox, so that the sender
 		// can cancel the reminder.
@@ -276,7 +288,9 @@ func (ml *mail) remove(g *grain, ib *inbox, msg *message) {
 	ib.messages = slices.Delete(ib.messages, at, at+1)
 	ib.count(g, msg, -1)
 	s.residents.charge(-1)
-	msg.gone = true
+	if msg.gone = true; msg.queued() {
+		s.tasks.cancel(g, msg)
+	}
 	if !msg.stored { // the store has no record to delete
 		s.gate.charge(-msg.bytes)
 		return

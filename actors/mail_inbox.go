@@ -13,6 +13,8 @@ type inbox struct {
 	// own and ownBytes are the number and size of the messages here that the grain sent itself. The
 	// field away is the number of the grain's messages in the outbox.
 	own, ownBytes, away int
+	// attempts is the number of attempts that the tasks in this inbox have in progress.
+	attempts int
 
 	resting bool  // the inbox is listed in mail.resting
 	timer   int64 // the inbox's due time in the timer table; 0 if none is known
@@ -35,6 +37,10 @@ func (g *grain) ownInbox() *inbox {
 	}
 	return x.inbox
 }
+
+// inUse reports whether outgoing messages or attempts refer to the inbox, which must then stay in
+// memory.
+func (ib *inbox) inUse() bool { return ib.away > 0 || ib.attempts > 0 }
 
 // count updates the inbox's totals for a message that was added (n is 1) or removed (n is -1).
 func (ib *inbox) count(g *grain, msg *message, n int) {
@@ -91,7 +97,7 @@ func (ib *inbox) due() (first int64) {
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
 	for _, msg := range ib.messages {
-		if msg.kept() || !msg.reminder && slices.ContainsFunc(failed, msg.samePair) {
+		if msg.kept() || msg.queued() || !msg.reminder && slices.ContainsFunc(failed, msg.samePair) {
 			continue
 		}
 		if msg.GetFailures() > 0 && msg.GetFailures() < orderedAttempts && !msg.reminder {

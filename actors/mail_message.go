@@ -32,6 +32,11 @@ type message struct {
 	chain  uint32
 	rested bool
 	logged bool // the message was logged as overdue; see mail_suspects.go
+	// refusedBefore is set if the previous tick of a periodic reminder was refused.
+	refusedBefore bool
+	// storedTicket is the key of the task's entry in the stored task queue, once the commit in flight
+	// is durable, or 0 if there is no such entry.
+	storedTicket uint64
 	// durable is set once the message may leave the outbox. Until the message has left the outbox,
 	// the message counts against the limit of its sender's inbox, which is in the field sender.
 	durable bool
@@ -64,7 +69,7 @@ func (msg *message) recipient() (kind, key string) { return record.Recipient(&ms
 
 // identity returns the identity that all attempts to process the message share.
 func (msg *message) identity() kind.Identity {
-	return kind.Identity{Of: originOf(msg.GetOriginShard()), Number: msg.GetOriginNumber()}
+	return kind.Identity{Of: originOf(msg.GetOriginShard()) + msg.tick(), Number: msg.GetOriginNumber()}
 }
 
 // kept reports whether the message is waiting for an operator, with no further attempt scheduled.
@@ -85,14 +90,19 @@ func (msg *message) awaitsMethod() bool {
 // messages that failed together, as in a deadlock, do not collide again. The jitter is a hash of
 // the message's identity, which keeps tests repeatable.
 func (msg *message) retryDelay(first time.Duration) int64 {
-	nominal := min(first.Milliseconds()<<min(msg.GetFailures()-1, 20), lastRetry)
+	return msg.delayAfter(msg.GetFailures(), first)
+}
+
+// delayAfter is like retryDelay, for the given number of failures.
+func (msg *message) delayAfter(failures uint32, first time.Duration) int64 {
+	nominal := min(first.Milliseconds()<<min(failures-1, 20), lastRetry)
 	var jitter rand.PCG
-	jitter.Seed(msg.GetOriginNumber()*golden, uint64(msg.GetOriginShard())<<32|uint64(msg.GetFailures()))
+	jitter.Seed(msg.GetOriginNumber()*golden, uint64(msg.GetOriginShard())<<32|uint64(failures))
 	return nominal - int64(jitter.Uint64()>>1)%(nominal/2+1)
 }
 
 func (msg *message) measure() int {
-	return messageBytes(len(msg.GetRequest()), msg.GetKey(), msg.GetFromKey())
+	return messageBytes(len(msg.GetRequest())+len(msg.GetTask().GetReply()), msg.GetKey(), msg.GetFromKey())
 }
 
 // messageBytes estimates the size of a message whose request has the given size.
@@ -100,8 +110,8 @@ func messageBytes(request int, to, from string) int {
 	return request + len(to) + len(from) + recordOverhead
 }
 
-// copyTo copies the message's content so that the copy can be forwarded. The message's number and
-// its failures are not copied.
+// copyTo copies the message's content so that the copy can be forwarded. The message's number, its
+// failures, and the records of a task or a periodic reminder are not copied.
 func (msg *message) copyTo(to *message) {
 	to.Kind, to.Key, to.Method, to.Request, to.Encoding = msg.GetKind(), msg.GetKey(), msg.GetMethod(), msg.GetRequest(), msg.GetEncoding()
 	to.FromKind, to.FromKey, to.OriginShard, to.OriginNumber = msg.GetFromKind(), msg.GetFromKey(), msg.GetOriginShard(), msg.GetOriginNumber()
@@ -163,6 +173,6 @@ func (msg *message) samePair(o *message) bool {
 func decodeMessage(number uint64, b []byte) (*message, error) {
 	msg := &message{number: number, stored: true}
 	err := record.DecodeMessage(b, &msg.MessageRecord)
-	msg.bytes = msg.measure()
+	msg.bytes, msg.storedTicket = msg.measure(), msg.GetTask().GetTicket()
 	return msg, err
 }

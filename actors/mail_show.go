@@ -105,8 +105,9 @@ func (msg *message) id() string {
 // messageInfo describes a message to callers.
 type messageInfo struct {
 	ID string `json:"id"`
-	// Status is "waiting", "reminder", "failed", "refused" or "sent". While the grains are paused,
-	// "paused" replaces "waiting", "reminder" and "sent".
+	// Status is "waiting", "reminder", "failed", "refused" or "sent". A task may also be "queued",
+	// which means that it waits for a slot, or "running". While the grains are paused, "paused"
+	// replaces every status except "failed", "refused" and "running".
 	Status  string          `json:"status"`
 	Method  string          `json:"method"`
 	From    string          `json:"from"`
@@ -118,6 +119,18 @@ type messageInfo struct {
 	DueAt    *time.Time `json:"due_at,omitempty"`
 	Failures uint32     `json:"failures,omitempty"`
 	Why      string     `json:"why,omitempty"`
+	// Schedule is set for a periodic reminder, and Task is set for a task.
+	Schedule string    `json:"schedule,omitempty"`
+	Task     *taskInfo `json:"task,omitempty"`
+}
+
+// taskInfo describes the progress of a task to callers.
+type taskInfo struct {
+	// Attempt is the number of the latest attempt, or 0 if the task has not run yet.
+	Attempt     uint32 `json:"attempt"`
+	MaxAttempts uint32 `json:"max_attempts,omitempty"`
+	// Ended is true if only the handler that receives the task's result has yet to run.
+	Ended bool `json:"ended,omitempty"`
 }
 
 // describeInbox describes the messages that wait at a grain, and the messages that the grain has
@@ -138,7 +151,7 @@ func (ml *mail) describeInbox(g *grain, ib *inbox) []messageInfo {
 		}
 	}
 	for i := range infos {
-		if one := &infos[i]; s.outbox.paused() && one.Status != "refused" && one.Status != "failed" {
+		if one := &infos[i]; s.outbox.paused() && one.Status != "refused" && one.Status != "failed" && one.Status != "running" {
 			one.Status = "paused"
 		}
 	}
@@ -148,25 +161,33 @@ func (ml *mail) describeInbox(g *grain, ib *inbox) []messageInfo {
 func (ml *mail) describe(g *grain, msg *message) messageInfo {
 	s := ml.shard
 	one := messageInfo{
-		ID: msg.id(), Status: "waiting", Method: msg.GetKind() + "/" + msg.GetMethod(), From: msg.GetFromKind() + "/" + msg.GetFromKey(),
+		ID: msg.id(), Status: "waiting", Method: msg.GetKind() + "/" + msg.handler(), From: msg.GetFromKind() + "/" + msg.GetFromKey(),
 		To: msg.GetKind() + "/" + msg.GetKey(), Name: msg.GetName(), SentAt: time.UnixMilli(msg.GetSentAtMs()).UTC(), Failures: msg.GetFailures(), Why: msg.GetFailure(),
 	}
+	method := msg.handler()
+	if one.Schedule = msg.GetRepeat().GetSchedule(); msg.GetTask() != nil {
+		method, one.Task = msg.GetMethod(), &taskInfo{msg.GetTask().GetAttempt(), msg.GetTask().GetMaxAttempts(), msg.GetTask().GetEnded()}
+	}
 	switch {
+	case msg.queued() && s.tasks.running(msg.GetTask().GetTicket()):
+		one.Status = "running"
+	case msg.queued():
+		one.Status = "queued"
 	case msg.GetRefusal() != nil:
 		one.Status, one.Why = "refused", record.RefusalOf(msg.GetRefusal()).Error()
-	case msg.GetFailures() > 0:
+	case msg.GetFailures() > 0, msg.GetFailure() != "":
 		one.Status = "failed"
-	case msg.waitsToLeave(g):
+	case msg.waitsToLeave(g) && msg.GetTask() == nil:
 		one.Status = "reminder"
 	}
-	if at := msg.GetNextAtMs(); at != 0 {
+	if at := msg.GetNextAtMs(); at != 0 && !msg.queued() {
 		due := time.UnixMilli(at).UTC()
 		one.DueAt = &due
 	}
 	if index := s.rt.kindOf(msg.GetKind()); index >= 0 {
 		if d, ok := s.rt.kinds[index].kind.(kind.Describer); ok {
 			one.Request = d.Describe(&quernv1.GrainCommand{
-				Kind: msg.GetKind(), Method: msg.GetMethod(), Request: msg.GetRequest(), Encoding: quernv1.Encoding(msg.GetEncoding()),
+				Kind: msg.GetKind(), Method: method, Request: msg.GetRequest(), Encoding: quernv1.Encoding(msg.GetEncoding()),
 			})
 		}
 	}
@@ -174,14 +195,17 @@ func (ml *mail) describe(g *grain, msg *message) messageInfo {
 }
 
 // selectFromInbox describes the message in g's inbox whose ID is in the request. If the request has
-// no ID, the result describes all messages of the grain.
+// no ID, the result describes all messages of the grain. An ID that ends with message.tick selects a
+// periodic reminder only while it is at that tick.
 func (ml *mail) selectFromInbox(g *grain, ib *inbox, request []byte) []messageInfo {
 	var id string
 	if json.Unmarshal(request, &id) != nil || id == "" {
 		return ml.describeInbox(g, ib)
 	}
-	if at := slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.id() == id }); at >= 0 {
-		return []messageInfo{ml.describe(g, ib.messages[at])}
+	if at := slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.id() == id || msg.id()+msg.tick() == id }); at >= 0 {
+		one := ml.describe(g, ib.messages[at])
+		one.ID = id
+		return []messageInfo{one}
 	}
 	return []messageInfo{}
 }

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/internal/codec"
-	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // This file stores and loads inboxes, and drops idle ones from memory.
@@ -61,7 +59,7 @@ func (ml *mail) forgetResting() {
 			continue
 		}
 		ib.resting = false
-		if g.flags&(dirty|committing|loading|busy) != 0 || !ib.read || ib.called || ib.away > 0 || !s.outbox.paused() && earlier(ib.due(), now+inboxIdleTime) != now+inboxIdleTime {
+		if g.flags&(dirty|committing|loading|busy) != 0 || !ib.read || ib.called || ib.inUse() || !s.outbox.paused() && earlier(ib.due(), now+inboxIdleTime) != now+inboxIdleTime {
 			ml.rest(g)
 			continue
 		}
@@ -122,6 +120,9 @@ func (ml *mail) encodeInbox(f *pendingCommit, g *grain, ib *inbox) error {
 			msg.noted, failed = false, failed || msg.failedOrRefused()
 			if err := f.addMessage(name, g.key, msg); err != nil {
 				return err
+			}
+			if msg.GetTask() != nil {
+				s.tasks.encodeEntry(f, g, msg)
 			}
 		}
 	}
@@ -250,38 +251,4 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 			}
 		}
 	})
-}
-
-// importMessages adds imported messages to a grain's inbox, skipping the messages that the inbox
-// already has.
-func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord) {
-	if len(messages) == 0 {
-		return
-	}
-	type identity struct {
-		shard   uint32
-		number  uint64
-		refused bool
-	}
-	of := func(l *storev1.MessageRecord) identity {
-		return identity{l.GetOriginShard(), l.GetOriginNumber(), l.GetRefusal() != nil}
-	}
-	ib := g.ownInbox()
-	known := make(map[identity]bool, len(ib.messages))
-	for _, msg := range ib.messages {
-		known[of(&msg.MessageRecord)] = true
-	}
-	for _, imported := range messages {
-		if known[of(imported)] {
-			continue
-		}
-		known[of(imported)] = true
-		b, err := codec.Append(nil, imported)
-		if err != nil {
-			continue // unreachable: the record has just been decoded
-		}
-		if msg, err := decodeMessage(0, b); err == nil {
-			ml.keep(g, ib, msg)
-		}
-	}
 }

@@ -52,6 +52,11 @@ func (ml *mail) turn(g *grain, c *call) {
 		}
 	case c.arrival.number == 0 && ml.postpone(ib, msg, c):
 		return
+	case msg.awaitsAttempt():
+		ml.enqueueTask(g, msg)
+		ml.scheduleNext(g, ib, c)
+	case msg.GetRepeat() != nil && !ml.beginTick(g, msg):
+		ml.scheduleNext(g, ib, c)
 	case msg.GetRefusal() == nil && (msg.GetKey() != g.key || s.rt.kindOf(msg.GetKind()) != c.kindIndex):
 		ml.remove(g, ib, msg)
 		ml.route(msg.forward(), ib) // a reminder for another grain is now due
@@ -95,9 +100,9 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		}
 	}
 	before := g.size()
-	t.Message = true
+	t.Message, t.Result = true, msg.taskResult()
 	changed, err := s.apply(g, c, c.command)
-	t.Due, t.Returned, t.Message = 0, nil, false
+	t.Due, t.Returned, t.Result, t.Message = 0, nil, nil, false
 	if waits, ok := err.(kind.Slow); ok { //nolint:errorlint // handlers return it bare
 		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler
 		ml.markChanged(g, msg)
@@ -135,8 +140,14 @@ func (ml *mail) beginAttempt(msg *message, c *call) {
 	msg.Failures++
 	msg.NextAtMs = s.now() + msg.retryDelay(s.rt.cfg.Mail.FirstRetry)
 	c.message, c.identity = msg, msg.identity()
-	if msg.GetRefusal() != nil {
+	method := msg.GetMethod()
+	switch {
+	case msg.GetRefusal() != nil:
 		c.identity.Of += " refused"
+	case msg.GetTask() != nil:
+		c.identity.Of += " ended"
+	default:
+		method = msg.handler()
 	}
 	c.method, c.opened = "", nil
 	if msg.value != nil && msg.GetRefusal() == nil {
@@ -149,7 +160,7 @@ func (ml *mail) beginAttempt(msg *message, c *call) {
 	}
 	c.reply = new(quernv1.GrainReply)
 	c.command = &quernv1.GrainCommand{
-		Kind: msg.GetKind(), Key: msg.GetKey(), Method: msg.GetMethod(), Request: msg.GetRequest(), Encoding: quernv1.Encoding(msg.GetEncoding()),
+		Kind: msg.GetKind(), Key: msg.GetKey(), Method: method, Request: msg.GetRequest(), Encoding: quernv1.Encoding(msg.GetEncoding()),
 	}
 }
 
@@ -165,7 +176,9 @@ func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 	case err == nil || refused != nil:
 		ml.remove(g, ib, msg)
 		ml.countDelivered(msg)
-		if refused != nil {
+		if msg.GetRepeat() != nil {
+			ml.endTick(g, ib, msg, refused)
+		} else if refused != nil {
 			ml.sendBack(msg.forward(), refused)
 		}
 	case msg.GetRefusal() != nil && isUnhandled(err) && s.rt.kindOf(msg.GetKind()) >= 0:
@@ -223,9 +236,12 @@ func failureText(err error) string {
 // sendBack returns a refused message to its sender.
 func (ml *mail) sendBack(msg *message, why *failure.Error) {
 	ml.shard.counts.refused.Add(1)
-	msg.Refusal = &storev1.Refusal{Reason: why.Reason.String(), Message: why.Message, Name: string(why.Refusal()), Details: why.Details()}
-	msg.Failures, msg.Failure = 0, ""
+	msg.Refusal, msg.Failures, msg.Failure = storedRefusal(why), 0, ""
 	ml.route(msg, nil)
+}
+
+func storedRefusal(why *failure.Error) *storev1.Refusal {
+	return &storev1.Refusal{Reason: why.Reason.String(), Message: why.Message, Name: string(why.Refusal()), Details: why.Details()}
 }
 
 func (ml *mail) refusalKept(g *grain, msg *message) {

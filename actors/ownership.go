@@ -186,6 +186,7 @@ func (o *ownership) activate(epoch uint64, lastTime int64) {
 	s.timers.start()
 	s.outbox.startLoad()
 	s.mail.start()
+	s.tasks.start()
 	s.collections.start()
 	s.rt.log.Debug("serving shard", slog.Any("shard", s.id), slog.Uint64("epoch", epoch))
 	o.finishClaim()
@@ -268,6 +269,7 @@ func (o *ownership) shutDown(done chan struct{}) {
 	o.shutDownDone = done
 	s.waits.failParked(errStopping)
 	s.waits.endSlow()
+	s.tasks.stop()
 	if o.phase == frozen {
 		o.startDraining(errStopping)
 	}

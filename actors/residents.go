@@ -231,6 +231,9 @@ func (r *residents) discard(g *grain, err error) {
 	if g.extra != nil {
 		s.waits.dropSlow(g)
 	}
+	if g.inbox() != nil {
+		s.tasks.rescan()
+	}
 	if g.extra != nil {
 		s.resume(&g.extra.loadWaiters)
 		s.waits.failWaiters(g, err)

@@ -36,6 +36,7 @@ const (
 	defaultQueueLimit    = 8192
 	defaultWaitLimit     = 16384
 	defaultParkLimit     = 262_144
+	defaultTaskLimit     = 4096
 	loaderWorkers        = 64
 	readTimeout          = 10 * time.Second
 	// relaxedPace is the interval between commits to a store that is not durable. Replies do not
@@ -77,6 +78,9 @@ type Config struct {
 	// ParkLimit is the maximum number of calls that wait for a wake-up, such as for a lock, across
 	// all shards. Further calls fail with OVERLOADED. Zero means 262,144.
 	ParkLimit int
+	// TaskLimit is the maximum number of attempts of tasks that run at the same time, across all
+	// shards. Further tasks wait in the store. Zero means 4,096.
+	TaskLimit int
 	// WatchersPerKey and WatchersPerShard limit the number of watchers. Further watches fail with
 	// OVERLOADED. Zero means 16,384 and 65,536, respectively.
 	WatchersPerKey, WatchersPerShard int
@@ -159,6 +163,7 @@ func (c Config) withDefaults() (Config, error) {
 		{"QueueLimit", &c.QueueLimit, defaultQueueLimit},
 		{"WaitLimit", &c.WaitLimit, defaultWaitLimit},
 		{"ParkLimit", &c.ParkLimit, defaultParkLimit},
+		{"TaskLimit", &c.TaskLimit, defaultTaskLimit},
 		{"WatchersPerKey", &c.WatchersPerKey, defaultWatchersPerKey},
 		{"WatchersPerShard", &c.WatchersPerShard, defaultWatchersPerShard},
 		{"FollowerLimit", &c.FollowerLimit, defaultFollowerLimit},
@@ -239,6 +244,7 @@ type Runtime struct {
 	messagePool     messagePool
 	suspects        suspects
 	localCounts     locals.Counts
+	taskSlots       taskSlots
 	startsPaused    atomic.Bool                  // Config.Paused, until the grains are resumed
 	mailDelay       *metrics.PrometheusHistogram // nil without metrics
 
@@ -279,7 +285,7 @@ func New(cfg Config) (*Runtime, error) {
 		r.localDelivery = cfg.Carrier == nil && cfg.Now == nil
 	}
 	r.scanner = r.newScanner(shards)
-	r.epochRaiser.rt = r
+	r.epochRaiser.rt, r.taskSlots.rt = r, r
 	r.startsPaused.Store(cfg.Paused)
 	r.behind, r.surveys = make(chan *shard, shards), make(chan struct{}, 1)
 	r.confirmer.witness = cfg.Witness
@@ -427,6 +433,7 @@ func (r *Runtime) EndWaits() {
 			s.waits.failParked(errStopping)
 			s.ownership.failHeldWaits()
 			s.waits.endSlow()
+			s.tasks.stop()
 		})
 	}
 }
@@ -446,6 +453,7 @@ func (r *Runtime) Stop(ctx context.Context) error {
 	}
 	r.stopped = true
 	err := r.shutDownShards(ctx)
+	r.taskSlots.awaitFunctions(ctx)
 	r.cancel()
 	r.closeLocals(ctx)
 	ended := make(chan error, 1)

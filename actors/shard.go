@@ -59,6 +59,7 @@ type shardCounts struct {
 	overloaded, panics, evicted, restarts, replays, events atomic.Uint64
 	fenced, withheld, drains, lookups                      atomic.Uint64
 	delivered, refused, kept, failed, deliveries           atomic.Uint64 // messages between grains
+	attempts, attemptsFailed, abandoned, tasksEnded, ticks atomic.Uint64 // tasks and periodic reminders
 	outgoing                                               atomic.Int64  // messages in the outbox
 	paused                                                 atomic.Int64  // 1 if the grains are paused
 	watchers                                               atomic.Int64
@@ -148,6 +149,7 @@ func (s *shard) endBatch() {
 	s.dedup.startPages()
 	s.ownership.continueLiveRaise()
 	s.outbox.send()
+	s.tasks.advance()
 	s.gate.unstall()
 	s.timers.nextPage()
 	s.collections.continueSweep()
@@ -182,6 +184,9 @@ func (s *shard) tick(now time.Time) {
 		a.post(a.collections.retry)
 	}
 	s.locals.closeIdle()
+	if a.tasks.due() {
+		a.post(a.tasks.sweep)
+	}
 	s.watchdog.check(now)
 	if a.waits.overdue(elapsed) {
 		a.post(a.waits.endOverdue)
@@ -321,7 +326,7 @@ func (s *shard) dispatch(g *grain, c *call) {
 		}
 	}
 	looksUp := c.idempotencyKey != "" && s.dedup.needsLookup(g, c, c.idempotencyKey)
-	if s.residents.needsLoad(g, c.guard != nil, c.task == taskMail) || looksUp {
+	if s.residents.needsLoad(g, c.guard != nil, c.needsInbox()) || looksUp {
 		s.wait(&g.extras().loadWaiters, c)
 		return
 	}
@@ -378,5 +383,5 @@ func (s *shard) quiet() bool {
 // result is valid only after endBatch has started the requested commits and loads.
 func (s *shard) inProgress() bool {
 	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.busy() || s.outbox.busy() || s.mail.busy() ||
-		s.collections.busy()
+		s.tasks.busy() || s.collections.busy()
 }

@@ -10,8 +10,8 @@ import (
 // This file provides the hooks for tests that simulate time and power failures.
 
 // Settle runs all work that is due in a shard, and returns when the shard is idle. Idle means that
-// no commit, timer or call is in progress; calls that wait for a wake-up do not count. The first
-// result is the time until the next timer is due, or 0 if there is no timer.
+// no commit, timer or call is in progress; calls that wait for a wake-up do not count, and
+// neither does an attempt of a task once it has run for settlePatience. The first result is the time until the next timer is due, or 0 if there is no timer.
 //
 // A test that simulates time (Config.Now) advances its clock by that duration and calls Settle
 // again. Repeating these two steps runs all timers in order, each at its due time. Settle fails if
@@ -65,11 +65,16 @@ func (sl *settlers) settle() {
 	if !sl.any() || s.inProgress() {
 		return
 	}
+	if next := s.tasks.nextDue(); next != 0 && next <= s.now() {
+		s.activation.post(s.tasks.sweep) // as an event, so that another batch starts the work that the sweep finds
+		return
+	}
 	next := s.timers.nextDue()
 	if next != 0 && next <= s.now() {
 		s.timers.sweep()
 		return
 	}
+	next = earlier(next, s.tasks.nextDue())
 	wait := time.Duration(0)
 	if next != 0 {
 		wait = time.Duration(next-s.now()) * time.Millisecond

@@ -71,6 +71,9 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 	if err := s.dedup.checkImport(g, st.Imported.GetAnswers()); err != nil {
 		return err
 	}
+	if err := s.mail.checkImport(g, st.Imported.GetMessages()); err != nil {
+		return err
+	}
 	if err := tx.joinState(g, in); err != nil {
 		return err
 	}

@@ -36,6 +36,10 @@ func (s *shard) turn(g *grain, c *call) {
 		if answered := s.dedup.answerRepeat(g, c); answered {
 			return
 		}
+		if err := s.tasks.checkCallers(g, c); err != nil { // not kept under the idempotency key, which a later attempt may use
+			s.gate.answer(g, 0, c, err)
+			return
+		}
 	}
 	before := g.size()
 	s.turnArg.Resume(resumed)
@@ -120,6 +124,8 @@ func (s *shard) taskTurn(g *grain, c *call) {
 		s.dueTurn(g, c)
 	case taskMail:
 		s.mail.turn(g, c)
+	case taskAttempt:
+		s.tasks.turn(g, c)
 	case taskClose:
 		s.sessions.closeSession(g, c)
 	case taskWatch:

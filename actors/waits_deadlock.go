@@ -73,7 +73,7 @@ func (c *call) caller() string {
 func (wt *waits) deadlock(g *grain, c *call) error {
 	callers := c.callers()
 	for i, by := range callers {
-		if by.GetKey() != g.key || wt.shard.rt.kindOf(by.GetKind()) != c.kindIndex {
+		if by.GetKey() != g.key || wt.shard.rt.kindOf(by.GetKind()) != c.kindIndex || by.GetAttempt() != 0 { // a task does not keep its grain busy
 			continue
 		}
 		var keys []string

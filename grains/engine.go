@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -17,6 +18,7 @@ var (
 	_ kind.Replayer  = (*machine[struct{}])(nil)
 	_ kind.Describer = (*machine[struct{}])(nil)
 	_ kind.Keeper    = (*machine[struct{}])(nil)
+	_ kind.Tasker    = (*machine[struct{}])(nil)
 	_ kind.Warner    = (*machine[struct{}])(nil)
 	_ kind.Opener    = (*state[struct{}])(nil)
 	_ kind.Detacher  = (*state[struct{}])(nil)
@@ -87,6 +89,9 @@ func (m *machine[S]) Warnings() []string {
 	for _, h := range m.handlers {
 		all = append(all, h.losses...)
 	}
+	for _, task := range m.tasks {
+		all = append(all, task.losses...)
+	}
 	for _, c := range m.collections {
 		all = append(all, c.values.losses()...)
 	}
@@ -125,6 +130,11 @@ func (m *machine[S]) Replay(request, reply proto.Message) error {
 func (m *machine[S]) Describe(request proto.Message) []byte {
 	q := encodedCommand(request)
 	h := m.find(q.GetMethod())
+	if name, ok := strings.CutPrefix(q.GetMethod(), kind.TaskPrefix); ok {
+		if task := m.findTask(name); task != nil {
+			h = task.handler
+		}
+	}
 	if h == nil {
 		return nil
 	}

@@ -233,6 +233,12 @@ func refused(m fmt.Stringer, err error) error {
 	return failure.New(failure.HandlerFailed, "%s: %s%s", m, excerpt(err), hint) // omit the cause, so that local and remote callers get the same error
 }
 
+// isNil reports whether a handler's error is nil or a nil *failure.Error.
+func isNil(err error) bool {
+	e, ok := err.(*failure.Error) //nolint:errorlint // as in refused
+	return err == nil || ok && e == nil
+}
+
 // excerpt returns an error's text, truncated to maxErrorBytes.
 func excerpt(err error) string {
 	text := strings.ToValidUTF8(err.Error(), string(utf8.RuneError))

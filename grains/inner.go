@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strconv"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -37,23 +38,51 @@ func (t *SlowTurn) ID() string { return t.Turn.ID() }
 // A write fails with DEADLOCK if it would have to wait for a handler that is itself waiting for
 // this handler.
 func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
-	to := t.turn.Invoker()
-	switch {
-	case to == nil:
-		return failure.New(failure.Internal, "%s/%s has no node through which to call other grains", t.of, t.key)
-	case !op.Method.Write:
+	return t.invoke(ctx, t.turn.Invoker(), t, op)
+}
+
+// asCaller implements signer.
+func (t *SlowTurn) asCaller() *quernv1.GrainCaller {
+	return &quernv1.GrainCaller{Kind: t.of, Key: t.key, Id: t.ID()}
+}
+
+// signer is a slow handler or a task, on whose behalf innerCalls makes calls.
+type signer interface {
+	// asCaller returns the entry that the signer adds to the callers of its writes.
+	asCaller() *quernv1.GrainCaller
+}
+
+// innerCalls makes the calls of one run of a slow handler, or of one attempt of a task. It is safe
+// for concurrent use.
+type innerCalls struct {
+	callers []*quernv1.GrainCaller // the handlers that are waiting for this run
+	run     *kind.SlowRun
+
+	naming sync.Mutex     // guards the fields below
+	writes map[string]int // number of writes to each grain
+	failed []namedWrite   // writes without a definite result
+}
+
+// invoke implements SlowTurn.Invoke and TaskTurn.Invoke.
+func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer, op *handles.Operation) error {
+	if to != nil && !op.Method.Write {
 		err := to.Invoke(ctx, op)
 		t.run.NoteError(err)
 		return err
+	}
+	by := from.asCaller()
+	switch {
+	case to == nil:
+		return failure.New(failure.Internal, "%s/%s has no node through which to call other grains", by.GetKind(), by.GetKey())
 	case op.Method.Kind == handles.KindLock: // a lock operation needs no idempotency key: the owner or token identifies the request, and leases expire on their own
-		err := t.invokeSigned(ctx, to, op, op.IdempotencyKey)
+		err := t.invokeSigned(ctx, to, by, op, op.IdempotencyKey)
 		t.run.NoteError(err)
 		return err
 	case op.IdempotencyKey != "":
-		return t.write(ctx, to, op, op.IdempotencyKey)
+		return t.write(ctx, to, by, op, op.IdempotencyKey)
 	}
-	w := t.nameWrite(op)
-	err := t.write(ctx, to, op, w.idempotencyKey)
+	w := t.nameWrite(by.GetId(), op)
+	err := t.write(ctx, to, by, op, w.idempotencyKey)
 	e, _ := errors.AsType[*failure.Error](err)
 	switch {
 	case err == nil:
@@ -61,29 +90,29 @@ func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
 		return failure.New(failure.IDReused, "an earlier run of this handler sent a different request to %s; "+
 			"every run must make the same writes to a grain in the same order, so the requests must not depend on t.Now(), random numbers or state that can change", w.grain)
 	case e == nil || !wire.Recorded(e.Reason):
-		t.mu.Lock()
-		defer t.mu.Unlock()
+		t.naming.Lock()
+		defer t.naming.Unlock()
 		t.failed = append(t.failed, w)
 	}
 	return err
 }
 
 // write performs a write and records the write for the runtime.
-func (t *SlowTurn) write(ctx context.Context, to handles.Invoker, op *handles.Operation, idempotencyKey string) error {
+func (t *innerCalls) write(ctx context.Context, to handles.Invoker, by *quernv1.GrainCaller, op *handles.Operation, idempotencyKey string) error {
 	w := kind.Write{Kind: op.Kind(), Key: op.Key, IdempotencyKey: idempotencyKey}
 	if !t.run.BeginWrite(w) {
-		return failure.New(failure.Canceled, "the call to %s/%s has already failed, so its handler can no longer write", t.of, t.key)
+		return failure.New(failure.Canceled, "the call to %s/%s has already failed, so its handler can no longer write", by.GetKind(), by.GetKey())
 	}
-	err := t.invokeSigned(ctx, to, op, idempotencyKey)
+	err := t.invokeSigned(ctx, to, by, op, idempotencyKey)
 	t.run.EndWrite(w, err)
 	return err
 }
 
 // invokeSigned performs a write on behalf of this handler, and leaves op's request unchanged.
-func (t *SlowTurn) invokeSigned(ctx context.Context, to handles.Invoker, op *handles.Operation, idempotencyKey string) error {
+func (t *innerCalls) invokeSigned(ctx context.Context, to handles.Invoker, by *quernv1.GrainCaller, op *handles.Operation, idempotencyKey string) error {
 	signed := *op
 	signed.KeptFor = t.run.Message
-	undo := t.sign(&signed, idempotencyKey)
+	undo := t.sign(by, &signed, idempotencyKey)
 	err := to.Invoke(ctx, &signed)
 	op.Method, op.Origin = signed.Method, signed.Origin
 	if err == nil { // after an error the request may still be in use
@@ -94,11 +123,11 @@ func (t *SlowTurn) invokeSigned(ctx context.Context, to handles.Invoker, op *han
 
 // sign adds the chain of callers and the idempotency key to a write. The returned function undo
 // restores the request.
-func (t *SlowTurn) sign(op *handles.Operation, idempotencyKey string) (undo func()) {
-	path := append(slices.Clip(t.callers), &quernv1.GrainCaller{Kind: t.of, Key: t.key, Id: t.ID()})
+func (t *innerCalls) sign(by *quernv1.GrainCaller, op *handles.Operation, idempotencyKey string) (undo func()) {
+	path := append(slices.Clip(t.callers), by)
 	if q, ok := op.Request.(*quernv1.LockServiceAcquireRequest); ok {
-		for _, by := range path {
-			q.Callers = append(q.Callers, by.GetId())
+		for _, one := range path {
+			q.Callers = append(q.Callers, one.GetId())
 		}
 		return func() { q.Callers = nil }
 	}
@@ -146,11 +175,11 @@ type namedWrite struct {
 // ID, and later writes to that grain append a number. The order in which different grains are
 // called therefore does not matter. A retried write keeps its idempotency key. If a retry got a
 // new key, the numbers would depend on which attempts happened to fail.
-func (t *SlowTurn) nameWrite(op *handles.Operation) namedWrite {
-	w := namedWrite{grain: op.Kind() + "/" + op.Key, message: proto.MessageName(op.Request), idempotencyKey: t.ID()}
+func (t *innerCalls) nameWrite(id string, op *handles.Operation) namedWrite {
+	w := namedWrite{grain: op.Kind() + "/" + op.Key, message: proto.MessageName(op.Request), idempotencyKey: id}
 	w.request, _ = proto.MarshalOptions{Deterministic: true}.Marshal(op.Request) // the write itself reports any error
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	t.naming.Lock()
+	defer t.naming.Unlock()
 	for i, failed := range t.failed {
 		if failed.grain == w.grain && failed.message == w.message && bytes.Equal(failed.request, w.request) {
 			t.failed = slices.Delete(t.failed, i, i+1)

@@ -26,10 +26,11 @@ type Kind struct {
 }
 
 // Part is one element of the declaration of a kind with the state type S. Create parts with
-// [OnWrite], [OnRead], [OnRefusal] and [Upgrade].
+// [OnWrite], [OnRead], [OnRefusal], [OnTask] and [Upgrade].
 type Part[S any] struct {
 	handler *handler[S]
 	refusal *refusal[S]
+	task    *boundTask[S]
 	upgrade func() *upgrade[S]
 	site    string
 }
@@ -120,6 +121,7 @@ type machine[S any] struct {
 	handlers     []*handler[S]
 	pages        *handler[S] // the handler of handles.GrainFollow
 	refusals     []*refusal[S]
+	tasks        []*boundTask[S]
 	upgrades     []*upgrade[S]
 	collections  []*collection
 	version      uint32
@@ -150,10 +152,12 @@ func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {
 			m.addHandler(p.handler, p.site, report)
 		case p.refusal != nil:
 			m.addRefusal(p.refusal, p.site, report)
+		case p.task != nil:
+			m.addTask(p.task, p.site, report)
 		case p.upgrade != nil:
 			m.addUpgrade(p.upgrade(), p.site, report)
 		default:
-			report(k.site, "a Part of %s is uninitialized; create parts with OnWrite, OnRead, OnRefusal or Upgrade", k.name)
+			report(k.site, "a Part of %s is uninitialized; create parts with OnWrite, OnRead, OnRefusal, OnTask or Upgrade", k.name)
 		}
 	}
 	for _, c := range k.kept {
@@ -170,11 +174,17 @@ func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {
 }
 
 func (m *machine[S]) addHandler(h *handler[S], site string, report func(site, format string, args ...any)) {
-	for _, problem := range h.problems {
-		report(site, "%s: %s", h, problem)
-	}
 	if other := m.find(h.name); other != nil {
 		report(site, "%s has two handlers for %s; its methods are declared at %s and %s", m.name, h.name, other.site, h.site)
+	}
+	m.checkHandler(h, site, report)
+	m.handlers = append(m.handlers, h)
+}
+
+// checkHandler reports the problems with the declaration of a method or a task.
+func (m *machine[S]) checkHandler(h *handler[S], site string, report func(site, format string, args ...any)) {
+	for _, problem := range h.problems {
+		report(site, "%s: %s", h, problem)
 	}
 	switch {
 	case h.kind != m.name && h.kind != m.stored:
@@ -184,7 +194,6 @@ func (m *machine[S]) addHandler(h *handler[S], site string, report func(site, fo
 	case h.messages != m.form.message:
 		report(site, "%s: %s", h, mixed(h.messages))
 	}
-	m.handlers = append(m.handlers, h)
 }
 
 func mixed(messages bool) string {

@@ -34,7 +34,7 @@ type IOTurn interface {
 	locals() *locals.Use
 }
 
-func (t *SlowTurn) locals() *locals.Use { return &t.run.Locals }
+func (t *innerCalls) locals() *locals.Use { return &t.run.Locals }
 
 // NewLocal declares a local value. Every call declares a different value, so call NewLocal once and
 // keep the result in a variable.

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
-	"unicode/utf8"
 	"unsafe"
 
 	"google.golang.org/protobuf/proto"
@@ -22,52 +20,6 @@ const (
 	MaxSentBytes = 1 << 20
 )
 
-// SendOption is an option for [WriteMethod.Send]. Create one with [After], [At] or [Named].
-type SendOption struct {
-	_     [0]func() // prevents comparison, so that fields can be added later
-	name  string
-	after time.Duration
-	at    time.Time
-	timed bool
-}
-
-// After delays a message by d. A grain can use After to set a reminder for itself:
-//
-//	Expire.Send(t, t.Key(), order, grains.After(15*time.Minute), grains.Named("expire"))
-func After(d time.Duration) SendOption { return SendOption{after: d, timed: true} }
-
-// At schedules a message for time t. If t has already passed, the message is sent right after the
-// turn. For periodic work, each run of the handler schedules the next run, as in
-// grains.At(turn.Due().Add(24*time.Hour)). The time is rounded up to the millisecond. A time after
-// the year 9999 fails the turn.
-func At(t time.Time) SendOption { return SendOption{at: t, timed: true} }
-
-// Named gives a message a name of 1 to [MaxMessageName] bytes, with which [Turn.Cancel] can cancel
-// the message. If the grain has scheduled an earlier message with the same name, using [After] or
-// [At], the new message replaces the earlier message. The earlier message is not replaced once it
-// has been dispatched to another grain or applied.
-func Named(name string) SendOption { return SendOption{name: name} }
-
-// due returns the option's due time in Unix milliseconds. It rounds up, so that no message is
-// early.
-func (o SendOption) due(t AnyTurn) (int64, error) {
-	at := o.at
-	if at.IsZero() {
-		at = t.Now().Add(max(0, o.after))
-	}
-	// The seconds are checked first, because the milliseconds can overflow.
-	seconds := at.Unix()
-	if seconds < 0 {
-		return 1, nil
-	}
-	if seconds <= kind.MaxDue/1000 {
-		if due := at.Add(time.Millisecond - 1).UnixMilli(); due <= kind.MaxDue {
-			return max(1, due), nil
-		}
-	}
-	return 0, fmt.Errorf("due time is after the year 9999 (Unix time %d)", seconds)
-}
-
 // Send sends a message that asynchronously runs the method, exactly once, on the grain with the
 // given key. The message is dispatched once the turn t is durable. The message survives crashes,
 // shard moves and outages of any length, and arrives after the earlier messages from the same
@@ -80,46 +32,66 @@ func (o SendOption) due(t AnyTurn) (int64, error) {
 // The turn fails if the message cannot be sent, for example because the key is invalid. The turn
 // also fails if the grain already has 1,000 pending messages, or 1 MiB of pending messages.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {
+	message := kind.Message{Key: key}
+	if err := m.to.send(t, &message, in, options); err != nil {
+		t.more().fail(fmt.Errorf("cannot send message %s to %s: %w", m.to, key, err))
+	}
+}
+
+// send completes a message or a task, and adds it to the effects of the turn.
+func (m *method[Q, A]) send(t AnyTurn, message *kind.Message, in Q, options []SendOption) error {
 	e := t.more()
 	e.lock()
 	defer e.unlock()
 	if e.wrong != nil {
-		return
+		return nil
 	}
-	message := kind.Message{Kind: string(m.to.kind), Key: key, Method: m.to.name}
-	if err := m.to.pack(&message, in, options, t); err != nil {
-		e.wrong = fmt.Errorf("cannot send message %s to %s: %w", m.to, key, err)
-		return
-	}
-	if e.bytes += len(message.Request) + message.Size; e.bytes > MaxSentBytes {
-		e.wrong = fmt.Errorf("cannot send message %s to %s: the turn would send more than 1 MiB", m.to, key)
-		return
-	}
-	e.sent = append(e.sent, message)
-}
-
-func (m *method[Q, A]) pack(to *kind.Message, in Q, options []SendOption, t AnyTurn) (err error) {
 	if len(m.problems) > 0 {
 		return errors.New(m.problems[0])
 	}
-	if err := keyspace.Check(to.Key); err != nil {
+	message.Kind, message.Method = string(m.kind), m.name
+	if err := keyspace.Check(message.Key); err != nil {
 		return err
 	}
-	for _, o := range options {
-		switch {
-		case o.timed && to.Due != 0:
-			return errTwoTimes
-		case o.timed:
-			if to.Due, err = o.due(t); err != nil {
-				return err
-			}
-		case o.name == "" || len(o.name) > MaxMessageName || !utf8.ValidString(o.name):
-			return fmt.Errorf("message name %q must be 1 to %d bytes of UTF-8", o.name, MaxMessageName)
-		default:
-			to.Name = o.name
+	if len(options) > 0 || message.Timeout != 0 {
+		if err := applyOptions(message, options, t); err != nil {
+			return err
 		}
 	}
-	if m.calls.in == nil {
+	if err := m.pack(message, in); err != nil {
+		return err
+	}
+	if e.bytes += len(message.Request) + message.Size; e.bytes > MaxSentBytes {
+		return errors.New("the turn would send more than 1 MiB")
+	}
+	e.sent = append(e.sent, *message)
+	return nil
+}
+
+// checkBackground returns an error unless the tasks and periodic reminders among the messages belong
+// to the grain with the given key. It addresses them to the stored name of the kind.
+func (m *machine[S]) checkBackground(sent []kind.Message, key string) error {
+	for i := range sent {
+		one := &sent[i]
+		switch ownKind := one.Kind == string(m.name) || one.Kind == string(m.stored); {
+		case !one.Background():
+			continue
+		case one.Timeout != 0 && (!ownKind || m.findTask(one.Method) == nil):
+			return fmt.Errorf("cannot start task %s/%s: %s has not bound that task with OnTask", one.Kind, one.Method, m.name)
+		case !ownKind || one.Key != key:
+			return fmt.Errorf("cannot send message %s/%s to %s: a grain can send a periodic reminder only to itself; let the handler of each tick send the message",
+				one.Kind, one.Method, one.Key)
+		case one.Schedule != "" && m.find(one.Method) == nil:
+			return fmt.Errorf("cannot send message %s/%s to %s: %s has not bound that method with OnWrite", one.Kind, one.Method, one.Key, m.name)
+		}
+		one.Kind = string(m.stored)
+	}
+	return nil
+}
+
+// pack adds the request to a message.
+func (m *method[Q, A]) pack(to *kind.Message, in Q) (err error) {
+	if m.calls.in == nil || to.Background() {
 		to.Request, err = m.request.append(nil, in, own(m.request.message != nil))
 		return err
 	}
@@ -222,7 +194,7 @@ func bindRefusal[S, Q, A any](m *method[Q, A], handle func(*S, *Turn, Refused[Q]
 		t.begin()
 		err = handle(s, t, back)
 		t.end()
-		if e, ok := err.(*failure.Error); err == nil || ok && e == nil { //nolint:errorlint // as in refused
+		if isNil(err) {
 			return nil
 		}
 		return failure.New(failure.HandlerFailed, "OnRefusal of %s: %s", m, excerpt(err))
@@ -254,5 +226,3 @@ func (m *machine[S]) refusalOf(q *command, kinds []string) (found *refusal[S]) {
 	}
 	return found
 }
-
-var errTwoTimes = errors.New("more than one After or At option was given")

@@ -29,15 +29,11 @@ const SlowLimit = kind.SlowLimit
 // messages and changes that those goroutines make after the handler has returned are dropped.
 type SlowTurn struct {
 	Turn
+	innerCalls
 
 	ctx     context.Context //nolint:containedctx // a SlowTurn is the handler's context
 	sharing slowAccess
-	callers []*quernv1.GrainCaller // the handlers that are waiting for this handler
-	run     *kind.SlowRun
-
-	mu     sync.Mutex     // guards Turn's effects and the fields below
-	writes map[string]int // number of writes to each grain
-	failed []namedWrite   // writes without a definite result
+	mu      sync.Mutex // guards Turn's effects
 }
 
 // Deadline implements context.Context.

@@ -134,6 +134,9 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 	if t.Returned != nil {
 		return s.returned(t, request)
 	}
+	if t.Result != nil {
+		return s.taskEnded(t, encodedCommand(request))
+	}
 	h, m := s.sharedState, (*handler[S])(nil)
 	q, plain := request.(*command)
 	if plain {
@@ -218,6 +221,9 @@ func (s *state[S]) deleteUnreadable(t *kind.Turn, a *answer) (changed bool, err 
 
 // finish applies the effects of a handler and checks the resulting state.
 func (s *state[S]) finish(t *kind.Turn, e *effects) (changed bool, err error) {
+	if e.wrong == nil && len(e.sent) > 0 {
+		e.wrong = s.sharedState.checkBackground(e.sent, t.Key())
+	}
 	if e.wrong != nil {
 		return false, failure.New(failure.HandlerFailed, "%v; the change was undone", e.wrong)
 	}
@@ -243,7 +249,15 @@ func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, 
 	if r == nil {
 		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal handler for %s/%s", h.name, q.GetKind(), q.GetMethod())
 	}
-	if err := cmp.Or(r.checkMembers(q), s.Open(t)); err != nil {
+	back := t.Returned
+	return s.react(t, q, r.declaration, func(s *S, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
+}
+
+// react runs a handler that receives the outcome of a request that this grain made, and that has no
+// reply. The command holds that request, and d is its declaration.
+func (s *state[S]) react(t *kind.Turn, q *command, d *declaration, handle func(*S, *Turn, *command, *answer) error) (changed bool, err error) {
+	h := s.sharedState
+	if err := cmp.Or(d.checkMembers(q), s.Open(t)); err != nil {
 		return false, err
 	}
 	if t.Ended != nil {
@@ -252,10 +266,10 @@ func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, 
 	if err := h.remember(s); err != nil {
 		return false, err
 	}
-	seen, back := h.face(t), t.Returned
-	err = seen.attempt(func() error { return r.run(&s.value, seen, q, back) })
+	seen := h.face(t)
+	err = seen.attempt(func() error { return handle(&s.value, seen, q, nil) })
 	if err == kind.ErrMiss { //nolint:errorlint // as in Apply
-		return false, s.runAgain(t, q, true, func(s *S, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
+		return false, s.runAgain(t, q, true, handle)
 	}
 	if err != nil {
 		return false, err

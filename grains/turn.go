@@ -84,6 +84,15 @@ func (e *effects) unlock() {
 
 func (e *effects) more() *effects { return e }
 
+// fail makes the turn fail with err, unless it has an earlier error.
+func (e *effects) fail(err error) {
+	e.lock()
+	defer e.unlock()
+	if e.wrong == nil {
+		e.wrong = err
+	}
+}
+
 // begin clears the effects of the previous turn.
 func (e *effects) begin(t *kind.Turn, stored string) {
 	e.stored, e.identity, e.due = stored, t.Identity, t.Due
@@ -95,8 +104,8 @@ func (e *effects) begin(t *kind.Turn, stored string) {
 
 // Delete deletes the grain if the handler returns no error, regardless of what the state contains
 // at that point. Delete also empties the grain's tables and feeds, and cancels all of the grain's
-// reminders, including those that are already due and those that this turn has set. Messages that
-// were sent without [After] or [At] are still delivered.
+// tasks and reminders, including those that are already due and those that this turn has set.
+// Messages that were sent without [After] or [At] are still delivered.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()
@@ -104,8 +113,8 @@ func (e *effects) Delete() {
 }
 
 // Cancel cancels the message that the grain has sent under the given name (see [Named]), unless
-// the message has already been dispatched to another grain or applied. An empty name matches no
-// message.
+// the message has already been dispatched to another grain or applied. Cancel also cancels a
+// periodic reminder or a task with that name. An empty name matches no message.
 func (e *effects) Cancel(name string) {
 	e.lock()
 	defer e.unlock()
@@ -130,9 +139,10 @@ func (t *Turn) ID() string {
 	return t.id
 }
 
-// Due returns the time for which the message was scheduled with [After] or [At]. The message
-// arrives at that time or later. For calls, and for messages that were not scheduled, Due returns
-// Now.
+// Due returns the time for which the message was scheduled with [After] or [At], or the time of the
+// tick if the message is a periodic reminder. The message arrives at that time or later. For the
+// result of a task, Due returns when the task ended. For calls, and for messages that were not
+// scheduled, Due returns Now.
 func (t *Turn) Due() time.Time {
 	if t.due == 0 {
 		return t.Now()

@@ -58,8 +58,9 @@ type Command struct {
 	MemoryBudget  byteSize      `env:"QUERN_MEMORY_BUDGET" placeholder:"SIZE" help:"Memory for grains and for the cached entries of tables and feeds, such as 512MiB (default: a quarter of the memory)."`
 	MaxFollowers  int           `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Number of followers and watchers of this node's grains at which it refuses new ones (default: 250,000)."`
 	Retention     time.Duration `name:"idempotency-retention" default:"24h" env:"QUERN_IDEMPOTENCY_RETENTION" placeholder:"D" help:"How long to keep the result of a write with an idempotency key, at least 1m. Use the same value on all nodes."`
+	TaskLimit     int           `default:"4096" env:"QUERN_TASK_LIMIT" placeholder:"N" help:"Number of tasks to run at the same time. Further tasks wait in the store."`
 	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"" help:"Directory in which the command 'quern backup' stores backups (default: none, which disables backups of the running node)."`
-	Paused        bool          `env:"QUERN_PAUSED" help:"Pause the delivery of messages and reminders in the shards that this node acquires, until you run 'quern grain resume'."`
+	Paused        bool          `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
 	LogFormat     string        `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json."`
 	LogLevel      slog.Level    `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" help:"Minimum level to log: debug, info, warn or error."`
@@ -238,7 +239,7 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		DataDir: k.dataDir(), Store: k.store(), Reads: k.Reads, Listen: k.Listen, HTTP: k.HTTP, Advertise: k.Advertise,
 		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Access: k.Access, Secure: k.Secure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
-		Paused: k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, AllowOrigins: k.AllowOrigins,
+		Paused: k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, TaskLimit: k.TaskLimit, AllowOrigins: k.AllowOrigins,
 	}
 	if k.Shards != nil {
 		cfg.Shards = *k.Shards
@@ -266,6 +267,8 @@ func (k *Command) check() error {
 		return cli.Usagef("--max-followers %d: must not be negative", k.MaxFollowers)
 	case k.Retention != 0 && k.Retention < time.Minute:
 		return cli.Usagef("--idempotency-retention %v: must be at least 1m", k.Retention)
+	case k.TaskLimit < 0:
+		return cli.Usagef("--task-limit %d: must not be negative", k.TaskLimit)
 	case k.DrainTimeout <= 0:
 		return cli.Usagef("--drain-timeout %v: must be greater than 0", k.DrainTimeout)
 	}

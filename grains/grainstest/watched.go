@@ -6,6 +6,7 @@ import (
 	"context"
 	"reflect"
 	"strconv"
+	"sync"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -25,6 +26,7 @@ type engine interface {
 	kind.Describer
 	kind.Warner
 	kind.Keeper
+	kind.Tasker
 }
 
 // watched wraps a kind and checks each of its turns.
@@ -32,6 +34,8 @@ type watched struct {
 	engine
 
 	tb testing.TB
+	// succeeded holds the identity of each task whose first successful attempt has been discarded.
+	succeeded sync.Map
 }
 
 func watch(tb testing.TB, k kind.Kind) kind.Kind {
@@ -40,7 +44,7 @@ func watch(tb testing.TB, k kind.Kind) kind.Kind {
 	if !ok {
 		tb.Fatalf("grainstest: %T is not a kind created by package grains", k)
 	}
-	return &watched{e, tb}
+	return &watched{engine: e, tb: tb}
 }
 
 // New implements kind.Kind.
@@ -49,6 +53,35 @@ func (k *watched) New() kind.State { return &state{grain: k.fresh(), of: k} }
 func (k *watched) fresh() grain {
 	g, _ := k.engine.New().(grain)
 	return g
+}
+
+// Task implements kind.Tasker.
+func (k *watched) Task(name string) kind.Task {
+	if task := k.engine.Task(name); task != nil {
+		return repeated{task, k}
+	}
+	return nil
+}
+
+// repeated is a task whose first successful attempt is discarded, as if its shard had moved just as
+// the attempt finished. An attempt that fails is not discarded, so that a test that injects a single
+// failure observes the failure.
+type repeated struct {
+	kind.Task
+
+	of *watched
+}
+
+// Run implements kind.Task.
+func (task repeated) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
+	reply, err := task.Task.Run(ctx, run)
+	if err != nil {
+		return nil, err
+	}
+	if _, again := task.of.succeeded.LoadOrStore(run.Identity, true); !again {
+		return nil, kind.ErrInterrupted
+	}
+	return reply, nil
 }
 
 // grain is a state as package grains implements it.

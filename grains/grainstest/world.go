@@ -21,6 +21,9 @@
 //     discarded, as if the power had failed just as the handler finished. An external call
 //     that does not use the ID as an idempotency key therefore takes effect twice. A handler
 //     that returns an error is not run again.
+//   - The first successful attempt of a task is discarded, and the task runs again with the same
+//     [grains.TaskTurn.ID] and the next attempt number. The discarded attempt does not count
+//     toward [grains.Attempts].
 //   - An ordinary handler that reads or changes a table, or iterates over a feed, is interrupted at
 //     that point and runs again, as if the entries had not been in memory.
 //
@@ -31,6 +34,11 @@
 // events include scheduled messages, the closing of idle local values, and the expiry of counters,
 // map entries and lock leases. A call that blocks, such as one that waits for a lock, does not time
 // out until another goroutine advances the time.
+//
+// The ticks of periodic reminders, and the retries and timeouts of tasks, follow the same clock.
+// Advance and Settle wait until the running attempts of tasks have returned. If an attempt is still
+// running after two seconds of real time, they assume that it is waiting for the test or for its
+// timeout, and continue without it.
 //
 // Inside a testing/synctest bubble, grains also follow the bubble's clock. Advance has no effect
 // on contexts or on the test's own code.

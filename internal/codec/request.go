@@ -15,6 +15,7 @@ type Request struct {
 	keyed     interface{ GetKey() string }
 	once      interface{ GetIdempotencyKey() string }
 	guarded   interface{ GetGuard() *quernv1.Guard }
+	command   *quernv1.GrainCommand // Message itself, or nil if Message has another type
 }
 
 // NewRequest returns a Request that decodes into m.
@@ -24,6 +25,7 @@ func NewRequest(m proto.Message) *Request {
 	r.keyed, _ = m.(interface{ GetKey() string })
 	r.once, _ = m.(interface{ GetIdempotencyKey() string })
 	r.guarded, _ = m.(interface{ GetGuard() *quernv1.Guard })
+	r.command, _ = m.(*quernv1.GrainCommand)
 	return r
 }
 
@@ -38,13 +40,18 @@ func (r *Request) Read(b []byte) error {
 }
 
 // Decode decodes a request into Message and returns the request's key. The result plain is false if
-// the request cannot be decoded, has no key field, or has a guard.
+// the request cannot be decoded, has no key field, has a guard, or comes from a task.
 //
 // The key and the message's strings and bytes may alias b, so a caller that retains them must copy
 // them. Strings may be invalid UTF-8.
 func (r *Request) Decode(b []byte) (key string, plain bool) {
 	if r.Read(b) != nil || r.keyed == nil || r.guarded != nil && r.guarded.GetGuard() != nil {
 		return "", false
+	}
+	for _, by := range r.command.GetCallers() {
+		if by.GetAttempt() != 0 {
+			return "", false
+		}
 	}
 	return r.keyed.GetKey(), true
 }

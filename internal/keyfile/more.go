@@ -72,6 +72,40 @@ type messageLine struct {
 	Failures number       `json:"failures,omitempty"`
 	Failure  string       `json:"failure,omitempty"`
 	Refusal  *refusalLine `json:"refusal,omitempty"`
+	// Earlier readers reject these members, and so cannot import a task or a periodic reminder as an
+	// ordinary message.
+	Task   *taskLine   `json:"task,omitempty"`
+	Repeat *repeatLine `json:"repeat,omitempty"`
+}
+
+// taskLine is a quern.store.v1.TaskRecord, without the fields that are valid only in the task's shard.
+type taskLine struct {
+	TimeoutMs   number       `json:"timeout_ms,omitempty"`
+	MaxAttempts uint32       `json:"max_attempts,omitempty"`
+	Attempt     uint32       `json:"attempt,omitempty"`
+	Ended       bool         `json:"ended,omitempty"`
+	Reply       []byte       `json:"reply,omitempty"`
+	Error       *refusalLine `json:"error,omitempty"`
+}
+
+func (t *taskLine) record() *storev1.TaskRecord {
+	if t == nil {
+		return nil
+	}
+	return &storev1.TaskRecord{TimeoutMs: int64(t.TimeoutMs), MaxAttempts: t.MaxAttempts, Attempt: t.Attempt, Ended: t.Ended, Reply: t.Reply, Error: t.Error.record()}
+}
+
+// repeatLine is a quern.store.v1.RepeatRecord.
+type repeatLine struct {
+	Schedule string `json:"schedule"`
+	Started  bool   `json:"started,omitempty"`
+}
+
+func (r *repeatLine) record() *storev1.RepeatRecord {
+	if r == nil {
+		return nil
+	}
+	return &storev1.RepeatRecord{Schedule: r.Schedule, Started: r.Started}
 }
 
 func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
@@ -95,6 +129,12 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			From: m.GetFromKind() + "/" + m.GetFromKey(), To: m.GetKind() + "/" + m.GetKey(), Method: m.GetMethod(),
 			Encoding: number(m.GetEncoding()), Name: m.GetName(), SentAt: timestamp(m.GetSentAtMs()), DueAt: timestamp(m.GetDueAtMs()),
 			NextAt: timestamp(m.GetNextAtMs()), Failures: number(m.GetFailures()), Failure: m.GetFailure(), Refusal: lineOf(m.GetRefusal()),
+		}
+		if t := m.GetTask(); t != nil {
+			one.Task = &taskLine{number(t.GetTimeoutMs()), t.GetMaxAttempts(), t.GetAttempt(), t.GetEnded(), t.GetReply(), lineOf(t.GetError())}
+		}
+		if r := m.GetRepeat(); r != nil {
+			one.Repeat = &repeatLine{r.GetSchedule(), r.GetStarted()}
 		}
 		// An encoded protobuf message can happen to be valid JSON, but never a JSON object or
 		// array.
@@ -170,6 +210,7 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 		Kind: toKind, Key: toKey, Method: m.Method, Request: request, Encoding: uint32(m.Encoding), FromKind: fromKind, FromKey: fromKey, //nolint:gosec // checked where it is used
 		OriginShard: uint32(shard), OriginNumber: origin, SentAtMs: int64(m.SentAt), DueAtMs: int64(m.DueAt), Name: m.Name,
 		Failures: uint32(m.Failures), Failure: m.Failure, NextAtMs: int64(m.NextAt), Refusal: m.Refusal.record(), //nolint:gosec // checked where it is used
+		Task: m.Task.record(), Repeat: m.Repeat.record(),
 	}, nil
 }
 

@@ -34,7 +34,18 @@ type Message struct {
 	// Cancel means that nothing is sent. Instead, the waiting messages with the same Name are
 	// removed, or all reminders if Name is empty.
 	Cancel bool
+	// Timeout is nonzero if the message starts a task, and is then the time limit of each attempt in
+	// milliseconds. Attempts limits the failed attempts, or is 0.
+	Timeout  int64
+	Attempts uint32
+	// Schedule is set if the message is a periodic reminder; see schedule.Parse. Due is then the
+	// time of the first tick.
+	Schedule string
 }
+
+// Background reports whether the message is a task or a periodic reminder. Such a message has a
+// nonzero Due and an encoded Request, and is addressed to its sender.
+func (m *Message) Background() bool { return m.Timeout != 0 || m.Schedule != "" }
 
 // Identity identifies a call. All retries of the call have the same Identity.
 type Identity struct {

@@ -33,6 +33,8 @@ type Turn struct {
 	Message bool
 	// Returned is set if the turn handles a message that was refused and returned to its sender.
 	Returned *Returned
+	// Result is set if the turn receives the result of a task.
+	Result *TaskResult
 	// Ended is set if the turn adopts the result of a slow handler.
 	Ended Slow
 	// Entries holds the collections of the grain. The field is valid only for a [Keeper], and is

@@ -57,6 +57,7 @@ type Config struct {
 	MemoryBudget            int64
 	MaxFollowers            int
 	IdempotencyRetention    time.Duration
+	TaskLimit               int
 	MinFreeBytes            int64
 	BackupDir               string
 	Kinds                   []*grains.Kind
@@ -154,6 +155,8 @@ func (c Config) validate() error {
 		return errors.New("backups of a running node require the embedded or replicated store; for PostgreSQL, use its own tools")
 	case c.ResidentLimit < 0:
 		return fmt.Errorf("invalid resident limit %d: must not be negative", c.ResidentLimit)
+	case c.TaskLimit < 0:
+		return fmt.Errorf("invalid task limit %d: must not be negative", c.TaskLimit)
 	case c.MemoryBudget < 0:
 		return fmt.Errorf("invalid memory budget %d: must not be negative", c.MemoryBudget)
 	case c.MaxFollowers < 0:

@@ -158,6 +158,7 @@ func (n *Node) start(ctx context.Context) error {
 	}
 	cfg.MemoryBudget, cfg.EntryCacheBytes, cfg.Dedup = n.cfg.MemoryBudget, n.env.EntryCacheBytes, n.env.Dedup
 	cfg.FollowerLimit = n.cfg.MaxFollowers
+	cfg.TaskLimit = n.cfg.TaskLimit
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)
 	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
 		cfg.Witness, _ = n.store.(storage.Witness)

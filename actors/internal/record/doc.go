@@ -11,14 +11,16 @@
 //	'c' name(kind) key              the heads of a grain's collections
 //	'e' name(kind) name(key) generation key
 //	                                an entry of a collection
+//	'q' ticket                      a task that is waiting for a slot or running
 //	'w' number                      a range of entries that waits for the sweep
 //	'x' shard number                a message in the outbox, addressed to that shard
 //	'y' shard                       the highest message number accepted from that shard
 //	'z'                             the time at which the grains were paused
 //
-// Here name(s) is the length of s as a uvarint, followed by s. A shard takes 4 bytes, and a number
-// or a time takes 8, all big-endian. Times are in Unix milliseconds. The class of a timer names the
-// table of the record that the timer is for: 's', 'o' or 'm'.
+// Here name(s) is the length of s as a uvarint, followed by s. A shard takes 4 bytes, and a number,
+// a ticket or a time takes 8, all big-endian. Times are in Unix milliseconds. The class of a timer
+// names the table of the record that the timer is for: 's', 'o' or 'm'. The value of an entry in
+// table 'q' is name(kind), followed by the key of the task's grain.
 //
 // The record of a grain's heads is the byte 1, followed by name(collection), name(key type), the
 // generation, the length, the last sequence number and the version of each collection. The record

@@ -1,0 +1,91 @@
+package actors
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/schedule"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+// importMessages adds imported messages to a grain's inbox, skipping the messages that the inbox
+// already has.
+func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord) {
+	if len(messages) == 0 {
+		return
+	}
+	type identity struct {
+		shard   uint32
+		number  uint64
+		refused bool
+	}
+	of := func(l *storev1.MessageRecord) identity {
+		return identity{l.GetOriginShard(), l.GetOriginNumber(), l.GetRefusal() != nil}
+	}
+	ib := g.ownInbox()
+	known := make(map[identity]bool, len(ib.messages))
+	for _, msg := range ib.messages {
+		known[of(&msg.MessageRecord)] = true
+	}
+	for _, imported := range messages {
+		if known[of(imported)] {
+			continue
+		}
+		known[of(imported)] = true
+		b, err := codec.Append(nil, imported)
+		if err != nil {
+			continue // unreachable: the record has just been decoded
+		}
+		if msg, err := decodeMessage(0, b); err == nil {
+			msg.adoptImported(g)
+			ml.keep(g, ib, msg)
+		}
+	}
+}
+
+// checkImport returns an error if an imported task or periodic reminder is invalid, or cannot be
+// stored yet.
+func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
+	rt := ml.shard.rt
+	index := rt.kindOf(g.kind.kind.Name())
+	for _, m := range messages {
+		task, repeat, problem := m.GetTask(), m.GetRepeat(), ""
+		switch {
+		case task == nil && repeat == nil:
+			continue
+		case m.GetKey() != g.key || m.GetFromKey() != g.key || rt.kindOf(m.GetKind()) != index || rt.kindOf(m.GetFromKind()) != index:
+			problem = "it must be from and to its own grain"
+		case task != nil && repeat != nil, m.GetRefusal() != nil, m.GetDueAtMs() <= 0, m.GetNextAtMs() <= 0:
+			problem = "it must be either a task or a periodic reminder, with a due time, a time for the next attempt and no refusal"
+		case task != nil && !strings.HasPrefix(m.GetMethod(), kind.TaskPrefix), repeat != nil && !strings.HasPrefix(m.GetMethod(), kind.TickPrefix):
+			problem = "the method of a task must start with " + kind.TaskPrefix + " and the method of a periodic reminder with " + kind.TickPrefix
+		case task != nil && !task.GetEnded() && (task.GetTimeoutMs() < 1 || task.GetTimeoutMs() > kind.MaxTaskTimeout.Milliseconds()):
+			problem = fmt.Sprintf("its timeout is %d ms, but must be between 1 and %d ms", task.GetTimeoutMs(), kind.MaxTaskTimeout.Milliseconds())
+		case repeat != nil:
+			if _, err := schedule.Parse(repeat.GetSchedule()); err != nil {
+				problem = err.Error()
+			}
+		}
+		if problem != "" {
+			return failure.New(failure.InvalidField, "cannot import the message %.100q: %s", m.GetMethod(), problem)
+		}
+		if err := rt.cfg.UseFeature(featureBackground); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// adoptImported prepares an imported task or periodic reminder for g's inbox. A task's ticket is
+// valid only in the shard that issued it.
+func (msg *message) adoptImported(g *grain) {
+	if msg.GetTask() != nil {
+		msg.Task.Ticket, msg.Task.Running, msg.storedTicket = 0, false, 0
+	}
+	if msg.GetTask() != nil || msg.GetRepeat() != nil {
+		msg.Kind, msg.FromKind = g.kind.kind.Name(), g.kind.kind.Name()
+	}
+}

@@ -1,0 +1,78 @@
+package actors
+
+import (
+	"log/slog"
+	"strconv"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/schedule"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+// A periodic reminder is a reminder of a grain to itself that has a RepeatRecord. The inbox holds
+// one message for the reminder, which is the current tick. The turn that applies a tick also adds
+// the next one, so ticks never overlap, and a tick that fails holds back the later ones. The next
+// tick goes to the end of the inbox, so that a reminder that is always due cannot starve the grain's
+// other messages.
+
+// scheduleRetry is the delay, in milliseconds, before a node tries again to parse a schedule. A
+// node cannot parse a schedule if it lacks the data of the time zone.
+const scheduleRetry = 60_000
+
+// beginTick moves a periodic reminder to the latest tick that is due, unless the handler has
+// already started for the current tick. It returns false, and delays the reminder, if this node
+// cannot parse the schedule.
+func (ml *mail) beginTick(g *grain, msg *message) bool {
+	s, repeat := ml.shard, msg.GetRepeat()
+	ticks, err := schedule.Parse(repeat.GetSchedule())
+	if err != nil {
+		err := failure.New(failure.Internal, "cannot use the schedule %q: %v", repeat.GetSchedule(), err)
+		msg.Failures++
+		msg.Failure, msg.NextAtMs = failureText(err), s.now()+scheduleRetry
+		ml.markChanged(g, msg)
+		ml.logFailure(g, msg, err)
+		return false
+	}
+	if !repeat.GetStarted() {
+		repeat.Started = true
+		msg.DueAtMs = ceilMillis(ticks.Latest(time.UnixMilli(msg.GetDueAtMs()), time.UnixMilli(s.now())))
+	}
+	return true
+}
+
+// endTick adds the tick that follows msg, which the handler has applied or refused. The turn's own
+// messages are sent afterwards, so the handler can cancel or replace its reminder.
+func (ml *mail) endTick(g *grain, ib *inbox, msg *message, refused *failure.Error) {
+	s := ml.shard
+	s.counts.ticks.Add(1)
+	if refused != nil {
+		s.counts.refused.Add(1)
+		if !msg.refusedBefore {
+			s.rt.log.Warn("tick was refused; the periodic reminder continues with its next tick",
+				slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.handler()), slog.Any("err", refused))
+		}
+	}
+	ticks, _ := schedule.Parse(msg.GetRepeat().GetSchedule()) // beginTick has parsed the schedule
+	due := ceilMillis(ticks.Next(time.UnixMilli(msg.GetDueAtMs())))
+	if due <= msg.GetDueAtMs() || due > kind.MaxDue {
+		return // the schedule has no further tick
+	}
+	next := msg.forward()
+	next.Repeat = &storev1.RepeatRecord{Schedule: msg.GetRepeat().GetSchedule()}
+	next.DueAtMs, next.NextAtMs, next.chain, next.refusedBefore = due, due, 0, refused != nil
+	ml.keep(g, ib, next)
+}
+
+// ceilMillis returns a time in Unix milliseconds. It rounds up, so that no tick is early.
+func ceilMillis(t time.Time) int64 { return t.Add(time.Millisecond - 1).UnixMilli() }
+
+// tick returns a suffix that distinguishes the current tick of a periodic reminder from its other
+// ticks. The suffix is empty for any other message.
+func (msg *message) tick() string {
+	if msg.GetRepeat() == nil {
+		return ""
+	}
+	return "@" + strconv.FormatInt(msg.GetDueAtMs(), 36)
+}

@@ -1,0 +1,199 @@
+package actors
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+// A task is a reminder of a grain to itself that has a TaskRecord. When the reminder is due, it gets
+// a ticket instead of a turn, and the inbox ignores it while the part tasks runs an attempt. After a
+// failed attempt, the reminder is due again at the time of its retry. When the task ends, a message
+// that holds the result replaces the reminder. That message is processed like any other, by the
+// handler that the kind has bound for the task's results.
+
+const (
+	// A task is delayed like a failed message once suspectCrashes consecutive attempts have been
+	// lost in a crash, and ends once maxCrashes have been lost. The jitter of the delay separates
+	// the task that causes the crashes from the tasks that were merely running at the same time.
+	suspectCrashes = 3
+	maxCrashes     = 10
+	// unknownTaskRetry is the delay, in milliseconds, before a node looks again for a task that its
+	// program does not have.
+	unknownTaskRetry = 5000
+)
+
+// awaitsAttempt reports whether the message is a task that has not ended.
+func (msg *message) awaitsAttempt() bool { return msg.GetTask() != nil && !msg.GetTask().GetEnded() }
+
+// queued reports whether the message is a task that is waiting for a slot or running.
+func (msg *message) queued() bool { return msg.GetTask().GetTicket() != 0 }
+
+// handler returns the name under which the kind has declared the message's method or task.
+func (msg *message) handler() string {
+	switch {
+	case msg.GetTask() != nil:
+		return strings.TrimPrefix(msg.GetMethod(), kind.TaskPrefix)
+	case msg.GetRepeat() != nil:
+		return strings.TrimPrefix(msg.GetMethod(), kind.TickPrefix)
+	default:
+		return msg.GetMethod()
+	}
+}
+
+// queuedTask returns the task with the given ticket, or nil.
+func (ib *inbox) queuedTask(ticket uint64) *message {
+	if at := slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.GetTask().GetTicket() == ticket }); at >= 0 {
+		return ib.messages[at]
+	}
+	return nil
+}
+
+// startTask adds a task that the running turn has started to the grain's inbox.
+func (ml *mail) startTask(g *grain, ib *inbox, msg *message, sent *kind.Message) {
+	now := ml.shard.now()
+	msg.Method, msg.Task = kind.TaskPrefix+sent.Method, &storev1.TaskRecord{TimeoutMs: sent.Timeout, MaxAttempts: sent.Attempts}
+	msg.DueAtMs = max(sent.Due, now)
+	msg.NextAtMs = msg.GetDueAtMs()
+	if ml.keep(g, ib, msg); sent.Due <= now {
+		ml.enqueueTask(g, msg)
+	}
+}
+
+// enqueueTask adds a task that is due to the shard's queue.
+func (ml *mail) enqueueTask(g *grain, msg *message) {
+	s := ml.shard
+	msg.Task.Ticket = s.numbers.next()
+	ml.markChanged(g, msg)
+	s.tasks.enqueue(g, msg)
+}
+
+// delayTask takes a task out of the queue until the given time.
+func (ml *mail) delayTask(g *grain, msg *message, until int64) {
+	msg.Task.Ticket, msg.Task.Running, msg.NextAtMs = 0, false, until
+	ml.markChanged(g, msg)
+}
+
+// beginTaskAttempt counts an attempt of a queued task, and returns the task's code. If the task
+// cannot run now, beginTaskAttempt takes it out of the queue and returns nil.
+func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
+	s, state := ml.shard, msg.GetTask()
+	var code kind.Task
+	if k, ok := g.kind.kind.(kind.Tasker); ok {
+		code = k.Task(msg.handler())
+	}
+	if code == nil { // the node may run an older program
+		if !msg.awaitsMethod() {
+			ml.taskLog(g, msg).Warn("task is waiting for a node whose program has that task")
+		}
+		msg.Failure = failureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
+		ml.delayTask(g, msg, s.now()+unknownTaskRetry)
+		return nil
+	}
+	if state.GetRunning() && !ml.countCrash(g, msg) {
+		return nil
+	}
+	if state.GetCrashes() > 0 {
+		s.rt.logOverdue(context.Background(), "running a task whose last attempt was lost in a crash; if the node dies now, start it with --paused", keyID{g.kind.kind.Name(), g.key}, msg)
+	}
+	state.Attempt++
+	state.Running = true
+	ml.markChanged(g, msg)
+	return code
+}
+
+// countCrash records that a task's last attempt was lost without notice, and reports whether the
+// next attempt may start at once.
+func (ml *mail) countCrash(g *grain, msg *message) bool {
+	s, state := ml.shard, msg.GetTask()
+	if state.Crashes++; state.GetCrashes() < suspectCrashes {
+		return true
+	}
+	err := failure.New(failure.OutcomeUnknown, "the node crashed or lost the shard during each of the last %d attempts of the task %s", state.GetCrashes(), msg.handler())
+	if state.GetCrashes() >= maxCrashes {
+		ml.taskLog(g, msg).Error("task was ended because it may be crashing the node", slog.Any("err", err))
+		ml.endTask(g, msg, nil, err)
+		return false
+	}
+	msg.Failure = failureText(err)
+	ml.delayTask(g, msg, s.now()+msg.delayAfter(state.GetCrashes(), s.rt.cfg.Mail.FirstRetry))
+	return false
+}
+
+// excuseAttempt records that the end of a task's running attempt will not be due to a crash.
+func (ml *mail) excuseAttempt(g *grain, msg *message) {
+	if msg.GetTask().GetRunning() {
+		msg.Task.Running = false
+		ml.markChanged(g, msg)
+	}
+}
+
+// endsTask reports whether an attempt's error is the result of its task; see [kind.Task].
+func endsTask(e *failure.Error) bool { return e.Reason == failure.Refused || e.Reason == failure.Limit }
+
+// endTaskAttempt stores the result of an attempt, which either ends the task or schedules another
+// attempt.
+func (ml *mail) endTaskAttempt(g *grain, msg *message, reply []byte, err error) {
+	s, state := ml.shard, msg.GetTask()
+	state.Crashes = 0
+	e, failed := errors.AsType[*failure.Error](err)
+	switch {
+	case err == nil, failed && endsTask(e):
+		ml.endTask(g, msg, reply, e)
+	case !failed, s.rt.stopsTasks(): // the attempt was interrupted
+		ml.delayTask(g, msg, s.now())
+		ml.scheduleTurn(s.rt.kindOf(g.kind.kind.Name()), g)
+	default:
+		s.counts.attemptsFailed.Add(1)
+		msg.Failures++
+		if limit := state.GetMaxAttempts(); limit != 0 && msg.GetFailures() >= limit {
+			ml.endTask(g, msg, nil, e)
+			return
+		}
+		if n := msg.GetFailures(); n == 1 || n == orderedAttempts {
+			ml.taskLog(g, msg).Warn("task failed; retrying", slog.Any("failures", n), slog.Any("err", err))
+		}
+		msg.Failure = failureText(e)
+		ml.delayTask(g, msg, s.now()+msg.retryDelay(s.rt.cfg.Mail.FirstRetry))
+	}
+}
+
+// endTask replaces a task with a message that holds its result.
+func (ml *mail) endTask(g *grain, msg *message, reply []byte, err *failure.Error) {
+	s, ib, result := ml.shard, g.inbox(), msg.forward()
+	s.counts.tasksEnded.Add(1)
+	result.Task = &storev1.TaskRecord{Attempt: msg.GetTask().GetAttempt(), Ended: true, Reply: reply}
+	if err != nil {
+		result.Task.Error = storedRefusal(record.KeptRefusal(err))
+	}
+	result.DueAtMs, result.NextAtMs, result.chain = s.now(), s.now(), 0
+	result.bytes = result.measure()
+	ml.remove(g, ib, msg)
+	ml.keep(g, ib, result)
+	ml.scheduleTurn(s.rt.kindOf(g.kind.kind.Name()), g)
+}
+
+// taskResult returns the result that the message holds, or nil if the message is not a task.
+func (msg *message) taskResult() *kind.TaskResult {
+	state := msg.GetTask()
+	if state == nil {
+		return nil
+	}
+	result := &kind.TaskResult{Name: msg.GetName(), Identity: msg.identity(), Reply: state.GetReply()}
+	if state.GetError() != nil {
+		result.Err = record.RefusalOf(state.GetError())
+	}
+	return result
+}
+
+func (ml *mail) taskLog(g *grain, msg *message) *slog.Logger {
+	rt := ml.shard.rt
+	return rt.taskLog(rt.kindOf(g.kind.kind.Name()), g.key, msg.handler())
+}

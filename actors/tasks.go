@@ -1,0 +1,302 @@
+package actors
+
+import (
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+)
+
+// A task is a message of a grain to itself, so the part mail stores, names, cancels and exports it
+// (mail_task.go). The part in this file runs the attempts. An attempt goes through these stages:
+//
+//	loading ──► claimed ──► running ──► returned ◄──► reporting ──► finished
+//
+// The turn that starts a task skips the first stage if a slot is free, so a task that succeeds at
+// once costs two commits. Three steps take effect only when their commit is durable. A claim stores
+// the attempt's number before the attempt runs, so no number is used twice. A cancellation ends the
+// attempt's context only when no rollback can undo it. A result stays in memory until it is stored,
+// so a refused commit does not make the task run again.
+
+const (
+	// taskRetry is the delay, in milliseconds, before a shard repeats a step of a task that failed
+	// because the grain could not be loaded or its commit was refused.
+	taskRetry = 1000
+	// settlePatience is how long Settle waits for an attempt, in real time. An attempt that takes
+	// longer is probably waiting for the test, or for the simulated clock.
+	settlePatience = 2 * time.Second
+)
+
+// tasks is the part that runs the attempts of tasks.
+type tasks struct {
+	shard *shard
+	// attempts holds the current attempts by the tickets of their tasks. An attempt that is missing
+	// here can neither write to its grain nor report a result.
+	attempts map[uint64]*attempt
+	// changed holds the steps since the last commit started, and committing holds the steps in the
+	// commit in flight.
+	changed, committing []taskStep
+	queue               taskQueue
+	// next is a lower bound of the time at which tasks.sweep has work to do, by the shard's clock,
+	// or 0 if it has none. awaited is set while Settle waits for an attempt. The sweeper reads both
+	// fields.
+	next    atomic.Int64
+	awaited atomic.Bool
+}
+
+// taskStep is a change to an attempt that takes effect when the change to its grain is durable.
+type taskStep struct {
+	attempt *attempt
+	grain   *grain
+	what    stepKind
+}
+
+type stepKind uint8
+
+const (
+	stepClaim stepKind = iota
+	stepCancel
+	stepFinish
+)
+
+func (ts *tasks) init(s *shard) { ts.shard = s }
+
+// start is called when the shard begins to serve. The stored queue holds both the tasks that were
+// waiting and the tasks that were running when the last activation ended.
+func (ts *tasks) start() { ts.queue.more = ts.shard.rt.hasTasks() }
+
+// note adds a step to the next commit.
+func (ts *tasks) note(step taskStep) {
+	ts.changed = append(ts.changed, step)
+	ts.shard.needsFlush = true
+}
+
+// encode assigns the steps since the last commit to the commit that is starting. The records belong
+// to the inboxes, which have been encoded already.
+func (ts *tasks) encode() {
+	if !ts.shard.rt.gated { // tasks.advance applies the steps
+		return
+	}
+	for _, step := range ts.changed {
+		if step.grain.is(dropped) { // the grain's state could not be encoded
+			ts.undo(step)
+		} else {
+			ts.committing = append(ts.committing, step)
+		}
+	}
+	clear(ts.changed)
+	ts.changed = ts.changed[:0]
+}
+
+// committed starts the attempts that the commit has claimed, and releases the attempts that it has
+// canceled or finished.
+func (ts *tasks) committed() {
+	ts.queue.committed()
+	ts.apply(&ts.committing)
+}
+
+// apply carries out a list of steps, and empties the list. Claims go last, because an attempt may
+// have been canceled in the same commit.
+func (ts *tasks) apply(steps *[]taskStep) {
+	for _, step := range *steps {
+		if step.what != stepClaim {
+			ts.forget(step.attempt)
+		}
+	}
+	for _, step := range *steps {
+		if step.what == stepClaim && ts.current(step.attempt) {
+			ts.launch(step.attempt)
+		}
+	}
+	clear(*steps)
+	*steps = (*steps)[:0]
+}
+
+// rollback undoes all steps that are not durable.
+func (ts *tasks) rollback() {
+	for _, steps := range [][]taskStep{ts.committing, ts.changed} {
+		for _, step := range steps {
+			ts.undo(step)
+		}
+	}
+	ts.committing, ts.changed = nil, nil
+}
+
+func (ts *tasks) undo(step taskStep) {
+	switch a := step.attempt; step.what {
+	case stepClaim:
+		ts.forget(a)
+	case stepCancel:
+		a.canceled = false
+	case stepFinish:
+		a.stage = attemptReturned
+	}
+	ts.sweepAt(ts.shard.now() + taskRetry)
+}
+
+// reset cancels all attempts. The next activation finds their tasks in the queue.
+func (ts *tasks) reset() {
+	for _, a := range ts.attempts {
+		ts.forget(a)
+	}
+}
+
+// current reports whether the shard still knows an attempt.
+func (ts *tasks) current(a *attempt) bool { return ts.attempts[a.run.Ticket] == a }
+
+// forget drops an attempt, and cancels its context if it is still running.
+func (ts *tasks) forget(a *attempt) {
+	if !ts.current(a) {
+		return
+	}
+	delete(ts.attempts, a.run.Ticket)
+	if a.inbox != nil {
+		a.inbox.attempts--
+	}
+	if a.stage == attemptRunning {
+		a.context.end()
+		time.AfterFunc(slowGrace, a.abandon)
+	} else {
+		a.releaseSlot()
+	}
+	if len(ts.attempts) == 0 {
+		ts.next.Store(ts.queue.rescanAt)
+	}
+}
+
+// cancel is called when a task is removed from its inbox. From then on, the grain rejects the
+// writes of the task's attempt.
+func (ts *tasks) cancel(g *grain, msg *message) {
+	switch a := ts.attempts[msg.GetTask().GetTicket()]; {
+	case a == nil, a.stage == attemptLoading, a.stage == attemptFinished:
+	case !msg.stored: // the task was started after the last commit, so no rollback can bring it back
+		ts.forget(a)
+	default:
+		a.canceled = true
+		ts.note(taskStep{a, g, stepCancel})
+	}
+}
+
+// running reports whether the task with the given ticket has an attempt that has not ended.
+func (ts *tasks) running(ticket uint64) bool {
+	a := ts.attempts[ticket]
+	return a != nil && a.stage != attemptLoading
+}
+
+// checkCallers returns an error if a write comes, directly or through slow handlers, from an attempt
+// of one of the grain's own tasks that is no longer current. The attempt may be running on a former
+// owner of the shard.
+func (ts *tasks) checkCallers(g *grain, c *call) error {
+	if c.finished { // the write was checked before its slow handler ran
+		return nil
+	}
+	for _, by := range c.callers() {
+		if by.GetAttempt() == 0 || by.GetKey() != g.key || ts.shard.rt.kindOf(by.GetKind()) != c.kindIndex {
+			continue
+		}
+		a := ts.attempts[by.GetTask()]
+		if a == nil || a.run.Attempt != by.GetAttempt() || a.stage != attemptRunning || a.canceled {
+			return failure.New(failure.FencedToken, "attempt %d of the task was canceled or superseded, so it can no longer write to %s/%s", by.GetAttempt(), by.GetKind(), g.key)
+		}
+	}
+	return nil
+}
+
+// expectInterruption records that the running attempts are about to be interrupted in an orderly
+// way, so that the next owner does not suspect their tasks of a crash. The attempts keep running.
+func (ts *tasks) expectInterruption() {
+	for _, a := range ts.attempts {
+		if a.stage != attemptLoading && a.stage != attemptFinished && !a.canceled && !a.grain.is(dropped) {
+			ts.shard.mail.excuseAttempt(a.grain, a.message)
+		}
+	}
+}
+
+// stop interrupts the attempts because the node is stopping. Results that have arrived are still
+// stored.
+func (ts *tasks) stop() {
+	ts.expectInterruption()
+	for _, a := range ts.attempts {
+		if a.stage == attemptClaimed || a.stage == attemptRunning {
+			ts.forget(a)
+		}
+	}
+}
+
+// stopsTasks reports whether the node has begun to stop. No attempt starts from then on, and a
+// failed attempt does not count, because the shutdown may have caused the failure.
+func (r *Runtime) stopsTasks() bool {
+	return r.finishing.Load() || r.noWaits.Load() || r.stopping.Load()
+}
+
+// mayStart reports whether an attempt may start now.
+func (ts *tasks) mayStart() bool {
+	s := ts.shard
+	return s.ownership.is(serving) && !s.rt.stopsTasks() && !s.mail.suspended()
+}
+
+// sweepAt schedules tasks.sweep for the given time.
+func (ts *tasks) sweepAt(at int64) {
+	if next := ts.next.Load(); next == 0 || at < next {
+		ts.next.Store(at)
+	}
+}
+
+// nextDue returns a lower bound of the time at which tasks.sweep has work to do, or 0.
+func (ts *tasks) nextDue() int64 { return ts.next.Load() }
+
+// due reports whether the sweeper must post tasks.sweep. Any goroutine may call it.
+func (ts *tasks) due() bool {
+	next := ts.next.Load()
+	return next != 0 && (next <= ts.shard.clock.seen() || ts.awaited.Swap(false))
+}
+
+// sweep ends the contexts of the attempts that have timed out, abandons the attempts that ignore
+// their timeout, and repeats the steps that have failed.
+func (ts *tasks) sweep() {
+	now := ts.shard.now()
+	ts.rescanIfDue(now)
+	ts.next.Store(ts.queue.rescanAt)
+	for _, a := range ts.attempts {
+		if a.stage == attemptRunning {
+			ts.checkDeadline(a, now)
+		}
+		if a.stage == attemptReturned && !a.canceled {
+			ts.report(a)
+		}
+	}
+}
+
+func (ts *tasks) checkDeadline(a *attempt, now int64) {
+	if now >= a.deadline && !a.context.expired.Load() {
+		a.context.expire()
+		a.deadline, a.since = now+slowGrace.Milliseconds(), time.Since(clockOrigin)
+	}
+	if now < a.deadline {
+		ts.sweepAt(a.deadline)
+		return
+	}
+	a.abandon()
+	a.stage, a.err = attemptReturned, a.timedOut("it ignored its context and was abandoned")
+}
+
+// busy reports whether Settle must wait for the tasks.
+func (ts *tasks) busy() bool {
+	if ts.queue.reading || ts.queue.waiting && ts.shard.rt.taskSlots.handing() {
+		return true
+	}
+	now := time.Since(clockOrigin)
+	for _, a := range ts.attempts {
+		if a.stage == attemptRunning && now-a.since < settlePatience {
+			ts.awaited.Store(true)
+			return true
+		}
+	}
+	return false
+}
+
+// taskLog returns the node's logger with the attributes of a task.
+func (r *Runtime) taskLog(kindIndex int, key, task string) *slog.Logger {
+	return r.log.With(slog.String("kind", r.kinds[kindIndex].kind.Name()), slog.String("key", key), slog.String("task", task))
+}

@@ -1,0 +1,239 @@
+package actors
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"runtime/debug"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// attempt is one run of a task, from the moment when it gets a slot until its result is durable.
+// Only the shard's turn may change the fields that are not atomic. The attempt's goroutine uses the
+// fields above the field stage, which do not change once it has started.
+type attempt struct {
+	activation *activation
+	kindIndex  int
+	name       string // the task's name in its kind
+	task       kind.Task
+	timeout    time.Duration
+	run        kind.TaskRun
+	context    attemptContext
+	hasSlot    atomic.Bool
+
+	stage attemptStage
+	// canceled is set from the turn that cancels the task until that turn is durable.
+	canceled bool
+	// The fields grain, inbox and message are set by the claim. The attempt keeps the inbox in
+	// memory, but a rollback may drop the grain, and these fields are then obsolete.
+	grain   *grain
+	inbox   *inbox
+	message *message
+	// deadline is when the attempt times out, by the shard's clock. Once the attempt has timed out,
+	// deadline is when it is abandoned. since is when deadline was set, as the time since
+	// clockOrigin.
+	deadline int64
+	since    time.Duration
+	reply    []byte
+	err      error
+}
+
+type attemptStage uint8
+
+const (
+	attemptLoading   attemptStage = iota // a call waits for the task's inbox, in order to claim the attempt
+	attemptClaimed                       // the attempt's number is not durable yet
+	attemptRunning                       // the task's function is running
+	attemptReturned                      // the result waits for tasks.sweep, because it could not be stored
+	attemptReporting                     // a call waits for the task's inbox, in order to store the result
+	attemptFinished                      // the result is not durable yet
+)
+
+// attemptContext is the context of an attempt. Besides its deadline in real time, it ends when the
+// shard's clock reaches the attempt's deadline, because a test may simulate that clock.
+type attemptContext struct {
+	slowContext
+
+	expired atomic.Bool
+}
+
+// Err implements context.Context.
+func (c *attemptContext) Err() error {
+	err := c.slowContext.Err()
+	if err != nil && c.expired.Load() {
+		return context.DeadlineExceeded
+	}
+	return err
+}
+
+func (c *attemptContext) expire() {
+	c.expired.Store(true)
+	c.end()
+}
+
+// newAttempt registers an attempt, which takes over a slot from the caller.
+func (ts *tasks) newAttempt(kindIndex int, key string, ticket uint64) *attempt {
+	a := &attempt{activation: ts.shard.activation, kindIndex: kindIndex}
+	a.run.Key, a.run.Ticket = key, ticket
+	a.hasSlot.Store(true)
+	if ts.attempts == nil {
+		ts.attempts = make(map[uint64]*attempt)
+	}
+	ts.attempts[ticket] = a
+	return a
+}
+
+// queueTurn queues a call that gives the attempt a turn at its grain.
+func (ts *tasks) queueTurn(a *attempt) {
+	s := ts.shard
+	c := s.rt.calls.get()
+	c.task, c.admitted, c.attempt, c.done = taskAttempt, true, a, a
+	c.kindIndex, c.key = a.kindIndex, a.run.Key
+	s.box.ready.push(c)
+}
+
+// Completed implements op.Completer. If the attempt's call has ended without a turn, for example
+// because the grain could not be loaded, Completed arranges for another call.
+func (a *attempt) Completed(uint64, error) {
+	switch ts := &a.activation.tasks; {
+	case !ts.current(a):
+	case a.stage == attemptLoading:
+		ts.forget(a)
+		ts.rescan()
+	case a.stage == attemptReporting:
+		a.stage = attemptReturned
+		ts.sweepAt(ts.shard.now() + taskRetry)
+	}
+}
+
+// turn runs the call of an attempt, which either claims the attempt or stores its result.
+func (ts *tasks) turn(g *grain, c *call) {
+	s, a := ts.shard, c.attempt
+	ib := g.inbox()
+	switch msg := ib.queuedTask(a.run.Ticket); {
+	case !ts.current(a), a.canceled:
+	case msg == nil:
+		if !g.is(dirty | committing) { // an earlier release may have canceled the task without deleting its entry
+			s.gate.deleteRecord(record.AppendTaskQueueKey(nil, a.run.Ticket))
+		}
+		ts.forget(a)
+	case a.stage == attemptReporting:
+		a.stage = attemptFinished
+		ts.note(taskStep{a, g, stepFinish})
+		s.mail.endTaskAttempt(g, msg, a.reply, a.err)
+	case ts.mayStart():
+		ts.claim(a, g, msg)
+	}
+	c.complete(nil)
+}
+
+// claim gives an attempt its number. The attempt starts when that number is durable.
+func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
+	s := ts.shard
+	if a.task = s.mail.beginTaskAttempt(g, msg); a.task == nil {
+		ts.forget(a)
+		return
+	}
+	a.stage, a.grain, a.inbox, a.message = attemptClaimed, g, g.inbox(), msg
+	a.inbox.attempts++
+	a.name, a.timeout = msg.handler(), time.Duration(msg.GetTask().GetTimeoutMs())*time.Millisecond
+	run := &a.run
+	run.Identity, run.Message = msg.identity(), messageName(g, msg)
+	run.Request, run.Attempt = msg.GetRequest(), msg.GetTask().GetAttempt()
+	run.Cluster, run.Log, run.Invoker = s.turnArg.Cluster(), s.rt.log, s.rt.cfg.Invoker
+	ts.note(taskStep{a, g, stepClaim})
+}
+
+// launch starts the goroutine of an attempt whose claim is durable.
+func (ts *tasks) launch(a *attempt) {
+	s := ts.shard
+	a.stage, a.since, a.deadline = attemptRunning, time.Since(clockOrigin), s.now()+a.timeout.Milliseconds()
+	a.context.until = a.since + a.timeout
+	ts.sweepAt(a.deadline)
+	s.counts.attempts.Add(1)
+	s.rt.taskSlots.enter()
+	s.locals.begin(&a.run.Locals, a.grain)
+	s.rt.workers.run(jobFunc(a.work))
+}
+
+// work runs the task's function, and passes the result to the shard.
+func (a *attempt) work() {
+	var (
+		reply    []byte
+		err      error
+		returned bool
+	)
+	defer func() {
+		if !returned {
+			err = a.panicked(recover())
+		}
+		if e, ok := errors.AsType[*failure.Error](err); ok && returned && !endsTask(e) && a.overran() {
+			err = a.timedOut(e.Message)
+		}
+		a.context.end()
+		a.run.Locals.End()
+		a.releaseSlot()
+		a.activation.owner.rt.taskSlots.leave()
+		a.activation.post(func() { a.activation.tasks.returned(a, reply, err) })
+	}()
+	reply, err = a.task.Run(&a.context, &a.run)
+	returned = true
+}
+
+func (a *attempt) overran() bool {
+	return a.context.expired.Load() || time.Since(clockOrigin) >= a.context.until
+}
+
+func (a *attempt) timedOut(detail string) error {
+	return failure.New(failure.DeadlineExceeded, "attempt %d of the task %s did not finish within %v: %s", a.run.Attempt, a.name, a.timeout, detail)
+}
+
+// panicked logs an attempt that panicked or ended its goroutine, and returns the attempt's error.
+func (a *attempt) panicked(reason any) error {
+	if reason == nil {
+		reason = "runtime.Goexit"
+	}
+	s := a.activation.owner
+	s.counts.panics.Add(1)
+	s.rt.taskLog(a.kindIndex, a.run.Key, a.name).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
+	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked; the node's log has the stack", a.run.Attempt, a.name)
+}
+
+// returned takes the result of an attempt. It drops the result of an attempt that was canceled or
+// abandoned.
+func (ts *tasks) returned(a *attempt, reply []byte, err error) {
+	if ts.current(a) && a.stage == attemptRunning {
+		a.reply, a.err = reply, err
+		ts.report(a)
+	}
+}
+
+func (ts *tasks) report(a *attempt) {
+	a.stage = attemptReporting
+	ts.queueTurn(a)
+}
+
+// releaseSlot gives up the attempt's slot, and reports whether the attempt still had it. Any
+// goroutine may call it.
+func (a *attempt) releaseSlot() bool {
+	had := a.hasSlot.Swap(false)
+	if had {
+		a.activation.owner.rt.taskSlots.release()
+	}
+	return had
+}
+
+// abandon takes the slot from an attempt whose context has ended, unless the task's function has
+// returned. Any goroutine may call it.
+func (a *attempt) abandon() {
+	s := a.activation.owner
+	if a.releaseSlot() && !s.rt.stopping.Load() {
+		s.counts.abandoned.Add(1)
+		s.rt.taskLog(a.kindIndex, a.run.Key, a.name).Error("task is still running 5s after its context ended; its result will be dropped", slog.Any("attempt", a.run.Attempt))
+	}
+}

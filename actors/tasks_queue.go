@@ -1,0 +1,159 @@
+package actors
+
+import (
+	"context"
+	"log/slog"
+
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// Each shard stores a queue with one entry for each task that is waiting for a slot or running. An
+// entry is written and deleted in the same commit as its task, and its key is the task's ticket.
+// Tickets increase, so the shard reads the queue in order, one page at a time, and a waiting task
+// needs no memory. A task that waits for a time instead, such as that of a retry, is not in the
+// queue, but has a timer like any reminder.
+
+// taskPage is the number of entries that a shard reads at a time.
+const taskPage = 128
+
+// taskQueue is the part of the stored queue that a shard has in memory.
+type taskQueue struct {
+	page []record.QueuedTask
+	// cursor is the highest ticket that has been read. The field more is set if the store may have
+	// waiting tasks beyond the cursor. added is set if the commit in flight adds a waiting task.
+	cursor      uint64
+	more, added bool
+	reading     bool
+	waiting     bool // the shard has asked for a slot and has not received it yet
+	// rescanAt is when the shard reads the queue again from the start, by the shard's clock, or 0.
+	rescanAt int64
+}
+
+func (q *taskQueue) committed() { q.more, q.added = q.more || q.added, false }
+
+// enqueue is called when a task has received a ticket. It claims an attempt at once if a slot is
+// free and no earlier task of the shard is known to be waiting.
+func (ts *tasks) enqueue(g *grain, msg *message) {
+	s := ts.shard
+	if len(ts.queue.page) == 0 && ts.mayStart() && s.rt.taskSlots.take(nil) {
+		ts.claim(ts.newAttempt(s.rt.kindOf(g.kind.kind.Name()), g.key, msg.GetTask().GetTicket()), g, msg)
+	}
+}
+
+// encodeEntry adds to the commit the records that keep the queue consistent with a task.
+func (ts *tasks) encodeEntry(f *pendingCommit, g *grain, msg *message) {
+	ticket := msg.GetTask().GetTicket()
+	if msg.gone {
+		ticket = 0
+	}
+	if ticket == msg.storedTicket {
+		return
+	}
+	if start := len(f.arena); msg.storedTicket != 0 {
+		f.arena = record.AppendTaskQueueKey(f.arena, msg.storedTicket)
+		f.add(start, len(f.arena), true)
+	}
+	if start := len(f.arena); ticket != 0 {
+		f.arena = record.AppendTaskQueueKey(f.arena, ticket)
+		middle := len(f.arena)
+		f.arena = record.AppendTaskQueueValue(f.arena, g.kind.kind.Name(), g.key)
+		f.add(start, middle, false)
+		ts.queue.added = ts.queue.added || ts.attempts[ticket] == nil
+	}
+	msg.storedTicket = ticket
+}
+
+// advance starts waiting tasks for as long as slots are free. It is called at the end of a batch.
+func (ts *tasks) advance() {
+	s, q := ts.shard, &ts.queue
+	if len(ts.changed) > 0 && !s.rt.gated { // like replies, attempts do not wait for a store that is not durable
+		ts.apply(&ts.changed)
+	}
+	if !q.more && len(q.page) == 0 || !ts.mayStart() {
+		return
+	}
+	for !q.waiting && ts.skipToWaiting() {
+		if q.waiting = !s.rt.taskSlots.take(s.activation); !q.waiting {
+			ts.startNext()
+		}
+	}
+	if q.more && !q.reading && len(q.page) <= taskPage/2 {
+		ts.readPage()
+	}
+}
+
+// granted receives the slot that the shard has asked for.
+func (ts *tasks) granted() {
+	if ts.queue.waiting = false; ts.mayStart() && ts.skipToWaiting() {
+		ts.startNext()
+	} else {
+		ts.shard.rt.taskSlots.release()
+	}
+}
+
+// skipToWaiting drops the first entries of the page if their tasks already have an attempt, or
+// belong to a kind that this node does not serve. It reports whether an entry remains.
+func (ts *tasks) skipToWaiting() bool {
+	for q := &ts.queue; len(q.page) > 0; q.page = q.page[1:] {
+		if first := q.page[0]; ts.attempts[first.Ticket] == nil && ts.shard.rt.kindOf(first.Kind) >= 0 {
+			return true
+		}
+	}
+	ts.queue.page = nil
+	return false
+}
+
+// startNext gives a slot to the first entry of the page.
+func (ts *tasks) startNext() {
+	first := ts.queue.page[0]
+	ts.queue.page = ts.queue.page[1:]
+	ts.queueTurn(ts.newAttempt(ts.shard.rt.kindOf(first.Kind), first.Key, first.Ticket))
+}
+
+// readPage starts to read the entries after the cursor.
+func (ts *tasks) readPage() {
+	s, q := ts.shard, &ts.queue
+	q.reading, q.more = true, false
+	after := q.cursor
+	s.activation.readStore(func(ctx context.Context) func() {
+		page, err := s.rt.readTaskQueue(ctx, s.id, after)
+		return func() {
+			switch q.reading = false; {
+			case err != nil:
+				s.rt.log.WarnContext(ctx, "cannot read the task queue; retrying", slog.Any("shard", s.id), slog.Any("err", err))
+				ts.rescan()
+			case len(page) > 0 && q.cursor == after: // a rescan may have reset the cursor
+				q.page, q.cursor, q.more = append(q.page, page...), page[len(page)-1].Ticket, q.more || len(page) == taskPage
+			}
+		}
+	})
+}
+
+func (r *Runtime) readTaskQueue(ctx context.Context, shard uint32, after uint64) (page []record.QueuedTask, err error) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	err = r.store.Scan(ctx, shard, record.AppendTaskQueueKey(nil, after+1), []byte{record.TableTaskQueue + 1}, func(key, value []byte) bool {
+		if entry, ok := record.ParseQueuedTask(key, value); ok {
+			page = append(page, entry)
+		} else {
+			r.log.ErrorContext(ctx, "task queue record ignored", slog.Any("shard", shard), slog.Any("err", record.ErrKey))
+		}
+		return len(page) < taskPage
+	})
+	return page, err
+}
+
+// rescan makes the shard read the queue from the start after a delay, because the cursor may have
+// passed a task that has no attempt.
+func (ts *tasks) rescan() {
+	if s, q := ts.shard, &ts.queue; q.rescanAt == 0 && s.rt.hasTasks() {
+		q.rescanAt = s.now() + taskRetry
+		ts.sweepAt(q.rescanAt)
+	}
+}
+
+func (ts *tasks) rescanIfDue(now int64) {
+	if q := &ts.queue; q.rescanAt != 0 && q.rescanAt <= now {
+		q.page, q.cursor, q.more, q.rescanAt = nil, 0, true, 0
+	}
+}

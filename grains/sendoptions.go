@@ -1,0 +1,170 @@
+package grains
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"time"
+	"unicode/utf8"
+
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/schedule"
+)
+
+// SendOption is an option for [WriteMethod.Send] or [Task.Start]. Create one with [After], [At],
+// [Named], [Every], [Cron], [Timeout] or [Attempts].
+type SendOption struct {
+	_        [0]func() // prevents comparison, so that fields can be added later
+	is       option
+	text     string
+	duration time.Duration
+	at       time.Time
+	zone     *time.Location
+	number   int
+}
+
+// option identifies the function that created a SendOption.
+type option uint8
+
+const (
+	optionName option = iota
+	optionTime
+	optionEvery
+	optionCron
+	optionTimeout
+	optionAttempts
+)
+
+// After delays a message by d. A grain can use After to set a reminder for itself:
+//
+//	Expire.Send(t, t.Key(), order, grains.After(15*time.Minute), grains.Named("expire"))
+func After(d time.Duration) SendOption { return SendOption{is: optionTime, duration: d} }
+
+// At schedules a message for time t. If t has already passed, the message is sent right after the
+// turn. The time is rounded up to the millisecond. A time after the year 9999 fails the turn.
+func At(t time.Time) SendOption { return SendOption{is: optionTime, at: t} }
+
+// Named gives a message a name of 1 to [MaxMessageName] bytes, with which [Turn.Cancel] can cancel
+// the message. If the grain has scheduled an earlier message with the same name, using [After] or
+// [At], the new message replaces the earlier message. The earlier message is not replaced once it
+// has been dispatched to another grain or applied.
+func Named(name string) SendOption { return SendOption{is: optionName, text: name} }
+
+// Every makes a reminder periodic, with a tick each time that d has elapsed; d must be at least 1 ms.
+// The first tick is due after d, or at the time that [After] or [At] sets:
+//
+//	Poll.Send(t, t.Key(), struct{}{}, grains.Named("poll"), grains.Every(time.Minute))
+//
+// A periodic reminder must be [Named], and a grain can send it only to itself. It runs until the grain
+// cancels or replaces it. [Turn.Due] returns the time of the tick, and each tick has its own
+// [Turn.ID].
+//
+// Ticks never overlap. If several ticks are due, for example after an outage, only the latest one
+// runs. A tick whose handler fails is retried like any message, and later ticks wait for it. A tick
+// whose handler returns a refusal is skipped, and no [OnRefusal] handler runs.
+func Every(d time.Duration) SendOption { return SendOption{is: optionEvery, duration: d} }
+
+// Cron is like [Every], but takes the times of the ticks from a cron expression with five fields,
+// such as "30 2 * * MON-FRI", in the given time zone. With [After] or [At], the first tick is the
+// earliest one that is not before that time. An invalid expression fails the turn.
+func Cron(spec string, zone *time.Location) SendOption {
+	return SendOption{is: optionCron, text: spec, zone: zone}
+}
+
+// dueMillis returns a due time in Unix milliseconds. It rounds up, so that no message is early.
+func dueMillis(at time.Time) (int64, error) {
+	// The seconds are checked first, because the milliseconds can overflow.
+	seconds := at.Unix()
+	if seconds < 0 {
+		return 1, nil
+	}
+	if seconds <= kind.MaxDue/1000 {
+		if due := at.Add(time.Millisecond - 1).UnixMilli(); due <= kind.MaxDue {
+			return max(1, due), nil
+		}
+	}
+	return 0, fmt.Errorf("due time is after the year 9999 (Unix time %d)", seconds)
+}
+
+// applyOptions applies the options to a message, which is a task if its Timeout is set.
+func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error) {
+	var (
+		at          time.Time
+		ticks       schedule.Schedule
+		timed, cron bool
+	)
+	for _, o := range options {
+		switch o.is {
+		case optionName:
+			if to.Name = o.text; o.text == "" || len(o.text) > MaxMessageName || !utf8.ValidString(o.text) {
+				err = fmt.Errorf("message name %q must be 1 to %d bytes of UTF-8", o.text, MaxMessageName)
+			}
+		case optionTime:
+			if timed {
+				return errTwoTimes
+			}
+			if at, timed = o.at, true; at.IsZero() {
+				at = t.Now().Add(max(0, o.duration))
+			}
+		case optionEvery, optionCron:
+			if !ticks.IsZero() {
+				return errors.New("more than one Every or Cron option was given")
+			}
+			if cron = o.is == optionCron; cron {
+				ticks, err = schedule.Cron(o.text, o.zone)
+			} else {
+				ticks, err = schedule.Every(o.duration)
+			}
+		case optionTimeout, optionAttempts:
+			err = o.limitTask(to)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	switch {
+	case timed:
+		to.Due, err = dueMillis(at)
+	case to.Timeout != 0:
+		to.Due = 1 // a task is due at once, but is canceled like a reminder
+	}
+	if err != nil || ticks.IsZero() {
+		return err
+	}
+	return makePeriodic(to, ticks, cron, t)
+}
+
+// limitTask applies the option Timeout or Attempts.
+func (o SendOption) limitTask(to *kind.Message) error {
+	switch {
+	case to.Timeout == 0:
+		return errors.New("the options Timeout and Attempts apply only to tasks")
+	case o.is == optionTimeout && (o.duration < time.Millisecond || o.duration > MaxTaskTimeout):
+		return fmt.Errorf("invalid timeout %v: must be between 1ms and %v", o.duration, MaxTaskTimeout)
+	case o.is == optionTimeout:
+		to.Timeout = (o.duration + time.Millisecond - 1).Milliseconds()
+	case o.number < 1:
+		return fmt.Errorf("invalid number of attempts %d: must be at least 1; omit the option for no limit", o.number)
+	default:
+		to.Attempts = uint32(min(o.number, math.MaxInt32))
+	}
+	return nil
+}
+
+// makePeriodic gives a message its schedule, and makes it due at the first tick.
+func makePeriodic(to *kind.Message, ticks schedule.Schedule, cron bool, t AnyTurn) (err error) {
+	switch {
+	case to.Timeout != 0:
+		return errors.New("a task cannot be periodic; start it from the handler of a periodic reminder")
+	case to.Name == "":
+		return errors.New("a periodic reminder needs a name, so that it can be canceled; add the option Named")
+	case to.Due == 0:
+		to.Due, err = dueMillis(ticks.Next(t.Now()))
+	case cron:
+		to.Due, err = dueMillis(ticks.Next(time.UnixMilli(to.Due - 1)))
+	}
+	to.Schedule = ticks.String()
+	return err
+}
+
+var errTwoTimes = errors.New("more than one After or At option was given")

@@ -1,0 +1,261 @@
+package grains
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+const (
+	// DefaultTaskTimeout is the time limit of a task's attempts, unless [Timeout] sets another.
+	DefaultTaskTimeout = time.Minute
+	// MaxTaskTimeout is the largest value for [Timeout], which is 365 days.
+	MaxTaskTimeout = kind.MaxTaskTimeout
+	// MaxTaskReplyBytes is the maximum size of the encoded reply of a task.
+	MaxTaskReplyBytes = 1 << 20
+)
+
+// Task is work that a grain starts and that runs in the background, such as a call to another
+// service. A task has no access to the grain's state, so the grain keeps taking calls while the task
+// runs. Q is the task's request type and A is its reply type, as in [WriteMethod].
+type Task[Q, A any] struct {
+	_  [0]func() // prevents comparison, so that fields can be added later
+	to *method[Q, A]
+}
+
+// NewTask declares a task of a kind. The task's name consists of letters, digits and underscores,
+// and may equal the name of one of the kind's methods. Bind the task's code with [OnTask].
+func NewTask[Q, A any](kind Name, name string) Task[Q, A] {
+	return Task[Q, A]{to: newMethod[Q, A](kind, name, true, caller())}
+}
+
+// Start starts the task for the grain of the turn t, once that turn is durable. The task runs at
+// least once, even across crashes and shard moves. A failed attempt is retried, with a delay that
+// grows from one second to five minutes, until an attempt succeeds or returns a failure.Refusal, or
+// until the limit of [Attempts] is reached. The grain then receives the [Result], exactly once.
+//
+// The options are [Named], [Timeout], [Attempts], and either [After] or [At], which delay the first
+// attempt. [Turn.Cancel] and [Turn.Delete] cancel a task, and so does starting a task or sending a
+// message under the same name. The context of a canceled task ends, and the grain receives no
+// result.
+//
+// A task counts as one of the grain's pending messages, and the turn fails under the same
+// conditions as for [WriteMethod.Send].
+func (task Task[Q, A]) Start(t AnyTurn, in Q, options ...SendOption) {
+	message := kind.Message{Key: t.Key(), Timeout: DefaultTaskTimeout.Milliseconds()}
+	if err := task.to.send(t, &message, in, options); err != nil {
+		t.more().fail(fmt.Errorf("cannot start task %s: %w", task.to, err))
+	}
+}
+
+// Timeout limits each attempt of a task to d, which must be between 1 ms and [MaxTaskTimeout]. The
+// attempt's context ends after that time. An attempt that has not returned five seconds later is
+// abandoned, and counts as failed. The default is [DefaultTaskTimeout].
+func Timeout(d time.Duration) SendOption { return SendOption{is: optionTimeout, duration: d} }
+
+// Attempts ends a task when n of its attempts have failed; n must be at least 1. The task's
+// [Result] then has the error of the last attempt. By default there is no limit.
+//
+// An attempt that a crash, a shutdown or a shard move interrupts does not count as failed, so a task
+// may run more than n times. A task ends with OUTCOME_UNKNOWN, regardless of n, if ten consecutive
+// attempts are lost in crashes, because the task may be causing the crashes.
+func Attempts(n int) SendOption { return SendOption{is: optionAttempts, number: n} }
+
+// Result is the outcome of a task.
+type Result[Q, A any] struct {
+	// Name is the name that was set with [Named], if any. ID is the task's [TaskTurn.ID].
+	Name, ID string
+	Request  Q
+	// Reply is the task's reply if Err is nil, and the zero value otherwise.
+	Reply A
+	// Err is nil or a *failure.Error. Test for a refusal of the task with errors.Is. If the task ran
+	// out of attempts, the reason is HANDLER_FAILED, or DEADLINE_EXCEEDED if the last attempt timed
+	// out. The reason is LIMIT if the reply was too large or could not be encoded, and
+	// OUTCOME_UNKNOWN if the task was lost in too many crashes.
+	Err error
+}
+
+// TaskTurn is passed to each attempt of a task. TaskTurn implements context.Context. The context is
+// done when the attempt times out, when the task is canceled, when the node loses the grain's shard
+// or stops, and when the attempt has returned. The methods of TaskTurn are safe for concurrent use.
+type TaskTurn struct {
+	context.Context //nolint:containedctx // a TaskTurn is the attempt's context
+	innerCalls
+
+	of      Name
+	attempt *kind.TaskRun
+	once    sync.Once
+	id      string
+}
+
+var _ handles.Invoker = (*TaskTurn)(nil)
+
+// Key returns the key of the grain that started the task.
+func (t *TaskTurn) Key() string { return t.attempt.Key }
+
+// ID returns a string of 26 letters and digits that uniquely identifies the task, across all
+// clusters. Every attempt has the same ID, so you can pass the ID to other systems as an idempotency
+// key. The ID is also the default owner of locks that the task acquires.
+func (t *TaskTurn) ID() string {
+	t.once.Do(func() { t.id = t.run.Identity.ID(t.attempt.Cluster, "", "") })
+	return t.id
+}
+
+// Attempt returns the number of this attempt. The numbers of a task's attempts start at 1 and
+// increase. No number is used twice, not even after a crash, but a crash may cause a number to be
+// skipped.
+func (t *TaskTurn) Attempt() int { return int(t.attempt.Attempt) }
+
+// Log returns the node's logger, with the grain's kind and key and the attempt's number as
+// attributes.
+func (t *TaskTurn) Log() *slog.Logger {
+	return t.attempt.Log.With(slog.String("kind", string(t.of)), slog.String("key", t.Key()), slog.Int("attempt", t.Attempt()))
+}
+
+// Invoke implements [handles.Invoker], so that a task can call grains through t, including its own
+// grain. Writes get idempotency keys as in [SlowTurn.Invoke], so every attempt must make the same
+// writes to a grain in the same order. If the writes differ between attempts, give each write an
+// idempotency key that includes [TaskTurn.ID] and [TaskTurn.Attempt].
+//
+// The task's own grain rejects a write with FENCED_TOKEN if the task was canceled, or if this
+// attempt has been abandoned or interrupted. Other grains do not check the attempt.
+func (t *TaskTurn) Invoke(ctx context.Context, op *handles.Operation) error {
+	return t.invoke(ctx, t.attempt.Invoker, t, op)
+}
+
+// asCaller implements signer.
+func (t *TaskTurn) asCaller() *quernv1.GrainCaller {
+	return &quernv1.GrainCaller{Kind: string(t.of), Key: t.Key(), Id: t.ID(), Task: t.attempt.Ticket, Attempt: t.attempt.Attempt}
+}
+
+// OnTask binds a task to its code. The function run is one attempt. It runs on its own goroutine,
+// may block, and should return when t is done. If it returns a failure.Refusal, the task ends. Any
+// other error, or a panic, fails only the attempt. Attempts of one task can overlap after a shard
+// move.
+//
+// The function done receives the task's result in a turn of the grain. If done returns an error, its
+// changes are rolled back and it is retried like a message; the task does not run again.
+func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error), done func(state *S, t *Turn, r Result[Q, A]) error) Part[S] {
+	m := task.to
+	bound := &boundTask[S]{handler: newHandler[S](m, done, run == nil || done == nil), Task: &taskCode[Q, A]{m, run}}
+	bound.done = func(s *S, t *Turn, q *command, ended *kind.TaskResult) error {
+		r, err := m.result(q, ended)
+		if err != nil {
+			return err
+		}
+		r.ID = ended.Identity.ID(t.turn.Cluster(), "", "")
+		t.begin()
+		err = done(s, t, r)
+		t.end()
+		if isNil(err) {
+			return nil
+		}
+		return failure.New(failure.HandlerFailed, "the handler for the result of the task %s: %s", m, excerpt(err))
+	}
+	return Part[S]{task: bound, site: caller()}
+}
+
+// result decodes the result of a task.
+func (m *method[Q, A]) result(q *command, ended *kind.TaskResult) (r Result[Q, A], err error) {
+	r.Name = ended.Name
+	if r.Request, _, err = m.decode(q, nil); err != nil {
+		return r, err
+	}
+	if ended.Err != nil {
+		r.Err = ended.Err
+	} else if r.Reply, err = m.reply.decode(ended.Reply, own(m.reply.message != nil), false); err != nil {
+		return r, failure.New(failure.HandlerFailed, "cannot decode the stored reply of the task %s: %v", m, err)
+	}
+	return r, nil
+}
+
+// boundTask is a task with its code, with the request and reply types erased. The embedded handler
+// describes the task's types, and runs nothing.
+type boundTask[S any] struct {
+	*handler[S]
+	kind.Task
+
+	done func(s *S, t *Turn, q *command, r *kind.TaskResult) error
+}
+
+// taskCode implements kind.Task.
+type taskCode[Q, A any] struct {
+	of  *method[Q, A]
+	run func(*TaskTurn, Q) (A, error)
+}
+
+// Run implements kind.Task.
+func (c *taskCode[Q, A]) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
+	m, q := c.of, &command{Request: run.Request}
+	if err := m.checkMembers(q); err != nil {
+		return nil, err
+	}
+	in, as, err := m.decode(q, nil)
+	if err != nil {
+		return nil, failure.New(failure.HandlerFailed, "%s", excerpt(err))
+	}
+	t := &TaskTurn{Context: ctx, of: m.kind, attempt: run}
+	t.run = &run.SlowRun
+	out, err := c.run(t, in)
+	if !isNil(err) {
+		if e := refused(m, err); errors.Is(e, failure.Refused) {
+			return nil, e
+		}
+		return nil, failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err))
+	}
+	reply, err := m.reply.append(nil, out, as)
+	switch {
+	case err != nil:
+		return nil, failure.New(failure.Limit, "cannot encode the reply of the task %s: %v", m, err)
+	case len(reply) > MaxTaskReplyBytes:
+		return nil, failure.New(failure.Limit, "the reply of the task %s is too large: %d bytes, limit %d", m, len(reply), MaxTaskReplyBytes)
+	}
+	return reply, nil
+}
+
+func (m *machine[S]) addTask(task *boundTask[S], site string, report func(site, format string, args ...any)) {
+	if other := m.findTask(task.name); other != nil {
+		report(site, "%s has two tasks named %s, which are declared at %s and %s", m.name, task.name, other.site, task.site)
+	}
+	m.checkHandler(task.handler, site, report)
+	m.tasks = append(m.tasks, task)
+}
+
+// findTask returns the task with the given name, or nil if there is none.
+func (m *machine[S]) findTask(name string) *boundTask[S] {
+	if at := slices.IndexFunc(m.tasks, func(task *boundTask[S]) bool { return task.name == name }); at >= 0 {
+		return m.tasks[at]
+	}
+	return nil
+}
+
+// HasTasks implements kind.Tasker.
+func (m *machine[S]) HasTasks() bool { return len(m.tasks) > 0 }
+
+// Task implements kind.Tasker.
+func (m *machine[S]) Task(name string) kind.Task {
+	if task := m.findTask(name); task != nil {
+		return task.Task
+	}
+	return nil
+}
+
+// taskEnded runs the handler that receives the result of a task.
+func (s *state[S]) taskEnded(t *kind.Turn, q *command) (changed bool, err error) {
+	h, name, result := s.sharedState, strings.TrimPrefix(q.GetMethod(), kind.TaskPrefix), t.Result
+	task := h.findTask(name)
+	if task == nil {
+		return false, failure.New(failure.UnknownMethod, "%s has no task %s", h.name, name)
+	}
+	return s.react(t, q, task.declaration, func(s *S, t *Turn, q *command, _ *answer) error { return task.done(s, t, q, result) })
+}

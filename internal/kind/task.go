@@ -1,0 +1,73 @@
+package kind
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+)
+
+// A task and a periodic reminder are stored as messages whose method starts with one of these
+// prefixes. No handler has such a name, so an earlier release keeps these messages and does not run
+// them.
+const (
+	TaskPrefix = "task:"
+	TickPrefix = "tick:"
+)
+
+// MaxTaskTimeout is the longest time limit that an attempt of a task can have.
+const MaxTaskTimeout = 365 * 24 * time.Hour
+
+// Tasker is a Kind that may have tasks. Its methods may be called concurrently.
+type Tasker interface {
+	Kind
+	// HasTasks reports whether the kind has any task.
+	HasTasks() bool
+	// Task returns the task with the given name, or nil if the kind has no such task.
+	Task(name string) Task
+}
+
+// Task is work that a grain starts, and that runs off the shard without access to the grain's state.
+type Task interface {
+	// Run runs one attempt, and returns the encoded reply. The error is either ErrInterrupted or a
+	// *failure.Error. The reasons REFUSED and LIMIT end the task, and any other reason fails only
+	// the attempt. Run may be called concurrently.
+	Run(ctx context.Context, run *TaskRun) (reply []byte, err error)
+}
+
+// ErrInterrupted is returned by [Task.Run] to discard an attempt that has not failed, as a shard
+// move does. Only package grainstest returns this error.
+var ErrInterrupted = errors.New("kind: the attempt was interrupted")
+
+// TaskRun is one attempt of a [Task].
+type TaskRun struct {
+	// SlowRun has the identity of the task, and records the attempt's calls to grains.
+	SlowRun
+
+	// Key is the key of the task's grain. Request is encoded as in a GrainCommand, and must not be
+	// changed.
+	Key     string
+	Request []byte
+	// Ticket and Attempt identify the attempt to the task's grain; see GrainCaller.
+	Ticket  uint64
+	Attempt uint32
+	// Cluster, Log and Invoker are as in [Shard].
+	Cluster [16]byte
+	Log     *slog.Logger
+	Invoker handles.Invoker
+}
+
+// TaskResult describes a task that has ended, for the turn in which its grain receives the result.
+// The turn's command holds the task's name, after TaskPrefix, and the task's request.
+type TaskResult struct {
+	// Name is the name under which the grain started the task, or empty.
+	Name string
+	// Identity is the identity that the task had in its attempts.
+	Identity Identity
+	// Reply is the encoded reply. It is valid only if Err is nil.
+	Reply []byte
+	Err   *failure.Error
+}
