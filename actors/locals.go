@@ -3,10 +3,8 @@ package actors
 import (
 	"context"
 	"log/slog"
-	"slices"
 	"time"
 
-	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/locals"
 )
 
@@ -29,15 +27,19 @@ func (lv *localValues) begin(u *locals.Use, g *grain) {
 	lv.valueSet.Begin(u, g.localName())
 }
 
-// finish is called after a turn of a grain, with the messages that the turn has sent. If a deletion
-// is rolled back later, the grain opens its values again.
-func (lv *localValues) finish(g *grain, sent []kind.Message) {
-	switch {
-	case lv.valueSet.Empty():
-	case slices.ContainsFunc(sent, func(m kind.Message) bool { return m.Cancel && m.Name == "" }): // only a deletion cancels all messages
-		lv.valueSet.Delete(g.localName())
-	default:
+// touch is called after a turn of a grain that may have local values.
+func (lv *localValues) touch(g *grain) {
+	if !lv.valueSet.Empty() {
 		lv.valueSet.Touch(g.localName())
+	}
+}
+
+// delete closes the values of a grain that a turn has deleted. The grain's tasks must have been
+// canceled first, or they could open new values. If the deletion is rolled back later, the grain
+// opens its values again.
+func (lv *localValues) delete(g *grain) {
+	if g.is(mayHaveLocals) {
+		lv.valueSet.Delete(g.localName())
 	}
 }
 

@@ -180,6 +180,9 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 			ml.cancelSent(g, ib, sent)
 		}
 		if sent.Cancel {
+			if sent.Name == "" { // only a deletion cancels all messages
+				s.locals.delete(g)
+			}
 			continue
 		}
 		msg := s.rt.messagePool.get()

@@ -129,6 +129,7 @@ func (ts *tasks) undo(step taskStep) {
 		ts.forget(a)
 	case stepCancel:
 		a.canceled = false
+		a.run.Locals.SetCanceled(false)
 	case stepFinish:
 		a.stage = attemptReturned
 	}
@@ -174,6 +175,7 @@ func (ts *tasks) cancel(g *grain, msg *message) {
 		ts.forget(a)
 	default:
 		a.canceled = true
+		a.run.Locals.SetCanceled(true)
 		ts.note(taskStep{a, g, stepCancel})
 	}
 }

@@ -106,7 +106,7 @@ func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQue
 		s.collections.finish(g)
 	}
 	if g.is(mayHaveLocals) {
-		s.locals.finish(g, s.turnArg.Sent)
+		s.locals.touch(g)
 	}
 	if len(s.turnArg.Sent) > 0 {
 		behind = s.mail.send(g)

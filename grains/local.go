@@ -76,7 +76,7 @@ var errNoOpen = errors.New("the local value has no open function; declare it wit
 //
 // Concurrent callers share one call of the open function. If that call fails or panics, they all
 // get an error, and the next call of Of tries again. An error from the open function is returned
-// unchanged. If t is done, Of returns t.Err().
+// unchanged. If t is done, Of returns t.Err(). Of also fails in a task that has been canceled.
 func (l Local[T]) Of(t IOTurn) (value T, err error) {
 	if l.definition == nil {
 		return value, errNoOpen

@@ -2,6 +2,7 @@ package grains_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,11 +17,14 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/storage"
 )
 
 var (
 	hold      = grains.Write[struct{}, struct{}]("Device", "Hold")
 	ping      = grains.Read[struct{}, struct{}]("Device", "Ping")
+	startJob  = grains.Write[string, struct{}]("Device", "Start") // takes the task's name
+	deviceJob = grains.NewTask[struct{}, struct{}]("Device", "Job")
 	uninstall = grains.Write[struct{}, struct{}]("Device", "Uninstall")
 )
 
@@ -30,8 +34,8 @@ type link struct {
 	ctx  context.Context //nolint:containedctx // the tests check when it ends
 }
 
-// devices runs a kind whose slow handler hands its turn to the test. It records when the kind's
-// local values are opened and closed.
+// devices runs a kind whose slow handler and task hand their turns to the test. It records when the
+// kind's local values are opened and closed.
 type devices struct {
 	*rig
 
@@ -47,11 +51,17 @@ type devices struct {
 	events []string
 }
 
-// heldTurn is a turn whose handler returns when the test calls end.
+// heldTurn is a turn whose handler or task returns when the test calls finish.
 type heldTurn struct {
 	grains.IOTurn
 
-	end func()
+	finish func()
+}
+
+// end lets the handler or task return, and waits for the consequences.
+func (h heldTurn) end() {
+	h.finish()
+	synctest.Wait()
 }
 
 func withDevices(t *testing.T, cfg actors.Config, test func(*testing.T, *devices)) {
@@ -59,9 +69,15 @@ func withDevices(t *testing.T, cfg actors.Config, test func(*testing.T, *devices
 	synctest.Test(t, func(t *testing.T) {
 		d := &devices{turns: make(chan heldTurn), metrics: metrics.NewSet()}
 		d.links = grains.NewLocal(d.open, d.close)
-		cfg.Store, cfg.Metrics = newStore(), d.metrics
+		cfg.Store, cfg.Metrics = cmp.Or[storage.Store](cfg.Store, newStore()), d.metrics
 		d.rig = newRigWith(t, cfg, grains.New("Device",
 			grains.OnWrite(hold, func(_ *struct{}, t *grains.SlowTurn, _ struct{}) (struct{}, error) { return d.handOver(t) }),
+			grains.OnWrite(startJob, func(_ *struct{}, t *grains.Turn, name string) (struct{}, error) {
+				deviceJob.Start(t, struct{}{}, grains.Named(name), grains.Timeout(time.Hour))
+				return struct{}{}, nil
+			}),
+			grains.OnTask(deviceJob, func(t *grains.TaskTurn, _ struct{}) (struct{}, error) { return d.handOver(t) },
+				func(*struct{}, *grains.Turn, grains.Result[struct{}, struct{}]) error { return nil }),
 			grains.OnRead(ping, func(*struct{}, *grains.View, struct{}) (struct{}, error) { return struct{}{}, nil }),
 			grains.OnWrite(uninstall, func(_ *struct{}, t *grains.Turn, _ struct{}) (struct{}, error) {
 				t.Delete()
@@ -73,10 +89,7 @@ func withDevices(t *testing.T, cfg actors.Config, test func(*testing.T, *devices
 
 func (d *devices) handOver(t grains.IOTurn) (struct{}, error) {
 	ended := make(chan struct{})
-	d.turns <- heldTurn{t, func() {
-		close(ended)
-		synctest.Wait()
-	}}
+	d.turns <- heldTurn{t, func() { close(ended) }}
 	<-ended
 	return struct{}{}, nil
 }
@@ -107,6 +120,13 @@ func (d *devices) close(l *link) {
 // slowTurn starts a slow handler, and returns its turn.
 func (d *devices) slowTurn(key string) heldTurn {
 	go func() { _, _ = hold.Call(d.t.Context(), d, key, struct{}{}) }()
+	return <-d.turns
+}
+
+// taskTurn starts a task, and returns the turn of its first attempt.
+func (d *devices) taskTurn(key, name string) heldTurn {
+	d.t.Helper()
+	d.must(startJob.Call(d.t.Context(), d, key, name))
 	return <-d.turns
 }
 
@@ -320,4 +340,97 @@ func TestNodeStopsInTimeWhateverCloseDoes(t *testing.T) {
 			time.Sleep(time.Hour)
 		})
 	}
+}
+
+func TestTasksShareOneOpen(t *testing.T) {
+	t.Parallel()
+	withDevices(t, actors.Config{}, func(t *testing.T, d *devices) {
+		d.opening = func(ctx context.Context) error {
+			time.Sleep(10 * time.Second)
+			return ctx.Err()
+		}
+		first, others := d.taskTurn("a", "first"), []heldTurn{d.taskTurn("a", "second"), d.taskTurn("a", "third")}
+		var callers sync.WaitGroup
+		callers.Go(func() {
+			if _, err := d.links.Of(first); !errors.Is(err, context.Canceled) {
+				t.Errorf("the canceled task got the error %v", err)
+			}
+		})
+		synctest.Wait()
+		for _, turn := range others {
+			callers.Go(func() {
+				if l, err := d.links.Of(turn); err != nil || l.name != "a1" {
+					t.Errorf("got %v, %v; want the value a1", l, err)
+				}
+			})
+		}
+		synctest.Wait()
+		d.taskTurn("a", "first").end() // replaces the task that started the open
+		callers.Wait()
+		for _, turn := range append(others[1:], first) {
+			turn.end()
+		}
+		time.Sleep(10 * time.Minute)
+		d.expect("while one task still uses the value", "open a1")
+		others[0].end()
+		time.Sleep(121 * time.Second)
+		d.expect("once the grain is idle", "close a1")
+	})
+}
+
+func TestValueThatTwoTasksDiscardIsReplacedOnce(t *testing.T) {
+	t.Parallel()
+	withDevices(t, actors.Config{}, func(_ *testing.T, d *devices) {
+		first, second := d.taskTurn("a", "first"), d.taskTurn("a", "second")
+		defer first.end()
+		defer second.end()
+		d.of(first)
+		d.of(second)
+		d.links.Discard(first)
+		d.of(first)
+		d.expect("after the first discard", "open a1, open a2")
+		d.links.Discard(second)
+		d.of(second)
+		d.expect("after the second discard", "close a1")
+	})
+}
+
+// slowCommits is a store whose commits take a second.
+type slowCommits struct{ storage.Store }
+
+func (s slowCommits) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	time.Sleep(time.Second)
+	return s.Store.Commit(ctx, batches)
+}
+
+func TestTaskOfADeletedGrainOpensNoValue(t *testing.T) {
+	t.Parallel()
+	withDevices(t, actors.Config{Store: slowCommits{gatedStore{newStore()}}}, func(t *testing.T, d *devices) {
+		turn := d.taskTurn("a", "job")
+		d.of(turn)
+		go func() { _, _ = uninstall.Call(t.Context(), d, "a", struct{}{}) }()
+		synctest.Wait()
+		if _, err := d.links.Of(turn); !errors.Is(err, context.Canceled) {
+			t.Errorf("before the deletion was durable, the task got the error %v, want %v", err, context.Canceled)
+		}
+		time.Sleep(2 * time.Second)
+		d.expect("while the task runs", "open a1")
+		turn.end()
+		d.expect("after the task has returned", "close a1")
+	})
+}
+
+func TestStopWaitsForTheValueOfAnInterruptedTask(t *testing.T) {
+	t.Parallel()
+	withDevices(t, actors.Config{}, func(_ *testing.T, d *devices) {
+		turn := d.taskTurn("a", "job")
+		d.of(turn)
+		go func() {
+			<-turn.Done()
+			time.Sleep(3 * time.Second)
+			turn.finish()
+		}()
+		d.stop()
+		d.expect("when Stop has returned", "open a1, close a1")
+	})
 }

@@ -19,6 +19,7 @@ type Use struct {
 	// Get sets the field asked before it reads the field ended, and End does the opposite. So at
 	// least one of two concurrent calls notices the other.
 	asked, ended atomic.Bool
+	canceled     atomic.Bool
 }
 
 var errEnded = errors.New("cannot use a local value: the handler or task has returned, or its grain has left this node")
@@ -32,14 +33,16 @@ func (s *Set) Begin(u *Use, g Grain) { u.set, u.grain, u.resets = s, g, s.resets
 //
 // Get fails with the error of the open function, or with the error of ctx.
 func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (any, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
 	s := u.set
 	u.asked.Store(true)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if u.over() {
+	switch err := ctx.Err(); { // under the lock, so that a Delete after a cancellation finds every value
+	case err != nil:
+		return nil, err
+	case u.canceled.Load():
+		return nil, context.Canceled
+	case u.over():
 		return nil, errEnded
 	}
 	v := s.acquire(u.grain, d)
@@ -71,6 +74,11 @@ func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (an
 	}
 	return v.content, nil
 }
+
+// SetCanceled sets whether Get fails as if its context were canceled. The context of a canceled task
+// ends only when the cancellation is durable, and until then the task could open a value for a grain
+// that has been deleted.
+func (u *Use) SetCanceled(canceled bool) { u.canceled.Store(canceled) }
 
 func (u *Use) over() bool { return u.ended.Load() || u.resets != u.set.resets.Load() }
 

@@ -40,7 +40,7 @@ type lineOwner struct {
 	permanent bool
 }
 
-// talk is the request of a handler that uses a line.
+// talk is the request of a handler or task that uses a line.
 type talk struct {
 	Takes              time.Duration
 	Permanent, Discard bool
@@ -48,6 +48,8 @@ type talk struct {
 
 var (
 	talkSlowly  = grains.Write[talk, none]("Modem", "Talk")
+	startTalks  = grains.Write[talk, none]("Modem", "Start")
+	talkTask    = grains.NewTask[talk, none]("Modem", "Talk")
 	deleteModem = grains.Write[none, none]("Modem", "Delete")
 )
 
@@ -74,6 +76,14 @@ func (m *modems) kind(p *process) *grains.Kind {
 	}
 	return grains.New("Modem",
 		grains.OnWrite(talkSlowly, func(_ *none, t *grains.SlowTurn, in talk) (none, error) { return use(t, in) }),
+		grains.OnWrite(startTalks, func(_ *none, t *grains.Turn, in talk) (none, error) {
+			for _, name := range []string{"first", "second"} { // the names replace any earlier tasks
+				talkTask.Start(t, in, grains.Named(name), grains.Attempts(2))
+			}
+			return none{}, nil
+		}),
+		grains.OnTask(talkTask, func(t *grains.TaskTurn, in talk) (none, error) { return use(t, in) },
+			func(*none, *grains.Turn, grains.Result[talk, none]) error { return nil }),
 		grains.OnWrite(deleteModem, func(_ *none, t *grains.Turn, _ none) (none, error) {
 			t.Delete()
 			return none{}, nil
@@ -137,6 +147,8 @@ func (m *modems) step(k *worker) {
 		switch action {
 		case 0:
 			_, err = deleteModem.Call(ctx, k.client, key, none{})
+		case 1, 2, 3:
+			_, err = startTalks.Call(ctx, k.client, key, in)
 		default:
 			_, err = talkSlowly.Call(ctx, k.client, key, in)
 		}
