@@ -11,6 +11,7 @@ import (
 
 const (
 	contextPackage = protogen.GoImportPath("context")
+	iterPackage    = protogen.GoImportPath("iter")
 	grainsPackage  = protogen.GoImportPath("github.com/quern-io/quern/grains")
 	handlesPackage = protogen.GoImportPath("github.com/quern-io/quern/handles")
 )
@@ -105,7 +106,7 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 
 	// If the service has an rpc named IdempotencyKey, the handle's method of that name calls the
 	// rpc.
-	if !slices.ContainsFunc(k.Methods, func(m *protogen.Method) bool { return m.GoName == "IdempotencyKey" }) {
+	if !k.has("IdempotencyKey") {
 		g.P()
 		g.P("// IdempotencyKey is a synonym for Once.")
 		g.P("func (h ", handle, ") IdempotencyKey(id string) ", handle, " { return h.Once(id) }")
@@ -130,7 +131,33 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 		}
 		g.P("return ", method, ".Call(ctx, h.to, h.key, in)")
 		g.P("}")
+		generateWatch(g, k, m)
 	}
+}
+
+// generateWatch writes the method of a handle that watches an rpc, if that rpc has no side effects.
+// If another rpc already has the method's name, the handle's method of that name calls the other
+// rpc.
+func generateWatch(g *protogen.GeneratedFile, k grain, m *protogen.Method) {
+	name := "Watch" + m.GoName
+	if !reads(m) || k.has(name) {
+		return
+	}
+	g.P()
+	g.P("// ", name, " yields the reply of ", handleMethod(m), ", and then a new reply after each change that alters it.")
+	if methodOptions(m).GetDeprecated() {
+		g.P("//")
+		g.P(deprecated)
+	}
+	g.P("func (h ", k.GoName, "Handle) ", name, "(ctx ", contextPackage.Ident("Context"), ", in *", m.Input.GoIdent, ") ",
+		iterPackage.Ident("Seq2"), "[*", m.Output.GoIdent, ", error] {")
+	g.P("return ", k.GoName, "Methods.", m.GoName, ".Watch(ctx, h.to, h.key, in)")
+	g.P("}")
+}
+
+// The method named "has" reports whether the service has an rpc with the given Go name.
+func (k grain) has(name string) bool {
+	return slices.ContainsFunc(k.Methods, func(m *protogen.Method) bool { return m.GoName == name })
 }
 
 // handleMethod returns the name of m in a handle. An underscore is appended if the name collides

@@ -114,6 +114,12 @@ func useCart(t *testing.T, cart shopv1.CartHandle) {
 	if err != nil || len(all.GetItems()) != 2 || all.GetItems()[1].GetName() != "milk" {
 		t.Errorf("the cart has %v, %v", all, err)
 	}
+	for watched, err := range cart.WatchGet(t.Context(), nil) {
+		if err != nil || len(watched.GetItems()) != 2 {
+			t.Errorf("the watch of the cart yields %v, %v", watched, err)
+		}
+		break
+	}
 	bought, err := cart.Pay(t.Context(), &shopv1.Item{Name: "card"})
 	if all, _ = cart.Get(t.Context(), nil); err != nil || len(bought.GetItems()) != 2 || len(all.GetItems()) != 1 || all.GetItems()[0].GetName() != "card" {
 		t.Errorf("bought %v, %v; left %v", bought, err, all)

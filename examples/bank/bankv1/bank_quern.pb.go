@@ -7,6 +7,7 @@ import (
 	context "context"
 	grains "github.com/quern-io/quern/grains"
 	handles "github.com/quern-io/quern/handles"
+	iter "iter"
 )
 
 // AccountKind is the kind's name.
@@ -108,6 +109,11 @@ func (h AccountHandle) Withdraw(ctx context.Context, in *WithdrawRequest) (*Bala
 
 func (h AccountHandle) Get(ctx context.Context, in *GetRequest) (*Balance, error) {
 	return AccountMethods.Get.Call(ctx, h.to, h.key, in)
+}
+
+// WatchGet yields the reply of Get, and then a new reply after each change that alters it.
+func (h AccountHandle) WatchGet(ctx context.Context, in *GetRequest) iter.Seq2[*Balance, error] {
+	return AccountMethods.Get.Watch(ctx, h.to, h.key, in)
 }
 
 // Transfer sends money to another account as a Deposit, and refunds it if that account

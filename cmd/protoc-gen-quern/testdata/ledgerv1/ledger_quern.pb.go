@@ -8,6 +8,7 @@ import (
 	shopv1 "github.com/quern-io/quern/cmd/protoc-gen-quern/testdata/shopv1"
 	grains "github.com/quern-io/quern/grains"
 	handles "github.com/quern-io/quern/handles"
+	iter "iter"
 )
 
 // LedgerKind is the kind's name.
@@ -69,4 +70,9 @@ func (h LedgerHandle) Book(ctx context.Context, in *shopv1.Item) (*Entry, error)
 
 func (h LedgerHandle) Last(ctx context.Context, in *Entry) (*Entry, error) {
 	return LedgerMethods.Last.Call(ctx, h.to, h.key, in)
+}
+
+// WatchLast yields the reply of Last, and then a new reply after each change that alters it.
+func (h LedgerHandle) WatchLast(ctx context.Context, in *Entry) iter.Seq2[*Entry, error] {
+	return LedgerMethods.Last.Watch(ctx, h.to, h.key, in)
 }

@@ -7,6 +7,7 @@ import (
 	context "context"
 	grains "github.com/quern-io/quern/grains"
 	handles "github.com/quern-io/quern/handles"
+	iter "iter"
 )
 
 // MeterKind is the kind's name.
@@ -68,4 +69,9 @@ func (h MeterHandle) Count(ctx context.Context, in *Reading) (*Reading, error) {
 
 func (h MeterHandle) Read(ctx context.Context, in *Reading) (*Reading, error) {
 	return MeterMethods.Read.Call(ctx, h.to, h.key, in)
+}
+
+// WatchRead yields the reply of Read, and then a new reply after each change that alters it.
+func (h MeterHandle) WatchRead(ctx context.Context, in *Reading) iter.Seq2[*Reading, error] {
+	return MeterMethods.Read.Watch(ctx, h.to, h.key, in)
 }

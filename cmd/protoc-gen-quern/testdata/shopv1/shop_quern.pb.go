@@ -8,6 +8,7 @@ import (
 	grains "github.com/quern-io/quern/grains"
 	handles "github.com/quern-io/quern/handles"
 	emptypb "google.golang.org/protobuf/types/known/emptypb"
+	iter "iter"
 )
 
 // CartKind is the kind's name.
@@ -101,6 +102,11 @@ func (h CartHandle) Put(ctx context.Context, in *Item) (*CartState, error) {
 // Get returns all items.
 func (h CartHandle) Get(ctx context.Context, in *emptypb.Empty) (*CartState, error) {
 	return CartMethods.Get.Call(ctx, h.to, h.key, in)
+}
+
+// WatchGet yields the reply of Get, and then a new reply after each change that alters it.
+func (h CartHandle) WatchGet(ctx context.Context, in *emptypb.Empty) iter.Seq2[*CartState, error] {
+	return CartMethods.Get.Watch(ctx, h.to, h.key, in)
 }
 
 // Clear removes all items.
@@ -224,4 +230,11 @@ func (h StockRoomHandle) Type(ctx context.Context, in *Item) (*Item, error) {
 // Deprecated: Do not use.
 func (h StockRoomHandle) Range(ctx context.Context, in *Item) (*Item, error) {
 	return StockRoomMethods.Range.Call(ctx, h.to, h.key, in)
+}
+
+// WatchRange yields the reply of Range, and then a new reply after each change that alters it.
+//
+// Deprecated: Do not use.
+func (h StockRoomHandle) WatchRange(ctx context.Context, in *Item) iter.Seq2[*Item, error] {
+	return StockRoomMethods.Range.Watch(ctx, h.to, h.key, in)
 }
