@@ -35,7 +35,7 @@ type item struct {
 }
 
 var (
-	feedEntries  = grains.NewFeed[string]("Shelf", "feed")
+	feedEntries  = grains.NewFeed[string]("Shelf", "feed").Public()
 	tableEntries = grains.NewTable[int, string]("Shelf", "table")
 	totals       = grains.NewTable[string, int64]("Shelf", "totals")
 	ranking      = grains.NewTable[rank, struct{}]("Shelf", "ranking")

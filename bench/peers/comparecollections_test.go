@@ -85,6 +85,11 @@ func figureAfter(text []byte, label string) (float64, error) {
 
 // journalBytes returns the number of bytes that the node has written to its journal.
 func (n *shelfNode) journalBytes(ctx context.Context) (float64, error) {
+	return n.metric(ctx, "quern_store_journal_bytes_total")
+}
+
+// metric returns the value of one of the node's metrics.
+func (n *shelfNode) metric(ctx context.Context, name string) (float64, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, n.metrics, nil)
 	if err != nil {
 		return 0, err
@@ -98,7 +103,7 @@ func (n *shelfNode) journalBytes(ctx context.Context) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
-	return figureAfter(text, "quern_store_journal_bytes_total ")
+	return figureAfter(text, name+" ")
 }
 
 // TestCompareCollections measures appends to feeds and updates of a leaderboard over loopback, on
