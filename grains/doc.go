@@ -86,6 +86,11 @@
 // with [NewTable] and [NewFeed], and pass them to [Kind.Keeps]. A handler that uses a collection
 // may run more than once; only the last run counts.
 //
+// # Live updates
+//
+// A client can receive changes as they become durable. [ReadMethod.Watch] yields the reply of a read
+// whenever that reply changes, and [Feed.Follow] yields each entry of a public feed.
+//
 // # Adding a field
 //
 // You can add a field to the state at any time. The field has its zero value in states that were

@@ -44,8 +44,8 @@ func (m ReadMethod[Q, A]) Watch(ctx context.Context, to handles.Invoker, key str
 }
 
 // Public lets everyone who may read a grain follow this feed of the grain, and returns f. Call it
-// where the feed is declared. The entries of any other feed are visible only to the kind's
-// handlers.
+// where the feed is declared. A feed that is not public is not secret, because the right to read a
+// grain also allows exporting all of its collections.
 func (f Feed[V]) Public() Feed[V] {
 	if f.of != nil {
 		f.of.public = true

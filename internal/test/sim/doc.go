@@ -23,6 +23,8 @@
 // Some grains keep local values, whose open and close functions are slow and sometimes fail. Every
 // value must be closed exactly once, and never while it is in use.
 //
+// Each client also follows a feed and watches a read method for the whole run.
+//
 // After the last fault, everything must make progress again within a time limit. The run then
 // checks the guarantees against the histories, the accounts and the replicas. If the plan included
 // a backup, the cluster is then restored from that backup and runs a second schedule.

@@ -1,0 +1,57 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/node"
+)
+
+// TestFollowersOutliveTheOwner follows a feed from inside the two nodes that do not own it. Both
+// followers must continue when the owner leaves or is lost, and sooner than their polls time out.
+func TestFollowersOutliveTheOwner(t *testing.T) {
+	t.Parallel()
+	var (
+		steps = grains.NewFeed[int]("Walk", "steps").Public()
+		step  = grains.Write[int, uint64]("Walk", "Step")
+	)
+	for _, lost := range []bool{false, true} {
+		inMembers(t, node.StoreReplicated, func(w *members) {
+			w.kinds = []*grains.Kind{grains.New("Walk",
+				grains.OnWrite(step, func(_ *struct{}, t *grains.Turn, n int) (uint64, error) { return steps.Append(t, n), nil })).Keeps(steps)}
+			all := w.openAll("", "", "")
+			key := keyAt(w, all[0], 3, "k")
+			var reached [2]atomic.Int64
+			for i := range reached {
+				go func() {
+					for e, err := range steps.Follow(w.Context(), all[i], key, 0) {
+						if !errors.Is(err, failure.Canceled) && (err != nil || int64(e.Value) != reached[i].Add(1)) {
+							w.Errorf("lost is %t: the follower in n%d got %+v, %v", lost, i+1, e, err)
+						}
+					}
+				}()
+			}
+			for n := 1; n <= 4; n++ {
+				if n == 3 && lost {
+					all[2].kill()
+					w.pass(20 * time.Second)
+				} else if n == 3 {
+					ctx, cancel := context.WithTimeout(w.Context(), 5*time.Second)
+					_ = all[2].Close(ctx) // the test is about the other nodes
+					cancel()
+				}
+				if _, err := step.Call(w.Context(), all[0], key, n); err != nil {
+					w.Fatal(err)
+				}
+				if w.pass(2 * time.Second); reached[0].Load() != int64(n) || reached[1].Load() != int64(n) {
+					w.Fatalf("lost is %t: the followers have reached the entries %d and %d, want %d", lost, reached[0].Load(), reached[1].Load(), n)
+				}
+			}
+		})
+	}
+}
