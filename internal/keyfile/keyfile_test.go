@@ -249,7 +249,7 @@ func TestWhatIsWrongIsNamed(t *testing.T) {
 		head + `{"kind":"counter","key":"a","value":"1.234,5"}`:                           "not a 64-bit integer",
 		head + `{"kind":"counter","key":"a","vlaue":1}`:                                   `unknown field "vlaue"`,
 		head + `{"kind":"counter","key":"a","value":1,"value":2}`:                         `duplicate field "value"`,
-		head + `{"kind":"counter","key":"a","text":"x"}`:                                  `counter line has a field that its kind does not use; the field's value is "x"`,
+		head + `{"kind":"counter","key":"a","text":"x"}`:                                  `the kind counter has no field "text"`,
 		head + "\n\n" + `{"kind":"counter","key":"a","value":1,}`:                         "line 4: found }, want a name in quotes",
 		head + `{"kind":"counter","key":“a”}`:                                             "found “a”}, want a value",
 		head + `{"kind":"counter","key":"a` + "\n" + `b"}`:                                "line break",

@@ -318,12 +318,12 @@ func checkKind(name string) error {
 	return nil
 }
 
-// only returns an error if any of the given JSON members is set. Callers pass the members that the
-// current kind does not use.
-func (r *Reader) only(others ...[]byte) error {
-	for _, other := range others {
-		if !isNull(other) {
-			return fmt.Errorf("this %s line has a field that its kind does not use; the field's value is %s", r.kind, excerpt(other))
+// reject returns an error if any of the named JSON members is set. Callers pass the members that
+// the current kind does not use.
+func (r *Reader) reject(names ...string) error {
+	for _, name := range names {
+		if !isNull(*r.members.named([]byte(name))) {
+			return fmt.Errorf("the kind %s has no field %q", r.kind, name)
 		}
 	}
 	return nil
@@ -331,7 +331,7 @@ func (r *Reader) only(others ...[]byte) error {
 
 func (r *Reader) counter() error {
 	m := &r.members
-	if err := r.only(m.text, m.base64, m.version, m.permits, m.holders, m.queue, m.state, m.stateBase64); err != nil {
+	if err := r.reject("text", "base64", "version", "permits", "holders", "queue", "state", "state_base64"); err != nil {
 		return err
 	}
 	if isNull(m.value) {
@@ -362,7 +362,7 @@ const noVersion = 1
 
 func (r *Reader) entry() error {
 	m := &r.members
-	if err := r.only(m.value, m.permits, m.holders, m.queue, m.state, m.stateBase64); err != nil {
+	if err := r.reject("value", "permits", "holders", "queue", "state", "state_base64"); err != nil {
 		return err
 	}
 	version, err := parseUint(m.version)
@@ -397,7 +397,7 @@ func (r *Reader) entry() error {
 
 func (r *Reader) lock() error {
 	m := &r.members
-	if err := r.only(m.value, m.text, m.base64, m.version, m.expires, m.state, m.stateBase64); err != nil {
+	if err := r.reject("value", "text", "base64", "version", "expires_at", "state", "state_base64"); err != nil {
 		return err
 	}
 	permits, err := parseUint32("permits", m.permits)
@@ -428,7 +428,7 @@ func (r *Reader) lock() error {
 
 func (r *Reader) grain() error {
 	m := &r.members
-	if err := r.only(m.value, m.text, m.base64, m.version, m.expires, m.permits, m.holders, m.queue); err != nil {
+	if err := r.reject("value", "text", "base64", "version", "expires_at", "permits", "holders", "queue"); err != nil {
 		return err
 	}
 	version, err := parseUint32("state_version", m.stateVersion)
