@@ -3,10 +3,12 @@ package arch
 import (
 	"errors"
 	"go/ast"
+	"go/build"
 	"go/importer"
 	"go/parser"
 	"go/token"
 	"go/types"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -93,6 +95,13 @@ func loadActors(t *testing.T) *actorsPackage {
 			t.Fatal(err)
 		}
 		p.files = append(p.files, file)
+	}
+	if build.Default.GOROOT == "" { // the test was built with -trimpath
+		goroot, err := exec.CommandContext(t.Context(), "go", "env", "GOROOT").Output()
+		if err != nil {
+			t.Fatal(err)
+		}
+		build.Default.GOROOT = strings.TrimSpace(string(goroot))
 	}
 	// Most imports are left out, which causes type errors that do not matter here.
 	config := types.Config{Importer: fewImports{importer.ForCompiler(p.fset, "source", nil)}, Error: func(error) {}}
