@@ -14,21 +14,22 @@ import (
 // Work that runs outside the turn, such as a read, a commit or a timer, keeps a pointer to its
 // activation and delivers its result through [activation.post].
 type activation struct {
-	residents    residents
-	gate         gate
-	waits        waits
-	replies      replies
-	transitions  transitions
-	watches      watches
-	timers       timers
-	sessions     sessions
-	dedup        dedup
-	guards       guards
-	transactions transactions
-	outbox       outbox
-	mail         mail
-	tasks        tasks
-	collections  collections
+	residents     residents
+	gate          gate
+	waits         waits
+	replies       replies
+	transitions   transitions
+	watches       watches
+	timers        timers
+	sessions      sessions
+	dedup         dedup
+	guards        guards
+	transactions  transactions
+	outbox        outbox
+	mail          mail
+	tasks         tasks
+	collections   collections
+	subscriptions subscriptions
 
 	owner *shard
 }
@@ -50,6 +51,7 @@ func (s *shard) replaceActivation() {
 	a.mail.init(s)
 	a.tasks.init(s)
 	a.collections.init(s)
+	a.subscriptions.init(s)
 	s.activation = a
 	s.published.Store(a)
 }

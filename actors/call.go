@@ -111,6 +111,7 @@ type rare struct {
 	message        *message         // the message being handled
 	attempt        *attempt         // the attempt of a taskAttempt
 	activation     *activation      // the activation in which the event may run; nil means any
+	loads          uint8            // the number of loads for which a taskDeliver has waited
 	pauses         bool             // for taskPause: true to pause, false to resume
 }
 

@@ -27,7 +27,8 @@ func (cs *collections) init(s *shard) {
 	cs.shard = s
 	cs.entries = entries.NewShard(entries.Config{
 		Cache: &rt.entryCache, Store: rt.store, ID: s.id, Reads: rt.entryReads, ReadTimeout: readTimeout, Next: s.numbers.next,
-		MayStore: func() error { return rt.cfg.UseFeature(FeatureCollections) },
+		MayStore:     func() error { return rt.cfg.UseFeature(FeatureCollections) },
+		MaySubscribe: func() error { return rt.cfg.UseFeature(featureSubscriptions) },
 	})
 	cs.own = cs.entries.NewTx()
 }
@@ -134,7 +135,7 @@ func (cs *collections) finish(g *grain) {
 		return
 	}
 	all := cs.of(g)
-	marked := all.HasEntries()
+	marked, report := all.HasEntries(), *tx.Publishing()
 	s.gate.charge(tx.Apply(all))
 	s.wakePolls(g)
 	switch {
@@ -144,6 +145,7 @@ func (cs *collections) finish(g *grain) {
 		s.gate.markDirty(g)
 		g.set(mailOnly)
 	}
+	s.subscriptions.finishTurn(g, &report)
 }
 
 // changed reports whether the next commit has records to write, even if no grain is dirty.

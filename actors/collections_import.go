@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/entries"
@@ -43,6 +44,11 @@ func (cs *collections) admitImport(c *call) error {
 		}
 		if err := cs.entries.MayStore(); err != nil {
 			return err
+		}
+		if slices.ContainsFunc(st.Imported.GetCollections(), func(c *quernv1.KeyCollection) bool { return c.GetNeeded() != 0 }) {
+			if err := cs.entries.MaySubscribe(); err != nil {
+				return err
+			}
 		}
 		// Handlers read staged entries from the store, so the last part must wait until they are
 		// committed. The replies to the earlier parts do not always wait for that commit.

@@ -11,10 +11,14 @@ const FeatureCollections = "collections"
 // featureBackground covers the messages that are tasks or periodic reminders, and the task queue.
 const featureBackground = "background-work"
 
+// featureSubscriptions covers the heads of feeds that have subscribers, and the messages of package
+// fanout.
+const featureSubscriptions = "subscriptions"
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
 // rejects nodes that lack it.
 func Features() []string {
-	return []string{featureManyResults, FeatureCollections, featureBackground}
+	return []string{featureManyResults, FeatureCollections, featureBackground, featureSubscriptions}
 }

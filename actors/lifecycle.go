@@ -14,7 +14,11 @@ import (
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
 // called between turns.
 func (s *shard) startCommit() {
-	if !s.gate.commitDue() {
+	due := s.gate.commitDue()
+	if due || !s.rt.gated { // without a durable store, messages do not wait for commits
+		s.subscriptions.sendReceipts()
+	}
+	if !due {
 		return
 	}
 	f := s.gate.newCommit()
@@ -100,6 +104,7 @@ func (s *shard) rollback(err error) {
 	s.outbox.rollback()
 	s.mail.rollback()
 	s.tasks.rollback()
+	s.subscriptions.rollback()
 	s.timers.rollback()
 	s.sessions.rollback()
 	s.gate.answerRolledBack(err)
@@ -122,6 +127,7 @@ func (s *shard) endActivation(err error) {
 	s.sessions.reset()
 	s.outbox.reset() // before waits.reset, so that interrupting a slow handler does not start a message's turn
 	s.mail.reset()
+	s.subscriptions.reset()
 	s.waits.reset()
 	s.collections.reset()
 	s.residents.reset() // last, because the other parts find their calls through the grains

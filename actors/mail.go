@@ -101,6 +101,9 @@ func (ml *mail) refuseSend(g *grain, of *message) error {
 		g.kind.sends = true
 		return errInboxUnread
 	}
+	if of.publishes() { // the publisher has already waited for room in the outbox
+		return nil
+	}
 	if slices.ContainsFunc(s.turnArg.Sent, func(sent kind.Message) bool { return sent.Background() }) {
 		if err := s.rt.cfg.UseFeature(featureBackground); err != nil {
 			return err
@@ -233,8 +236,11 @@ func (ml *mail) route(msg *message, sender *inbox) (behind *localQueue) {
 	s := ml.shard
 	_, key := msg.recipient()
 	to := keyspace.Shard(key, uint32(len(s.rt.shards)))
+	if msg.ofFeed() {
+		sender = nil
+	}
 	switch {
-	case to == s.id:
+	case to == s.id && !msg.ofFeed(): // a feed's messages pass through the outbox even within a shard, because it paces their publisher
 		ml.deliver(msg, nil)
 	case s.rt.localDelivery:
 		s.counts.deliveries.Add(1)
@@ -252,6 +258,10 @@ func (ml *mail) deliver(msg *message, by *call) {
 	s := ml.shard
 	s.gate.requireAll() // the changes of the sender and of the receiver must be committed together
 	s.needsFlush = true
+	if msg.isEnvelope() {
+		s.subscriptions.unpack(msg, by)
+		return
+	}
 	name, key := msg.recipient()
 	index := s.rt.kindOf(name)
 	msg.NextAtMs = max(s.now(), 1)
@@ -261,17 +271,23 @@ func (ml *mail) deliver(msg *message, by *call) {
 	}
 	g := s.residents.find(index, key)
 	ib := g.ownInbox()
-	if msg.GetRefusal() == nil && ib.read && ib.clogged(g, s.rt.cfg.Mail.Backlog) {
+	if msg.GetRefusal() == nil && ib.read && !msg.ofFeed() && ib.clogged(g, s.rt.cfg.Mail.Backlog) {
 		ml.sendBack(msg, failure.New(failure.Overloaded, "%d messages are waiting at %s/%s, which is not processing them", len(ib.messages), name, key))
 		return
 	}
 	ml.keep(g, ib, msg)
-	if by == nil || len(ib.messages) > 1 || !ib.read || ib.called || g.flags&(loading|quarantined|busy) != 0 || s.gate.full() || ml.suspended() || s.ownership.stopping() {
+	if by == nil || len(ib.messages) > 1 || ib.called || !ml.canTake(g, ib) {
 		ml.scheduleTurn(index, g)
 		return
 	}
 	by.kindIndex, by.key = index, g.key
 	ml.take(g, ib, msg, by)
+}
+
+// canTake reports whether the turn that has delivered a message may also run its handler.
+func (ml *mail) canTake(g *grain, ib *inbox) bool {
+	s := ml.shard
+	return ib.read && g.flags&(loading|quarantined|busy) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping()
 }
 
 // keep adds a message to an inbox.

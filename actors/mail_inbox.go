@@ -93,17 +93,18 @@ func (ib *inbox) due() (first int64) {
 
 // each calls the function visit for every message that can run as soon as it is due, and stops if
 // visit returns false. A message is skipped if an earlier message with the same sender and receiver
-// has failed and must go first. Reminders are exempt from this ordering.
+// has failed and must go first. Reminders are exempt from this ordering, and the entries of a
+// feed are never overtaken.
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
 	for _, msg := range ib.messages {
 		if msg.kept() || msg.queued() || !msg.reminder && slices.ContainsFunc(failed, msg.samePair) {
 			continue
 		}
-		if msg.GetFailures() > 0 && msg.GetFailures() < orderedAttempts && !msg.reminder {
+		if msg.isMarker() || msg.GetFailures() > 0 && (msg.GetFailures() < orderedAttempts || msg.ofFeed()) && !msg.reminder {
 			failed = append(failed, msg)
 		}
-		if !visit(msg) {
+		if !msg.isMarker() && !visit(msg) {
 			return
 		}
 	}

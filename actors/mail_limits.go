@@ -22,8 +22,17 @@ type MailLimits struct {
 	// message is sent without a delay by the handler of the previous message. The default is
 	// 10,000.
 	Chain int
+	// Window is the number of a feed's entries that may be on their way to one subscriber. The default
+	// is 256.
+	Window int
+	// Lag is the number of entries by which a subscriber may fall behind before its subscription ends.
+	// The default is 1,000,000.
+	Lag int
 }
 
 func (l MailLimits) withDefaults() MailLimits {
-	return MailLimits{cmp.Or(l.Parcel, 1000), cmp.Or(l.Backlog, 1000), cmp.Or(l.FirstRetry, time.Second), cmp.Or(l.Chain, 10_000)}
+	return MailLimits{
+		cmp.Or(l.Parcel, 1000), cmp.Or(l.Backlog, 1000), cmp.Or(l.FirstRetry, time.Second), cmp.Or(l.Chain, 10_000),
+		cmp.Or(l.Window, 256), cmp.Or(l.Lag, 1_000_000),
+	}
 }

@@ -94,9 +94,12 @@ func (queue *localQueue) dispatch(dp *dispatcher) {
 	dp.rt.shards[queue.to].submit(c, queue)
 }
 
-// arrive delivers up to localBatch messages. It runs in a turn of the receiving shard.
+// arrive delivers up to localBatch messages, or deliveryBytes. It runs in a turn of the receiving shard.
 func (queue *localQueue) arrive(s *shard, c *call) {
 	for range min(localBatch, len(queue.sent)-queue.arrived) {
+		if queue.bytes >= deliveryBytes {
+			return
+		}
 		msg := queue.sent[queue.arrived]
 		queue.sent[queue.arrived] = nil
 		queue.arrived++ // count the message before the delivery, because the handler may never return

@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
@@ -102,7 +103,11 @@ func (msg *message) delayAfter(failures uint32, first time.Duration) int64 {
 }
 
 func (msg *message) measure() int {
-	return messageBytes(len(msg.GetRequest())+len(msg.GetTask().GetReply()), msg.GetKey(), msg.GetFromKey())
+	size := len(msg.GetRequest()) + len(msg.GetTask().GetReply())
+	if msg.isEnvelope() {
+		size += fanout.Weight(msg.GetRequest())
+	}
+	return messageBytes(size, msg.GetKey(), msg.GetFromKey())
 }
 
 // messageBytes estimates the size of a message whose request has the given size.
@@ -157,17 +162,20 @@ func (msg *message) cancelledBy(g *grain, sent *kind.Message) bool {
 	}
 }
 
+// sentBy reports whether a handler of g has sent the message.
 func (msg *message) sentBy(g *grain) bool {
-	return msg.GetFromKey() == g.key && msg.GetFromKind() == g.kind.kind.Name()
+	return msg.GetFromKey() == g.key && msg.GetFromKind() == g.kind.kind.Name() && !msg.ofFeed()
 }
 
 // samePair reports whether two messages in one inbox have the same sender and receiver. The
 // receiver's kind is compared only for refused messages that have returned. All other messages are
-// addressed to this inbox's grain, but may use different names for the grain's kind.
+// addressed to this inbox's grain, but may use different names for the grain's kind. The
+// messages of each subscription form a pair of their own.
 func (msg *message) samePair(o *message) bool {
 	back := msg.GetRefusal() != nil
 	return msg.GetFromKey() == o.GetFromKey() && msg.GetKey() == o.GetKey() && msg.GetFromKind() == o.GetFromKind() &&
-		back == (o.GetRefusal() != nil) && (!back || msg.GetKind() == o.GetKind())
+		back == (o.GetRefusal() != nil) && (!back || msg.GetKind() == o.GetKind()) &&
+		msg.ofFeed() == o.ofFeed() && (!msg.ofFeed() || msg.GetName() == o.GetName())
 }
 
 func decodeMessage(number uint64, b []byte) (*message, error) {

@@ -119,6 +119,13 @@ func originOf(shard uint32) string { return strconv.FormatUint(uint64(shard), 10
 
 func (o *outbox) full() bool { return o.n >= outboxMessages || o.bytes >= outboxBytes }
 
+// crowded reports whether publishers must wait. They may fill only a quarter of the outbox, which
+// leaves room for other messages.
+func (o *outbox) crowded() bool {
+	local := &o.shard.rt.dispatcher.local
+	return int64(o.n)+local.n.Load() >= outboxMessages/4 || int64(o.bytes)+local.bytes.Load() >= outboxBytes/4
+}
+
 func (o *outbox) queue(to uint32) *outQueue {
 	queue := o.queues[to]
 	if queue == nil {
@@ -421,6 +428,9 @@ func (o *outbox) receiveTurn(c *call) {
 	}
 	if s.residents.overfull() {
 		s.residents.refuseMemoryFull(c)
+		return
+	}
+	if s.subscriptions.awaitSubscribers(c) {
 		return
 	}
 	c.epoch, c.wrote, c.readOnly = s.ownership.epoch(), true, false

@@ -103,7 +103,9 @@ func (o *outbox) install(found storedOutbox, err error) {
 		before[msg.queue] = append(before[msg.queue], msg)
 		o.n++
 		o.bytes += msg.bytes
-		o.orphans++
+		if !msg.ofFeed() {
+			o.orphans++
+		}
 	}
 	for queue, messages := range before {
 		queue.messages = append(messages, queue.messages...)
@@ -123,7 +125,7 @@ func (o *outbox) adopt(g *grain, ib *inbox) (n int) {
 	}
 	for _, queue := range o.queues {
 		for _, msg := range queue.messages {
-			if msg.sender == nil && msg.GetRefusal() == nil && msg.GetFromKey() == g.key && msg.GetFromKind() == g.kind.kind.Name() {
+			if msg.sender == nil && msg.GetRefusal() == nil && msg.sentBy(g) {
 				msg.sender = ib
 				o.orphans--
 				n++

@@ -47,6 +47,9 @@ type mailPace struct {
 	resting int // the number of calls that are delayed because their runaway chain is resting
 }
 
+// chain returns the length of the chain that the running turn continues.
+func (ml *mail) chain() uint32 { return ml.pace.chain }
+
 // runaways records the last runaway of a shard. The struct outlives activations, because a runaway
 // is reported for a minute after it was last seen.
 type runaways struct {

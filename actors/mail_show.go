@@ -41,6 +41,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		}
 		if command.GetMethod() == handles.GrainDrop {
 			ml.remove(g, ib, msg)
+			s.subscriptions.confirm(msg) // without its receipt, the publisher would wait forever
 		} else {
 			ml.retry(g, ib, msg, c.kindIndex)
 		}
@@ -84,9 +85,10 @@ func (o *outbox) dropPosted(g *grain, msg *message) error {
 	return nil
 }
 
-// retry makes a message due now, or sends the message again if it was refused.
+// retry makes a message due now, or sends the message again if it was refused. A refused entry of a
+// feed is never sent again.
 func (ml *mail) retry(g *grain, ib *inbox, msg *message, index int) {
-	if msg.GetRefusal() != nil {
+	if msg.GetRefusal() != nil && !msg.ofFeed() {
 		ml.remove(g, ib, msg)
 		msg.Refusal = nil
 		ml.route(msg.forward(), ib)

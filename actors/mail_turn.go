@@ -81,6 +81,10 @@ func (ml *mail) scheduleNext(g *grain, ib *inbox, c *call) {
 // completed.
 func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	s := ml.shard
+	if !c.finished && msg.ofFeed() && s.subscriptions.intercept(g, ib, msg) {
+		ml.scheduleNext(g, ib, c)
+		return true
+	}
 	failures, next := msg.GetFailures(), msg.GetNextAtMs()
 	if !c.finished {
 		if msg.GetFailures() > 0 {
@@ -102,7 +106,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	before := g.size()
 	t.Message, t.Result = true, msg.taskResult()
 	changed, err := s.apply(g, c, c.command)
-	t.Due, t.Returned, t.Result, t.Message = 0, nil, nil, false
+	ml.endTurn()
 	if waits, ok := err.(kind.Slow); ok { //nolint:errorlint // handlers return it bare
 		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler
 		ml.markChanged(g, msg)
@@ -120,7 +124,9 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	} else {
 		ml.endAttempt(g, ib, msg, err)
 	}
-	ml.pace.chain = msg.chain + 1
+	if ml.pace.chain = msg.chain; !msg.publishes() { // a publisher may need any number of turns for one entry
+		ml.pace.chain++
+	}
 	s.finishTurn(g, changed, before)
 	ml.pace.chain = 0
 	ml.scheduleNext(g, ib, c)
@@ -131,6 +137,12 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		s.rt.messagePool.put(msg)
 	}
 	return true
+}
+
+// endTurn clears the fields of the shard's Turn that describe a message.
+func (ml *mail) endTurn() {
+	t := &ml.shard.turnArg
+	t.Due, t.Returned, t.Result, t.Message, t.Seq = 0, nil, nil, false, 0
 }
 
 // beginAttempt sets up the call c to run a message's handler. It counts the attempt as a failure
@@ -173,6 +185,9 @@ func (ml *mail) endAttempt(g *grain, ib *inbox, msg *message, err error) {
 		refused = e
 	}
 	switch {
+	case refused != nil && msg.isEntry():
+		ml.countDelivered(msg)
+		s.subscriptions.refused(g, msg, refused)
 	case err == nil || refused != nil:
 		ml.remove(g, ib, msg)
 		ml.countDelivered(msg)
@@ -213,7 +228,9 @@ func isTemporary(err error) bool {
 
 func (ml *mail) countDelivered(msg *message) {
 	s := ml.shard
-	s.counts.delivered.Add(1)
+	if s.counts.delivered.Add(1); msg.isEntry() {
+		s.counts.entriesDelivered.Add(1)
+	}
 	if h := s.rt.mailDelay; h != nil {
 		late := s.now() - msg.firstDue()
 		h.Update(float64(max(0, late)) / 1000) // the sender's clock may be ahead, and the histogram drops negative values

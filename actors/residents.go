@@ -124,6 +124,15 @@ func (r *residents) trim() {
 
 // find returns a resident grain, or creates one and queues its load.
 func (r *residents) find(kindIndex int, key string) *grain {
+	return r.findOrLoad(kindIndex, key, false)
+}
+
+// findWithInbox is like residents.find, but a new load always includes the grain's inbox.
+func (r *residents) findWithInbox(kindIndex int, key string) *grain {
+	return r.findOrLoad(kindIndex, key, true)
+}
+
+func (r *residents) findOrLoad(kindIndex int, key string, inbox bool) *grain {
 	k := &r.kinds[kindIndex]
 	g := k.grains[key]
 	if g != nil {
@@ -134,7 +143,7 @@ func (r *residents) find(kindIndex int, key string) *grain {
 	}
 	g = r.newGrain(k, key)
 	g.set(loading)
-	r.want(g, false, k.sends)
+	r.want(g, false, inbox || k.sends)
 	return g
 }
 

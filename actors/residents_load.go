@@ -93,6 +93,7 @@ func (r *residents) startLoad() {
 		return func() {
 			r.loaded(l.wanted)
 			s.dedup.lookedUp(l.lookups, err)
+			s.subscriptions.loaded()
 			clear(l.wanted)
 			clear(l.lookups)
 			l.wanted, l.lookups = l.wanted[:0], l.lookups[:0]

@@ -24,6 +24,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/locals"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -207,6 +208,7 @@ type Runtime struct {
 	log            *slog.Logger
 	kinds          []kindInfo // the last entry is the internal kind for sessions
 	kindNames      []kindName // includes aliases
+	fanout         *kind.Fanout
 	parked         atomic.Int64
 	noWaits        atomic.Bool // set by EndWaits: no call may wait for a wake-up
 	finishing      atomic.Bool // set by FinishHandlers: only other handlers may start slow handlers
@@ -274,7 +276,7 @@ func New(cfg Config) (*Runtime, error) {
 	}
 	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // the session kind is last and has no entry in kindNames, so no operation can reach it
 	shards := int(info.Shards)
-	r.process = rand.Text()
+	r.process, r.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.budget.init(&cfg, shards)
 	r.entryReads = make(chan struct{}, loaderWorkers)
 	r.limitEntryCache()

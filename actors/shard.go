@@ -59,6 +59,7 @@ type shardCounts struct {
 	overloaded, panics, evicted, restarts, replays, events atomic.Uint64
 	fenced, withheld, drains, lookups                      atomic.Uint64
 	delivered, refused, kept, failed, deliveries           atomic.Uint64 // messages between grains
+	subscribed, subscriptionsEnded, entriesDelivered       atomic.Uint64 // subscriptions to feeds
 	attempts, attemptsFailed, abandoned, tasksEnded, ticks atomic.Uint64 // tasks and periodic reminders
 	outgoing                                               atomic.Int64  // messages in the outbox
 	paused                                                 atomic.Int64  // 1 if the grains are paused
@@ -82,7 +83,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 	}
 	s.turnArg = kind.NewTurn(kind.Shard{
 		Now: s.now, Seen: s.clock.seen, Next: s.numbers.next, Log: rt.log,
-		Cluster: rt.store.Info().ClusterID, Unnamed: s.numbers.newIdentity, Invoker: rt.cfg.Invoker,
+		Cluster: rt.store.Info().ClusterID, Unnamed: s.numbers.newIdentity, Invoker: rt.cfg.Invoker, Fanout: rt.fanout,
 		Wake: func(waiter string) { s.woken = append(s.woken, waiter) },
 	})
 	s.turnArg.Outside = &kind.Outside{Long: s.watchdog.handlerWasLong}
@@ -150,6 +151,7 @@ func (s *shard) endBatch() {
 	s.ownership.continueLiveRaise()
 	s.outbox.send()
 	s.tasks.advance()
+	s.subscriptions.resumePublishers()
 	s.gate.unstall()
 	s.timers.nextPage()
 	s.collections.continueSweep()

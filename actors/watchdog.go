@@ -95,6 +95,7 @@ func (wd *watchdog) loseHandler() {
 		slog.Duration("after", lostAfter), slog.String("stack", wd.stack()))
 	s.counts.panics.Add(1)
 	s.turnArg.Face = nil // the detached handler keeps using the current wrapper, so later turns need a new one
+	s.mail.endTurn()
 	s.collections.abandon()
 	s.dropWoken()
 	if c != nil {

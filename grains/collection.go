@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -72,6 +73,9 @@ type transcoder interface {
 	plainType(version uint32) reflect.Type
 	// losses lists the fields of the value type that JSON omits.
 	losses() []string
+	// request returns the request with which a subscriber receives the record of a feed's entry: an
+	// Entry, or only the value if the argument bare is true.
+	request(seq uint64, record []byte, bare bool) ([]byte, error)
 }
 
 func (c *collection) String() string { return string(c.of) + "/" + c.Name }
@@ -109,7 +113,9 @@ func (m *machine[S]) collection(name string) *collection {
 // Collections implements kind.Keeper.
 func (m *machine[S]) Collections() (all []kind.Collection) {
 	for _, c := range m.collections {
-		all = append(all, c.Collection)
+		if all = append(all, c.Collection); c.KeyType == "" {
+			all = append(all, fanout.Collections(c.Name)...)
+		}
 	}
 	return all
 }
@@ -119,6 +125,9 @@ func (m *machine[S]) EntryToJSON(name string, e kind.Entry) (kind.Entry, bool) {
 	if e.Type == 0 {
 		return e, true
 	}
+	if fanout.IsCollection(name) {
+		return fanout.ToJSON(name, e)
+	}
 	c := m.collection(name)
 	if c == nil {
 		return e, false
@@ -126,8 +135,17 @@ func (m *machine[S]) EntryToJSON(name string, e kind.Entry) (kind.Entry, bool) {
 	return c.values.toJSON(e)
 }
 
+// CheckEntryKey implements kind.Keeper.
+func (m *machine[S]) CheckEntryKey(name string, key []byte) error { return fanout.CheckKey(name, key) }
+
 // EntryFromJSON implements kind.Keeper.
 func (m *machine[S]) EntryFromJSON(name string, e kind.Entry) (_ kind.Entry, err error) {
+	if fanout.IsCollection(name) {
+		if e, err = fanout.FromJSON(name, e); err != nil {
+			err = failure.Wrap(err, failure.InvalidField, "an entry of %s/%s is invalid: %s", m.name, name, excerpt(err))
+		}
+		return e, err
+	}
 	c := m.collection(name)
 	if c == nil {
 		return e, failure.New(failure.InvalidField, "%s keeps no collection named %.200q; declare it with Keeps", m.name, name)

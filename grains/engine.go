@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -129,6 +130,9 @@ func (m *machine[S]) Replay(request, reply proto.Message) error {
 // Describe implements kind.Describer.
 func (m *machine[S]) Describe(request proto.Message) []byte {
 	q := encodedCommand(request)
+	if fanout.IsMethod(q.GetMethod()) {
+		return m.describeFanout(q)
+	}
 	h := m.find(q.GetMethod())
 	if name, ok := strings.CutPrefix(q.GetMethod(), kind.TaskPrefix); ok {
 		if task := m.findTask(name); task != nil {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/plan"
 )
@@ -149,6 +150,8 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 		return s.takeImport(t, in)
 	}
 	switch {
+	case m == nil && t.Message && fanout.IsMethod(q.GetMethod()):
+		return s.applyFanout(t, q, reply)
 	case m == nil:
 		return s.applyBuiltIn(t, request, reply)
 	case m.write && t.ReadOnly:
@@ -245,6 +248,9 @@ func (s *state[S]) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 // returned runs the OnRefusal handler for a refused message that this grain sent.
 func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, err error) {
 	h, q := s.sharedState, encodedCommand(request)
+	if q.GetMethod() == fanout.MethodEntry {
+		return s.entryRefused(t, q)
+	}
 	r := h.refusalOf(q, t.Returned.Kinds)
 	if r == nil {
 		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal handler for %s/%s", h.name, q.GetKind(), q.GetMethod())

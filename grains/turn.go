@@ -49,6 +49,7 @@ type AnyTurn interface {
 	Log() *slog.Logger
 	ID() string
 	Due() time.Time
+	Seq() uint64
 	Cancel(name string)
 	Delete()
 	more() *effects
@@ -61,12 +62,13 @@ type effects struct {
 	identity kind.Identity
 	id       string // derived from identity on first use
 	due      int64
+	seq      uint64
 	deleted  bool
 	sent     []kind.Message
 	bytes    int   // total size of the sent messages
 	wrong    error // the first error from Send
 	// If the turn is a SlowTurn, the mutex in the field shared guards the field id and all fields
-	// below the field due. For an ordinary turn, the field shared is nil.
+	// below the field seq. For an ordinary turn, the field shared is nil.
 	shared *sync.Mutex
 }
 
@@ -95,7 +97,7 @@ func (e *effects) fail(err error) {
 
 // begin clears the effects of the previous turn.
 func (e *effects) begin(t *kind.Turn, stored string) {
-	e.stored, e.identity, e.due = stored, t.Identity, t.Due
+	e.stored, e.identity, e.due, e.seq = stored, t.Identity, t.Due, t.Seq
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
 		clear(e.sent)
 		e.id, e.deleted, e.wrong, e.sent, e.bytes = "", false, nil, e.sent[:0], 0
@@ -103,9 +105,10 @@ func (e *effects) begin(t *kind.Turn, stored string) {
 }
 
 // Delete deletes the grain if the handler returns no error, regardless of what the state contains
-// at that point. Delete also empties the grain's tables and feeds, and cancels all of the grain's
-// tasks and reminders, including those that are already due and those that this turn has set.
-// Messages that were sent without [After] or [At] are still delivered.
+// at that point. Delete also empties the grain's tables and feeds, and ends the subscriptions to
+// those feeds. It cancels all of the grain's tasks and reminders, including those that are already
+// due and those that this turn has set. Messages that were sent without [After] or [At] are still
+// delivered.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()

@@ -75,7 +75,7 @@ func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEnt
 		n, piece.State = 1, entries[0].GetValue()
 		entries[0].Value, entries[0].Uploaded = nil, true
 	}
-	piece.Collections = []*quernv1.KeyCollection{{Name: c.GetName(), KeyType: c.GetKeyType(), Last: c.GetLast(), Entries: entries[:n]}}
+	piece.Collections = []*quernv1.KeyCollection{{Name: c.GetName(), KeyType: c.GetKeyType(), Last: c.GetLast(), Needed: c.GetNeeded(), Trimmed: c.GetTrimmed(), Entries: entries[:n]}}
 	return piece, entries[n:]
 }
 

@@ -1,9 +1,15 @@
 package access
 
 import (
+	"slices"
+	"strings"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/fanout"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -26,7 +32,7 @@ func exportPart(request proto.Message, i int) (right, bool) {
 }
 
 // importPart returns three write rights for each imported key: one for the key itself, one for the
-// recipients of the key's messages, and one for the locks whose fencing tokens guard the key.
+// recipients of the key's messages and feeds, and one for the locks whose fencing tokens guard the key.
 func importPart(request proto.Message, i int) (right, bool) {
 	q, ok := request.(interface {
 		GetKind() string
@@ -47,6 +53,9 @@ func importPart(request proto.Message, i int) (right, bool) {
 	case 0:
 		all = all.withWrite(q.GetKind(), record.GetKey())
 	case 1:
+		if publishes(record) {
+			return right{verb: write, kind: anyKind, all: true}, true
+		}
 		for _, m := range record.GetMessages() {
 			if m.GetKind() != q.GetKind() || m.GetKey() != record.GetKey() {
 				all = all.withWrite(m.GetKind(), m.GetKey())
@@ -58,6 +67,12 @@ func importPart(request proto.Message, i int) (right, bool) {
 		}
 	}
 	return all, true
+}
+
+// publishes reports whether an imported key has subscribers, which may be any grains.
+func publishes(record *quernv1.KeyRecord) bool {
+	return slices.ContainsFunc(record.GetCollections(), func(c *quernv1.KeyCollection) bool { return strings.HasSuffix(c.GetName(), kind.SubscribersSuffix) }) ||
+		slices.ContainsFunc(record.GetMessages(), func(m *storev1.MessageRecord) bool { return m.GetMethod() == fanout.MethodEnvelope })
 }
 
 // withWrite widens the right r so that r also covers writing another key. The result covers all

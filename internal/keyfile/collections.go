@@ -19,6 +19,8 @@ type collectionLine struct {
 	Name    string          `json:"name"`
 	KeyType string          `json:"key_type"`
 	Last    long            `json:"last"`
+	Needed  long            `json:"needed"`
+	Trimmed long            `json:"trimmed"`
 	Entries json.RawMessage `json:"entries"`
 }
 
@@ -43,6 +45,12 @@ func appendCollections(b []byte, all []*quernv1.KeyCollection) []byte {
 			b = appendString(append(b, `,"key_type":`...), c.GetKeyType())
 		} else {
 			b = strconv.AppendUint(append(b, `,"last":`...), c.GetLast(), 10)
+		}
+		if c.GetNeeded() != 0 {
+			b = strconv.AppendUint(append(b, `,"needed":`...), c.GetNeeded(), 10)
+		}
+		if c.GetTrimmed() != 0 {
+			b = strconv.AppendUint(append(b, `,"trimmed":`...), c.GetTrimmed(), 10)
 		}
 		b = append(b, `,"entries":[`...)
 		for n, e := range c.GetEntries() {
@@ -126,7 +134,7 @@ func (o *openKey) collections(to *quernv1.KeyRecord, value []byte) error {
 	}
 	total := 0
 	for _, line := range lines {
-		c := &quernv1.KeyCollection{Name: line.Name, KeyType: line.KeyType, Last: uint64(line.Last)}
+		c := &quernv1.KeyCollection{Name: line.Name, KeyType: line.KeyType, Last: uint64(line.Last), Needed: uint64(line.Needed), Trimmed: uint64(line.Trimmed)}
 		counted, err := o.tally.Declare(c)
 		if err != nil {
 			return err
@@ -190,7 +198,7 @@ func (o *openKey) finish(to *quernv1.KeyRecord) error {
 	inLine := to.GetCollections()
 	to.Collections = nil
 	for _, counted := range o.tally.Collections {
-		c := &quernv1.KeyCollection{Name: counted.Name, KeyType: string(counted.KeyType), Last: counted.Last, Len: counted.Len}
+		c := &quernv1.KeyCollection{Name: counted.Name, KeyType: string(counted.KeyType), Last: counted.Last, Len: counted.Len, Needed: counted.Needed, Trimmed: counted.Trimmed}
 		for _, one := range inLine {
 			if one.GetName() == c.GetName() {
 				c.Entries = append(c.Entries, one.GetEntries()...)

@@ -39,6 +39,8 @@ type Keeper interface {
 	// the kind can decode the entry. The check runs the user's code. Version 0 means the current
 	// version. An entry whose type is not 0 is only checked. Any error is a *failure.Error.
 	EntryFromJSON(collection string, e Entry) (Entry, error)
+	// CheckEntryKey returns an error if an imported key has the right type but is still invalid.
+	CheckEntryKey(collection string, key []byte) error
 	// UnknownEntryField looks in the imported JSON values for a member that matches no field of
 	// the collection's value type. It prefers a member that looks like a typo, and returns nil if
 	// there is no unknown member.

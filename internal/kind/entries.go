@@ -32,6 +32,8 @@ type Entries interface {
 	// ClearAll removes the entries of all collections, including those that the kind does not
 	// declare.
 	ClearAll()
+	// Publishing returns the run's report on subscriptions, to which the caller may add.
+	Publishing() *Publishing
 	// Reset discards the changes.
 	Reset()
 }
@@ -64,7 +66,7 @@ type Table interface {
 	Delete(key []byte) error
 }
 
-// Feed is an append-only log. Only Seek needs the store.
+// Feed is an append-only log. Only Seek and Read need the store.
 type Feed interface {
 	Ordered
 	// Last returns the highest sequence number that the feed has issued.
@@ -72,4 +74,9 @@ type Feed interface {
 	Append(record []byte) (seq uint64, err error)
 	// Trim removes the oldest entries, so that at most the given number of entries remain.
 	Trim(keep uint64)
+	// Need keeps the entries from the given sequence number on for subscribers, even if those entries
+	// are trimmed. The argument is 0 if the feed has no subscribers.
+	Need(seq uint64) error
+	// Read returns an entry that has not been trimmed, or that is kept for subscribers.
+	Read(seq uint64) (record []byte, ok bool, err error)
 }

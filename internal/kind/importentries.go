@@ -66,6 +66,9 @@ func convertEntry(k Keeper, of Collection, e *quernv1.KeyEntry) (ImportedEntry, 
 	if err != nil {
 		return ImportedEntry{}, err
 	}
+	if err := k.CheckEntryKey(of.Name, key); err != nil {
+		return ImportedEntry{}, err
+	}
 	if e.GetAtMs() < 0 || e.GetAtMs() > MaxDue || e.GetAtMs() != 0 && of.KeyType != "" {
 		return ImportedEntry{}, fmt.Errorf("the time %d is invalid for an entry of %s", e.GetAtMs(), of.describe())
 	}
@@ -91,6 +94,8 @@ type Tallied struct {
 	Len uint64
 	// Last is the highest sequence number that a feed has issued.
 	Last uint64
+	// Needed and Trimmed are as in quernv1.KeyCollection. Len includes the trimmed entries.
+	Needed, Trimmed uint64
 
 	key []byte // of the latest entry
 	gap uint64 // the first sequence number that is missing, or 0
@@ -110,13 +115,15 @@ func (t *Tally) Declare(c *quernv1.KeyCollection) (*Tallied, error) {
 		return nil, fmt.Errorf("%.100q has both a key type and a last sequence number", of.Name)
 	case c.GetLast() > math.MaxInt64:
 		return nil, fmt.Errorf("the last sequence number of %.100q is too high: %d, limit %d", of.Name, c.GetLast(), int64(math.MaxInt64))
+	case c.GetNeeded() > c.GetLast()+1 || c.GetTrimmed() > c.GetLast() || of.KeyType != "" && c.GetNeeded() != 0:
+		return nil, fmt.Errorf("the members needed (%d) and trimmed (%d) of %.100q do not fit a feed whose last sequence number is %d", c.GetNeeded(), c.GetTrimmed(), of.Name, c.GetLast())
 	case at < 0 && len(t.Collections) == maxTallied:
 		return nil, fmt.Errorf("too many collections: limit %d", maxTallied)
 	case at < 0:
-		at, t.Collections = len(t.Collections), append(t.Collections, &Tallied{Collection: of, Last: c.GetLast()})
+		at, t.Collections = len(t.Collections), append(t.Collections, &Tallied{Collection: of, Last: c.GetLast(), Needed: c.GetNeeded(), Trimmed: c.GetTrimmed()})
 	}
 	one := t.Collections[at]
-	if one.Collection != of || one.Last != c.GetLast() {
+	if one.Collection != of || one.Last != c.GetLast() || one.Needed != c.GetNeeded() || one.Trimmed != c.GetTrimmed() {
 		return nil, fmt.Errorf("the parts of %.100q differ in their key type or last sequence number", of.Name)
 	}
 	return one, nil

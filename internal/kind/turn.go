@@ -31,6 +31,9 @@ type Turn struct {
 	// Message is true if the command is a message, which an earlier version of the program may
 	// have sent.
 	Message bool
+	// Seq is the sequence number of the feed entry that the message carries, or 0. The kind sets the
+	// field, and the runtime clears it after the turn.
+	Seq uint64
 	// Returned is set if the turn handles a message that was refused and returned to its sender.
 	Returned *Returned
 	// Result is set if the turn receives the result of a task.
@@ -75,6 +78,8 @@ type Shard struct {
 	Unnamed func() Identity
 	// Invoker runs the calls that slow handlers make.
 	Invoker handles.Invoker
+	// Fanout holds the settings for subscriptions.
+	Fanout *Fanout
 }
 
 // NewTurn returns a Turn that the shard reuses for all its turns by calling [Turn.Enter].
@@ -88,7 +93,7 @@ func TurnAt(key string, now int64) *Turn {
 // Detached returns a copy of the turn for a handler that runs off the shard. Such a handler may use
 // only the methods that a program's handlers can reach.
 func (t *Turn) Detached() Turn {
-	return Turn{ReadOnly: t.ReadOnly, Identity: t.Identity, Due: t.Due, Message: t.Message, shard: t.shard, key: t.key}
+	return Turn{ReadOnly: t.ReadOnly, Identity: t.Identity, Due: t.Due, Message: t.Message, Seq: t.Seq, shard: t.shard, key: t.key}
 }
 
 // Enter starts a turn of the grain with the given key.

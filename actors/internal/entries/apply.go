@@ -59,7 +59,7 @@ func (g *Grain) apply(v *view) (size int) {
 		g.retire(r)
 		r = nil
 	}
-	if r == nil && head.Len > 0 {
+	if r == nil && head.HasStored() {
 		head.Generation, head.Version = g.shard.Next(), 0
 		r = g.newRun(head.Generation)
 		r.insert(0, &page{hi: kind.KeyEnd, commit: g.shard.commit})
@@ -76,7 +76,7 @@ func (g *Grain) apply(v *view) (size int) {
 			return true
 		})
 	}
-	if head.Version++; head.Len == 0 {
+	if head.Version++; !head.HasStored() {
 		if r != nil {
 			g.retire(r)
 		}
@@ -88,11 +88,11 @@ func (g *Grain) apply(v *view) (size int) {
 
 // discard logs the removal of the entries that a view has cleared or trimmed from its run.
 func (g *Grain) discard(v *view) (size int) {
-	s, r, gone := g.shard, v.run, v.base
+	s, r, gone, kept := g.shard, v.run, v.base.Stored(), v.head.Stored()
 	switch {
 	case v.cleared:
-	case gone.IsFeed() && v.head.First() > gone.First():
-		gone.Last, gone.Len = v.head.First()-1, v.head.First()-gone.First()
+	case gone.IsFeed() && kept.First() > gone.First():
+		gone.Last, gone.Len = kept.First()-1, kept.First()-gone.First()
 	default:
 		return 0
 	}

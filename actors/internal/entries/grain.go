@@ -26,7 +26,7 @@ type Grain struct {
 func (s *Shard) NewGrain(kind, key string, heads []record.Head) *Grain {
 	g := &Grain{shard: s, kind: kind, key: key, heads: heads, runs: make([]*run, len(heads))}
 	for i := range heads {
-		if heads[i].Len > 0 {
+		if heads[i].HasStored() {
 			g.runs[i] = g.newRun(heads[i].Generation)
 		}
 	}

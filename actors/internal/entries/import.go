@@ -133,12 +133,15 @@ func (in *Import) Install(g *Grain, r *quernv1.KeyRecord, converted [][]kind.Imp
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for i, old := range g.runs {
-		if h := &g.heads[i]; old != nil {
-			garbage, _ := h.Entries(g.kind, g.key)
+		h := &g.heads[i]
+		if old != nil {
+			stored := h.Stored()
+			garbage, _ := stored.Entries(g.kind, g.key)
 			size += s.discard(g, garbage)
 			g.retire(old)
 			h.Generation, h.Len, h.Version, g.runs[i] = 0, 0, 0, nil
 		}
+		h.Needed = 0
 	}
 	for _, c := range in.tally.Collections {
 		i := g.index(c.Name)
@@ -157,6 +160,10 @@ func (in *Import) Install(g *Grain, r *quernv1.KeyRecord, converted [][]kind.Imp
 			h.Generation = s.Next()
 			g.runs[i] = g.newRun(h.Generation)
 			size += g.runs[i].fill(&h, r, converted)
+		}
+		if c.Needed != 0 { // Keep every imported entry. The publisher releases those that are not needed.
+			h.Needed = h.First()
+			h.Len = min(h.Len, h.Last-c.Trimmed)
 		}
 		g.heads[i] = h
 	}

@@ -34,6 +34,8 @@ type Config struct {
 	// MayStore returns a *failure.Error if entries must not be stored now. It is called from any
 	// goroutine, before the first entry is added to an empty collection.
 	MayStore func() error
+	// MaySubscribe is like MayStore, but is called before a feed gets its first subscriber.
+	MaySubscribe func() error
 }
 
 // Shard holds the uncommitted changes to a shard's collections. Each activation has its own Shard.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -23,7 +24,8 @@ type Tx struct {
 	// that each change adds to that size.
 	written, overhead int
 	// work estimates the time that the handler has spent on reading entries; see pace.
-	work int
+	work       int
+	publishing kind.Publishing
 }
 
 // fork is the state of a Tx whose handler runs off the shard.
@@ -72,10 +74,14 @@ func (tx *Tx) Reset() {
 	if tx.fork == nil {
 		tx.views = tx.views[:0]
 	}
+	tx.publishing = kind.Publishing{Due: tx.publishing.Due[:0]}
 	if tx.arena, tx.written = tx.arena[:0], 0; cap(tx.arena) > keptTxArena {
 		tx.arena = nil
 	}
 }
+
+// Publishing implements kind.Entries.
+func (tx *Tx) Publishing() *kind.Publishing { return &tx.publishing }
 
 // Changed reports whether the Tx has changes to apply.
 func (tx *Tx) Changed() bool {
@@ -185,7 +191,7 @@ func (tx *Tx) view(name string) *view {
 func (tx *Tx) typed(c *kind.Collection) (*view, error) {
 	v := tx.view(c.Name)
 	if v.head.KeyType != c.KeyType {
-		if v.head.Len > 0 {
+		if v.head.Len > 0 || v.head.Needed != 0 {
 			return nil, failure.Wrap(kind.ErrUnreadable, failure.Internal, "%s of %s/%s is stored as %s, but is declared as %s; copy its entries to a collection with a new name",
 				c.Name, tx.grain.kind, tx.grain.key, describe(v.head.KeyType), describe(c.KeyType))
 		}
@@ -218,6 +224,10 @@ func (tx *Tx) ClearAll() {
 		}
 	}
 	for _, v := range tx.views {
+		if v.head.Len > 0 && strings.HasSuffix(v.head.Name, kind.SubscribersSuffix) {
+			tx.publishing.Ended += v.head.Len
+			tx.publishing.Why = "the grain was deleted"
+		}
 		v.clear()
 	}
 }
@@ -238,19 +248,19 @@ func (tx *Tx) keep(b []byte) []byte {
 	return tx.arena[start:len(tx.arena):len(tx.arena)]
 }
 
-// A handler waits at most featureWait for the cluster to record the collections feature, and
+// A handler waits at most featureWait for the cluster to record a feature, and
 // checks at intervals of featurePoll.
 const (
 	featureWait = 2 * time.Second
 	featurePoll = 10 * time.Millisecond
 )
 
-// mayStore returns an error if entries must not be stored. The first handler in a cluster to use
-// collections has to wait briefly until the feature is recorded. It cannot wait on the shard, so
-// there it gets kind.ErrMiss.
-func (tx *Tx) mayStore() error {
+// await returns the result of Config.MayStore or Config.MaySubscribe. The first handler in a cluster
+// to use a feature has to wait briefly until the feature is recorded. It cannot wait on the shard,
+// so there it gets kind.ErrMiss.
+func (tx *Tx) await(feature func() error) error {
 	for waited := time.Duration(0); ; waited += featurePoll {
-		err := tx.shard.MayStore()
+		err := feature()
 		switch {
 		case err == nil || !errors.Is(err, failure.StoreUnavailable) || waited >= featureWait:
 			return err

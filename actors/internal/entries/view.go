@@ -82,13 +82,20 @@ func (v *view) seqKey(buffer int, seq uint64) []byte {
 	return kind.AppendKeyUint(v.scratch[buffer][:0], seq)
 }
 
-// bounds returns the range of keys in which the view can see entries of its run.
+// oldest returns the sequence number of the oldest entry that a feed stores.
+func (v *view) oldest() uint64 {
+	stored := v.head.Stored()
+	return stored.First()
+}
+
+// bounds returns the range of keys in which the view's run has entries that the view has not
+// removed. The range includes the trimmed entries that are kept for subscribers.
 func (v *view) bounds() (lo, hi []byte) {
 	switch {
 	case v.run == nil || v.cleared:
 		return nil, nil
 	case v.base.IsFeed():
-		return v.seqKey(scratchLo, v.head.First()), v.seqKey(scratchHi, v.base.Last+1)
+		return v.seqKey(scratchLo, v.oldest()), v.seqKey(scratchHi, v.base.Last+1)
 	default:
 		return nil, kind.KeyEnd
 	}
@@ -162,7 +169,7 @@ func (v *view) write(key []byte, c change) error {
 func (v *view) set(key []byte, c, was change) error {
 	tx := v.tx
 	if v.run == nil && !v.changed {
-		if err := tx.mayStore(); err != nil {
+		if err := tx.await(tx.shard.MayStore); err != nil {
 			return err
 		}
 	}
@@ -176,10 +183,10 @@ func (v *view) set(key []byte, c, was change) error {
 
 // clear removes all entries.
 func (v *view) clear() {
-	if v.head.Len == 0 {
+	if v.head.Len == 0 && v.head.Needed == 0 {
 		return
 	}
-	v.head.Len, v.cleared, v.changed = 0, true, true
+	v.head.Len, v.head.Needed, v.cleared, v.changed = 0, 0, true, true
 	if v.overlay != nil {
 		v.overlay.Clear(true)
 	}
@@ -194,7 +201,9 @@ func (v *view) Append(record []byte) (seq uint64, err error) {
 	if err := v.set(v.seqKey(scratchKey, seq), change{record, true}, change{}); err != nil {
 		return 0, err
 	}
-	v.head.Last, v.head.Len = seq, v.head.Len+1
+	if v.head.Last, v.head.Len = seq, v.head.Len+1; v.head.Needed != 0 {
+		v.tx.publishing.MarkDue(v.head.Name)
+	}
 	return seq, nil
 }
 
@@ -204,11 +213,43 @@ func (v *view) Trim(keep uint64) {
 		return
 	}
 	v.head.Len, v.changed = keep, true
-	if v.head.First() <= v.base.Last {
+	v.dropOldest()
+}
+
+// Need implements kind.Feed.
+func (v *view) Need(seq uint64) error {
+	if seq != 0 {
+		seq = min(max(seq, v.oldest()), v.head.Last+1)
+	}
+	if seq == v.head.Needed {
+		return nil
+	}
+	if v.head.Needed == 0 {
+		if err := v.tx.await(v.tx.shard.MaySubscribe); err != nil {
+			return err
+		}
+	}
+	v.head.Needed, v.changed = seq, true
+	v.dropOldest()
+	return nil
+}
+
+// Read implements kind.Feed.
+func (v *view) Read(seq uint64) (record []byte, ok bool, err error) {
+	if seq < v.oldest() || seq > v.head.Last {
+		return nil, false, nil
+	}
+	return v.Get(v.seqKey(scratchKey, seq))
+}
+
+// dropOldest is called when a feed's oldest entries are no longer stored. If none of the run's
+// entries remains, dropOldest ends the generation, and removes those entries from the overlay.
+func (v *view) dropOldest() {
+	if v.oldest() <= v.base.Last {
 		return
 	}
 	v.cleared = true
-	for first := v.seqKey(scratchKey, v.head.First()); v.overlay != nil; v.overlay.DeleteMin() {
+	for first := v.seqKey(scratchKey, v.oldest()); v.overlay != nil; v.overlay.DeleteMin() {
 		if key, _, ok := v.overlay.Min(); !ok || bytes.Compare(key, first) >= 0 {
 			return
 		}
@@ -225,6 +266,12 @@ func (v *view) Seek(from []byte, to kind.Direction) (key, record []byte, ok bool
 	if err := v.tx.usable(); err != nil {
 		return nil, nil, false, err
 	}
+	var visible []byte // the key below which entries are kept only for subscribers
+	if v.head.Needed != 0 {
+		if visible = v.seqKey(scratchKey, v.head.First()); to != kind.Below && bytes.Compare(from, visible) < 0 {
+			from, to = visible, kind.AtOrAbove
+		}
+	}
 	start, direction, skipped := v.vacant.skip(from, to)
 	work := v.tx.work
 	found, err := v.seek(start, direction)
@@ -238,7 +285,7 @@ func (v *view) Seek(from []byte, to kind.Direction) (key, record []byte, ok bool
 		v.vacant.note(from, to, found, skipped)
 	}
 	v.tx.work += len(found.value) / workBytes
-	return found.key, found.value, found.exists, nil
+	return found.key, found.value, found.exists && bytes.Compare(found.key, visible) >= 0, nil
 }
 
 // seek returns the nearest entry that the view sees. It requires the grain's mutex.

@@ -22,7 +22,7 @@ type Head struct {
 
 	// Generation is part of the store key of each entry. A collection gets a new generation
 	// whenever it stops being empty, so deleted entries cannot reappear while they wait for the
-	// sweep. Generation is 0 if the collection is empty.
+	// sweep. Generation is 0 if no entry is stored.
 	Generation uint64
 	// Len is the number of entries.
 	Len uint64
@@ -30,7 +30,23 @@ type Head struct {
 	Last uint64
 	// Version counts the turns that have changed the entries of this generation.
 	Version uint64
+	// Needed is the sequence number from which a feed's entries are stored for its subscribers, even
+	// if the entries have been trimmed. Needed is 0 if the feed has no subscribers.
+	Needed uint64
 }
+
+// Stored returns the head that the collection would have if the entries that are kept only for
+// subscribers had not been trimmed.
+func (h *Head) Stored() Head {
+	stored := *h
+	if h.Needed != 0 {
+		stored.Len = max(h.Len, h.Last+1-h.Needed)
+	}
+	return stored
+}
+
+// HasStored reports whether any entry of the collection is stored.
+func (h *Head) HasStored() bool { return h.Len > 0 || h.Needed != 0 && h.Needed <= h.Last }
 
 // IsFeed reports whether the collection is a feed.
 func (h *Head) IsFeed() bool { return h.KeyType == "" }
@@ -44,26 +60,36 @@ func AppendHeadsKey(b []byte, kind, key string) []byte {
 }
 
 const (
-	headsFormat = 1     // the first byte of a record of heads
-	headNumbers = 4 * 8 // the size of the numbers of one head
+	// The first byte of a record of heads is its format. The second format adds Head.Needed, and is
+	// used only for grains that have subscribers.
+	plainHeads  = 1
+	headsFormat = 2
 )
 
 // AppendHeads appends the record that describes a grain's collections. It omits the heads that
-// have neither entries nor a sequence number, and appends nothing if no head remains. The size of
+// have no entries, sequence number or subscribers, and appends nothing if no head remains. The size of
 // the record does not depend on the number of entries.
 func AppendHeads(b []byte, heads []Head) []byte {
-	start := len(b)
+	start, format := len(b), byte(plainHeads)
+	for i := range heads {
+		if heads[i].Needed != 0 {
+			format = headsFormat
+		}
+	}
 	for i := range heads {
 		h := &heads[i]
-		if h.Len == 0 && h.Last == 0 {
+		if h.Len == 0 && h.Last == 0 && h.Needed == 0 {
 			continue
 		}
 		if len(b) == start {
-			b = append(b, headsFormat)
+			b = append(b, format)
 		}
 		b = appendName(appendName(b, h.Name), string(h.KeyType))
 		for _, n := range [...]uint64{h.Generation, h.Len, h.Last, h.Version} {
 			b = binary.BigEndian.AppendUint64(b, n)
+		}
+		if format == headsFormat {
+			b = binary.BigEndian.AppendUint64(b, h.Needed)
 		}
 	}
 	return b
@@ -80,7 +106,10 @@ func DecodeHeads(b []byte) (heads []Head, err error) {
 	if b[0] > headsFormat {
 		return nil, failure.New(failure.StateTooNew, "has collections in format %d, but this node reads format %d; retry after the node is upgraded", b[0], headsFormat)
 	}
-	if b[0] != headsFormat {
+	format, headNumbers := b[0], 4*8 // the size of the numbers of one head
+	if format == headsFormat {
+		headNumbers += 8
+	} else if format != plainHeads {
 		return nil, errHeads
 	}
 	for b = b[1:]; len(b) > 0; b = b[headNumbers:] {
@@ -96,7 +125,10 @@ func DecodeHeads(b []byte) (heads []Head, err error) {
 			Generation: binary.BigEndian.Uint64(b), Len: binary.BigEndian.Uint64(b[8:]),
 			Last: binary.BigEndian.Uint64(b[16:]), Version: binary.BigEndian.Uint64(b[24:]),
 		}
-		if (h.Generation == 0) != (h.Len == 0) || h.IsFeed() && h.Len > h.Last {
+		if format == headsFormat {
+			h.Needed = binary.BigEndian.Uint64(b[32:])
+		}
+		if (h.Generation != 0) != h.HasStored() || h.IsFeed() && h.Len > h.Last || h.Needed > h.Last+1 {
 			return nil, errHeads
 		}
 		heads = append(heads, h)

@@ -34,7 +34,7 @@ func TestCollectionRecordsStayAsTheyAre(t *testing.T) {
 			t.Errorf("got %q, want %q", row[0], row[1])
 		}
 	}
-	if _, err := record.DecodeHeads([]byte{2}); !errors.Is(err, failure.StateTooNew) {
+	if _, err := record.DecodeHeads([]byte{3}); !errors.Is(err, failure.StateTooNew) {
 		t.Errorf("a later format: %v", err)
 	}
 	r.To = []byte("z")
@@ -50,7 +50,7 @@ func FuzzCollectionRecords(f *testing.F) {
 	f.Add(record.AppendGarbage(nil, r))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if heads, err := record.DecodeHeads(b); err == nil {
-			heads = slices.DeleteFunc(heads, func(h record.Head) bool { return h.Len == 0 && h.Last == 0 })
+			heads = slices.DeleteFunc(heads, func(h record.Head) bool { return h.Len == 0 && h.Last == 0 && h.Needed == 0 })
 			if again, err := record.DecodeHeads(record.AppendHeads(nil, heads)); err != nil || !slices.Equal(again, heads) {
 				t.Errorf("%v became %v, %v", heads, again, err)
 			}

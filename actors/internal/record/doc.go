@@ -23,7 +23,8 @@
 // table 'q' is name(kind), followed by the key of the task's grain.
 //
 // The record of a grain's heads is the byte 1, followed by name(collection), name(key type), the
-// generation, the length, the last sequence number and the version of each collection. The record
+// generation, the length, the last sequence number and the version of each collection. If a feed
+// has subscribers, the first byte is 2, and each collection also has Head.Needed. The record
 // of a range is name(first key), followed by the key at which the range ends. Package
 // internal/kind defines the keys and the values of entries. All other values are defined in
 // proto/quern/store/v1/records.proto.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -156,7 +157,9 @@ func (s *Scanner) findHead(ctx context.Context, k Kind, shard uint32, key, name 
 	var names []string
 	if keeper := k.keeper(); keeper != nil {
 		for _, c := range keeper.Collections() {
-			heads, names = append(heads, record.Head{Collection: c}), append(names, c.Name)
+			if heads = append(heads, record.Head{Collection: c}); !fanout.IsCollection(c.Name) {
+				names = append(names, c.Name)
+			}
 		}
 	}
 	at := slices.IndexFunc(heads, func(h record.Head) bool { return h.Name == name })

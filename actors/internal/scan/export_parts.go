@@ -79,8 +79,11 @@ func (p *exporter) readEntries(ctx context.Context, shard uint32, r *quernv1.Key
 	}
 	heads, room := heads[c.Done:], partBytes
 	for i := 0; i < len(heads) && !more; i++ {
-		h := &heads[i]
-		out := &quernv1.KeyCollection{Name: h.Name, KeyType: string(h.KeyType), Last: h.Last}
+		h := new(heads[i].Stored())
+		out := &quernv1.KeyCollection{Name: h.Name, KeyType: string(h.KeyType), Last: h.Last, Needed: h.Needed}
+		if h.Len > heads[i].Len {
+			out.Trimmed = heads[i].First() - 1
+		}
 		r.Collections = append(r.Collections, out)
 		entries, prefix := h.Entries(p.name, c.Key)
 		more, err = p.scanPart(ctx, shard, c, entries, prefix, &room, func(key, value []byte) error {

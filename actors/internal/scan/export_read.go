@@ -12,12 +12,14 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/fanout"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// eachOutgoing calls visit for each message in a shard's outbox. encoded is valid only during the
-// call.
+// eachOutgoing calls visit for each message in a shard's outbox, including the messages in the
+// envelopes of feeds. encoded is valid only during the call.
 func (s *Scanner) eachOutgoing(ctx context.Context, shard uint32, visit func(number uint64, m *storev1.MessageRecord, encoded []byte)) error {
 	var malformed error
 	err := s.Records.Scan(ctx, shard, []byte{record.TableOutbox}, []byte{record.TableOutbox + 1}, func(key, value []byte) bool {
@@ -27,12 +29,36 @@ func (s *Scanner) eachOutgoing(ctx context.Context, shard uint32, visit func(num
 			return false
 		}
 		m := new(storev1.MessageRecord)
-		if malformed = record.DecodeMessage(value, m); malformed == nil {
+		switch malformed = record.DecodeMessage(value, m); {
+		case malformed != nil:
+		case m.GetMethod() == fanout.MethodEnvelope && m.GetRefusal() == nil:
+			malformed = eachEnclosed(m, func(m *storev1.MessageRecord, encoded []byte) { visit(number, m, encoded) })
+		default:
 			visit(number, m, value)
 		}
 		return malformed == nil
 	})
 	return cmp.Or(err, malformed)
+}
+
+// eachEnclosed calls visit for each message in an envelope. encoded is valid only during the call.
+func eachEnclosed(envelope *storev1.MessageRecord, visit func(m *storev1.MessageRecord, encoded []byte)) error {
+	e, err := fanout.Open(envelope)
+	if err != nil {
+		return err
+	}
+	var encoded []byte
+	for subscriber := range e.Keys() {
+		for i := range e.Len(subscriber) {
+			m := new(storev1.MessageRecord)
+			e.Unpack(m, subscriber, i)
+			if encoded, err = codec.Append(encoded[:0], m); err != nil {
+				return err
+			}
+			visit(m, encoded)
+		}
+	}
+	return nil
 }
 
 // isKind reports whether name is the name or an alias of the page's kind.

@@ -1,0 +1,239 @@
+package actors
+
+import (
+	"log/slog"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/fanout"
+	"github.com/quern-io/quern/keyspace"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+// This file unpacks the envelopes that bring entries to the subscribers of a shard, and handles the
+// messages that need no handler. If a subscriber is in memory and its handler succeeds at once, the
+// entry's message is never stored, and the delivery writes only what the handler has changed.
+
+const (
+	// subscriberLoads is the number of loads for which a delivery waits: the one in progress, and the
+	// one that has the delivery's subscribers.
+	subscriberLoads = 2
+	// receiptsPerMessage limits the number of subscriptions that one turn of a publisher updates.
+	receiptsPerMessage = 256
+)
+
+type receipt = storev1.FeedReceipt
+
+// isEnvelope reports whether the message has to be unpacked when it arrives.
+func (msg *message) isEnvelope() bool {
+	return msg.GetMethod() == fanout.MethodEnvelope && msg.GetRefusal() == nil
+}
+
+// isEntry reports whether the message carries an entry to its subscriber.
+func (msg *message) isEntry() bool {
+	return msg.GetMethod() == fanout.MethodEntry && msg.GetRefusal() == nil
+}
+
+// isMarker reports whether the message stands in for a refused entry. A marker is never processed.
+// It holds back the later entries until the publisher cancels them.
+func (msg *message) isMarker() bool { return msg.GetMethod() == fanout.MethodRefused }
+
+// awaitSubscribers reports whether a delivery has to wait for subscribers that are not in memory.
+// If so, it queues the call. Waiting only saves storing the entries in the subscribers' inboxes, so
+// the call continues even if a load fails.
+func (sb *subscriptions) awaitSubscribers(c *call) bool {
+	s := sb.shard
+	if c.loads == subscriberLoads {
+		return false
+	}
+	waits := false
+	for _, d := range c.deliveries {
+		for i := range d.messages {
+			if msg := &d.messages[i]; msg.isEnvelope() && sb.loadSubscribers(msg) {
+				waits = true
+			}
+		}
+	}
+	if waits {
+		c.loads++
+		s.wait(&sb.loading, c)
+	}
+	return waits
+}
+
+// loadSubscribers requests the subscribers of an envelope that are not in memory, and reports
+// whether there are any.
+func (sb *subscriptions) loadSubscribers(envelope *message) (loading bool) {
+	s := sb.shard
+	index := s.rt.kindOf(envelope.GetKind())
+	e, err := fanout.Open(&envelope.MessageRecord)
+	if err != nil || index < 0 || !s.rt.kinds[index].userCode {
+		return false
+	}
+	for _, key := range e.Keys() {
+		if sb.owns(key) && s.residents.needsLoad(s.residents.findWithInbox(index, key), false, true) {
+			loading = true
+		}
+	}
+	return loading
+}
+
+func (sb *subscriptions) owns(key string) bool {
+	return keyspace.Shard(key, uint32(len(sb.shard.rt.shards))) == sb.shard.id
+}
+
+// loaded resumes the deliveries that have waited for a load.
+func (sb *subscriptions) loaded() { sb.shard.resume(&sb.loading) }
+
+// unpack adds the messages in an envelope to the inboxes of their subscribers. If the argument by
+// is not nil, that call also runs the handlers that can run now.
+func (sb *subscriptions) unpack(envelope *message, by *call) {
+	s := sb.shard
+	e, err := fanout.Open(&envelope.MessageRecord)
+	if err != nil {
+		s.rt.log.Error("malformed message dropped", slog.String("from", envelope.GetFromKind()+"/"+envelope.GetFromKey()), slog.Any("err", err))
+		return
+	}
+	// All messages are added before any handler runs, because a handler may never return.
+	index := s.rt.kindOf(envelope.GetKind())
+	served := index >= 0 && s.rt.kinds[index].userCode
+	grains := make([]*grain, len(e.Keys()))
+	for i, key := range e.Keys() {
+		owned := sb.owns(key)
+		if served && owned {
+			grains[i] = s.residents.findWithInbox(index, key)
+		}
+		for n := range e.Len(i) {
+			msg := s.rt.messagePool.get()
+			e.Unpack(&msg.MessageRecord, i, n)
+			msg.bytes, msg.chain, msg.NextAtMs = msg.measure(), envelope.chain, max(s.now(), 1)
+			switch {
+			case grains[i] != nil:
+				s.mail.keep(grains[i], grains[i].ownInbox(), msg)
+			case owned:
+				s.mail.deliver(msg, nil)
+			default: // the envelope was imported
+				s.mail.route(msg, nil)
+			}
+		}
+	}
+	for i, g := range grains {
+		if g != nil && e.Len(i) > 0 {
+			sb.run(index, g, e.Len(i), by)
+		}
+	}
+}
+
+// run processes the n messages that a subscriber has just received, or schedules a turn for them.
+func (sb *subscriptions) run(index int, g *grain, n int, by *call) {
+	s, ib := sb.shard, g.inbox()
+	if by == nil || len(ib.messages) > n || ib.called {
+		s.mail.scheduleTurn(index, g)
+		return
+	}
+	by.kindIndex, by.key = index, g.key
+	for range n {
+		if !s.mail.canTake(g, ib) {
+			s.mail.scheduleTurn(index, g)
+			return
+		}
+		msg := ib.next(s.now())
+		if msg == nil || !msg.ofFeed() || !s.mail.take(g, ib, msg, by) {
+			return
+		}
+		if !s.rt.localDelivery && msg.gone { // with local delivery, take has recycled the message
+			s.rt.messagePool.put(msg)
+		}
+	}
+}
+
+// intercept reports whether the runtime has dealt with a message of a subscription, so that no
+// handler must run.
+func (sb *subscriptions) intercept(g *grain, ib *inbox, msg *message) bool {
+	ml := &sb.shard.mail
+	switch {
+	case msg.publishes():
+		return sb.delayPublisher(g, msg)
+	case msg.GetMethod() == fanout.MethodCheckpoint:
+		ml.remove(g, ib, msg)
+		sb.confirm(msg)
+	case msg.GetMethod() == fanout.MethodCancel:
+		ml.remove(g, ib, msg)
+		sb.cancel(g, ib, msg)
+	case msg.isEnvelope(): // an earlier release has accepted the envelope
+		ml.remove(g, ib, msg)
+		sb.unpack(msg, nil)
+	default:
+		return false
+	}
+	return true
+}
+
+// header returns the request of a message to a subscriber. The result is empty if the request is
+// malformed.
+func (msg *message) header() *storev1.FeedMessage {
+	m := new(storev1.FeedMessage)
+	if m.UnmarshalVT(msg.GetRequest()) != nil {
+		m.Reset()
+	}
+	return m
+}
+
+// confirm makes the next commit send a receipt for a message that has left its inbox, if the
+// message is a checkpoint.
+func (sb *subscriptions) confirm(msg *message) {
+	if msg.GetMethod() != fanout.MethodCheckpoint {
+		return
+	}
+	if sb.receipts == nil {
+		sb.receipts = make(map[keyID][]*receipt)
+	}
+	h, publisher := msg.header(), keyID{msg.GetFromKind(), msg.GetFromKey()}
+	sb.receipts[publisher] = append(sb.receipts[publisher], &receipt{Feed: h.GetFeed(), Kind: msg.GetKind(), Key: msg.GetKey(), Method: h.GetMethod(), Seq: h.GetSeq()})
+	sb.shard.gate.requireAll() // the receipt must be committed together with the removal of its checkpoint
+}
+
+// sendReceipts sends the collected receipts to their publishers. It must be called before a commit
+// is encoded.
+func (sb *subscriptions) sendReceipts() {
+	if sb.receipts == nil {
+		return
+	}
+	s := sb.shard
+	for publisher, all := range sb.receipts {
+		for some := range slices.Chunk(all, receiptsPerMessage) {
+			request, err := proto.Marshal(&storev1.FeedReceipts{Receipts: some})
+			if err != nil {
+				s.rt.log.Error("cannot encode the receipts of subscribers", slog.Any("shard", s.id), slog.Any("err", err))
+				continue
+			}
+			s.mail.route(sb.newMessage(keyID{some[0].GetKind(), some[0].GetKey()}, publisher, fanout.MethodReceipts, request), nil)
+		}
+	}
+	sb.receipts = nil
+}
+
+// refused returns a refused entry to its publisher, and turns the entry's message into a marker.
+func (sb *subscriptions) refused(g *grain, msg *message, why *failure.Error) {
+	s := sb.shard
+	s.gate.requireAll() // the marker must be committed together with the refusal
+	s.mail.sendBack(msg.forward(), why)
+	h := msg.header()
+	h.Request = nil
+	msg.Method, msg.Request, msg.Failures = fanout.MethodRefused, fanout.Encode(h), 0
+	s.mail.markChanged(g, msg)
+}
+
+// cancel removes the messages of a subscription that a refusal has ended.
+func (sb *subscriptions) cancel(g *grain, ib *inbox, by *message) {
+	h := by.header()
+	name := fanout.Name(h)
+	for _, msg := range slices.Backward(ib.messages) {
+		if msg.ofFeed() && msg.GetName() == name && msg.GetRefusal() == nil && msg.GetFromKey() == by.GetFromKey() && msg.GetFromKind() == by.GetFromKind() &&
+			msg.header().GetSeq() <= h.GetSeq() {
+			sb.shard.mail.remove(g, ib, msg)
+		}
+	}
+}

@@ -1,0 +1,168 @@
+package grains
+
+import (
+	"encoding/json"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/fanout"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+// This file handles the messages that subscriptions send to a grain; see package fanout.
+
+// undeclared stands in for the declaration of a request that has no Go type.
+var undeclared declaration
+
+// applyFanout runs a turn for one of the methods of package fanout.
+func (s *state[S]) applyFanout(t *kind.Turn, q *command, reply proto.Message) (changed bool, err error) {
+	h := s.sharedState
+	switch q.GetMethod() {
+	case fanout.MethodEntry:
+		inner, entry, err := openEntry(q)
+		switch {
+		case err != nil:
+			return false, err
+		case h.find(inner.GetMethod()) == nil:
+			return false, h.unknownMethod(inner)
+		}
+		t.Seq = entry.GetSeq()
+		return s.Apply(t, inner, reply)
+	case fanout.MethodPublish:
+		return s.react(t, q, &undeclared, func(_ *S, t *Turn, q *command, _ *answer) error { return h.publish(t, string(q.GetRequest())) })
+	case fanout.MethodReceipts:
+		return s.react(t, q, &undeclared, func(_ *S, t *Turn, q *command, _ *answer) error { return h.confirm(t, q.GetRequest()) })
+	default:
+		return false, h.unknownMethod(q)
+	}
+}
+
+// openEntry returns the command that a fanout.MethodEntry command contains, and the entry's
+// description. Both share memory with the request of q, which never changes.
+func openEntry(q *command) (*command, *storev1.FeedMessage, error) {
+	opened := new(struct { // one allocation for both
+		inner command
+		entry storev1.FeedMessage
+	})
+	inner, entry := &opened.inner, &opened.entry
+	if err := entry.UnmarshalVTUnsafe(q.GetRequest()); err != nil {
+		return nil, nil, failure.Wrap(err, failure.InvalidField, "the message is not a valid entry of a feed: %v", err)
+	}
+	inner.Kind, inner.Key, inner.Method, inner.Request = q.GetKind(), q.GetKey(), entry.GetMethod(), entry.GetRequest()
+	return inner, entry, nil
+}
+
+// openFeed opens the subscriptions to one of the kind's feeds, in an ordinary turn. If the kind
+// lacks the feed, the error makes the message wait for a node that runs another version of the
+// program.
+func (m *machine[S]) openFeed(t *Turn, name string) (*collection, *fanout.Publisher, error) {
+	c := m.collection(name)
+	if c == nil || c.KeyType != "" {
+		return nil, nil, failure.New(failure.UnknownMethod, "%s has subscribers to the feed %.200q, but does not keep that feed", m.name, name)
+	}
+	return c, t.publisher(c), nil
+}
+
+// publish sends the next entries of a feed to its subscribers.
+func (m *machine[S]) publish(t *Turn, feed string) error {
+	c, p, err := m.openFeed(t, feed)
+	if err != nil {
+		return err
+	}
+	t.begin() // converting an entry runs the user's code
+	envelopes, err := p.Publish(func(seq uint64, record []byte, values bool) ([]byte, error) {
+		request, err := c.values.request(seq, record, values)
+		if err != nil {
+			t.unreadable(c, kind.AppendKeyUint(nil, seq), err)
+		}
+		return request, nil
+	})
+	t.end()
+	t.access.check(err)
+	t.sent = append(t.sent, envelopes...)
+	return nil
+}
+
+// confirm records the receipts in an encoded FeedReceipts.
+func (m *machine[S]) confirm(t *Turn, request []byte) error {
+	var all storev1.FeedReceipts
+	if err := proto.Unmarshal(request, &all); err != nil {
+		return failure.Wrap(err, failure.InvalidField, "the message is not a valid list of receipts: %v", err)
+	}
+	for _, r := range all.GetReceipts() {
+		_, p, err := m.openFeed(t, r.GetFeed())
+		if err != nil {
+			return err
+		}
+		t.access.check(p.Confirm(fanout.Subscriber{Kind: r.GetKind(), Key: r.GetKey(), Method: r.GetMethod()}, r.GetSeq()))
+	}
+	return nil
+}
+
+// entryRefused ends the subscription whose entry has come back, and runs the kind's OnRefusal
+// handler for the subscriber's method, if there is one.
+func (s *state[S]) entryRefused(t *kind.Turn, q *command) (changed bool, err error) {
+	inner, entry, err := openEntry(q)
+	if err != nil {
+		return false, err
+	}
+	h, back := s.sharedState, *t.Returned
+	back.Name, t.Seq = "", entry.GetSeq()
+	r, declared := h.refusalOf(inner, back.Kinds), &undeclared
+	if r != nil {
+		declared = r.declaration
+	}
+	return s.react(t, inner, declared, func(value *S, t *Turn, inner *command, _ *answer) error {
+		_, p, err := h.openFeed(t, entry.GetFeed())
+		if err != nil { // UNKNOWN_METHOD would make the refusal wait for an operator
+			return failure.Wrap(err, failure.HandlerFailed, "%s", excerpt(err))
+		}
+		cancel, err := p.Refused(fanout.Subscriber{Kind: inner.GetKind(), Key: back.To, Method: entry.GetMethod()}, entry.GetSeq(), back.Why)
+		t.access.check(err)
+		if t.sent = append(t.sent, cancel); r == nil {
+			return nil
+		}
+		return r.run(value, t, inner, &back)
+	})
+}
+
+// request implements transcoder.
+func (f *valueForm[V]) request(seq uint64, record []byte, bare bool) ([]byte, error) {
+	value, at, err := f.decode(record)
+	switch {
+	case err != nil:
+		return nil, err
+	case bare:
+		return f.coder.append(nil, value, own(f.coder.message != nil))
+	default:
+		return newCoder[Entry[V]]().append(nil, Entry[V]{Seq: seq, Time: time.UnixMilli(at).UTC(), Value: value}, asJSON)
+	}
+}
+
+// describeFanout is like Describe, for a method of package fanout.
+func (m *machine[S]) describeFanout(q *command) []byte {
+	var shown struct {
+		Feed    string          `json:"feed"`
+		Seq     uint64          `json:"seq,omitempty"`
+		Request json.RawMessage `json:"request,omitempty"`
+	}
+	switch q.GetMethod() {
+	case fanout.MethodEnvelope, fanout.MethodReceipts:
+		return nil
+	case fanout.MethodPublish:
+		shown.Feed = string(q.GetRequest())
+	default:
+		inner, entry, err := openEntry(q)
+		if err != nil {
+			return nil
+		}
+		if shown.Feed, shown.Seq = entry.GetFeed(), entry.GetSeq(); q.GetMethod() == fanout.MethodEntry && m.find(inner.GetMethod()) != nil {
+			shown.Request = m.Describe(inner)
+		}
+	}
+	b, _ := json.Marshal(shown) // b is nil if the request is not valid JSON
+	return b
+}

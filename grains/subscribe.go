@@ -1,0 +1,88 @@
+package grains
+
+import (
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/fanout"
+)
+
+// Subscribe makes each entry that is appended to the feed from now on run the method m on the grain
+// whose key is subscriber. The subscriber receives each entry exactly once and in order, even
+// across crashes and shard moves. Like any change, the subscription takes effect only if the turn
+// succeeds. Subscribing the same grain and method again has no effect. A grain may subscribe to its
+// own feed.
+//
+// The entries wait in the feed, so the limits on pending messages do not apply, and an entry that
+// is trimmed is kept until all subscribers have been sent it. If the subscriber's handler fails, or
+// its kind or method does not exist, the entry is retried and later entries wait. Other
+// subscribers are not affected.
+//
+// The subscription ends if the subscriber refuses an entry, if the subscriber falls more than
+// 1,000,000 entries behind, or if the feed's grain is deleted. A refusal also runs the [OnRefusal]
+// handler for m, if the feed's kind has one.
+//
+// Protobuf kinds cannot take an [Entry] as a request, and use [SubscribeValues] instead.
+func (f Feed[V]) Subscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscriber string) {
+	manage(t, f.of, m, subscriber, func(p *fanout.Publisher, to fanout.Subscriber) error { return p.Subscribe(to, false) })
+}
+
+// Unsubscribe ends a subscription, if it exists. The subscriber still receives the entries that
+// were appended before the call, and receives none that are appended after it.
+func (f Feed[V]) Unsubscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscriber string) {
+	manage(t, f.of, m, subscriber, (*fanout.Publisher).Unsubscribe)
+}
+
+// SubscribeValues is like [Feed.Subscribe], but the method receives only the value of each entry.
+// The handler can get the entry's sequence number from [Turn.Seq]. The method's reply is discarded.
+func SubscribeValues[V, A any](t AnyTurn, f Feed[V], m WriteMethod[V, A], subscriber string) {
+	manage(t, f.of, m, subscriber, func(p *fanout.Publisher, to fanout.Subscriber) error { return p.Subscribe(to, true) })
+}
+
+// UnsubscribeValues is like [Feed.Unsubscribe], for a subscription that [SubscribeValues] started.
+func UnsubscribeValues[V, A any](t AnyTurn, f Feed[V], m WriteMethod[V, A], subscriber string) {
+	manage(t, f.of, m, subscriber, (*fanout.Publisher).Unsubscribe)
+}
+
+// Subscribed reports whether the method m of the grain whose key is subscriber would receive the
+// feed's next entry. It applies to both [Feed.Subscribe] and [SubscribeValues].
+func Subscribed[V, Q, A any](t Reader, f Feed[V], m WriteMethod[Q, A], subscriber string) (subscribed bool) {
+	manage(t, f.of, m, subscriber, func(p *fanout.Publisher, to fanout.Subscriber) (err error) {
+		subscribed, err = p.Subscribed(to)
+		return err
+	})
+	return subscribed
+}
+
+// Seq returns the sequence number of the feed entry that the turn handles. It returns 0 if the turn
+// was not caused by a subscription.
+func (t *Turn) Seq() uint64 { return t.seq }
+
+// manage runs an operation on one subscription. Any error fails the turn.
+func manage[Q, A any](t Reader, feed *collection, m WriteMethod[Q, A], key string, operation func(*fanout.Publisher, fanout.Subscriber) error) {
+	v := t.reader()
+	a := &v.access
+	a.lock()
+	defer a.unlock()
+	p := v.publisher(feed)
+	switch {
+	case p == nil:
+	case m.to == nil:
+		a.check(failure.New(failure.HandlerFailed, "the method of a subscription to %s is uninitialized; declare methods with Write", feed))
+	case len(m.to.problems) > 0:
+		a.check(failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: %s", m.to, feed, m.to.problems[0]))
+	case m.to.kind.problem() != "":
+		a.check(failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: the name of its kind %s", m.to, feed, m.to.kind.problem()))
+	default: // The stored name keeps identifying the subscription after the subscriber's kind is renamed.
+		a.check(operation(p, fanout.Subscriber{Kind: v.turn.Fanout().StoredName(string(m.to.kind)), Key: key, Method: m.to.name}))
+	}
+}
+
+// publisher opens the subscriptions to a feed, or returns nil if the turn has failed. It requires
+// the lock.
+func (v *View) publisher(feed *collection) *fanout.Publisher {
+	if v.use(feed, true) {
+		if p, err := fanout.NewPublisher(v.access.entries, feed.Name, v.turn.Fanout(), v.turn.Seen()); v.access.check(err) {
+			return p
+		}
+	}
+	return nil
+}

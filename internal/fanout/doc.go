@@ -1,0 +1,43 @@
+// Package fanout sends the entries of a feed to the grains that subscribe to it. It is part of
+// Quern's engine; programs do not import it. The package has no state of its own and does no I/O:
+// its code runs in turns of the publisher, which is the grain that owns the feed, and changes only
+// that grain's collections. See docs/adr/0041-subscriptions.md for the reasons behind the design.
+//
+// # State
+//
+// A feed with subscribers has up to three more collections, which are cached, committed, exported
+// and listed like any other:
+//
+//	FEED.subscribers  a table with one Subscription per subscriber
+//	FEED.progress     a table with one SubscriptionProgress
+//	FEED.ended        a feed of the subscriptions that were ended by a refusal or by their lag
+//
+// The position of a subscriber is the last entry that it has been sent. Subscribers that keep up
+// share the position in FEED.progress, so sending them an entry does not change their records.
+//
+// # Passes
+//
+// The publisher sends entries in passes over FEED.subscribers. A pass takes as many turns as it
+// needs, and each turn is caused by a [MethodPublish] message. The table is ordered so that the
+// subscribers in one shard are adjacent, and one [MethodEnvelope] message carries the entries to
+// all of them. The receiving shard unpacks the envelope into a [MethodEntry] message for each entry
+// and subscriber. A position advances in the commit that stores the envelope, and messages are
+// applied exactly once and in order, so entries are too.
+//
+// # Flow control
+//
+// Twice per window, a [MethodCheckpoint] message follows the entries. When it reaches the front of
+// the subscriber's inbox, the subscriber's shard confirms it with a [MethodReceipts] message. A
+// subscriber whose window is full falls behind: it gets a position of its own and a last
+// checkpoint, and passes skip it until that checkpoint is confirmed. It returns to the shared
+// position once it has caught up. The end of each pass tells the feed which trimmed entries are
+// still needed.
+//
+// # Refusals
+//
+// A refused entry returns to the publisher like any refused message, and leaves a [MethodRefused]
+// marker in the subscriber's inbox, which holds back the entries behind it. The publisher ends the
+// subscription and replies with a [MethodCancel] message, which removes the marker and those
+// entries. Sequence numbers are never reused, so a receipt or a refusal that belongs to an earlier
+// subscription of the same grain is recognized by its number.
+package fanout

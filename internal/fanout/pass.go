@@ -1,0 +1,274 @@
+package fanout
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+const (
+	// One turn visits at most stepSubscribers subscribers, and stops once its envelopes weigh
+	// stepBytes. Together with a window of entries, those subscribers are few enough for the turn to
+	// run on the shard.
+	stepSubscribers = 700
+	stepBytes       = 512 << 10
+	// windowBytes shortens the window for large entries. It also limits the entries that one
+	// subscriber is sent at a time.
+	windowBytes = 1 << 20
+	// maxRequest limits the request for one entry, which an upgrade can make larger than the entry.
+	maxRequest = kind.MaxEntryValue + 1<<10
+)
+
+// Converter returns the request with which a subscriber's method receives an entry. The argument
+// values is true if the method takes the bare value. Any error is a *failure.Error.
+type Converter func(seq uint64, record []byte, values bool) (request []byte, err error)
+
+// step is the part of a pass that runs in one turn.
+type step struct {
+	*Publisher
+
+	convert  Converter
+	pass     *storev1.SubscriptionProgress
+	weight   int
+	requests map[requestKey][]byte
+	open     map[batch]*storev1.FeedEnvelope
+	batches  []batch // the keys of the map open, in the order in which they were added
+}
+
+// form identifies the subscribers that get the same request for an entry.
+type form struct {
+	method string
+	values bool
+}
+
+type requestKey struct {
+	form
+
+	seq uint64
+}
+
+// batch identifies the subscribers that can share an envelope. They are sent the entries after
+// the number in the field from, up to the number in the field to.
+type batch struct {
+	form
+
+	kind       string
+	shard      uint32
+	from, to   uint64
+	checkpoint uint64 // the subscribers' new position
+}
+
+// errMissing means that a feed lacks an entry that a subscriber needs. This can happen only after
+// the import of a grain that changed during its export.
+var errMissing = errors.New("the entry is missing from the imported feed")
+
+// Publish continues the current pass, or starts a pass if one is needed, and returns the envelopes
+// to send. If work remains, Publish marks the feed as due.
+func (p *Publisher) Publish(convert Converter) ([]kind.Message, error) {
+	if p.subscribers.Len() == 0 {
+		return nil, p.feed.Need(0) // an imported feed may keep entries for nobody
+	}
+	pass, err := p.readProgress()
+	if err != nil {
+		return nil, err
+	}
+	if len(pass.GetNext()) == 0 {
+		if !p.needsPass(pass) {
+			return nil, nil
+		}
+		pass.Target, pass.Lowest, pass.Again = p.feed.Last(), p.feed.Last(), false
+	}
+	st := &step{Publisher: p, convert: convert, pass: pass, requests: make(map[requestKey][]byte), open: make(map[batch]*storev1.FeedEnvelope)}
+	if err := st.run(); err != nil {
+		return nil, err
+	}
+	if p.subscribers.Len() > 0 {
+		if err := st.save(); err != nil {
+			return nil, err
+		}
+	}
+	return st.envelopes(), nil
+}
+
+func (p *Publisher) needsPass(pass *storev1.SubscriptionProgress) bool {
+	return pass.GetSent() < p.feed.Last() || pass.GetAgain()
+}
+
+// run visits the next subscribers, and sets the key at which the pass continues.
+func (st *step) run() error {
+	var s storev1.Subscription
+	from, direction := st.pass.GetNext(), kind.AtOrAbove
+	for n := 0; ; n++ {
+		key, record, ok, err := st.subscribers.Seek(from, direction)
+		if err != nil {
+			return err
+		}
+		if !ok || n == stepSubscribers || st.weight >= stepBytes {
+			st.pass.Next = nil
+			if ok {
+				st.pass.Next = bytes.Clone(key)
+			}
+			return nil
+		}
+		s.Reset()
+		if err := decode(record, &s); err != nil {
+			return st.unreadable(err)
+		}
+		if err := st.visit(key, &s); err != nil {
+			return err
+		}
+		from, direction = key, kind.Above
+	}
+}
+
+// save stores the progress of the pass.
+func (st *step) save() error {
+	pass := st.pass
+	if len(pass.GetNext()) == 0 {
+		if err := st.feed.Need(pass.GetLowest() + 1); err != nil {
+			return err
+		}
+		pass.Sent, pass.Target, pass.Lowest = pass.GetTarget(), 0, 0
+	}
+	if st.needsPass(pass) || len(pass.GetNext()) > 0 {
+		st.entries.Publishing().MarkDue(st.name)
+	}
+	return put(st.progress, progressKey, pass)
+}
+
+// visit sends a subscriber the entries that it is owed, as far as its window allows.
+func (st *step) visit(key []byte, s *storev1.Subscription) error {
+	to, stagger, err := parseKey(key)
+	if err != nil {
+		return st.unreadable(err)
+	}
+	from := position(s, st.pass.GetSent())
+	if last := st.feed.Last(); last > from && last-from > st.settings.Lag {
+		return st.end(key, to, from+1, fmt.Sprintf("the subscriber is too far behind: %d entries, limit %d", last-from, st.settings.Lag))
+	}
+	if waiting(s) {
+		st.pass.Lowest = min(st.pass.GetLowest(), from)
+		return nil
+	}
+	b := batch{form: form{to.Method, s.GetValues()}, kind: to.Kind, shard: keyspace.Shard(to.Key, st.settings.Shards), from: from}
+	window, err := st.fill(&b, s)
+	if errors.Is(err, errMissing) {
+		return st.end(key, to, from+1, err.Error())
+	} else if err != nil {
+		return err
+	}
+	b.checkpoint = b.to
+	changed := s.GetBehind()
+	if gaps := s.GetGaps(); len(gaps) > 0 && b.to >= gaps[0].GetAfter() {
+		if gaps[0].GetThrough() == 0 {
+			st.add(b, to.Key, false)
+			return st.remove(key)
+		}
+		b.checkpoint, s.Gaps, changed = gaps[0].GetThrough(), gaps[1:], true
+	}
+	st.pass.Lowest = min(st.pass.GetLowest(), b.checkpoint)
+	if s.Behind, s.Sent = b.checkpoint != max(st.pass.GetTarget(), s.GetAfter()), 0; s.GetBehind() {
+		s.Sent, changed = b.checkpoint, true
+	}
+	// The subscribers get their regular checkpoints after different entries, so that their receipts
+	// do not all arrive at once.
+	period := max(window/2, 1)
+	st.add(b, to.Key, changed || (b.from+stagger)/period != (b.to+stagger)/period)
+	if !changed {
+		return nil
+	}
+	return put(st.subscribers, key, s)
+}
+
+// fill sets b.to to the last entry that a subscriber can be sent now. It returns the smallest window
+// that applies to those entries.
+func (st *step) fill(b *batch, s *storev1.Subscription) (smallest uint64, err error) {
+	end, size := st.pass.GetTarget(), 0
+	if gaps := s.GetGaps(); len(gaps) > 0 {
+		end = min(end, gaps[0].GetAfter())
+	}
+	smallest = st.settings.Window
+	for b.to = b.from; b.to < end; b.to++ {
+		unconfirmed := b.to - min(s.GetConfirmed(), b.to)
+		if unconfirmed >= st.settings.Window {
+			break
+		}
+		request, err := st.request(requestKey{b.form, b.to + 1})
+		if err != nil {
+			return 0, err
+		}
+		window := min(max(uint64(windowBytes/len(request)), 1), st.settings.Window)
+		if size += len(request); unconfirmed >= window || size > windowBytes && b.to > b.from {
+			break
+		}
+		smallest = min(smallest, window)
+	}
+	return smallest, nil
+}
+
+// request returns the request of a MethodEntry message. Each entry is read and converted only once
+// per turn and form.
+func (st *step) request(of requestKey) ([]byte, error) {
+	if request, ok := st.requests[of]; ok {
+		return request, nil
+	}
+	record, ok, err := st.feed.Read(of.seq)
+	if err != nil {
+		return nil, err
+	}
+	if !ok {
+		return nil, errMissing
+	}
+	inner, err := st.convert(of.seq, record, of.values)
+	if err != nil {
+		return nil, err
+	}
+	if len(inner) > maxRequest {
+		return nil, failure.New(failure.Limit, "entry %d of %s is too large to send after its upgrade: %d bytes, limit %d", of.seq, st.name, len(inner), maxRequest)
+	}
+	request := Encode(&storev1.FeedMessage{Feed: st.name, Method: of.method, Seq: of.seq, Request: inner})
+	st.requests[of] = request
+	st.weight += len(request)
+	return request, nil
+}
+
+// add adds a subscriber to the envelope of its batch.
+func (st *step) add(b batch, key string, checked bool) {
+	if b.from == b.to && !checked {
+		return
+	}
+	e := st.open[b]
+	if e == nil {
+		e = new(storev1.FeedEnvelope)
+		for seq := b.from + 1; seq <= b.to; seq++ {
+			e.Entries = append(e.Entries, st.requests[requestKey{b.form, seq}])
+		}
+		st.open[b], st.batches = e, append(st.batches, b)
+	}
+	if checked {
+		e.Checked = append(e.Checked, uint32(len(e.GetKeys())))
+	}
+	e.Keys = append(e.Keys, key)
+	for _, request := range e.GetEntries() {
+		st.weight += len(request) + deliveryBytes
+	}
+}
+
+// envelopes returns the messages of the turn.
+func (st *step) envelopes() []kind.Message {
+	messages := make([]kind.Message, len(st.batches))
+	for i, b := range st.batches {
+		e := st.open[b]
+		if len(e.GetChecked()) > 0 {
+			e.Checkpoint = Encode(&storev1.FeedMessage{Feed: st.name, Method: b.method, Seq: b.checkpoint})
+		}
+		request, _ := e.MarshalVT() // generated code cannot fail for these fields
+		messages[i] = kind.Message{Kind: b.kind, Key: e.GetKeys()[0], Method: MethodEnvelope, Request: request}
+	}
+	return messages
+}
