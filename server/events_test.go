@@ -41,6 +41,9 @@ func replying(replies ...string) *fake {
 	return b
 }
 
+// waitLong makes the server wait for a silent backend for as long as a test can take.
+func waitLong(c *server.Config) { c.Heartbeat = time.Hour }
+
 func getEvents(t *testing.T, s *server.Server, path string, headers ...string) response {
 	t.Helper()
 	return do(t, s, http.MethodGet, path, nil, append(headers, "Accept", "text/event-stream")...)
@@ -81,7 +84,7 @@ func expect(t *testing.T, from *bufio.Reader, want string) {
 
 func TestValuesCannotForgeEvents(t *testing.T) {
 	t.Parallel()
-	s := start(t, replying("{\r\n\n\"a\":\r\"\\n\\ndata: 1\"}\n\n", "", "1\n\nid: 9\ndata: 2"))
+	s := start(t, replying("{\r\n\n\"a\":\r\"\\n\\ndata: 1\"}\n\n", "", "1\n\nid: 9\ndata: 2"), waitLong)
 	expect(t, openEvents(t, s, watchPath), `retry: \d+
 data: {"a":"\\n\\ndata: 1"}
 
@@ -96,7 +99,7 @@ data: {"reason":"INTERNAL",.*"retry":false}
 
 func TestStopEndsEvents(t *testing.T) {
 	t.Parallel()
-	s := start(t, replying("1"))
+	s := start(t, replying("1"), waitLong)
 	events := openEvents(t, s, watchPath)
 	expect(t, events, "retry: \\d+\ndata: 1\n\n")
 	stop(t, s)
@@ -110,7 +113,7 @@ func TestStopEndsEvents(t *testing.T) {
 // status, after which a browser would not reconnect.
 func TestTemporaryFailuresKeepTheCursor(t *testing.T) {
 	t.Parallel()
-	full := start(t, replying("1"), func(c *server.Config) { c.MaxWatches = 1 })
+	full := start(t, replying("1"), waitLong, func(c *server.Config) { c.MaxWatches = 1 })
 	openEvents(t, full, watchPath)
 	silent := start(t, replying(), func(c *server.Config) { c.Heartbeat = time.Millisecond })
 	stopping := start(t, &fake{answer: func(context.Context, *handles.Operation) error { return failure.New(failure.Stopping, "stopping") }})

@@ -61,10 +61,12 @@ const showMembers = inTurn(async () => {
   const names = await call("Who", {});
   $("members").replaceChildren(...names.map((name) => element("li", "", avatar(name), element("bdi", "", name))));
   const joined = names.includes(me);
+  const form = $(joined ? "post" : "join");
+  const appears = form.hidden;
   $("join").hidden = joined;
   $("post").hidden = $("leave").hidden = !joined;
   $("post").elements.text.placeholder = `Write as ${me}`;
-  if (!document.activeElement.matches("form:not([hidden]) input")) $(joined ? "post" : "join").elements[0].focus();
+  if (appears) form.elements[0].focus();
 });
 
 // post sends one line at a time, so that a retry cannot change the order of a user's lines.

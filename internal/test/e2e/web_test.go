@@ -2,8 +2,10 @@ package e2e
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -236,6 +238,14 @@ func TestFailuresOfEvents(t *testing.T) {
 	getEvents(t, n, "/Wall/Count?key=k").expectData("5") // the GET did not run the write
 }
 
+func TestMalformedOriginStopsTheNode(t *testing.T) {
+	t.Parallel()
+	_, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, AllowOrigins: []string{"*"}})
+	if !errors.Is(err, quern.ErrConfig) || !strings.Contains(err.Error(), `invalid allowed origin "*"`) {
+		t.Errorf("got %v, want a configuration error that names the origin", err)
+	}
+}
+
 func grainStub(t *testing.T, n *quern.Node) quernv1.GrainServiceClient {
 	t.Helper()
 	conn, err := grpc.NewClient(n.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -246,7 +256,7 @@ func grainStub(t *testing.T, n *quern.Node) quernv1.GrainServiceClient {
 	return quernv1.NewGrainServiceClient(conn)
 }
 
-// succeeded returns a function that fails the test unless its error argument is nil.
+// succeeded returns a function that returns value, or fails the test if err is not nil.
 func succeeded[T any](value T, err error) func(*testing.T) T {
 	return func(t *testing.T) T {
 		t.Helper()
@@ -254,6 +264,16 @@ func succeeded[T any](value T, err error) func(*testing.T) T {
 			t.Fatal(err)
 		}
 		return value
+	}
+}
+
+// receiver gives a Connect stream the form of gRPC's Recv.
+func receiver[M any](stream *connect.ServerStreamForClient[M]) func() (*M, error) {
+	return func() (*M, error) {
+		if !stream.Receive() {
+			return nil, cmp.Or(stream.Err(), io.EOF)
+		}
+		return stream.Msg(), nil
 	}
 }
 
@@ -272,16 +292,21 @@ func TestStreamsOfGrainService(t *testing.T) {
 			succeeded(gaugeSet.Call(ctx, n, "k", set))(t)
 		}
 		want := string(succeeded(proto.Marshal(set))(t))
-		if !webFeed.Receive() || !webRead.Receive() {
-			t.Fatal(webFeed.Err(), webRead.Err())
-		}
-		for _, got := range []*quernv1.GrainServiceFollowResponse{succeeded(grpcFeed.Recv())(t), webFeed.Msg()} {
+		for _, receive := range []func() (*quernv1.GrainServiceFollowResponse, error){grpcFeed.Recv, receiver(webFeed)} {
+			got := succeeded(receive())(t)
+			for seq > 0 && len(got.GetEntries()) == 0 {
+				got = succeeded(receive())(t)
+			}
 			if e := got.GetEntries(); got.GetCursor() != seq || len(e) != int(min(seq, 1)) || seq > 0 && (e[0].GetSeq() != seq || string(e[0].GetValue()) != want || e[0].GetTime() == nil) {
 				t.Errorf("entry %d: got %v", seq, got)
 			}
 		}
-		for _, got := range []*quernv1.GrainServiceWatchResponse{succeeded(grpcRead.Recv())(t), webRead.Msg()} {
-			if got.GetHeartbeat() || string(got.GetReply()) != want {
+		for _, receive := range []func() (*quernv1.GrainServiceWatchResponse, error){grpcRead.Recv, receiver(webRead)} {
+			got := succeeded(receive())(t)
+			for got.GetHeartbeat() {
+				got = succeeded(receive())(t)
+			}
+			if string(got.GetReply()) != want {
 				t.Errorf("reply %d: got %v", seq, got)
 			}
 		}
