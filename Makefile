@@ -218,8 +218,9 @@ docs: ## Update the generated tables in the manual
 	@go test ./internal/test/repo/docscheck -count=1 -run='^TestGenerated$$' -write
 
 .PHONY: pictures
-pictures: consul chromium ## Take the manual's screenshots of the console, using a cluster under load
+pictures: consul chromium ## Take the manual's screenshots of the console and the chat
 	go test ./internal/test/console -count=1 -run='^TestOverview$$' -pictures=$(ROOT)/docs
+	go test ./examples/chat -count=1 -run=TwoBrowsers -picture=$(ROOT)/docs/chat.png
 
 .PHONY: fmt
 fmt: buf linter ## Format the Go code and the protobuf files

@@ -202,6 +202,7 @@ func TestEventsAndRebinding(t *testing.T) {
 	_, port, _ := net.SplitHostPort(s.HTTPAddr())
 	for headers, want := range map[string]string{
 		"Host: rebound.example.com":                      "403",
+		"Host: app.example.com":                          "200",
 		"Host: node.example.org":                         "200",
 		"Host: node.example.com\r\nOrigin: " + appOrigin: "200",
 	} {

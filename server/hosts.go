@@ -42,13 +42,14 @@ func localOnly(bound, named string, next http.Handler) http.Handler {
 // Names in the node's own domains are accepted. A request over TLS is always accepted, because the
 // browser has verified the node's certificate, which rules out DNS rebinding. If the node has
 // access rules, a request with a token is also accepted, because a rebinding page has no token.
-// So is a request from an allowed origin, because a rebinding page has an origin of its own.
+// A request from an allowed origin, or for the host of one, is accepted too, because a rebinding
+// page has a host name of its own.
 func (s *Server) ownPages(next http.Handler) http.Handler {
 	domains := s.ownDomains()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// A browser sends no Origin header with a GET to the page's own origin.
 		page := r.Header.Get("Origin") != "" || strings.HasPrefix(r.URL.Path, consolePath) || wantsEvents(r)
-		trusted := r.TLS != nil || s.core.access != nil && r.Header.Get("Authorization") != "" || s.allowsOrigin(r)
+		trusted := r.TLS != nil || s.core.access != nil && r.Header.Get("Authorization") != "" || s.allowsOrigin(r) || s.allowsHost(r)
 		if !page || trusted || ownHost(hostOf(r.Host), domains) {
 			next.ServeHTTP(w, r)
 			return

@@ -88,6 +88,15 @@ func (s *Server) allowsOrigin(r *http.Request) bool {
 	return slices.Contains(s.origins, r.Header.Get("Origin"))
 }
 
+// allowsHost reports whether a request is addressed to the host of an allowed origin. That is the
+// case if a proxy serves a page and the node under one name.
+func (s *Server) allowsHost(r *http.Request) bool {
+	return slices.ContainsFunc(s.origins, func(origin string) bool {
+		_, host, _ := strings.Cut(origin, "://")
+		return strings.EqualFold(host, r.Host)
+	})
+}
+
 // crossOrigin approves the requests of pages from the allowed origins, and rejects the requests of
 // other foreign pages with DENIED.
 func (s *Server) crossOrigin(next http.Handler) http.Handler {

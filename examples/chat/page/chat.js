@@ -88,7 +88,7 @@ function element(tag, className, ...children) {
 }
 
 function avatar(name) {
-  const e = element("span", "avatar", [...name.trim()][0].toUpperCase());
+  const e = element("span", "avatar", ([...name.trim()][0] ?? "?").toUpperCase());
   e.style.setProperty("--hue", [...name].reduce((hue, c) => (hue * 31 + c.codePointAt(0)) % 360, 0));
   e.ariaHidden = "true";
   return e;
