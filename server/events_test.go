@@ -194,6 +194,7 @@ func TestEventsAndRebinding(t *testing.T) {
 	b := &fake{answer: func(context.Context, *handles.Operation) error { return failure.New(failure.Stopping, "stopping") }}
 	s := start(t, b, allowApp, func(c *server.Config) {
 		c.Names = []string{"node.example.org"}
+		c.AllowOrigins = append(c.AllowOrigins, "https://app.example.com")
 		c.Bind = func(ctx context.Context, addr string) (net.Listener, error) {
 			l, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
 			return &public{Listener: l}, err
