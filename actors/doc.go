@@ -29,6 +29,7 @@
 //	gate*.go          the next commit and the one in flight; replies that wait for them
 //	residents*.go     grains in memory, their loads and their eviction
 //	mail*.go          messages between grains: inboxes and the outbox (not mailbox.go)
+//	tasks*.go         the attempts of tasks, and the queue of waiting tasks
 //	waits*.go         parked calls and slow handlers
 //	transactions*.go  calls on several grains, and imports
 //	sessions*.go      the results of numbered operations
@@ -201,6 +202,14 @@
 // holds the due times of inboxes as well as expiry times, so an inbox in which nothing is due need
 // not stay in memory. If many timers are due at the same time, the shards take turns running their
 // timers; see timers_backlog.go. Messages are interleaved with calls and commits; see mail_pace.go.
+//
+// # Tasks and periodic reminders
+//
+// Tasks and periodic reminders are reminders of a grain to itself; see mail_task.go and
+// mail_periodic.go. A task that is due enters the shard's stored queue (tasks_queue.go), and waits
+// there for one of the node's slots (tasks_slots.go). Each attempt runs on its own goroutine, once its
+// number is durable, and does not make its grain busy. The attempts end with the activation, and the
+// next activation finds their tasks in the queue; see tasks.go.
 //
 // # Collections
 //

@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// User-defined grains can be paused. Their messages and reminders then stay where they are, while
-// calls continue. Each shard stores the pause in a record, so that the pause also applies to later
+// User-defined grains can be paused. Their messages, reminders and tasks then stay where they are,
+// while calls continue. Each shard stores the pause in a record, so that the pause also applies to later
 // owners. The record is loaded together with the outbox, and no message is sent or processed until
 // that record has been loaded.
 
@@ -30,7 +30,8 @@ type grainPause struct {
 
 // PauseGrains holds back the messages and reminders of all grains on this node's shards until
 // [Runtime.ResumeGrains] is called. It waits until the pause is durable, and returns the numbers of
-// the paused shards. A message whose handler is already running is still applied.
+// the paused shards. A message whose handler is already running is still applied. No attempt of a
+// task starts, and the results of running attempts wait.
 func (r *Runtime) PauseGrains(ctx context.Context) (shards []uint32, err error) {
 	return r.setPause(ctx, true)
 }

@@ -29,7 +29,8 @@ const (
 	// the lock protects.
 	NotHolder
 	// FencedToken means that a later holder of the lock has already written the key. Stop the work
-	// that the lock protects.
+	// that the lock protects. A task gets FencedToken from its own grain if its attempt was canceled or
+	// superseded.
 	FencedToken
 	// CrossShard means that the keys of a transaction are in different shards. Give the keys a
 	// common tag, such as {user42}.

@@ -61,7 +61,13 @@
 // The message is committed together with the turn's state change, and is applied exactly once,
 // however long delivery takes. If the recipient refuses the message, the sender's [OnRefusal]
 // handler runs. Use [After], [At] and [Named] to schedule a message for later, for example as a
-// reminder.
+// reminder, and [Every] or [Cron] to make a reminder periodic.
+//
+// # Tasks
+//
+// A [Task] does I/O in the background, while its grain keeps taking calls. A task starts once the
+// turn that started it is durable, and is retried until it ends. The grain then receives the
+// [Result] in another turn; see [OnTask].
 //
 // # States
 //

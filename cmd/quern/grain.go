@@ -26,11 +26,11 @@ type grainCommands struct {
 	Follow grainFollowCommand `cmd:"" help:"Print the entries of a public feed as they are appended, until interrupted."`
 	Show   grainShowCommand   `cmd:"" help:"Print a grain's state, collections and pending messages, or the entries of one collection."`
 	List   grainListCommand   `cmd:"" help:"List the grains of a kind in key order, with their states and the sizes of their collections."`
-	Retry  grainRetryCommand  `cmd:"" help:"Resend a refused message, or retry a failed one immediately."`
-	Drop   grainDropCommand   `cmd:"" help:"Delete a pending message."`
+	Retry  grainRetryCommand  `cmd:"" help:"Resend a refused message, or retry a failed message or task immediately."`
+	Drop   grainDropCommand   `cmd:"" help:"Delete a pending message, or cancel a task or a periodic reminder."`
 	Delete grainDeleteCommand `cmd:"" help:"Delete a grain whose state cannot be read."`
-	Pause  grainPauseCommand  `cmd:"" help:"Pause the delivery of all messages and reminders. Calls are still served."`
-	Resume grainResumeCommand `cmd:"" help:"Resume the delivery of messages and reminders after a pause, a restore or an import."`
+	Pause  grainPauseCommand  `cmd:"" help:"Pause all messages, reminders and tasks. Calls are still served."`
+	Resume grainResumeCommand `cmd:"" help:"Resume messages, reminders and tasks after a pause, a restore or an import."`
 	Kinds  grainKindsCommand  `cmd:"" help:"List your own kinds and the nodes that serve them."`
 }
 
@@ -148,6 +148,29 @@ type waitingMessage struct {
 	ID, Status, Method, From, To, Name, Why string
 	Request                                 json.RawMessage
 	DueAt                                   *time.Time `json:"due_at"`
+	Schedule                                string
+	Task                                    *struct {
+		Attempt int
+		Ended   bool
+	}
+}
+
+// handler returns the name of the message's method or task, with a note if the message is a task or a
+// periodic reminder.
+func (m *waitingMessage) handler() string {
+	_, name, _ := strings.Cut(m.Method, "/")
+	switch {
+	case m.Schedule != "":
+		return name + " (" + m.Schedule + ")"
+	case m.Task == nil:
+		return name
+	case m.Task.Ended:
+		return name + " (result of a task)"
+	case m.Task.Attempt == 0:
+		return name + " (task)"
+	default:
+		return fmt.Sprintf("%s (task, attempt %d)", name, m.Task.Attempt)
+	}
 }
 
 func printMessages(a *app, messages []waitingMessage) {
@@ -162,9 +185,8 @@ func printMessages(a *app, messages []waitingMessage) {
 		if m.DueAt != nil {
 			when = m.DueAt.Format(time.RFC3339)
 		}
-		_, method, _ := strings.Cut(m.Method, "/")
 		paused = paused || m.Status == "paused"
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", m.ID, m.Status, a.out.cell(m.From), a.out.cell(m.To), method,
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", m.ID, m.Status, a.out.cell(m.From), a.out.cell(m.To), a.out.cell(m.handler()),
 			a.out.cell(shorten(string(m.Request))), when, a.out.cell(cmp.Or(m.Why, m.Name, "-")))
 	}
 	_ = t.Flush() // a.out records the error

@@ -2,6 +2,9 @@ package main
 
 import (
 	"bytes"
+	"context"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -129,4 +132,51 @@ func TestGrainMessages(t *testing.T) {
 	}
 	grain("resume")
 	find("alice", "refused")
+}
+
+// TestShowBackgroundWork checks that tasks and periodic reminders are shown, and that they survive an
+// export and an import.
+func TestShowBackgroundWork(t *testing.T) {
+	clearEnv(t)
+	var (
+		start = grains.Write[int, int]("Worker", "Start")
+		work  = grains.NewTask[string, int]("Worker", "Work")
+	)
+	kind := grains.New("Worker", grains.OnWrite(start, func(_ *int, t *grains.Turn, _ int) (int, error) {
+		work.Start(t, "job", grains.Named("run"), grains.Attempts(5))
+		start.Send(t, t.Key(), 7, grains.Named("again"), grains.Every(time.Hour))
+		return 0, nil
+	}), grains.OnTask(work, func(t *grains.TaskTurn, _ string) (int, error) {
+		<-t.Done()
+		return 0, t.Err()
+	}, func(*int, *grains.Turn, grains.Result[string, int]) error { return nil }))
+	open := func() func(args ...string) string {
+		node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Shards: 1, Listen: "127.0.0.1:0", Kinds: []*grains.Kind{kind}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = node.Close(context.WithoutCancel(t.Context())) })
+		return func(args ...string) string {
+			var stdout, stderr bytes.Buffer
+			if code := run(t.Context(), append(args, "--addr", node.GRPCAddr()), &stdout, &stderr); code != 0 {
+				t.Fatalf("%v exited with %d: %s", args, code, &stderr)
+			}
+			return strings.Join(strings.Fields(stdout.String()), " ")
+		}
+	}
+	from, to, file := open(), open(), filepath.Join(t.TempDir(), "keys.jsonl")
+	from("grain", "resume") // waits until the shard knows that it is not paused, so that the task starts with its turn
+	from("grain", "call", "Worker/Start", "w")
+	from("export", file)
+	if lines, err := os.ReadFile(file); err != nil || !bytes.Contains(lines, []byte(`"quern_export":2`)) {
+		t.Errorf("an earlier release would import this file without its tasks and schedules: %s, %v", lines, err)
+	}
+	to("import", file)
+	const task, reminder = ` Worker/w Worker/w Work (task, attempt 1) "job" `, " Worker/w Worker/w Start (every 1h0m0s) 7 "
+	if shown := from("grain", "show", "Worker", "w"); !strings.Contains(shown, "running"+task+"- run") || !strings.Contains(shown, "reminder"+reminder) {
+		t.Errorf("the first node shows %s", shown)
+	}
+	if shown := to("grain", "show", "Worker", "w"); !strings.Contains(shown, "paused"+task) || !strings.Contains(shown, "paused"+reminder) {
+		t.Errorf("the second node shows %s", shown)
+	}
 }

@@ -6,15 +6,14 @@ package main
 import (
 	"context"
 	"log/slog"
-	"time"
 
 	"github.com/quern-io/quern/serve"
 )
 
 func main() {
-	billing := Billing{Invoice: func(ctx context.Context, id, customer string, day time.Time) error {
-		slog.InfoContext(ctx, "invoice", slog.String("id", id), slog.String("customer", customer), slog.Time("day", day))
-		return nil
+	billing := Billing{Invoice: func(ctx context.Context, id, customer string, term Term) (string, error) {
+		slog.InfoContext(ctx, "invoice", slog.String("id", id), slog.String("customer", customer), slog.Time("until", term.To))
+		return id, nil
 	}}
 	serve.Main(accounts, seats, bookings, subscriptions(billing), customers, rooms)
 }

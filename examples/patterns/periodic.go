@@ -8,7 +8,14 @@ import (
 )
 
 // Subscription is the state of one subscription. The grain's key is the customer.
-type Subscription struct{ Active bool }
+type Subscription struct {
+	Active      bool
+	BilledUntil time.Time
+	LastInvoice string
+}
+
+// Term is the time that one invoice covers.
+type Term struct{ From, To time.Time }
 
 const period = 24 * time.Hour
 
@@ -16,26 +23,26 @@ var (
 	Subscribe   = grains.Write[struct{}, struct{}]("Subscription", "Subscribe")
 	Unsubscribe = grains.Write[struct{}, struct{}]("Subscription", "Unsubscribe")
 	Renew       = grains.Write[struct{}, struct{}]("Subscription", "Renew")
-	SendInvoice = grains.Write[time.Time, struct{}]("Subscription", "SendInvoice")
+	SendInvoice = grains.NewTask[Term, string]("Subscription", "SendInvoice")
 )
 
-// Subscribe schedules the first renewal.
+// Subscribe starts the renewals.
 func (s *Subscription) Subscribe(t *grains.Turn, none struct{}) (struct{}, error) {
 	if !s.Active {
-		s.Active = true
-		Renew.Send(t, t.Key(), none, grains.After(period), grains.Named("renew"))
+		s.Active, s.BilledUntil = true, t.Now()
+		Renew.Send(t, t.Key(), none, grains.Named("renew"), grains.Every(period))
 	}
 	return none, nil
 }
 
-// Renew schedules the next renewal and starts the work for this one.
+// Renew runs at each tick, and bills the time since the previous invoice.
 func (s *Subscription) Renew(t *grains.Turn, none struct{}) (struct{}, error) {
-	Renew.Send(t, t.Key(), none, grains.At(t.Due().Add(period)), grains.Named("renew"))
-	SendInvoice.Send(t, t.Key(), t.Due())
+	SendInvoice.Start(t, Term{s.BilledUntil, t.Due()}, grains.Timeout(30*time.Second))
+	s.BilledUntil = t.Due()
 	return none, nil
 }
 
-// Unsubscribe cancels the next renewal. Invoices that are waiting are still sent.
+// Unsubscribe ends the renewals. Invoices that are waiting are still sent.
 func (s *Subscription) Unsubscribe(t *grains.Turn, none struct{}) (struct{}, error) {
 	s.Active = false
 	t.Cancel("renew")
@@ -44,12 +51,22 @@ func (s *Subscription) Unsubscribe(t *grains.Turn, none struct{}) (struct{}, err
 
 // Billing is an external service that ignores requests with an id it has seen before.
 type Billing struct {
-	Invoice func(ctx context.Context, id, customer string, day time.Time) error
+	Invoice func(ctx context.Context, id, customer string, term Term) (number string, err error)
 }
 
-// SendInvoice is a slow handler. It can run more than once, always with the same t.ID().
-func (b Billing) SendInvoice(_ *Subscription, t *grains.SlowTurn, day time.Time) (none struct{}, err error) {
-	return none, b.Invoice(t, t.ID(), t.Key(), day)
+// SendInvoice is one attempt of the task. It can run more than once, always with the same t.ID().
+func (b Billing) SendInvoice(t *grains.TaskTurn, term Term) (string, error) {
+	return b.Invoice(t, t.ID(), t.Key(), term)
+}
+
+// invoiced receives the result of the task, exactly once.
+func (s *Subscription) invoiced(t *grains.Turn, r grains.Result[Term, string]) error {
+	if r.Err != nil {
+		t.Log().Warn("the invoice was not sent", "from", r.Request.From, "err", r.Err)
+		return nil
+	}
+	s.LastInvoice = r.Reply
+	return nil
 }
 
 func subscriptions(b Billing) *grains.Kind {
@@ -57,5 +74,5 @@ func subscriptions(b Billing) *grains.Kind {
 		grains.OnWrite(Subscribe, (*Subscription).Subscribe),
 		grains.OnWrite(Unsubscribe, (*Subscription).Unsubscribe),
 		grains.OnWrite(Renew, (*Subscription).Renew),
-		grains.OnWrite(SendInvoice, b.SendInvoice))
+		grains.OnTask(SendInvoice, b.SendInvoice, (*Subscription).invoiced))
 }

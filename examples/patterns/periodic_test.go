@@ -14,23 +14,23 @@ import (
 )
 
 // Each day is invoiced once, despite a crash and an outage of the billing service. The test world
-// runs every slow handler twice.
+// runs every task twice.
 func TestSubscription(t *testing.T) {
 	for commit := range 4 {
 		t.Run(fmt.Sprint("commit ", commit), func(t *testing.T) {
 			var (
 				down     atomic.Bool
 				mu       sync.Mutex
-				invoices = make(map[string]time.Time) // by id
+				invoices = make(map[string]Term) // by id
 			)
-			w := grainstest.New(t, subscriptions(Billing{func(_ context.Context, id, _ string, day time.Time) error {
+			w := grainstest.New(t, subscriptions(Billing{func(_ context.Context, id, _ string, term Term) (string, error) {
 				if down.Load() {
-					return errDown
+					return "", errDown
 				}
 				mu.Lock()
 				defer mu.Unlock()
-				invoices[id] = day
-				return nil
+				invoices[id] = term
+				return id, nil
 			}}))
 			w.CrashAt(commit)
 			write(t, w, Subscribe, "first", "alice", struct{}{})
@@ -46,8 +46,8 @@ func TestSubscription(t *testing.T) {
 
 			mu.Lock()
 			defer mu.Unlock()
-			days := slices.SortedFunc(maps.Values(invoices), time.Time.Compare)
-			if len(days) != 3 || days[1].Sub(days[0]) != period || days[2].Sub(days[1]) != period {
+			days := slices.SortedFunc(maps.Values(invoices), func(a, b Term) int { return a.From.Compare(b.From) })
+			if len(days) != 3 || !days[1].From.Equal(days[0].To) || !days[2].From.Equal(days[1].To) || days[2].To.Sub(days[0].From) != 3*period {
 				t.Errorf("invoiced %v, want three consecutive days", days)
 			}
 		})

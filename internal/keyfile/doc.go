@@ -12,9 +12,9 @@
 // of earlier versions. The store's ID is nested under "state" because earlier versions would
 // reject a new JSON member, but ignore the member "state" in the first line.
 //
-// Version 2 adds the collections of grains, and keys that take several lines. The lines of such a
-// key follow each other and are numbered by "part", and all but the last have "more". Only the
-// key's first line has the state. A file starts as version 1, and repeats its first line with
+// Version 2 adds collections, tasks, periodic reminders, and keys that take several lines. The lines
+// of such a key follow each other and are numbered by "part", and all but the last have "more". Only
+// the key's first line has the state. A file starts as version 1, and repeats its first line with
 // version 2 before the first key that needs version 2. So earlier releases can read a file without
 // such keys, and refuse a file that has such a key.
 //

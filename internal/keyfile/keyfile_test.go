@@ -109,8 +109,15 @@ func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 			FromKind: "bank.v1.Account", FromKey: text(r), OriginShard: r.Uint32N(256), OriginNumber: long(r), SentAtMs: 1 + timestamp(r), DueAtMs: timestamp(r),
 			Name: pick(r, "", text(r)), Failures: r.Uint32N(3), Failure: pick(r, "", text(r)), NextAtMs: timestamp(r),
 		}
-		if r.IntN(3) == 0 {
+		switch r.IntN(6) {
+		case 0, 1:
 			m.Refusal = refusal(r)
+		case 2:
+			m.Task = &storev1.TaskRecord{
+				TimeoutMs: r.Int64N(1 << 35), MaxAttempts: r.Uint32N(3), Attempt: r.Uint32(), Ended: r.IntN(2) == 0, Reply: []byte(text(r)), Error: pick(r, nil, refusal(r)),
+			}
+		case 3:
+			m.Repeat = &storev1.RepeatRecord{Schedule: text(r), Started: r.IntN(2) == 0}
 		}
 		k.Messages = append(k.Messages, m)
 	}

@@ -72,8 +72,7 @@ type messageLine struct {
 	Failures number       `json:"failures,omitempty"`
 	Failure  string       `json:"failure,omitempty"`
 	Refusal  *refusalLine `json:"refusal,omitempty"`
-	// Earlier readers reject these members, and so cannot import a task or a periodic reminder as an
-	// ordinary message.
+	// These members need version 2, because a reader of version 1 would ignore them.
 	Task   *taskLine   `json:"task,omitempty"`
 	Repeat *repeatLine `json:"repeat,omitempty"`
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -56,7 +57,10 @@ func AppendEnd(b []byte, h Header, keys int) []byte {
 }
 
 // NeedsVersion2 reports whether a header with version 2 must precede the line of a record.
-func NeedsVersion2(r *quernv1.KeyRecord) bool { return r.Collections != nil || r.GetMore() }
+func NeedsVersion2(r *quernv1.KeyRecord) bool {
+	return r.Collections != nil || r.GetMore() ||
+		slices.ContainsFunc(r.GetMessages(), func(m *storev1.MessageRecord) bool { return m.GetTask() != nil || m.GetRepeat() != nil })
+}
 
 // AppendKey appends the line for a key of the given kind, or for one part of it. The caller numbers
 // the parts in r.Part.

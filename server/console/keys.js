@@ -190,15 +190,27 @@ function entryPage(of, { collection, after, backward }, { error, entries, next }
       pageLink(of, { collection, backward: !backward }, "Reverse the order")));
 }
 
+// backgroundNote returns the text that marks a message as a task or a periodic reminder.
+function backgroundNote({ schedule, task }) {
+  if (schedule) return ` (${schedule})`;
+  if (!task) return "";
+  return task.ended ? " (result of a task)" : task.attempt ? ` (task, attempt ${task.attempt})` : " (task)";
+}
+
 function pendingMessages({ kind, key, messages }, act) {
   const button = (title, method, id, explanation) => h("button", { type: "button", "aria-label": `${title} ${id}`, onclick: async () => {
     if (!explanation || (await ask(`${title} the message?`, explanation, title))) await act(() => changeGrain(kind, method, key, id), "Done");
   } }, title);
+  const actions = ({ id, status, schedule, task }) => {
+    const stuck = ["failed", "refused"].includes(status);
+    const effect = task ? "The task is canceled, and its grain receives no result." : schedule ? "The periodic reminder is canceled." : "The message is deleted and will never be delivered.";
+    return Boolean(stuck || task || schedule) && [stuck && button("Retry", "$retry", id), button("Drop", "$drop", id, effect)];
+  };
   return h("section", {}, h("h2", {}, "Messages"),
     table("messages", "Pending messages to and from this grain", ["Status", "From", "To", "Method", "Request", "When", "Reason", "Actions"],
       messages.slice(0, shown).map((message) => [
-        message.status, name(message.from), name(message.to), name(message.method), h("span", { class: "short" }, name(JSON.stringify(message.request ?? null))),
+        message.status, name(message.from), name(message.to), name(message.method + backgroundNote(message)), h("span", { class: "short" }, name(JSON.stringify(message.request ?? null))),
         message.due_at ? moment(Date.parse(message.due_at)) : "–", name(message.why ?? message.name ?? ""),
-        ["failed", "refused"].includes(message.status) && [button("Retry", "$retry", message.id), button("Drop", "$drop", message.id, "The message is deleted and will never be delivered.")],
+        actions(message),
       ])));
 }

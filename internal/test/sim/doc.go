@@ -20,6 +20,9 @@
 // plans, the clients stop before the faults do, because traffic can hide a bug by repairing the
 // bug's effects.
 //
+// Other grains start and cancel tasks and periodic reminders. Some of the tasks ignore their context,
+// and keep writing to their grain after a cancellation or a move.
+//
 // Some grains keep local values, whose open and close functions are slow and sometimes fail. Every
 // value must be closed exactly once, and never while it is in use.
 //

@@ -54,7 +54,7 @@ func newLoad(w *world) *load {
 		l.clients = append(l.clients, w.connect(d, o))
 	}
 	l.workloads = []workload{
-		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems,
+		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores,
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: newQuitter(w, d)}, &tills{world: w},
 		&followers{world: w, clients: l.clients},
 	}

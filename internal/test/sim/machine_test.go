@@ -107,7 +107,7 @@ func (m *machine) start() {
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
-	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), bulletinKind(), w.modems.kind(p)))
+	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), bulletinKind(), w.chores.kind(), w.modems.kind(p)))
 }
 
 func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
@@ -115,7 +115,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	w := p.world
 	cfg := node.Config{
 		DataDir: dataDir, Listen: p.addr(), Consul: "consul:8500", Cluster: clusterName, Node: p.name,
-		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, Kinds: kinds, Logger: p.log,
+		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, TaskLimit: w.tasks, Kinds: kinds, Logger: p.log,
 	}
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed

@@ -38,6 +38,7 @@ type settings struct {
 	resident   int
 	budget     int64
 	entryCache int
+	tasks      int  // the number of tasks that a node runs at the same time
 	confirmed  bool // reads are confirmed by the store
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program
@@ -101,6 +102,7 @@ func drawPlan(seed uint64) plan {
 		Page:      oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), Loadable: oneOf(d, 8, 100, 0), HeldBytes: oneOf(d, 300, 0, 0),
 	}
 	p.entryCache = oneOf(d, 1, 1, 8<<10, 0)
+	p.tasks = oneOf(d, 1, 3, 0)
 	return p
 }
 
@@ -190,8 +192,8 @@ func drawSchedule(d dice, length time.Duration) (events []event) {
 
 func (p plan) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, memory budget %d, entry cache %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
-		p.seed, p.nodes, p.standby, p.shards, p.resident, p.budget, p.entryCache, p.confirmed, p.mixed, p.lostAfter)
+	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, memory budget %d, entry cache %d, task limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
+		p.seed, p.nodes, p.standby, p.shards, p.resident, p.budget, p.entryCache, p.tasks, p.confirmed, p.mixed, p.lostAfter)
 	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nidempotency keys %+v\nreplica %+v\nschedule:",
 		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.dedup, p.replica)
 	for _, e := range p.schedule {

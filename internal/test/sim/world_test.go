@@ -35,6 +35,7 @@ type world struct {
 	operator operator
 	prompter prompter
 	modems   modems
+	chores   chores
 	// steps is a logical clock that counts the calls and returns of operations. This clock orders
 	// events that have the same time on the bubble's clock.
 	steps      atomic.Int64
@@ -54,7 +55,7 @@ func simulate(p plan, output io.Writer) report {
 	}
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
 	w.operator = operator{world: w, busy: newClaim()}
-	w.modems.world = w
+	w.modems.world, w.chores.world = w, w
 	for i := range maxNodes {
 		w.machines = append(w.machines, newMachine(w, i))
 	}

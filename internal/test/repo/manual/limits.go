@@ -28,6 +28,8 @@ var bounds = []struct {
 	{"name of a message", "grains", "MaxMessageName", size, "`HANDLER_FAILED`"},
 	{"waiting messages that one grain has sent", "actors", "mailLimit", count, "`OVERLOADED`"},
 	{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
+	{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},
+	{"running tasks per node (`--task-limit`)", "actors", "defaultTaskLimit", count, "further tasks wait"},
 	{"keys in one `AddMany`", "handles", "MaxManyKeys", count, "`INVALID_FIELD`"},
 	{"transaction", "grains", "MaxTransactionBytes", size, "`LIMIT`"},
 	{"conditions or operations per transaction", "grains", "MaxTransactionSteps", count, "`INVALID_FIELD`"},

@@ -1,0 +1,220 @@
+package sim_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+)
+
+// chores is the workload for tasks and periodic reminders. It checks that every task that is not
+// canceled ends exactly once with the right result, that a task keeps its ID and repeats no attempt
+// number, and that a grain sees neither writes nor results of canceled or superseded attempts. It also
+// checks that ticks keep their phase, are never early or repeated, and stop when they are canceled.
+type chores struct {
+	world *world
+
+	mu       sync.Mutex
+	ids      map[int]string // the ID of each order's task
+	attempts map[[2]int]bool
+}
+
+const (
+	choreKeys  = 4
+	errTooHard = failure.Refusal("TOO_HARD")
+)
+
+// choreList is the state of the kind Chores.
+type choreList struct {
+	// Open holds the tasks that have neither ended nor been canceled, by name.
+	Open map[string]choreReport
+	// Armed is the order of the periodic reminder that is allowed to run, or zero. Tick is the time
+	// of its last tick, in Unix milliseconds, and Ticks is the number of ticks that remain.
+	Armed, Ticks int
+	Tick         int64
+	Wrong        string
+}
+
+// choreOrder is the request of a client's call, and of the task or reminder that the call causes.
+type choreOrder struct {
+	ID, Fails, Attempts int
+	Name                string
+	Takes               time.Duration // the duration of an attempt, or the period of a reminder
+	Deaf, Refuses       bool          // a deaf task ignores its context
+}
+
+// choreReport identifies an attempt.
+type choreReport struct {
+	Name        string
+	ID, Attempt int
+}
+
+var (
+	doChore     = grains.NewTask[choreOrder, choreReport]("Chores", "Do")
+	startChore  = grains.Write[choreOrder, none]("Chores", "Start")
+	cancelChore = grains.Write[choreOrder, none]("Chores", "Cancel")
+	repeatChore = grains.Write[choreOrder, none]("Chores", "Repeat")
+	choreTick   = grains.Write[choreOrder, none]("Chores", "Tick")
+	reportChore = grains.Write[choreReport, none]("Chores", "Report")
+	showChores  = grains.Read[none, choreList]("Chores", "Show")
+)
+
+func (c *chores) kind() *grains.Kind {
+	on := func(method grains.WriteMethod[choreOrder, none], handle func(*choreList, *grains.Turn, choreOrder)) grains.Part[choreList] {
+		return grains.OnWrite(method, func(l *choreList, t *grains.Turn, o choreOrder) (none, error) {
+			handle(l, t, o)
+			return none{}, nil
+		})
+	}
+	return grains.New("Chores",
+		on(startChore, (*choreList).start), on(cancelChore, (*choreList).cancel), on(repeatChore, (*choreList).repeat), on(choreTick, (*choreList).tick),
+		grains.OnWrite(reportChore, (*choreList).report), grains.OnTask(doChore, c.attempt, (*choreList).ended),
+		grains.OnRead(showChores, func(l *choreList, _ *grains.View, _ none) (choreList, error) { return *l, nil }))
+}
+
+func (l *choreList) start(t *grains.Turn, o choreOrder) {
+	if l.Open == nil {
+		l.Open = make(map[string]choreReport)
+	}
+	l.Open[o.Name] = choreReport{Name: o.Name, ID: o.ID}
+	doChore.Start(t, o, grains.Named(o.Name), grains.Attempts(o.Attempts))
+}
+
+func (l *choreList) cancel(t *grains.Turn, o choreOrder) {
+	delete(l.Open, o.Name)
+	if t.Cancel(o.Name); o.ID%4 == 0 {
+		l.Armed = 0
+		t.Cancel("repeat")
+	}
+}
+
+// attempt reports to its own grain before and after it has worked.
+func (c *chores) attempt(t *grains.TaskTurn, o choreOrder) (choreReport, error) {
+	c.note(o.ID, t)
+	report, ctx := choreReport{o.Name, o.ID, t.Attempt()}, context.Context(t)
+	if o.Deaf {
+		ctx = context.Background()
+	}
+	ctx, cancel := context.WithTimeout(ctx, o.Takes+5*time.Second)
+	defer cancel()
+	send := func(step int) {
+		_, _ = reportChore.IdempotencyKey(fmt.Sprint(t.ID(), "-", t.Attempt(), "-", step)).Call(ctx, t, t.Key(), report)
+	}
+	send(1)
+	select {
+	case <-time.After(o.Takes):
+	case <-ctx.Done():
+	}
+	switch send(2); {
+	case t.Attempt() <= o.Fails:
+		return report, errors.New("not yet")
+	case o.Refuses:
+		return report, errTooHard
+	default:
+		return report, nil
+	}
+}
+
+func (c *chores) note(order int, t *grains.TaskTurn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ids == nil {
+		c.ids, c.attempts = make(map[int]string), make(map[[2]int]bool)
+	}
+	if id, seen := c.ids[order]; seen && id != t.ID() {
+		c.world.violate("task %d ran with the IDs %s and %s", order, id, t.ID())
+	}
+	attempt := [2]int{order, t.Attempt()}
+	if c.attempts[attempt] {
+		c.world.violate("attempt %d of task %d ran twice", t.Attempt(), order)
+	}
+	c.ids[order], c.attempts[attempt] = t.ID(), true
+}
+
+func (l *choreList) report(_ *grains.Turn, r choreReport) (none, error) {
+	if open := l.Open[r.Name]; open.ID != r.ID || open.Attempt > r.Attempt {
+		l.Wrong = fmt.Sprintf("attempt %+v wrote to its grain, but the current attempt is %+v", r, open)
+	} else {
+		l.Open[r.Name] = r
+	}
+	return none{}, nil
+}
+
+func (l *choreList) ended(_ *grains.Turn, r grains.Result[choreOrder, choreReport]) error {
+	o, open := r.Request, l.Open[r.Name]
+	delete(l.Open, r.Name)
+	switch {
+	case open.ID != o.ID:
+		l.Wrong = fmt.Sprintf("task %d ended after it had ended or was canceled", o.ID)
+	case r.Err == nil && !o.Refuses && r.Reply.ID == o.ID && r.Reply.Attempt >= open.Attempt:
+	case errors.Is(r.Err, errTooHard) && o.Refuses:
+	case errors.Is(r.Err, failure.HandlerFailed) && o.Fails >= o.Attempts:
+	case errors.Is(r.Err, failure.OutcomeUnknown): // the task was lost in too many crashes
+	default:
+		l.Wrong = fmt.Sprintf("task %+v ended with %+v, %v after attempt %d had written", o, r.Reply, r.Err, open.Attempt)
+	}
+	return nil
+}
+
+func (l *choreList) repeat(t *grains.Turn, o choreOrder) {
+	now := t.Now()
+	l.Armed, l.Ticks, l.Tick = o.ID, 5, now.UnixMilli()
+	choreTick.Send(t, t.Key(), o, grains.Named("repeat"), grains.Every(o.Takes), grains.At(now.Add(o.Takes)))
+}
+
+func (l *choreList) tick(t *grains.Turn, o choreOrder) {
+	due := t.Due().UnixMilli()
+	switch l.Ticks--; {
+	case l.Armed != o.ID:
+		l.Wrong = fmt.Sprintf("periodic reminder %d ran after it was canceled or replaced", o.ID)
+	case due <= l.Tick || (due-l.Tick)%o.Takes.Milliseconds() != 0 || t.Due().After(t.Now()):
+		l.Wrong = fmt.Sprintf("with a period of %v, the tick after %d was due at %d and ran at %d", o.Takes, l.Tick, due, t.Now().UnixMilli())
+	case l.Ticks == 0:
+		l.Armed = 0
+		t.Cancel("repeat")
+	}
+	l.Tick = due
+}
+
+func (*chores) begin() int { return 1 }
+
+func (*chores) step(k *worker) {
+	key := fmt.Sprint("chores", k.IntN(choreKeys))
+	o := choreOrder{
+		ID: k.newID(), Name: fmt.Sprint("task", k.IntN(3)), Fails: oneOf(k.dice, 0, 0, 1, 2), Attempts: 1 + k.IntN(3),
+		Takes: time.Millisecond + k.upTo(oneOf(k.dice, 10*time.Millisecond, 2*time.Second)).Truncate(time.Millisecond), Deaf: k.oneIn(2), Refuses: k.oneIn(5),
+	}
+	method := oneOf(k.dice, startChore, startChore, startChore, cancelChore, repeatChore)
+	k.write(func(ctx context.Context, id string) error {
+		_, err := once(method, id).Call(ctx, k.client, key, o)
+		return err
+	})
+	pass(k.upTo(400 * time.Millisecond))
+}
+
+func (c *chores) check(reader *client.Client) bool {
+	defer func() { // a restored cluster repeats the attempts that ran after its backup
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.ids, c.attempts = nil, nil
+	}()
+	return c.world.eventually("all tasks and periodic reminders have ended", func(ctx context.Context) error {
+		for i := range choreKeys {
+			key := fmt.Sprint("chores", i)
+			switch l, err := showChores.Call(ctx, reader, key, none{}); {
+			case err != nil:
+				return fmt.Errorf("%s: %w", key, err)
+			case l.Wrong != "":
+				c.world.violate("%s: %s", key, l.Wrong)
+			case l.Armed != 0 || len(l.Open) > 0:
+				return fmt.Errorf("%s waits for periodic reminder %d and the tasks %v", key, l.Armed, l.Open)
+			}
+		}
+		return nil
+	})
+}
