@@ -47,8 +47,8 @@ const (
 	// keeps means that the grain's kind declares collections, or that the grain has stored
 	// collections.
 	keeps
-	// mayHaveLocals means that the grain has run a slow handler or a task, which can open local
-	// values.
+	// mayHaveLocals means that the grain has run a slow handler, or that its kind has tasks. Both
+	// can open local values.
 	mayHaveLocals
 )
 

@@ -35,6 +35,7 @@ type kindGrains struct {
 	detaches bool              // the states are Detachers
 	sends    bool              // the grains send messages, so their inboxes are loaded with them
 	keeps    bool              // the kind declares collections, whose heads are loaded with the grains
+	tasks    bool              // the kind has tasks
 	behind   bool              // the warning about states from a newer version has been logged
 	topics   map[string]*topic // by key; topics outlive the eviction of their grains
 	kind     Kind
@@ -47,7 +48,7 @@ func (r *residents) init(s *shard) {
 	r.kinds = make([]kindGrains, len(s.rt.kinds))
 	for i, k := range s.rt.kinds {
 		undo := k.kind.New()
-		of := kindGrains{kind: k.kind, grains: make(map[string]*grain), undo: undo, keeps: k.keeps}
+		of := kindGrains{kind: k.kind, grains: make(map[string]*grain), undo: undo, keeps: k.keeps, tasks: k.tasks}
 		_, of.sized = undo.(Sizer)
 		_, of.undoes = undo.(Undoer)
 		_, of.pins = undo.(Pinner)
@@ -157,6 +158,9 @@ func (r *residents) newGrain(k *kindGrains, key string) *grain {
 	}
 	if k.keeps {
 		g.set(keeps)
+	}
+	if k.tasks { // a task keeps running if a rollback drops its grain
+		g.set(mayHaveLocals)
 	}
 	k.grains[key] = g
 	r.add(g)

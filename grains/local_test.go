@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -395,17 +397,23 @@ func TestValueThatTwoTasksDiscardIsReplacedOnce(t *testing.T) {
 	})
 }
 
-// slowCommits is a store whose commits take a second.
-type slowCommits struct{ storage.Store }
+// slowCommits is a durable store whose commits take a second, and can be refused.
+type slowCommits struct {
+	gatedStore
 
-func (s slowCommits) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
-	time.Sleep(time.Second)
-	return s.Store.Commit(ctx, batches)
+	refuse atomic.Bool
+}
+
+func (s *slowCommits) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	if time.Sleep(time.Second); s.refuse.Load() {
+		return slices.Repeat([]storage.Verdict{{Status: storage.Refused, Err: errors.New("the disk is full")}}, len(batches))
+	}
+	return s.gatedStore.Commit(ctx, batches)
 }
 
 func TestTaskOfADeletedGrainOpensNoValue(t *testing.T) {
 	t.Parallel()
-	withDevices(t, actors.Config{Store: slowCommits{gatedStore{newStore()}}}, func(t *testing.T, d *devices) {
+	withDevices(t, actors.Config{Store: &slowCommits{gatedStore: gatedStore{newStore()}}}, func(t *testing.T, d *devices) {
 		turn := d.taskTurn("a", "job")
 		d.of(turn)
 		go func() { _, _ = uninstall.Call(t.Context(), d, "a", struct{}{}) }()
@@ -417,6 +425,24 @@ func TestTaskOfADeletedGrainOpensNoValue(t *testing.T) {
 		d.expect("while the task runs", "open a1")
 		turn.end()
 		d.expect("after the task has returned", "close a1")
+	})
+}
+
+func TestValueOfATaskThatSurvivesARollback(t *testing.T) {
+	t.Parallel()
+	store := &slowCommits{gatedStore: gatedStore{newStore()}}
+	withDevices(t, actors.Config{Store: store}, func(t *testing.T, d *devices) {
+		turn := d.taskTurn("a", "job")
+		store.refuse.Store(true)
+		if _, err := uninstall.Call(t.Context(), d, "a", struct{}{}); err == nil {
+			t.Error("a deletion succeeded although its commit was refused")
+		}
+		store.refuse.Store(false)
+		d.of(turn)
+		turn.end()
+		d.expect("after a deletion was rolled back", "open a1")
+		d.must(uninstall.Call(t.Context(), d, "a", struct{}{}))
+		d.expect("after a deletion has succeeded", "close a1")
 	})
 }
 
