@@ -113,7 +113,11 @@ func (ml *mail) refuseSend(g *grain, of *message) error {
 	if of == nil { // Count the outbox only if a call caused the turn. A rejected caller can retry as soon as the outbox has emptied, but a rejected message would wait out its retry delay.
 		waiting += ib.away
 	}
-	full := (waiting >= mailLimit || ib.ownBytes >= mailBytes) && ml.overfills(g, ib, waiting, of)
+	headroom := 1
+	if of != nil && of.GetTask() != nil {
+		headroom = resultHeadroom
+	}
+	full := (waiting >= headroom*mailLimit || ib.ownBytes >= headroom*mailBytes) && ml.overfills(g, ib, waiting, of)
 	if !full && !s.outbox.full() && !s.rt.dispatcher.local.full() {
 		return nil
 	}
@@ -147,7 +151,7 @@ func (ml *mail) overfills(g *grain, ib *inbox, waiting int, of *message) bool {
 		}
 		if gone {
 			freed++
-			freedBytes += msg.bytes
+			freedBytes += msg.bytes - msg.replyBytes()
 		}
 	}
 	for i := range sent {

@@ -64,6 +64,8 @@ func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 			problem = "the method of a task must start with " + kind.TaskPrefix + " and the method of a periodic reminder with " + kind.TickPrefix
 		case task != nil && !task.GetEnded() && (task.GetTimeoutMs() < 1 || task.GetTimeoutMs() > kind.MaxTaskTimeout.Milliseconds()):
 			problem = fmt.Sprintf("its timeout is %d ms, but must be between 1 and %d ms", task.GetTimeoutMs(), kind.MaxTaskTimeout.Milliseconds())
+		case task != nil && len(task.GetStoreId()) != len([16]byte{}):
+			problem = fmt.Sprintf("its store ID has %d bytes, but must have 16", len(task.GetStoreId()))
 		case repeat != nil:
 			if _, err := schedule.Parse(repeat.GetSchedule()); err != nil {
 				problem = err.Error()

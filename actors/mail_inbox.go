@@ -9,7 +9,9 @@ type inbox struct {
 	caller   *call      // the latest call that was queued to process messages; supersedes earlier calls
 	messages []*message // ordered by number
 	gone     []*message // removed messages, which the next commit deletes
-	bytes    int
+	// bytes is the size of the messages, and replyBytes is the part of that size that is in the replies
+	// of tasks. Replies do not count toward the limits on messages; see waitingReplyBytes.
+	bytes, replyBytes int
 	// own and ownBytes are the number and size of the messages here that the grain sent itself. The
 	// field away is the number of the grain's messages in the outbox.
 	own, ownBytes, away int
@@ -45,10 +47,11 @@ func (ib *inbox) inUse() bool { return ib.away > 0 || ib.attempts > 0 }
 // count updates the inbox's totals for a message that was added (n is 1) or removed (n is -1).
 func (ib *inbox) count(g *grain, msg *message, n int) {
 	ib.bytes += n * msg.bytes
+	ib.replyBytes += n * msg.replyBytes()
 	if msg.sentBy(g) {
 		msg.reminder = msg.GetDueAtMs() != 0 && msg.GetRefusal() == nil
 		ib.own += n
-		ib.ownBytes += n * msg.bytes
+		ib.ownBytes += n * (msg.bytes - msg.replyBytes())
 	}
 }
 
@@ -56,10 +59,11 @@ func (ib *inbox) count(g *grain, msg *message, n int) {
 // fails. A backlog alone does not clog the inbox: if the handler succeeds or is still running, new
 // messages simply wait.
 func (ib *inbox) clogged(g *grain, backlog int) bool {
-	if len(ib.messages) >= inboxMessages || ib.bytes >= inboxBytes {
+	bytes := ib.bytes - ib.replyBytes
+	if len(ib.messages) >= inboxMessages || bytes >= inboxBytes {
 		return true
 	}
-	if len(ib.messages) < backlog && ib.bytes < mailBytes || g.is(busy) {
+	if len(ib.messages) < backlog && bytes < mailBytes || g.is(busy) {
 		return false
 	}
 	first := slices.IndexFunc(ib.messages, func(msg *message) bool { return !msg.kept() && !msg.sentBy(g) })

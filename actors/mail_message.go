@@ -103,7 +103,7 @@ func (msg *message) delayAfter(failures uint32, first time.Duration) int64 {
 }
 
 func (msg *message) measure() int {
-	size := len(msg.GetRequest()) + len(msg.GetTask().GetReply())
+	size := len(msg.GetRequest()) + msg.replyBytes()
 	if msg.isEnvelope() {
 		size += fanout.Weight(msg.GetRequest())
 	}

@@ -25,9 +25,14 @@ const (
 	// the task that causes the crashes from the tasks that were merely running at the same time.
 	suspectCrashes = 3
 	maxCrashes     = 10
-	// unknownTaskRetry is the delay, in milliseconds, before a node looks again for a task that its
-	// program does not have.
-	unknownTaskRetry = 5000
+	// blockedTaskRetry is the delay, in milliseconds, for a task that cannot start because the node's
+	// program lacks the task, or because its grain has more than waitingReplyBytes of replies that it
+	// has not received yet.
+	blockedTaskRetry  = 5000
+	waitingReplyBytes = 16 << 20
+	// resultHeadroom multiplies the limits mailLimit and mailBytes for the turn that receives a result.
+	// Waiting results count toward mailLimit, and only such turns remove them.
+	resultHeadroom = 10
 )
 
 // awaitsAttempt reports whether the message is a task that has not ended.
@@ -48,6 +53,15 @@ func (msg *message) handler() string {
 	}
 }
 
+// homeStore returns the ID of the store in which a task was started.
+func (msg *message) homeStore() (id [16]byte) {
+	copy(id[:], msg.GetTask().GetStoreId())
+	return id
+}
+
+// replyBytes returns the part of the message's size that is the reply of a task.
+func (msg *message) replyBytes() int { return len(msg.GetTask().GetReply()) }
+
 // queuedTask returns the task with the given ticket, or nil.
 func (ib *inbox) queuedTask(ticket uint64) *message {
 	if at := slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.GetTask().GetTicket() == ticket }); at >= 0 {
@@ -58,8 +72,8 @@ func (ib *inbox) queuedTask(ticket uint64) *message {
 
 // startTask adds a task that the running turn has started to the grain's inbox.
 func (ml *mail) startTask(g *grain, ib *inbox, msg *message, sent *kind.Message) {
-	now := ml.shard.now()
-	msg.Method, msg.Task = kind.TaskPrefix+sent.Method, &storev1.TaskRecord{TimeoutMs: sent.Timeout, MaxAttempts: sent.Attempts}
+	now, store := ml.shard.now(), ml.shard.turnArg.Cluster()
+	msg.Method, msg.Task = kind.TaskPrefix+sent.Method, &storev1.TaskRecord{TimeoutMs: sent.Timeout, MaxAttempts: sent.Attempts, StoreId: store[:]}
 	msg.DueAtMs = max(sent.Due, now)
 	msg.NextAtMs = msg.GetDueAtMs()
 	if ml.keep(g, ib, msg); sent.Due <= now {
@@ -94,7 +108,9 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 			ml.taskLog(g, msg).Warn("task is waiting for a node whose program has that task")
 		}
 		msg.Failure = failureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
-		ml.delayTask(g, msg, s.now()+unknownTaskRetry)
+	}
+	if code == nil || g.inbox().replyBytes > waitingReplyBytes {
+		ml.delayTask(g, msg, s.now()+blockedTaskRetry)
 		return nil
 	}
 	if state.GetRunning() && !ml.countCrash(g, msg) {
@@ -116,7 +132,7 @@ func (ml *mail) countCrash(g *grain, msg *message) bool {
 	if state.Crashes++; state.GetCrashes() < suspectCrashes {
 		return true
 	}
-	err := failure.New(failure.OutcomeUnknown, "the node crashed or lost the shard during each of the last %d attempts of the task %s", state.GetCrashes(), msg.handler())
+	err := failure.New(failure.OutcomeUnknown, "the node crashed or failed during each of the last %d attempts of the task %s", state.GetCrashes(), msg.handler())
 	if state.GetCrashes() >= maxCrashes {
 		ml.taskLog(g, msg).Error("task was ended because it may be crashing the node", slog.Any("err", err))
 		ml.endTask(g, msg, nil, err)
@@ -131,8 +147,14 @@ func (ml *mail) countCrash(g *grain, msg *message) bool {
 func (ml *mail) excuseAttempt(g *grain, msg *message) {
 	if msg.GetTask().GetRunning() {
 		msg.Task.Running = false
-		ml.markChanged(g, msg)
+		ml.forgetCrashes(g, msg)
 	}
+}
+
+// forgetCrashes ends a task's series of consecutive crashes.
+func (ml *mail) forgetCrashes(g *grain, msg *message) {
+	msg.Task.Crashes = 0
+	ml.markChanged(g, msg)
 }
 
 // endsTask reports whether an attempt's error is the result of its task; see [kind.Task].
@@ -169,7 +191,7 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, reply []byte, err error) 
 func (ml *mail) endTask(g *grain, msg *message, reply []byte, err *failure.Error) {
 	s, ib, result := ml.shard, g.inbox(), msg.forward()
 	s.counts.tasksEnded.Add(1)
-	result.Task = &storev1.TaskRecord{Attempt: msg.GetTask().GetAttempt(), Ended: true, Reply: reply}
+	result.Task = &storev1.TaskRecord{Attempt: msg.GetTask().GetAttempt(), Ended: true, Reply: reply, StoreId: msg.GetTask().GetStoreId()}
 	if err != nil {
 		result.Task.Error = storedRefusal(record.KeptRefusal(err))
 	}
@@ -186,7 +208,7 @@ func (msg *message) taskResult() *kind.TaskResult {
 	if state == nil {
 		return nil
 	}
-	result := &kind.TaskResult{Name: msg.GetName(), Identity: msg.identity(), Reply: state.GetReply()}
+	result := &kind.TaskResult{Name: msg.GetName(), Identity: msg.identity(), Cluster: msg.homeStore(), Reply: state.GetReply()}
 	if state.GetError() != nil {
 		result.Err = record.RefusalOf(state.GetError())
 	}

@@ -50,6 +50,8 @@ type lasting struct {
 	watchdog watchdog
 	settlers settlers
 	locals   localValues
+
+	interruptedAttempts interruptedAttempts
 }
 
 // shardCounts holds the counters and gauges of a shard that the metrics read.

@@ -101,6 +101,7 @@ func (r *Runtime) LosePower() {
 			s.waits.failParked(errPowerLost)
 			s.waits.failSlow(errPowerLost)
 			s.ownership.reload(errPowerLost)
+			s.interruptedAttempts.lose()
 		})
 	}
 }

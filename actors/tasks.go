@@ -23,6 +23,9 @@ const (
 	// taskRetry is the delay, in milliseconds, before a shard repeats a step of a task that failed
 	// because the grain could not be loaded or its commit was refused.
 	taskRetry = 1000
+	// crashesForgotten is the time, in milliseconds, for which an attempt must run before its task is
+	// no longer suspected of the earlier crashes.
+	crashesForgotten = int64(time.Hour / time.Millisecond)
 	// settlePatience is how long Settle waits for an attempt, in real time. An attempt that takes
 	// longer is probably waiting for the test, or for the simulated clock.
 	settlePatience = 2 * time.Second
@@ -138,7 +141,9 @@ func (ts *tasks) undo(step taskStep) {
 
 // reset cancels all attempts. The next activation finds their tasks in the queue.
 func (ts *tasks) reset() {
+	s := ts.shard
 	for _, a := range ts.attempts {
+		s.interruptedAttempts.add(a, s.rt.cfg.TaskLimit)
 		ts.forget(a)
 	}
 }
@@ -262,11 +267,22 @@ func (ts *tasks) sweep() {
 	ts.next.Store(ts.queue.rescanAt)
 	for _, a := range ts.attempts {
 		if a.stage == attemptRunning {
+			ts.checkTrust(a, now)
 			ts.checkDeadline(a, now)
 		}
 		if a.stage == attemptReturned && !a.canceled {
 			ts.report(a)
 		}
+	}
+}
+
+func (ts *tasks) checkTrust(a *attempt, now int64) {
+	switch {
+	case a.trustedAt > now:
+		ts.sweepAt(a.trustedAt)
+	case a.trustedAt != 0 && !a.canceled && !a.grain.is(dropped):
+		a.trustedAt = 0
+		ts.shard.mail.forgetCrashes(a.grain, a.message)
 	}
 }
 
@@ -297,6 +313,30 @@ func (ts *tasks) busy() bool {
 	}
 	return false
 }
+
+// interruptedAttempts holds the numbers of the attempts that ended with their activation, by ticket.
+// It outlives activations, because it proves that those attempts did not crash this process, for
+// example if the shard was reloaded after a commit with an unknown outcome.
+type interruptedAttempts struct{ latest map[uint64]uint32 }
+
+// add records an attempt. The entries of tasks that ended on other nodes are never taken, so add
+// starts over once there are twice as many entries as the node has slots.
+func (all *interruptedAttempts) add(a *attempt, slots int) {
+	if all.latest == nil || len(all.latest)/2 >= slots {
+		all.latest = make(map[uint64]uint32)
+	}
+	all.latest[a.run.Ticket] = max(all.latest[a.run.Ticket], a.run.Attempt)
+}
+
+// take removes the entry of a task, and reports whether this process survived the given attempt.
+func (all *interruptedAttempts) take(ticket uint64, attempt uint32) bool {
+	latest, found := all.latest[ticket]
+	delete(all.latest, ticket)
+	return found && latest >= attempt
+}
+
+// lose removes all entries, as a crash of the process would.
+func (all *interruptedAttempts) lose() { all.latest = nil }
 
 // taskLog returns the node's logger with the attributes of a task.
 func (r *Runtime) taskLog(kindIndex int, key, task string) *slog.Logger {

@@ -39,8 +39,10 @@ type attempt struct {
 	// clockOrigin.
 	deadline int64
 	since    time.Duration
-	reply    []byte
-	err      error
+	// trustedAt is when the earlier crashes of the task are forgotten, by the shard's clock, or 0.
+	trustedAt int64
+	reply     []byte
+	err       error
 }
 
 type attemptStage uint8
@@ -135,6 +137,9 @@ func (ts *tasks) turn(g *grain, c *call) {
 // claim gives an attempt its number. The attempt starts when that number is durable.
 func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 	s := ts.shard
+	if s.interruptedAttempts.take(a.run.Ticket, msg.GetTask().GetAttempt()) {
+		s.mail.excuseAttempt(g, msg)
+	}
 	if a.task = s.mail.beginTaskAttempt(g, msg); a.task == nil {
 		ts.forget(a)
 		return
@@ -145,7 +150,7 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 	run := &a.run
 	run.Identity, run.Message = msg.identity(), messageName(g, msg)
 	run.Request, run.Attempt = msg.GetRequest(), msg.GetTask().GetAttempt()
-	run.Cluster, run.Log, run.Invoker = s.turnArg.Cluster(), s.rt.log, s.rt.cfg.Invoker
+	run.Cluster, run.Log, run.Invoker = msg.homeStore(), s.rt.log, s.rt.cfg.Invoker
 	ts.note(taskStep{a, g, stepClaim})
 }
 
@@ -155,6 +160,10 @@ func (ts *tasks) launch(a *attempt) {
 	a.stage, a.since, a.deadline = attemptRunning, time.Since(clockOrigin), s.now()+a.timeout.Milliseconds()
 	a.context.until = a.since + a.timeout
 	ts.sweepAt(a.deadline)
+	if a.message.GetTask().GetCrashes() > 0 {
+		a.trustedAt = s.now() + crashesForgotten
+		ts.sweepAt(a.trustedAt)
+	}
 	s.counts.attempts.Add(1)
 	s.rt.taskSlots.enter()
 	s.locals.begin(&a.run.Locals, a.grain)

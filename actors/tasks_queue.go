@@ -13,8 +13,13 @@ import (
 // needs no memory. A task that waits for a time instead, such as that of a retry, is not in the
 // queue, but has a timer like any reminder.
 
-// taskPage is the number of entries that a shard reads at a time.
-const taskPage = 128
+const (
+	// taskPage is the number of entries that a shard reads at a time.
+	taskPage = 128
+	// These times are in milliseconds; see tasks.rescan and tasks.rescanIfDue.
+	lastRescanDelay = 16_000
+	passPatience    = 300_000
+)
 
 // taskQueue is the part of the stored queue that a shard has in memory.
 type taskQueue struct {
@@ -26,7 +31,8 @@ type taskQueue struct {
 	reading     bool
 	waiting     bool // the shard has asked for a slot and has not received it yet
 	// rescanAt is when the shard reads the queue again from the start, by the shard's clock, or 0.
-	rescanAt int64
+	// rescanned is when the shard last did so, or 0, and rescanDelay is the latest delay.
+	rescanAt, rescanned, rescanDelay int64
 }
 
 func (q *taskQueue) committed() { q.more, q.added = q.more || q.added, false }
@@ -144,16 +150,28 @@ func (r *Runtime) readTaskQueue(ctx context.Context, shard uint32, after uint64)
 }
 
 // rescan makes the shard read the queue from the start after a delay, because the cursor may have
-// passed a task that has no attempt.
+// passed a task that has no attempt. The delay doubles while the rescans follow each other closely,
+// as they do if a grain cannot be loaded.
 func (ts *tasks) rescan() {
-	if s, q := ts.shard, &ts.queue; q.rescanAt == 0 && s.rt.hasTasks() {
-		q.rescanAt = s.now() + taskRetry
-		ts.sweepAt(q.rescanAt)
+	s, q := ts.shard, &ts.queue
+	if q.rescanAt != 0 || !s.rt.hasTasks() {
+		return
 	}
+	if q.rescanDelay = min(2*q.rescanDelay, lastRescanDelay); s.now()-q.rescanned > lastRescanDelay {
+		q.rescanDelay = taskRetry
+	}
+	q.rescanAt = s.now() + q.rescanDelay
+	ts.sweepAt(q.rescanAt)
 }
 
+// rescanIfDue starts a rescan that is due. It first lets the current pass over the queue continue for
+// up to passPatience, because otherwise the cursor might never get past the tasks that cannot start.
 func (ts *tasks) rescanIfDue(now int64) {
-	if q := &ts.queue; q.rescanAt != 0 && q.rescanAt <= now {
-		q.page, q.cursor, q.more, q.rescanAt = nil, 0, true, 0
+	switch q := &ts.queue; {
+	case q.rescanAt == 0 || q.rescanAt > now:
+	case (q.more || q.reading || len(q.page) > 0) && now-q.rescanned < passPatience:
+		q.rescanAt = now + taskRetry
+	default:
+		q.page, q.cursor, q.more, q.rescanAt, q.rescanned = nil, 0, true, 0, now
 	}
 }

@@ -125,7 +125,8 @@ func (t *TaskTurn) Log() *slog.Logger {
 // Invoke implements [handles.Invoker], so that a task can call grains through t, including its own
 // grain. Writes get idempotency keys as in [SlowTurn.Invoke], so every attempt must make the same
 // writes to a grain in the same order. If the writes differ between attempts, give each write an
-// idempotency key that includes [TaskTurn.ID] and [TaskTurn.Attempt].
+// idempotency key that consists of [TaskTurn.ID], [TaskTurn.Attempt] and a counter of the attempt's
+// writes.
 //
 // The task's own grain rejects a write with FENCED_TOKEN if the task was canceled, or if this
 // attempt has been abandoned or interrupted. Other grains do not check the attempt.
@@ -153,7 +154,7 @@ func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error)
 		if err != nil {
 			return err
 		}
-		r.ID = ended.Identity.ID(t.turn.Cluster(), "", "")
+		r.ID = ended.Identity.ID(ended.Cluster, "", "")
 		t.begin()
 		err = done(s, t, r)
 		t.end()

@@ -95,7 +95,7 @@ func TestImportBackgroundWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		from := newErrands(t, actors.Config{}, repeats)
 		from.run("k", "start", "repeat")
-		from.wantAttempt(1)
+		id := from.wantAttempt(1).ID()
 		page, err := from.rt.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Script", Limit: 10})
 		if err != nil {
 			t.Fatal(err)
@@ -107,6 +107,7 @@ func TestImportBackgroundWork(t *testing.T) {
 			"to its own grain":      func(task, _ *storev1.MessageRecord) { task.Key = "other" },
 			"its timeout is 0 ms":   func(task, _ *storev1.MessageRecord) { task.Task.TimeoutMs = 0 },
 			"must start with task:": func(_, tick *storev1.MessageRecord) { tick.Method = "Step" },
+			"store ID has 0 bytes":  func(task, _ *storev1.MessageRecord) { task.Task.StoreId = nil },
 			"either a task or":      func(task, tick *storev1.MessageRecord) { task.Repeat = tick.GetRepeat() },
 			"sometimes":             func(_, tick *storev1.MessageRecord) { tick.Repeat.Schedule = "sometimes" },
 		} {
@@ -123,7 +124,10 @@ func TestImportBackgroundWork(t *testing.T) {
 		}
 		to.resume()
 		pass(time.Second)
-		to.wantAttempt(2).returns("out", nil)
+		a := to.wantAttempt(2)
+		if a.returns("out", nil); a.ID() != id || to.results[0].ID != id {
+			t.Errorf("the task had the ID %s, but the imported task has %s and its result has %s", id, a.ID(), to.results[0].ID)
+		}
 		if pass(2 * time.Minute); to.count("tick") != 2 {
 			t.Errorf("%d ticks ran in two minutes, want 2", to.count("tick"))
 		}

@@ -223,7 +223,7 @@ func TestRefusedClaim(t *testing.T) {
 		pass(3 * time.Second)
 		e.wantNoAttempt()
 		e.judge(nil)
-		pass(2 * time.Second)
+		pass(5 * time.Second)
 		e.wantAttempt(2)
 	})
 }
@@ -265,6 +265,29 @@ func TestInterruptedTask(t *testing.T) {
 		e.wantNoAttempt()
 		e.wantResults("OUTCOME_UNKNOWN")
 	})
+	for name, between := range map[string]func(e *errands, number int){
+		"by crashes between shutdowns": func(e *errands, number int) { e.restart(); e.wantAttempt(number + 1); e.crash() },
+		"by crashes hours apart":       func(e *errands, _ int) { pass(61 * time.Minute); e.crash() },
+		"by commits with an unknown outcome": func(e *errands, _ int) {
+			e.judge(func(storage.Batch) (storage.Status, bool) { e.judge(nil); return storage.Unclear, false })
+			_, _ = act.Call(e.t.Context(), e, "other", "write")
+		},
+	} {
+		if testing.Short() && strings.Contains(name, "hours") {
+			continue
+		}
+		inBubble(t, name, func(t *testing.T) {
+			e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.Timeout(24*time.Hour))})
+			e.run("k", "start")
+			for range 4 { // a third consecutive crash would delay the next attempt
+				all := e.started()
+				if len(all) != 1 {
+					t.Fatalf("%d attempts have started, want 1", len(all))
+				}
+				between(e, all[0].Attempt())
+			}
+		})
+	}
 	inBubble(t, "by twelve shutdowns", func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.Attempts(1))})
 		e.run("k", "start")
@@ -363,6 +386,73 @@ func TestResultIsStored(t *testing.T) {
 	})
 }
 
+// TestWaitingResults checks that a grain can receive results that are large or many, even if each
+// result starts further tasks.
+func TestWaitingResults(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct{ tasks, bytes int }{"many": {1100, 1}, "large": {17, 1<<20 - 2}} {
+		if testing.Short() && row.bytes > 1 {
+			continue
+		}
+		inBubble(t, name, func(t *testing.T) {
+			e := newErrands(t, actors.Config{}, steps{"fill": func(t *grains.Turn) error {
+				for range row.tasks {
+					errand.Start(t, "in")
+				}
+				return nil
+			}})
+			e.done = func(*grains.Turn) error { return errBroken }
+			e.run("k", "fill")
+			reply := strings.Repeat("x", row.bytes)
+			for _, a := range e.started() {
+				a.end <- func() (string, error) { return reply, nil }
+			}
+			if synctest.Wait(); row.bytes > 1 {
+				e.run("k", "start")
+				e.wantNoAttempt()
+			}
+			e.done = func(t *grains.Turn) error {
+				errand.Start(t, "in", grains.After(time.Hour))
+				errand.Start(t, "in", grains.After(time.Hour))
+				return nil
+			}
+			if pass(6 * time.Second); len(e.results) != row.tasks {
+				t.Errorf("the grain has received %d of %d results", len(e.results), row.tasks)
+			}
+			if row.bytes > 1 {
+				e.wantAttempt(1)
+			}
+		})
+	}
+}
+
+// brokenInbox is a store that takes 100 ms to fail each read of the inbox of the grain "broken".
+type brokenInbox struct{ storage.Store }
+
+func (s brokenInbox) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	if strings.HasSuffix(string(from), "broken") {
+		time.Sleep(100 * time.Millisecond)
+		return errBroken
+	}
+	return s.Store.Scan(ctx, shard, from, to, yield)
+}
+
+func TestUnreadableTasksDoNotStarveOthers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		e := newErrands(t, actors.Config{TaskLimit: 1}, steps{"start": starts("in")})
+		e.pause()
+		e.run("broken", slices.Repeat([]string{"start"}, 200)...)
+		e.run("k", "start")
+		e.stop()
+		e.store.Store = brokenInbox{e.store.Store}
+		e.open(t)
+		e.resume()
+		pass(25 * time.Second)
+		e.wantAttempt(1)
+	})
+}
+
 // TestTaskLimit checks that waiting tasks are not in memory, and that they start in order within a
 // shard while the shards take turns.
 func TestTaskLimit(t *testing.T) {
@@ -389,7 +479,6 @@ func TestTaskLimit(t *testing.T) {
 		if len(e.results) != 303 || slices.Index(order, few[2]) > 8 {
 			t.Errorf("%d of 303 tasks have ended, and the last task of the second shard was number %d", len(e.results), slices.Index(order, few[2]))
 		}
-		slices.Sort(order[:2]) // the first two attempts may have recorded their start in either order
 		if order = slices.DeleteFunc(order, func(key string) bool { return slices.Contains(few, key) }); !slices.Equal(order[2:], many[2:]) {
 			t.Errorf("the tasks of the first shard started in the order %v", order)
 		}

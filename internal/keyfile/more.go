@@ -85,13 +85,16 @@ type taskLine struct {
 	Ended       bool         `json:"ended,omitempty"`
 	Reply       []byte       `json:"reply,omitempty"`
 	Error       *refusalLine `json:"error,omitempty"`
+	StoreID     []byte       `json:"store_id,omitempty"`
 }
 
 func (t *taskLine) record() *storev1.TaskRecord {
 	if t == nil {
 		return nil
 	}
-	return &storev1.TaskRecord{TimeoutMs: int64(t.TimeoutMs), MaxAttempts: t.MaxAttempts, Attempt: t.Attempt, Ended: t.Ended, Reply: t.Reply, Error: t.Error.record()}
+	return &storev1.TaskRecord{
+		TimeoutMs: int64(t.TimeoutMs), MaxAttempts: t.MaxAttempts, Attempt: t.Attempt, Ended: t.Ended, Reply: t.Reply, Error: t.Error.record(), StoreId: t.StoreID,
+	}
 }
 
 // repeatLine is a quern.store.v1.RepeatRecord.
@@ -130,7 +133,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			NextAt: timestamp(m.GetNextAtMs()), Failures: number(m.GetFailures()), Failure: m.GetFailure(), Refusal: lineOf(m.GetRefusal()),
 		}
 		if t := m.GetTask(); t != nil {
-			one.Task = &taskLine{number(t.GetTimeoutMs()), t.GetMaxAttempts(), t.GetAttempt(), t.GetEnded(), t.GetReply(), lineOf(t.GetError())}
+			one.Task = &taskLine{number(t.GetTimeoutMs()), t.GetMaxAttempts(), t.GetAttempt(), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId()}
 		}
 		if r := m.GetRepeat(); r != nil {
 			one.Repeat = &repeatLine{r.GetSchedule(), r.GetStarted()}

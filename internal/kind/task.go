@@ -54,8 +54,9 @@ type TaskRun struct {
 	// Ticket and Attempt identify the attempt to the task's grain; see GrainCaller.
 	Ticket  uint64
 	Attempt uint32
-	// Cluster, Log and Invoker are as in [Shard].
+	// Cluster is the ID of the store in which the task was started.
 	Cluster [16]byte
+	// Log and Invoker are as in [Shard].
 	Log     *slog.Logger
 	Invoker handles.Invoker
 }
@@ -65,8 +66,9 @@ type TaskRun struct {
 type TaskResult struct {
 	// Name is the name under which the grain started the task, or empty.
 	Name string
-	// Identity is the identity that the task had in its attempts.
+	// Identity and Cluster are as in the task's attempts.
 	Identity Identity
+	Cluster  [16]byte
 	// Reply is the encoded reply. It is valid only if Err is nil.
 	Reply []byte
 	Err   *failure.Error

@@ -1129,9 +1129,12 @@ type TaskRecord struct {
 	// The number of consecutive attempts that were lost in a crash.
 	Crashes uint32 `protobuf:"varint,6,opt,name=crashes,proto3" json:"crashes,omitempty"`
 	// The task has ended, with either a reply or an error.
-	Ended         bool     `protobuf:"varint,7,opt,name=ended,proto3" json:"ended,omitempty"`
-	Reply         []byte   `protobuf:"bytes,8,opt,name=reply,proto3" json:"reply,omitempty"`
-	Error         *Refusal `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
+	Ended bool     `protobuf:"varint,7,opt,name=ended,proto3" json:"ended,omitempty"`
+	Reply []byte   `protobuf:"bytes,8,opt,name=reply,proto3" json:"reply,omitempty"`
+	Error *Refusal `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
+	// The ID of the store in which the task was started. The task's ID is derived from it, and so
+	// stays the same if the task is imported into another store.
+	StoreId       []byte `protobuf:"bytes,10,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1225,6 +1228,13 @@ func (x *TaskRecord) GetReply() []byte {
 func (x *TaskRecord) GetError() *Refusal {
 	if x != nil {
 		return x.Error
+	}
+	return nil
+}
+
+func (x *TaskRecord) GetStoreId() []byte {
+	if x != nil {
+		return x.StoreId
 	}
 	return nil
 }
@@ -1375,7 +1385,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"next_at_ms\x18\x0f \x01(\x03R\bnextAtMs\x121\n" +
 	"\arefusal\x18\x10 \x01(\v2\x17.quern.store.v1.RefusalR\arefusal\x12.\n" +
 	"\x04task\x18\x11 \x01(\v2\x1a.quern.store.v1.TaskRecordR\x04task\x124\n" +
-	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\"\x8f\x02\n" +
+	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\"\xaa\x02\n" +
 	"\n" +
 	"TaskRecord\x12\x1d\n" +
 	"\n" +
@@ -1387,7 +1397,9 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\acrashes\x18\x06 \x01(\rR\acrashes\x12\x14\n" +
 	"\x05ended\x18\a \x01(\bR\x05ended\x12\x14\n" +
 	"\x05reply\x18\b \x01(\fR\x05reply\x12-\n" +
-	"\x05error\x18\t \x01(\v2\x17.quern.store.v1.RefusalR\x05error\"D\n" +
+	"\x05error\x18\t \x01(\v2\x17.quern.store.v1.RefusalR\x05error\x12\x19\n" +
+	"\bstore_id\x18\n" +
+	" \x01(\fR\astoreId\"D\n" +
 	"\fRepeatRecord\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x18\n" +
 	"\astarted\x18\x02 \x01(\bR\astartedB;Z9github.com/quern-io/quern/messages/quern/store/v1;storev1b\x06proto3"
