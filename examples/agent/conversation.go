@@ -138,10 +138,10 @@ func (c *Conversation) finish(t *grains.Turn, r grains.Result[[]Message, string]
 	c.Answering = false
 	if r.Err != nil {
 		Events.Append(t, Event{failed, r.Err.Error()})
-		return nil //nolint:nilerr // an error would make Quern deliver the result again
+	} else {
+		History.Append(t, Message{"assistant", r.Reply})
+		Events.Append(t, Event{Type: answered})
 	}
-	History.Append(t, Message{"assistant", r.Reply})
-	Events.Append(t, Event{Type: answered})
 	return nil
 }
 

@@ -31,7 +31,8 @@ func (s *Set) Begin(u *Use, g Grain) { u.set, u.grain, u.resets = s, g, s.resets
 // Discard is called, and then until the grain has been idle for the given time. If that time is not
 // positive, the value stays open in an idle grain.
 //
-// Get fails with the error of the open function, or with the error of ctx.
+// Get fails with the error of the open function, or with the error of ctx. It also fails if the run
+// has ended or was canceled, or if the set has been reset since the run began.
 func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (any, error) {
 	s := u.set
 	u.asked.Store(true)
