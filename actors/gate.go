@@ -281,7 +281,8 @@ func (gt *gate) markDirty(g *grain) {
 
 // markChanged marks a grain dirty. The argument before is the size that the state had before the
 // change. The function is small enough to be inlined, and does nothing in the common case of a
-// small state that is already dirty.
+// small state that is already dirty. The states of user-defined kinds are Sizers, so each of their
+// changes reaches noteChange and wakes their polls.
 func (gt *gate) markChanged(g *grain, before int) {
 	if g.flags&(dirty|watched|mailOnly) != dirty || g.kind.sized {
 		gt.noteChange(g, before)

@@ -46,7 +46,7 @@ func TestFollowingOnAnEarlierRelease(t *testing.T) {
 	}
 	defer c.Close()
 	err = handles.FollowFeed(t.Context(), c, &quernv1.GrainServiceFollowRequest{Kind: "Room", Feed: "lines", Key: "k"}, 0, nil)
-	if !errors.Is(err, failure.UnknownMethod) || !strings.Contains(err.Error(), "node n runs a release of Quern that cannot") {
+	if !errors.Is(err, failure.StateTooNew) || c.Stats().Retries > 0 || !strings.Contains(err.Error(), "node n runs a release of Quern that cannot") {
 		t.Errorf("got %v, want an error that asks for an upgrade", err)
 	}
 }

@@ -20,7 +20,8 @@ func (e *engine) onError(c *call, err *failure.Error) {
 		return
 	case err.Outcome() == failure.Unknown && err.Reason != failure.Internal && c.repeatable():
 		c.maybeApplied = true
-	case !err.Retryable() || err.Reason == failure.TooManyFollowers: // a new follower must be refused quickly
+	case !err.Retryable() || c.method == handles.GrainPoll && (err.Reason == failure.TooManyFollowers || err.Reason == failure.StateTooNew):
+		// A new watcher or follower must be refused quickly. One that has begun retries by itself.
 		e.answer(c, c.verdict(err))
 		return
 	}

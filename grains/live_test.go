@@ -314,10 +314,27 @@ func TestSlowWatchersDoNotStarveWrites(t *testing.T) {
 	})
 }
 
+func TestWatchersDoNotDelayFollowers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		k := newNoticeBoard(t, actors.Config{})
+		for range 100 { // the reads for one change need 8 s of the watchers' budget
+			k.watcher(k.task(func(*library, grains.Reader) string { time.Sleep(20 * time.Millisecond); return "" }))
+		}
+		pass(10 * time.Second)
+		follower := k.follower(0)
+		follower.want(t, "")
+		k.post("a")
+		follower.want(t, "1:a")
+	})
+}
+
 func TestFollowerLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		k := newNoticeBoard(t, actors.Config{FollowerLimit: 2})
+		large := grains.Read[string, string]("Library", "Read").Watch(t.Context(), k, "main", strings.Repeat("x", 2<<10))
+		listen(large, strings.Clone).wantEnd(t, failure.TooManyFollowers, "limit 2") // the request counts as three
 		release := make(chan struct{})
 		busy := listen(notices.Follow(t.Context(), k, "main", 0), func(e grains.Entry[string]) string { <-release; return showNotice(e) })
 		ctx, leave := context.WithCancel(t.Context())
@@ -328,9 +345,11 @@ func TestFollowerLimit(t *testing.T) {
 		// A newcomer takes the place of the busy follower, which must be able to continue anyway.
 		k.post("a")
 		leaving.want(t, "1:a")
-		k.follower(1).want(t, "")
-		close(release)
+		newcomer := k.follower(1)
+		newcomer.want(t, "")
 		k.post("b")
+		newcomer.want(t, "2:b")
+		close(release)
 		busy.want(t, "1:a 2:b")
 		leave()
 		if _, err := leaving.take(); !errors.Is(err, context.Canceled) {

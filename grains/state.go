@@ -155,7 +155,7 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 	case m == nil:
 		return s.applyBuiltIn(t, request, reply)
 	case m.write && t.ReadOnly:
-		return false, failure.New(failure.InvalidField, "%s is a write method; declare it with grains.Write", m)
+		return false, failure.New(failure.InvalidField, "%s is a write method; declare it with grains.Write (only a read method can be watched)", m)
 	case t.Message && t.Ended == nil:
 		if err := m.checkMembers(q); err != nil {
 			return false, err

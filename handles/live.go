@@ -58,11 +58,11 @@ func WatchRead(ctx context.Context, to Invoker, in *quernv1.GrainServiceWatchReq
 func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowRequest, idle time.Duration, each func(*Update) error) error {
 	page := feedpage.Request{Feed: in.GetFeed(), Cursor: in.GetAfter()}
 	switch {
-	case in.GetFromNow() && page.Cursor != 0:
+	case in.GetFromNow() && (page.Cursor != 0 || in.GetResume()):
 		return failure.New(failure.InvalidCursor, "cannot follow both from now and after entry %d; choose one", page.Cursor)
 	case in.GetFromNow():
 		page.Start = feedpage.Newest
-	case page.Cursor == 0:
+	case page.Cursor == 0 && !in.GetResume():
 		page.Start = feedpage.Oldest
 	}
 	p := &poller{to: to, idle: idle, each: each, next: &quernv1.GrainServicePollRequest{

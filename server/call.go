@@ -89,11 +89,11 @@ func (c *caller) run(ctx context.Context, request proto.Message, origin *handles
 		}
 		ctx = allowed
 	}
-	if refused := c.limiter.enterAs(c.method.Waits); refused != nil {
+	if refused := c.limiter.enterCall(c.method); refused != nil {
 		c.metrics.fail(refused.Reason)
 		return c.transport.fail(ctx, refused)
 	}
-	defer c.limiter.leaveAs(c.method.Waits)
+	defer c.limiter.leaveCall(c.method)
 	begin := time.Now()
 	err := c.guarded(ctx, w)
 	c.metrics.took(time.Since(begin))

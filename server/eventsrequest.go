@@ -90,6 +90,7 @@ func (q *eventsRequest) setCursor(query url.Values, lastEventID string) *failure
 	var err error
 	switch after := query.Get("after"); {
 	case lastEventID != "":
+		q.follow.Resume = true
 		if q.follow.After, err = strconv.ParseUint(lastEventID, 10, 64); err != nil {
 			return failure.New(failure.InvalidCursor, "the header Last-Event-ID is %.40q, which is not a sequence number", lastEventID)
 		}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 )
 
 // These are the errors with which a limiter rejects calls. The errors are shared values so that
@@ -25,7 +26,9 @@ type limiter struct {
 	// are not counted in inFlight, so that they cannot crowd out the calls that they are waiting
 	// for.
 	waiting atomic.Int64
-	closed  atomic.Bool
+	// polls counts the polls that are unary calls, which must not crowd out any other call.
+	polls  atomic.Int64
+	closed atomic.Bool
 	// drained is signaled when the last call leaves a closed limiter. The channel has capacity 1.
 	drained chan struct{}
 }
@@ -70,6 +73,35 @@ func (g *limiter) enterAs(waits bool) *failure.Error {
 		return errStopping
 	}
 	return errManyWait
+}
+
+// unaryPolls is the maximum number of polls that are unary calls, each of which has a goroutine.
+const unaryPolls = 65_536
+
+var errUnaryPolls = failure.New(failure.TooManyFollowers, "too many followers and watchers use unary calls on this node: limit %d", unaryPolls).After(time.Second)
+
+// enterCall is like enter for a unary call, and applies the limit that belongs to the call's method.
+// An admitted call must call leaveCall when it ends.
+func (g *limiter) enterCall(m *handles.Method) *failure.Error {
+	switch {
+	case m != handles.GrainPoll:
+		return g.enterAs(m.Waits)
+	case g.closed.Load():
+		return errStopping
+	case g.polls.Add(1) > unaryPolls:
+		g.polls.Add(-1)
+		return errUnaryPolls
+	default:
+		return nil
+	}
+}
+
+func (g *limiter) leaveCall(m *handles.Method) {
+	if m == handles.GrainPoll {
+		g.polls.Add(-1)
+	} else {
+		g.leaveAs(m.Waits)
+	}
 }
 
 func (g *limiter) leaveAs(waits bool) {

@@ -32,9 +32,9 @@ var errStreamPolls = failure.New(failure.TooManyFollowers, "too many followers a
 
 // pollReplies holds the state of a stream's polls. It is guarded by stream.mu.
 type pollReplies struct {
-	waiting  int // the number of polls in stream.waits
-	deferred []deferredReply
-	bytes    int // the sum of the deferred replies' costs
+	waiting, weight int // the number of polls in stream.waits, and the sum of their weights
+	deferred        []deferredReply
+	bytes           int // the sum of the deferred replies' costs
 }
 
 // deferredReply is the response to a poll that is not in the stream's buffers yet.

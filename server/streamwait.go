@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
 )
 
 // streamWaits is the maximum number of waiting operations on a stream.
@@ -44,6 +45,7 @@ func (s *stream) beginWait(o *streamOp) error {
 	s.bytes -= o.bytes
 	if o.waits = true; poll {
 		s.polls.waiting++
+		s.polls.weight += op.PollWeight(o.bytes)
 		s.grains.limiter.leaveAs(true) // polls have their own limits
 		o.passage.Request = nil        // a poll must not keep its frame in memory
 	}
@@ -77,7 +79,7 @@ func (s *stream) refuseWait(poll bool) *failure.Error {
 	switch {
 	case s.ended || !poll && len(s.waits)-s.polls.waiting >= streamWaits:
 		return errStreamWaits
-	case poll && s.polls.waiting >= streamPolls && (s.peer.node == "" || !s.fromNode):
+	case poll && s.polls.weight >= streamPolls && (s.peer.node == "" || !s.fromNode):
 		return errStreamPolls
 	default:
 		return nil
@@ -88,6 +90,7 @@ func (s *stream) refuseWait(poll bool) *failure.Error {
 func (s *stream) endWait(o *streamOp) {
 	if delete(s.waits, o.id); o.spec.method == handles.GrainPoll {
 		s.polls.waiting--
+		s.polls.weight -= op.PollWeight(o.bytes)
 	}
 	s.pending++ // offsets the decrement in s.answered, which the caller calls next
 }

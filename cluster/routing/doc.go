@@ -56,7 +56,7 @@
 // Each stream carries as many operations as the owner's window allows. Up to 16,384 further
 // operations or 8 MiB are queued for the stream, and any more operations fail with OVERLOADED. The
 // retry queue holds up to 16,384 operations or 16 MiB, and any more operations fail with MOVING
-// and a retry delay.
+// and a retry delay. Polls may fill only a quarter of the retry queue.
 //
 // A stream that has been silent for a second is pinged, and is closed if it stays silent for two
 // more seconds. A node that cannot be reached is dialed again after 20 to 200 ms.

@@ -13,6 +13,9 @@ const (
 	// maxRetryTasks and maxRetryBytes limit the size of the retry queue.
 	maxRetryTasks = 16_384
 	maxRetryBytes = 16 << 20
+	// pollShare divides both limits for polls. A move fails all polls of a shard at once, and they
+	// must leave room for writes. The client of a rejected poll sends it again.
+	pollShare = 4
 	// retryPoll is the interval at which the router checks whether the local runtime has started
 	// serving the shard of a queued task. Changes to the table are signaled instead of polled.
 	retryPoll = 10 * time.Millisecond
@@ -40,7 +43,11 @@ func (h *retryQueue) signal() {
 func (h *retryQueue) add(t *task) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.closed || h.tasks.n >= maxRetryTasks || h.tasks.bytes+t.bytes > maxRetryBytes {
+	share := 1
+	if t.kind == taskOperation && t.op.Method == handles.GrainPoll {
+		share = pollShare
+	}
+	if h.closed || h.tasks.n >= maxRetryTasks/share || h.tasks.bytes+t.bytes > maxRetryBytes/share {
 		return false
 	}
 	h.tasks.push(t)

@@ -110,6 +110,22 @@ func TestHoldIsBounded(t *testing.T) {
 	})
 }
 
+func TestPollsLeaveRoomInTheRetryQueue(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n, key := alone(t, nil), keyOf(2, 0) // this shard never gets an owner
+		for range routing.MaxRetryTasks {
+			poll := &handles.Operation{Method: handles.GrainPoll, Key: key, Request: &quernv1.GrainServicePollRequest{Key: key}}
+			n.SubmitWait(poll, time.Time{}, completer(func(uint64, error) {}))
+		}
+		time.AfterFunc(time.Second, func() { n.own(1, 7) })
+		if err := n.Invoke(t.Context(), addOf(keyOf(1, 0))); err != nil {
+			t.Errorf("a write did not wait for the new owner: %v", err)
+		}
+		n.end(t)
+	})
+}
+
 // TestGivenUpWhileHeld checks that a queued operation can be canceled through its cancel function
 // and through its context.
 func TestGivenUpWhileHeld(t *testing.T) {

@@ -8,8 +8,9 @@
 //
 // # Topics and queries
 //
-// A grain with polls has a topic, and each change of the grain gives the topic a new version. The
-// polls of a topic that have equal requests form a query, and share its reads.
+// The watchers of a grain share a topic. So do its followers, which therefore never wait for the
+// user's read methods. Each change of the grain gives its topics a new version. The polls of a topic
+// that have equal requests form a query, and share its reads.
 //
 // A poll is current if it has the topic's version, and stale otherwise. A query with stale polls is
 // due. A read takes all stale polls of its query, and notes the topic's version before it starts.

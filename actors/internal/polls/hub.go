@@ -24,7 +24,7 @@ type Config struct {
 	Shards int
 	// Limit is the number of polls at which the hub refuses new watchers and followers. A client
 	// that already has a reply may exceed the limit by the same number again, so that new clients
-	// cannot take its place between two of its polls.
+	// cannot take its place between two of its polls. A poll counts as op.PollWeight says.
 	Limit int
 	// Submit starts a read in a shard. It may be called from a turn of that shard, and must not
 	// block.
@@ -40,7 +40,7 @@ type Hub struct {
 	full     *failure.Error
 	settling sync.WaitGroup // the goroutines that pass replies to polls
 
-	waiting                 atomic.Int64
+	waiting, weight         atomic.Int64 // the number of polls, and the sum of their weights
 	reads, replies, refused atomic.Uint64
 }
 
@@ -60,8 +60,8 @@ func New(cfg Config) *Hub {
 // Table returns the table of a shard.
 func (h *Hub) Table(shard uint32) *Table { return &h.tables[shard] }
 
-// admit counts a new poll, or returns the reason for refusing it.
-func (h *Hub) admit(in *quernv1.GrainServicePollRequest) error {
+// admit counts a new poll with the given weight, or returns the reason for refusing it.
+func (h *Hub) admit(in *quernv1.GrainServicePollRequest, weight int32) error {
 	limit := int64(h.cfg.Limit)
 	switch {
 	case len(in.GetRequest()) > MaxRequestBytes:
@@ -71,11 +71,12 @@ func (h *Hub) admit(in *quernv1.GrainServicePollRequest) error {
 	case len(in.GetDigest()) > 0:
 		limit += min(limit, 1<<40)
 	}
-	if h.waiting.Add(1) > limit {
-		h.waiting.Add(-1)
+	if h.weight.Add(int64(weight)) > limit {
+		h.weight.Add(-int64(weight))
 		h.refused.Add(1)
 		return h.full
 	}
+	h.waiting.Add(1)
 	return nil
 }
 

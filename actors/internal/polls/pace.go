@@ -11,11 +11,11 @@ const (
 
 // The prices in a topic's budget. The budget grows by one second per second.
 const (
-	// turnWeight multiplies the time that a read spends in its turn, so that the reads of one grain
+	// turnWeight multiplies the time that a read spends in its turn, so that the reads of one topic
 	// take at most a quarter of the shard's time.
 	turnWeight = 4
 	// replyCost is the price of answering one poll, and the minimum price of a read. It limits a
-	// grain to 20,000 replies a second. Without this limit, many followers would use up the
+	// topic to 20,000 replies a second. Without this limit, many followers would use up the
 	// processors to receive entries one by one, and would slow down the writers.
 	replyCost = 50 * time.Microsecond
 	// maxRepliesCost limits the price of the replies from one read, and so the delay that any number

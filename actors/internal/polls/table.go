@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -28,9 +29,12 @@ type Table struct {
 	closed  error
 }
 
-type topicKey struct{ kind, key string }
+type topicKey struct {
+	kind, key string
+	followers bool
+}
 
-// topic is a grain that has polls.
+// topic holds either the watchers or the followers of a grain.
 type topic struct {
 	topicKey
 
@@ -79,6 +83,7 @@ type Poll struct {
 	out     *quernv1.GrainServicePollResponse
 	done    op.Completer
 	timeout *time.Timer
+	weight  int32
 	expired bool // the poll was stale when its time ran out, and ends with its next read
 }
 
@@ -86,11 +91,12 @@ type Poll struct {
 // completer is called once, when out has been filled in or the poll has failed. Submit returns nil
 // if the poll was refused.
 func (tb *Table) Submit(kind string, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse, done op.Completer) *Poll {
-	if err := tb.hub.admit(in); err != nil {
+	weight := int32(op.PollWeight(len(in.GetMethod()) + len(in.GetRequest())))
+	if err := tb.hub.admit(in, weight); err != nil {
 		done.Completed(0, err)
 		return nil
 	}
-	p := &Poll{table: tb, version: in.GetVersion(), digest: in.GetDigest(), out: out, done: done}
+	p := &Poll{table: tb, version: in.GetVersion(), digest: in.GetDigest(), out: out, done: done, weight: weight}
 	p.link.init(p)
 	wait := time.Duration(in.GetWaitMs()) * time.Millisecond
 	if wait == 0 || wait > maxWait {
@@ -103,7 +109,7 @@ func (tb *Table) Submit(kind string, in *quernv1.GrainServicePollRequest, out *q
 		return nil
 	}
 	p.timeout = time.AfterFunc(wait, p.expire)
-	q := tb.queryOf(tb.topicOf(topicKey{kind, in.GetKey()}), in)
+	q := tb.queryOf(tb.topicOf(topicKey{kind, in.GetKey(), in.GetMethod() == handles.GrainFollow}), in)
 	q.add(p)
 	tb.place(q)
 	tb.startReads()
@@ -158,6 +164,7 @@ func (p *Poll) complete(epoch uint64, err error) {
 	if p.timeout != nil {
 		p.timeout.Stop()
 	}
+	p.table.hub.weight.Add(-int64(p.weight))
 	p.table.hub.waiting.Add(-1)
 	p.done.Completed(epoch, err)
 }
@@ -166,12 +173,11 @@ func (p *Poll) complete(epoch uint64, err error) {
 // reads that it causes wait at the output gate.
 func (tb *Table) Changed(kind, key string) {
 	tb.mu.Lock()
-	t := tb.topics[topicKey{kind, key}]
-	if t == nil {
-		tb.mu.Unlock()
-		return
+	for _, followers := range [...]bool{true, false} {
+		if t := tb.topics[topicKey{kind, key, followers}]; t != nil {
+			tb.change(t)
+		}
 	}
-	tb.change(t)
 	tb.startReads()
 }
 

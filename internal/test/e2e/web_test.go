@@ -227,6 +227,7 @@ func TestFailuresOfEvents(t *testing.T) {
 	pinNotes(t, n, "k", "1", "2", "3", "4", "5")
 	getEvents(t, n, "/Wall/notes?key=k").expectNote(3, "3")
 	getEvents(t, n, "/Wall/notes?key=k", "Last-Event-ID", "1").expectFailure(`"reason":"CURSOR_TRIMMED"`, "end")
+	getEvents(t, n, "/Wall/notes?key=k", "Last-Event-ID", "0").expectFailure(`"reason":"CURSOR_TRIMMED"`, "end")
 	getEvents(t, n, "/Wall/notes?key=k&after=6").expectFailure(`"reason":"CURSOR_AHEAD"`, "end")
 	getEvents(t, n, "/Wall/notes?key=k", "Last-Event-ID", "end").expectStatus(http.StatusNoContent, "")
 	getEvents(t, n, "/Wall/drafts?key=k").expectStatus(http.StatusForbidden, "NOT_PUBLIC")

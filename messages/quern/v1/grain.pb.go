@@ -477,12 +477,15 @@ type GrainServiceFollowRequest struct {
 	Kind  string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	Feed  string                 `protobuf:"bytes,3,opt,name=feed,proto3" json:"feed,omitempty"`
 	// The sequence number of the last entry that the client has. 0 starts at the oldest entry
-	// that the feed still keeps.
+	// that the feed still keeps, unless `resume` is set.
 	After uint64 `protobuf:"varint,4,opt,name=after,proto3" json:"after,omitempty"`
 	// If set, the stream starts after the feed's newest entry, and `after` must be 0.
 	FromNow bool `protobuf:"varint,5,opt,name=from_now,json=fromNow,proto3" json:"from_now,omitempty"`
 	// The encoding of the entries' values.
-	Encoding      Encoding `protobuf:"varint,6,opt,name=encoding,proto3,enum=quern.v1.Encoding" json:"encoding,omitempty"`
+	Encoding Encoding `protobuf:"varint,6,opt,name=encoding,proto3,enum=quern.v1.Encoding" json:"encoding,omitempty"`
+	// Set this field if `after` is the `cursor` of an earlier response. The value 0 then means
+	// that the client needs entry 1, so the stream fails if that entry has been removed.
+	Resume        bool `protobuf:"varint,7,opt,name=resume,proto3" json:"resume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -559,12 +562,19 @@ func (x *GrainServiceFollowRequest) GetEncoding() Encoding {
 	return Encoding_ENCODING_UNSPECIFIED
 }
 
+func (x *GrainServiceFollowRequest) GetResume() bool {
+	if x != nil {
+		return x.Resume
+	}
+	return false
+}
+
 // GrainServiceFollowResponse holds the next entries of a feed. A response without entries is a
 // heartbeat.
 type GrainServiceFollowResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Entries []*FeedEntry           `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
-	// The value of `after` with which a new stream continues after this response.
+	// The value of `after` with which a new stream continues after this response; see `resume`.
 	Cursor        uint64 `protobuf:"varint,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2359,14 +2369,15 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x06strict\x18\x06 \x01(\bR\x06strict\"O\n" +
 	"\x19GrainServiceWatchResponse\x12\x14\n" +
 	"\x05reply\x18\x01 \x01(\fR\x05reply\x12\x1c\n" +
-	"\theartbeat\x18\x02 \x01(\bR\theartbeat\"\xb6\x01\n" +
+	"\theartbeat\x18\x02 \x01(\bR\theartbeat\"\xce\x01\n" +
 	"\x19GrainServiceFollowRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04feed\x18\x03 \x01(\tR\x04feed\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\x04R\x05after\x12\x19\n" +
 	"\bfrom_now\x18\x05 \x01(\bR\afromNow\x12.\n" +
-	"\bencoding\x18\x06 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\"c\n" +
+	"\bencoding\x18\x06 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\x12\x16\n" +
+	"\x06resume\x18\a \x01(\bR\x06resume\"c\n" +
 	"\x1aGrainServiceFollowResponse\x12-\n" +
 	"\aentries\x18\x01 \x03(\v2\x13.quern.v1.FeedEntryR\aentries\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\x04R\x06cursor\"c\n" +

@@ -49,6 +49,7 @@ var bounds = []struct {
 	{"watches per node", "server", "defaultMaxWatches", count, "`OVERLOADED`"},
 	{"followers and watchers of your own kinds per node (`--max-followers`)", "actors", "defaultFollowerLimit", count, "`TOO_MANY_FOLLOWERS`"},
 	{"followers and watchers per connection of a Go client", "server", "streamPolls", count, "`TOO_MANY_FOLLOWERS`"},
+	{"followers and watchers per node that use unary calls", "server", "unaryPolls", count, "`TOO_MANY_FOLLOWERS`"},
 	{"request of a watched method", "actors/internal/polls", "MaxRequestBytes", size, "`LIMIT`"},
 	{"frames without a call that a Go client sends per second", "server", "emptyPerSecond", count, "the client is throttled"},
 	{"connections per listener", "server", "defaultMaxConns", count, "new connections are closed"},
