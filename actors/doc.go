@@ -37,6 +37,7 @@
 //	guard*.go         fencing tokens
 //	collections*.go   tables and feeds, and the sweep of their deleted entries
 //	locals*.go        local values, such as connections
+//	subscriptions*.go the entries of feeds on their way to subscribed grains
 //	timers*.go        the timer table and its sweeps
 //	watches*.go       watchers and their events
 //
@@ -225,6 +226,13 @@
 // describes the design. Slow handlers and tasks use that set directly, under its own lock. The shard
 // only reports to it that a grain has had a turn, was deleted or was evicted, and that the
 // activation has ended; see locals.go.
+//
+// # Subscriptions
+//
+// A grain sends the entries of its feeds to subscribers in turns of its own; internal/fanout
+// describes the design. The runtime gives the grain those turns while the outbox has room
+// (subscriptions.go). In the subscribers' shards, it unpacks the entries into inboxes and returns
+// receipts (subscriptions_receive.go).
 //
 // # Leases
 //

@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/schedule"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -46,14 +47,19 @@ func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord) {
 	}
 }
 
-// checkImport returns an error if an imported task or periodic reminder is invalid, or cannot be
-// stored yet.
+// checkImport returns an error if an imported task or periodic reminder is invalid, or if a message
+// cannot be stored yet.
 func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 	rt := ml.shard.rt
 	index := rt.kindOf(g.kind.kind.Name())
 	for _, m := range messages {
 		task, repeat, problem := m.GetTask(), m.GetRepeat(), ""
 		switch {
+		case task == nil && repeat == nil && fanout.IsMethod(m.GetMethod()):
+			if err := rt.cfg.UseFeature(featureSubscriptions); err != nil {
+				return err
+			}
+			continue
 		case task == nil && repeat == nil:
 			continue
 		case m.GetKey() != g.key || m.GetFromKey() != g.key || rt.kindOf(m.GetKind()) != index || rt.kindOf(m.GetFromKind()) != index:

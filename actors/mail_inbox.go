@@ -66,7 +66,7 @@ func (ib *inbox) clogged(g *grain, backlog int) bool {
 	if len(ib.messages) < backlog && bytes < mailBytes || g.is(busy) {
 		return false
 	}
-	first := slices.IndexFunc(ib.messages, func(msg *message) bool { return !msg.kept() && !msg.sentBy(g) })
+	first := slices.IndexFunc(ib.messages, func(msg *message) bool { return !msg.kept() && !msg.sentBy(g) && !msg.ofFeed() })
 	return first >= 0 && ib.messages[first].GetFailures() > 0 && !ib.messages[first].awaitsMethod()
 }
 
@@ -101,14 +101,22 @@ func (ib *inbox) due() (first int64) {
 // feed are never overtaken.
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
+	var stalled stalledFeeds
 	for _, msg := range ib.messages {
-		if msg.kept() || msg.queued() || !msg.reminder && slices.ContainsFunc(failed, msg.samePair) {
+		switch {
+		case msg.kept() || msg.queued():
 			continue
-		}
-		if msg.isMarker() || msg.GetFailures() > 0 && (msg.GetFailures() < orderedAttempts || msg.ofFeed()) && !msg.reminder {
+		case msg.ofFeed():
+			if !stalled.admit(msg) {
+				continue
+			}
+		case msg.reminder:
+		case slices.ContainsFunc(failed, msg.samePair):
+			continue
+		case msg.GetFailures() > 0 && msg.GetFailures() < orderedAttempts:
 			failed = append(failed, msg)
 		}
-		if !msg.isMarker() && !visit(msg) {
+		if !visit(msg) {
 			return
 		}
 	}

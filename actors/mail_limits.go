@@ -33,6 +33,6 @@ type MailLimits struct {
 func (l MailLimits) withDefaults() MailLimits {
 	return MailLimits{
 		cmp.Or(l.Parcel, 1000), cmp.Or(l.Backlog, 1000), cmp.Or(l.FirstRetry, time.Second), cmp.Or(l.Chain, 10_000),
-		cmp.Or(l.Window, 256), cmp.Or(l.Lag, 1_000_000),
+		cmp.Or(l.Window, defaultWindow), cmp.Or(l.Lag, defaultLag),
 	}
 }

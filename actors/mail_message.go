@@ -169,13 +169,11 @@ func (msg *message) sentBy(g *grain) bool {
 
 // samePair reports whether two messages in one inbox have the same sender and receiver. The
 // receiver's kind is compared only for refused messages that have returned. All other messages are
-// addressed to this inbox's grain, but may use different names for the grain's kind. The
-// messages of each subscription form a pair of their own.
+// addressed to this inbox's grain, but may use different names for the grain's kind.
 func (msg *message) samePair(o *message) bool {
 	back := msg.GetRefusal() != nil
 	return msg.GetFromKey() == o.GetFromKey() && msg.GetKey() == o.GetKey() && msg.GetFromKind() == o.GetFromKind() &&
-		back == (o.GetRefusal() != nil) && (!back || msg.GetKind() == o.GetKind()) &&
-		msg.ofFeed() == o.ofFeed() && (!msg.ofFeed() || msg.GetName() == o.GetName())
+		back == (o.GetRefusal() != nil) && (!back || msg.GetKind() == o.GetKind())
 }
 
 func decodeMessage(number uint64, b []byte) (*message, error) {

@@ -13,6 +13,9 @@ import (
 // those turns. The subscribers' side is in subscriptions_receive.go.
 
 const (
+	// These are the defaults of MailLimits.Window and MailLimits.Lag.
+	defaultWindow = 256
+	defaultLag    = 1_000_000
 	// publisherRetry is how many milliseconds a publisher waits at most before it checks again
 	// whether the outbox has room.
 	publisherRetry = int64(time.Second / time.Millisecond)

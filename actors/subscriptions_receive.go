@@ -36,9 +36,33 @@ func (msg *message) isEntry() bool {
 	return msg.GetMethod() == fanout.MethodEntry && msg.GetRefusal() == nil
 }
 
-// isMarker reports whether the message stands in for a refused entry. A marker is never processed.
-// It holds back the later entries until the publisher cancels them.
-func (msg *message) isMarker() bool { return msg.GetMethod() == fanout.MethodRefused }
+// feedOrder identifies the messages of a subscription that are processed in order.
+type feedOrder struct {
+	from     keyID
+	to, name string
+	returned bool
+}
+
+// stalledFeeds holds the subscriptions that cannot advance, during one walk through an inbox.
+type stalledFeeds struct{ orders map[feedOrder]struct{} }
+
+// admit reports whether a message of a subscription may run once it is due. A message that has failed
+// holds back the later messages of its subscription. So does the marker of a refused entry, which
+// itself never runs.
+func (st *stalledFeeds) admit(msg *message) bool {
+	order := feedOrder{keyID{msg.GetFromKind(), msg.GetFromKey()}, msg.GetKey(), msg.GetName(), msg.GetRefusal() != nil}
+	if _, stalled := st.orders[order]; stalled {
+		return false
+	}
+	marker := msg.GetMethod() == fanout.MethodRefused
+	if marker || msg.GetFailures() > 0 {
+		if st.orders == nil {
+			st.orders = make(map[feedOrder]struct{})
+		}
+		st.orders[order] = struct{}{}
+	}
+	return !marker
+}
 
 // awaitSubscribers reports whether a delivery has to wait for subscribers that are not in memory.
 // If so, it queues the call. Waiting only saves storing the entries in the subscribers' inboxes, so
