@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/paging"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -120,7 +121,9 @@ func printCollections(a *app, all []shownCollection) {
 	fmt.Fprintln(t, "\nCOLLECTION\tENTRIES\tTYPE")
 	for _, c := range all {
 		what := fmt.Sprintf("feed, last number %d", c.Last)
-		if c.KeyType != "" {
+		if feed, ok := strings.CutSuffix(c.Name, kind.SubscribersSuffix); ok {
+			what = "subscribers of " + a.out.cell(feed)
+		} else if c.KeyType != "" {
 			what = "table, keys of " + c.KeyType
 		}
 		fmt.Fprintf(t, "%s\t%d\t%s\n", a.out.cell(c.Name), c.Len, what)

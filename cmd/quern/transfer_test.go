@@ -433,6 +433,7 @@ users:
 		return writeFile(t, "keys", string(keyfile.AppendEnd(append(text, '\n'), keyfile.Header{}, len(keys))))
 	}
 	const own, purse, other = `{"kind":"counter","key":"t/1","value":1}`, `{"kind":"Purse","key":"t/1","state":{"Cents":1}}`, `{"kind":"counter","key":"u","value":1}`
+	const publisher = `{"quern_export":2}` + "\n" + `{"kind":"Purse","key":"t/1","collections":[{"name":"f.subscribers","key_type":"uint,string,string,string"}]}`
 	for _, tt := range []struct {
 		token string
 		args  []string
@@ -442,6 +443,7 @@ users:
 		{"secret", []string{"import", lines(own)}, 0, "1 added\n"},
 		{"secret", []string{"import", lines(own, other)}, 1, "DENIED: nothing was written: write counter u"},
 		{"secret", []string{"import", lines(purse)}, 1, "quern grain pause"},
+		{"secret", []string{"import", lines(publisher)}, 1, "DENIED: nothing was written: write *"},
 		{"secret", []string{"export", "--prefix", "t/", "--kind", "counter"}, 0, own},
 		{"secret", []string{"export", "--kind", "counter"}, 1, "DENIED: read counter *"},
 		{"eye", []string{"import", lines(own)}, 1, "DENIED: nothing was written: write counter t/1"},

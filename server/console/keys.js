@@ -172,10 +172,12 @@ export const pageOf = (query) => ({ collection: query.get("collection") ?? "", a
 
 const pageLink = (of, page, text) => h("a", { href: `#/key?${new URLSearchParams({ ...of, ...page })}` }, text);
 
+const collectionType = ({ name, keyType }) => (name.endsWith(".subscribers") ? "subscribers" : keyType ? "table" : "feed");
+
 function collections(of, all) {
   return h("section", {}, h("h2", {}, "Collections"),
     table("collections", "The tables and feeds of this grain", ["Name", "Type", "Entries"], all.map((one) =>
-      [pageLink(of, { collection: one.name, backward: !one.keyType }, name(one.name)), one.keyType ? "table" : "feed", one.len])));
+      [pageLink(of, { collection: one.name, backward: !one.keyType }, name(one.name)), collectionType(one), one.len])));
 }
 
 function entryPage(of, { collection, after, backward }, { error, entries, next }) {

@@ -28,6 +28,8 @@
 //
 // Each client also follows a feed and watches a read method for the whole run.
 //
+// Grains also subscribe to the feeds of other grains, and fail or refuse some of the entries.
+//
 // After the last fault, everything must make progress again within a time limit. The run then
 // checks the guarantees against the histories, the accounts and the replicas. If the plan included
 // a backup, the cluster is then restored from that backup and runs a second schedule.

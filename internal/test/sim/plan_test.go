@@ -103,6 +103,7 @@ func drawPlan(seed uint64) plan {
 	}
 	p.entryCache = oneOf(d, 1, 1, 8<<10, 0)
 	p.tasks = oneOf(d, 1, 3, 0)
+	p.mail.Window = oneOf(d, 1, 4, 16, 0)
 	return p
 }
 
