@@ -95,7 +95,8 @@
 // # Live updates
 //
 // A client can receive changes as they become durable. [ReadMethod.Watch] yields the reply of a read
-// whenever that reply changes, and [Feed.Follow] yields each entry of a public feed.
+// whenever that reply changes, and [Feed.Follow] yields each entry of a public feed. With
+// [Feed.Subscribe], other grains receive each entry of a feed as a message.
 //
 // # Adding a field
 //

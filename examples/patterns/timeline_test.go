@@ -1,0 +1,28 @@
+package main
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/quern-io/quern/grains/grainstest"
+)
+
+// A follower gets the posts from after it began to follow, even if the power fails in between.
+func TestTimeline(t *testing.T) {
+	ctx, w := t.Context(), grainstest.New(t, authors, timelines)
+	for _, step := range [][2]string{{"bob", "first"}, {"carol", "second"}} {
+		if _, err := AddFollower.Call(ctx, w, "alice", step[0]); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := Publish.Call(ctx, w, "alice", step[1]); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.Crash()
+	w.Settle()
+	for user, want := range map[string][]string{"bob": {"first", "second"}, "carol": {"second"}} {
+		if got, err := Unread.Call(ctx, w, user, struct{}{}); !slices.Equal(got, want) {
+			t.Errorf("%s has %q, %v; want %q", user, got, err, want)
+		}
+	}
+}
