@@ -47,19 +47,32 @@ func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord) {
 	}
 }
 
-// checkImport returns an error if an imported task or periodic reminder is invalid, or if a message
-// cannot be stored yet.
+// admitImport returns a retryable error if a message of an import needs a feature that the cluster
+// cannot use yet.
+func (ml *mail) admitImport(c *call) (err error) {
+	for i := range c.steps {
+		for _, m := range c.steps[i].Imported.GetMessages() {
+			switch {
+			case m.GetTask() != nil || m.GetRepeat() != nil:
+				err = ml.shard.rt.cfg.UseFeature(featureBackground)
+			case fanout.IsMethod(m.GetMethod()):
+				err = ml.shard.rt.cfg.UseFeature(featureSubscriptions)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkImport returns an error if an imported task or periodic reminder is invalid.
 func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 	rt := ml.shard.rt
 	index := rt.kindOf(g.kind.kind.Name())
 	for _, m := range messages {
 		task, repeat, problem := m.GetTask(), m.GetRepeat(), ""
 		switch {
-		case task == nil && repeat == nil && fanout.IsMethod(m.GetMethod()):
-			if err := rt.cfg.UseFeature(featureSubscriptions); err != nil {
-				return err
-			}
-			continue
 		case task == nil && repeat == nil:
 			continue
 		case m.GetKey() != g.key || m.GetFromKey() != g.key || rt.kindOf(m.GetKind()) != index || rt.kindOf(m.GetFromKind()) != index:
@@ -79,9 +92,6 @@ func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 		}
 		if problem != "" {
 			return failure.New(failure.InvalidField, "cannot import the message %.100q: %s", m.GetMethod(), problem)
-		}
-		if err := rt.cfg.UseFeature(featureBackground); err != nil {
-			return err
 		}
 	}
 	return nil

@@ -135,7 +135,8 @@ type Config struct {
 	// therefore not shared.
 	ReadAtOwner func(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error)
 	// UseFeature returns nil if the runtime may write the stored forms of one of its [Features],
-	// and a retryable *failure.Error otherwise. Turns call the function, so it must not block. Once
+	// and a retryable *failure.Error otherwise. The reason MOVING means that the feature will be
+	// available in a moment. Turns call the function, so it must not block. Once
 	// the function has returned nil for a feature, it must always return nil for that feature. If
 	// UseFeature is nil, every feature may be used.
 	UseFeature func(name string) error

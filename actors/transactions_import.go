@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -160,7 +161,7 @@ func (tx *transactions) awaitsImport(c *call) bool {
 	if s.outbox.awaitLoad(c) { // the outbox knows whether grains are paused
 		return true
 	}
-	if err := s.collections.admitImport(c); err != nil {
+	if err := cmp.Or(s.collections.admitImport(c), s.mail.admitImport(c)); err != nil {
 		c.complete(err)
 		return true
 	}

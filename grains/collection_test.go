@@ -671,7 +671,7 @@ func TestEntriesWaitForTheFeature(t *testing.T) {
 			case name != actors.FeatureCollections, n == 1:
 				return failure.New(failure.StateTooNew, "node n2 lacks %s", name)
 			case n < 6:
-				return failure.New(failure.StoreUnavailable, "not recorded yet")
+				return failure.New(failure.Moving, "not recorded yet")
 			default:
 				return nil
 			}

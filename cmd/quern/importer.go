@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -363,7 +362,7 @@ func (i *importer) writeParts(ctx context.Context, kind string, line int, record
 	for n, part := range parts {
 		b := &importBatch{kind: kind, head: i.head, keys: []*quernv1.KeyRecord{part}, lines: []int{line}}
 		before := i.written
-		if err := i.writePart(ctx, b); err != nil {
+		if err := i.writeBatches(ctx, []*importBatch{b}); err != nil {
 			return err
 		}
 		if !count || n < len(parts)-1 {
@@ -371,24 +370,6 @@ func (i *importer) writeParts(ctx context.Context, kind string, line int, record
 		}
 	}
 	return nil
-}
-
-// writePart writes a batch with one part of a key. A cluster rejects the first part that needs a
-// feature until it has recorded that feature, so writePart retries for a moment.
-func (i *importer) writePart(ctx context.Context, b *importBatch) error {
-	retry := time.NewTicker(100 * time.Millisecond)
-	defer retry.Stop()
-	for attempts := 30; ; attempts-- {
-		err := i.writeBatches(ctx, []*importBatch{b})
-		if _, ofKey := errors.AsType[*keyfile.LineError](err); !ofKey || !errors.Is(err, failure.StoreUnavailable) || attempts == 0 {
-			return err
-		}
-		select {
-		case <-retry.C:
-		case <-ctx.Done():
-			return err
-		}
-	}
 }
 
 // partsOf splits a record into parts that each fit in a request.
@@ -433,7 +414,7 @@ func (i *importer) pause(ctx context.Context) error {
 		return err
 	}
 	i.shown.clear()
-	fmt.Fprintln(i.app.stderr, "quern: grains are paused: run quern grain resume to deliver their messages and reminders")
+	fmt.Fprintln(i.app.stderr, "quern: grains are paused: once the import has succeeded, run quern grain resume to deliver their messages and reminders")
 	return nil
 }
 

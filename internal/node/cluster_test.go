@@ -15,6 +15,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/failure"
@@ -133,6 +134,41 @@ func TestRestartBesideRestoredProcess(t *testing.T) {
 	})
 }
 
+// TestFirstUseOfFeature checks that the call which makes the cluster record a feature waits for the
+// record, or learns that Consul is the cause if the record cannot be written.
+func TestFirstUseOfFeature(t *testing.T) {
+	t.Parallel()
+	wind := grains.Write[bool, struct{}]("Clock", "Wind")
+	clocks := grains.New("Clock", grains.OnWrite(wind, func(_ *struct{}, t *grains.Turn, periodic bool) (struct{}, error) {
+		if periodic {
+			wind.Send(t, t.Key(), false, grains.Named("tick"), grains.Every(time.Hour))
+		}
+		return struct{}{}, nil
+	}))
+	for _, consulAway := range []bool{false, true} {
+		inMembers(t, node.StoreReplicated, func(w *members) {
+			w.kinds = []*grains.Kind{clocks}
+			features := cluster.NewFeatures(actors.Features()...)
+			all := w.openAll(features, features, features)
+			for _, p := range all {
+				if consulAway {
+					p.client.Cut()
+				}
+			}
+			var calls sync.WaitGroup
+			for _, p := range all { // one of them owns the key, and the others forward the call
+				calls.Go(func() {
+					_, err := wind.Call(w.Context(), p, "k", true)
+					if consulAway != (err != nil) || err != nil && !strings.Contains(err.Error(), "Consul has not recorded it") {
+						w.Errorf("with Consul away=%v, the first call returned %v", consulAway, err)
+					}
+				})
+			}
+			calls.Wait()
+		})
+	}
+}
+
 // TestReplicasRememberFeatures upgrades a replicated cluster, and then wipes Consul while no node
 // is running.
 func TestReplicasRememberFeatures(t *testing.T) {
@@ -159,7 +195,7 @@ func TestReplicasRememberFeatures(t *testing.T) {
 			w.Fatal(err)
 		}
 		w.pass(10 * time.Second)
-		wantRetryable(all[0].UseFeature(feeds), failure.StoreUnavailable, "still being added")
+		wantRetryable(all[0].UseFeature(feeds), failure.Moving, "is enabling the feature feeds")
 		w.pass(100 * time.Millisecond)
 		for _, p := range all {
 			if err := p.UseFeature(feeds); err != nil {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/actors"
@@ -16,9 +17,11 @@ func releaseFeatures() cluster.Features { return cluster.NewFeatures(actors.Feat
 // UseFeature returns nil if the node may write the stored formats of a feature. UseFeature never
 // blocks, and is cheap enough to be called before each such write.
 //
-// UseFeature fails with STATE_TOO_NEW while any node lacks the feature, and with STORE_UNAVAILABLE
-// until the cluster has recorded the feature. The first call starts recording the feature. Both
-// errors are retryable. A standalone node records nothing, and may use every feature that it has.
+// UseFeature fails with STATE_TOO_NEW while any node lacks the feature. Otherwise the first call
+// starts recording the feature in Consul. Until that is done, UseFeature fails with MOVING, so that
+// the router holds the operation and tries it again. After recordingTimeout it fails with
+// STORE_UNAVAILABLE instead. A standalone node records nothing, and may use every feature that it
+// has.
 func (n *Node) UseFeature(name string) error {
 	if !n.env.Features.Has(name) {
 		return failure.New(failure.StateTooNew, "node %s does not support feature %s: upgrade it", n.cfg.Node, name)
@@ -35,7 +38,32 @@ func (n *Node) UseFeature(name string) error {
 		return nil
 	case errors.Is(err, controller.ErrFeatureLacking):
 		return failure.Wrap(err, failure.StateTooNew, "%v", err).After(time.Second)
+	case n.recordings.age(name) < recordingTimeout:
+		return failure.Wrap(err, failure.Moving, "the cluster is enabling the feature %s, which is being used for the first time", name).After(20 * time.Millisecond)
 	default:
-		return failure.Wrap(err, failure.StoreUnavailable, "%v", err).After(50 * time.Millisecond)
+		return failure.Wrap(err, failure.StoreUnavailable, "cannot enable the feature %s, because Consul has not recorded it yet; check that Consul is available", name).After(time.Second)
 	}
+}
+
+// recordingTimeout is how long operations wait for the cluster to record a feature. It is shorter
+// than the time for which the router holds an operation, so that callers learn the real cause.
+const recordingTimeout = 3 * time.Second
+
+// recordings remembers when this node first asked the cluster to record each feature.
+type recordings struct {
+	mu    sync.Mutex
+	began map[string]time.Time
+}
+
+// age returns the time since the first call for a feature.
+func (r *recordings) age(name string) time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.began == nil {
+		r.began = make(map[string]time.Time)
+	}
+	if _, ok := r.began[name]; !ok {
+		r.began[name] = time.Now()
+	}
+	return time.Since(r.began[name])
 }

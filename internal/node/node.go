@@ -49,6 +49,7 @@ type Node struct {
 	incarnation cluster.Incarnation
 	backups     backups
 	uploads     uploads
+	recordings  recordings
 	activity    activity
 
 	draining atomic.Bool

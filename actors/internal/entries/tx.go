@@ -262,7 +262,7 @@ func (tx *Tx) await(feature func() error) error {
 	for waited := time.Duration(0); ; waited += featurePoll {
 		err := feature()
 		switch {
-		case err == nil || !errors.Is(err, failure.StoreUnavailable) || waited >= featureWait:
+		case err == nil || !errors.Is(err, failure.Moving) || waited >= featureWait:
 			return err
 		case tx.fork == nil:
 			return kind.ErrMiss
