@@ -97,9 +97,12 @@ func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 	return nil
 }
 
-// adoptImported prepares an imported task or periodic reminder for g's inbox. A task's ticket is
+// adoptImported prepares an imported message for g's inbox. A task's ticket is
 // valid only in the shard that issued it.
 func (msg *message) adoptImported(g *grain) {
+	if msg.ofFeed() && msg.GetFailures() == 0 {
+		msg.NextAtMs = 1 // if this node's clock is behind, newer entries must still not run first
+	}
 	if msg.GetTask() != nil {
 		msg.Task.Ticket, msg.Task.Running, msg.storedTicket = 0, false, 0
 	}

@@ -15,6 +15,8 @@ type inbox struct {
 	// own and ownBytes are the number and size of the messages here that the grain sent itself. The
 	// field away is the number of the grain's messages in the outbox.
 	own, ownBytes, away int
+	// fed and fedBytes are the number and size of the messages here that belong to subscriptions.
+	fed, fedBytes int
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
 	attempts int
 
@@ -47,6 +49,10 @@ func (ib *inbox) inUse() bool { return ib.away > 0 || ib.attempts > 0 }
 // count updates the inbox's totals for a message that was added (n is 1) or removed (n is -1).
 func (ib *inbox) count(g *grain, msg *message, n int) {
 	ib.bytes += n * msg.bytes
+	if msg.ofFeed() {
+		ib.fed += n
+		ib.fedBytes += n * msg.bytes
+	}
 	ib.replyBytes += n * msg.replyBytes()
 	if msg.sentBy(g) {
 		msg.reminder = msg.GetDueAtMs() != 0 && msg.GetRefusal() == nil
@@ -59,11 +65,11 @@ func (ib *inbox) count(g *grain, msg *message, n int) {
 // fails. A backlog alone does not clog the inbox: if the handler succeeds or is still running, new
 // messages simply wait.
 func (ib *inbox) clogged(g *grain, backlog int) bool {
-	bytes := ib.bytes - ib.replyBytes
-	if len(ib.messages) >= inboxMessages || bytes >= inboxBytes {
+	n, bytes := len(ib.messages)-ib.fed, ib.bytes-ib.replyBytes-ib.fedBytes
+	if n >= inboxMessages || bytes >= inboxBytes {
 		return true
 	}
-	if len(ib.messages) < backlog && bytes < mailBytes || g.is(busy) {
+	if n < backlog && bytes < mailBytes || g.is(busy) {
 		return false
 	}
 	first := slices.IndexFunc(ib.messages, func(msg *message) bool { return !msg.kept() && !msg.sentBy(g) && !msg.ofFeed() })

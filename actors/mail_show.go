@@ -39,6 +39,9 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		if msg.id() != id {
 			continue
 		}
+		if command.GetMethod() == handles.GrainDrop && msg.endsSubscription() {
+			return false, failure.New(failure.ConditionFailed, "message %s ends a subscription and cannot be dropped; if it fails, fix the OnRefusal handler", id)
+		}
 		if command.GetMethod() == handles.GrainDrop {
 			ml.remove(g, ib, msg)
 			s.subscriptions.confirm(msg) // without its receipt, the publisher would wait forever

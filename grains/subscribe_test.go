@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -194,8 +195,8 @@ func TestWindowOfLargeEntries(t *testing.T) {
 			p.edit(func(_ *paper, t *grains.Turn) { appendIssue(t, size) })
 		}
 		pass(0)
-		if n := len(p.waiting("r")); n > 4 {
-			t.Errorf("%d messages are waiting, want only the small entries and their checkpoints", n)
+		if shown, err := p.raw("Reader", handles.GrainMessages, "r", ""); len(shown) > 10_000 || err != nil {
+			t.Errorf("%d bytes of messages are waiting, %v; want only the small entries and their checkpoints", len(shown), err)
 		}
 		p.troubles.Clear()
 		pass(5 * time.Second)
@@ -315,6 +316,9 @@ func TestLateRefusal(t *testing.T) {
 		p.publish(1)
 		pass(0)
 		p.wantGot("r", span(3, 5))
+		if ended := p.listed("issues.ended"); len(ended) != 1 {
+			t.Errorf("the ended subscriptions are %q, want the first one", ended)
+		}
 	})
 }
 
@@ -394,6 +398,31 @@ func TestDroppedEntries(t *testing.T) {
 		p.rig().resume()
 		pass(time.Second)
 		p.wantGot("r", span(5, 6))
+	})
+}
+
+// TestLostCheckpoint checks that a subscription recovers if the subscriber's inbox is lost, as in an
+// import of only the publisher.
+func TestLostCheckpoint(t *testing.T) {
+	inPress(t, actors.MailLimits{Window: 4}, func(t *testing.T, p *press) {
+		p.trouble("r", 0, errBroken)
+		p.subscribe("r")
+		p.publish(6)
+		pass(0)
+		p.stop()
+		lost := storage.Batch{Shard: keyspace.Shard("r", pressShards), Epoch: p.rt.HighestEpoch()}
+		err := p.store.Scan(t.Context(), lost.Shard, []byte{'m'}, []byte{'n'}, func(key, _ []byte) bool {
+			lost.Records = append(lost.Records, storage.Record{Key: slices.Clone(key), Delete: true})
+			return true
+		})
+		if verdicts := p.store.Commit(t.Context(), []storage.Batch{lost}); err != nil || verdicts[0].Status != storage.Done {
+			t.Fatal(err, verdicts)
+		}
+		p.troubles.Clear()
+		p.start()
+		p.publish(2)
+		pass(2 * time.Second)
+		p.wantGot("r", span(5, 8))
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math/bits"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -151,11 +152,13 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 	if last := st.feed.Last(); last > from && last-from > st.settings.Lag {
 		return st.end(key, to, from+1, fmt.Sprintf("the subscriber is too far behind: %d entries, limit %d", last-from, st.settings.Lag))
 	}
+	b := batch{form: form{to.Method, s.GetValues()}, kind: to.Kind, shard: keyspace.Shard(to.Key, st.settings.Shards), from: from}
 	if waiting(s) {
 		st.pass.Lowest = min(st.pass.GetLowest(), from)
+		b.to, b.checkpoint = from, from
+		st.add(b, to.Key, st.lagDoubles(from))
 		return nil
 	}
-	b := batch{form: form{to.Method, s.GetValues()}, kind: to.Kind, shard: keyspace.Shard(to.Key, st.settings.Shards), from: from}
 	window, err := st.fill(&b, s)
 	if errors.Is(err, errMissing) {
 		return st.end(key, to, from+1, err.Error())
@@ -183,6 +186,14 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 		return nil
 	}
 	return put(st.subscribers, key, s)
+}
+
+// lagDoubles reports whether the pass takes the lag of a subscriber with the given position past a
+// power of two. The subscriber's last checkpoint is then sent again, because a partial import or an
+// operator may have removed that checkpoint or its receipt.
+func (st *step) lagDoubles(position uint64) bool {
+	before, after := max(st.pass.GetSent(), position)-position, max(st.pass.GetTarget(), position)-position
+	return bits.Len64(before) != bits.Len64(after)
 }
 
 // fill sets b.to to the last entry that a subscriber can be sent now. It returns the smallest window

@@ -132,7 +132,8 @@ func (p *Publisher) Confirm(from Subscriber, seq uint64) error {
 }
 
 // Refused ends the subscription whose entry seq was refused. It returns the message that removes
-// the subscription's other entries from the subscriber's inbox.
+// the subscription's other entries from the subscriber's inbox. Those entries are lost even if the
+// grain has been unsubscribed meanwhile, so the refusal is always recorded.
 func (p *Publisher) Refused(by Subscriber, seq uint64, why error) (cancel kind.Message, err error) {
 	key, s, err := p.find(by)
 	if err != nil {
@@ -144,10 +145,12 @@ func (p *Publisher) Refused(by Subscriber, seq uint64, why error) (cancel kind.M
 	case seq <= s.GetAfter(): // the entry belongs to an earlier subscription
 		through = s.GetAfter()
 	default:
-		err = p.end(key, by, seq, why.Error())
+		if err := p.remove(key); err != nil {
+			return cancel, err
+		}
 	}
 	request := Encode(&storev1.FeedMessage{Feed: p.name, Method: by.Method, Seq: through})
-	return kind.Message{Kind: by.Kind, Key: by.Key, Method: MethodCancel, Request: request}, err
+	return kind.Message{Kind: by.Kind, Key: by.Key, Method: MethodCancel, Request: request}, p.recordEnd(by, seq, why.Error())
 }
 
 // find returns the key and the record of a subscription. The record is nil if there is none.
@@ -194,6 +197,14 @@ func (p *Publisher) remove(key []byte) error {
 
 // end removes a subscription, and records that the subscriber will not get the entry seq.
 func (p *Publisher) end(key []byte, of Subscriber, seq uint64, why string) error {
+	if err := p.remove(key); err != nil {
+		return err
+	}
+	return p.recordEnd(of, seq, why)
+}
+
+// recordEnd adds a subscription to FEED.ended, and reports it to the runtime.
+func (p *Publisher) recordEnd(of Subscriber, seq uint64, why string) error {
 	ended, err := p.entries.Feed(new(endedOf(p.name)))
 	if err != nil {
 		return err
@@ -209,7 +220,7 @@ func (p *Publisher) end(key []byte, of Subscriber, seq uint64, why string) error
 	report := p.entries.Publishing()
 	report.Ended++
 	report.Why = fmt.Sprintf("%s did not apply entry %d of %s: %s", of, seq, p.name, why)
-	return p.remove(key)
+	return nil
 }
 
 func (p *Publisher) readProgress() (*storev1.SubscriptionProgress, error) {
