@@ -146,7 +146,7 @@ func findingsOf(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 	}
 	if defects > 0 {
 		add(true, "QuernDefect", "The stack trace is in the log. Fix the handler, or report a bug if the kind is built into Quern.",
-			"a handler panicked, most recently at %s; the call failed and changed nothing", time.UnixMilli(last).UTC().Format("15:04 UTC"))
+			"a handler or task panicked, most recently at %s; that call or attempt failed", time.UnixMilli(last).UTC().Format("15:04 UTC"))
 	}
 	return append(found, troubleFindings(now)...)
 }

@@ -28,12 +28,12 @@ func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) 
 			found = append(found, f)
 		}
 	}
-	add(refusedGrains, "messages of %d grains were refused and need attention",
+	add(refusedGrains, "grains with refused messages that need attention: %d",
 		`Inspect the grain's messages, then run "quern grain retry" or "quern grain drop".`)
-	add((*quernv1.NodeActivity).GetFailingGrains, "messages of %d grains keep failing",
+	add((*quernv1.NodeActivity).GetFailingGrains, "grains with messages or tasks that keep failing: %d",
 		`Run "quern grain show" to see the error. Fix the handler, or run "quern grain drop".`)
 	add(func(node *quernv1.NodeActivity) uint64 { return uint64(node.GetUncountedShards()) },
-		"the messages of %d shards have not been counted yet", "They are being read from the store. Check again in a moment.")
+		"shards whose messages have not been counted yet: %d", "The messages are being read from the store. Check again in a moment.")
 	return found
 }
 

@@ -22,7 +22,7 @@ func TestTroublesAreSummed(t *testing.T) {
 	}
 	sumTroubles(out)
 	f := out.GetFindings()
-	if len(f) != 1 || f[0].GetWhat() != "messages of 301 grains were refused and need attention" ||
+	if len(f) != 1 || f[0].GetWhat() != "grains with refused messages that need attention: 301" ||
 		!slices.Equal(f[0].GetNodes(), []string{"n1", "n2", "old"}) || out.GetTroubledGrains() != 302 {
 		t.Errorf("%d grains are in trouble, and the findings are %v", out.GetTroubledGrains(), f)
 	}
