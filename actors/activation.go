@@ -59,10 +59,15 @@ func (s *shard) replaceActivation() {
 // post runs an event in the shard's turn, or drops the event if the activation has ended by then. A
 // running event can therefore rely on its activation being the shard's current activation. Any
 // goroutine may call post.
-func (a *activation) post(event func()) {
+func (a *activation) post(event func()) { a.postAndHost(event, false) }
+
+// postAndHost is like post. If the argument hosts is true and the shard is idle, the calling goroutine
+// also runs the handlers that follow the event, which saves handing the shard to a worker. Such a
+// goroutine must not be needed for anything else, because a handler may never return.
+func (a *activation) postAndHost(event func(), hosts bool) {
 	box := a.owner.box
 	c := box.calls.get()
-	c.event, c.activation = event, a
+	c.event, c.activation, c.hosts = event, a, hosts
 	box.submit(c)
 }
 

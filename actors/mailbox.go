@@ -74,7 +74,7 @@ func (m *mailbox) submit(c *call) bool {
 				c.next = nil
 				m.todo = c
 				switch {
-				case c.event != nil:
+				case c.event != nil && !c.hosts:
 					// A goroutine that posts an event runs only that event, and no user code.
 					m.drive(1, nil)
 				case c.finished, c.hosts:

@@ -165,9 +165,8 @@ func (ts *tasks) launch(a *attempt) {
 		ts.sweepAt(a.trustedAt)
 	}
 	s.counts.attempts.Add(1)
-	s.rt.taskSlots.enter()
 	s.locals.begin(&a.run.Locals, a.grain)
-	s.rt.workers.run(jobFunc(a.work))
+	s.rt.taskSlots.start(a)
 }
 
 // work runs the task's function, and passes the result to the shard.
@@ -188,7 +187,7 @@ func (a *attempt) work() {
 		a.run.Locals.End()
 		a.releaseSlot()
 		a.activation.owner.rt.taskSlots.leave()
-		a.activation.post(func() { a.activation.tasks.returned(a, reply, err) })
+		a.activation.postAndHost(func() { a.activation.tasks.returned(a, reply, err) }, returned)
 	}()
 	reply, err = a.task.Run(&a.context, &a.run)
 	returned = true

@@ -22,6 +22,10 @@ type taskSlots struct {
 	// channel idle is not nil, it is closed when that count reaches 0.
 	functions int
 	idle      chan struct{}
+	// ready holds the attempts that wait for a goroutine. While there are any, spare is set, which means
+	// that a goroutine has been started for them and has not taken an attempt yet.
+	ready []*attempt
+	spare bool
 }
 
 // take takes a slot, and reports whether one was free. If none was free and the argument is not
@@ -75,13 +79,46 @@ func (sl *taskSlots) handing() bool {
 	return sl.handed > 0
 }
 
-// enter and leave bracket the function of a task.
-func (sl *taskSlots) enter() {
+// start runs an attempt on a goroutine that runs nothing else until the attempt has returned. A commit
+// may start a thousand attempts. Short attempts then share a few goroutines, one after another, because
+// a new goroutine for each would spend a fifth of the time on growing its stack.
+func (sl *taskSlots) start(a *attempt) {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
 	sl.functions++
+	sl.ready = append(sl.ready, a)
+	sl.keepSpare()
 }
 
+// keepSpare starts a spare goroutine if one is needed. The caller must hold sl.mu.
+func (sl *taskSlots) keepSpare() {
+	if len(sl.ready) > 0 && !sl.spare {
+		sl.spare = true
+		sl.rt.workers.run(sl)
+	}
+}
+
+// run implements job. It runs attempts until none is ready.
+func (sl *taskSlots) run() {
+	for a := sl.nextReady(true); a != nil; a = sl.nextReady(false) {
+		a.work()
+	}
+}
+
+// nextReady takes an attempt, or returns nil if none is ready. The argument is true if the caller is the
+// spare goroutine.
+func (sl *taskSlots) nextReady(spare bool) (a *attempt) {
+	sl.mu.Lock()
+	defer sl.mu.Unlock()
+	if sl.spare = sl.spare && !spare; len(sl.ready) > 0 {
+		a, sl.ready[0] = sl.ready[0], nil
+		sl.ready = sl.ready[1:]
+		sl.keepSpare()
+	}
+	return a
+}
+
+// leave is called when the function of an attempt has returned.
 func (sl *taskSlots) leave() {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
