@@ -42,7 +42,7 @@ const (
 	failed   = "failed"   // Text says why there is no answer.
 )
 
-// Progress says whether an answer is being written, and gives the number of the newest event.
+// Progress holds the number of the newest event, and says whether an answer is being written.
 type Progress struct {
 	Answering bool
 	LastEvent uint64
@@ -126,8 +126,8 @@ func (m Model) answer(t *grains.TaskTurn, messages []Message) (string, error) {
 	return answer.String(), err
 }
 
-// Emit appends an event for the task. It need not check which attempt is calling, because Quern
-// rejects the writes of an attempt that was canceled or replaced.
+// Emit appends an event on behalf of the task. It need not check which attempt is calling, because
+// Quern rejects the writes of an attempt that was canceled or replaced.
 func (c *Conversation) Emit(t *grains.Turn, e Event) (none struct{}, err error) {
 	Events.Append(t, e)
 	return none, nil

@@ -10,7 +10,7 @@ import (
 // screen renders the events of a conversation. A follower in a browser would apply the same rules.
 type screen struct {
 	out      io.Writer
-	terminal bool   // out can be erased
+	terminal bool   // whether out is a terminal, on which text can be erased
 	settled  string // the text that no event will change
 	partial  string // the answer of the current attempt so far
 }
@@ -57,7 +57,7 @@ func (s *screen) dropPartial() {
 	s.partial = ""
 }
 
-// printable removes the characters with which a text could control the terminal.
+// printable removes the characters that could act as terminal control codes.
 func printable(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) && r != '\n' && r != '\t' {

@@ -38,7 +38,8 @@ func standIn(interval time.Duration) http.HandlerFunc {
 	}
 }
 
-// sendToken sends one event. It ignores errors, because they also end the request's context.
+// sendToken sends one event. It ignores write errors, because a failed write also ends the
+// request's context.
 func sendToken(w http.ResponseWriter, token string) {
 	data, _ := json.Marshal(completionChunk{Choices: []choice{{Message{"assistant", token}}}}) // strings can always be encoded
 	fmt.Fprintf(w, "data: %s\n\n", data)

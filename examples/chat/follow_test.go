@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// showLines shows each line of the lobby that follows the sequence number lastSeen.
+// showLines shows each of the lobby's lines whose sequence number is greater than lastSeen.
 func showLines(ctx context.Context, to handles.Invoker, lastSeen uint64, show func(Line)) error {
 	for entry, err := range Lines.Follow(ctx, to, "lobby", lastSeen) {
 		if err != nil {

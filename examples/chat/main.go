@@ -76,7 +76,7 @@ func run(addr string, cfg quern.Config) error {
 	return errors.Join(err, web.Close(), node.Close(closing))
 }
 
-// page serves the page's files, and a script that tells the page the URL of the node.
+// page serves the web page's files, plus a script that contains the node's URL.
 func page(node string) http.Handler {
 	static, _ := fs.Sub(files, "page") // fails only for an invalid name
 	mux := http.NewServeMux()

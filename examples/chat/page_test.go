@@ -76,8 +76,9 @@ func (u user) lines() string {
 		li.querySelector(".from").textContent + ": " + (li.querySelector(".text") ?? li.childNodes[1]).textContent.trim()).join("\n")`)
 }
 
-// loseNextReply makes the page's next call succeed on the node, but fail in the page once the test
-// calls window.lose. This is what happens if the node dies between its commit and its reply.
+// loseNextReply makes the page's next call succeed on the node, but withholds the reply. When the
+// test calls window.lose, the call fails in the page, as if the node had died between its commit
+// and its reply.
 const loseNextReply = `() => {
 	const original = fetch;
 	window.fetch = async (...args) => {

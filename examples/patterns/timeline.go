@@ -2,7 +2,8 @@ package main
 
 import "github.com/quern-io/quern/grains"
 
-// Author is the state of a user who writes posts. The posts and the followers are in its feed.
+// Author is the state of a user who writes posts. The feed Posts holds the posts, and the
+// author's followers are that feed's subscribers.
 type Author struct{}
 
 // Timeline is what one user sees.

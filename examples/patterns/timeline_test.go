@@ -7,7 +7,8 @@ import (
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
-// A follower gets the posts from after it began to follow, even if the power fails in between.
+// A user gets every post that is published after the user starts following the author, even across
+// a power failure.
 func TestTimeline(t *testing.T) {
 	ctx, w := t.Context(), grainstest.New(t, authors, timelines)
 	for _, step := range [][2]string{{"bob", "first"}, {"carol", "second"}} {
