@@ -315,7 +315,7 @@ func (l *callList) take() callList {
 }
 
 // internal reports whether the call was caused by a timer, a message or an attempt. No client waits for
-// such a call, and if the call is dropped, the shard creates another one later.
+// such a call. If the call is dropped, the shard creates another one later.
 func (c *call) internal() bool { return c.task == taskDue || c.needsInbox() }
 
 // needsInbox reports whether the inbox of the call's grain must be loaded before the call's turn.

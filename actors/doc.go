@@ -209,8 +209,8 @@
 // Tasks and periodic reminders are reminders of a grain to itself; see mail_task.go and
 // mail_periodic.go. A task that is due enters the shard's stored queue (tasks_queue.go), and waits
 // there for one of the node's slots (tasks_slots.go). Each attempt runs on its own goroutine, once its
-// number is durable, and does not make its grain busy. The attempts end with the activation, and the
-// next activation finds their tasks in the queue; see tasks.go.
+// number is durable, and does not make its grain busy. When the activation ends, so do the attempts.
+// The next activation finds their tasks in the queue; see tasks.go.
 //
 // # Collections
 //
@@ -222,17 +222,17 @@
 //
 // # Local values
 //
-// The local values of a shard's grains are in a set of package internal/locals, whose documentation
-// describes the design. Slow handlers and tasks use that set directly, under its own lock. The shard
-// only reports to it that a grain has had a turn, was deleted or was evicted, and that the
-// activation has ended; see locals.go.
+// The local values of a shard's grains are kept in a locals.Set; package internal/locals describes
+// the design. Slow handlers and tasks use that set directly, under its own lock. The shard only
+// notifies the set when a grain has a turn, is deleted or is evicted, and when the activation ends;
+// see locals.go.
 //
 // # Subscriptions
 //
-// A grain sends the entries of its feeds to subscribers in turns of its own; internal/fanout
+// A grain uses separate turns to send the entries of its feeds to subscribers; internal/fanout
 // describes the design. The runtime gives the grain those turns while the outbox has room
-// (subscriptions.go). In the subscribers' shards, it unpacks the entries into inboxes and returns
-// receipts (subscriptions_receive.go).
+// (subscriptions.go). In the subscribers' shards, the runtime unpacks the entries into inboxes and
+// sends back receipts (subscriptions_receive.go).
 //
 // # Leases
 //

@@ -10,7 +10,7 @@ import (
 
 // localValues is the part that tells the shard's locals.Set what happens to the grains. The part
 // outlives activations, because a value can still be in use or closing when its activation has
-// ended, and both the value's successor and a stopping node wait for it.
+// ended. Both the value's successor and a stopping node must be able to wait for such a value.
 type localValues struct {
 	valueSet *locals.Set
 }
@@ -57,8 +57,8 @@ func (lv *localValues) reset() { lv.valueSet.Reset() }
 func (lv *localValues) closeIdle() { lv.valueSet.CloseIdle() }
 
 // settle closes the values of idle grains, and waits until no value is closing. Given the time until
-// the shard's next timer, it returns the time until that timer or the next idle value, whichever is
-// first. Zero means never. settle must not be called in a turn.
+// the shard's next timer, it returns the time until that timer is due or another value becomes idle,
+// whichever happens first. Zero means never. settle must not be called in a turn.
 func (lv *localValues) settle(ctx context.Context, timer time.Duration) (next time.Duration, err error) {
 	if next = lv.valueSet.CloseIdle(); next == 0 || timer != 0 && timer < next {
 		next = timer

@@ -103,8 +103,8 @@ func (ib *inbox) due() (first int64) {
 
 // each calls the function visit for every message that can run as soon as it is due, and stops if
 // visit returns false. A message is skipped if an earlier message with the same sender and receiver
-// has failed and must go first. Reminders are exempt from this ordering, and the entries of a
-// feed are never overtaken.
+// has failed and must go first. Reminders are exempt from this ordering. The entries of a feed
+// always stay in order.
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
 	var stalled stalledFeeds

@@ -13,9 +13,9 @@ import (
 
 // A periodic reminder is a reminder of a grain to itself that has a RepeatRecord. The inbox holds
 // one message for the reminder, which is the current tick. The turn that applies a tick also adds
-// the next one, so ticks never overlap, and a tick that fails holds back the later ones. The next
-// tick goes to the end of the inbox, so that a reminder that is always due cannot starve the grain's
-// other messages.
+// the next one, so ticks never overlap. For the same reason, a tick that fails holds back the later
+// ones. The next tick goes to the end of the inbox, so that a reminder that is always due cannot
+// starve the grain's other messages.
 
 // scheduleRetry is the delay, in milliseconds, before a node tries again to parse a schedule. A
 // node cannot parse a schedule if it lacks the data of the time zone.

@@ -14,15 +14,16 @@ import (
 )
 
 // A task is a reminder of a grain to itself that has a TaskRecord. When the reminder is due, it gets
-// a ticket instead of a turn, and the inbox ignores it while the part tasks runs an attempt. After a
-// failed attempt, the reminder is due again at the time of its retry. When the task ends, a message
-// that holds the result replaces the reminder. That message is processed like any other, by the
-// handler that the kind has bound for the task's results.
+// a ticket instead of a turn. The inbox then ignores it while an attempt runs (see tasks.go). After
+// a failed attempt, the reminder is due again at the time of its retry. When the task ends, a
+// message that holds the result replaces the reminder. That message is processed like any other, by
+// the handler that the kind has bound for the task's results.
 
 const (
-	// A task is delayed like a failed message once suspectCrashes consecutive attempts have been
-	// lost in a crash, and ends once maxCrashes have been lost. The jitter of the delay separates
-	// the task that causes the crashes from the tasks that were merely running at the same time.
+	// A task is delayed like a failed message once the node has crashed during suspectCrashes
+	// consecutive attempts. After maxCrashes such attempts, the task ends. The jitter of the delay
+	// separates the task that causes the crashes from the tasks that were merely running at the same
+	// time.
 	suspectCrashes = 3
 	maxCrashes     = 10
 	// blockedTaskRetry is the delay, in milliseconds, for a task that cannot start because the node's
@@ -31,7 +32,8 @@ const (
 	blockedTaskRetry  = 5000
 	waitingReplyBytes = 16 << 20
 	// resultHeadroom multiplies the limits mailLimit and mailBytes for the turn that receives a result.
-	// Waiting results count toward mailLimit, and only such turns remove them.
+	// That turn needs the room because waiting results count toward mailLimit and no other turn can
+	// apply them.
 	resultHeadroom = 10
 )
 
@@ -143,7 +145,8 @@ func (ml *mail) countCrash(g *grain, msg *message) bool {
 	return false
 }
 
-// excuseAttempt records that the end of a task's running attempt will not be due to a crash.
+// excuseAttempt keeps a task's running attempt from being counted as a crash if it never reports a
+// result.
 func (ml *mail) excuseAttempt(g *grain, msg *message) {
 	if msg.GetTask().GetRunning() {
 		msg.Task.Running = false

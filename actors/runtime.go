@@ -79,8 +79,8 @@ type Config struct {
 	// ParkLimit is the maximum number of calls that wait for a wake-up, such as for a lock, across
 	// all shards. Further calls fail with OVERLOADED. Zero means 262,144.
 	ParkLimit int
-	// TaskLimit is the maximum number of attempts of tasks that run at the same time, across all
-	// shards. Further tasks wait in the store. Zero means 4,096.
+	// TaskLimit is the maximum number of task attempts that run at the same time, across all shards.
+	// Further tasks wait in the store. Zero means 4,096.
 	TaskLimit int
 	// WatchersPerKey and WatchersPerShard limit the number of watchers. Further watches fail with
 	// OVERLOADED. Zero means 16,384 and 65,536, respectively.

@@ -8,8 +8,9 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// A task is a message of a grain to itself, so the part mail stores, names, cancels and exports it
-// (mail_task.go). The part in this file runs the attempts. An attempt goes through these stages:
+// A task is a message of a grain to itself, so it is stored, named, canceled and exported by the
+// code for messages (mail_task.go). The part in this file runs the attempts. An attempt goes
+// through these stages:
 //
 //	loading ──► claimed ──► running ──► returned ◄──► reporting ──► finished
 //
@@ -192,8 +193,8 @@ func (ts *tasks) running(ticket uint64) bool {
 }
 
 // checkCallers returns an error if a write comes, directly or through slow handlers, from an attempt
-// of one of the grain's own tasks that is no longer current. The attempt may be running on a former
-// owner of the shard.
+// that is no longer current. It checks only the grain's own tasks. Such an attempt may be running on
+// a former owner of the shard.
 func (ts *tasks) checkCallers(g *grain, c *call) error {
 	if c.finished { // the write was checked before its slow handler ran
 		return nil
@@ -320,7 +321,7 @@ func (ts *tasks) busy() bool {
 type interruptedAttempts struct{ latest map[uint64]uint32 }
 
 // add records an attempt. The entries of tasks that ended on other nodes are never taken, so add
-// starts over once there are twice as many entries as the node has slots.
+// discards all entries once there are twice as many entries as the node has slots.
 func (all *interruptedAttempts) add(a *attempt, slots int) {
 	if all.latest == nil || len(all.latest)/2 >= slots {
 		all.latest = make(map[uint64]uint32)

@@ -9,9 +9,9 @@ import (
 
 // Each shard stores a queue with one entry for each task that is waiting for a slot or running. An
 // entry is written and deleted in the same commit as its task, and its key is the task's ticket.
-// Tickets increase, so the shard reads the queue in order, one page at a time, and a waiting task
-// needs no memory. A task that waits for a time instead, such as that of a retry, is not in the
-// queue, but has a timer like any reminder.
+// Tickets increase, so the shard reads the queue in order, one page at a time. A waiting task
+// therefore needs no memory. A task that is not due yet, such as one that is waiting to be retried,
+// is not in the queue. It has a timer, like any reminder.
 
 const (
 	// taskPage is the number of entries that a shard reads at a time.

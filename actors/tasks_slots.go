@@ -22,8 +22,8 @@ type taskSlots struct {
 	// channel idle is not nil, it is closed when that count reaches 0.
 	functions int
 	idle      chan struct{}
-	// ready holds the attempts that wait for a goroutine. While there are any, spare is set, which means
-	// that a goroutine has been started for them and has not taken an attempt yet.
+	// ready holds the attempts that wait for a goroutine. spare is set if a goroutine has been started
+	// but has not taken an attempt yet. That is always the case while ready is not empty.
 	ready []*attempt
 	spare bool
 }

@@ -48,8 +48,9 @@
 // A watch, such as handles.Counter.Watch, survives broken connections and node restarts. The watch
 // ends when its context is done, or if the node rejects the watch before the first event.
 //
-// The same holds for grains.ReadMethod.Watch and grains.Feed.Follow. These share the client's
-// connections with its other operations, and a loop that blocks delays none of those operations.
+// The same holds for grains.ReadMethod.Watch and grains.Feed.Follow. Both use the same connections
+// as the client's other operations. Even so, blocking in the body of the range loop does not delay
+// those operations.
 //
 // # Connections
 //

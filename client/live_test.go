@@ -13,7 +13,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// nodeWithoutPolls refuses every operation as a node does that lacks the operation's method.
+// nodeWithoutPolls refuses every operation, like a node that lacks the operation's method.
 type nodeWithoutPolls struct {
 	quernv1.UnimplementedGrainServiceServer
 }

@@ -28,9 +28,9 @@ const (
 	// NotHolder means that the fencing token or owner no longer holds the lock. Stop the work that
 	// the lock protects.
 	NotHolder
-	// FencedToken means that a later holder of the lock has already written the key. Stop the work
-	// that the lock protects. A task gets FencedToken from its own grain if its attempt was canceled or
-	// superseded.
+	// FencedToken means that a later holder of the lock has already written the key. Stop the work that
+	// the lock protects. A task gets FencedToken from its own grain if the task was canceled, or if the
+	// attempt was superseded.
 	FencedToken
 	// CrossShard means that the keys of a transaction are in different shards. Give the keys a
 	// common tag, such as {user42}.

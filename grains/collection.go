@@ -63,8 +63,8 @@ type collection struct {
 type transcoder interface {
 	// form returns the encoding to use, or an error if the values do not support the requested one.
 	form(asked encoding) (encoding, error)
-	// recode returns the value in a record, in the current version and the given encoding, and the
-	// time at which the value was appended. The value may share memory with the record.
+	// recode converts the value in a record to the current version and the given encoding. It also
+	// returns the time at which the value was appended. The value may share memory with the record.
 	recode(record []byte, as encoding) (value []byte, at int64, err error)
 	toJSON(e kind.Entry) (kind.Entry, bool)
 	fromJSON(e kind.Entry) (kind.Entry, error)
@@ -73,8 +73,8 @@ type transcoder interface {
 	plainType(version uint32) reflect.Type
 	// losses lists the fields of the value type that JSON omits.
 	losses() []string
-	// request returns the request with which a subscriber receives the record of a feed's entry: an
-	// Entry, or only the value if the argument bare is true.
+	// request converts the record of a feed's entry to the request that a subscriber receives. The
+	// request is an Entry, or only the value if the argument bare is true.
 	request(seq uint64, record []byte, bare bool) ([]byte, error)
 }
 

@@ -65,9 +65,9 @@
 //
 // # Tasks
 //
-// A [Task] does I/O in the background, while its grain keeps taking calls. A task starts once the
-// turn that started it is durable, and is retried until it ends. The grain then receives the
-// [Result] in another turn; see [OnTask].
+// A [Task] does I/O in the background, while its grain keeps taking calls. A task runs once the
+// turn that started it is durable. Failed attempts are retried. When the task ends, the grain
+// receives the [Result] in another turn; see [OnTask].
 //
 // # States
 //

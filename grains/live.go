@@ -11,10 +11,10 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Watch yields the method's current reply, and then a new reply after each durable change of the
-// grain that alters the reply. A slow loop skips replies, but always gets the latest one. Watchers
-// with equal requests share one run of the handler. The passing of time is not a change, so the
-// handler should not depend on [View.Now].
+// Watch yields the method's current reply, and then a new reply whenever a durable change to the
+// grain alters it. A slow range loop skips replies, but always gets the latest one. Watchers with
+// equal requests share one run of the handler. The passing of time is not a change, so the handler
+// should not depend on [View.Now].
 //
 // The watch survives restarts, moved shards and broken connections. It ends with a *failure.Error
 // when ctx is done, if the handler refuses or fails, or if the caller loses the right to read the
@@ -43,9 +43,9 @@ func (m ReadMethod[Q, A]) Watch(ctx context.Context, to handles.Invoker, key str
 	})
 }
 
-// Public lets everyone who may read a grain follow this feed of the grain, and returns f. Call it
-// where the feed is declared. A feed that is not public is not secret, because the right to read a
-// grain also allows exporting all of its collections.
+// Public marks the feed as public and returns f. Anyone who may read a grain can follow its public
+// feeds. Call Public where the feed is declared. Omitting Public does not keep a feed secret,
+// because the right to read a grain also allows exporting all of its collections.
 func (f Feed[V]) Public() Feed[V] {
 	if f.of != nil {
 		f.of.public = true
@@ -54,9 +54,9 @@ func (f Feed[V]) Public() Feed[V] {
 }
 
 // Follow yields the entries of a public feed whose sequence numbers are greater than after, and then
-// waits for new entries. It yields each entry once and in order, as soon as the entry is durable.
-// If after is 0, Follow starts at the oldest entry that the feed still keeps. A slow loop costs the
-// node nothing, and delays no other follower.
+// waits for new entries. It yields each entry once and in order, as soon as the entry is durable. If
+// after is 0, Follow starts at the oldest entry that the feed still keeps. A slow range loop costs
+// the node nothing and delays no other follower.
 //
 // The follower survives restarts, moved shards and broken connections. It ends with a
 // *failure.Error when ctx is done, if the caller loses the right to read the grain, or for one of
@@ -70,7 +70,8 @@ func (f Feed[V]) Follow(ctx context.Context, to handles.Invoker, key string, aft
 	return f.follow(ctx, to, &quernv1.GrainServiceFollowRequest{Key: key, After: after})
 }
 
-// FollowNew is like [Feed.Follow], but skips the entries that the feed has when the loop starts.
+// FollowNew is like [Feed.Follow], but skips the entries that are already in the feed when the
+// range loop starts.
 func (f Feed[V]) FollowNew(ctx context.Context, to handles.Invoker, key string) iter.Seq2[Entry[V], error] {
 	return f.follow(ctx, to, &quernv1.GrainServiceFollowRequest{Key: key, FromNow: true})
 }

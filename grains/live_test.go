@@ -233,8 +233,8 @@ func TestWatcherSeesEveryKindOfChange(t *testing.T) {
 	})
 }
 
-// TestWatchersShareReads uses a handler whose reply differs in each run, so that every needless run
-// would also cause further ones.
+// TestWatchersShareReads uses a handler whose reply differs in each run, so that any needless run
+// would cause further runs.
 func TestWatchersShareReads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

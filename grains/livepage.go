@@ -9,11 +9,11 @@ import (
 
 // This file implements handles.GrainFollow, the read that gives a follower its next entries.
 
-// pageBytes is the size at which a page takes no further entry.
+// pageBytes is the size at which a page is full.
 const pageBytes = 64 << 10
 
-// pageHandler returns the handler of handles.GrainFollow. It runs like the handler of any read, so
-// it runs again off the shard if its entries are not in memory.
+// pageHandler returns the handler of handles.GrainFollow. Like any read handler, it runs again off
+// the shard if the entries that it needs are not in memory.
 func (m *machine[S]) pageHandler() *handler[S] {
 	return &handler[S]{
 		declaration: &declaration{kind: m.name, name: handles.GrainFollow},

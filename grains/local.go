@@ -13,12 +13,12 @@ const defaultIdleFor = 2 * time.Minute
 
 // Local declares a local value: a resource, such as a connection, that a grain keeps in memory for
 // its slow handlers and tasks. Each grain has its own value on the node that serves the grain. The
-// value is not stored, and changes to it are not undone if a handler fails.
+// value is never stored. If a handler fails, its changes to the value are not undone.
 //
-// A value is opened by the first call of [Local.Of]. It is closed exactly once: when the grain has
-// been idle (see [Local.IdleFor]), is evicted from memory, is deleted or moves to another node, when
-// the node stops, or after [Local.Discard]. In each case the node first waits until all handlers
-// and tasks that got the value have returned.
+// A value is opened by the first call of [Local.Of]. It is closed exactly once. That happens when
+// the grain has been idle (see [Local.IdleFor]), is evicted from memory, is deleted or moves to
+// another node. It also happens when the node stops, and after [Local.Discard]. In each case the
+// node first waits until all handlers and tasks that got the value have returned.
 //
 // A grain's tasks and its slow handler can run at the same time, so a value that they share must be
 // safe for concurrent use.
@@ -41,12 +41,12 @@ func (t *innerCalls) locals() *locals.Use { return &t.run.Locals }
 //
 // The function open receives the grain's key, and may block. Its context belongs to the value, not
 // to the call that first needs the value. The context ends just before the value is closed, or as
-// soon as no handler or task is waiting for open any longer. It has no deadline, so open should set
-// its own timeouts.
+// soon as all handlers and tasks have given up waiting for open. The context has no deadline, so
+// open should set its own timeouts.
 //
-// The function close may be nil. It runs on its own goroutine and may block, but the node waits at
-// most 5 s for it before the node stops or opens the grain's next value. A panic in either function
-// is logged, and does not end the process.
+// The function close may be nil. It runs on its own goroutine and may block. Before stopping, or
+// before opening the grain's next value, the node waits at most 5 s for close to return. A panic in
+// either function is logged, and does not end the process.
 func NewLocal[T any](open func(ctx context.Context, key string) (T, error), close func(T)) Local[T] { //nolint:revive // close is the natural name
 	if open == nil {
 		return Local[T]{}
@@ -61,9 +61,10 @@ func NewLocal[T any](open func(ctx context.Context, key string) (T, error), clos
 	}}
 }
 
-// IdleFor returns a Local for the same value that is closed once the grain has been idle for d. A
-// grain is idle while it handles no call or message, and no handler or task is using the value.
-// Zero means the default of 2 minutes. If d is negative, the value stays open in an idle grain.
+// IdleFor returns a Local that refers to the same value, but closes it once the grain has been idle
+// for d. A grain is idle while it is not handling a call or message and none of its handlers or
+// tasks is using the value. Zero means the default of 2 minutes. If d is negative, the value stays
+// open in an idle grain.
 func (l Local[T]) IdleFor(d time.Duration) Local[T] {
 	l.idleFor = d
 	return l
@@ -71,7 +72,7 @@ func (l Local[T]) IdleFor(d time.Duration) Local[T] {
 
 var errNoOpen = errors.New("the local value has no open function; declare it with grains.NewLocal")
 
-// Of returns the value of t's grain, and opens the value if necessary. The caller may use the value
+// Of returns the local value of t's grain, opening it if necessary. The caller may use the value
 // until its handler or task returns.
 //
 // Concurrent callers share one call of the open function. If that call fails or panics, they all
@@ -88,7 +89,8 @@ func (l Local[T]) Of(t IOTurn) (value T, err error) {
 
 // Discard gives up the value that [Local.Of] has returned for t, for example because a connection is
 // broken. The caller must not use that value afterwards. The value is closed once the other handlers
-// and tasks that got it have returned or discarded it, and the next call of Of opens a new value.
+// and tasks that got it have either finished or discarded it too. The next call of Of opens a new
+// value.
 //
 // Discard never affects a value that t did not get. So if several tasks discard the same broken
 // connection, the connection is replaced only once.

@@ -38,7 +38,8 @@ func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOpti
 	}
 }
 
-// send completes a message or a task, and adds it to the effects of the turn.
+// send fills in the remaining fields of a message or a task, and adds it to the effects of the
+// turn.
 func (m *method[Q, A]) send(t AnyTurn, message *kind.Message, in Q, options []SendOption) error {
 	e := t.more()
 	e.lock()
@@ -69,7 +70,8 @@ func (m *method[Q, A]) send(t AnyTurn, message *kind.Message, in Q, options []Se
 }
 
 // checkBackground returns an error unless the tasks and periodic reminders among the messages belong
-// to the grain with the given key. It addresses them to the stored name of the kind.
+// to the grain with the given key. It also sets their Kind to the name under which the kind is
+// stored.
 func (m *machine[S]) checkBackground(sent []kind.Message, key string) error {
 	for i := range sent {
 		one := &sent[i]

@@ -50,8 +50,8 @@ func At(t time.Time) SendOption { return SendOption{is: optionTime, at: t} }
 // has been dispatched to another grain or applied.
 func Named(name string) SendOption { return SendOption{is: optionName, text: name} }
 
-// Every makes a reminder periodic, with a tick each time that d has elapsed; d must be at least 1 ms.
-// The first tick is due after d, or at the time that [After] or [At] sets:
+// Every makes a reminder periodic, with one tick every d; d must be at least 1 ms. The first tick is
+// due after d, or at the time that [After] or [At] sets:
 //
 //	Poll.Send(t, t.Key(), struct{}{}, grains.Named("poll"), grains.Every(time.Minute))
 //
@@ -66,7 +66,7 @@ func Every(d time.Duration) SendOption { return SendOption{is: optionEvery, dura
 
 // Cron is like [Every], but takes the times of the ticks from a cron expression with five fields,
 // such as "30 2 * * MON-FRI", in the given time zone. With [After] or [At], the first tick is the
-// earliest one that is not before that time. An invalid expression fails the turn.
+// first match at or after the time that the option sets. An invalid expression fails the turn.
 func Cron(spec string, zone *time.Location) SendOption {
 	return SendOption{is: optionCron, text: spec, zone: zone}
 }

@@ -259,8 +259,8 @@ func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, 
 	return s.react(t, q, r.declaration, func(s *S, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
 }
 
-// react runs a handler that receives the outcome of a request that this grain made, and that has no
-// reply. The command holds that request, and d is its declaration.
+// react runs a handler that receives the outcome of one of this grain's own requests. Such a
+// handler has no reply. The command holds that request, and d is its declaration.
 func (s *state[S]) react(t *kind.Turn, q *command, d *declaration, handle func(*S, *Turn, *command, *answer) error) (changed bool, err error) {
 	h := s.sharedState
 	if err := cmp.Or(d.checkMembers(q), s.Open(t)); err != nil {

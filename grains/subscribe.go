@@ -5,16 +5,16 @@ import (
 	"github.com/quern-io/quern/internal/fanout"
 )
 
-// Subscribe makes each entry that is appended to the feed from now on run the method m on the grain
-// whose key is subscriber. The subscriber receives each entry exactly once and in order, even
-// across crashes and shard moves. Like any change, the subscription takes effect only if the turn
-// succeeds. Subscribing the same grain and method again has no effect. A grain may subscribe to its
-// own feed.
+// Subscribe subscribes a grain to the feed; the argument subscriber is that grain's key. From now
+// on, each entry that is appended to the feed is passed to the subscriber's method m. The
+// subscriber receives each entry exactly once and in order, even across crashes and shard moves.
+// Like any change, the subscription takes effect only if the turn succeeds. Subscribing the same
+// grain and method again has no effect. A grain may subscribe to its own feed.
 //
-// The entries wait in the feed, so the limits on pending messages do not apply, and an entry that
-// is trimmed is kept until all subscribers have been sent it. If the subscriber's handler fails, or
-// its kind or method does not exist, the entry is retried and later entries wait. Other
-// subscribers are not affected.
+// The entries wait in the feed, so the limits on pending messages do not apply. A trimmed entry is
+// kept until it has been sent to all subscribers. If the subscriber's handler fails, or its kind or
+// method does not exist, the entry is retried while later entries wait. Other subscribers are not
+// affected.
 //
 // The subscription ends if the subscriber refuses an entry, if the subscriber falls more than
 // 1,000,000 entries behind, or if the feed's grain is deleted. A refusal also runs the [OnRefusal]
@@ -26,7 +26,7 @@ func (f Feed[V]) Subscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscri
 }
 
 // Unsubscribe ends a subscription, if it exists. The subscriber still receives the entries that
-// were appended before the call, and receives none that are appended after it.
+// were appended before the call, but no later ones.
 func (f Feed[V]) Unsubscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscriber string) {
 	manage(t, f.of, m, subscriber, (*fanout.Publisher).Unsubscribe)
 }
@@ -42,8 +42,8 @@ func UnsubscribeValues[V, A any](t AnyTurn, f Feed[V], m WriteMethod[V, A], subs
 	manage(t, f.of, m, subscriber, (*fanout.Publisher).Unsubscribe)
 }
 
-// Subscribed reports whether the method m of the grain whose key is subscriber would receive the
-// feed's next entry. It applies to both [Feed.Subscribe] and [SubscribeValues].
+// Subscribed reports whether the feed's next entry would be passed to the method m of the given
+// subscriber. It applies to both [Feed.Subscribe] and [SubscribeValues].
 func Subscribed[V, Q, A any](t Reader, f Feed[V], m WriteMethod[Q, A], subscriber string) (subscribed bool) {
 	manage(t, f.of, m, subscriber, func(p *fanout.Publisher, to fanout.Subscriber) (err error) {
 		subscribed, err = p.Subscribed(to)
@@ -76,8 +76,8 @@ func manage[Q, A any](t Reader, feed *collection, m WriteMethod[Q, A], key strin
 	}
 }
 
-// publisher opens the subscriptions to a feed, or returns nil if the turn has failed. It requires
-// the lock.
+// publisher opens the subscriptions to a feed, or returns nil if the turn has failed. The caller
+// must hold the lock of v.access.
 func (v *View) publisher(feed *collection) *fanout.Publisher {
 	if v.use(feed, true) {
 		if p, err := fanout.NewPublisher(v.access.entries, feed.Name, v.turn.Fanout(), v.turn.Seen()); v.access.check(err) {

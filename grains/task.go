@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// DefaultTaskTimeout is the time limit of a task's attempts, unless [Timeout] sets another.
+	// DefaultTaskTimeout is the time limit of each attempt of a task, unless [Timeout] sets another.
 	DefaultTaskTimeout = time.Minute
 	// MaxTaskTimeout is the largest value for [Timeout], which is 365 days.
 	MaxTaskTimeout = kind.MaxTaskTimeout
@@ -39,18 +39,19 @@ func NewTask[Q, A any](kind Name, name string) Task[Q, A] {
 	return Task[Q, A]{to: newMethod[Q, A](kind, name, true, caller())}
 }
 
-// Start starts the task for the grain of the turn t, once that turn is durable. The task runs at
-// least once, even across crashes and shard moves. A failed attempt is retried, with a delay that
-// grows from one second to five minutes, until an attempt succeeds or returns a failure.Refusal, or
-// until the limit of [Attempts] is reached. The grain then receives the [Result], exactly once.
+// Start starts the task on behalf of t's grain, once the turn is durable. The task runs at least
+// once, even across crashes and shard moves. A failed attempt is retried, with a delay that grows
+// from one second to five minutes. The task ends when an attempt succeeds or returns a
+// failure.Refusal, or when the limit set by [Attempts] is reached. The grain then receives the
+// [Result], exactly once.
 //
 // The options are [Named], [Timeout], [Attempts], and either [After] or [At], which delay the first
 // attempt. [Turn.Cancel] and [Turn.Delete] cancel a task, and so does starting a task or sending a
-// message under the same name. The context of a canceled task ends, and the grain receives no
-// result.
+// message under the same name. Canceling a task ends its context. The grain receives no result from
+// a canceled task.
 //
-// A task counts as one of the grain's pending messages, and the turn fails under the same
-// conditions as for [WriteMethod.Send].
+// A task counts as one of the grain's pending messages. Start fails the turn under the same
+// conditions as [WriteMethod.Send].
 func (task Task[Q, A]) Start(t AnyTurn, in Q, options ...SendOption) {
 	message := kind.Message{Key: t.Key(), Timeout: DefaultTaskTimeout.Milliseconds()}
 	if err := task.to.send(t, &message, in, options); err != nil {
@@ -66,9 +67,9 @@ func Timeout(d time.Duration) SendOption { return SendOption{is: optionTimeout, 
 // Attempts ends a task when n of its attempts have failed; n must be at least 1. The task's
 // [Result] then has the error of the last attempt. By default there is no limit.
 //
-// An attempt that a crash, a shutdown or a shard move interrupts does not count as failed, so a task
-// may run more than n times. A task ends with OUTCOME_UNKNOWN, regardless of n, if ten consecutive
-// attempts are lost in crashes, because the task may be causing the crashes.
+// An attempt that is interrupted by a crash, a shutdown or a shard move does not count as failed, so
+// a task may run more than n times. However, if the node crashes during ten consecutive attempts,
+// the task may be the cause, so it ends with OUTCOME_UNKNOWN regardless of n.
 func Attempts(n int) SendOption { return SendOption{is: optionAttempts, number: n} }
 
 // Result is the outcome of a task.
@@ -78,10 +79,10 @@ type Result[Q, A any] struct {
 	Request  Q
 	// Reply is the task's reply if Err is nil, and the zero value otherwise.
 	Reply A
-	// Err is nil or a *failure.Error. Test for a refusal of the task with errors.Is. If the task ran
-	// out of attempts, the reason is HANDLER_FAILED, or DEADLINE_EXCEEDED if the last attempt timed
-	// out. The reason is LIMIT if the reply was too large or could not be encoded, and
-	// OUTCOME_UNKNOWN if the task was lost in too many crashes.
+	// Err is nil or a *failure.Error. Use errors.Is to test for a refusal that the task returned. If
+	// the task ran out of attempts, the reason is HANDLER_FAILED, or DEADLINE_EXCEEDED if the last
+	// attempt timed out. The reason is LIMIT if the reply was too large or could not be encoded. It is
+	// OUTCOME_UNKNOWN if the node crashed during ten consecutive attempts.
 	Err error
 }
 
@@ -145,7 +146,8 @@ func (t *TaskTurn) asCaller() *quernv1.GrainCaller {
 // move.
 //
 // The function done receives the task's result in a turn of the grain. If done returns an error, its
-// changes are rolled back and it is retried like a message; the task does not run again.
+// changes are rolled back and it is retried like the handler of a message; the task does not run
+// again.
 func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error), done func(state *S, t *Turn, r Result[Q, A]) error) Part[S] {
 	m := task.to
 	bound := &boundTask[S]{handler: newHandler[S](m, done, run == nil || done == nil), Task: &taskCode[Q, A]{m, run}}
@@ -181,7 +183,7 @@ func (m *method[Q, A]) result(q *command, ended *kind.TaskResult) (r Result[Q, A
 }
 
 // boundTask is a task with its code, with the request and reply types erased. The embedded handler
-// describes the task's types, and runs nothing.
+// only describes the task's types; it is never run.
 type boundTask[S any] struct {
 	*handler[S]
 	kind.Task

@@ -35,8 +35,9 @@ func TestBackgroundWorkNeedsItsFeature(t *testing.T) {
 	})
 }
 
-// TestEarlierReleaseRunsNoBackgroundWork removes the fields that earlier releases do not know from
-// the stored records, and checks that the remaining messages are kept and run no handler.
+// TestEarlierReleaseRunsNoBackgroundWork strips the stored records of the fields that earlier
+// releases do not know. It checks that the stripped messages are kept and that no handler runs for
+// them.
 func TestEarlierReleaseRunsNoBackgroundWork(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

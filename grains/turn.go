@@ -115,8 +115,8 @@ func (e *effects) Delete() {
 	e.deleted = true
 }
 
-// Cancel cancels the message that the grain has sent under the given name (see [Named]), unless
-// the message has already been dispatched to another grain or applied. Cancel also cancels a
+// Cancel cancels the message that the grain has sent under the given name (see [Named]), unless the
+// message has already been dispatched to another grain or applied. The method also cancels a
 // periodic reminder or a task with that name. An empty name matches no message.
 func (e *effects) Cancel(name string) {
 	e.lock()
@@ -144,8 +144,8 @@ func (t *Turn) ID() string {
 
 // Due returns the time for which the message was scheduled with [After] or [At], or the time of the
 // tick if the message is a periodic reminder. The message arrives at that time or later. For the
-// result of a task, Due returns when the task ended. For calls, and for messages that were not
-// scheduled, Due returns Now.
+// result of a task, Due returns the time at which the task ended. For calls, and for messages that
+// were not scheduled, Due returns Now.
 func (t *Turn) Due() time.Time {
 	if t.due == 0 {
 		return t.Now()

@@ -112,9 +112,9 @@ type Passage struct {
 	MaybeApplied bool
 }
 
-// MayWait is for the engine; programs do not need it. It reports whether the operation can block
-// on other operations, which is the case if the operation's method can block and, for a built-in
-// kind, the request asks to wait.
+// MayWait is for the engine; programs do not need it. It reports whether the operation can block on
+// other operations. That is the case if the operation's method can block. For a built-in kind, the
+// request must also ask to wait.
 func (o *Operation) MayWait() bool {
 	if !o.Method.Waits || o.Method.Kind == KindGrain {
 		return o.Method.Waits

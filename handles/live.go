@@ -36,8 +36,8 @@ type FeedEntry struct {
 
 // WatchRead is the untyped form of grains.ReadMethod.Watch. It calls the function each with the
 // current reply of a read-only method, and then with each new reply. If idle is positive, the
-// function also gets a heartbeat after that much time without an update, or after 30 s if idle is
-// longer.
+// function also gets a heartbeat whenever there has been no update for idle or 30 s, whichever is
+// shorter.
 //
 // WatchRead returns when ctx is done, the function returns an error, or the watch fails
 // permanently. It returns the function's error unchanged; any other error is a *failure.Error.
@@ -53,8 +53,8 @@ func WatchRead(ctx context.Context, to Invoker, in *quernv1.GrainServiceWatchReq
 
 // FollowFeed is the untyped form of grains.Feed.Follow. It calls the function each with the entries
 // of a public feed. If idle is positive and there is no entry to deliver at the start, the function
-// gets a heartbeat as soon as the request has been accepted. Later heartbeats and the result are as
-// for [WatchRead].
+// gets a heartbeat as soon as the request has been accepted. Later heartbeats and the returned
+// error are the same as for [WatchRead].
 func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowRequest, idle time.Duration, each func(*Update) error) error {
 	page := feedpage.Request{Feed: in.GetFeed(), Cursor: in.GetAfter()}
 	switch {
@@ -100,7 +100,7 @@ func PollDigest(reply []byte) []byte {
 }
 
 // poller sends the polls of one watcher or follower, one at a time. Each poll carries the whole
-// position, so any node can answer it, and a poll that has failed can be repeated.
+// position, so any node can answer it and it can be repeated after a failure.
 type poller struct {
 	to     Invoker
 	idle   time.Duration

@@ -56,8 +56,8 @@
 //
 // Following a feed and watching a read method of a user-defined kind count as watches too. They are
 // served as methods of GrainService, and as server-sent events (GET /Kind/name). Such a stream asks
-// the backend for more only after it has written the previous update, so a client that stops reading
-// costs one update.
+// the backend for more only after it has written the previous update, so the server holds only one
+// update for a client that stops reading.
 //
 // # Requests that are rejected early
 //

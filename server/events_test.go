@@ -109,8 +109,8 @@ func TestStopEndsEvents(t *testing.T) {
 	}
 }
 
-// TestTemporaryFailuresKeepTheCursor checks that a temporary failure at the start is not an error
-// status, after which a browser would not reconnect.
+// TestTemporaryFailuresKeepTheCursor checks that a temporary failure at the start is not reported
+// as an error status, because a browser would then not reconnect.
 func TestTemporaryFailuresKeepTheCursor(t *testing.T) {
 	t.Parallel()
 	full := start(t, replying("1"), waitLong, func(c *server.Config) { c.MaxWatches = 1 })

@@ -27,14 +27,15 @@ func wantsEvents(r *http.Request) bool {
 }
 
 // eventsRequest is a request for server-sent events. Its URL names a feed or a read method, and
-// only a node that has the kind knows which. A field is nil if the request rules that meaning out.
+// only a node that has the kind knows which. Both fields are therefore set, unless the URL's
+// parameters rule out one of the two meanings.
 type eventsRequest struct {
 	follow *quernv1.GrainServiceFollowRequest
 	watch  *quernv1.GrainServiceWatchRequest
 }
 
-// parseEventsRequest parses GET /Kind/name?key=KEY, with the optional parameter after for a feed or
-// request for a read method.
+// parseEventsRequest parses GET /Kind/name?key=KEY, with the optional parameter "after" for a feed
+// or "request" for a read method.
 func parseEventsRequest(r *http.Request) (*eventsRequest, *failure.Error) {
 	query, wrong := eventsQuery(r.URL.RawQuery)
 	if wrong != nil {
@@ -85,7 +86,7 @@ func eventsQuery(raw string) (url.Values, *failure.Error) {
 }
 
 // setCursor sets the position from which to follow. The ID of the client's last event takes
-// precedence over the parameter after, because EventSource reconnects with its original URL.
+// precedence over the parameter "after", because EventSource reconnects with its original URL.
 func (q *eventsRequest) setCursor(query url.Values, lastEventID string) *failure.Error {
 	var err error
 	switch after := query.Get("after"); {
@@ -145,9 +146,10 @@ type sendUpdate = func(*handles.Update) error
 var errSilent = failure.New(failure.Unreachable, "the node that owns the grain is not responding")
 
 // untilSilent returns a context that is canceled if the backend misses two heartbeats in a row.
-// Package handles retries silently while a grain has no owner. A proxy would answer such a silent
-// request with an error status, after which a browser never reconnects. The function alive wraps the
-// callback that receives the updates, and the time spent in that callback does not count.
+// While a grain has no owner, the code in package handles keeps retrying and sends nothing. A proxy
+// would time out and respond with an error status, after which a browser never reconnects. The
+// function alive wraps the callback that receives the updates. Time spent in that callback does not
+// count as silence.
 func untilSilent(ctx context.Context, heartbeat time.Duration) (_ context.Context, alive func(sendUpdate) sendUpdate, stop func()) {
 	limit := cmp.Or(2*heartbeat, math.MaxInt64)
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -126,7 +126,8 @@ func (s *Server) crossOrigin(next http.Handler) http.Handler {
 // refusesOrigin reports whether to reject a request whose origin is not in the allowed list.
 //
 // If the list is empty, a POST is served whatever its origin. A browser sends a call only after a
-// successful preflight, so the POST comes through a proxy that has approved the origin itself.
+// successful preflight, so a POST from another origin must have come through a proxy that has
+// approved the origin itself.
 func (s *Server) refusesOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	_, host, _ := strings.Cut(origin, "://")

@@ -73,8 +73,8 @@ func (s *stream) beginWait(o *streamOp) error {
 	return nil
 }
 
-// refuseWait returns an error if the stream has no room for another poll or for another waiting
-// operation of any other method. s.mu must be held.
+// refuseWait returns an error if the stream has no room for another waiting operation. Polls have a
+// separate limit. s.mu must be held.
 func (s *stream) refuseWait(poll bool) *failure.Error {
 	switch {
 	case s.ended || !poll && len(s.waits)-s.polls.waiting >= streamWaits:

@@ -135,9 +135,8 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 	}
 }
 
-// generateWatch writes the method of a handle that watches an rpc, if that rpc has no side effects.
-// If another rpc already has the method's name, the handle's method of that name calls the other
-// rpc.
+// generateWatch writes a handle's Watch method for an rpc that has no side effects. It writes
+// nothing if another rpc already has the name that this method would get.
 func generateWatch(g *protogen.GeneratedFile, k grain, m *protogen.Method) {
 	name := "Watch" + m.GoName
 	if !reads(m) || k.has(name) {

@@ -43,8 +43,8 @@ func (m *grainMethod) Decode(ctx *kong.DecodeContext) (err error) {
 	return err
 }
 
-// kindAndName decodes an argument of the form KIND/NAME. The string form describes the argument in
-// an error.
+// kindAndName decodes an argument of the form KIND/NAME. The parameter named form describes the
+// expected argument in error messages.
 func kindAndName(ctx *kong.DecodeContext, form string) (kind, name string, err error) {
 	text, err := cli.Argument(ctx)
 	if err != nil {

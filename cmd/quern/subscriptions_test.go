@@ -83,7 +83,8 @@ func awaitListeners(t *testing.T, n *quern.Node, keys []string, last uint64) {
 }
 
 // TestTransferOfSubscriptions exports entries that wait in each possible place: in a subscriber's
-// inbox, in an envelope between shards, and trimmed in the feed. The import has more shards.
+// inbox, in an envelope between shards, and trimmed in the feed. The importing node has more
+// shards.
 func TestTransferOfSubscriptions(t *testing.T) {
 	t.Parallel()
 	const shards = 2

@@ -74,8 +74,8 @@ func TestTasksRunTwice(t *testing.T) {
 	}
 }
 
-// TestTaskTimesOutInVirtualTime runs in a bubble, because Advance waits for a while before it
-// continues without an attempt that blocks.
+// TestTaskTimesOutInVirtualTime runs in a synctest bubble, because Advance would otherwise spend
+// real time waiting for the blocked attempt.
 func TestTaskTimesOutInVirtualTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

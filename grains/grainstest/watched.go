@@ -64,8 +64,8 @@ func (k *watched) Task(name string) kind.Task {
 }
 
 // repeated is a task whose first successful attempt is discarded, as if its shard had moved just as
-// the attempt finished. An attempt that fails is not discarded, so that a test that injects a single
-// failure observes the failure.
+// the attempt finished. An attempt that fails is not discarded, because a test that injects a single
+// failure must be able to observe it.
 type repeated struct {
 	kind.Task
 

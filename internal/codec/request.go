@@ -39,8 +39,8 @@ func (r *Request) Read(b []byte) error {
 	return r.generated.UnmarshalVTUnsafe(b)
 }
 
-// Decode decodes a request into Message and returns the request's key. The result plain is false if
-// the request cannot be decoded, has no key field, has a guard, or comes from a task.
+// Decode decodes a request into Message and returns the request's key. The result named plain is
+// false if the request cannot be decoded, has no key field, has a guard, or comes from a task.
 //
 // The key and the message's strings and bytes may alias b, so a caller that retains them must copy
 // them. Strings may be invalid UTF-8.

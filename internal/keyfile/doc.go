@@ -16,8 +16,8 @@
 // of such a key follow each other and are numbered by "part", and all but the last have "more". Only
 // the key's first line has the state. A file starts as version 1, and repeats its first line with
 // version 2 before the first key that needs version 2. So earlier releases can read a file without
-// such keys, and refuse a file that has such a key. A feed with subscribers also has the members
-// "needed" and "trimmed"; see quern.v1.KeyCollection.
+// such keys, but refuse any other file. A feed with subscribers also has the members "needed" and
+// "trimmed"; see quern.v1.KeyCollection.
 //
 // Numbers that can exceed 2^53 are quoted, since many programs would round them. The reader
 // accepts any number with or without quotes, members in any order, any white space and line breaks

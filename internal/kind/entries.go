@@ -74,7 +74,7 @@ type Feed interface {
 	Append(record []byte) (seq uint64, err error)
 	// Trim removes the oldest entries, so that at most the given number of entries remain.
 	Trim(keep uint64)
-	// Need keeps the entries from the given sequence number on for subscribers, even if those entries
+	// Need keeps entries for subscribers, starting at the given sequence number, even if those entries
 	// are trimmed. The argument is 0 if the feed has no subscribers.
 	Need(seq uint64) error
 	// Read returns an entry that has not been trimmed, or that is kept for subscribers.

@@ -10,7 +10,8 @@ const SubscribersSuffix = ".subscribers"
 type Fanout struct {
 	// Shards is the number of shards in the store.
 	Shards uint32
-	// Window is the number of entries that a subscriber may have been sent but not have confirmed.
+	// Window is the maximum number of entries that have been sent to a subscriber but are not
+	// confirmed yet.
 	Window uint64
 	// Lag is the number of unsent entries beyond which a subscription ends.
 	Lag uint64

@@ -33,8 +33,8 @@ type Tasker interface {
 // Task is work that a grain starts, and that runs off the shard without access to the grain's state.
 type Task interface {
 	// Run runs one attempt, and returns the encoded reply. The error is either ErrInterrupted or a
-	// *failure.Error. The reasons REFUSED and LIMIT end the task, and any other reason fails only
-	// the attempt. Run may be called concurrently.
+	// *failure.Error. The reasons REFUSED and LIMIT end the task. Any other reason fails only the
+	// attempt. Run may be called concurrently.
 	Run(ctx context.Context, run *TaskRun) (reply []byte, err error)
 }
 

@@ -14,8 +14,8 @@
 // retired value gets no new users. It therefore loses its last user only once, and is closed
 // exactly once.
 //
-// A grain has at most one value of each [Definition] that is not retired. Before such a value is
-// opened, it waits for its predecessors that are closing, because many resources can be held only
-// once. It does not wait for predecessors that still have users, because a user may never return.
-// Nothing waits for a close for longer than [CloseLimit].
+// A grain has at most one value of each [Definition] that is not retired. The opening of such a
+// value waits for any predecessors that are still closing, because many resources can have only one
+// holder at a time. It does not wait for predecessors that still have users, because a user may
+// never return. Nothing waits for a close for longer than [CloseLimit].
 package locals

@@ -103,7 +103,8 @@ func (s *Set) close(v *value) {
 	}
 }
 
-// protect runs a function of the program, and reports it if it panics or ends its goroutine.
+// protect runs a value's open or close function. If that function panics or ends its goroutine,
+// protect logs and counts the failure.
 func (s *Set) protect(v *value, function string, run func()) {
 	returned := false
 	defer func() {

@@ -1,6 +1,6 @@
 package op
 
-// pollUnit is the size of a request for which a poll counts as one more poll.
+// pollUnit is the number of request bytes that add 1 to a poll's weight.
 const pollUnit = 1 << 10
 
 // PollWeight returns how much a poll counts toward the limits on followers and watchers. A waiting

@@ -126,7 +126,8 @@ func (c *cronSchedule) next(after time.Time) time.Time {
 		offset := offsetAt(at)
 		from := after.UTC().Add(offset)
 		if !c.everyHour && !start.IsZero() {
-			// If the clock was set back at the start, skip the wall times that it has already shown.
+			// If the clock was set back at the start of this interval, skip the wall times that it has
+			// already shown.
 			if shown := wallTime(start.Add(-time.Nanosecond)); shown.After(from) {
 				from = shown
 			}

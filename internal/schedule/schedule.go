@@ -44,8 +44,8 @@ func Cron(spec string, zone *time.Location) (Schedule, error) {
 	return Schedule{cron: c}, err
 }
 
-// Parse returns the schedule whose [Schedule.String] is stored. It fails if the text is malformed,
-// or if this node has no data for the schedule's time zone.
+// Parse parses a schedule in the form that [Schedule.String] returns. It fails if the text is
+// malformed, or if this node has no data for the schedule's time zone.
 func Parse(stored string) (Schedule, error) {
 	switch form, rest, _ := strings.Cut(stored, " "); form {
 	case "every":

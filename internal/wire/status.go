@@ -176,7 +176,7 @@ func Recorded(r failure.Reason) bool {
 }
 
 // NoPolls returns the error for a poll that was sent to a node whose hello does not offer polls. The
-// error is retryable, so a follower that has begun outlasts a rolling upgrade.
+// error is retryable, so an established follower survives a rolling upgrade.
 func NoPolls(node string) *failure.Error {
 	return failure.New(failure.StateTooNew, "node %s runs a release of Quern that cannot watch methods or follow feeds; upgrade the node", node)
 }

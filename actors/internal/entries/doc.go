@@ -30,8 +30,9 @@
 // The same commit stores the range of keys that has become garbage. The sweep deletes such a range
 // in the background, but first waits for all forks that began before the range became garbage.
 //
-// A feed with subscribers keeps its trimmed entries from record.Head.Needed on. Only
-// kind.Feed.Read returns such an entry, and it becomes garbage when that number moves past it.
+// A feed with subscribers keeps the trimmed entries whose sequence numbers are at least
+// record.Head.Needed. Only kind.Feed.Read returns such an entry. The entry becomes garbage when
+// Needed moves past it.
 //
 // # Concurrency
 //

@@ -8,24 +8,25 @@
 //
 // # Topics and queries
 //
-// The watchers of a grain share a topic. So do its followers, which therefore never wait for the
-// user's read methods. Each change of the grain gives its topics a new version. The polls of a topic
-// that have equal requests form a query, and share its reads.
+// The watchers of a grain share a topic. Its followers share a second topic, so they never wait for
+// the user's read methods. Each change of the grain gives its topics a new version. The polls of a
+// topic that have equal requests form a query, and share its reads.
 //
 // A poll is current if it has the topic's version, and stale otherwise. A query with stale polls is
 // due. A read takes all stale polls of its query, and notes the topic's version before it starts.
-// A poll whose digest differs from that of the reply gets the reply. Every other poll takes the
-// noted version and waits again, so it is still stale if the grain has changed during the read.
+// The reply goes to each poll that carries the digest of a different reply. Every other poll takes
+// the noted version and waits again, so it is still stale if the grain has changed during the read.
 //
-// A topic outlives its last poll for a moment, so that a client that polls again with the version
-// of its last reply causes no read.
+// A topic outlives its last poll for a moment, so that no read is needed if a client polls again
+// with the version of its last reply.
 //
 // # Pacing
 //
 // The turn that changes a grain does a constant amount of work here. Reads queue in the shard like
-// other calls, but a topic has only one read in that queue at a time, and a shard has only a few.
-// Each topic also has a budget of time, from which it pays for its reads and its replies. A topic
-// that has used up its budget pauses, and its next read then covers all changes during the pause.
+// other calls, but a topic has only one read in that queue at a time, and all of a shard's topics
+// together have only a few. Each topic also has a budget of time, from which it pays for its reads
+// and its replies. A topic that has used up its budget pauses. Its next read then covers all
+// changes that were made during the pause.
 //
 // # Concurrency
 //

@@ -22,9 +22,9 @@ const (
 // Config configures a Hub.
 type Config struct {
 	Shards int
-	// Limit is the number of polls at which the hub refuses new watchers and followers. A client
-	// that already has a reply may exceed the limit by the same number again, so that new clients
-	// cannot take its place between two of its polls. A poll counts as op.PollWeight says.
+	// Limit is the number of polls at which the hub refuses new watchers and followers. A client that
+	// already has a reply is admitted up to twice the limit, so that new clients cannot take its place
+	// between two of its polls. Each poll is weighted by op.PollWeight.
 	Limit int
 	// Submit starts a read in a shard. It may be called from a turn of that shard, and must not
 	// block.

@@ -14,12 +14,12 @@ const (
 	// turnWeight multiplies the time that a read spends in its turn, so that the reads of one topic
 	// take at most a quarter of the shard's time.
 	turnWeight = 4
-	// replyCost is the price of answering one poll, and the minimum price of a read. It limits a
-	// topic to 20,000 replies a second. Without this limit, many followers would use up the
-	// processors to receive entries one by one, and would slow down the writers.
+	// replyCost is the price of answering one poll, and the minimum price of a read. It limits a topic
+	// to 20,000 replies a second. Without this limit, sending entries one by one to many followers
+	// would use up the processors and slow down the writers.
 	replyCost = 50 * time.Microsecond
-	// maxRepliesCost limits the price of the replies from one read, and so the delay that any number
-	// of followers can cause.
+	// maxRepliesCost limits the price of the replies from one read. It therefore bounds the topic's
+	// pause, however many followers there are.
 	maxRepliesCost = 100 * time.Millisecond
 	// burst is the amount that a topic may spend in advance.
 	burst = 50 * time.Millisecond

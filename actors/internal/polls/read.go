@@ -84,8 +84,8 @@ func (r *Read) Completed(epoch uint64, err error) {
 	}
 }
 
-// settleBatch is the number of polls that settle handles each time that it holds the table's mutex,
-// for which a turn may be waiting.
+// settleBatch is the number of polls that settle handles before it releases the table's mutex. A
+// turn may be waiting for that mutex.
 const settleBatch = 128
 
 // settle passes the result of the read to its polls.

@@ -67,8 +67,8 @@ type query struct {
 	// idleAt is the topic's version when the query joined topic.idle. The query is in that list for
 	// as long as the topic has that version.
 	idleAt uint64
-	// The polls in the list current have the version in the field version. They become stale with
-	// the topic's next change, but stay in that list until refresh moves them.
+	// version is the version of all polls in the list named current. Those polls become stale with the
+	// topic's next change, but stay in that list until refresh moves them.
 	version        uint64
 	current, stale link[Poll]
 }

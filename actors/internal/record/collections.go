@@ -35,8 +35,8 @@ type Head struct {
 	Needed uint64
 }
 
-// Stored returns the head that the collection would have if the entries that are kept only for
-// subscribers had not been trimmed.
+// Stored returns a copy of the head whose Len also counts the trimmed entries that are kept for
+// subscribers.
 func (h *Head) Stored() Head {
 	stored := *h
 	if h.Needed != 0 {

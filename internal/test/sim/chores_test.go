@@ -33,8 +33,8 @@ const (
 type choreList struct {
 	// Open holds the tasks that have neither ended nor been canceled, by name.
 	Open map[string]choreReport
-	// Armed is the order of the periodic reminder that is allowed to run, or zero. Tick is the time
-	// of its last tick, in Unix milliseconds, and Ticks is the number of ticks that remain.
+	// Armed is the order ID of the periodic reminder that is allowed to run, or zero. Tick is the
+	// time of its last tick, in Unix milliseconds, and Ticks is the number of ticks that remain.
 	Armed, Ticks int
 	Tick         int64
 	Wrong        string
@@ -154,7 +154,7 @@ func (l *choreList) ended(_ *grains.Turn, r grains.Result[choreOrder, choreRepor
 	case r.Err == nil && !o.Refuses && r.Reply.ID == o.ID && r.Reply.Attempt >= open.Attempt:
 	case errors.Is(r.Err, errTooHard) && o.Refuses:
 	case errors.Is(r.Err, failure.HandlerFailed) && o.Fails >= o.Attempts:
-	case errors.Is(r.Err, failure.OutcomeUnknown): // the task was lost in too many crashes
+	case errors.Is(r.Err, failure.OutcomeUnknown): // the node crashed during too many attempts
 	default:
 		l.Wrong = fmt.Sprintf("task %+v ended with %+v, %v after attempt %d had written", o, r.Reply, r.Err, open.Attempt)
 	}

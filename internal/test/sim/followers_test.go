@@ -96,8 +96,8 @@ func (r *followed) reach(index int, seq uint64) (before uint64) {
 	return before
 }
 
-// follow starts again after an error only until it has received an entry, because a follower that
-// has not been accepted yet ends with temporary errors too.
+// follow runs a follower. Until the first entry arrives, follow restarts it after any error,
+// because even a temporary error ends a follower that has not been accepted yet.
 func (r *followed) follow(ctx context.Context, c *client.Client, index int) {
 	for begun := false; ctx.Err() == nil && !begun; pass(time.Second) {
 		for e, err := range bulletins.Follow(ctx, c, r.key, 0) {

@@ -51,7 +51,7 @@ var (
 	// starts matches a section that starts its own node.
 	starts = regexp.MustCompile(`quern serve|go (?:build|run)`)
 	target = regexp.MustCompile(`(?m)^make ([\w-]+)`)
-	// streams matches a listing that has begun once it has printed a line.
+	// streams matches a listing that counts as started as soon as it prints a line.
 	streams = regexp.MustCompile(`watch|follow|curl -N`)
 	// lasts matches a listing that runs until Ctrl-C.
 	lasts = regexp.MustCompile(`(?:^|\n)(?:\w+=\S+ )?(?:bin/)?(?:quern (?:serve|\w+ watch|grain follow) .*[^&]|account)\n$|^curl -N .*\n$|^go run .*\n$`)
