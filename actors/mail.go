@@ -56,7 +56,7 @@ type mail struct {
 	// durable.
 	failureChanges []failureChange
 	failures       failureTable
-	// activated is when the shard began to serve, by its clock.
+	// activated is when the shard began to serve, according to the shard's clock.
 	activated int64
 }
 

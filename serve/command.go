@@ -40,7 +40,7 @@ type Command struct {
 	Listen        string        `default:"127.0.0.1:7411" env:"QUERN_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on for gRPC. Port 0 picks a free port."`
 	HTTP          string        `name:"http" default:"127.0.0.1:7412" env:"QUERN_HTTP" placeholder:"HOST:PORT" help:"Address to listen on for HTTP: the JSON API, metrics and health checks."`
 	Advertise     string        `env:"QUERN_ADVERTISE" placeholder:"HOST:PORT" help:"Address at which clients and other nodes can reach this node's gRPC listener (default: the listener's address)."`
-	Data          string        `env:"QUERN_DATA" placeholder:"DIR" local:"" help:"Data directory on a local disk. It must be empty or have been created by Quern (default ./quern-data; none with --store memory)."`
+	Data          string        `env:"QUERN_DATA" placeholder:"DIR" local:"" help:"Data directory on a local disk. It must be empty or have been created by Quern. The default is ./quern-data, except that --store memory needs no directory."`
 	Store         string        `env:"QUERN_STORE" placeholder:"STORE" help:"Where to store the grains' states: embedded (in the data directory), replicated (in the data directories of all nodes), a postgres://… URL, or memory (default embedded; replicated with --consul)."`
 	Reads         string        `default:"leased" enum:"leased,confirmed" env:"QUERN_READS" placeholder:"HOW" help:"How a node verifies that it owns a shard before it replies: 'leased' relies on the shard's lease, and 'confirmed' asks the store each time. Use 'confirmed' on machines that may be suspended or restored from a snapshot."`
 	Consul        string        `env:"QUERN_CONSUL" placeholder:"HOST:PORT" help:"Address of one Consul agent, preferably the local one. Do not use a load balancer in front of several agents."`
@@ -52,11 +52,11 @@ type Command struct {
 	TLSKey        string        `name:"tls-key" env:"QUERN_TLS_KEY" placeholder:"FILE" local:"" help:"Private key for --tls-cert."`
 	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Certificate authorities for verifying clients and other nodes."`
 	AllowPlain    bool          `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Accept plain-text connections as well as TLS on the same ports."`
-	AllowOrigins  []string      `name:"allow-origin" env:"QUERN_ALLOW_ORIGIN" placeholder:"ORIGIN" help:"Web origin, such as https://app.example.com, whose pages may call the HTTP listener from a browser (CORS). Separate several origins with commas (default: none)."`
-	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards to create in a new store. It must be a power of two. An existing store keeps the number that it was created with (default: 64 for a new embedded store, 256 for other new stores)."`
+	AllowOrigins  []string      `name:"allow-origin" env:"QUERN_ALLOW_ORIGIN" placeholder:"ORIGIN" help:"Web origin, such as https://app.example.com, whose pages may call the HTTP listener from a browser (CORS). Separate several origins with commas. By default, no origin is allowed."`
+	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards to create in a new store. It must be a power of two. An existing store keeps the number that it was created with. The default is 64 for the embedded store and 256 for the other stores."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains to keep in memory (default: one per 2 KiB of memory)."`
 	MemoryBudget  byteSize      `env:"QUERN_MEMORY_BUDGET" placeholder:"SIZE" help:"Memory for grains and for the cached entries of tables and feeds, such as 512MiB (default: a quarter of the memory)."`
-	MaxFollowers  int           `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Number of followers and watchers of this node's grains at which it refuses new ones (default: 250,000)."`
+	MaxFollowers  int           `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Limit on the followers and watchers of this node's grains (default: 250,000)."`
 	Retention     time.Duration `name:"idempotency-retention" default:"24h" env:"QUERN_IDEMPOTENCY_RETENTION" placeholder:"D" help:"How long to keep the result of a write with an idempotency key, at least 1m. Use the same value on all nodes."`
 	TaskLimit     int           `default:"4096" env:"QUERN_TASK_LIMIT" placeholder:"N" help:"Number of tasks to run at the same time. Further tasks wait in the store."`
 	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"" help:"Directory in which the command 'quern backup' stores backups (default: none, which disables backups of the running node)."`

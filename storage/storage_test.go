@@ -11,7 +11,7 @@ func TestRaiseDecide(t *testing.T) {
 	nobody, self, other := [16]byte{}, [16]byte{1}, [16]byte{2}
 	tests := []struct {
 		name             string
-		from, to         uint64 // the request's epochs; its incarnation is self
+		from, to         uint64 // the epochs in the request, which always comes from this node
 		epoch            uint64 // the shard's row before the request
 		incarnation      [16]byte
 		granted, changed bool

@@ -94,8 +94,8 @@ func (t *table) learn(shard uint32, o Owner, viewed bool, peerOf func(Owner) *pe
 	return true
 }
 
-// overrule replaces an entry with the View's owner regardless of their epochs, unless the entry
-// has changed in the meantime. It reports whether the entry was replaced.
+// overrule sets an entry to the owner that the View names, even if the entry has a higher epoch.
+// It leaves the entry alone if the entry has changed in the meantime. It reports whether the entry was replaced.
 func (t *table) overrule(shard uint32, old *route, o Owner, peerOf func(Owner) *peer) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

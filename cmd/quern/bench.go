@@ -33,14 +33,14 @@ type benchRunCommand struct {
 	Workload    string        `default:"counter-add" placeholder:"NAME" help:"Workload to run: counter-add, counter-get, counter-mixed, counter-hot, counter-columns, grain, lock-cycle, lock-contended, map-put, map-get or spawn."`
 	Duration    time.Duration `default:"10s" placeholder:"D" help:"How long to generate load."`
 	Concurrency int           `default:"64" placeholder:"N" help:"Number of workers. Each one waits for its replies before it sends again."`
-	Pipeline    *int          `placeholder:"N" help:"Number of operations that a worker sends at once. For the workload counter-columns, it is the number of keys per call (default 1; 1000 for counter-columns)."`
+	Pipeline    *int          `placeholder:"N" help:"Number of operations that a worker sends at once. For the workload counter-columns, it is the number of keys per call. The default is 1, or 1000 for counter-columns."`
 	Connections int           `default:"1" placeholder:"N" help:"Number of connections to the target."`
 	Processes   int           `default:"1" placeholder:"N" help:"Open N times as many connections as --connections specifies. Despite its name, this flag starts no processes."`
 	Keys        *int          `placeholder:"N" help:"Number of keys (default 10000; 1 for counter-hot; 1000000 for spawn)."`
 	Payload     *int          `placeholder:"BYTES" help:"Size of each value in bytes, for the workloads map-put and map-get (default 100)."`
 	Dist        string        `default:"uniform" enum:"uniform,zipf" placeholder:"NAME" help:"Key distribution: uniform, or zipf with exponent 0.99."`
-	Rate        *float64      `placeholder:"OPS" help:"Target rate in operations per second. Latency is measured from each operation's scheduled time (default: send as fast as replies arrive)."`
-	Prefix      string        `type:"name" placeholder:"P" help:"Prefix of the generated keys. Each key is the prefix followed by a number (default bench:RUN:)."`
+	Rate        *float64      `placeholder:"OPS" help:"Target rate in operations per second. Latency is measured from each operation's scheduled time. By default, operations are sent as fast as replies arrive."`
+	Prefix      string        `type:"name" placeholder:"P" help:"Prefix of the generated keys (default bench:RUN:). Each key is the prefix followed by a number."`
 	Out         string        `placeholder:"DIR" local:"" help:"Directory in which to write result.json, the latency histogram, the time series and report.html."`
 	Timeout     time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
 	JSON        bool          `name:"json" help:"Print the result as one line of JSON."`

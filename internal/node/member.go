@@ -140,7 +140,7 @@ func (m *member) start(ctx context.Context) error {
 			return err
 		}
 		if n.cfg.Secure && protocol < accessProtocol {
-			return fmt.Errorf("%w: cluster %s has nodes without an access file, so access rules are not enforced yet: start without Secure (--secure)", ErrConfig, n.cfg.Cluster)
+			return fmt.Errorf("%w: cluster %s has nodes without an access file, so access rules are not enforced yet: start without --secure (Config.Secure)", ErrConfig, n.cfg.Cluster)
 		}
 		n.access.Hold(protocol < accessProtocol)
 	}
