@@ -111,8 +111,8 @@ type Config struct {
 	// The budget counts the encoded size of each state, which may be less than the state's size in
 	// memory. The default is a quarter of the available memory.
 	MemoryBudget int64
-	// MaxFollowers is the number of followers and watchers of the node's user-defined grains at
-	// which the node refuses new ones with TOO_MANY_FOLLOWERS. The default is 250,000.
+	// MaxFollowers limits the followers and watchers of the node's user-defined grains. Beyond the
+	// limit, the node refuses new ones with TOO_MANY_FOLLOWERS. The default is 250,000.
 	MaxFollowers int
 	// IdempotencyRetention is how long the result of a write with an idempotency key is kept, and
 	// so how long the write can safely be repeated. The default is 24 hours, and the minimum is one

@@ -76,9 +76,9 @@ func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 		case task == nil && repeat == nil:
 			continue
 		case m.GetKey() != g.key || m.GetFromKey() != g.key || rt.kindOf(m.GetKind()) != index || rt.kindOf(m.GetFromKind()) != index:
-			problem = "it must be from and to its own grain"
+			problem = "its sender and its recipient must both be the imported grain"
 		case task != nil && repeat != nil, m.GetRefusal() != nil, m.GetDueAtMs() <= 0, m.GetNextAtMs() <= 0:
-			problem = "it must be either a task or a periodic reminder, with a due time, a time for the next attempt and no refusal"
+			problem = "it must be a task or a periodic reminder, but not both; it must have a due time and a time for its next attempt, and must not have been refused"
 		case task != nil && !strings.HasPrefix(m.GetMethod(), kind.TaskPrefix), repeat != nil && !strings.HasPrefix(m.GetMethod(), kind.TickPrefix):
 			problem = "the method of a task must start with " + kind.TaskPrefix + " and the method of a periodic reminder with " + kind.TickPrefix
 		case task != nil && !task.GetEnded() && (task.GetTimeoutMs() < 1 || task.GetTimeoutMs() > kind.MaxTaskTimeout.Milliseconds()):

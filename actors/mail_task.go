@@ -107,7 +107,7 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 	}
 	if code == nil { // the node may run an older program
 		if !msg.awaitsMethod() {
-			ml.taskLog(g, msg).Warn("task is waiting for a node whose program has that task")
+			ml.taskLog(g, msg).Warn("this node's program does not define the task; waiting for a node that does")
 		}
 		msg.Failure = failureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
 	}
@@ -119,7 +119,7 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 		return nil
 	}
 	if state.GetCrashes() > 0 {
-		s.rt.logOverdue(context.Background(), "running a task whose last attempt was lost in a crash; if the node dies now, start it with --paused", keyID{g.kind.kind.Name(), g.key}, msg)
+		s.rt.logOverdue(context.Background(), "retrying a task that was running when a node crashed; if this node crashes now, restart it with --paused", keyID{g.kind.kind.Name(), g.key}, msg)
 	}
 	state.Attempt++
 	state.Running = true

@@ -55,7 +55,7 @@ func (r *Runtime) polledKind(in *quernv1.GrainServicePollRequest) (string, error
 	case len(method) > polls.MaxRequestBytes:
 		return "", failure.New(failure.UnknownMethod, "the method's name is too long: %d bytes, limit %d", len(method), polls.MaxRequestBytes)
 	case strings.HasPrefix(method, "$") && method != handles.GrainState && method != handles.GrainFollow:
-		return "", failure.New(failure.UnknownMethod, "%.200s cannot be watched; of the built-in methods, only %s can", method, handles.GrainState)
+		return "", failure.New(failure.UnknownMethod, "cannot watch %.200s: the only built-in method that can be watched is %s", method, handles.GrainState)
 	default:
 		return r.kinds[index].kind.Name(), nil
 	}

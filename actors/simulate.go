@@ -11,7 +11,8 @@ import (
 
 // Settle runs all work that is due in a shard, and returns when the shard is idle. Idle means that
 // no commit, timer or call is in progress; calls that wait for a wake-up do not count, and
-// neither does an attempt of a task once it has run for settlePatience. The first result is the time until the next timer is due, or 0 if there is no timer.
+// neither does an attempt of a task once it has run for settlePatience. The first result is the
+// time until the next timer is due, or 0 if there is no timer.
 //
 // A test that simulates time (Config.Now) advances its clock by that duration and calls Settle
 // again. Repeating these two steps runs all timers in order, each at its due time. Settle fails if

@@ -96,10 +96,10 @@ func TestSettleRunsTimersInTheirOrder(t *testing.T) {
 		if next == 0 || ahead.Load()+int64(next) > int64(day) {
 			break
 		}
-		ahead.Add(int64(next))
-		if steps%50 == 0 {
+		if steps%50 == 0 { // before the clock advances, or a ring could be rolled back and then be counted twice
 			r.RaiseEpochs(errBroken)
 		}
+		ahead.Add(int64(next))
 	}
 	last := int64(0)
 	for _, r := range rang {

@@ -205,7 +205,7 @@ func (ts *tasks) checkCallers(g *grain, c *call) error {
 		}
 		a := ts.attempts[by.GetTask()]
 		if a == nil || a.run.Attempt != by.GetAttempt() || a.stage != attemptRunning || a.canceled {
-			return failure.New(failure.FencedToken, "attempt %d of the task was canceled or superseded, so it can no longer write to %s/%s", by.GetAttempt(), by.GetKind(), g.key)
+			return failure.New(failure.FencedToken, "attempt %d can no longer write to %s/%s: the task was canceled or the attempt was superseded", by.GetAttempt(), by.GetKind(), g.key)
 		}
 	}
 	return nil

@@ -154,13 +154,13 @@ func TestRefusedWatchersAndFollowers(t *testing.T) {
 		listen(grains.Feed[string]{}.Public().Follow(ctx, k, "main", 0), showNotice).wantEnd(t, failure.InvalidField, "empty feed")
 		watch("Write", "").wantEnd(t, failure.InvalidField, "is a write method")
 		watch("Raed", "").wantEnd(t, failure.UnknownMethod, "has no method Raed")
-		watch(handles.GrainMessages, "").wantEnd(t, failure.UnknownMethod, "cannot be watched")
+		watch(handles.GrainMessages, "").wantEnd(t, failure.UnknownMethod, "cannot watch")
 		watch("Read", "ten").wantEnd(t, failure.InvalidField, "is not a valid int")
 		watch("Read", strings.Repeat("x", 16<<10)).wantEnd(t, failure.Limit, "16386 bytes, limit 16384")
 		k.watcher(k.task(func(*library, grains.Reader) string { panic("broken") })).wantEnd(t, failure.HandlerFailed, "")
 
 		both := &quernv1.GrainServiceFollowRequest{Kind: "Library", Feed: "notices", Key: "main", After: 3, FromNow: true}
-		wantFailure(t, handles.FollowFeed(ctx, k, both, 0, nil), failure.InvalidCursor, "both from now and after entry 3")
+		wantFailure(t, handles.FollowFeed(ctx, k, both, 0, nil), failure.InvalidCursor, "both at the end of the feed and after entry 3")
 		_, err := k.raw("Library", handles.GrainFollow, "main", "", asIs, "\x09")
 		wantFailure(t, err, failure.InvalidCursor, "malformed")
 	})

@@ -81,7 +81,7 @@ func (m *machine[S]) checkBackground(sent []kind.Message, key string) error {
 		case one.Timeout != 0 && (!ownKind || m.findTask(one.Method) == nil):
 			return fmt.Errorf("cannot start task %s/%s: %s has not bound that task with OnTask", one.Kind, one.Method, m.name)
 		case !ownKind || one.Key != key:
-			return fmt.Errorf("cannot send message %s/%s to %s: a grain can send a periodic reminder only to itself; let the handler of each tick send the message",
+			return fmt.Errorf("cannot send message %s/%s to %s: a grain can send a periodic reminder only to itself; to reach another grain, send it a message from the handler of each tick",
 				one.Kind, one.Method, one.Key)
 		case one.Schedule != "" && m.find(one.Method) == nil:
 			return fmt.Errorf("cannot send message %s/%s to %s: %s has not bound that method with OnWrite", one.Kind, one.Method, one.Key, m.name)

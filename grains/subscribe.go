@@ -70,7 +70,7 @@ func manage[Q, A any](t Reader, feed *collection, m WriteMethod[Q, A], key strin
 	case len(m.to.problems) > 0:
 		a.check(failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: %s", m.to, feed, m.to.problems[0]))
 	case m.to.kind.problem() != "":
-		a.check(failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: the name of its kind %s", m.to, feed, m.to.kind.problem()))
+		a.check(failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: the name of the subscriber's kind %s", m.to, feed, m.to.kind.problem()))
 	default: // The stored name keeps identifying the subscription after the subscriber's kind is renamed.
 		a.check(operation(p, fanout.Subscriber{Kind: v.turn.Fanout().StoredName(string(m.to.kind)), Key: key, Method: m.to.name}))
 	}

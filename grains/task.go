@@ -163,7 +163,7 @@ func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error)
 		if isNil(err) {
 			return nil
 		}
-		return failure.New(failure.HandlerFailed, "the handler for the result of the task %s: %s", m, excerpt(err))
+		return failure.New(failure.HandlerFailed, "the result handler of the task %s failed: %s", m, excerpt(err))
 	}
 	return Part[S]{task: bound, site: caller()}
 }

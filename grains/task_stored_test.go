@@ -105,11 +105,11 @@ func TestImportBackgroundWork(t *testing.T) {
 
 		to, exported := newErrands(t, actors.Config{Paused: true}, nil), page.GetKeys()[0]
 		for want, damage := range map[string]func(task, tick *storev1.MessageRecord){
-			"to its own grain":      func(task, _ *storev1.MessageRecord) { task.Key = "other" },
+			"the imported grain":    func(task, _ *storev1.MessageRecord) { task.Key = "other" },
 			"its timeout is 0 ms":   func(task, _ *storev1.MessageRecord) { task.Task.TimeoutMs = 0 },
 			"must start with task:": func(_, tick *storev1.MessageRecord) { tick.Method = "Step" },
 			"store ID has 0 bytes":  func(task, _ *storev1.MessageRecord) { task.Task.StoreId = nil },
-			"either a task or":      func(task, tick *storev1.MessageRecord) { task.Repeat = tick.GetRepeat() },
+			"but not both":          func(task, tick *storev1.MessageRecord) { task.Repeat = tick.GetRepeat() },
 			"sometimes":             func(_, tick *storev1.MessageRecord) { tick.Repeat.Schedule = "sometimes" },
 		} {
 			damaged := proto.CloneOf(exported)

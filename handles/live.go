@@ -59,7 +59,7 @@ func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowR
 	page := feedpage.Request{Feed: in.GetFeed(), Cursor: in.GetAfter()}
 	switch {
 	case in.GetFromNow() && (page.Cursor != 0 || in.GetResume()):
-		return failure.New(failure.InvalidCursor, "cannot follow both from now and after entry %d; choose one", page.Cursor)
+		return failure.New(failure.InvalidCursor, "cannot start both at the end of the feed and after entry %d; choose one", page.Cursor)
 	case in.GetFromNow():
 		page.Start = feedpage.Newest
 	case page.Cursor == 0 && !in.GetResume():

@@ -74,13 +74,13 @@ func eventsQuery(raw string) (url.Values, *failure.Error) {
 		case strings.Contains(strings.ToLower(name), "token"):
 			return nil, failure.New(failure.InvalidField, "a token is not accepted in the URL, because URLs get logged; send it in the Authorization header")
 		case name != "key" && name != "after" && name != "request":
-			return nil, failure.New(failure.InvalidField, "unknown parameter %.40q in the URL: use key, and either after (for a feed) or request (for a read method)", name)
+			return nil, failure.New(failure.InvalidField, `unknown parameter %.40q in the URL: use "key", and either "after" (for a feed) or "request" (for a read method)`, name)
 		case name != "key" && len(query[name]) > 1:
 			return nil, failure.New(failure.InvalidField, "the URL has the parameter %s %d times; it must have it only once", name, len(query[name]))
 		}
 	}
 	if query.Has("after") && query.Has("request") {
-		return nil, failure.New(failure.InvalidField, "the URL has both after, which is for a feed, and request, which is for a read method")
+		return nil, failure.New(failure.InvalidField, `the URL cannot have both "after" (for a feed) and "request" (for a read method)`)
 	}
 	return query, nil
 }
@@ -99,7 +99,7 @@ func (q *eventsRequest) setCursor(query url.Values, lastEventID string) *failure
 		q.follow.FromNow = true
 	case query.Has("after"):
 		if q.follow.After, err = strconv.ParseUint(after, 10, 64); err != nil {
-			return failure.New(failure.InvalidCursor, "the parameter after is %.40q, which is neither a sequence number nor the word now", after)
+			return failure.New(failure.InvalidCursor, `the parameter "after" is %.40q, but must be a sequence number or "now"`, after)
 		}
 	}
 	return nil

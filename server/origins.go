@@ -47,7 +47,7 @@ func parseOrigin(origin string) (string, error) {
 	case strings.Contains(origin, "*"):
 		return "", errors.New("wildcards are not supported; name each origin")
 	case origin == "null":
-		return "", errors.New("any site can give a page this origin; serve the page over HTTP, and name that origin")
+		return "", errors.New("any site can use this origin; serve the page over HTTP, and allow the origin of that server")
 	case err != nil || defaultPorts[u.Scheme] == 0 || u.Hostname() == "":
 		return "", errors.New("must be http://HOST[:PORT] or https://HOST[:PORT]")
 	case u.User != nil || u.Path != "" && u.Path != "/" || strings.ContainsAny(origin, "?#"):

@@ -99,7 +99,7 @@ func (s *Set) close(v *value) {
 		default:
 		}
 		s.counts.Failures.Add(1)
-		s.logger(v, function).Warn("a function of a local value has not returned; the node no longer waits for it", slog.Duration("limit", CloseLimit))
+		s.logger(v, function).Warn("a local value's open or close function has not returned; the node no longer waits for it", slog.Duration("limit", CloseLimit))
 	}
 }
 
@@ -110,7 +110,7 @@ func (s *Set) protect(v *value, function string, run func()) {
 	defer func() {
 		if !returned {
 			s.counts.Failures.Add(1)
-			s.logger(v, function).Error("a function of a local value panicked", slog.Any("panic", recover()), slog.String("stack", string(debug.Stack())))
+			s.logger(v, function).Error("a local value's open or close function panicked", slog.Any("panic", recover()), slog.String("stack", string(debug.Stack())))
 		}
 	}()
 	run()
