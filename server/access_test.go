@@ -191,6 +191,9 @@ var rightsOf = map[string][]string{
 	"MaintenanceService/Diagnose":     {"operate"},
 	"MaintenanceService/Activity":     {"operate"},
 	"MaintenanceService/ResumeGrains": {"operate"},
+	"GrainService/Watch":              {"read bank.Account k"},
+	"GrainService/Follow":             {"read bank.Account k"},
+	"GrainService/Poll":               {"read bank.Account k"},
 	"GrainService/Stream":             nil, // the operations on a stream are tested individually
 	"PeerService/Offer":               nil,
 	"PeerService/Highest":             nil,
