@@ -94,10 +94,10 @@ linters:
       - path: _test\.go
         linters: [modernize]
         text: stringsbuilder
-      # The function that inBubble takes is a subtest, not a helper.
+      # The functions that these helpers take are subtests, not helpers.
       - path: _test\.go
         linters: [thelper]
-        source: inBubble\(
+        source: (inBubble|inPress|withDevices)\(
       # Integer conversions are checked only where the numbers come from outside the process.
       - path-except: ^(internal/(wire|keyfile)/|grains/lock/record\.go)
         linters: [gosec]
@@ -116,7 +116,7 @@ linters:
         linters: [errname]
       # The manual quotes this code, which is written like a user's program, not like the engine.
       - path: ^examples/patterns/
-        linters: [errname, forbidigo, sloglint, unparam]
+        linters: [errname, forbidigo, nilerr, sloglint, unparam]
       - path: _test\.go
         linters: [errcheck]
         text: \.(Close|RemoveAll)\b

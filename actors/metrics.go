@@ -71,26 +71,34 @@ func (r *Runtime) register(set *metrics.Set) error {
 	sum("task_attempts_total", func(c *shardCounts) uint64 { return c.attempts.Load() })
 	sum("task_failures_total", func(c *shardCounts) uint64 { return c.attemptsFailed.Load() })
 	sum("tasks_abandoned_total", func(c *shardCounts) uint64 { return c.abandoned.Load() })
-	set.NewGauge(metricPrefix+"tasks_running", func() float64 { running, _ := r.taskSlots.counts(); return float64(running) })
-	set.NewGauge(metricPrefix+"task_queues_waiting", func() float64 { _, waiting := r.taskSlots.counts(); return float64(waiting) })
-	set.NewGauge(metricPrefix+"refused_grains", func() float64 { refused, _ := r.failureCounts(); return float64(refused) })
-	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.failureCounts(); return float64(failing) })
-	set.NewGauge(metricPrefix+"paused", func() float64 { return float64(r.PausedShards()) })
 	r.mailDelay = histogram.Seconds(set, metricPrefix+"message_delay_seconds")
 	sum("drains_total", func(c *shardCounts) uint64 { return c.drains.Load() })
 	sum("resident_sessions", func(c *shardCounts) uint64 { return uint64(max(0, c.sessions.Load())) })
 	sum("watchers", func(c *shardCounts) uint64 { return uint64(max(0, c.watchers.Load())) })
 	sum("watch_events_total", func(c *shardCounts) uint64 { return c.events.Load() })
+	sum("resident_grains", func(c *shardCounts) uint64 { return uint64(max(0, c.resident.Load())) })
+	sum("resident_bytes", func(c *shardCounts) uint64 { return uint64(max(0, c.bytes.Load())) })
+	for _, name := range []string{"waiting_calls", "parked_calls"} { // the second name is deprecated
+		set.NewGauge(metricPrefix+name, func() float64 { return float64(r.parked.Load()) })
+	}
+	r.committer.counts.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")
+	r.committer.counts.shards = histogram.Shards(set, metricPrefix+"commit_shards")
+	r.registerGauges(set)
+	return nil
+}
+
+// registerGauges adds the metrics that are not sums over the shards.
+func (r *Runtime) registerGauges(set *metrics.Set) {
+	set.NewGauge(metricPrefix+"tasks_running", func() float64 { running, _ := r.taskSlots.counts(); return float64(running) })
+	set.NewGauge(metricPrefix+"task_queues_waiting", func() float64 { _, waiting := r.taskSlots.counts(); return float64(waiting) })
+	set.NewGauge(metricPrefix+"refused_grains", func() float64 { refused, _ := r.failureCounts(); return float64(refused) })
+	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.failureCounts(); return float64(failing) })
+	set.NewGauge(metricPrefix+"paused", func() float64 { return float64(r.PausedShards()) })
 	set.NewGauge(metricPrefix+"followers", func() float64 { return float64(r.polls.Stats().Waiting) })
 	set.NewGauge(metricPrefix+"follower_reads_total", func() float64 { return float64(r.polls.Stats().Reads) })
 	set.NewGauge(metricPrefix+"follower_replies_total", func() float64 { return float64(r.polls.Stats().Replies) })
 	set.NewGauge(metricPrefix+"followers_refused_total", func() float64 { return float64(r.polls.Stats().Refused) })
-	sum("resident_grains", func(c *shardCounts) uint64 { return uint64(max(0, c.resident.Load())) })
-	sum("resident_bytes", func(c *shardCounts) uint64 { return uint64(max(0, c.bytes.Load())) })
 	set.NewGauge(metricPrefix+"memory_budget_bytes", func() float64 { return float64(r.cfg.MemoryBudget) })
-	for _, name := range []string{"waiting_calls", "parked_calls"} { // the second name is deprecated
-		set.NewGauge(metricPrefix+name, func() float64 { return float64(r.parked.Load()) })
-	}
 	set.NewGauge(metricPrefix+"entry_cache_bytes", func() float64 { return float64(r.entryCache.Used()) })
 	set.NewGauge(metricPrefix+"entry_misses_total", func() float64 { return float64(r.entryCache.Misses()) })
 	set.NewGauge(metricPrefix+"local_values", func() float64 { return float64(r.openLocals()) })
@@ -98,9 +106,6 @@ func (r *Runtime) register(set *metrics.Set) error {
 	set.NewGauge(metricPrefix+"local_failures_total", func() float64 { return float64(r.localCounts.Failures.Load()) })
 	set.NewGauge(metricPrefix+"commit_records_total", func() float64 { return float64(r.committer.counts.records.Load()) })
 	set.NewGauge(metricPrefix+"commits_not_done_total", func() float64 { return float64(r.committer.counts.failed.Load()) })
-	r.committer.counts.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")
-	r.committer.counts.shards = histogram.Shards(set, metricPrefix+"commit_shards")
-	return nil
 }
 
 func (r *Runtime) unregister(set *metrics.Set) {

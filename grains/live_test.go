@@ -149,7 +149,7 @@ func TestRefusedWatchersAndFollowers(t *testing.T) {
 		follow("Library", "loans", "main").wantEnd(t, failure.NotPublic, "the feed Library/loans is not public")
 		follow("Library", "books", "main").wantEnd(t, failure.NotPublic, "Library/books is a table")
 		follow("Library", "Read", "main").wantEnd(t, failure.UnknownMethod, `Library has no feed named "Read"`)
-		follow("Libary", "notices", "main").wantEnd(t, failure.UnknownKind, "Libary")
+		follow("Museum", "notices", "main").wantEnd(t, failure.UnknownKind, "Museum")
 		follow("Library", "notices", "").wantEnd(t, failure.InvalidKey, "empty")
 		listen(grains.Feed[string]{}.Public().Follow(ctx, k, "main", 0), showNotice).wantEnd(t, failure.InvalidField, "empty feed")
 		watch("Write", "").wantEnd(t, failure.InvalidField, "is a write method")

@@ -35,7 +35,7 @@ func (l *tickLog) want(t *testing.T, seconds ...time.Duration) {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !slices.EqualFunc(l.dues, seconds, func(due, n time.Duration) bool { return due == n*time.Second }) {
+	if !slices.EqualFunc(l.dues, seconds, func(due, n time.Duration) bool { return due.Seconds() == float64(n) }) {
 		t.Fatalf("the ticks were due after %v, want %d seconds", l.dues, seconds)
 	}
 	for i := range l.ids {

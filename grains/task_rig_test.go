@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"testing"
@@ -77,9 +78,7 @@ func newErrands(t *testing.T, cfg actors.Config, more steps) *errands {
 		"cancel": func(t *grains.Turn) error { t.Cancel("x"); return nil },
 		"delete": func(t *grains.Turn) error { t.Delete(); return nil },
 	}
-	for name, step := range more {
-		e.steps[name] = step
-	}
+	maps.Copy(e.steps, more)
 	e.open(t)
 	t.Cleanup(func() { close(e.release) })
 	return e

@@ -37,7 +37,11 @@ func TestTaskStartsWhenItsTurnIsDurable(t *testing.T) {
 		var commits atomic.Int32
 		hold := make(chan struct{})
 		e.judge(func(storage.Batch) (storage.Status, bool) { commits.Add(1); <-hold; return storage.Done, true })
-		go e.run("k", "start")
+		go func() {
+			if _, err := act.Call(t.Context(), e, "k", "start"); err != nil {
+				t.Error(err)
+			}
+		}()
 		e.wantNoAttempt()
 		close(hold)
 		a := e.wantAttempt(1)

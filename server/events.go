@@ -151,7 +151,7 @@ func (s *eventStream) begin(retryAfter time.Duration) {
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("X-Accel-Buffering", "no")                                    // nginx would otherwise hold events back
 	delay := max(retryAfter, reconnectDelay/2) + rand.N(reconnectDelay) //nolint:gosec // jitter need not be secure
-	fmt.Fprintf(s.w, "retry: %d\n", delay.Milliseconds())
+	fmt.Fprintf(s.w, "retry: %d\n", delay.Milliseconds())               //nolint:gosec // a number cannot contain markup
 }
 
 // end reports why the stream has ended.

@@ -57,7 +57,7 @@ func openEvents(t *testing.T, s *server.Server, path string) *bufio.Reader {
 		t.Fatal(err)
 	}
 	r.Header.Set("Accept", "text/event-stream")
-	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(r) //nolint:bodyclose // the cleanup closes it
+	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(r)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,14 +14,14 @@ import (
 // The methods of the messages that subscriptions use. No kind can declare these names, so a release
 // without subscriptions keeps such a message waiting.
 const (
-	// The publisher's kind handles these methods. The request of MethodPublish is the name of a
-	// feed, and the request of MethodReceipts is a FeedReceipts.
+	// MethodPublish and MethodReceipts are handled by the publisher's kind. Their requests are the
+	// name of a feed and a FeedReceipts, respectively.
 	MethodPublish  = "$publish"
 	MethodReceipts = "$receipts"
-	// The subscriber's kind handles MethodEntry, whose request is a FeedMessage.
+	// MethodEntry is handled by the subscriber's kind. Its request is a FeedMessage.
 	MethodEntry = "$entry"
-	// The runtime handles these methods. The request of MethodEnvelope is a FeedEnvelope, and the
-	// other requests are FeedMessages.
+	// MethodEnvelope and the methods after it are handled by the runtime. The request of
+	// MethodEnvelope is a FeedEnvelope, and the other requests are FeedMessages.
 	MethodEnvelope   = "$envelope"
 	MethodCheckpoint = "$checkpoint"
 	MethodRefused    = "$refused"
@@ -63,6 +63,7 @@ func Weight(envelope []byte) int {
 			keys++
 		case entriesField:
 			each += len(b) + deliveryBytes
+		default:
 		}
 		return true
 	})

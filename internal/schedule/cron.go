@@ -15,7 +15,7 @@ const maxSpecBytes = 256
 // parser accepts the five fields of crontab(5), and L for the last day of a month. By default the
 // library requires both day fields to match, whereas crontab(5) requires only one. The search has
 // to cover eight years, which is the longest time between two leap days.
-var parser = cron.NewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.DomL | cron.DowOrDom).WithMaxSearchYears(8)
+var parser = cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.DomL | cron.DowOrDom).WithMaxSearchYears(8)
 
 var fieldNames = [...]string{"minute", "hour", "day of the month", "month", "day of the week"}
 

@@ -14,16 +14,25 @@ const (
 	// turnWeight multiplies the time that a read spends in its turn, so that the reads of one topic
 	// take at most a quarter of the shard's time.
 	turnWeight = 4
-	// replyCost is the price of answering one poll, and the minimum price of a read. It limits a topic
-	// to 20,000 replies a second. Without this limit, sending entries one by one to many followers
-	// would use up the processors and slow down the writers.
+	// replyCost is the price of answering one poll, and the minimum price of a read. Without this
+	// price, sending entries one by one to many followers would use up the processors and slow down
+	// the writers.
 	replyCost = 50 * time.Microsecond
+	// crowdCost is the price of each reply from one read beyond the first crowd replies. A reply on
+	// a connection of its own takes about a quarter of that time. A small audience gets the lower
+	// price so that it can receive 100 changes a second without a pause.
+	crowd, crowdCost = 128, 150 * time.Microsecond
 	// maxRepliesCost limits the price of the replies from one read. It therefore bounds the topic's
 	// pause, however many followers there are.
-	maxRepliesCost = 100 * time.Millisecond
+	maxRepliesCost = 250 * time.Millisecond
 	// burst is the amount that a topic may spend in advance.
 	burst = 50 * time.Millisecond
 )
+
+// repliesCost returns the price of answering n polls from one read.
+func repliesCost(n int) time.Duration {
+	return min(time.Duration(min(n, crowd))*replyCost+time.Duration(max(0, n-crowd))*crowdCost, maxRepliesCost)
+}
 
 // load counts the reads in progress of a topic or a shard.
 type load struct{ queued, reads int32 }

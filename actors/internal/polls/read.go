@@ -130,7 +130,7 @@ func (r *Read) end(answered int) {
 	q.read = nil
 	q.topic.load.add(0, -1)
 	tb.load.add(0, -1)
-	tb.charge(q.topic, min(time.Duration(answered)*replyCost, maxRepliesCost))
+	tb.charge(q.topic, repliesCost(answered))
 	tb.place(q)
 	tb.schedule(q.topic)
 }
