@@ -137,7 +137,7 @@ func (g *grain) weight() int {
 		n += len(t.marks)
 	}
 	if ib := g.inbox(); ib != nil {
-		n += len(ib.messages)
+		n += ib.weight()
 	}
 	return n
 }

@@ -298,19 +298,20 @@ func (ml *mail) canTake(g *grain, ib *inbox) bool {
 func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
 	msg.number, msg.stored, msg.noted = s.numbers.next(), false, false
+	before := ib.weight()
 	ib.messages = append(ib.messages, msg)
 	ib.count(g, msg, 1)
-	s.residents.charge(1)
+	s.residents.charge(ib.weight() - before)
 	ml.markChanged(g, msg)
 }
 
 // remove removes a message from an inbox.
 func (ml *mail) remove(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
-	at := slices.Index(ib.messages, msg)
+	at, before := slices.Index(ib.messages, msg), ib.weight()
 	ib.messages = slices.Delete(ib.messages, at, at+1)
 	ib.count(g, msg, -1)
-	s.residents.charge(-1)
+	s.residents.charge(ib.weight() - before)
 	if msg.gone = true; msg.queued() {
 		s.tasks.cancel(g, msg)
 	}

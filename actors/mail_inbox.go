@@ -61,6 +61,13 @@ func (ib *inbox) count(g *grain, msg *message, n int) {
 	}
 }
 
+// weighedEntries is the number of an inbox's messages of subscriptions that count toward the
+// resident limit. If all of them counted, one subscriber could make its shard refuse every delivery.
+const weighedEntries = 2 * defaultWindow
+
+// weight returns how much the inbox counts toward the resident limit.
+func (ib *inbox) weight() int { return len(ib.messages) - max(0, ib.fed-weighedEntries) }
+
 // clogged reports whether the inbox is full, or has a large backlog behind a message whose handler
 // fails. A backlog alone does not clog the inbox: if the handler succeeds or is still running, new
 // messages simply wait.

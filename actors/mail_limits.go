@@ -28,11 +28,14 @@ type MailLimits struct {
 	// Lag is the number of entries by which a subscriber may fall behind before its subscription ends.
 	// The default is 1,000,000.
 	Lag int
+	// Entries is the number of messages of subscriptions that may wait in one inbox. Beyond that
+	// number, an entry whose handler keeps failing ends its subscription. The default is 25,000.
+	Entries int
 }
 
 func (l MailLimits) withDefaults() MailLimits {
 	return MailLimits{
 		cmp.Or(l.Parcel, 1000), cmp.Or(l.Backlog, 1000), cmp.Or(l.FirstRetry, time.Second), cmp.Or(l.Chain, 10_000),
-		cmp.Or(l.Window, defaultWindow), cmp.Or(l.Lag, defaultLag),
+		cmp.Or(l.Window, defaultWindow), cmp.Or(l.Lag, defaultLag), cmp.Or(l.Entries, defaultEntries),
 	}
 }

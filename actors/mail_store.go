@@ -63,7 +63,7 @@ func (ml *mail) forgetResting() {
 			ml.rest(g)
 			continue
 		}
-		s.residents.charge(-len(ib.messages))
+		s.residents.charge(-ib.weight())
 		g.extra.inbox = nil
 		g.tidy()
 	}
@@ -171,16 +171,16 @@ func (ml *mail) install(g *grain, read []*message) {
 		return
 	}
 	ib.read = true
-	arrived := ib.messages
+	arrived, before := ib.messages, ib.weight()
 	ib.messages = nil
 	for _, msg := range read {
 		if len(arrived) == 0 || msg.number < arrived[0].number {
 			ib.messages = append(ib.messages, msg)
 			ib.count(g, msg, 1)
-			s.residents.charge(1)
 		}
 	}
 	ib.messages = append(ib.messages, arrived...)
+	s.residents.charge(ib.weight() - before)
 	ib.away += s.outbox.adopt(g, ib)
 }
 

@@ -13,9 +13,10 @@ import (
 // those turns. The subscribers' side is in subscriptions_receive.go.
 
 const (
-	// These are the defaults of MailLimits.Window and MailLimits.Lag.
-	defaultWindow = 256
-	defaultLag    = 1_000_000
+	// These are the defaults of MailLimits.Window, MailLimits.Lag and MailLimits.Entries.
+	defaultWindow  = 256
+	defaultLag     = 1_000_000
+	defaultEntries = 25_000
 	// publisherRetry is how many milliseconds a publisher waits at most before it checks again
 	// whether the outbox has room.
 	publisherRetry = int64(time.Second / time.Millisecond)
@@ -58,7 +59,8 @@ func (r *Runtime) newFanout(shards uint32) *kind.Fanout {
 }
 
 // ofFeed reports whether the message belongs to a subscription. Such a message does not count
-// toward the limits of its sender or its recipient, because the subscription's window limits it.
+// toward the limits of its sender or its recipient, because the subscription's window and
+// MailLimits.Entries limit it.
 func (msg *message) ofFeed() bool { return fanout.IsMethod(msg.GetMethod()) }
 
 // publishes reports whether the message gives a publisher a turn. msg may be nil.

@@ -49,6 +49,10 @@ type feedOrder struct {
 	returned bool
 }
 
+func (msg *message) order() feedOrder {
+	return feedOrder{keyID{msg.GetFromKind(), msg.GetFromKey()}, msg.GetKey(), msg.GetName(), msg.GetRefusal() != nil}
+}
+
 // stalledFeeds holds the subscriptions that cannot advance, during one walk through an inbox.
 type stalledFeeds struct{ orders map[feedOrder]struct{} }
 
@@ -56,7 +60,7 @@ type stalledFeeds struct{ orders map[feedOrder]struct{} }
 // holds back the later messages of its subscription. So does the marker of a refused entry, which
 // itself never runs.
 func (st *stalledFeeds) admit(msg *message) bool {
-	order := feedOrder{keyID{msg.GetFromKind(), msg.GetFromKey()}, msg.GetKey(), msg.GetName(), msg.GetRefusal() != nil}
+	order := msg.order()
 	if _, stalled := st.orders[order]; stalled {
 		return false
 	}
@@ -148,12 +152,39 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 				s.mail.route(msg, nil)
 			}
 		}
+		if g := grains[i]; g != nil && e.Len(i) > 0 && sb.overflows(g.inbox()) {
+			sb.retryEarly(g, g.inbox())
+		}
 	}
 	for i, g := range grains {
 		if g != nil && e.Len(i) > 0 {
 			sb.run(index, g, e.Len(i), by)
 		}
 	}
+}
+
+// overflows reports whether the messages of subscriptions exceed their limits in an inbox.
+func (sb *subscriptions) overflows(ib *inbox) bool {
+	return ib.fed > sb.shard.rt.cfg.Mail.Entries || ib.fedBytes > inboxBytes
+}
+
+// retryEarly makes the failed entry due that holds back the newest message of an inbox, if there is
+// such an entry. Otherwise, an overflowing inbox could keep growing until the entry's next retry.
+func (sb *subscriptions) retryEarly(g *grain, ib *inbox) {
+	newest := ib.messages[len(ib.messages)-1].order()
+	first := ib.messages[slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.ofFeed() && msg.order() == newest })]
+	if now := max(sb.shard.now(), 1); first.GetFailures() > 0 && first.GetNextAtMs() > now {
+		first.NextAtMs = now
+		sb.shard.mail.markChanged(g, first)
+	}
+}
+
+// refuseOverflow refuses an entry whose handler keeps failing in an overflowing inbox. The refusal
+// ends the entry's subscription, and removes the subscription's other entries from the inbox.
+func (sb *subscriptions) refuseOverflow(g *grain, ib *inbox, msg *message, cause error) {
+	sb.refused(g, msg, failure.New(failure.Overloaded,
+		"the subscriber keeps failing, and too many entries are waiting for it: %d messages and %d bytes, limits %d and %d; the last failure was %s",
+		ib.fed, ib.fedBytes, sb.shard.rt.cfg.Mail.Entries, inboxBytes, shortReason(failureText(cause))))
 }
 
 // run processes the n messages that a subscriber has just received, or schedules a turn for them.

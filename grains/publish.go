@@ -2,6 +2,7 @@ package grains
 
 import (
 	"encoding/json"
+	"fmt"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -75,10 +76,13 @@ func (m *machine[S]) publish(t *Turn, feed string) error {
 	t.begin() // converting an entry runs the user's code
 	envelopes, err := p.Publish(func(seq uint64, record []byte, values bool) ([]byte, error) {
 		request, err := c.values.request(seq, record, values)
-		if err != nil {
+		if err == nil {
+			return request, nil
+		}
+		if isTooNew(err) { // the turn is retried until the node has been upgraded
 			t.unreadable(c, kind.AppendKeyUint(nil, seq), err)
 		}
-		return request, nil
+		return nil, fanout.UnsendableError("the entry cannot be read: " + excerpt(err))
 	})
 	t.end()
 	t.access.check(err)
@@ -129,8 +133,14 @@ func (s *state[S]) entryRefused(t *kind.Turn, q *command) (changed bool, err err
 	})
 }
 
-// request implements transcoder.
-func (f *valueForm[V]) request(seq uint64, record []byte, bare bool) ([]byte, error) {
+// request implements transcoder. A panic in an upgrade or a marshaler becomes an error, so that it
+// affects only the subscribers that need the entry.
+func (f *valueForm[V]) request(seq uint64, record []byte, bare bool) (_ []byte, err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("its conversion panicked: %v", p)
+		}
+	}()
 	value, at, err := f.decode(record)
 	switch {
 	case err != nil:

@@ -17,8 +17,10 @@ import (
 // affected.
 //
 // The subscription ends if the subscriber refuses an entry, if the subscriber falls more than
-// 1,000,000 entries behind, or if the feed's grain is deleted. A refusal also runs the [OnRefusal]
-// handler for m, if the feed's kind has one.
+// 1,000,000 entries behind, if its next entry cannot be decoded or upgraded, or if the feed's grain
+// is deleted. A subscriber that keeps failing while more than 25,000 entries or 64 MiB from all its
+// subscriptions wait in its inbox refuses the entry with OVERLOADED. A refusal also runs the
+// [OnRefusal] handler for m, if the feed's kind has one.
 //
 // Protobuf kinds cannot take an [Entry] as a request, and use [SubscribeValues] instead.
 func (f Feed[V]) Subscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscriber string) {

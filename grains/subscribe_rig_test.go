@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
@@ -54,6 +55,8 @@ type unsteady struct {
 	storage.Store
 
 	volatile bool
+	// slowReads makes each read of states take longer than a commit.
+	slowReads atomic.Bool
 	// next is the status of the next commit. An unclear commit is written.
 	next atomic.Int32
 	// written counts the records that commits have written or deleted, by table.
@@ -64,6 +67,13 @@ func (s *unsteady) Info() storage.Info {
 	info := s.Store.Info()
 	info.Durable = !s.volatile
 	return info
+}
+
+func (s *unsteady) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
+	if s.slowReads.Load() {
+		time.Sleep(20 * time.Millisecond)
+	}
+	return s.Store.Read(ctx, shard, keys, found)
 }
 
 func (s *unsteady) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
@@ -89,19 +99,22 @@ type press struct {
 	cfg   actors.Config
 	store *unsteady
 	more  []*grains.Kind
+	feed  grains.Feed[string] // the version of the feed issues that Paper keeps
 
 	edits    sync.Map // the functions that Paper/Edit runs, by number
 	lastEdit atomic.Int64
 	// troubles maps the key of a reader to a function that returns its handler's error for an entry.
 	troubles sync.Map
-	ids      sync.Map // maps each Turn.ID that a reader has seen to the delivery that had it
+	// broken makes Reader/Note and the publisher's OnRefusal handler fail.
+	broken atomic.Bool
+	ids    sync.Map // maps each Turn.ID that a reader has seen to the delivery that had it
 }
 
 const pressShards = 4
 
 func newPress(t *testing.T, cfg actors.Config, more ...*grains.Kind) *press {
 	t.Helper()
-	p := &press{t: t, cfg: cfg, more: more}
+	p := &press{t: t, cfg: cfg, more: more, feed: issues}
 	if p.store, _ = cfg.Store.(*unsteady); p.store == nil {
 		p.store = &unsteady{Store: memory.New(pressShards)}
 	}
@@ -121,10 +134,10 @@ func (p *press) kinds() []*grains.Kind {
 			}),
 			grains.OnRefusal(receive, func(s *paper, t *grains.Turn, r grains.Refused[grains.Entry[string]]) error {
 				s.Refusals = append(s.Refusals, fmt.Sprint(r.To, " ", r.In.Seq, " ", string(r.Why.Refusal()), " ", grains.Subscribed(t, issues, receive, r.To)))
-				return nil
+				return p.failure()
 			}),
 			grains.OnRead(showPaper, func(s *paper, _ *grains.View, _ struct{}) (paper, error) { return *s, nil }),
-		).Keeps(issues),
+		).Keeps(p.feed),
 		grains.New("Reader",
 			grains.OnWrite(receive, func(s *reader, t *grains.Turn, e grains.Entry[string]) (struct{}, error) {
 				if e.Seq != t.Seq() || e.Time.IsZero() || e.Time.After(t.Now()) {
@@ -137,10 +150,17 @@ func (p *press) kinds() []*grains.Kind {
 				if s.Notes++; t.Seq() != 0 {
 					p.t.Errorf("Seq is %d in a turn without an entry", t.Seq())
 				}
-				return struct{}{}, nil
+				return struct{}{}, p.failure()
 			}),
 			grains.OnRead(showReader, func(s *reader, _ *grains.View, _ struct{}) (reader, error) { return *s, nil })),
 	}, p.more...)
+}
+
+func (p *press) failure() error {
+	if p.broken.Load() {
+		return errBroken
+	}
+	return nil
 }
 
 func (p *press) receive(s *reader, t grains.AnyTurn, value string) error {
@@ -226,10 +246,12 @@ func (p *press) raw(kind, method, key, request string) ([]byte, error) {
 }
 
 // try runs f as a handler of the publisher "daily".
-func (p *press) try(f func(s *paper, t *grains.Turn) error) error {
+func (p *press) try(f func(s *paper, t *grains.Turn) error) error { return p.tryAt("daily", f) }
+
+func (p *press) tryAt(publisher string, f func(s *paper, t *grains.Turn) error) error {
 	n := int(p.lastEdit.Add(1))
 	p.edits.Store(n, f)
-	_, err := editPaper.Call(p.t.Context(), p, "daily", n)
+	_, err := editPaper.Call(p.t.Context(), p, publisher, n)
 	return err
 }
 

@@ -26,9 +26,14 @@ func inPress(t *testing.T, limits actors.MailLimits, test func(t *testing.T, p *
 	synctest.Test(t, func(t *testing.T) { test(t, newPress(t, actors.Config{Mail: limits})) })
 }
 
-func (p *press) waiting(key string) (all []waitingMessage) {
+func (p *press) waiting(key string) []waitingMessage {
 	p.t.Helper()
-	shown, err := p.raw("Reader", handles.GrainMessages, key, "")
+	return p.waitingAt("Reader", key)
+}
+
+func (p *press) waitingAt(kind, key string) (all []waitingMessage) {
+	p.t.Helper()
+	shown, err := p.raw(kind, handles.GrainMessages, key, "")
 	if err == nil {
 		err = json.Unmarshal(shown, &all)
 	}
@@ -211,12 +216,13 @@ func TestCostOfDeliveries(t *testing.T) {
 	inPress(t, actors.MailLimits{}, func(t *testing.T, p *press) {
 		keys := readerKeys(subscribers)
 		p.subscribe(keys...)
+		p.store.slowReads.Store(true) // otherwise, a load may end before the delivery is committed
 		for _, state := range []string{"not in memory", "in memory"} {
 			for table := range p.store.written {
 				p.store.written[table].Store(0)
 			}
 			p.publish(1)
-			pass(time.Second)
+			pass(5 * time.Second)
 			states, others := p.store.written['s'].Load(), int64(0)
 			for table := range p.store.written {
 				others += p.store.written[table].Load()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/bits"
 
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -26,7 +25,8 @@ const (
 )
 
 // Converter returns the request with which a subscriber's method receives an entry. The argument
-// values is true if the method takes the bare value. Any error is a *failure.Error.
+// values is true if the method takes the bare value. An [UnsendableError] ends the subscriptions
+// that need the entry. Any other error must be a *failure.Error, and fails the turn.
 type Converter func(seq uint64, record []byte, values bool) (request []byte, err error)
 
 // step is the part of a pass that runs in one turn.
@@ -37,6 +37,7 @@ type step struct {
 	pass     *storev1.SubscriptionProgress
 	weight   int
 	requests map[requestKey][]byte
+	unsent   map[requestKey]UnsendableError
 	open     map[batch]*storev1.FeedEnvelope
 	batches  []batch // the keys of the map open, in the order in which they were added
 }
@@ -64,9 +65,14 @@ type batch struct {
 	checkpoint uint64 // the subscribers' new position
 }
 
+// UnsendableError is the reason why this program cannot turn an entry into a request.
+type UnsendableError string
+
+func (u UnsendableError) Error() string { return string(u) }
+
 // errMissing means that a feed lacks an entry that a subscriber needs. This can happen only after
 // the import of a grain that changed during its export.
-var errMissing = errors.New("the entry is missing from the imported feed")
+const errMissing = UnsendableError("the entry is missing from the imported feed")
 
 // Publish continues the current pass, or starts a pass if one is needed, and returns the envelopes
 // to send. If work remains, Publish marks the feed as due.
@@ -84,7 +90,10 @@ func (p *Publisher) Publish(convert Converter) ([]kind.Message, error) {
 		}
 		pass.Target, pass.Lowest, pass.Again = p.feed.Last(), p.feed.Last(), false
 	}
-	st := &step{Publisher: p, convert: convert, pass: pass, requests: make(map[requestKey][]byte), open: make(map[batch]*storev1.FeedEnvelope)}
+	st := &step{
+		Publisher: p, convert: convert, pass: pass,
+		requests: make(map[requestKey][]byte), unsent: make(map[requestKey]UnsendableError), open: make(map[batch]*storev1.FeedEnvelope),
+	}
 	if err := st.run(); err != nil {
 		return nil, err
 	}
@@ -160,9 +169,12 @@ func (st *step) visit(key []byte, s *storev1.Subscription) error {
 		return nil
 	}
 	window, err := st.fill(&b, s)
-	if errors.Is(err, errMissing) {
-		return st.end(key, to, from+1, err.Error())
-	} else if err != nil {
+	switch why, unsendable := errors.AsType[UnsendableError](err); {
+	case unsendable && b.to == from:
+		st.weight += len(why)
+		return st.end(key, to, from+1, string(why))
+	case unsendable: // the subscriber gets the earlier entries now, and a later pass ends its subscription
+	case err != nil:
 		return err
 	}
 	b.checkpoint = b.to
@@ -197,7 +209,8 @@ func (st *step) lagDoubles(position uint64) bool {
 }
 
 // fill sets b.to to the last entry that a subscriber can be sent now. It returns the smallest window
-// that applies to those entries.
+// that applies to those entries. If the error is an [UnsendableError], both results are valid, and the error
+// is about the entry after b.to.
 func (st *step) fill(b *batch, s *storev1.Subscription) (smallest uint64, err error) {
 	end, size := st.pass.GetTarget(), 0
 	if gaps := s.GetGaps(); len(gaps) > 0 {
@@ -211,7 +224,7 @@ func (st *step) fill(b *batch, s *storev1.Subscription) (smallest uint64, err er
 		}
 		request, err := st.request(requestKey{b.form, b.to + 1})
 		if err != nil {
-			return 0, err
+			return smallest, err
 		}
 		window := min(max(uint64(windowBytes/len(request)), 1), st.settings.Window)
 		if size += len(request); unconfirmed >= window || size > windowBytes && b.to > b.from {
@@ -228,6 +241,9 @@ func (st *step) request(of requestKey) ([]byte, error) {
 	if request, ok := st.requests[of]; ok {
 		return request, nil
 	}
+	if why, ok := st.unsent[of]; ok {
+		return nil, why
+	}
 	record, ok, err := st.feed.Read(of.seq)
 	if err != nil {
 		return nil, err
@@ -236,11 +252,14 @@ func (st *step) request(of requestKey) ([]byte, error) {
 		return nil, errMissing
 	}
 	inner, err := st.convert(of.seq, record, of.values)
+	if len(inner) > maxRequest {
+		err = UnsendableError(fmt.Sprintf("the entry is too large to send: %d bytes, limit %d", len(inner), maxRequest))
+	}
+	if why, ok := errors.AsType[UnsendableError](err); ok {
+		st.unsent[of] = why
+	}
 	if err != nil {
 		return nil, err
-	}
-	if len(inner) > maxRequest {
-		return nil, failure.New(failure.Limit, "entry %d of %s is too large to send after its upgrade: %d bytes, limit %d", of.seq, st.name, len(inner), maxRequest)
 	}
 	request := Encode(&storev1.FeedMessage{Feed: st.name, Method: of.method, Seq: of.seq, Request: inner})
 	st.requests[of] = request

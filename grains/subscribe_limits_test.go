@@ -1,0 +1,207 @@
+package grains_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// TestUnsendableEntry checks that an entry whose upgrade goes wrong ends only the subscription that
+// needs it, after the earlier entries, and that the grain can subscribe again.
+func TestUnsendableEntry(t *testing.T) {
+	t.Parallel()
+	for want, convert := range map[string]func() (string, error){
+		"failed: no such issue": func() (string, error) { return "", errors.New("no such issue") },
+		"panicked: torn page":   func() (string, error) { panic("torn page") },
+		"too large to send":     func() (string, error) { return strings.Repeat("x", 2*grains.MaxEntryBytes), nil },
+	} {
+		inBubble(t, want, func(t *testing.T) {
+			p := newPress(t, actors.Config{Mail: actors.MailLimits{Window: 4}})
+			p.trouble("slow", 0, errBroken)
+			p.subscribe("slow", "quick")
+			p.publish(10)
+			pass(0)
+			p.stop()
+			p.feed = grains.NewFeed("Paper", "issues", grains.UpgradeValue(1, func(old string) (string, error) {
+				if old == "7 " {
+					return convert()
+				}
+				return old, nil
+			}))
+			p.troubles.Clear()
+			p.start()
+			pass(5 * time.Second)
+			p.edit(func(_ *paper, t *grains.Turn) { p.feed.Append(t, "11") })
+			p.edit(func(_ *paper, t *grains.Turn) {
+				p.feed.Subscribe(t, receive, "slow")
+				p.feed.Append(t, "12")
+			})
+			pass(time.Second)
+			p.wantGot("quick", span(1, 12))
+			p.wantGot("slow", append(span(1, 6), 12))
+			if ended := p.listed("issues.ended"); len(ended) != 1 || !strings.Contains(ended[0], `"key":"slow","method":"Receive","seq":"7"`) || !strings.Contains(ended[0], want) {
+				t.Errorf("the ended subscriptions are %q, want one that ended at entry 7 with %q", ended, want)
+			}
+		})
+	}
+}
+
+// TestOverflowEndsSubscriptions checks that the inbox of a failing grain stays near its limit, whether
+// the grain has many subscriptions or is subscribed again and again. No timer fires meanwhile.
+func TestOverflowEndsSubscriptions(t *testing.T) {
+	t.Parallel()
+	const limit, rounds = 20, 60
+	for _, publishers := range []int{1, rounds / 4} {
+		inBubble(t, fmt.Sprint(publishers, " publishers"), func(t *testing.T) {
+			p := newPress(t, actors.Config{Mail: actors.MailLimits{Entries: limit}})
+			p.trouble("r", 0, errBroken)
+			for round := range rounds {
+				publisher := "daily" + strings.Repeat("+", round/(rounds/publishers))
+				err := p.tryAt(publisher, func(_ *paper, t *grains.Turn) error {
+					if publishers == 1 || issues.Last(t) == 0 {
+						issues.Unsubscribe(t, receive, "r")
+						issues.Subscribe(t, receive, "r")
+					}
+					appendIssue(t, 0)
+					return nil
+				})
+				if pass(0); err != nil {
+					t.Fatal(err)
+				}
+				if n := len(p.waiting("r")); n > limit+4 || round < limit && n <= round {
+					t.Fatalf("%d messages are waiting after %d entries, with a limit of %d", n, round+1, limit)
+				}
+			}
+			if publishers > 1 {
+				return
+			}
+			if ended := p.listed("issues.ended"); len(ended) == 0 || !strings.Contains(ended[0], `"seq":"1"`) || !strings.Contains(ended[0], "limits 20 and") {
+				t.Errorf("the ended subscriptions are %q, want the first one to have ended at entry 1 because of the limit", ended)
+			}
+		})
+	}
+}
+
+// TestOverflowSurvivesOneFailure checks that a large backlog does not end a subscription whose
+// handler recovers.
+func TestOverflowSurvivesOneFailure(t *testing.T) {
+	inPress(t, actors.MailLimits{Entries: 5}, func(_ *testing.T, p *press) {
+		p.trouble("r", 0, errBroken)
+		p.subscribe("r")
+		p.publish(20)
+		pass(0)
+		p.troubles.Clear()
+		pass(5 * time.Second)
+		p.wantGot("r", span(1, 20))
+	})
+}
+
+// TestWaitingEntriesDoNotFillShard checks that a shard accepts deliveries although one inbox has more
+// entries than the shard may have grains.
+func TestWaitingEntriesDoNotFillShard(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		p := newPress(t, actors.Config{ResidentLimit: pressShards, WaitLimit: 600, Mail: actors.MailLimits{Window: 1000}})
+		release := make(chan struct{})
+		defer close(release)
+		p.troubles.Store("{a}stuck", func(uint64) error { <-release; return nil }) // a busy grain cannot be evicted
+		p.edit(func(_ *paper, t *grains.Turn) { grains.SubscribeValues(t, issues, receiveSlowly, "{a}stuck") })
+		p.publish(800)
+		pass(0)
+		p.edit(func(_ *paper, t *grains.Turn) { takeNote.Send(t, "{a}well", struct{}{}) })
+		if pass(time.Second); p.reader("{a}well").Notes != 1 {
+			t.Error("a message to another grain of the shard has not arrived")
+		}
+	})
+}
+
+// TestWaitingEntriesAreNoBacklog checks that entries do not count toward the backlog beyond which an
+// inbox returns messages to their senders.
+func TestWaitingEntriesAreNoBacklog(t *testing.T) {
+	inPress(t, actors.MailLimits{Backlog: 4}, func(t *testing.T, p *press) {
+		p.trouble("r", 0, errBroken)
+		p.broken.Store(true)
+		p.subscribe("r")
+		p.publish(10)
+		for range 2 {
+			p.edit(func(_ *paper, t *grains.Turn) { takeNote.Send(t, "r", struct{}{}) })
+			pass(0)
+		}
+		p.broken.Store(false)
+		if pass(5 * time.Second); p.reader("r").Notes != 2 {
+			t.Errorf("%d of 2 messages have arrived", p.reader("r").Notes)
+		}
+	})
+}
+
+// TestReturnedEntryCannotBeDropped checks that an operator cannot remove the message on which the
+// marker of a refused entry waits.
+func TestReturnedEntryCannotBeDropped(t *testing.T) {
+	inPress(t, actors.MailLimits{}, func(t *testing.T, p *press) {
+		p.trouble("r", 0, errNotInterested)
+		p.broken.Store(true)
+		p.subscribe("r")
+		p.publish(2)
+		pass(0)
+		returned := p.waitingAt("Paper", "daily")
+		if len(returned) != 1 {
+			t.Fatalf("the publisher has the messages %v, want the returned entry", returned)
+		}
+		if _, err := p.raw("Paper", handles.GrainDrop, "daily", `"`+returned[0].ID+`"`); !errors.Is(err, failure.ConditionFailed) {
+			t.Errorf("dropping the returned entry returned %v, want CONDITION_FAILED", err)
+		}
+		p.broken.Store(false)
+		if pass(5 * time.Second); p.stored('m') != 0 {
+			t.Errorf("the subscriber still has the messages %v", p.waiting("r"))
+		}
+	})
+}
+
+// TestImportedEntriesStayInOrder imports entries from a node whose clock is an hour ahead.
+func TestImportedEntriesStayInOrder(t *testing.T) {
+	inPress(t, actors.MailLimits{}, func(t *testing.T, from *press) {
+		from.trouble("r", 0, errBroken)
+		from.subscribe("r")
+		from.publish(3)
+		pass(0)
+		from.rig().pause()
+		to := newPress(t, actors.Config{})
+		to.rig().pause()
+		for kind, key := range map[string]string{"Paper": "daily", "Reader": "r"} {
+			page, err := from.rt.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: kind, Limit: 10, Parts: true})
+			if err != nil || len(page.GetKeys()) != 1 {
+				t.Fatalf("the export of %s is %v, %v", kind, page, err)
+			}
+			for _, m := range page.GetKeys()[0].GetMessages() {
+				m.NextAtMs += time.Hour.Milliseconds()
+			}
+			var reply quernv1.TransferServiceImportResponse
+			request := &quernv1.TransferServiceImportRequest{Key: key, Kind: kind, Keys: page.GetKeys()}
+			if err := to.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: key, Request: request, Reply: &reply}); err != nil || len(reply.GetFailures()) > 0 {
+				t.Fatal(err, reply.GetFailures())
+			}
+		}
+		waiting := to.waiting("r")
+		failed := slices.IndexFunc(waiting, func(m waitingMessage) bool { return m.Status == "failed" })
+		if failed < 0 {
+			t.Fatalf("the imported messages are %v, want a failed entry", waiting)
+		}
+		if _, err := to.raw("Reader", handles.GrainRetry, "r", `"`+waiting[failed].ID+`"`); err != nil {
+			t.Fatal(err)
+		}
+		to.rig().resume()
+		to.publish(1)
+		pass(5 * time.Second)
+		to.wantGot("r", span(1, 4))
+	})
+}
