@@ -20,14 +20,15 @@ import (
 
 var start = time.Date(2027, 12, 1, 12, 0, 0, 0, time.UTC)
 
-// later makes the Control poll its file for one simulated second, starting at the given time.
+// This helper makes the Control poll its file for one simulated second, starting at the given
+// time.
 func later(c *Control, now time.Time) {
 	for at := time.Duration(0); at < time.Second; at += pollEvery {
 		c.poll(now.Add(at))
 	}
 }
 
-// opened returns a Control, the path of its access file, and the log that the Control writes.
+// This helper returns a Control, the path of its access file, and the log that the Control writes.
 func opened(t *testing.T, text string) (c *Control, path string, log *bytes.Buffer) {
 	t.Helper()
 	path, log = filepath.Join(t.TempDir(), "access.yaml"), new(bytes.Buffer)
@@ -338,7 +339,7 @@ func TestCheckDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// quiet returns a control that has no file and discards its log.
+// This helper returns a Control that has no file and that discards its log.
 func quiet(tb testing.TB) *Control {
 	tb.Helper()
 	p, err := Parse([]byte(good))

@@ -12,7 +12,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// messages returns messages that have generated codecs, and one that does not.
+// This helper returns several messages that have generated codecs, and one message that has none.
 func messages() []proto.Message {
 	return []proto.Message{
 		&quernv1.CounterServiceAddRequest{},
@@ -56,7 +56,7 @@ func TestIsProto(t *testing.T) {
 	}
 }
 
-// TestPlain checks that Request.Decode returns false for its result plain if a request has an
+// TestPlain checks that Request.Decode does not report a request as plain if the request has an
 // idempotency key, a guard or several keys.
 func TestPlain(t *testing.T) {
 	t.Parallel()

@@ -16,8 +16,8 @@ func newTestSet(counts *Counts) *Set {
 	return NewSet(func() int64 { return time.Now().UnixMilli() }, slog.New(slog.DiscardHandler), counts)
 }
 
-// TestValuesAreClosedOnceAndNeverInUse lets concurrent runs use values while their grains are
-// evicted, deleted, reset and idle.
+// TestValuesAreClosedOnceAndNeverInUse uses local values from concurrent runs. Meanwhile, the
+// values' grains are evicted, deleted, reset or left idle.
 func TestValuesAreClosedOnceAndNeverInUse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

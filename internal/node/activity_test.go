@@ -23,7 +23,7 @@ var (
 	sends   = grains.Write[string, int]("Fault", "Send")
 )
 
-// faults returns a kind whose handlers panic or refuse messages.
+// This helper returns a kind whose handlers panic or refuse messages.
 func faults() *grains.Kind {
 	return grains.New("Fault",
 		grains.OnWrite(breaks, func(*int, *grains.Turn, int) (int, error) { panic("a defect") }),
@@ -32,8 +32,8 @@ func faults() *grains.Kind {
 	)
 }
 
-// TestActivity checks that Activity reports hot keys, and a lock's holder and waiters. Activity
-// must also report refused messages until the messages are dropped.
+// TestActivity checks that Activity reports hot keys, as well as the holder and the waiters of a
+// lock. Activity must also report refused messages until they are dropped.
 func TestActivity(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, testActivity)

@@ -25,7 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 )
 
-// members is a cluster of complete nodes in a synctest bubble.
+// This type is a cluster of complete nodes in a synctest bubble.
 type members struct {
 	*testing.T
 
@@ -38,7 +38,7 @@ type members struct {
 	now     func() time.Time // the clock for grains; nil selects the bubble's clock
 }
 
-// process is one run of a node.
+// A process is one run of a node.
 type process struct {
 	*node.Node
 
@@ -134,8 +134,9 @@ func TestRestartBesideRestoredProcess(t *testing.T) {
 	})
 }
 
-// TestFirstUseOfFeature checks that the call which makes the cluster record a feature waits for the
-// record, or learns that Consul is the cause if the record cannot be written.
+// TestFirstUseOfFeature covers the first call that uses a feature. The call must wait until the
+// cluster has recorded the feature. If the feature cannot be recorded, the call's error must name
+// Consul as the cause.
 func TestFirstUseOfFeature(t *testing.T) {
 	t.Parallel()
 	wind := grains.Write[bool, struct{}]("Clock", "Wind")
@@ -156,7 +157,7 @@ func TestFirstUseOfFeature(t *testing.T) {
 				}
 			}
 			var calls sync.WaitGroup
-			for _, p := range all { // one of them owns the key, and the others forward the call
+			for _, p := range all { // one of the nodes owns the key, and the others forward the call
 				calls.Go(func() {
 					_, err := wind.Call(w.Context(), p, "k", true)
 					if consulAway != (err != nil) || err != nil && !strings.Contains(err.Error(), "Consul has not recorded it") {

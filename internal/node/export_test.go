@@ -15,9 +15,9 @@ func OfRuntime(r *actors.Runtime) (controller.Store, controller.Shards) {
 	return epochs{runtime: r}, leased{r}
 }
 
-// OfMemory returns the controller's adapters for a runtime with its own memory store, and a
-// function that receives the parts of shard copies. Outgoing parts are passed to the given
-// callback.
+// OfMemory returns the controller's adapters for a runtime with its own memory store. It also
+// returns a function that receives the parts of shard copies. Outgoing parts are passed to the
+// given callback.
 func OfMemory(r *actors.Runtime, s *memory.Store, hand func(context.Context, cluster.Member, *quernv1.PeerServiceCopyRequest) error) (
 	controller.Store, controller.Copies, func(*quernv1.PeerServiceCopyRequest) error,
 ) {

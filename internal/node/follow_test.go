@@ -13,8 +13,8 @@ import (
 )
 
 // TestFollowersOutliveTheOwner follows a feed from inside the two nodes that do not own it. Both
-// followers must continue if the owner is drained, closed or lost, and sooner than their polls time
-// out.
+// followers must continue if the owner is drained, closed or lost. They must do so without waiting
+// for their polls to time out.
 func TestFollowersOutliveTheOwner(t *testing.T) {
 	t.Parallel()
 	var (

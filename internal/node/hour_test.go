@@ -13,7 +13,7 @@ import (
 )
 
 // freeze suspends a node as SIGSTOP would suspend the node's process: the node blocks whenever it
-// reads its clock or makes a request. freeze returns a function that resumes the node.
+// reads its clock or makes a request. The method returns a function that resumes the node.
 func (n *moveNode) freeze() (wake func()) {
 	frozen := make(chan struct{})
 	n.frozen.Store(&frozen)
@@ -26,8 +26,8 @@ func (n *moveNode) freeze() (wake func()) {
 }
 
 // TestConsulAwayForAnHour checks that two nodes keep serving while Consul is down. A third node is
-// frozen in the meantime, and is resumed after Consul is back and the frozen node's shards have
-// moved. No write may be lost or applied twice, no read may be stale, and only the frozen node's
+// frozen in the meantime, and is resumed once its shards have moved, which happens after Consul is
+// back. No write may be lost or applied twice, and no read may be stale. Only the frozen node's
 // shards may be unavailable for a while.
 func TestConsulAwayForAnHour(t *testing.T) {
 	t.Parallel()

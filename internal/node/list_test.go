@@ -17,7 +17,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// unguarded is a request that panics when its guard is read.
+// This type is a request that panics when its guard is read.
 type unguarded struct {
 	*quernv1.CounterServiceAddRequest
 }
@@ -26,7 +26,7 @@ func (unguarded) GetGuard() *quernv1.Guard {
 	panic("no guard")
 }
 
-// unreadable is a request that panics when it is encoded.
+// This type is a request that panics when it is encoded.
 type unreadable struct {
 	*quernv1.CounterServiceAddRequest
 }
@@ -49,12 +49,12 @@ func openMemory(t *testing.T) *node.Node {
 	return n
 }
 
-// ended is a completer that sends the result on a channel.
+// This type is a completer that sends the result on a channel.
 type ended chan error
 
 func (e ended) Completed(_ uint64, err error) { e <- err }
 
-// submission returns an add that is placed on the given shard.
+// This helper returns a submission that adds to a counter in the given shard.
 func submission(shard uint32, done op.Completer) *op.Submission {
 	request := &quernv1.CounterServiceAddRequest{Key: "{l}"}
 	return &op.Submission{

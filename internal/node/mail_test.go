@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/internal/node"
 )
 
-// ledger records the messages that a grain has sent and received, with each sender's numbers in
-// order.
+// A ledger records the messages that a grain has sent and received. The numbers of each sender's
+// messages are kept in order.
 type ledger struct {
 	Sent int
 	Got  map[string][]int

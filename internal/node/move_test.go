@@ -15,7 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// mover is the client workload on one key while the key's shard moves. The workload adds to a
+// A mover is the client workload on one key while the key's shard moves. The workload adds to a
 // counter, reads the counter, holds a lock and waits for that lock.
 type mover struct {
 	w       *moveWorld
@@ -23,7 +23,7 @@ type mover struct {
 	count   atomic.Int64 // number of acknowledged adds
 	longest time.Duration
 	pause   time.Duration // maximum delay between two calls; 0 means 20 ms
-	// forgets is true if the count may restart from zero when a node is lost. Such restarts are
+	// If this flag is set, the count may restart from zero when a node is lost. Such restarts are
 	// counted in mover.lost.
 	forgets bool
 	lost    int
@@ -33,8 +33,8 @@ func (m *mover) wait() {
 	time.Sleep(time.Duration(m.w.n(int(cmp.Or(m.pause, 20*time.Millisecond)))))
 }
 
-// until calls the given function repeatedly until the function succeeds or ctx ends, and returns
-// the total time that the calls took.
+// This method calls the given function repeatedly until the function succeeds or ctx ends, and
+// returns the total time that the calls took.
 func (m *mover) until(ctx context.Context, try func() error) time.Duration {
 	began := m.w.clock()
 	for try() != nil && ctx.Err() == nil {
@@ -69,7 +69,7 @@ func (m *mover) add(ctx context.Context) {
 	}
 }
 
-// read checks that each read sees every add that was acknowledged before the read started.
+// This method checks that each read sees every add that was acknowledged before the read started.
 func (m *mover) read(ctx context.Context) {
 	for ctx.Err() == nil {
 		before := m.count.Load()
@@ -80,8 +80,8 @@ func (m *mover) read(ctx context.Context) {
 	}
 }
 
-// lock holds a lock while another client waits for the lock. The returned function releases the
-// lock.
+// This method holds a lock while another client waits for the lock. The returned function releases
+// the lock.
 func (m *mover) lock(ctx context.Context) (release func()) {
 	l := handles.NewLock(m.w, "{"+m.key+"}lock")
 	var held handles.LockGrant

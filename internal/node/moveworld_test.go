@@ -69,7 +69,7 @@ func (w *moveWorld) crashAt(step string, victim *moveNode) (last string) {
 	return last
 }
 
-// reached crashes the victim node if the given step is the one that crashAt scheduled.
+// This method crashes the victim node if the given step is the one that crashAt scheduled.
 func (w *moveWorld) reached(step string) {
 	w.mu.Lock()
 	victim := w.victim
@@ -157,20 +157,20 @@ func (w *moveWorld) start(name string) *moveNode {
 	return n
 }
 
-// running blocks while the node is frozen.
+// This method blocks while the node is frozen.
 func (n *moveNode) running() {
 	for frozen := n.frozen.Load(); frozen != nil; frozen = n.frozen.Load() {
 		<-*frozen
 	}
 }
 
-// clock returns the node's CLOCK_BOOTTIME.
+// This method returns the node's CLOCK_BOOTTIME.
 func (n *moveNode) clock() time.Duration {
 	n.running()
 	return n.w.clock()
 }
 
-// end stops all nodes, including crashed ones.
+// This method stops all nodes, including crashed ones.
 func (w *moveWorld) end() {
 	for _, n := range w.nodes {
 		_ = n.controller.Close(w.Context())
@@ -197,7 +197,7 @@ func (s moveStore) Info() storage.Info {
 	return info
 }
 
-// pass simulates the latency of a request, and reports whether the node is still alive.
+// This method simulates the latency of a request, and reports whether the node is still alive.
 func (n *moveNode) pass() bool {
 	time.Sleep(time.Millisecond)
 	n.running()
@@ -293,7 +293,7 @@ func (s moveSteps) Resume(shard uint32, epoch uint64)           { s.Shards.Resum
 
 type movePeers struct{ *moveNode }
 
-// to returns the moveNode of a cluster member, or an error if that node is unreachable.
+// This method returns the moveNode of a cluster member, or an error if that node is unreachable.
 func (p movePeers) to(ctx context.Context, m cluster.Member) (*moveNode, error) {
 	p.w.mu.Lock()
 	nodes := slices.Clone(p.w.nodes)

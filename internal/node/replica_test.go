@@ -25,7 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
-// replicas is a cluster with a replicated store, on a fake Consul and the loopback interface.
+// This type is a cluster with a replicated store, on a fake Consul and the loopback interface.
 type replicas struct {
 	*testing.T
 
@@ -106,7 +106,7 @@ func (w *replicas) try(cfg node.Config) error {
 	return err
 }
 
-// open starts nodes at the same time.
+// This method starts the named nodes concurrently.
 func (w *replicas) open(names ...string) {
 	w.Helper()
 	var all sync.WaitGroup
@@ -125,8 +125,8 @@ func (w *replicas) close(name string) {
 	delete(w.nodes, name)
 }
 
-// until polls a condition until the condition is true. Use it for conditions that the test cannot
-// be notified of.
+// This method polls a condition until the condition is true. Use it for conditions that the test
+// cannot be notified of.
 func (w *replicas) until(what string, holds func() bool) {
 	w.Helper()
 	poll.Within(w.T, replicasPatience, what, holds)
@@ -212,7 +212,8 @@ func TestReplicaRevived(t *testing.T) {
 	w.ready("n3")
 }
 
-// TestReplicaCopied starts nodes on copies of another node's directory, and a node under a new name.
+// TestReplicaCopied starts nodes on copies of another node's directory. It also starts a node
+// under a new name.
 func TestReplicaCopied(t *testing.T) {
 	t.Parallel()
 	w := newReplicas(t)

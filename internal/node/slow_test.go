@@ -18,7 +18,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// tally is the state of the kind Tally. The kind has a slow method, work, which runs a function
+// A tally is the state of the kind Tally. The kind has a slow method, work, which runs a function
 // supplied by the test.
 type tally struct{ N int }
 
@@ -154,7 +154,8 @@ func TestHandlersCallEachOther(t *testing.T) {
 	})
 }
 
-// finishing returns a kind whose handler waits for the duration in its request, and then calls another slow handler.
+// This helper returns a kind whose handler waits for the duration in its request, and then calls
+// another slow handler.
 func finishing(runs *atomic.Int32) []*grains.Kind {
 	return tallies(func(t *grains.SlowTurn, in string) error {
 		d, err := time.ParseDuration(in)

@@ -66,16 +66,16 @@ func BenchmarkStreamNode(b *testing.B) {
 	}
 }
 
-// loaded is a node with a server, but no network.
+// This type is a node with a server, but no network.
 type loaded struct {
 	*node.Node
 
 	b      *testing.B
 	server *server.Server
 	names  []string
-	// These fields describe the sessions that all streams share. The fields hold the encoded frame
-	// parts that select the sessions and, for each shard, the last sequence number used and the
-	// last sequence number settled.
+	// These fields describe the sessions that all streams share. The first field holds the encoded
+	// frame parts that select the sessions. The others hold, for each shard, the last sequence
+	// number used and the last one settled.
 	sessions         []byte
 	numbers, settled []uint64
 }
@@ -131,8 +131,8 @@ func (n *loaded) serve(s *loadStream) {
 // settle marks all sequence numbers as settled. No operation may be in flight.
 func (n *loaded) settle() { n.settled = append(n.settled[:0], n.numbers...) }
 
-// loadStream is a client's stream of adds. loadStream.ahead limits the number of frames in flight,
-// and loadStream.batch is the number of operations per frame.
+// A loadStream is a client's stream of adds. Its field named ahead limits the number of frames in
+// flight. Its field named batch is the number of operations per frame.
 type loadStream struct {
 	node         *loaded
 	batch, ahead int

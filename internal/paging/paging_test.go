@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/internal/paging"
 )
 
-// book is a source of pages, each of which contains its own number. If book.fails is not nil,
+// A book is a source of pages, each of which contains its own number. If book.fails is not nil,
 // every second call returns that error.
 type book struct {
 	pages, calls int

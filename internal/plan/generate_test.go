@@ -38,7 +38,7 @@ func eachSeed(t *testing.T, divisor uint64, property func(r *rand.Rand) error) {
 
 func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }
 
-// grade is a type that cannot decode its own zero value.
+// This type cannot decode its own zero value.
 type grade uint8
 
 func (g grade) MarshalText() ([]byte, error) { return fmt.Appendf(nil, "g%d", g), nil }
@@ -50,7 +50,7 @@ func (g *grade) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// shout is a type whose values change when they are encoded and decoded again.
+// The values of this type change when they are encoded and decoded again.
 type shout string
 
 func (s *shout) UnmarshalText(b []byte) error {
@@ -58,7 +58,7 @@ func (s *shout) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// set is a map that is written as a list.
+// This type is a map that is written as a list.
 type set map[string]bool
 
 func (s set) MarshalJSON() ([]byte, error) {
@@ -161,18 +161,19 @@ func randomStruct(r *rand.Rand, depth int) reflect.Type {
 	return reflect.StructOf(fields)
 }
 
-// mutator changes values as a handler might: in place and by replacing parts. Two mutators with
+// A mutator changes values as a handler might: in place and by replacing parts. Two mutators with
 // the same seed make the same changes to equal values.
 type mutator struct {
 	*rand.Rand
 
-	// wild makes the mutator also change the fields that an undo clears.
+	// If this flag is set, the mutator also changes the fields that an undo clears.
 	wild bool
 }
 
 func newMutator(seed uint64, wild bool) mutator { return mutator{rand.New(rand.NewPCG(seed, 1)), wild} }
 
-// rarely returns one of the good values, or occasionally the bad value, which cannot be stored.
+// This helper returns one of the good values, or occasionally the bad value, which cannot be
+// stored.
 func rarely[T any](m mutator, bad T, good ...T) T {
 	if m.IntN(40) == 0 {
 		return bad
@@ -290,8 +291,8 @@ func (m mutator) changeMap(v reflect.Value, depth int) {
 	}
 }
 
-// contents lists the non-zero data in a value that is meant to be stored. The function ignores the
-// rules of JSON, so the list reveals data that an encoding has lost.
+// This helper lists the non-zero data in a value that is meant to be stored. The function ignores
+// the rules of JSON, so the list reveals data that an encoding has lost.
 func contents(v reflect.Value) string {
 	found := make(map[string]bool)
 	var walk func(path string, v reflect.Value)

@@ -24,8 +24,9 @@ func standardJSON(v reflect.Value) ([]byte, error) {
 	return bytes.TrimSpace(out.Bytes()), err
 }
 
-// withoutEmpty decodes JSON and drops the members that hold nothing. A pointer to a nil slice is
-// written as null and read as nil, which the option omitempty then leaves out.
+// withoutEmpty decodes JSON and drops the members that hold nothing. Such members can disappear in
+// a round trip: a pointer to a nil slice is written as null and read back as a nil pointer, which
+// the option omitempty then leaves out.
 func withoutEmpty(b []byte) (tree any) {
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.UseNumber()
@@ -50,7 +51,7 @@ func withoutEmpty(b []byte) (tree any) {
 	return tree
 }
 
-// survives returns an error if a value would not survive a restart in the given encoding.
+// This helper returns an error if a value would not survive a restart in the given encoding.
 func survives(v reflect.Value, encoded []byte) error {
 	back := reflect.New(v.Type().Elem())
 	if err := json.Unmarshal(encoded, back.Interface()); err != nil {
@@ -85,8 +86,8 @@ func newSnapshot(of reflect.Type) *plan.Snapshot {
 	return new(plan.Of(of).Snapshot(reflect.New(of).UnsafePointer()))
 }
 
-// history holds a value that goes through turns, and a twin that receives only the changes that
-// are not undone.
+// A history holds two values. The first goes through turns. The second, its twin, receives only
+// the changes that are not undone.
 type history struct {
 	plan        *plan.Plan
 	snapshot    *plan.Snapshot
@@ -94,7 +95,7 @@ type history struct {
 	stored      []byte // nil until a turn has passed the check
 }
 
-// turn runs a turn as package grains does, and returns how the turn ended.
+// This method runs a turn as package grains does, and returns how the turn ended.
 func (h *history) turn(seed uint64, refused bool) (outcome string, err error) {
 	at := h.value.UnsafePointer()
 	if err := h.snapshot.Save(at); err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/internal/plan"
 )
 
-// visits is a type that counts how often it is encoded.
+// A value of this type counts how often it is encoded.
 type visits struct{ count *int }
 
 func (v visits) MarshalText() ([]byte, error) {

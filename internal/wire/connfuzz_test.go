@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// script is a connection that returns the given bytes in pieces.
+// A script is a connection that returns the given bytes in pieces.
 type script struct {
 	net.Conn
 

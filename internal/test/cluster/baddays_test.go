@@ -28,7 +28,7 @@ type badDays struct {
 	good    string // n1's address
 }
 
-// waits is used in place of an expected exit code. This value means that the program should keep
+// This constant is used in place of an expected exit code. It means that the program should keep
 // waiting, and should exit with 0 on SIGTERM.
 const waits = -1
 
@@ -110,7 +110,7 @@ func newBadDays(t *testing.T) *badDays {
 	return b
 }
 
-// denying starts a Consul agent that denies every request, and returns the agent's address.
+// This helper starts a Consul agent that denies every request, and returns the agent's address.
 func denying(t *testing.T) string {
 	t.Helper()
 	return testservice.Consul(t, consulproc.Options{Config: `acl { enabled = true default_policy = "deny" }`}).Addr()
@@ -164,7 +164,7 @@ func (b *badDays) expect(t *testing.T, code int, says string, args ...string) {
 	t.Log(said[0])
 }
 
-// until waits for the given function to return true, and fails the test if the process exits
+// This helper waits for the given function to return true, and fails the test if the process exits
 // first.
 func until(t *testing.T, p *clusterproc.Process, done func() bool) {
 	t.Helper()
@@ -179,8 +179,8 @@ func until(t *testing.T, p *clusterproc.Process, done func() bool) {
 	}
 }
 
-// newer checks that a node refuses to join a cluster whose cluster record has a newer protocol
-// version.
+// This method checks that a node refuses to join a cluster whose cluster record has a newer
+// protocol version.
 func (b *badDays) newer(t *testing.T) {
 	t.Helper()
 	const record = `{"format":1,"protocol":%d,"cluster_id":"6f2e0a3c-1a54-4f0e-9e0b-0d0c7c5a7b11","shards":256,"lock_delay_ms":2000,"base_epoch":"1"}`
@@ -191,7 +191,7 @@ func (b *badDays) newer(t *testing.T) {
 	b.expect(t, 1, `protocol.*99|99.*protocol`, "--cluster", "newer", "--store", b.pg.URL("schema=newer"))
 }
 
-// unharmed checks that the healthy node still serves all shards and has kept its data.
+// This method checks that the healthy node still serves all shards and has kept its data.
 func (b *badDays) unharmed() {
 	b.t.Helper()
 	c, err := client.Dial(soon(b.t), b.good)

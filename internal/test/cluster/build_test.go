@@ -30,7 +30,7 @@ const (
 
 const testdata = "internal/test/cluster/testdata"
 
-// programs lists the programs, other than quern itself, that the long tests start.
+// This variable lists the programs, other than quern itself, that the long tests start.
 var programs = []struct {
 	name, source string
 	release      string // empty for the current code
@@ -43,8 +43,8 @@ var programs = []struct {
 	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestPayments"}},
 }
 
-// build builds the programs that the selected tests need. The builds run before all tests, because
-// compiling would distort the tests' time measurements.
+// This helper builds the programs that the selected tests need. The builds run before all tests,
+// because compiling would distort the tests' time measurements.
 func build(folder string) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
@@ -76,7 +76,7 @@ go build -buildvcs=false -o "$2" "./$3"`
 	return nil
 }
 
-// selected reports whether a top-level test might run, given the flags -run and -skip.
+// This helper reports whether a top-level test might run, given the flags -run and -skip.
 func selected(test string) bool {
 	matches := func(pattern string) bool {
 		ok, err := regexp.MatchString(pattern, test)

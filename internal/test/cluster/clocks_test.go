@@ -22,7 +22,7 @@ type clockOff struct {
 	boot time.Duration // CLOCK_BOOTTIME, which measures leases
 }
 
-// command returns a command that runs a program with these clock offsets.
+// This method returns a command that runs a program with these clock offsets.
 func (c clockOff) command(t *testing.T, program string, args []string) *exec.Cmd {
 	t.Helper()
 	if c.boot != 0 {
@@ -35,7 +35,8 @@ func (c clockOff) command(t *testing.T, program string, args []string) *exec.Cmd
 }
 
 // clockOff starts a node whose clock differs from the database's clock. The node must log the
-// difference, acquire no shards, forward calls, and exit cleanly on SIGTERM.
+// difference and must not acquire any shards. It must still forward calls, and exit cleanly on
+// SIGTERM.
 func (b *badDays) clockOff(t *testing.T, off time.Duration) {
 	t.Helper()
 	addr := freeport.Addr(t)

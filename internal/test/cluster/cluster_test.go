@@ -41,7 +41,7 @@ type testCluster struct {
 	readers []*client.Client // indexed by node-1
 }
 
-// setting describes a testCluster.
+// A setting describes a testCluster.
 type setting struct {
 	nodes      int
 	postgres   bool
@@ -130,7 +130,7 @@ func (w *testCluster) startServers() {
 	w.t.Cleanup(w.servers.Kill)
 }
 
-// scratch returns a directory for logs and data, which is kept if the test fails. The path is
+// This helper returns a directory for logs and data, which is kept if the test fails. The path is
 // logged at the start of the test, so that the output of a failed test ends with the failed
 // assertion.
 func scratch(t *testing.T) string {
@@ -163,7 +163,7 @@ func keepLog(t *testing.T, file string, log func() string) {
 
 var crashLine = regexp.MustCompile(`(?m)^(panic: |fatal error: |WARNING: DATA RACE).*`)
 
-// end kills the nodes, and fails the test if any of them crashed or had a data race.
+// This method kills the nodes, and fails the test if any of them crashed or had a data race.
 func (w *testCluster) end() {
 	w.cluster.Kill()
 	for node := 1; node <= w.nodes; node++ {
@@ -218,7 +218,7 @@ func (w *testCluster) dial(node int) *client.Client {
 	return c
 }
 
-// addresses returns the addresses of all nodes, in the form that client.Dial accepts.
+// This method returns the addresses of all nodes, in the form that client.Dial accepts.
 func (w *testCluster) addresses() string {
 	var all []string
 	for node := 1; node <= w.nodes; node++ {
@@ -227,8 +227,8 @@ func (w *testCluster) addresses() string {
 	return strings.Join(all, ",")
 }
 
-// settle waits until every shard has an owner, and the running nodes' shard counts differ by at
-// most one.
+// This method waits until every shard has an owner and the shards are balanced, which means that
+// the running nodes' shard counts differ by at most one.
 func (w *testCluster) settle() {
 	w.t.Helper()
 	var last string
@@ -250,8 +250,8 @@ func (w *testCluster) settle() {
 	}
 }
 
-// settled reports whether the given status shows a balanced cluster. Shards are counted by node
-// name, because a process that has exited may remain a member for a while.
+// This method reports whether the given status shows a balanced cluster. Shards are counted by
+// node name, because a process that has exited may remain a member for a while.
 func (w *testCluster) settled(status *quernv1.ClusterServiceStatusResponse) bool {
 	shards := make(map[int]uint32)
 	for _, n := range status.GetNodes() {
@@ -277,35 +277,35 @@ func (w *testCluster) check(err error) {
 	}
 }
 
-// observed is filled in by an event, and tells testCluster.run how to check the results.
+// An event fills in this struct to tell testCluster.run how to check the results.
 type observed struct {
-	// from is the time from which pauses are measured. Zero means the start of the window.
+	// The time from which pauses are measured. Zero means the start of the window.
 	from int64
-	// apart is the number of a side (a node's machine) whose clients could not reach a working
-	// node, or 0 if there is none.
+	// The number of a side (a node's machine) whose clients could not reach a working node, or 0
+	// if there is none.
 	apart int
-	// back is the number of a node that must serve again, or 0 if there is none. The node's
-	// deadline is observed.since plus observed.within.
+	// The number of a node that must serve again, or 0 if there is none. The next two fields give
+	// the node's deadline, as a start time and a duration.
 	back   int
 	since  int64
 	within time.Duration
-	// longer is added to the event's bound on how long a key may be unavailable.
+	// This duration is added to the event's bound on how long a key may be unavailable.
 	longer time.Duration
-	// healing is also added to the event's bound, but only for operations after the time
+	// This duration is also added to the event's bound, but only for operations after the time in
 	// observed.since.
 	healing time.Duration
-	// spared, if not nil, reports whether a key's owner was unaffected by the event.
+	// This function, if not nil, reports whether a key's owner was unaffected by the event.
 	spared func(key uint32) bool
 }
 
-// event is a fault or an operator action that occurs under load.
+// An event is a fault or an operator action that occurs under load.
 type event struct {
 	name  string
 	bound time.Duration // the longest that any key may be unavailable
 	do    func(w *testCluster, o *observed)
 }
 
-// around is how long the load runs before and after an event.
+// The load runs for this long before and after an event.
 const around = 500 * time.Millisecond
 
 // run runs an event, checks the operations that the clients observed, and logs a summary line.
@@ -390,8 +390,8 @@ func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
 	}
 }
 
-// history describes the operations on a key around a pause, and lists the shards whose operations
-// took about as long as the pause.
+// This helper describes the operations on a key around a pause, and lists the shards whose
+// operations took about as long as the pause.
 func history(ops []clusterproc.Op, p clusterproc.Pause) string {
 	var b strings.Builder
 	first, others := begin(ops), make(map[uint32]int)
@@ -414,7 +414,7 @@ func history(ops []clusterproc.Op, p clusterproc.Pause) string {
 	return b.String()
 }
 
-// begin returns the time at which the first operation was due.
+// This helper returns the time at which the first operation was due.
 func begin(ops []clusterproc.Op) int64 {
 	first := clusterproc.Now()
 	for i := range ops {
@@ -453,7 +453,7 @@ func (w *testCluster) read() map[uint32]int64 {
 	return after
 }
 
-// any returns a random node.
+// This method returns a random node.
 func (w *testCluster) any() int { return 1 + w.chance.IntN(w.nodes) }
 
 // leader returns the node whose side has the leading Consul server.
@@ -470,7 +470,7 @@ func (w *testCluster) leader() int {
 	return 0
 }
 
-// accepts waits until the Consul server on a node's side accepts writes.
+// This method waits until the Consul server on a node's side accepts writes.
 func (w *testCluster) accepts(node int) {
 	w.t.Helper()
 	for ctx := soon(w.t); ctx.Err() == nil; {
@@ -484,7 +484,7 @@ func (w *testCluster) accepts(node int) {
 	w.t.Fatalf("the server of Consul beside n%d takes no writes; see %s", node, w.servers.LogFile(node))
 }
 
-// present returns a random running node.
+// This method returns a random running node.
 func (w *testCluster) present() int {
 	node := w.any()
 	for node == w.away {
@@ -493,7 +493,7 @@ func (w *testCluster) present() int {
 	return node
 }
 
-// places returns the node that writes the placement, or 0 if that node is unknown.
+// This method returns the node that writes the placement, or 0 if that node is unknown.
 func (w *testCluster) places() int {
 	w.t.Helper()
 	if w.consul == nil {

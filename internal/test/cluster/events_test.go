@@ -11,14 +11,13 @@ import (
 )
 
 const (
-	// takeover is the longest that a key may be unavailable after its owner is lost.
+	// A key may be unavailable for at most this long after its owner is lost.
 	takeover = 5 * time.Second
-	// planned is the longest that a key may be unavailable while its shard is handed over.
+	// A key may be unavailable for at most this long while its shard is handed over.
 	planned = time.Second
-	// unnoticed is the longest that a key may be unavailable if only Consul fails or returns.
+	// A key may be unavailable for at most this long if only Consul fails or returns.
 	unnoticed = time.Second
-	// election is an upper bound on the time that a Consul leader election takes with default
-	// settings.
+	// A Consul leader election takes at most this long with default settings.
 	election = 20 * time.Second
 )
 
@@ -86,9 +85,9 @@ func TestMemoryHandedOver(t *testing.T) {
 	})
 }
 
-// TestThreeServers runs a Consul server next to each node, and cuts the Consul leader and the node
-// next to it off from the other servers and nodes. The long version also cuts off a Consul
-// follower in the same way, and kills the Consul leader.
+// TestThreeServers runs a Consul server next to each node, and isolates the Consul leader,
+// together with its node, from the other servers and nodes. The long version also isolates a
+// Consul follower in the same way. It kills the Consul leader as well.
 func TestThreeServers(t *testing.T) {
 	beside(t)
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, servers: true, rate: 1200})
@@ -133,7 +132,7 @@ func killLeader(w *testCluster, _ *observed) {
 	w.sameOwners(before)
 }
 
-// leaderless measures the longest time for which Consul rejects writes after a partitioned server
+// This method measures the longest time for which Consul rejects writes after a partitioned server
 // has reconnected. The reconnected server may have a higher Raft term, which forces a new
 // election.
 func (w *testCluster) leaderless(node int) (longest time.Duration) {
@@ -147,8 +146,8 @@ func (w *testCluster) leaderless(node int) (longest time.Duration) {
 	return longest
 }
 
-// all runs the events in order. The remaining events are skipped after an event that did not run
-// to its end, because the cluster is then in an unknown state.
+// This method runs the events in order. The remaining events are skipped after an event that did
+// not run to its end, because the cluster is then in an unknown state.
 func (w *testCluster) all(events []event) {
 	t := w.t
 	for _, e := range events {
@@ -165,7 +164,7 @@ func (w *testCluster) all(events []event) {
 	w.t, w.load.t = t, t
 }
 
-// healed records that a node must serve again within the given time from now.
+// This method records that a node must serve again within the given time from now.
 func (o *observed) healed(node int, within time.Duration) {
 	o.back, o.since, o.within = node, clusterproc.Now(), within
 }
@@ -189,8 +188,7 @@ func cutFromConsul(w *testCluster, o *observed) {
 	w.heal(node, clusterproc.Authority)
 }
 
-// stopConsul kills the only Consul server and later restarts the server, and checks that no shard
-// moves.
+// stopConsul kills the only Consul server and later restarts it. No shard may move.
 func stopConsul(w *testCluster, _ *observed) {
 	before := w.owners()
 	w.consul.Kill()
@@ -201,7 +199,7 @@ func stopConsul(w *testCluster, _ *observed) {
 	w.sameOwners(before)
 }
 
-// owners returns the node that owns each counter.
+// This method returns the node that owns each counter.
 func (w *testCluster) owners() map[string]string {
 	owners := make(map[string]string)
 	for key := range uint32(keys) {
@@ -285,7 +283,7 @@ func restartAll(w *testCluster, _ *observed) {
 	}
 }
 
-// drain drains and uncordons a node, and logs how long the shard moves took.
+// This event drains and uncordons a node, and logs how long the shard moves took.
 func drain(w *testCluster, _ *observed) {
 	w.drainAndUncordon(w.any())
 	status, err := w.readers[0].Status(soon(w.t))

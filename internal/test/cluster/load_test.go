@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 )
 
-// load controls the loaders of all sides. A load is not safe for concurrent use.
+// A load controls the loaders of all sides. It is not safe for concurrent use.
 type load struct {
 	t       *testing.T // the test or subtest that is running
 	folder  string
@@ -87,7 +87,7 @@ func (l *load) start(network clusterproc.Network, side int, config string) *load
 	return p
 }
 
-// answer waits for a loader's next line of output.
+// This method waits for a loader's next line of output.
 func (l *load) answer(side int) string {
 	l.t.Helper()
 	select {
@@ -120,7 +120,8 @@ func (l *load) file(side int) string {
 	return filepath.Join(l.folder, fmt.Sprintf("ops%d-%d", l.windows, side+1))
 }
 
-// begin starts a window of load. load.end finishes the window and returns the window's operations.
+// This method starts a window of load. The method named end finishes the window and returns its
+// operations.
 func (l *load) begin() {
 	l.t.Helper()
 	l.windows++
@@ -146,7 +147,7 @@ func (l *load) end() []clusterproc.Op {
 	return all
 }
 
-// seen returns the send time of the latest operation to which a node has replied.
+// This method returns the send time of the latest operation to which a node has replied.
 func (l *load) seen(node int) int64 {
 	l.t.Helper()
 	last := int64(0)

@@ -27,8 +27,8 @@ const (
 	// lockTTL is the lease duration of the locks. Loaders release each lock immediately after
 	// acquiring it.
 	lockTTL = 3 * time.Second
-	// opTimeout is the timeout of an operation. grace is how long the operations in flight may
-	// continue after a window of load ends.
+	// opTimeout is the timeout of an operation. The next constant is how long the operations in
+	// flight may continue after a window of load ends.
 	opTimeout = 8 * time.Second
 	grace     = time.Second
 	// maxOutstanding limits a loader's operations in flight. At the limit, the loader skips
@@ -48,7 +48,7 @@ type loaderConfig struct {
 	Seed uint64 `json:"seed"`
 }
 
-// loader runs the two clients of one side. One client knows only the node on that side, and the
+// A loader runs the two clients of one side. One client knows only the node on that side, and the
 // other knows all nodes. The loader reads commands from stdin, and replies to each with one line.
 type loader struct {
 	config  loaderConfig
@@ -184,8 +184,9 @@ func (l *loader) run(quit <-chan struct{}) {
 	}
 }
 
-// do performs one operation. If a counter operation fails, the method keeps reading the counter
-// until a read succeeds or the window ends. These reads show how long the key was unavailable.
+// This method performs one operation. If a counter operation fails, the method keeps reading the
+// counter until a read succeeds or the window ends. These reads show how long the key was
+// unavailable.
 func (l *loader) do(ctx context.Context, c *client.Client, op clusterproc.Op) {
 	for answered := false; !answered && ctx.Err() == nil; {
 		answered = l.once(ctx, c, op)
@@ -193,7 +194,7 @@ func (l *loader) do(ctx context.Context, c *client.Client, op clusterproc.Op) {
 	}
 }
 
-// once makes one attempt. The result is false if a counter operation failed.
+// This method makes one attempt. The result is false if a counter operation failed.
 func (l *loader) once(ctx context.Context, c *client.Client, op clusterproc.Op) bool {
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
@@ -213,8 +214,8 @@ func (l *loader) once(ctx context.Context, c *client.Client, op clusterproc.Op) 
 	}
 }
 
-// counter makes one counter call. The reply is read only on success, because the client may still
-// be using the reply message after a failure.
+// This method makes one counter call. The reply is read only on success, because the client may
+// still be using the reply message after a failure.
 func (l *loader) counter(ctx context.Context, c *client.Client, op clusterproc.Op, call *handles.Operation, reply interface{ GetValue() int64 }) bool {
 	call.Key = counterKey(op.Key)
 	err := c.Invoke(ctx, call)
@@ -265,7 +266,8 @@ func (l *loader) note(op clusterproc.Op) {
 	l.ops = append(l.ops, op)
 }
 
-// saw records op's send time if op is the latest operation to which the serving node has replied.
+// This method records op's send time if op is the latest operation to which the serving node has
+// replied.
 func (l *loader) saw(op clusterproc.Op) {
 	if int(op.Node) >= len(l.seen) {
 		return

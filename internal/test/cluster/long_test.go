@@ -10,11 +10,11 @@ import (
 )
 
 const (
-	// fault is how long a fault lasts.
+	// Each fault lasts this long.
 	fault = 30 * time.Second
-	// long is true if the tests run at full length and have the machine to themselves.
+	// This constant is true if the tests run at full length and have the machine to themselves.
 	long = true
-	// less is the factor by which the load is reduced.
+	// The load is reduced by this factor.
 	less = 1
 )
 

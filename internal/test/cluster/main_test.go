@@ -31,15 +31,15 @@ const (
 	// logsEnv is the directory for the logs of failed tests. The default is the temporary
 	// directory.
 	logsEnv = "QUERN_CLUSTERFAULT_LOGS"
-	// patience is the timeout of every wait. The timeout is far longer than any wait should take.
+	// This is the timeout of every wait. It is far longer than any wait should take.
 	patience = 2 * time.Minute
 )
 
-// binary is the program under test. The variable shifted names a build of the same program whose
-// wall clock is ahead of the machine's clock by the duration in SHIFTED_CLOCK.
+// These are the paths of two builds of the program under test. The first is the regular build. In
+// the second, the wall clock is ahead of the machine's clock by the duration in SHIFTED_CLOCK.
 var binary, shifted string
 
-// built is the directory that contains the [programs] that the selected tests need.
+// This directory contains the [programs] that the selected tests need.
 var built string
 
 func TestMain(m *testing.M) {
@@ -62,7 +62,7 @@ func TestMain(m *testing.M) {
 	os.Exit(enter(m))
 }
 
-// enter builds the programs and runs the tests, in network namespaces if possible.
+// This helper builds the programs and runs the tests, in network namespaces if possible.
 func enter(m *testing.M) int {
 	folder, err := os.MkdirTemp("", "quern-cluster")
 	if err != nil {
@@ -96,7 +96,7 @@ func keepEnv(name string) bool {
 		name == "QUERN_REQUIRE_SERVICES" || name == "QUERN_POSTGRES_BIN" || name == "QUERN_TEST_POSTGRES"
 }
 
-// chance returns a random number generator. The seed is logged, and can be set through the
+// This helper returns a random number generator. The seed is logged, and can be set through the
 // environment variable seedEnv.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()
@@ -111,8 +111,8 @@ func chance(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, seed))
 }
 
-// beside runs a test in parallel with other tests, except with the build tag long, because the
-// tests then measure time.
+// This helper runs a test in parallel with other tests, except with the build tag long, because
+// the tests then measure time.
 func beside(t *testing.T) {
 	t.Helper()
 	if !long {
@@ -120,7 +120,7 @@ func beside(t *testing.T) {
 	}
 }
 
-// soon returns a context that has the tests' default timeout.
+// This helper returns a context that has the tests' default timeout.
 func soon(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -128,7 +128,7 @@ func soon(t *testing.T) context.Context {
 	return ctx
 }
 
-// hold sleeps for d, for example to let a fault take effect.
+// This helper sleeps for d, for example to let a fault take effect.
 func hold(t *testing.T, d time.Duration) {
 	t.Helper()
 	timer := time.NewTimer(d)

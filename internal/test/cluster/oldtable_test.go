@@ -79,8 +79,8 @@ func addAll(t *testing.T, c *client.Client, want int64) {
 	}
 }
 
-// path is a proxy between a client and a node. The proxy always forwards the client's stream. The
-// proxy also forwards unary calls, which the client uses to fetch its routing table, but only
+// A path is a proxy between a client and a node. The proxy always forwards the client's stream.
+// The proxy also forwards unary calls, which the client uses to fetch its routing table, but only
 // until path.silence is called.
 type path struct {
 	lis     net.Listener
@@ -149,7 +149,7 @@ func (p *path) carry(near net.Conn) {
 	_, _ = io.Copy(far, near)
 }
 
-// call reports whether a connection for unary calls may be forwarded.
+// This method reports whether a connection for unary calls may be forwarded.
 func (p *path) call(near net.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -161,7 +161,7 @@ func (p *path) call(near net.Conn) bool {
 	return true
 }
 
-// silence closes the connections for unary calls, and refuses new ones.
+// This method closes the connections for unary calls, and refuses new ones.
 func (p *path) silence() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -171,7 +171,7 @@ func (p *path) silence() {
 	}
 }
 
-// unheard returns the number of connections that were refused.
+// This method returns the number of connections that were refused.
 func (p *path) unheard() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()

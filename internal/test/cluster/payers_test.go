@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	// payers is the number of goroutines that make payments, and accountsEach is the number of
-	// accounts that each goroutine owns. Every account pays the accounts that come next in
-	// numerical order, and the constant payees says how many accounts it pays.
+	// The first constant is the number of payers, which are the goroutines that make payments. The
+	// second is the number of accounts that each payer owns. Every account pays the accounts that
+	// follow it in numerical order, and the third constant says how many.
 	payers, accountsEach, payees = 32, 4, 4
 	allAccounts                  = payers * accountsEach
 	bankShards                   = 64
@@ -33,16 +33,16 @@ const (
 
 func account(n int) string { return fmt.Sprint("account", n%allAccounts) }
 
-// pair is the source and destination of a payment.
+// A pair is the source and destination of a payment.
 type pair struct{ from, to string }
 
-// life identifies one process of a node.
+// A life identifies one process of a node.
 type life struct {
 	node, program string
 	number        int // counts the processes of that node
 }
 
-// tenure identifies a period in which one process owns a shard. The period may span several
+// A tenure identifies a period in which one process owns a shard. The period may span several
 // epochs.
 type tenure struct {
 	life
@@ -50,8 +50,8 @@ type tenure struct {
 	shard uint32
 }
 
-// bank is a cluster whose accounts pay each other. The payers' goroutines call the methods pay and
-// Invoke, and the test's goroutine calls all other methods.
+// A bank is a cluster whose accounts pay each other. The payers' goroutines call the methods pay
+// and Invoke, and the test's goroutine calls all other methods.
 type bank struct {
 	*testCluster
 
@@ -160,7 +160,8 @@ func (b *bank) beginLife(node, program string) {
 	b.lives[node] = life{node, program, b.lives[node].number + 1}
 }
 
-// returns lists the shards that were observed to return to a process that had owned them before.
+// This method lists the shards that were observed to return to a process that had owned them
+// before.
 func (b *bank) returns() (all []tenure) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -172,10 +173,10 @@ func (b *bank) returns() (all []tenure) {
 	return all
 }
 
-// excused returns the accounts whose payments may have been lost or repeated because of the known
-// bug in the last release; see TestRollingUpgrade. The bug can strike when a shard returns to a
-// process that runs that release. An account is excused if its own shard, or the shard of one of
-// its payers, has returned to such a process.
+// This method returns the accounts whose payments may have been lost or repeated because of the
+// known bug in the last release; see TestRollingUpgrade. The bug can strike when a shard returns
+// to a process that runs that release. An account is excused if its own shard, or the shard of one
+// of its payers, has returned to such a process.
 func (b *bank) excused() map[string]bool {
 	excused := make(map[string]bool)
 	for _, t := range b.returns() {
@@ -191,7 +192,7 @@ func (b *bank) excused() map[string]bool {
 	return excused
 }
 
-// acknowledged returns the number of acknowledged payments for each pair. The test fails
+// This method returns the number of acknowledged payments for each pair. The test fails
 // immediately if a payer has failed.
 func (b *bank) acknowledged() map[pair]int64 {
 	b.t.Helper()
@@ -201,7 +202,7 @@ func (b *bank) acknowledged() map[pair]int64 {
 	return maps.Clone(b.acked)
 }
 
-// total returns the number of all acknowledged payments.
+// This method returns the number of all acknowledged payments.
 func (b *bank) total() (sum int64) {
 	b.t.Helper()
 	for _, n := range b.acknowledged() {
@@ -248,8 +249,8 @@ func (b *bank) audit() {
 	}
 }
 
-// arrived reads all accounts. It returns the number of payments that have arrived for each pair,
-// and the violations that each account has recorded.
+// This method reads all accounts. It returns the number of payments that have arrived for each
+// pair, and the violations that each account has recorded.
 func (b *bank) arrived() (arrived map[pair]int64, wrong map[string]string) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), patience)

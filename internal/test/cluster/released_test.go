@@ -85,8 +85,8 @@ func TestReleasedMemory(t *testing.T) {
 	}
 }
 
-// exact starts a client that checks every reply, on the first node's side. The returned function
-// stops the client.
+// This method starts a client that checks every reply, on the first node's side. The returned
+// function stops the client.
 func (w *testCluster) exact(program string, args ...string) (end func()) {
 	w.t.Helper()
 	in, out, err := os.Pipe()

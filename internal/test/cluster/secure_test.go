@@ -28,8 +28,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// secured is a running cluster on which an operator enables TLS and access control. The secrets of
-// the cluster's nodes and clients are all in one directory.
+// This type is a running cluster on which an operator enables TLS and access control. The secrets
+// of the cluster's nodes and clients are all in one directory.
 type secured struct {
 	t         *testing.T
 	folder    string
@@ -105,14 +105,14 @@ func (s *secured) allow(enforce bool, tokens ...string) {
 		enforce, strings.Join(secrets, ", ")))
 }
 
-// open returns the settings of a node that trusts its network.
+// This method returns the settings of a node that trusts its network.
 func (s *secured) open() []string {
 	return []string{
 		"QUERN_STORE=" + s.postgres.URLAs("app", "", pgproc.Role), "QUERN_CONSUL=" + s.consul.Addr(), "CONSUL_HTTP_TOKEN=" + s.token.Secret,
 	}
 }
 
-// closed returns the settings of a node that uses TLS and access control.
+// This method returns the settings of a node that uses TLS and access control.
 func (s *secured) closed() []string {
 	return []string{
 		"QUERN_STORE=postgres://app@" + s.host + "/quern", "PGSSLMODE=verify-full", "PGPASSFILE=" + s.file("pass"),
@@ -146,7 +146,7 @@ func (s *secured) tls(ca string) *tls.Config {
 	return config
 }
 
-// known returns the options of a client that presents the token in the file "user".
+// This method returns the options of a client that presents the token in the file "user".
 func (s *secured) known() client.Options {
 	s.t.Helper()
 	read := client.TokenFile(s.file("user"))
@@ -157,7 +157,7 @@ func (s *secured) known() client.Options {
 	}}
 }
 
-// refuses checks that a client with these options cannot write.
+// This method checks that a client with these options cannot write.
 func (s *secured) refuses(o client.Options) {
 	s.t.Helper()
 	o.FailFast, o.Patience = true, -1
@@ -228,8 +228,9 @@ func (s *secured) settle() {
 	}
 }
 
-// users is a set of goroutines that each increment their own counter, so a lost or repeated write
-// shows immediately. The goroutines also hold a lock for as long as they use the same client.
+// This type is a set of goroutines that each increment their own counter, so a lost or repeated
+// write shows immediately. The goroutines also hold a lock for as long as they use the same
+// client.
 type users struct {
 	s      *secured
 	name   string
@@ -251,7 +252,7 @@ func (s *secured) use(name string, count int) *users {
 	return u
 }
 
-// turn switches the users to another client.
+// This method switches the users to another client.
 func (u *users) turn(to *client.Client) {
 	u.s.t.Helper()
 	u.held()
@@ -262,7 +263,7 @@ func (u *users) turn(to *client.Client) {
 	}
 }
 
-// held checks that the lock was never lost, and releases the lock.
+// This method checks that the lock was never lost, and then releases the lock.
 func (u *users) held() {
 	u.s.t.Helper()
 	if u.lease == nil {
@@ -297,7 +298,7 @@ func (u *users) add(key string) {
 	}
 }
 
-// work waits until the users have made further progress.
+// This method waits until the users have made further progress.
 func (u *users) work(after string) {
 	u.s.t.Helper()
 	ctx := soon(u.s.t)
@@ -411,8 +412,8 @@ func (s *secured) replaceAuthority() {
 	s.newConnections()
 }
 
-// heard calls the given function, and then waits until every node has logged the given words one
-// more time.
+// This method calls the given function, and then waits until every node has logged the given words
+// one more time.
 func (s *secured) heard(words string, do func()) {
 	s.t.Helper()
 	before := make([]int, len(s.nodes))

@@ -26,12 +26,11 @@ const (
 	withUpgrade
 )
 
-// oldCart is the state of a cart in the first version, and the type cart is the state in later
-// versions.
+// These types are the state of a cart in the first version (oldCart) and in later versions (cart).
 type (
 	oldCart struct{ Things int64 }
 	cart    struct{ Things, Newer, Notes int64 }
-	// added is the reply to a write. The first version always sets Newer to 0.
+	// This type is the reply to a write. The first version always sets Newer to 0.
 	added struct{ Value, Newer int64 }
 )
 
@@ -62,8 +61,8 @@ func (c *cart) Note(_ *grains.Turn, n int64) (added, error) {
 
 func (c *cart) Read(*grains.View, struct{}) (cart, error) { return *c, nil }
 
-// accounts implements a kind whose state is a protobuf message. Later versions store an additional
-// field, which they encode by hand as an unknown field.
+// This type implements a kind whose state is a protobuf message. Later versions store an
+// additional field, which they encode by hand as an unknown field.
 type accounts struct {
 	bankv1.AccountGrain // the other methods are never called
 

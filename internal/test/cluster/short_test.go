@@ -5,10 +5,10 @@ package cluster
 import "time"
 
 const (
-	// fault is how long a fault lasts.
+	// Each fault lasts this long.
 	fault = 8 * time.Second
-	// long is true if the tests run at full length and have the machine to themselves.
+	// This constant is true if the tests run at full length and have the machine to themselves.
 	long = false
-	// less is the factor by which the load is reduced.
+	// The load is reduced by this factor.
 	less = 4
 )

@@ -19,7 +19,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 )
 
-// shop is a cluster whose nodes run different versions of one program.
+// A shop is a cluster whose nodes run different versions of one program.
 type shop struct {
 	*testCluster
 
@@ -45,8 +45,8 @@ func newShop(t *testing.T) *shop {
 	return s
 }
 
-// leave stops a node gracefully, so that the other nodes take its shards. shop.enter restarts the
-// node with a given version.
+// This method stops a node gracefully, so that the other nodes take its shards. The method named
+// enter restarts the node with a given version.
 func (s *shop) leave(node int) {
 	s.t.Helper()
 	code, err := s.cluster.Node(node).Stop(soon(s.t))
@@ -67,7 +67,7 @@ func (s *shop) enter(node, version int) {
 	s.t.Logf("n%d runs version %d", node, version)
 }
 
-// everywhere reports whether all nodes run the given version or a later one.
+// This method reports whether all nodes run the given version or a later one.
 func (s *shop) everywhere(version int32) bool {
 	for node := 1; node <= s.nodes; node++ {
 		if s.versions[node].Load() < version {
@@ -77,7 +77,7 @@ func (s *shop) everywhere(version int32) bool {
 	return true
 }
 
-// purchase is one type of call that the customers make.
+// A purchase is one type of call that the customers make.
 type purchase struct {
 	name  string
 	since int32 // the first version that supports the call
@@ -103,14 +103,14 @@ var purchases = []purchase{
 
 const shopKeys = 24
 
-// bought records the results of one type of purchase for one key.
+// This type records the results of one type of purchase for one key.
 type bought struct {
 	acked, newer int64 // the number of acknowledged calls, and how many of those calls were handled by a version with the new field
 	unknown      int64
 	seen         added // the highest values in any reply
 }
 
-// customers make purchases while the nodes are upgraded.
+// This type makes purchases while the nodes are upgraded.
 type customers struct {
 	shop  *shop
 	done  chan struct{}
@@ -186,7 +186,7 @@ func (c *customers) wait(n int64) {
 	}
 }
 
-// leave stops the load, and compares the stored values with the acknowledged purchases.
+// This method stops the load, and compares the stored values with the acknowledged purchases.
 func (c *customers) leave() {
 	t := c.shop.t
 	t.Helper()
@@ -258,8 +258,8 @@ func TestUpgradeOfKinds(t *testing.T) {
 
 // tooNew stops the only node that has been upgraded to store carts with a higher state version.
 // The other nodes cannot read the carts that this node stored. Calls to those carts must fail with
-// a retryable error whose outcome is not done. The calls must succeed once the other nodes have
-// been upgraded too.
+// a retryable error that has the outcome "not done". The calls must succeed once the other nodes
+// have been upgraded too.
 func (s *shop) tooNew() {
 	t := s.t
 	t.Helper()

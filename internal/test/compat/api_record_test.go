@@ -25,27 +25,27 @@ import (
 
 const module = "github.com/quern-io/quern"
 
-// promised lists the packages that programs import. The generated code in the directory messages
-// is omitted, because the compatibility check of the protocol already covers that code.
+// This variable lists the packages that programs import. The generated code in the directory
+// messages is omitted, because the compatibility check of the protocol already covers that code.
 var promised = []string{".", "client", "handles", "failure", "keyspace"}
 
 // promisedLater lists the packages that the second release added for programs to import.
 var promisedLater = []string{"grains", "grains/grainstest", "serve"}
 
-// generated is the directory of the packages that protoc-gen-quern has written. A test of the
-// generator ensures that these packages match the generator's current output, so their API is
+// The first constant is the directory of the packages that protoc-gen-quern has written. A test of
+// the generator ensures that these packages match the generator's current output, so their API is
 // representative of all generated code.
 const (
 	generated       = "cmd/protoc-gen-quern/testdata"
 	generatedSuffix = "_quern.pb.go"
 )
 
-// faked lists the interfaces that programs implement as fakes. Programs also implement the
+// This variable lists the interfaces that programs implement as fakes. Programs also implement the
 // interfaces in generated code, as handlers. Adding a method to an interface of either group would
 // break those programs. All other interfaces are implemented only by Quern, and may gain methods.
 var faked = []string{"handles.Invoker", "handles.Batcher"}
 
-// unnamed matches an unexported name in a type's text.
+// This pattern matches an unexported name in a type's text.
 var unnamed = regexp.MustCompile(`\w\.[a-z]`)
 
 // TestRecordAPI writes api_RELEASE_test.go from the released packages, and copies the output of
@@ -126,7 +126,7 @@ func isGenerated(p *types.Package) bool { return strings.Contains(p.Path(), gene
 type api struct {
 	text    bytes.Buffer
 	imports map[string]bool
-	// generic holds the type parameters of the object that is being declared, if it has any.
+	// This field holds the type parameters of the object that is being declared, if it has any.
 	generic *types.TypeParamList
 }
 
@@ -211,7 +211,7 @@ func (a *api) object(o types.Object, name string) {
 	}
 }
 
-// defined writes declarations that use the fields and methods of a type. For an interface, the
+// This method writes declarations that use the fields and methods of a type. For an interface, the
 // bool argument is true if programs implement the interface.
 func (a *api) defined(t types.Type, name string, implemented bool) {
 	switch under := t.Underlying().(type) {

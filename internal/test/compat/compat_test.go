@@ -25,17 +25,17 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// cluster is the name of the recorded cluster.
+// This is the name of the recorded cluster.
 const cluster = "released"
 
-// pair is a Consul key and its value.
+// A pair is a Consul key and its value.
 type pair struct {
 	Key   string
 	Value []byte
 	Flags uint64
 }
 
-// members are the names of the nodes of the replicated store.
+// These are the names of the nodes of the replicated store.
 var members = []string{"n1", "n2", "n3"}
 
 // TestEmbedded opens each of a release's data directories twice. The second run checks the data
@@ -169,7 +169,8 @@ func closeNode(t *testing.T, node *quern.Node) {
 	}
 }
 
-// consul starts an agent, loads the keys from the named file, and returns the agent's address.
+// This method starts an agent, loads the keys from the named file, and returns the agent's
+// address.
 func (r release) consul(t *testing.T, name string) string {
 	t.Helper()
 	agent := testservice.Consul(t, consulproc.Options{})

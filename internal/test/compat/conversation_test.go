@@ -17,17 +17,16 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// conversation is a recording of the requests that a client sent to a node over a stream, and of
-// the node's replies.
+// A conversation is a recording of the requests that a client sent to a node over a stream. It
+// includes the node's replies.
 type conversation struct {
 	Sessions []session `json:"sessions"`
-	// Writes holds the recorded writes. Each write has either a sequence number in a session or an
-	// idempotency key, so a retry gets the original reply.
+	// The recorded writes. Each write has either a sequence number in a session or an idempotency
+	// key, so a retry gets the original reply.
 	Writes []operation `json:"writes"`
-	// Reads holds the recorded reads, which were sent after all writes.
+	// The recorded reads, which were sent after all writes.
 	Reads []operation `json:"reads"`
-	// Notebooks holds the grains of a user-defined kind, by key. The first release has no such
-	// grains.
+	// The grains of a user-defined kind, by key. The first release has no such grains.
 	Notebooks map[string]shown `json:"notebooks,omitempty"`
 
 	protocol *protoregistry.Files
@@ -64,7 +63,7 @@ func (r release) load(t *testing.T, name string) *conversation {
 	return c
 }
 
-// messages returns empty messages for a method's request and reply.
+// This method returns empty messages for a method's request and reply.
 func (c *conversation) messages(t *testing.T, method string) (request, reply proto.Message) {
 	t.Helper()
 	d, err := c.protocol.FindDescriptorByName(protoreflect.FullName("quern.v1." + method))
@@ -88,8 +87,8 @@ func (c *conversation) decode(t *testing.T, o operation) proto.Message {
 	return reply
 }
 
-// frame returns a client's first frame, which contains the given operations. Each operation's ID
-// is its position, starting at 1.
+// This method returns a client's first frame, which contains the given operations. Each
+// operation's ID is its position, starting at 1.
 func (c *conversation) frame(t *testing.T, sessions []session, operations []operation) *quernv1.GrainServiceStreamRequest {
 	t.Helper()
 	f := new(quernv1.GrainServiceStreamRequest)
@@ -120,7 +119,7 @@ func (c *conversation) frame(t *testing.T, sessions []session, operations []oper
 	return f
 }
 
-// stream opens a stream that is closed when the test ends.
+// This helper opens a stream that is closed when the test ends.
 func stream(t *testing.T, addr string) quernv1.GrainService_StreamClient {
 	t.Helper()
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -205,10 +204,10 @@ func (c *conversation) check(t *testing.T, addr string) {
 	}
 }
 
-// same compares two messages of the same type. The comparison ignores a lock's waiters, because a
-// waiter that does not reconnect loses its position. Fields that hold a remaining time may differ
-// by up to an hour, because the shard has run since the recording, and because leases start over
-// after a restart.
+// This helper compares two messages of the same type. The comparison ignores a lock's waiters,
+// because a waiter that does not reconnect loses its position. Fields that hold a remaining time
+// may differ by up to an hour, because the shard has run since the recording, and because leases
+// start over after a restart.
 func same(got, want protoreflect.Message) bool {
 	const most = 3600
 	ok := true

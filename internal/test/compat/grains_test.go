@@ -21,11 +21,11 @@ import (
 // These are keys of notebooks. The first notebook sends all the messages.
 const sender, friend, stranger = "ann", "bob", "eve"
 
-// distant is the name of a reminder that is due in a year.
+// This is the name of a reminder that is due in a year.
 const distant = "distant"
 
-// delivered holds each notebook's notes after all messages except the distant reminder have
-// arrived.
+// This map holds the notes that each notebook has once all messages have arrived, except the
+// reminder that is due in a year.
 var delivered = map[string][]string{
 	sender:          {"due"},
 	friend:          {"delivered", "paused 1", "paused 2"},
@@ -34,13 +34,13 @@ var delivered = map[string][]string{
 	notebook.Broken: {"failed", "behind the failed one"},
 }
 
-// shown is a notebook's state and pending messages, as a node reports both.
+// This type holds a notebook's state and its pending messages, as a node reports them.
 type shown struct {
 	Notes    []string  `json:"notes,omitempty"`
 	Messages []message `json:"messages,omitempty"`
 }
 
-// message is a pending message of a notebook.
+// A message is a pending message of a notebook.
 type message struct {
 	ID     string    `json:"id"`
 	Status string    `json:"status"`
@@ -52,8 +52,9 @@ type message struct {
 	DueAt  time.Time `json:"due_at,omitzero"`
 }
 
-// String omits the fields that may change while a message is pending: the message's ID, which an
-// import reassigns, and the status and time of the next delivery attempt.
+// String omits the details that may change while a message is pending. One is the message's ID,
+// which an import reassigns. The others are the time of the next delivery attempt, and any status
+// other than "refused".
 func (m message) String() string {
 	text := fmt.Sprintf("%s from %s to %s", m.Method, m.From, m.To)
 	if m.Name != "" {
@@ -65,8 +66,8 @@ func (m message) String() string {
 	return text
 }
 
-// summary returns the notes by key, and a sorted list of all pending messages. The list ignores
-// which notebook holds a message, because an export moves messages to their recipients.
+// This helper returns the notes by key, and a sorted list of all pending messages. The list
+// ignores which notebook holds a message, because an export moves messages to their recipients.
 func summary(notebooks map[string]shown) (notes map[string][]string, waiting []string) {
 	notes = make(map[string][]string)
 	for key, s := range notebooks {
@@ -112,7 +113,7 @@ func showAll(t *testing.T, c *client.Client) map[string]shown {
 	return all
 }
 
-// repeatable makes calls with idempotency keys. When the data is recorded, the node executes the
+// This helper makes calls with idempotency keys. When the data is recorded, the node executes the
 // calls. A node that later opens the data must return the stored results instead. Running the
 // handlers again would give different results.
 func repeatable(t *testing.T, c *client.Client) {

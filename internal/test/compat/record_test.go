@@ -31,19 +31,20 @@ import (
 
 const (
 	shards = 8
-	// ahead is the offset of the recording node's clock, 50 years. The offset keeps the data from
-	// expiring before the tests run.
+	// The recording node's clock is ahead by this duration, which is 50 years. The offset keeps
+	// the data from expiring before the tests run.
 	ahead = "438000h"
 )
 
 // scripts/released.sh sets these environment variables.
 var (
-	// The variable recorded names the release that is being recorded, and the variable tree is the
-	// directory with that release's source.
+	// The name of the release that is being recorded, and the directory with that release's
+	// source.
 	recorded, tree = release(os.Getenv("RELEASED_NAME")), os.Getenv("RELEASED_TREE")
-	// program is the quern binary of the release being recorded. writer is a node binary built
-	// from that release, whose clock is offset by SHIFTED_CLOCK. The writer serves the kinds in
-	// package notebook if the release supports user-defined kinds.
+	// The paths of two binaries that were built from the release being recorded. The first is the
+	// quern binary. The second, called the writer, is a node whose clock is offset by
+	// SHIFTED_CLOCK. The writer serves the kinds in package notebook if the release supports
+	// user-defined kinds.
 	program, writer = os.Getenv("RELEASED_QUERN"), os.Getenv("RELEASED_WRITER")
 )
 
@@ -195,7 +196,7 @@ func save(t *testing.T, name string, v any) {
 	recorded.write(t, name, append(text, '\n'))
 }
 
-// record runs the conversation with a node and saves the conversation to the named file.
+// This helper runs the conversation with a node and saves the conversation to the named file.
 func record(t *testing.T, addr, name string) {
 	t.Helper()
 	c := recorded.newConversation(t)
@@ -291,7 +292,7 @@ func write(t *testing.T, method string, request proto.Message) operation {
 	return operation{Method: method, Request: text}
 }
 
-// writes returns the writes to record, in order. Each write without an idempotency key gets a
+// This helper returns the writes to record, in order. Each write without an idempotency key gets a
 // number in the session of its key's shard.
 func writes(t *testing.T) []operation {
 	t.Helper()
@@ -349,7 +350,7 @@ func writes(t *testing.T) []operation {
 	return all
 }
 
-// reads returns a read of every key that was written, and of one key that was never written.
+// This helper returns a read of every key that was written, and of one key that was never written.
 func reads(t *testing.T, written []operation) []operation {
 	t.Helper()
 	all := []operation{

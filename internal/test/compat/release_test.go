@@ -20,13 +20,13 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// patience is the timeout of every wait. The timeout is far longer than any wait should take.
+// This is the timeout of every wait. It is far longer than any wait should take.
 const patience = time.Minute
 
-// release is the name of a release, and of its directory in testdata/releases.
+// A release is the name of a release, and of its directory in testdata/releases.
 type release string
 
-// first is the first release. That release has no user-defined kinds, replicated store, backups or
+// This is the first release, which has no user-defined kinds, replicated store, backups or
 // exports.
 const first release = "f27e645"
 
@@ -50,7 +50,7 @@ func (r release) protocol(t *testing.T) *protoregistry.Files {
 	return files
 }
 
-// releases returns all recorded releases.
+// This helper returns all recorded releases.
 func releases(t *testing.T) (all []release) {
 	t.Helper()
 	entries, err := os.ReadDir(releasesDir)
@@ -105,7 +105,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// present returns the path of the current quern binary.
+// This helper returns the path of the current quern binary.
 func present(t *testing.T) string {
 	t.Helper()
 	program, err := build()
@@ -148,7 +148,7 @@ func ready(t *testing.T, p *nodeproc.Process) nodeproc.Node {
 	return node
 }
 
-// eventually polls until the given function returns nil.
+// This helper polls until the given function returns nil.
 func eventually(t *testing.T, check func() error) {
 	t.Helper()
 	poll := time.NewTicker(50 * time.Millisecond)

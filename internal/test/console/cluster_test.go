@@ -44,8 +44,8 @@ func openNodes(t *testing.T, configs ...quern.Config) []*quern.Node {
 	return nodes
 }
 
-// traffic generates load until the test ends. The load reads one hot counter, writes a few other
-// counters, and contends for a lock.
+// This helper generates load until the test ends. The load reads one hot counter, writes a few
+// other counters, and contends for a lock.
 func traffic(t *testing.T, n *quern.Node) {
 	t.Helper()
 	var all sync.WaitGroup

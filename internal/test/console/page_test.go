@@ -7,12 +7,12 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/browser"
 )
 
-// patience is the timeout for events that take only seconds on an idle machine.
+// This is the timeout for events that take only seconds on an idle machine.
 const patience = 2 * time.Minute
 
 type object = map[string]any
 
-// page is a browser that shows the console.
+// A page is a browser that shows the console.
 type page struct{ *browser.Browser }
 
 func newPage(t *testing.T) *page {

@@ -30,24 +30,24 @@ const (
 
 func adderKey(i int) string { return "crash:" + strconv.Itoa(i) }
 
-// tally is what one adder (a client process) has recorded about one key.
+// A tally is what one adder (a client process) has recorded about one key.
 type tally struct {
-	// Acked is the sum of the deltas that were acknowledged.
+	// The sum of the deltas that were acknowledged.
 	Acked int64 `json:"acked"`
-	// Unknown is the sum of the deltas with an unknown outcome.
+	// The sum of the deltas with an unknown outcome.
 	Unknown int64 `json:"unknown"`
-	// Seen is the highest value in any reply.
+	// The highest value in any reply.
 	Seen int64 `json:"seen"`
-	// Refused is the sum of the deltas that were reported as not done, by error message. The sums
-	// help to explain a value that is too high.
+	// The sum of the deltas that were reported as not done, by error message. The sums help to
+	// explain a value that is too high.
 	Refused map[string]int64 `json:"refused,omitempty"`
-	// Spans holds the value before and after each acknowledged add. Not every type of client
-	// process records spans.
+	// The value before and after each acknowledged add. Not every type of client process records
+	// spans.
 	Spans []span `json:"spans,omitempty"`
 }
 
-// adding is a function that adds delta to a key and returns the new value. If id is not empty, id
-// is the idempotency key.
+// A function of this type adds delta to a key and returns the new value. If id is not empty, it is
+// the idempotency key.
 type adding func(ctx context.Context, c *client.Client, key, id string, delta int64) (int64, error)
 
 func addToCounter(ctx context.Context, c *client.Client, key, id string, delta int64) (int64, error) {
@@ -58,7 +58,7 @@ func addToCounter(ctx context.Context, c *client.Client, key, id string, delta i
 	return counter.Add(ctx, delta)
 }
 
-// adder is the state of one client process.
+// An adder is the state of one client process.
 type adder struct {
 	client *client.Client
 	adding adding
@@ -106,8 +106,8 @@ func adderMain(to adding) int {
 	return 0
 }
 
-// work sends adds until the adder is stopped. One add in four has an idempotency key, and is
-// retried until it succeeds.
+// This method sends adds until the adder is stopped. One add in four has an idempotency key, and
+// is retried until it succeeds.
 func (a *adder) work(chance *rand.Rand) {
 	for {
 		select {
@@ -194,7 +194,7 @@ func (a *adder) pause() bool {
 	}
 }
 
-// adders are the client processes of one test.
+// This type holds the client processes of one test.
 type adders struct {
 	t       *testing.T
 	acks    atomic.Int64

@@ -22,7 +22,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// wallet is a grain that pays other wallets with messages.
+// A wallet is a grain that pays other wallets with messages.
 type wallet struct{ Cents, Got int64 }
 
 type transfer struct {
@@ -85,13 +85,13 @@ func quern(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// traffic is a set of goroutines that increment their own counters and make payments until the
+// This type is a set of goroutines that increment their own counters and make payments until the
 // channel traffic.stop is closed.
 type traffic struct {
 	stop  chan struct{}
 	group sync.WaitGroup
-	// acked is each counter's last acknowledged value, and the field paid is the number of
-	// acknowledged payments.
+	// These fields hold each counter's last acknowledged value, and the number of acknowledged
+	// payments.
 	acked [4]atomic.Int64
 	paid  atomic.Int64
 }

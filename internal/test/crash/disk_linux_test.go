@@ -176,7 +176,7 @@ func fill(t *testing.T, path string) {
 	}
 }
 
-// load increments the same keys as the adders, but from this process. The load continues when
+// A load increments the same keys as the adders, but from this process. The load continues when
 // writes are rejected.
 type load struct {
 	client  *client.Client

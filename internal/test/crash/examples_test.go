@@ -23,7 +23,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// game is a workload for an example program, with a quantity that must be conserved.
+// A game is a workload for an example program, with a quantity that must be conserved.
 type game interface {
 	http.Handler // serves the example's calls to external services
 
@@ -31,8 +31,8 @@ type game interface {
 	start(ctx context.Context, t *testing.T, c *client.Client)
 	// play performs one operation. The argument id is unique to that operation.
 	play(ctx context.Context, t *testing.T, c *client.Client, id string, chance *rand.Rand)
-	// count returns the actual and the expected quantity. The actual quantity may be too low while
-	// messages are in flight.
+	// This method returns the actual and the expected quantity. The actual quantity may be too low
+	// while messages are in flight.
 	count(ctx context.Context, t *testing.T, c *client.Client) (got, want int64)
 }
 
@@ -130,7 +130,7 @@ func awaitCount(ctx context.Context, t *testing.T, c *client.Client, g game) {
 	}
 }
 
-// answered retries a call until the call's outcome is known. The result is nil or the handler's
+// This helper retries a call until the call's outcome is known. The result is nil or the handler's
 // refusal. Any other error that is not retryable fails the test.
 func answered(ctx context.Context, t *testing.T, call func(ctx context.Context) error) error {
 	t.Helper()
@@ -150,7 +150,7 @@ func answered(ctx context.Context, t *testing.T, call func(ctx context.Context) 
 	}
 }
 
-// banking tops up accounts from cards, and transfers the money between the accounts.
+// This workload tops up accounts from cards, and transfers the money between the accounts.
 type banking struct {
 	mu        sync.Mutex
 	charged   map[string]int64 // by idempotency key; guarded by mu
@@ -238,7 +238,7 @@ const (
 func article(n int) string  { return fmt.Sprint("article-", n%articles) }
 func customer(n int) string { return fmt.Sprint("customer-", n%customers) }
 
-// shopping moves articles from the stock into carts, and checks out some of the carts.
+// This workload moves articles from the stock into carts, and checks out some of the carts.
 type shopping struct {
 	http.Handler // never called
 

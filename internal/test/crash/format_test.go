@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// version matches the version in a data directory's FORMAT file.
+// This pattern matches the version in a data directory's FORMAT file.
 var version = regexp.MustCompile(`"version": *\d+`)
 
 // raiseFormat makes a stopped node's data directory look as if a later version of Quern had

@@ -32,7 +32,7 @@ func TestHistoriesAreNoticed(t *testing.T) {
 	})
 }
 
-// ungated is a store that claims not to be durable, so replies do not wait for commits.
+// This type is a store that claims not to be durable, so replies do not wait for commits.
 type ungated struct{ storage.Store }
 
 func (u ungated) Info() storage.Info {
@@ -41,7 +41,7 @@ func (u ungated) Info() storage.Info {
 	return info
 }
 
-// lagging is a store that drops every twentieth commit, so later reads return old states.
+// This type is a store that drops every twentieth commit, so later reads return old states.
 type lagging struct {
 	storage.Store
 
@@ -72,7 +72,7 @@ func fromOne(n *uint64) uint64 {
 	return *n
 }
 
-// twice is a bug that hands out each version or token twice.
+// This function injects a bug that hands out each version or token twice.
 func twice(n *uint64) uint64 {
 	*n++
 	return *n / 2

@@ -27,8 +27,9 @@ const groupSeedEnv = "QUERN_CRASHTEST_GROUP_SEED"
 // groupCount is the number of key groups.
 const groupCount = 4
 
-// groups is a workload of transactions and single operations on the same keys. All keys of a group
-// share one history. That history must be linearizable, with each transaction as one atomic step.
+// This type is a workload of transactions and single operations on the same keys. All keys of a
+// group share one history. That history must be linearizable, with each transaction as one atomic
+// step.
 type groups struct{ *histories }
 
 func groupKey(tag string, kind groupKind, i int) string {
@@ -42,7 +43,7 @@ type groupWorker struct {
 	client *client.Client
 	name   string
 	n      int
-	// seen holds the latest version that the worker has read or written, by key.
+	// The latest version that the worker has read or written, by key.
 	seen map[string]uint64
 }
 
@@ -68,11 +69,11 @@ func (h *groups) work(i int, r *rand.Rand) {
 	}
 }
 
-// text returns a unique value.
+// This method returns a unique value.
 func (w *groupWorker) text() string { return fmt.Sprintf("%s.%d.%d", w.name, w.n, w.r.Uint32()) }
 
-// record adds a step to the history. If the step failed because of a condition or a bound, that
-// failure is recorded as the step's result, which the model checks.
+// This method adds a step to the history. If the step failed because of a condition or a bound,
+// that failure is recorded as the step's result, which the model checks.
 func (w *groupWorker) record(tag string, call int64, s groupStep, err error) {
 	end := w.tick()
 	switch place := placeOf(err); {
@@ -116,7 +117,7 @@ func placeOf(err error) int {
 	return n + 1
 }
 
-// single records an operation outside a transaction.
+// This method records an operation outside a transaction.
 func (w *groupWorker) single(tag string, kind groupKind, key int, call int64, s step, err error) {
 	w.record(tag, call, groupStep{operations: []groupOperation{{kind: kind, key: key, step: s}}}, err)
 }
@@ -167,8 +168,8 @@ func (w *groupWorker) entry(ctx context.Context, tag string) {
 	}
 }
 
-// lock tries to acquire a lock, runs a transaction while holding the lock, and releases the lock.
-// Sometimes the worker then runs another transaction with the stale token.
+// This method tries to acquire a lock, runs a transaction while holding the lock, and releases the
+// lock. Sometimes the worker then runs another transaction with the stale token.
 func (w *groupWorker) lock(ctx context.Context, tag string) {
 	lock, owner, call := w.client.Lock(groupKey(tag, ofLock, 0)), w.text(), w.tick()
 	g, err := lock.Grant(ctx, handles.LockOptions{Owner: owner, TTL: 24 * time.Hour, Wait: -1})
@@ -187,8 +188,8 @@ func (w *groupWorker) lock(ctx context.Context, tag string) {
 	}
 }
 
-// release releases a lock that the given owner may be holding, and retries until the outcome is
-// known.
+// This method releases a lock that the given owner may be holding, and retries until the outcome
+// is known.
 func (w *groupWorker) release(lock handles.Lock, tag, owner string, token uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), patient)
 	defer cancel()
@@ -222,7 +223,7 @@ func (w *groupWorker) look(ctx context.Context, lock handles.Lock, tag string) {
 	w.single(tag, ofLock, 0, call, s, err)
 }
 
-// transaction commits a random transaction. If token is not 0, the transaction requires the lock
+// This method commits a random transaction. If token is not 0, the transaction requires the lock
 // to be held with that token.
 func (w *groupWorker) transaction(ctx context.Context, tag string, token uint64) {
 	x := w.client.Txn(tag)
@@ -270,9 +271,9 @@ func (w *groupWorker) condition(x *handles.Txn, tag string) (c groupCondition) {
 	return c
 }
 
-// operation adds the ith operation to a transaction, alternating between counters and entries. The
-// returned function reads the operation's result. If the argument snapshot is true, the operation
-// is a read.
+// This method adds the ith operation to a transaction, alternating between counters and entries.
+// The returned function reads the operation's result. If the argument snapshot is true, the
+// operation is a read.
 func (w *groupWorker) operation(x *handles.Txn, tag string, i int, snapshot bool) (groupOperation, func(*groupOperation) error) {
 	o := groupOperation{kind: ofCounter, key: i / 2}
 	if i%2 == 1 {
@@ -381,7 +382,7 @@ func TestGroupHistories(t *testing.T) {
 	})
 }
 
-// summary counts the steps by type. The counts reveal a run in which nothing happened.
+// This method counts the steps by type. The counts reveal a run in which nothing happened.
 func (h *groups) summary() string {
 	var all, transactions, conditions, operations, unknown int
 	for _, steps := range h.steps {

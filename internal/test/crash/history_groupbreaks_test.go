@@ -63,8 +63,8 @@ func loseHalf(steps []actors.Step) []actors.Step {
 	return steps
 }
 
-// apart splits a commit into two halves. One half has the records of each group's second counter
-// and second map entry, and is returned as the second result. The other half has all other
+// This helper splits a commit into two halves. One half has the records of each group's second
+// counter and second map entry, and is returned as the second result. The other half has all other
 // records. The last result is true if some batch has records in both halves.
 func apart(batches []storage.Batch) (first, rest []storage.Batch, both bool) {
 	first, rest = slices.Clone(batches), slices.Clone(batches)
@@ -82,7 +82,7 @@ func apart(batches []storage.Batch) (first, rest []storage.Batch, both bool) {
 	return first, rest, both
 }
 
-// splitting is a store that writes a commit in two halves, with enough time between the halves for
+// This type is a store that writes a commit in two halves, with enough time between the halves for
 // a power cut.
 type splitting struct{ storage.Store }
 
@@ -101,8 +101,8 @@ func (s splitting) Commit(ctx context.Context, batches []storage.Batch) []storag
 	return s.Store.Commit(ctx, rest)
 }
 
-// halving is a store that occasionally drops half of a commit and still reports success. The loss
-// becomes visible when the state is reloaded.
+// This type is a store that occasionally drops half of a commit and still reports success. The
+// loss becomes visible when the state is reloaded.
 type halving struct {
 	storage.Store
 

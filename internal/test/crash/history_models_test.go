@@ -8,7 +8,7 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// step is one operation in a history, with its request and its result. If step.unknown is true,
+// A step is one operation in a history, with its request and its result. If step.unknown is true,
 // the operation may or may not have been applied, and the models ignore the result.
 type step struct {
 	name    string
@@ -66,7 +66,8 @@ type entryState struct {
 
 const unseen = ^uint64(0)
 
-// seen reports whether the entry can have the given version, and returns the entry's state if so.
+// This method reports whether the entry can have the given version, and returns the entry's state
+// if so.
 func (e entryState) seen(version uint64) (entryState, bool) {
 	if e.version == unseen && version > e.top {
 		e.version, e.top = version, version
@@ -119,8 +120,8 @@ type lockState struct {
 	holder, queue string
 }
 
-// granted reports whether the lock can be held with the given token, and returns the lock's state
-// if so.
+// This method reports whether the lock can be held with the given token, and returns the lock's
+// state if so.
 func (l lockState) granted(token uint64) (lockState, bool) {
 	if l.token == unseen && token > l.top {
 		l.token, l.top = token, token

@@ -31,21 +31,21 @@ const (
 	historyLocks = 3
 )
 
-// histories records the results that a simulation's clients receive, and uses porcupine to check
+// This type records the results that a simulation's clients receive, and uses porcupine to check
 // that the results are linearizable (Herlihy and Wing). Results are linearizable if some
-// sequential order of the operations explains all the results. The type histories is also the
-// workload for locks with waiters. The workload of type groups covers the other operations.
+// sequential order of the operations explains all the results. This type is also the workload for
+// locks with waiters. Another workload, the type named groups, covers the other operations.
 type histories struct {
 	simulation *simulation
-	// strict is true if the network is reliable and the clients have long timeouts. No waiter then
-	// loses its position, so the order of the queues is checked too.
+	// This flag is true if the network is reliable and the clients have long timeouts. No waiter
+	// then loses its position, so the order of the queues is checked too.
 	strict bool
 
 	mu    sync.Mutex // guards the fields below
 	now   int64
 	steps map[string][]porcupine.Operation // by key
 	odd   []string
-	// unexplained lists the keys whose histories are not linearizable.
+	// The keys whose histories are not linearizable.
 	unexplained []string
 }
 
@@ -56,8 +56,8 @@ func (h *histories) tick() int64 {
 	return h.now
 }
 
-// record adds a step, whose start time is the second argument. A step with an unknown outcome may
-// take effect at any later time. A step that was reported as not done is omitted.
+// This method adds a step, whose start time is the second argument. A step with an unknown outcome
+// may take effect at any later time. A step that was reported as not done is omitted.
 func (h *histories) record(key string, call int64, s step, err error) {
 	end := h.tick()
 	switch {
@@ -102,7 +102,7 @@ func (h *histories) patience(r *rand.Rand) (context.Context, context.CancelFunc)
 	return context.WithTimeout(context.Background(), patient)
 }
 
-// lock either acquires and releases a lock, or reads it.
+// This method either acquires and releases a lock, or reads it.
 func (h *histories) lock(ctx context.Context, c *client.Client, key, owner string, r *rand.Rand) {
 	lock := c.Lock(key)
 	if r.IntN(3) == 0 {
@@ -132,8 +132,8 @@ func (h *histories) lock(ctx context.Context, c *client.Client, key, owner strin
 	h.record(key, call, s, err)
 }
 
-// take requests a lock, and retries with the same owner until the outcome is known. If the owner
-// loses its position in the queue in the meantime, the owner joins the queue again.
+// This method requests a lock, and retries with the same owner until the outcome is known. If the
+// owner loses its position in the queue in the meantime, the owner joins the queue again.
 func (h *histories) take(ctx context.Context, lock handles.Lock, key string, o handles.LockOptions) (token uint64, held bool) {
 	call, began := h.tick(), time.Now()
 	g, err := lock.Grant(ctx, o)

@@ -81,7 +81,7 @@ func checkTallys(t *testing.T, c *client.Client, known map[string]tally) (acked,
 	return checkTallysBy(t, readCounter(c), known)
 }
 
-// reading is a function that returns the value of a key.
+// A function of this type returns the value of a key.
 type reading func(ctx context.Context, key string) (int64, error)
 
 func readCounter(c *client.Client) reading {
@@ -144,9 +144,9 @@ func pause(ctx context.Context) {
 	}
 }
 
-// TestIdempotencyKeys sends each add from two clients at the same time with the same idempotency
-// key, kills the node meanwhile, and sends the add again afterwards. Each add must be applied
-// once, and all callers must get the same result.
+// TestIdempotencyKeys sends each add from two clients at the same time, with the same idempotency
+// key. Meanwhile the test kills the node, and afterwards it sends the add again. Each add must be
+// applied once, and all callers must get the same result.
 func TestIdempotencyKeys(t *testing.T) {
 	t.Parallel()
 	rounds, perRound := 8, 60

@@ -28,8 +28,8 @@ const (
 	bankRole = "bank"
 )
 
-// purse is a kind whose state is a Go struct. A purse's coins always add up to the purse's balance
-// in cents, so a partially written state is detectable.
+// A purse is a kind whose state is a Go struct. A purse's coins always add up to the purse's
+// balance in cents, so a partially written state is detectable.
 type purse struct {
 	Cents int64
 	Coins map[string]int64
@@ -62,7 +62,7 @@ func (p *purse) TakeOut(t *grains.Turn, cents int64) (int64, error) {
 
 func (p *purse) Look(*grains.View, struct{}) (purse, error) { return *p, nil }
 
-// accounts is a kind whose state is a protobuf message. The methods that the type inherits from
+// This type is a kind whose state is a protobuf message. The methods that the type inherits from
 // the embedded interface are never called.
 type accounts struct{ bankv1.AccountGrain }
 
@@ -187,8 +187,8 @@ func killKinds(t *testing.T, store string) { //nolint:thelper // this is the bod
 	stop(t, node)
 }
 
-// orders are payments with idempotency keys. Two clients send each order, and retry the order
-// until they get a result.
+// This type sends orders, which are payments with idempotency keys. Two clients send each order,
+// and retry the order until they get a result.
 type orders struct {
 	seed    uint64
 	done    chan struct{}
@@ -222,8 +222,8 @@ func (o *orders) over() bool {
 	}
 }
 
-// order returns an order's key and amount. There are only a few keys, with low balances, so many
-// orders are refused.
+// This method returns an order's key and amount. There are only a few keys, with low balances, so
+// many orders are refused.
 func (o *orders) order(number int) (key string, delta int64) {
 	chance := rand.New(rand.NewPCG(o.seed, uint64(number)))
 	return fmt.Sprintf("order:%d", chance.IntN(4)), chance.Int64N(41) - 20

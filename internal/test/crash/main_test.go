@@ -29,11 +29,11 @@ const (
 	// seedEnv is the environment variable that reproduces a run. Set the variable to the seed that
 	// a test logged.
 	seedEnv = "QUERN_CRASHTEST_SEED"
-	// patience is the timeout of every wait. The timeout is far longer than any wait should take.
+	// This is the timeout of every wait. It is far longer than any wait should take.
 	patience = 3 * time.Minute
 )
 
-// scratch is a temporary directory that all tests share.
+// All tests share this temporary directory.
 var scratch string
 
 func TestMain(m *testing.M) {
@@ -126,7 +126,7 @@ func run(t *testing.T, data string, cmd *exec.Cmd) *nodeproc.Process {
 	return p
 }
 
-// ready waits until the node accepts calls.
+// This helper waits until the node accepts calls.
 func ready(t *testing.T, p *nodeproc.Process) nodeproc.Node {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -148,7 +148,7 @@ func stop(t *testing.T, p *nodeproc.Process) {
 	}
 }
 
-// exit waits for a process to exit by itself, and returns its exit code.
+// This helper waits for a process to exit by itself, and returns its exit code.
 func exit(t *testing.T, p *nodeproc.Process) int {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -210,7 +210,7 @@ func addr(t *testing.T, chance *rand.Rand) string {
 	return ""
 }
 
-// chance returns a random number generator. The seed is logged, and can be set through the
+// This helper returns a random number generator. The seed is logged, and can be set through the
 // environment variable seedEnv.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()

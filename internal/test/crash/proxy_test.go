@@ -11,11 +11,10 @@ import (
 	"time"
 )
 
-// silence is how long a connection stays open after the proxy has started to discard the
-// connection's data.
+// A connection stays open for this long after the proxy has started to discard its data.
 const silence = 4 * time.Second
 
-// proxy forwards connections from clients to a node and injects network faults. The proxy delays
+// A proxy forwards connections from clients to a node and injects network faults. The proxy delays
 // connections, cuts them, half-closes them, or silently discards their data. The faults derive
 // from a seed.
 type proxy struct {
@@ -63,7 +62,7 @@ func (p *proxy) accept() {
 	}
 }
 
-// fault is the fault that is planned for one connection.
+// This type describes the fault that is planned for one connection.
 type fault struct {
 	what  string
 	up    bool          // whether the fault affects the direction from the client to the node

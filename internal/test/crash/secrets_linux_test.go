@@ -25,8 +25,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// confidants holds a Consul agent and a PostgreSQL server that require secrets, and the files with
-// a node's copies of those secrets. The tests search all output for the secrets.
+// This type holds a Consul agent and a PostgreSQL server that require secrets. It also holds the
+// files from which a node reads those secrets. The tests search all output for the secrets.
 type confidants struct {
 	t        *testing.T
 	folder   string
@@ -126,7 +126,7 @@ func (c *confidants) start(t *testing.T, environ []string, args ...string) *node
 	return p
 }
 
-// says waits until a node has logged the given words.
+// This helper waits until a node has logged the given words.
 func says(t *testing.T, p *nodeproc.Process, words string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -144,8 +144,8 @@ func says(t *testing.T, p *nodeproc.Process, words string) {
 	}
 }
 
-// TestSecrets passes secrets to a node in every supported way, and causes errors. No secret may
-// appear in anything that the node exposes.
+// TestSecrets passes secrets to a node in every supported way, and also provokes errors. No secret
+// may appear in anything that the node exposes.
 func TestSecrets(t *testing.T) {
 	t.Parallel()
 	c := newConfidants(t)
@@ -191,7 +191,8 @@ func TestSecrets(t *testing.T) {
 	})
 }
 
-// look searches a node's HTTP pages, the output of commands, and the process list for secrets.
+// This method searches a node's HTTP pages, the output of commands, and the process list for
+// secrets.
 func (c *confidants) look(t *testing.T, p *nodeproc.Process, n nodeproc.Node) {
 	t.Helper()
 	for _, path := range []string{"/metrics", "/healthz", "/readyz", "/debug/pprof/cmdline", "/debug/vars", "/"} {
@@ -237,7 +238,7 @@ func (c *confidants) look(t *testing.T, p *nodeproc.Process, n nodeproc.Node) {
 	c.search(t, "the process list", text)
 }
 
-// callers presents valid and invalid tokens to a node with access control.
+// This method presents valid and invalid tokens to a node with access control.
 func (c *confidants) callers(t *testing.T) {
 	t.Helper()
 	made, err := exec.CommandContext(t.Context(), binary(t), "token", "new").Output()
@@ -278,7 +279,7 @@ func (c *confidants) callers(t *testing.T) {
 	stop(t, p)
 }
 
-// refused starts nodes with invalid settings.
+// This method starts nodes with invalid settings.
 func (c *confidants) refused(t *testing.T) {
 	t.Helper()
 	at := "@" + c.host + "/quern"

@@ -2,5 +2,5 @@
 
 package crash
 
-// long is true if the tests run at full length, as in "make test-long".
+// This constant is true if the tests run at full length, as in "make test-long".
 const long = false

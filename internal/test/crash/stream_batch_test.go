@@ -87,8 +87,8 @@ func (f *firstAnswers) noteBatch(c *op.Commands, first handles.Session, encoded 
 	}
 }
 
-// batches wraps a backend, including its support for batches. The wrapper can count the commands
-// that run inline, and corrupt the session fields of each batch.
+// This type wraps a backend, including its support for batches. The wrapper can count the commands
+// that run inline. It can also corrupt the session fields of each batch.
 type batches struct {
 	server.Backend
 

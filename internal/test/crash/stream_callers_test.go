@@ -12,16 +12,16 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// callers runs operations of every form, and records their results in a ledger.
+// This type runs operations of every form, and records their results in a ledger.
 type callers struct {
 	ledger *ledger
 	keys   int
 	key    func(int) string
-	// patient is a timeout that is long enough for every operation to get through. If callers.sure
-	// is true, an add with that timeout must succeed.
+	// This timeout is long enough for every operation to get through. If the next field is true,
+	// an add with that timeout must succeed.
 	patient time.Duration
 	sure    bool
-	// acked, if not nil, is called for each acknowledged add.
+	// This function, if not nil, is called for each acknowledged add.
 	acked func()
 }
 
@@ -131,7 +131,7 @@ func (o *callers) addMany(ctx context.Context, c *client.Client, r *rand.Rand, s
 	}
 }
 
-// ended records the result of an add.
+// This method records the result of an add.
 func (o *callers) ended(key string, delta, floor, value int64, err error, sure bool) {
 	o.ledger.add(key, delta, floor, value, err)
 	if err == nil && o.acked != nil {

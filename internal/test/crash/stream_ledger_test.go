@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// ledger records the results that all clients have received for the counters. All deltas are
+// A ledger records the results that all clients have received for the counters. All deltas are
 // positive.
 type ledger struct {
 	mu      sync.Mutex // guards the fields below
@@ -20,15 +20,15 @@ type ledger struct {
 	wrong   []string
 }
 
-// entry is the record of one counter.
+// An entry is the record of one counter.
 type entry struct {
 	acked, unknown int64
-	// highest is the highest value in any reply.
+	// The highest value in any reply.
 	highest int64
 	spans   []span
 }
 
-// span is a counter's value before and after an acknowledged add.
+// A span is a counter's value before and after an acknowledged add.
 type span struct {
 	From int64 `json:"f"`
 	To   int64 `json:"t"`
@@ -36,7 +36,7 @@ type span struct {
 
 func newLedger() *ledger { return &ledger{entries: make(map[string]*entry)} }
 
-// entry returns a key's entry, creating it if necessary. The caller holds mu.
+// This method returns a key's entry, creating it if necessary. The caller holds mu.
 func (l *ledger) entry(key string) *entry {
 	e := l.entries[key]
 	if e == nil {
@@ -46,8 +46,8 @@ func (l *ledger) entry(key string) *entry {
 	return e
 }
 
-// floor returns a value that the counter is known to have reached. An operation that starts now
-// must see at least that value.
+// This method returns a value that the counter is known to have reached. An operation that starts
+// now must see at least that value.
 func (l *ledger) floor(key string) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -122,7 +122,7 @@ func (l *ledger) close(values map[string]int64) []string {
 	return l.wrong
 }
 
-// overlaps describes the adds whose spans overlap. Spans cannot overlap if each add was applied
+// This helper describes the adds whose spans overlap. Spans cannot overlap if each add was applied
 // once.
 func overlaps(spans []span) []string {
 	var all []string

@@ -32,12 +32,12 @@ import (
 // faultShards is the number of shards in a simulated node.
 const faultShards = 4
 
-// breaks injects bugs into a node by wrapping the node's components, to check that the tests
+// This type injects bugs into a node by wrapping the node's components, to check that the tests
 // detect the bugs. Nil fields have no effect.
 type breaks struct {
 	store func(storage.Store) storage.Store
 	kind  func(actors.Kind) actors.Kind
-	// transaction replaces the transaction kind.
+	// This kind replaces the built-in transaction kind.
 	transaction actors.Kind
 	backend     func(server.Backend) server.Backend
 	// inFlight limits the node's concurrent operations. Zero means the default.
@@ -195,8 +195,8 @@ type firstAnswers struct {
 	first   map[handles.Session]string
 	repeats int
 	wrong   []string
-	// deaf is true after the node has crashed. The node's replies then reach no client, so they
-	// are ignored.
+	// This flag is true after the node has crashed. The node's replies then reach no client, so
+	// they are ignored.
 	deaf bool
 }
 
@@ -208,7 +208,7 @@ func (f *firstAnswers) setDeaf(deaf bool) {
 	f.deaf = deaf
 }
 
-// recording is a completer that records an operation's reply before passing the reply to the
+// This type is a completer that records an operation's reply before passing the reply to the
 // server.
 type recording struct {
 	to    *firstAnswers
@@ -228,7 +228,7 @@ func (r *recording) Completed(epoch uint64, err error) {
 	r.done.Completed(epoch, err)
 }
 
-// note records the encoded reply for a session and sequence number.
+// This method records the encoded reply for a session and sequence number.
 func (f *firstAnswers) note(place handles.Session, b []byte) {
 	place.Settled, place.SettledOther = 0, 0
 	f.mu.Lock()

@@ -22,25 +22,26 @@ const (
 	simWorkers = 4 // per client
 	simOps     = 12
 	simKeys    = 10
-	// patient is a timeout that is long enough for every operation to get through the network.
+	// This timeout is long enough for every operation to get through the network.
 	patient = 20 * time.Minute
 )
 
-// trouble lists the faults that a simulation injects in addition to the network's faults.
+// This type lists the faults that a simulation injects in addition to the network's faults.
 type trouble struct {
-	// These fields say how many times the node crashes, restarts and forgets a session, and how
-	// many clients are closed while in use.
+	// The first three fields say how many times the node crashes, restarts and forgets a session.
+	// The fourth says how many clients are closed while in use.
 	crashes, restarts, forgets, closes int
-	// sick makes the store reject some commits and report unknown outcomes for others.
+	// This flag makes the store reject some commits and report unknown outcomes for others.
 	sick bool
-	// narrow makes the node admit only a few concurrent operations, and reject the rest.
+	// This flag makes the node admit only a few concurrent operations, and reject the rest.
 	narrow bool
-	// idles makes workers sometimes pause until their sessions have expired.
+	// This flag makes workers sometimes pause until their sessions have expired.
 	idles bool
-	// memory selects the memory store, on which operations run inline. The node must then never be
-	// stopped.
+	// This flag selects the memory store, on which operations run inline. The node must then never
+	// be stopped.
 	memory bool
-	// mixed makes the node reject batches, as an earlier version would, after every second start.
+	// This flag makes the node reject batches, as an earlier version would, after every second
+	// start.
 	mixed bool
 }
 
@@ -48,8 +49,8 @@ type trouble struct {
 // learns the outcome.
 func (r trouble) keepsSessions() bool { return r.forgets == 0 && r.closes == 0 && !r.idles }
 
-// simulation is a set of clients and their workers, a faulty network, and a node that occasionally
-// loses power. A simulation runs in a synctest bubble.
+// A simulation consists of clients with their workers, a faulty network, and a node that
+// occasionally loses power. It runs in a synctest bubble.
 type simulation struct {
 	t       *testing.T
 	seed    uint64
@@ -65,12 +66,11 @@ type simulation struct {
 	callers callers
 	clients [simClients]atomic.Pointer[client.Client]
 	stats   client.Stats // totals of the closed clients; used only by the test's goroutine
-	// load is the clients' workload. If the field is nil, the clients make adds that the ledger
-	// checks.
+	// The clients' workload. If the field is nil, the clients make adds that the ledger checks.
 	load workload
 }
 
-// workload defines the operations of a simulation's clients, and the final check.
+// A workload defines the operations of a simulation's clients, and the final check.
 type workload interface {
 	work(i int, r *rand.Rand)
 	check() (wrong []string)
@@ -267,7 +267,7 @@ func (w *simulation) readAll() map[string]int64 {
 
 func simKey(i int) string { return fmt.Sprintf("key-%d", i) }
 
-// work runs a worker's operations.
+// This method runs a worker's operations.
 func (w *simulation) work(i int, r *rand.Rand) {
 	for range simOps {
 		w.callers.operate(w.clients[i%simClients].Load(), r)

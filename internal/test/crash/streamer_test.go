@@ -98,7 +98,7 @@ func streamerMain() int {
 	return 0
 }
 
-// stream runs operations until the given channel is closed.
+// This helper runs operations until the given channel is closed.
 func stream(stop <-chan struct{}, o *callers, c *client.Client, r *rand.Rand) {
 	for {
 		o.operate(c, r)

@@ -75,7 +75,8 @@ func endOf[T any](values iter.Seq2[T, error]) (err error) {
 	return err
 }
 
-// TestFollowersSurviveARestart follows and watches through each type of connection.
+// TestFollowersSurviveARestart restarts a node while clients follow a feed and watch a read method
+// over each type of connection.
 func TestFollowersSurviveARestart(t *testing.T) {
 	t.Parallel()
 	const perRun = 50
@@ -168,8 +169,9 @@ func TestFollowersNeedTheRightToRead(t *testing.T) {
 	awaitFollowers(t, n, 0)
 }
 
-// TestIdleFollowersAreSmall gives each follower its own grain, which is the most expensive case. The
-// polls come from a plain stream, so that the heap holds nothing for them but the node's state.
+// TestIdleFollowersAreSmall gives each follower its own grain, which is the most expensive case.
+// The polls come from a plain stream, so that the only memory that the followers use on the heap
+// is the node's.
 func TestIdleFollowersAreSmall(t *testing.T) { // not parallel, because it measures the heap
 	if raced {
 		t.Skip("the race detector changes the sizes of objects")

@@ -19,8 +19,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// holder returns a plain gRPC client for a node's LockService, as a program in any language would
-// use.
+// This helper returns a plain gRPC client for a node's LockService, like the one that a program in
+// any language would use.
 func holder(t *testing.T, node *quern.Node) quernv1.LockServiceClient {
 	t.Helper()
 	conn, err := grpc.NewClient(node.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))

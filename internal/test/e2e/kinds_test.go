@@ -23,7 +23,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// account is a kind whose state is a Go struct.
+// An account is a kind whose state is a Go struct.
 type account struct{ Balance int64 }
 
 const noFunds = failure.Refusal("NO_FUNDS") //nolint:errname // a refusal is a result, not a sentinel error

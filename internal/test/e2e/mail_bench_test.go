@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/internal/machine"
 )
 
-// spreads is the number of messages that one turn sends in the fan-out case.
+// In the fan-out case, one turn sends this many messages.
 const spreads = 10
 
 // BenchmarkSend compares messages between grains with plain writes, using 64 callers and 1,000

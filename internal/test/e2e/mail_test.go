@@ -19,7 +19,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// purse is an account that pays other accounts with messages.
+// A purse is an account that pays other accounts with messages.
 type purse struct{ Cents, Payments int64 }
 
 type payment struct {
@@ -35,7 +35,7 @@ var (
 	purseGet     = grains.Read[struct{}, purse]("Purse", "Get")
 )
 
-// purses returns the kind of purses. The purse "closed" refuses all payments.
+// This helper returns the kind of purses. The purse "closed" refuses all payments.
 func purses() *grains.Kind {
 	return grains.New("Purse",
 		grains.OnWrite(purseDeposit, func(p *purse, t *grains.Turn, cents int64) (int64, error) {
@@ -70,7 +70,7 @@ const (
 
 func purseKey(i int) string { return fmt.Sprint("purse-", i%purseCount) }
 
-// again retries a call until it succeeds. The call must have an idempotency key.
+// This helper retries a call until it succeeds. The call must have an idempotency key.
 func again(t *testing.T, call func() error) {
 	t.Helper()
 	for err := call(); err != nil; err = call() {

@@ -253,8 +253,8 @@ func TestClientsCountTogether(t *testing.T) {
 	}
 }
 
-// TestMetricsOfMessages checks the metrics for four messages: one is applied, one is refused
-// without an OnRefusal handler, one fails, and one is paused.
+// TestMetricsOfMessages checks the metrics for four messages: one is applied, one is refused (and
+// its sender has no OnRefusal handler), one fails, and one is paused.
 func TestMetricsOfMessages(t *testing.T) {
 	t.Parallel()
 	node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), HTTP: "127.0.0.1:0", Kinds: []*grains.Kind{grains.New("Purse",

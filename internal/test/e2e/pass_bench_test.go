@@ -14,14 +14,15 @@ import (
 	"github.com/quern-io/quern/internal/machine"
 )
 
-// passWays is a client that calls only the first of two nodes. passWays.direct lists keys that the
-// first node owns. passWays.passed lists keys whose calls the first node must forward.
+// A passWays is a client that calls only the first of two nodes. It has two lists of keys. The
+// first node owns the keys in the field named direct, and must forward the calls for the keys in
+// the field named passed.
 type passWays struct {
 	client         *client.Client
 	direct, passed []string
 }
 
-// passing opens a cluster of two nodes on the memory store, and a client of the first node.
+// This helper opens a cluster of two nodes on the memory store, and a client of the first node.
 func passing(tb testing.TB) *passWays {
 	tb.Helper()
 	nodes := openCluster(tb, 2, quern.StoreMemory)

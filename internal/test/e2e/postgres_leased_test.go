@@ -17,8 +17,8 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// owner is a runtime on a shared PostgreSQL store. The runtime's clock is stopped, so its leases
-// never expire.
+// An owner is a runtime on a shared PostgreSQL store. The runtime's clock is stopped, so its
+// leases never expire.
 type owner struct {
 	*actors.Runtime
 

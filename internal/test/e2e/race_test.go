@@ -2,5 +2,5 @@
 
 package e2e
 
-// raced reports whether the tests run with the race detector.
+// This constant reports whether the tests run with the race detector.
 const raced = true

@@ -16,13 +16,13 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// keyed is a request that names a key.
+// This type is a request that names a key.
 type keyed interface {
 	proto.Message
 	GetKey() string
 }
 
-// refusal is a request that must be rejected, and the reason that is expected.
+// A refusal holds a request that must be rejected, together with the expected reason.
 type refusal struct {
 	method  *handles.Method
 	request keyed

@@ -14,8 +14,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// until polls the cluster status from the named node, and returns when the status satisfies the
-// given predicate.
+// This method polls the cluster status from the named node, and returns when the status satisfies
+// the given predicate.
 func (w *trio) until(ctx context.Context, by string, wanted func(*quernv1.ClusterServiceStatusResponse) bool) {
 	w.Helper()
 	look := time.NewTicker(20 * time.Millisecond)

@@ -21,7 +21,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// trio is a cluster on the replicated store, in which each node has its own data directory.
+// A trio is a cluster on the replicated store, in which each node has its own data directory.
 type trio struct {
 	*testing.T
 
@@ -310,8 +310,8 @@ func (w *trio) lose(names ...string) {
 	}
 }
 
-// end closes all nodes. Errors are only logged, because the last nodes have no majority to confirm
-// their shutdown.
+// This method closes all nodes. Errors are only logged, because the last nodes have no majority to
+// confirm their shutdown.
 func (w *trio) end() {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.Context()), clusterPatience)
 	defer cancel()
@@ -341,7 +341,7 @@ func (w *trio) forget() {
 	_ = answer.Body.Close()
 }
 
-// votes waits until three replicas are voters.
+// This method waits until three replicas are voters.
 func (w *trio) votes() {
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)

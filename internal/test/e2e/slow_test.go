@@ -123,7 +123,7 @@ func TestSlowCallsMove(t *testing.T) {
 	}
 }
 
-// relay is a grain that calls the next grain in a path.
+// A relay is a grain that calls the next grain in a path.
 type relay struct{ Calls int64 }
 
 // TestHandlersCallAcrossNodes checks that slow handlers can call grains on any node, and that a

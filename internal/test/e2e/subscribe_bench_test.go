@@ -14,11 +14,12 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// BenchmarkSubscribers compares the delivery of one entry to 100,000 subscribed grains with one plain
-// write to each of the same grains, made by 1,000 callers. Both run on the embedded store with the
-// default settings, and are durable when their measurement ends. The metric ratio is the rate of
-// deliveries divided by the rate of writes. The metric live-MiB is the peak growth of the live heap
-// during a delivery, as seen by the garbage collections that ran meanwhile.
+// BenchmarkSubscribers compares two ways to reach 100,000 grains. In the first, the grains are
+// subscribers, and one feed entry is delivered to all of them. In the second, 1,000 callers make
+// one plain write to each grain. Both cases run on the embedded store with the default settings,
+// and their changes are durable when the measurement ends. The metric "ratio" is the rate of
+// deliveries divided by the rate of writes. The metric "live-MiB" is the peak growth of the live
+// heap during a delivery, as seen by the garbage collections that ran meanwhile.
 func BenchmarkSubscribers(b *testing.B) {
 	const subscribers, callers = 100_000, 1000
 	var (

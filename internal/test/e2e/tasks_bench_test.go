@@ -11,9 +11,10 @@ import (
 	"github.com/quern-io/quern/internal/machine"
 )
 
-// BenchmarkTasks compares tasks that do nothing with plain writes, on the embedded store and 1,000
-// grains. Each task is started by a call of its own. The measurement lasts until the last result has
-// been applied, and a final write to each grain has made the results durable.
+// BenchmarkTasks compares empty tasks with plain writes, using the embedded store and 1,000
+// grains. Each task is started by a call of its own. After the last result has been applied, a
+// final write to each grain makes the results durable. The measurement includes those final
+// writes.
 func BenchmarkTasks(b *testing.B) {
 	put := grains.Write[int64, int64]("Pot", "Put")
 	start := grains.Write[int64, int64]("Pot", "Start")

@@ -67,7 +67,7 @@ func watchEveryKind(t *testing.T, to handles.Invoker, key string) {
 	})
 }
 
-// step is an expected event, and the action to take when it arrives.
+// A step is an expected event, and the action to take when it arrives.
 type step[E any] struct {
 	right func(E) bool
 	then  func() error

@@ -43,7 +43,8 @@ func archiveValue(n int) string {
 	return strings.Repeat(fmt.Sprintf("%07d.", n), valueBytes/8)
 }
 
-// serveArchives runs a node whose method Fill adds a number of entries to both collections.
+// serveArchives runs a node with the kind Archive, whose method Fill adds a number of entries to
+// both the table and the feed.
 func serveArchives() {
 	serve.Main(grains.New("Archive", grains.OnWrite(archiveFill, func(a *archive, t *grains.Turn, n int) (int, error) {
 		for range n {
@@ -57,7 +58,7 @@ func serveArchives() {
 
 // TestTransferOfAMillionEntries exports one grain with a million entries, imports the grain into a
 // second node, and restores a backup of that node as a third node. The first and the third node
-// must then have the same entries, and no node or command may have held the whole grain in memory.
+// must then have the same entries. No node or command may have held the whole grain in memory.
 func TestTransferOfAMillionEntries(t *testing.T) {
 	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
 	if err != nil {
@@ -107,8 +108,8 @@ func TestTransferOfAMillionEntries(t *testing.T) {
 	stop()
 }
 
-// serveArchiveNode starts a node with little memory. The function stop checks the node's peak
-// memory, and kills the node.
+// serveArchiveNode starts a node with little memory. The returned function checks the node's peak
+// memory, and then kills the node.
 func serveArchiveNode(t *testing.T, name, data string, args ...string) (n nodeproc.Node, stop func()) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], append(args, "--data", data, "--memory-budget", "8MiB", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")...)

@@ -20,7 +20,7 @@ import (
 
 // TestAMillionWaiters requests one lock a million times over many streams, in each of two rounds.
 // The lock accepts waiters up to its limit, and the remaining requests are rejected as not done.
-// Other callers must still be served, and the node's memory must stay bounded and be freed when
+// Other callers must still be served. The node's memory must stay bounded, and must be freed when
 // the waiters leave.
 func TestAMillionWaiters(t *testing.T) {
 	const (
@@ -80,7 +80,7 @@ func TestAMillionWaiters(t *testing.T) {
 	}
 }
 
-// come opens streams concurrently, and sends the given number of acquires on each.
+// This method opens streams concurrently, and sends the given number of acquires on each.
 func (c *crowd) come(t *testing.T, ctx context.Context, addr string, streams, each int) {
 	t.Helper()
 	var senders sync.WaitGroup
@@ -98,7 +98,7 @@ func (c *crowd) come(t *testing.T, ctx context.Context, addr string, streams, ea
 	senders.Wait()
 }
 
-// alongside increments unrelated counters in the background. The returned function stops the
+// This helper increments unrelated counters in the background. The returned function stops the
 // increments and returns the number of adds. A failed add fails the test.
 func alongside(t *testing.T, c *client.Client) (stop func() int) {
 	t.Helper()
@@ -140,7 +140,7 @@ func fallsBack(t *testing.T, addr string, bound int) {
 	}
 }
 
-// allocated returns the size of a node's heap, according to the node's metrics.
+// This helper returns the size of a node's heap, according to the node's metrics.
 func allocated(t *testing.T, addr string) int {
 	t.Helper()
 	q, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/metrics", nil)

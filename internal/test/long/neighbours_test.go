@@ -37,10 +37,10 @@ const (
 	neighbourAddrEnv = "QUERN_TEST_NEIGHBOUR_ADDR"
 )
 
-// begun is the line that a misbehaving client prints once it has started.
+// A misbehaving client prints this line once it has started.
 const begun = "begun"
 
-// neighbours lists the misbehaving clients by name.
+// This map lists the misbehaving clients by name.
 var neighbours = map[string]func(addr string) error{
 	"a million tiny frames":                    func(addr string) error { return floods(addr, 1, tiny) },
 	"a million tiny frames over 4 connections": func(addr string) error { return floods(addr, 4, tiny) },
@@ -91,7 +91,7 @@ var neighbours = map[string]func(addr string) error{
 	},
 }
 
-// tiny returns a frame with one operation.
+// This helper returns a frame with one operation.
 func tiny(id uint64) *quernv1.GrainServiceStreamRequest {
 	return &quernv1.GrainServiceStreamRequest{Operations: []*quernv1.StreamOperation{get(id)}}
 }
@@ -116,8 +116,8 @@ func get(id uint64) *quernv1.StreamOperation {
 	return &quernv1.StreamOperation{Id: id, Method: 1, Request: b}
 }
 
-// floods sends frames over the given number of connections as fast as the node accepts the frames,
-// and reads the replies. The client reconnects if the node closes a connection.
+// This helper sends frames over the given number of connections as fast as the node accepts the
+// frames, and reads the replies. The client reconnects if the node closes a connection.
 func floods(addr string, connections int, next func(id uint64) *quernv1.GrainServiceStreamRequest) error {
 	fmt.Println(begun)
 	for range connections {
@@ -154,7 +154,7 @@ func flood(addr string, next func(id uint64) *quernv1.GrainServiceStreamRequest)
 	}
 }
 
-// starved is the p99 latency above which the well-behaved clients count as starved. The slowdown
+// The well-behaved clients count as starved if their p99 latency is above this value. The slowdown
 // that each misbehaving client causes is only logged, for docs/benchmarks.md. The test sets no
 // limit on the slowdown, because the node and all clients share a few CPUs, so the slowdown mostly
 // reflects the operating system's scheduling.
@@ -207,7 +207,7 @@ func TestNeighbours(t *testing.T) {
 	}
 }
 
-// neighbour starts a misbehaving client, and waits until it is running. The returned function
+// This helper starts a misbehaving client, and waits until it is running. The returned function
 // kills the client.
 func neighbour(t *testing.T, kind, addr string) (stop func()) {
 	t.Helper()

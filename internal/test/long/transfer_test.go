@@ -102,7 +102,7 @@ func TestTransferOfAMillionKeys(t *testing.T) {
 	}
 }
 
-// served is a running node and a client of it.
+// This type is a running node and a client of it.
 type served struct {
 	*nodeproc.Process
 	nodeproc.Node
@@ -128,7 +128,7 @@ func serveNode(t *testing.T, binary, data string, args ...string) *served {
 	return &served{p, n, c}
 }
 
-// under keeps the nodes under load by writing to unrelated keys until the test ends.
+// This helper keeps the nodes under load by writing to unrelated keys until the test ends.
 func under(t *testing.T, all ...*client.Client) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())

@@ -30,7 +30,7 @@ const (
 	frameWaits = 1_000
 )
 
-// crowd sends acquires for one lock over several streams, and counts their results.
+// A crowd sends acquires for one lock over several streams, and counts their results.
 type crowd struct {
 	key string
 
@@ -41,7 +41,7 @@ type crowd struct {
 	readers sync.WaitGroup
 }
 
-// member is one stream of a crowd.
+// A member is one stream of a crowd.
 type member struct {
 	*crowd
 	stream grpc.BidiStreamingClient[quernv1.GrainServiceStreamRequest, quernv1.GrainServiceStreamResponse]
@@ -114,9 +114,9 @@ func (c *crowd) read(ctx context.Context, stream grpc.ServerStreamingClient[quer
 	}
 }
 
-// waiting returns the number of waiters for a held lock. The number is read from a failed attempt
-// to acquire the lock. Such an attempt is cheaper than Get, which lists the waiters. The attempt
-// is retried, because a shard is briefly overloaded while many waiters arrive or leave.
+// This helper returns the number of waiters for a held lock. The number is read from a failed
+// attempt to acquire the lock. Such an attempt is cheaper than Get, which lists the waiters. The
+// attempt is retried, because a shard is briefly overloaded while many waiters arrive or leave.
 func waiting(t *testing.T, lock handles.Lock) int {
 	t.Helper()
 	for {
@@ -130,8 +130,8 @@ func waiting(t *testing.T, lock handles.Lock) int {
 	}
 }
 
-// settled waits until every acquire is either waiting or has been rejected, and returns the number
-// of waiters.
+// This method waits until every acquire is either waiting or has been rejected, and returns the
+// number of waiters.
 func (c *crowd) settled(t *testing.T, lock handles.Lock) (waiters int) {
 	t.Helper()
 	for {
@@ -167,8 +167,8 @@ func handOver(t *testing.T, lock handles.Lock, times int) {
 	}
 }
 
-// emptied waits until the queue is empty, releases the last holder by force, and checks that the
-// lock can be acquired.
+// This helper waits until the queue is empty, releases the last holder by force, and checks that
+// the lock can be acquired.
 func emptied(t *testing.T, lock handles.Lock) {
 	t.Helper()
 	for waiting(t, lock) > 0 { //nolint:revive // each check blocks for a turn, so this does not spin

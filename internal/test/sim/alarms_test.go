@@ -11,10 +11,10 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// alarms is the workload for reminders. The workload checks that a canceled or replaced reminder
-// never runs, even if it was already due. The workload also checks that a runaway (an endless
-// chain of reminders without delay) does not starve its shard, and that a reminder does not wait
-// behind a failing message.
+// This type is the workload for reminders. The workload checks that a canceled or replaced
+// reminder never runs, even if it was already due. The workload also checks that a runaway (an
+// endless chain of reminders without delay) does not starve its shard, and that a reminder does
+// not wait behind a failing message.
 type alarms struct{ world *world }
 
 const (
@@ -26,11 +26,11 @@ const (
 	runawayChain, starvingTurns = 100, 2000
 )
 
-// alarm is the state of the kind Alarm.
+// An alarm is the state of the kind Alarm.
 type alarm struct {
-	// Armed is the ID of the periodic reminder that is allowed to run, or zero.
+	// The ID of the periodic reminder that is allowed to run, or zero.
 	Armed int
-	// Trying holds the IDs of the steps that have not timed out yet.
+	// The IDs of the steps that have not timed out yet.
 	Trying []int
 	Wrong  string
 }
@@ -69,8 +69,8 @@ func alarmKind() *grains.Kind {
 		grains.OnRead(showAlarm, func(a *alarm, _ *grains.View, _ none) (alarm, error) { return *a, nil }))
 }
 
-// arm sets the reminder. For every third order, the method also cancels the reminder in the same
-// turn.
+// This method sets the reminder. For every third order, the method also cancels the reminder in
+// the same turn.
 func (a *alarm) arm(t *grains.Turn, o alarmOrder) {
 	a.Armed = o.ID
 	tick.Send(t, t.Key(), o, grains.At(t.Now().Add(o.From)), grains.Named("tick"))
@@ -98,7 +98,8 @@ func (a *alarm) tick(t *grains.Turn, o alarmOrder) {
 	}
 }
 
-// spin is a runaway: a reminder with a period of zero, which stops once the clock has advanced.
+// This handler is a runaway: a reminder with a period of zero, which stops once the clock has
+// advanced.
 func (a *alarm) spin(t *grains.Turn, o alarmOrder) {
 	if o.Until == 0 {
 		o.Until, o.Ticks = t.Now().UnixMilli()+1, 0
@@ -110,10 +111,10 @@ func (a *alarm) spin(t *grains.Turn, o alarmOrder) {
 	}
 }
 
-// try sends three messages to the sending grain itself. The first message, called a step, keeps
-// failing until it times out. The second message waits behind the step. The third is a reminder
-// that signals the timeout. Without the timeout, the second message would overtake the step after
-// ten failures, but ten failures take much longer than the timeout.
+// This handler sends three messages to the sending grain itself. The first message, called a step,
+// keeps failing until it times out. The second message waits behind the step. The third is a
+// reminder that signals the timeout. Without the timeout, the second message would overtake the
+// step after ten failures, but ten failures take much longer than the timeout.
 func (a *alarm) try(t *grains.Turn, o alarmOrder) {
 	a.Trying = append(a.Trying, o.ID)
 	tryStep.Send(t, t.Key(), o)

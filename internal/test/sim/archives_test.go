@@ -16,11 +16,11 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// archives is the workload for collections. An archive has a table and a feed, and its state holds
-// a copy of both. Ordinary handlers, slow handlers and messages change the collections and the
-// copies alike, and many of those turns are then refused or fail. An entry that is lost, doubled,
-// resurrected or out of order therefore contradicts the state. The clients, in turn, check the
-// state against the sequence numbers that they were given.
+// This type is the workload for collections. An archive has a table and a feed, and its state
+// holds a copy of both. Ordinary handlers, slow handlers and messages make the same changes to the
+// collections and to the copies. Many of those turns are then refused or fail. An entry that is
+// lost, doubled, resurrected or out of order therefore contradicts the state. The clients also
+// check the state against the sequence numbers that they were given.
 type archives struct {
 	world   *world
 	quitter *quitter
@@ -44,22 +44,23 @@ const (
 	archiveKeys = 4
 	// Only archives with an index below deletedArchives are ever deleted, so that the others grow.
 	deletedArchives = 2
-	// An archive has up to folderKeys folders, which is more than a scan reads at once.
+	// An archive's table has up to this many entries, called folders. That is more than a scan
+	// reads at once.
 	folderKeys = 200
 	// An ordinary handler that makes this many lookups has to run again off its shard.
 	manyLookups = 1200
 )
 
-// archive is the state of the kind Archive.
+// An archive is the state of the kind Archive.
 type archive struct {
-	// Folders and Lines are the copies of the table and the feed.
+	// These two fields are the copies of the table and the feed.
 	Folders map[int]int
 	Lines   []archiveLine
-	// The field Filed lists the first line of each filing since the archive was last deleted, even
-	// if that line has been trimmed. Last is the sequence number of the latest line.
+	// The slice lists the first line of each filing since the archive was last deleted, even if
+	// that line has been trimmed. The next field is the sequence number of the latest line.
 	Filed []archiveLine
 	Last  uint64
-	// Wrong is the first contradiction that a write found.
+	// The first contradiction that a write found.
 	Wrong string
 }
 
@@ -68,19 +69,20 @@ type archiveLine struct {
 	ID  int
 }
 
-// filing is a write to an archive. It appends at least one line, and then runs its edits.
+// A filing is a write to an archive. It appends at least one line, and then runs its edits.
 type filing struct {
 	ID    int
 	Lines int
 	Edits []edit
 	Ends  ending
-	// If Deletes is set, the handler deletes the archive after the edits.
+	// If this flag is set, the handler deletes the archive after the edits.
 	Deletes bool
-	// The field Lingers is how long the handler waits off the shard after its edits.
+	// The handler waits off the shard for this long after its edits.
 	Lingers time.Duration
 }
 
-// edit is an operation on N entries: either the folders starting at Key, or lines of the feed.
+// An edit is an operation on N entries, which are either lines of the feed or folders starting at
+// Key.
 type edit struct {
 	Op     editOp
 	Key, N int
@@ -98,14 +100,14 @@ const (
 	opCompare
 )
 
-// dispatch asks an archive to send a filing as a message.
+// A dispatch asks an archive to send a filing as a message.
 type dispatch struct {
 	To     string
 	Slow   bool
 	Filing filing
 }
 
-// inspection is the reply of the method Inspect.
+// An inspection is the reply of the method Inspect.
 type inspection struct {
 	State         archive
 	Contradiction string
@@ -144,8 +146,8 @@ func archiveKind() *grains.Kind {
 	).Keeps(folders, archiveLines)
 }
 
-// file applies a filing, and returns the sequence number of its first line. It calls pause before
-// each edit.
+// This method applies a filing, and returns the sequence number of its first line. It calls pause
+// before each edit.
 func (a *archive) file(t grains.AnyTurn, f filing, pause func()) (first uint64, err error) {
 	for range f.Lines {
 		seq := archiveLines.Append(t, f.ID)
@@ -177,8 +179,8 @@ func (a *archive) file(t grains.AnyTurn, f filing, pause func()) (first uint64, 
 	}
 }
 
-// linger makes a handler leave its shard and wait. It stands in for a miss on a slow disk, because
-// reads of the simulated disks take no time.
+// linger makes a handler leave its shard and wait. The wait simulates a cache miss on a slow disk.
+// It is needed because reads of the simulated disks take no time.
 func linger(t grains.AnyTurn, d time.Duration) {
 	for range manyLookups {
 		folders.Has(t, 0)
@@ -186,7 +188,8 @@ func linger(t grains.AnyTurn, d time.Duration) {
 	pass(d)
 }
 
-// edit applies an edit to a collection and to its copy. It returns any contradiction that it finds.
+// This method applies an edit to a collection and to its copy. It returns any contradiction that
+// it finds.
 func (a *archive) edit(t grains.AnyTurn, e edit, id int) (wrong string) {
 	if a.Folders == nil {
 		a.Folders = make(map[int]int)
@@ -219,7 +222,7 @@ func (a *archive) edit(t grains.AnyTurn, e edit, id int) (wrong string) {
 	return ""
 }
 
-// contradiction compares the collections with their copies. It reads up to e.N entries from each
+// This method compares the collections with their copies. It reads up to e.N entries from each
 // end, and from a position in the middle that e.Key selects.
 func (a *archive) contradiction(r grains.Reader, e edit) string {
 	if f, l := folders.Len(r), archiveLines.Len(r); f != len(a.Folders) || l != len(a.Lines) {
@@ -246,8 +249,8 @@ func (a *archive) contradiction(r grains.Reader, e edit) string {
 		differs("the feed's Before", e.N, numbered(archiveLines.Before(r, seq)), reversed(a.Lines[:older])))
 }
 
-// differs describes the difference between the first n elements of an iteration and of want, or
-// returns "" if there is none.
+// This helper describes the difference between the first n elements of an iteration and of want,
+// or returns "" if there is none.
 func differs[E comparable](what string, n int, iteration iter.Seq[E], want []E) string {
 	var got []E
 	for e := range iteration {
@@ -332,7 +335,8 @@ func (l *archives) step(k *worker) {
 }
 
 // abandon gives up on a filing whose handler is off the shard, and immediately makes further
-// filings through the same client. None of them may get the result of the abandoned filing.
+// filings through the same client. None of those filings may get the result of the abandoned
+// filing.
 func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing) {
 	hangsUp := !k.oneIn(3)
 	if hangsUp {
@@ -345,13 +349,13 @@ func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64],
 	if l.file(k, method, key, f, !hangsUp); hangsUp {
 		l.quitter.hangUp()
 	}
-	// A session keeps its results in a ring, whose first slot is used again after eight calls.
+	// A session keeps its results in a ring buffer, whose first slot is reused after eight calls.
 	for n := oneOf(k.dice, 1, 9, 9); n > 0 && !k.load.stopping.Load(); n-- {
 		l.file(k, method, key, filing{ID: k.newID(), Lines: 1}, false)
 	}
 }
 
-// file calls a filing handler, and records the outcome.
+// This method calls a filing handler, and records the outcome.
 func (l *archives) file(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing, mayHaveKey bool) {
 	c := filingCall{id: f.ID}
 	call := func(ctx context.Context, id string) (err error) {
@@ -402,8 +406,8 @@ func (l *archives) check(c *client.Client) bool {
 	})
 }
 
-// checkCalls compares the outcomes of the calls to an archive with its final state, and with each
-// other.
+// checkCalls compares the outcomes of the calls to an archive with each other, and with the
+// archive's final state.
 func (l *archives) checkCalls(key string, a *archive, mayBeDeleted bool) {
 	filed := make(map[int]uint64)
 	for _, line := range a.Filed {

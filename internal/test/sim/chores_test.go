@@ -12,10 +12,11 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// chores is the workload for tasks and periodic reminders. It checks that every task that is not
-// canceled ends exactly once with the right result, that a task keeps its ID and repeats no attempt
-// number, and that a grain sees neither writes nor results of canceled or superseded attempts. It also
-// checks that ticks keep their phase, are never early or repeated, and stop when they are canceled.
+// This type is the workload for tasks and periodic reminders. Every task that is not canceled must
+// end exactly once, with the right result. A task must keep its ID, and must not repeat an attempt
+// number. A grain must see neither the writes nor the results of canceled or superseded attempts.
+// The ticks of a periodic reminder must keep their phase, and must never be early or repeated.
+// They must stop when the reminder is canceled.
 type chores struct {
 	world *world
 
@@ -31,10 +32,11 @@ const (
 
 // choreList is the state of the kind Chores.
 type choreList struct {
-	// Open holds the tasks that have neither ended nor been canceled, by name.
+	// The tasks that have neither ended nor been canceled, by name.
 	Open map[string]choreReport
-	// Armed is the order ID of the periodic reminder that is allowed to run, or zero. Tick is the
-	// time of its last tick, in Unix milliseconds, and Ticks is the number of ticks that remain.
+	// The first field is the order ID of the periodic reminder that is allowed to run, or zero.
+	// The second is the number of ticks that remain. The third is the time of the reminder's last
+	// tick, in Unix milliseconds.
 	Armed, Ticks int
 	Tick         int64
 	Wrong        string
@@ -93,7 +95,8 @@ func (l *choreList) cancel(t *grains.Turn, o choreOrder) {
 	}
 }
 
-// attempt reports to its own grain before and after it has worked.
+// This method runs one attempt of a task. It reports to the task's grain before and after doing
+// the work.
 func (c *chores) attempt(t *grains.TaskTurn, o choreOrder) (choreReport, error) {
 	c.note(o.ID, t)
 	report, ctx := choreReport{o.Name, o.ID, t.Attempt()}, context.Context(t)

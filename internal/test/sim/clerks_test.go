@@ -11,10 +11,10 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// clerks is the workload for slow handlers that fail and that call each other. The workload checks
-// that a write made by such a handler is applied exactly once, or not at all if the handler's
-// caller was told that the call was not done. The workload also checks that messages whose
-// handlers deadlock are eventually applied.
+// This type is the workload for slow handlers that fail and that call each other. The workload
+// checks that a write made by such a handler is applied exactly once. If the handler's caller was
+// told that the call was not done, the write must not be applied at all. The workload also checks
+// that messages whose handlers deadlock are eventually applied.
 type clerks struct {
 	world *world
 	keys  []string // each round uses new keys, so that a restore does not affect the round's keys
@@ -24,18 +24,18 @@ type clerks struct {
 	calls map[int]result // the results of calls to runErrand, by ID
 }
 
-// clerk is the state of the kind Clerk. The fields hold the IDs of errands.
+// A clerk is the state of the kind Clerk. The fields hold the IDs of errands.
 type clerk struct {
-	// Stamps lists the errands for which other clerks' handlers wrote to this clerk.
+	// The errands for which other clerks' handlers wrote to this clerk.
 	Stamps []int
-	// Sent lists the errands that this clerk sent as messages. Returned lists the errands that
-	// were refused because their recipients had too long a backlog.
+	// The first field lists the errands that this clerk sent as messages. The second lists the
+	// errands that were refused because their recipients had too long a backlog.
 	Sent, Returned []int
-	// Done lists the errands that this clerk finished.
+	// The errands that this clerk finished.
 	Done []int
 }
 
-// errand tells one clerk (the field At) to write a stamp to another clerk (the field To). Until
+// An errand tells one clerk (the field At) to write a stamp to another clerk (the field To). Until
 // the time in FailsUntil, the handler fails after making that write.
 type errand struct {
 	ID         int

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// cues are the messages that a node logs when it begins a transition. Transitions are short, so a
+// A cue is a message that a node logs when it begins a transition. Transitions are short, so a
 // randomly timed fault rarely hits a transition. A cue that is listed twice is chosen twice as
 // often.
 var cues = []string{"changing replica role", "changing replica role", "leader", "sending snapshot to replica", "wrote a new placement", "node state changed"}
@@ -21,7 +21,7 @@ var cues = []string{"changing replica role", "changing replica role", "leader", 
 // cuePatience is the maximum time that an event waits for its cue.
 const cuePatience = 8 * time.Second
 
-// prompter holds back events until their cues are logged. Each time that a node logs a cue, the
+// A prompter holds back events until their cues are logged. Each time that a node logs a cue, the
 // prompter releases one event that is waiting for that cue.
 type prompter struct {
 	mu      sync.Mutex

@@ -19,7 +19,7 @@ const (
 	keepAll = 100
 )
 
-// disk is a machine's disk and its active faults.
+// A disk is a machine's disk and its active faults.
 type disk struct {
 	syncTime time.Duration
 
@@ -34,13 +34,13 @@ type disk struct {
 	files *vfs.MemFS
 }
 
-// mount is one process's view of a disk. After a crash, the disk continues with a copy of the
+// A mount is one process's view of a disk. After a crash, the disk continues with a copy of the
 // files, so the crashed process can no longer change the disk.
 type mount struct {
 	fs    vfs.FS
 	files *vfs.MemFS
-	// fuse counts down the modifying operations. The function trap is called just before the
-	// operation that brings the count to zero.
+	// The first field counts down the modifying operations. The function in the second field is
+	// called just before the operation that brings the count to zero.
 	fuse   atomic.Int64
 	trap   atomic.Pointer[func()]
 	failed atomic.Bool
@@ -78,8 +78,8 @@ func (d *disk) mount() *mount {
 	return m
 }
 
-// crash detaches a process from the disk, and keeps the given percentage of the process's unsynced
-// writes.
+// This method detaches a process from the disk, and keeps the given percentage of the process's
+// unsynced writes.
 func (d *disk) crash(of *mount, unsyncedPercent int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -93,16 +93,16 @@ func (d *disk) saveTime() time.Duration {
 	return d.syncTime/2 + time.Duration(d.dice.Int64N(int64(d.syncTime))+d.slowBy.Load())
 }
 
-// hiccup returns a random delay for the store step that the plan has chosen to be slow. The delay
-// is usually zero.
+// This method returns a random delay for the store step that the plan has chosen to be slow. The
+// delay is usually zero.
 func (d *disk) hiccup() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return oneOf(d.dice, 0, 0, 0, 0, d.dice.upTo(15*time.Second))
 }
 
-// after arranges for the given function to be called just before the nth modifying operation from
-// now.
+// This method arranges for the given function to be called just before the nth modifying operation
+// from now.
 func (m *mount) after(n int, trap func()) {
 	m.trap.Store(&trap)
 	m.fuse.Store(int64(n))

@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// fault is a kind of event. The function fault.inject returns when the fault is over, and reports
+// A fault is a kind of event. Its inject function returns when the fault is over, and reports
 // whether the fault could be injected.
 type fault struct {
 	name   string
 	inject func(strike) bool
 }
 
-// strike is an event together with the machines that the event affects.
+// A strike is an event together with the machines that the event affects.
 type strike struct {
 	*world
 	event
@@ -29,7 +29,7 @@ var (
 	takeBackup    = fault{"backup", func(s strike) bool { return s.operator.takeBackup(s.victim) }}
 )
 
-// families are the faults from which a plan chooses, grouped by the component that they affect. A
+// These are the faults from which a plan chooses, grouped by the component that they affect. A
 // fault that is listed twice is chosen twice as often.
 var families = [][]*fault{{
 	{"kill", strike.kill},
@@ -66,10 +66,11 @@ var families = [][]*fault{{
 	{"resize", func(s strike) bool { return s.operator.resize(s.victim, s.chance(0, 2), s.chance(1, 2)) }},
 }}
 
-// chance returns the event's ith random choice, which is true with probability 1/n.
+// This method returns the event's ith random choice, which is true with probability 1/n.
 func (s strike) chance(i uint64, n int) bool { return newDice(uint64(s.variant), i).oneIn(n) }
 
-// until waits for the fault's duration, and then calls the given functions to heal the fault.
+// This method waits for the fault's duration, and then calls the given functions to heal the
+// fault.
 func (s strike) until(heals ...func()) bool {
 	pass(s.lasts)
 	for _, heal := range heals {
@@ -78,14 +79,14 @@ func (s strike) until(heals ...func()) bool {
 	return true
 }
 
-// during enables a disk fault for the event's duration.
+// This method enables a disk fault for the event's duration.
 func (s strike) during(level *atomic.Int32) bool {
 	level.Add(1)
 	return s.until(func() { level.Add(-1) })
 }
 
-// down stops a machine's process with the given function, and starts a new process when the fault
-// is over.
+// This method stops a machine's process with the given function, and starts a new process when the
+// fault is over.
 func (s strike) down(m *machine, stop func(*process)) bool {
 	if !m.busy.try() {
 		return false
@@ -151,7 +152,7 @@ func (s strike) cutPowerEverywhere() bool {
 
 func (s strike) pause() bool { return s.until(s.victim.last().pause()) }
 
-// addresses returns the IP addresses of all machines and clients, except the given ones.
+// This method returns the IP addresses of all machines and clients, except the given ones.
 func (w *world) addresses(except ...string) []string {
 	all := slices.Clone(clientIPs)
 	for _, m := range w.machines {

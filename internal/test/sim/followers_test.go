@@ -10,11 +10,11 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// followers is the workload for a feed that every client follows, and whose newest entry every
-// client watches. Each entry is the ID of the write that appended it. Writers, followers and
-// watchers must all agree on the ID that has each sequence number, which they would not if somebody
-// saw an entry that was undone later. No follower or watcher may end with an error, and each must
-// reach the last entry.
+// This type is the workload for a feed that every client follows. Every client also watches the
+// feed's newest entry. Each entry is the ID of the write that appended it. Writers, followers and
+// watchers must all agree on which ID has which sequence number. They would disagree if one of
+// them saw an entry that was undone later. No follower or watcher may end with an error, and each
+// must reach the last entry.
 type followers struct {
 	world   *world
 	clients []*client.Client
@@ -24,18 +24,18 @@ type followers struct {
 	end    context.CancelFunc
 }
 
-// followed holds the observations of one round.
+// This type holds the observations of one round.
 type followed struct {
 	world *world
 	key   string
 
 	mu  sync.Mutex
 	ids map[uint64]int // by sequence number
-	// reached holds the last sequence number that each follower and each watcher has seen.
+	// The last sequence number that each follower and each watcher has seen.
 	reached []uint64
 }
 
-// headline identifies an entry of the feed bulletins.
+// A headline identifies an entry of the feed named bulletins.
 type headline struct {
 	Seq uint64
 	ID  int
@@ -78,7 +78,7 @@ func (s *followers) begin() int {
 	return 1
 }
 
-// note checks an observation against the earlier ones.
+// This method checks an observation against the earlier ones.
 func (r *followed) note(who string, h headline) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -88,7 +88,7 @@ func (r *followed) note(who string, h headline) {
 	r.ids[h.Seq] = h.ID
 }
 
-// reach records the progress of a follower or a watcher, and returns its previous position.
+// This method records the progress of a follower or a watcher, and returns its previous position.
 func (r *followed) reach(index int, seq uint64) (before uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -96,8 +96,8 @@ func (r *followed) reach(index int, seq uint64) (before uint64) {
 	return before
 }
 
-// follow runs a follower. Until the first entry arrives, follow restarts it after any error,
-// because even a temporary error ends a follower that has not been accepted yet.
+// This method runs a follower. Until the first entry arrives, the follower is restarted after any
+// error, because even a temporary error ends a follower that has not been accepted yet.
 func (r *followed) follow(ctx context.Context, c *client.Client, index int) {
 	for begun := false; ctx.Err() == nil && !begun; pass(time.Second) {
 		for e, err := range bulletins.Follow(ctx, c, r.key, 0) {
@@ -114,7 +114,7 @@ func (r *followed) follow(ctx context.Context, c *client.Client, index int) {
 	}
 }
 
-// watch is like follow, for a watcher.
+// This method is like the previous one, but runs a watcher.
 func (r *followed) watch(ctx context.Context, c *client.Client, index int) {
 	for begun := false; ctx.Err() == nil && !begun; pass(time.Second) {
 		for h, err := range latestBulletin.Watch(ctx, c, r.key, none{}) {

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// ledger is the workload for the kinds in program_test.go. The workload checks that money is
+// This type is the workload for the kinds in program_test.go. The workload checks that money is
 // conserved, that messages between two grains arrive once and in order, that reminders run once
 // and never early, and that callers get correct outcomes.
 type ledger struct {
@@ -18,8 +18,8 @@ type ledger struct {
 	accounts, vaults, tellers []string
 
 	mu sync.Mutex // guards the fields below
-	// ledger.orders holds the results of calls to accounts, and ledger.forwards holds the results
-	// of calls to tellers. Both maps are keyed by ID.
+	// These maps hold the results of calls to accounts and to tellers, respectively. Both maps are
+	// keyed by ID.
 	orders, forwards map[int]result
 }
 

@@ -22,7 +22,7 @@ var (
 	clientOptions = []client.Options{{}, {OneNode: true}, {GRPC: true}, {Unary: true}}
 )
 
-// workload is one way of using the cluster, together with checks of the guarantees that apply to
+// A workload is one way of using the cluster, together with checks of the guarantees that apply to
 // that use.
 type workload interface {
 	// begin prepares a round, and returns the number of workers to start.
@@ -33,7 +33,7 @@ type workload interface {
 	check(*client.Client) bool
 }
 
-// load runs all workloads concurrently.
+// A load runs all workloads concurrently.
 type load struct {
 	world     *world
 	clients   []*client.Client
@@ -58,7 +58,7 @@ func newLoad(w *world) *load {
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: newQuitter(w, d)}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, &magazines{world: w},
 	}
-	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than that
+	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than this retention period
 		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
 	}
 	return l
@@ -146,17 +146,17 @@ func (l *load) check() bool {
 // world.steps. Writes that were acknowledged after that time get an unknown outcome.
 func (l *load) rewind(step int64) { l.ledger.rewind(step) }
 
-// worker performs operations sequentially.
+// A worker performs operations sequentially.
 type worker struct {
 	dice
 
 	load   *load
 	client *client.Client
-	// patience, if not zero, is the time after which the worker abandons its next call.
+	// If this duration is not zero, the worker abandons its next call after this long.
 	patience time.Duration
 }
 
-// result is a call's outcome as the worker observed it, with the logical times at which the call
+// A result is a call's outcome as the worker observed it, with the logical times at which the call
 // started and returned.
 type result struct {
 	outcome
@@ -194,7 +194,7 @@ func (k *worker) callContext() (context.Context, context.CancelFunc) {
 	}
 }
 
-// attempt makes one call, with a timeout that is sometimes too short.
+// This method makes one call, with a timeout that is sometimes too short.
 func (k *worker) attempt(call func(context.Context) error) result {
 	w := k.load.world
 	ctx, cancel := k.callContext()
@@ -244,7 +244,7 @@ func (k *worker) insist(key string, call func(ctx context.Context, key string) e
 	}
 }
 
-// once returns a handle with an idempotency key, or the handle itself if the key is empty.
+// This helper returns a handle with an idempotency key, or the handle itself if the key is empty.
 func once[H interface{ IdempotencyKey(id string) H }](h H, key string) H {
 	if key == "" {
 		return h

@@ -9,17 +9,17 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// locks is the workload for one lock and the map entry that the lock guards. The workload checks
-// that the lock has one holder at a time, and that fencing tokens and versions increase, even
-// across a restore.
+// This type is the workload for one lock and the map entry that the lock guards. The workload
+// checks that the lock has one holder at a time, and that fencing tokens and versions increase,
+// even across a restore.
 type locks struct {
 	world *world
 
 	mu sync.Mutex // guards the fields below
-	// holder is the latest lease that was still valid when its caller got it. The field is nil
-	// once that lease is released.
+	// The latest lease that was still valid when its caller got it. The field is nil once that
+	// lease is released.
 	holder *handles.Lease
-	// token and version are the highest values that any caller has received.
+	// The highest token and the highest version that any caller has received.
 	token, version uint64
 }
 

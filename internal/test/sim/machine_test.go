@@ -21,15 +21,16 @@ const (
 	backupDir = "/backups"
 )
 
-// machine is a computer that runs one node. The node is restarted as a new process after each
+// A machine is a computer that runs one node. The node is restarted as a new process after each
 // fault.
 type machine struct {
 	world    *world
 	name, ip string
 	member   atomic.Bool // whether the machine's node belongs to the cluster
-	// busy is held by whichever fault is currently stopping or starting the machine's process.
+	// This claim is held by whichever fault is currently stopping or starting the machine's
+	// process.
 	busy claim
-	// upgraded is true if the next process will run the newer program.
+	// This flag is true if the next process will run the newer program.
 	upgraded atomic.Bool
 	disk     *disk
 
@@ -38,7 +39,7 @@ type machine struct {
 	lives   int
 }
 
-// process is one run of a node.
+// A process is one run of a node.
 type process struct {
 	*machine
 
@@ -70,14 +71,14 @@ func (m *machine) join(upgraded bool) {
 	m.start()
 }
 
-// last returns the machine's latest process, which may have exited.
+// This method returns the machine's latest process, which may have exited.
 func (m *machine) last() *process {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.process
 }
 
-// running returns the machine's node, or nil if the node is down or still starting.
+// This method returns the machine's node, or nil if the node is down or still starting.
 func (m *machine) running() *node.Node {
 	if p := m.last(); p != nil && !p.dead.Load() {
 		return p.node.Load()
@@ -85,7 +86,7 @@ func (m *machine) running() *node.Node {
 	return nil
 }
 
-// leads reports whether the machine's node believes that it is the Raft leader.
+// This method reports whether the machine's node believes that it is the Raft leader.
 func (m *machine) leads() bool {
 	n := m.running()
 	if n == nil {
@@ -152,8 +153,8 @@ func (p *process) restart() {
 	}
 }
 
-// before is the hook that runs ahead of each step of the replicated store. The hook delays the
-// step to simulate disk latency, disk faults and pauses.
+// This hook runs before each step of the replicated store. The hook delays the step to simulate
+// disk latency, disk faults and pauses.
 func (p *process) before(step replicated.Step) {
 	if step == replicated.StepSave {
 		pass(p.disk.saveTime())
@@ -227,7 +228,7 @@ func (p *process) close(limit time.Duration) {
 	}
 }
 
-// authority adapts a client of the fake Consul, which has no credentials to watch and nothing to
+// This type adapts a client of the fake Consul, which has no credentials to watch and nothing to
 // close.
 type authority struct{ *clustertest.Client }
 
@@ -243,7 +244,7 @@ type watchedLog struct {
 	process *process
 }
 
-// defects are log messages that indicate a bug, no matter which faults were injected.
+// These log messages indicate a bug, no matter which faults were injected.
 var defects = []string{
 	"replica stopped", "cannot encode state", "timer record ignored", "shard released after an internal error",
 	"request panicked", "cancel panicked",

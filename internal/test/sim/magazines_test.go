@@ -11,10 +11,11 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// magazines is the workload for subscriptions. A magazine appends issues to its feed, trims the feed,
-// and subscribes and unsubscribes readers. Its state lists the issues that each reader is owed. The
-// readers fail for a while or refuse issues, and list the issues that they have applied. In the end,
-// the lists must be equal.
+// This type is the workload for subscriptions. A magazine appends entries, called issues, to its
+// feed and trims the feed. It also subscribes and unsubscribes readers. The magazine's state lists
+// the issues that each reader is owed, and each reader lists the issues that it has applied. In
+// the end, the lists must be equal, although readers sometimes fail for a while or refuse an
+// issue.
 type magazines struct {
 	world *world
 	round int // part of each key, because a restore lets sequence numbers repeat
@@ -27,27 +28,28 @@ const (
 	slowReader, pickyReader = 0, 1
 )
 
-// magazine is the state of the kind Magazine. Its arrays are indexed by reader.
+// A magazine is the state of the kind Magazine. Its arrays are indexed by reader.
 type magazine struct {
 	Subscribed [readerKeys]bool
 	Owed       [readerKeys][]uint64
 }
 
-// subscriber is the state of the kind Subscriber. Got is indexed by magazine.
+// A subscriber is the state of the kind Subscriber. Its field named Got is indexed by magazine.
 type subscriber struct {
 	Got [magazineKeys][]uint64
 }
 
-// issue is an entry of a magazine's feed.
+// An issue is an entry of a magazine's feed.
 type issue struct {
 	Magazine int
-	// The handler of the reader whose key is Fails returns an error until the given time.
+	// The first field is the key of a reader whose handler returns an error for this issue. The
+	// handler keeps failing until the time in the second field.
 	Fails   string
 	Until   int64
 	Refused bool // by the picky reader
 }
 
-// edition is a write to a magazine.
+// An edition is a write to a magazine.
 type edition struct {
 	Round, Reader int
 	Leaves        bool
@@ -159,7 +161,7 @@ func (l *magazines) check(c *client.Client) bool {
 }
 
 // compare returns an error if a reader still lacks issues of a magazine. It reports a violation if
-// the reader has any others.
+// the reader has any issues that it is not owed.
 func (l *magazines) compare(ctx context.Context, c *client.Client, of, reader int) error {
 	from, to := magazineKey(l.round, of), subscriberKey(l.round, reader)
 	s, err := showSubscriber.Call(ctx, c, to, none{})

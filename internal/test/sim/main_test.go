@@ -30,8 +30,9 @@ var (
 // childSeed is the environment variable that makes the test binary run a single seed.
 const childSeed = "QUERN_SIM_SEED"
 
-// A seed is considered hung in two cases. stallLimit is the real time for which the bubble's clock
-// may stand still, and runLimit is the simulated time for which the seed may run.
+// A seed is considered hung if it exceeds either of these limits. stallLimit is the real time for
+// which the bubble's clock may stand still, and runLimit is the simulated time for which the seed
+// may run.
 const (
 	stallLimit = time.Minute
 	runLimit   = time.Hour
@@ -40,7 +41,7 @@ const (
 // fixedSeeds are the seeds that run by default.
 var fixedSeeds = []uint64{1, 2, 3, 4}
 
-// report is the result that a seed's process sends to its parent.
+// A report is the result that a seed's process sends to its parent.
 type report struct {
 	Operations int            // the number of client calls
 	Faults     map[string]int // the number of injected faults, by kind
@@ -107,7 +108,7 @@ func endWithStacks(why string) {
 	os.Exit(1)
 }
 
-// campaign runs each seed in its own process, and sums up the seeds' reports.
+// A campaign runs each seed in its own process, and sums up the seeds' reports.
 type campaign struct {
 	*testing.T
 

@@ -11,20 +11,20 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// modems is the workload for local values. It checks that a value is never closed twice or while it
-// is in use, that a grain does not open a second value while it has an unused one, and that every
-// value is closed in the end.
+// This type is the workload for local values. A value must never be closed twice, or while it is
+// in use. A grain must not open a second value while it has an unused one. In the end, every value
+// must be closed.
 type modems struct {
 	world *world
 
-	mu     sync.Mutex // guards the fields below, and those of the lines
+	mu     sync.Mutex // guards the fields below, and the fields of every line
 	opens  int
 	unshut map[*line]bool // the lines whose close function has not been called
 }
 
 const modemKeys = 6
 
-// line is a local value.
+// A line is a local value.
 type line struct {
 	lineOwner
 
@@ -40,7 +40,7 @@ type lineOwner struct {
 	permanent bool
 }
 
-// talk is the request of a handler or task that uses a line.
+// This type is the request of a handler or task that uses a line.
 type talk struct {
 	Takes              time.Duration
 	Permanent, Discard bool
@@ -53,7 +53,7 @@ var (
 	deleteModem = grains.Write[none, none]("Modem", "Delete")
 )
 
-// kind returns the kind Modem for one process.
+// This method returns the kind Modem for one process.
 func (m *modems) kind(p *process) *grains.Kind {
 	local := func(permanent bool) grains.Local[*line] {
 		return grains.NewLocal(func(_ context.Context, key string) (*line, error) {
@@ -77,7 +77,7 @@ func (m *modems) kind(p *process) *grains.Kind {
 	return grains.New("Modem",
 		grains.OnWrite(talkSlowly, func(_ *none, t *grains.SlowTurn, in talk) (none, error) { return use(t, in) }),
 		grains.OnWrite(startTalks, func(_ *none, t *grains.Turn, in talk) (none, error) {
-			for _, name := range []string{"first", "second"} { // the names replace any earlier tasks
+			for _, name := range []string{"first", "second"} { // each task replaces any earlier task with the same name
 				talkTask.Start(t, in, grains.Named(name), grains.Attempts(2))
 			}
 			return none{}, nil

@@ -17,19 +17,19 @@ import (
 // operatorPatience is how long the operator waits for the cluster's status to allow the next step.
 const operatorPatience = 15 * time.Second
 
-// operator maintains the cluster as the manual describes. The operator bases its decisions only on
-// the cluster's status.
+// The operator maintains the cluster as the manual describes. It bases its decisions only on the
+// cluster's status.
 type operator struct {
 	world *world
-	// busy is held while disks are replaced or the number of nodes changes.
+	// This claim is held while disks are being replaced, and while the number of nodes changes.
 	busy   claim
 	backup *backup // nil until a backup has been taken
 }
 
-// backup is a node's backup after it has been copied off the node's disk.
+// This type holds a node's backup after it has been copied off the node's disk.
 type backup struct {
 	files *vfs.MemFS
-	// step is the logical time at which the backup began; see world.steps. The backup contains all
+	// The logical time at which the backup began; see world.steps. The backup contains all
 	// operations that had returned by then.
 	step int64
 }
@@ -46,8 +46,8 @@ func (o *operator) ask(preferred *machine) *node.Node {
 	return nil
 }
 
-// order sets the state of the named node. The request is preferably sent to the node on the given
-// machine.
+// This method sets the state of the named node. The request is preferably sent to the node on the
+// given machine.
 func (o *operator) order(via *machine, name, state string) error {
 	n := o.ask(via)
 	if n == nil {
@@ -60,8 +60,8 @@ func (o *operator) order(via *machine, name, state string) error {
 	return err
 }
 
-// settled succeeds if a node's status lists exactly the current members, with the right number of
-// voters. The method also removes any listed node that has left permanently, because restoring
+// This method succeeds if a node's status lists exactly the current members, with the right number
+// of voters. The method also removes any listed node that has left permanently, because restoring
 // Consul can bring such nodes back into the status.
 func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterServiceStatusResponse, error) {
 	n := o.ask(via)
@@ -113,7 +113,7 @@ func (o *operator) settledAt(via *machine) func(context.Context) error {
 	}
 }
 
-// healthy succeeds if all members are running and report a healthy cluster. The method also
+// This method succeeds if all members are running and report a healthy cluster. The method also
 // uncordons any nodes that were left cordoned or draining.
 func (o *operator) healthy(ctx context.Context) error {
 	for _, m := range o.world.members() {

@@ -18,13 +18,13 @@ const (
 	stormTime = 40 * time.Second
 )
 
-// plan is everything that a seed determines.
+// A plan is everything that a seed determines.
 type plan struct {
 	seed uint64
 	settings
 
-	// schedule holds the faults of the first round. afterRestore holds the faults of the second
-	// round, which runs only if a backup was taken.
+	// The first field holds the faults of the first round. afterRestore holds the faults of the
+	// second round, which runs only if a backup was taken.
 	schedule, afterRestore []event
 	// idleFrom, if not zero, is the time in the first round at which the clients stop. The cluster
 	// must then recover without any calls from the clients. Such calls cause traffic between the
@@ -43,7 +43,7 @@ type settings struct {
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program
 	mail       actors.MailLimits
-	dedup      actors.DedupLimits // its Retention is zero or briefRetention
+	dedup      actors.DedupLimits // the field Retention is either zero or briefRetention
 	replica    replicated.Limits
 	lostAfter  time.Duration
 	slowStep   replicated.Step // a rare step that sometimes hangs while faults are injected, or empty
@@ -54,22 +54,22 @@ type settings struct {
 	processors int
 }
 
-// event is one fault in a schedule. Not every kind of fault uses every field.
+// An event is one fault in a schedule. Not every kind of fault uses every field.
 type event struct {
 	at, lasts time.Duration
 	kind      *fault
-	// cue, if not empty, delays the event until a node logs the message in this field. The delay
-	// is at most the timeout cuePatience.
+	// If this message is not empty, the event is delayed until a node logs it. The delay is at
+	// most the timeout cuePatience.
 	cue string
-	// event.node and event.other select two different nodes among the members at the time of the
-	// event. If event.leader is true, the first of the two nodes is the Raft leader instead.
+	// These two fields select two different nodes among the members at the time of the event. If
+	// event.leader is true, the first of the two nodes is the Raft leader instead.
 	node, other int
 	leader      bool
-	// variant seeds the fault's remaining random choices.
+	// The seed for the fault's remaining random choices.
 	variant int
 }
 
-// dice is one goroutine's source of random choices.
+// This type is one goroutine's source of random choices.
 type dice struct{ *rand.Rand }
 
 func newDice(seed, stream uint64) dice { return dice{rand.New(rand.NewPCG(seed, stream))} }

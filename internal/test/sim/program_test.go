@@ -21,25 +21,25 @@ const (
 	declined  = failure.Refusal("DECLINED")
 )
 
-// account is the state of accounts, vaults and tellers. The three kinds use different keys.
+// An account is the state of accounts, vaults and tellers. The three kinds use different keys.
 type account struct {
 	Cents int64
-	// Applied holds the IDs of the operations that were applied to this grain.
+	// The IDs of the operations that were applied to this grain.
 	Applied []int
-	// Sent and Seen count the numbered messages to and from each other grain.
+	// These maps count the numbered messages that were sent to and received from each other grain.
 	Sent, Seen map[string]int
-	// Declining counts the payments that this grain has sent and expects to be refused, and that
-	// have not returned yet.
+	// The number of this grain's payments that are expected to be refused and have not returned
+	// yet.
 	Declining int
-	// Wired holds the IDs of the payments that this grain handed to a teller. Deposits holds the
-	// IDs of the payments that tellers delivered to this grain.
+	// The first field holds the IDs of the payments that this grain handed to a teller. The second
+	// holds the IDs of the payments that tellers delivered to this grain.
 	Wired, Deposits []int
-	// Reminders holds the due time of each pending reminder.
+	// The due time of each pending reminder.
 	Reminders map[int]time.Time
 	Wrong     []string
 }
 
-// order is a client's request.
+// An order is a client's request.
 type order struct {
 	ID    int
 	To    string
@@ -49,8 +49,8 @@ type order struct {
 	Takes time.Duration // the duration of a teller's work, or a reminder's delay
 }
 
-// payment is a message. For each pair of grains, Number counts up from 1. A payment with Number 0
-// must be refused.
+// A payment is a message. For each pair of grains, Number counts up from 1. A payment with Number
+// 0 must be refused.
 type payment struct {
 	From   string
 	Number int
@@ -79,7 +79,7 @@ var (
 	}
 )
 
-// program returns the kinds of the newer or the older program.
+// This helper returns the kinds of the newer or the older program.
 func program(upgraded bool) []*grains.Kind {
 	parts := []grains.Part[account]{
 		grains.OnWrite(payInVain, (*account).payInVain),
@@ -132,7 +132,7 @@ func (a *account) send(t *grains.Turn, by grains.WriteMethod[payment, none], to 
 	by.Send(t, to, payment{t.Key(), a.Sent[to], cents})
 }
 
-// paying returns a handler that sends payments, alternating between the given methods.
+// This helper returns a handler that sends payments, alternating between the given methods.
 func paying(methods ...grains.WriteMethod[payment, none]) func(*account, *grains.Turn, order) (none, error) {
 	return func(a *account, t *grains.Turn, o order) (none, error) {
 		if err := a.debit(o, o.Cents*int64(o.Times)); err != nil {
@@ -200,7 +200,7 @@ func (a *account) forwardRefused(t *grains.Turn, r grains.Refused[order]) error 
 	return err
 }
 
-// forward is a slow handler that calls another grain. Clients also call this handler directly.
+// This slow handler calls another grain. Clients also call this handler directly.
 func (a *account) forward(t *grains.SlowTurn, o order) (none, error) {
 	work := time.NewTimer(o.Takes)
 	defer work.Stop()

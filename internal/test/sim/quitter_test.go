@@ -8,10 +8,12 @@ import (
 	"github.com/quern-io/quern/client"
 )
 
-// quitter is a client whose connections a workload can break. A client settles the write number of
-// an abandoned call only when the reply arrives or the connection breaks. Breaking the connection
-// is therefore the way to settle a number while its handler is still running. The other clients
-// keep their connections, because reconnecting could hide a bug that leaves a connection stuck.
+// A quitter is a client whose connections a workload can break. A client numbers its writes, and
+// tells the node which numbers are settled, meaning that it will not retry those writes. If a call
+// is abandoned, its number is settled only when the reply arrives or the connection breaks. So a
+// workload must break the connection to settle a number while the call's handler is still running.
+// The simulation's other clients keep their connections, because reconnecting could hide a bug
+// that leaves a connection stuck.
 type quitter struct {
 	client *client.Client
 
@@ -33,7 +35,7 @@ func newQuitter(w *world, d dice) *quitter {
 	return q
 }
 
-// hangUp closes all connections of the client, which then reconnects.
+// hangUp closes all of the client's connections. The client then reconnects.
 func (q *quitter) hangUp() {
 	q.mu.Lock()
 	conns := q.conns

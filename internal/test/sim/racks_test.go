@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/test/sim/racksv1"
 )
 
-// A rack is a shelf whose state is a protobuf message with a map and a repeated field. It also
+// A rack is a shelf whose state is a protobuf message with a map and a repeated field. A rack also
 // copies its bins to a table and its log to a feed.
 
 var (
@@ -25,7 +25,7 @@ var (
 	showRack  = grains.Read[*racksv1.Crate, *racksv1.Rack]("racks.v1.Rack", "Show")
 )
 
-// racks adapts the shelves workload to the kind Rack.
+// This value adapts the shelves workload to the kind Rack.
 var racks = furniture{
 	name: "rack",
 	stock: func(ctx context.Context, to handles.Invoker, key, id string, in stocking) error {
@@ -96,7 +96,7 @@ func rackContradiction(r *racksv1.Rack) string {
 }
 
 // rackCopiesDiffer compares the collections with the state. The feed holds copies of the crates,
-// so setting Followed in the state must not have changed them.
+// so setting a crate's field Followed in the state must not have changed the copy.
 func rackCopiesDiffer(r *racksv1.Rack, v *grains.View) string {
 	for at := range int64(shelfBins) {
 		if b, found := rackBins.Get(v, at); found != (r.GetBins()[at] != nil) || found && !proto.Equal(b, r.GetBins()[at]) {

@@ -17,7 +17,7 @@ import (
 // with a new one, because each such write may double the work of the linearizability check.
 const maxUnknown = 3
 
-// registers is the workload for counters, map entries and transactions. The workload checks that
+// This type is the workload for counters, map entries and transactions. The workload checks that
 // the history of those operations is linearizable.
 type registers struct {
 	world *world
@@ -28,19 +28,19 @@ type registers struct {
 	made   int
 }
 
-// group is two counters and a map entry in the same shard.
+// A group consists of two counters and a map entry, all in the same shard.
 type group struct {
 	tag     string
 	history []porcupine.Operation
 	unknown int
 }
 
-// values is the state of a group: its two counters, and the number in its map entry.
+// This type is the state of a group: its two counters, and the number in its map entry.
 type values [3]int64
 
 const entry = 2
 
-// access is an operation on a group. The first two values in access.change are added to the
+// An access is an operation on a group. The first two values in access.change are added to the
 // counters, and the third value, if not zero, replaces the map entry. The operation then reads the
 // values that are selected in access.sees.
 type access struct {
@@ -74,7 +74,8 @@ func (r *registers) begin() int {
 	return 3
 }
 
-// group returns the open group with the given index, and replaces the group first if necessary.
+// This method returns the open group with the given index, and replaces the group first if
+// necessary.
 func (r *registers) group(place int) *group {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -145,14 +146,14 @@ func (g *group) transact(ctx context.Context, txn *handles.Txn, n int64) (seen v
 	return seen, nil
 }
 
-// number returns the number in a map entry, or zero if the entry is absent.
+// This helper returns the number in a map entry, or zero if the entry is absent.
 func number(v handles.MapValue) int64 {
 	n, _ := strconv.ParseInt(string(v.Value), 10, 64)
 	return n
 }
 
-// record adds an operation to a group's history. An operation that was reported as not done is
-// omitted, so the check fails if that operation had any effect.
+// This method adds an operation to a group's history. An operation that was reported as not done
+// is omitted, so the check fails if that operation had any effect.
 func (r *registers) record(g *group, a access, seen values, res result) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

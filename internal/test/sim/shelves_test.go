@@ -14,27 +14,29 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// shelves is the workload for states that contain a map, a slice and a time. Every write modifies
-// all three values in place. Many writes are then refused, fail, or leave a value that cannot be
-// stored. Those writes must leave no trace, and the successful writes must survive every restart.
+// This type is the workload for states that contain a map, a slice and a time. Every write
+// modifies all three values in place. Many writes are then refused, fail, or leave a value that
+// cannot be stored. Those writes must leave no trace, and the successful writes must survive every
+// restart.
 type shelves struct {
 	world *world
 	of    furniture
 
 	mu sync.Mutex
-	// acknowledged holds the IDs of this round's successful writes, by key.
+	// The IDs of this round's successful writes, by key.
 	acknowledged map[string][]int
 }
 
-// furniture is a kind that the shelves workload can use.
+// This type describes a kind that the shelves workload can use.
 type furniture struct {
 	name  string
 	stock func(ctx context.Context, to handles.Invoker, key, idempotencyKey string, in stocking) error
-	// show returns the IDs in a grain's log, and any contradiction in its state.
+	// This function returns the IDs in a grain's log. It also returns any contradiction in the
+	// grain's state.
 	show func(ctx context.Context, to handles.Invoker, key string) (ids []int, wrong string, err error)
 }
 
-// plainShelves is the furniture whose state is a Go struct.
+// plainShelves describes the kind whose state is a Go struct.
 var plainShelves = furniture{
 	name: "shelf",
 	stock: func(ctx context.Context, to handles.Invoker, key, id string, in stocking) error {
@@ -55,13 +57,13 @@ const (
 	shelfBins = 4
 )
 
-// shelf stores its history redundantly in three fields, so a field that was not rolled back
+// A shelf stores its history redundantly in three fields, so a field that was not rolled back
 // contradicts the other two fields.
 type shelf struct {
 	Log     []stocking
 	Bins    map[int]*bin
 	Changed time.Time
-	// Wrong is the first contradiction that a write found.
+	// The first contradiction that a write found.
 	Wrong string
 }
 
@@ -71,11 +73,11 @@ type stocking struct {
 	ID   int
 	At   time.Time
 	Ends ending
-	// Followed is set by the next write.
+	// The next write sets this flag.
 	Followed bool
 }
 
-// ending selects how a write ends after it has changed the state.
+// An ending selects how a write ends after it has changed the state.
 type ending int
 
 const (

@@ -17,11 +17,11 @@ const briefRetention = 6 * time.Second
 // A call that takes at least retriedAfter may have been retried by a client or a node.
 const retriedAfter = 100 * time.Millisecond
 
-// tills is the workload for idempotency keys on busy counters. It sends batches of increments,
+// This type is the workload for idempotency keys on busy counters. It sends batches of increments,
 // some with new keys and some with keys that were used before. The reply to an increment
-// identifies the turn that ran it. The workload checks that a repeat gets the first reply during
-// the retention period and a new reply afterwards. It also checks that the calls account for the
-// counter's final value.
+// identifies the turn that ran it. The workload checks that a repeated key gets the first reply
+// during the retention period, and a new reply after that period. It also checks that the calls
+// account for the counter's final value.
 type tills struct {
 	world *world
 	round int
@@ -30,11 +30,11 @@ type tills struct {
 	counters [2]*till
 }
 
-// till is a counter and its history.
+// A till is a counter and its history.
 type till struct {
 	key  string
 	idle []*tillKey // the keys that no worker is using
-	// replies maps each value that an increment has returned to the increment's key. unsettled
+	// The map holds the idempotency key of the increment that returned each value. The next field
 	// counts the increments that may have run although their replies never arrived.
 	replies   map[int64]string
 	unsettled int64
@@ -44,10 +44,10 @@ type till struct {
 type tillKey struct {
 	id    string
 	value int64 // the last reply, or 0 if there was none
-	// The increment that produced the field value ran between these two times.
+	// The increment that produced the last reply ran between these two times.
 	from, to time.Time
-	// doubt is when the first attempt began that may have incremented the counter again unnoticed.
-	// It is zero if there was no such attempt.
+	// The start time of the earliest attempt that may have incremented the counter without the
+	// worker learning of it. The time is zero if there was no such attempt.
 	doubt time.Time
 }
 
@@ -93,7 +93,7 @@ func (r *tills) take(k *worker, c *till) (taken []*tillKey) {
 	return taken
 }
 
-// note checks and records the result of an increment that was sent at the given time.
+// This method checks and records the result of an increment that was sent at the given time.
 func (r *tills) note(c *till, one *tillKey, began time.Time, value int64, err error) {
 	const rounding = 5 * time.Millisecond // allows for rounding in the shards' clocks
 	w, now := r.world, time.Now()

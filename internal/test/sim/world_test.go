@@ -22,7 +22,7 @@ const (
 	progressBound = 3 * time.Minute
 )
 
-// world is one simulated cluster and its environment.
+// A world is one simulated cluster and its environment.
 type world struct {
 	plan
 
@@ -36,8 +36,8 @@ type world struct {
 	prompter prompter
 	modems   modems
 	chores   chores
-	// steps is a logical clock that counts the calls and returns of operations. This clock orders
-	// events that have the same time on the bubble's clock.
+	// This logical clock counts the calls and returns of operations. It orders events that have
+	// the same time on the bubble's clock.
 	steps      atomic.Int64
 	operations atomic.Int64
 	storming   atomic.Bool
@@ -88,7 +88,7 @@ func (w *world) run() {
 	}
 }
 
-// round runs a schedule under load, and then runs all checks. The result reports whether the
+// This method runs a schedule under load, and then runs all checks. The result reports whether the
 // checks passed.
 func (w *world) round(l *load, schedule []event) bool {
 	l.start()
@@ -105,7 +105,7 @@ func (w *world) round(l *load, schedule []event) bool {
 		w.checkReplicasEqual()
 }
 
-// storm injects the faults of a schedule, and returns when the last fault is over.
+// This method injects the faults of a schedule, and returns when the last fault is over.
 func (w *world) storm(schedule []event) {
 	w.storming.Store(true)
 	defer w.storming.Store(false)
@@ -138,7 +138,8 @@ func (w *world) inject(e event) {
 	}
 }
 
-// members returns the machines whose nodes belong to the cluster, including those that are down.
+// This method returns the machines whose nodes belong to the cluster, including those that are
+// down.
 func (w *world) members() []*machine {
 	return slices.DeleteFunc(slices.Clone(w.machines), func(m *machine) bool { return !m.member.Load() })
 }
@@ -158,7 +159,7 @@ func (w *world) failed() bool {
 	return len(w.violations) > 0
 }
 
-// eventually waits until the given function succeeds, and records a violation if the wait takes
+// This method waits until the given function succeeds, and records a violation if the wait takes
 // longer than progressBound. The result is false if the run has had any violation.
 func (w *world) eventually(what string, check func(context.Context) error) bool {
 	logged := time.Now()
@@ -204,11 +205,11 @@ func (w *world) logger(who string) *slog.Logger {
 	}})).With("by", who)
 }
 
-// pass sleeps in simulated time.
+// This helper sleeps in simulated time.
 func pass(d time.Duration) { time.Sleep(d) }
 
-// claim gives one fault at a time exclusive access to a resource. Unlike a mutex, a claim does not
-// stop the synctest bubble's clock while a goroutine waits for the claim.
+// A claim gives one fault at a time exclusive access to a resource. Unlike a mutex, a claim does
+// not stop the synctest bubble's clock while a goroutine waits for the claim.
 type claim chan struct{}
 
 func newClaim() claim { return make(claim, 1) }

@@ -18,7 +18,7 @@ import (
 // root is the module's root, relative to this directory.
 const root = "../../../.."
 
-// layers lists, for each top-level directory, the parts of this module that the directory's
+// This map lists, for each top-level directory, the parts of this module that the directory's
 // non-test code may import. A directory may always import its own packages, and the packages
 // listed in the variable named everywhere.
 var layers = map[string][]string{
@@ -49,10 +49,10 @@ var layers = map[string][]string{
 	"internal/keyfile":  {"messages", "handles"},
 }
 
-// everywhere lists the directories that any code may import, except the code in messages/.
+// This variable lists the directories that any code may import, except the code in messages/.
 var everywhere = []string{"failure", "internal", "keyspace"}
 
-// confined lists packages that only certain directories may import. Each path includes its
+// This variable lists packages that only certain directories may import. Each path includes its
 // subdirectories. Paths in this module are relative to the module's root.
 var confined = []struct {
 	path string
@@ -84,8 +84,8 @@ var confined = []struct {
 	{"testing", []string{"cluster/clustertest", "storage/storagetest", "grains/grainstest", "internal/test"}, "it is only for tests and test support"},
 }
 
-// barred lists imports that are forbidden in one directory, although the same imports are allowed
-// elsewhere.
+// This variable lists imports that are forbidden in one directory, although the same imports are
+// allowed elsewhere.
 var barred = []struct {
 	folder string
 	paths  []string
@@ -103,8 +103,8 @@ var barred = []struct {
 
 var stateful = []string{"sync", "log", "log/slog"}
 
-// unlinked lists the packages that a package must not import, either directly or through other
-// packages of this module.
+// This variable lists the packages that a package must not import, either directly or through
+// other packages of this module.
 var unlinked = map[string][]string{
 	"client":  {"actors", "storage", "cluster", "github.com/asynkron/protoactor-go", "github.com/cockroachdb/pebble"},
 	"handles": {"actors", "storage", "cluster"},
@@ -268,7 +268,7 @@ func importsOf(t *testing.T, specs []*ast.ImportSpec, module string) []string {
 	return all
 }
 
-// reachable returns the packages that the given package imports, directly or through other
+// This helper returns the packages that the given package imports, directly or through other
 // packages of this module. The result maps each package to the chain of imports that leads to that
 // package.
 func reachable(imports map[string][]string, from string) map[string][]string {
@@ -311,9 +311,9 @@ func modulePath(t *testing.T) string {
 	return ""
 }
 
-// ours reports whether imp is in this module. readImports has removed the module path from imp, so
-// this function looks at the first path element. The first element is enough because no external
-// import starts with the name of one of our directories.
+// This helper reports whether imp is in this module. readImports has removed the module path from
+// imp, so this function looks at the first path element. The first element is enough because no
+// external import starts with the name of one of our directories.
 func ours(imp string) bool {
 	_, ok := layers[top(imp)]
 	return ok
@@ -324,7 +324,7 @@ func top(path string) string {
 	return first
 }
 
-// under reports whether path equals prefix or is inside the directory prefix. The prefix "."
+// This helper reports whether path equals prefix or is inside the directory prefix. The prefix "."
 // matches only the root package.
 func under(path, prefix string) bool {
 	return path == prefix || strings.HasPrefix(path, prefix+"/")

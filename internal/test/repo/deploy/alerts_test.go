@@ -29,7 +29,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// patience is the timeout for events that take only seconds on an idle machine.
+// This is the timeout for events that take only seconds on an idle machine.
 const patience = 3 * time.Minute
 
 var (
@@ -38,8 +38,8 @@ var (
 	window    = regexp.MustCompile(`\[\w+\]`)
 )
 
-// rules returns the rules in deploy/alerts.yaml and their names. To make the alerts fire quickly,
-// the function removes the "for" clauses and shortens all ranges to 10 seconds.
+// This helper returns the rules in deploy/alerts.yaml and their names. To make the alerts fire
+// quickly, the function removes the "for" clauses and shortens all ranges to 10 seconds.
 func rules(t *testing.T) (text []byte, names map[string]bool) {
 	t.Helper()
 	text = []byte(read(t, "../../../../deploy/alerts.yaml"))
@@ -56,7 +56,7 @@ var (
 	sends   = grains.Write[int, int]("Fault", "Send")
 )
 
-// faults returns a kind whose handlers panic or refuse messages.
+// This helper returns a kind whose handlers panic or refuse messages.
 func faults() *grains.Kind {
 	return grains.New("Fault",
 		grains.OnWrite(breaks, func(*int, *grains.Turn, int) (int, error) { panic("a defect") }),
@@ -76,7 +76,7 @@ func open(t *testing.T, c quern.Config) *quern.Node {
 	return node
 }
 
-// room returns the free disk space in bytes.
+// This helper returns the free disk space in bytes.
 func room(t *testing.T) int64 {
 	t.Helper()
 	var disk unix.Statfs_t
@@ -100,7 +100,7 @@ func openLone(t *testing.T) (node *quern.Node, access string) {
 	}), access
 }
 
-// member is a single-node cluster and its services.
+// A member is a single-node cluster and its services.
 type member struct {
 	node     *quern.Node
 	consul   *consulproc.Process
@@ -233,7 +233,7 @@ func TestAlertsFire(t *testing.T) {
 	checkDashboard(t, p) // runs while one store is still unavailable
 }
 
-// findings returns the names of the alerts that a node's console shows, or nil if the node does
+// This helper returns the names of the alerts that a node's console shows, or nil if the node does
 // not respond.
 func findings(t *testing.T, addr string) (alerts []string) {
 	t.Helper()

@@ -9,7 +9,7 @@ import (
 	"unicode"
 )
 
-// heading matches a Markdown heading.
+// This pattern matches a Markdown heading.
 var heading = regexp.MustCompile(`(?m)^#{1,6} +(.+?) *$`)
 
 // TestAnchors checks that every link with a fragment points to an existing heading.
@@ -32,7 +32,7 @@ func TestAnchors(t *testing.T) {
 	}
 }
 
-// anchors returns the anchors that GitHub generates for a page's headings.
+// This helper returns the anchors that GitHub generates for a page's headings.
 func anchors(page string) map[string]bool {
 	names := make(map[string]bool)
 	for _, m := range heading.FindAllStringSubmatch(fence.ReplaceAllString(page, ""), -1) {

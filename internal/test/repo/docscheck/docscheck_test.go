@@ -19,21 +19,21 @@ import (
 const root = "../../../.."
 
 var (
-	// reference matches `dir/file.go: Name`. The space and the name are optional, and a method is
-	// written as Type.Method or (*Type).Method.
+	// This pattern matches `dir/file.go: Name`. The space and the name are optional, and a method
+	// is written as Type.Method or (*Type).Method.
 	reference = regexp.MustCompile(`([\w./-]+\.go)(?::\s*\(?\*?([A-Za-z_]\w*)\)?(?:\.([A-Za-z_]\w*))?)?`)
-	// link matches the target of a Markdown link.
+	// This pattern matches the target of a Markdown link.
 	link = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	// makeCommand matches `make target` in code, including variable assignments before or after
 	// the target.
 	makeCommand = regexp.MustCompile("(?m)(?:^[ \\t]*(?:[$] )?|[;&|] *|`)make((?:[ \\t]+[\\w./=:-]+)+)")
-	// fence matches a fenced code block.
+	// This pattern matches a fenced code block.
 	fence = regexp.MustCompile("(?s)```.*?```")
-	// indented matches a line of an indented code block.
+	// This pattern matches a line of an indented code block.
 	indented = regexp.MustCompile(`(?m)^(?:    |\t).*$`)
-	// span matches inline code.
+	// This pattern matches inline code.
 	span = regexp.MustCompile("`[^`\n]+`")
-	// target matches a target in the Makefile.
+	// This pattern matches a target in the Makefile.
 	target = regexp.MustCompile(`(?m)^([A-Za-z0-9_-]+):(?:[^=]|$)`)
 )
 
@@ -92,7 +92,7 @@ func locate(t *testing.T, doc, file string) []string {
 	return found
 }
 
-// declares reports whether a file declares the given name. If the argument method is not empty,
+// This helper reports whether a file declares the given name. If the argument method is not empty,
 // the name must be a type, and the file must declare that method or field for the type.
 func declares(t *testing.T, file, name, method string) bool {
 	t.Helper()
@@ -116,7 +116,7 @@ func declares(t *testing.T, file, name, method string) bool {
 	return false
 }
 
-// specifies reports whether s declares a type, constant or variable with the given name. If the
+// This helper reports whether s declares a type, constant or variable with the given name. If the
 // argument member is not empty, s must declare a type with that field or interface method.
 func specifies(s ast.Spec, name, member string) bool {
 	switch s := s.(type) {
@@ -236,7 +236,7 @@ func TestLongTests(t *testing.T) {
 	}
 }
 
-// documents returns the paths of the project's Markdown files, relative to the root.
+// This helper returns the paths of the project's Markdown files, relative to the root.
 func documents(t *testing.T) []string {
 	t.Helper()
 	var all []string
@@ -300,9 +300,9 @@ func read(t *testing.T, name string) string {
 var (
 	// goTest matches a "go test" command.
 	goTest = regexp.MustCompile(`\bgo test ([^\n` + "`" + `]+)`)
-	// chosen matches the command's -run or -bench pattern.
+	// This expression matches a "go test" command's -run or -bench pattern.
 	chosen = regexp.MustCompile(`-(?:run|bench)[ =]'?([^ ']+)`)
-	// folders matches the command's packages.
+	// This pattern matches a "go test" command's packages.
 	folders = regexp.MustCompile(` (\.[\w./]*)`)
 	// testFunc matches the declaration of a test, benchmark, example or fuzz target.
 	testFunc = regexp.MustCompile(`(?m)^func ((?:Test|Benchmark|Example|Fuzz)\w*)\(`)

@@ -33,7 +33,8 @@ func TestGenerated(t *testing.T) {
 	}
 }
 
-// metric matches a metric name, and captures the name without the suffix of a histogram's series.
+// This pattern matches a metric name, and captures the name without the suffix of a histogram's
+// series.
 var metric = regexp.MustCompile(`\b(quern_(?:authority|client|lease|placement|routing|server|shard|store)_\w+?)(?:_bucket|_sum|_count)?\b`)
 
 // TestMetricNames checks that every metric in the documentation exists.

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// commands captures the rows of a table whose last column is headed "command".
+// This pattern captures the rows of a table whose last column is headed "command".
 var commands = regexp.MustCompile(`(?m)^\|.*\| command \|\n\|[-|]+\|\n((?:\|.*\|\n)+)`)
 
 // createDatabase creates the database that the listings use.

@@ -48,12 +48,12 @@ var (
 	heading = regexp.MustCompile(`(?m)^## `)
 	fence   = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
 	unnamed = regexp.MustCompile("(?m)^(?:    +\\S|```).*$")
-	// starts matches a section that starts its own node.
+	// This pattern matches a section that starts its own node.
 	starts = regexp.MustCompile(`quern serve|go (?:build|run)`)
 	target = regexp.MustCompile(`(?m)^make ([\w-]+)`)
-	// streams matches a listing that counts as started as soon as it prints a line.
+	// This pattern matches a listing that counts as started as soon as it prints a line.
 	streams = regexp.MustCompile(`watch|follow|curl -N`)
-	// lasts matches a listing that runs until Ctrl-C.
+	// This pattern matches a listing that runs until Ctrl-C.
 	lasts = regexp.MustCompile(`(?:^|\n)(?:\w+=\S+ )?(?:bin/)?(?:quern (?:serve|\w+ watch|grain follow) .*[^&]|account)\n$|^curl -N .*\n$|^go run .*\n$`)
 )
 
@@ -178,7 +178,7 @@ func (n *sharedNode) run(wanted bool) {
 	}
 }
 
-// section is the directory in which the listings of one section run.
+// A section is the directory in which the listings of one section run.
 type section struct{ folder string }
 
 func newSection(t *testing.T) *section {
@@ -199,8 +199,8 @@ func newSection(t *testing.T) *section {
 	return s
 }
 
-// shell runs a listing to completion. If the listing runs until Ctrl-C, the method only waits for
-// the listing to start.
+// This method runs a listing to completion. If the listing runs until Ctrl-C, the method only
+// waits for the listing to start.
 func (s *section) shell(t *testing.T, text string) {
 	t.Helper()
 	for _, m := range target.FindAllStringSubmatch(text, -1) {
@@ -240,7 +240,7 @@ func (s *section) begin(t *testing.T, text string) *process {
 	return l
 }
 
-// session runs the lines of a console listing that start with "$ ", and compares the commands'
+// This method runs the lines of a console listing that start with "$ ", and compares the commands'
 // output with the listing's other lines. An ellipsis matches any text.
 func (s *section) session(t *testing.T, text string) {
 	t.Helper()
@@ -260,7 +260,7 @@ func (s *section) session(t *testing.T, text string) {
 	}
 }
 
-// process is the shell that runs a listing, together with its child processes.
+// A process is the shell that runs a listing, together with its child processes.
 type process struct {
 	cmd    *exec.Cmd
 	text   string
@@ -303,8 +303,8 @@ func start(t *testing.T, folder, text string) *process {
 	return l
 }
 
-// end sends the given signal to the listing's processes, unless the signal is 0. The method then
-// waits for the listing to exit, and kills any remaining child processes.
+// This method sends the given signal to the listing's processes, unless the signal is 0. The
+// method then waits for the listing to exit, and kills any remaining child processes.
 func (l *process) end(t *testing.T, by syscall.Signal) {
 	t.Helper()
 	group := -l.cmd.Process.Pid
@@ -322,7 +322,7 @@ func (l *process) end(t *testing.T, by syscall.Signal) {
 	t.Logf("%s\n%s", l.text, l.output.String())
 }
 
-// made reports whether .ci/run builds a make target, directly or as a prerequisite.
+// This helper reports whether .ci/run builds a make target, directly or as a prerequisite.
 func made(t *testing.T, name string) bool {
 	t.Helper()
 	if regexp.MustCompile(`(?m)^(?:step |run ")make\b.* ` + name + `\b`).MatchString(read(t, ".ci/run")) {
@@ -332,7 +332,7 @@ func made(t *testing.T, name string) bool {
 	return slices.ContainsFunc(needs, func(m []string) bool { return made(t, m[1]) })
 }
 
-// exemplified reports whether a listing is an excerpt from an example, ignoring indentation.
+// This helper reports whether a listing is an excerpt from an example, ignoring indentation.
 // Examples have their own tests.
 func exemplified(t *testing.T, text string) bool {
 	t.Helper()
@@ -351,7 +351,7 @@ func exemplified(t *testing.T, text string) bool {
 	})
 }
 
-// program builds and runs a Go listing.
+// This method builds and runs a Go listing.
 func (s *section) program(t *testing.T, text string) {
 	t.Helper()
 	source, binary := filepath.Join(s.folder, "main.go"), filepath.Join(s.folder, "main")
@@ -383,7 +383,7 @@ func configure(t *testing.T, text string) {
 	}
 }
 
-// administrator starts an empty PostgreSQL server at the default address, and connects as the
+// This helper starts an empty PostgreSQL server at the default address, and connects as the
 // server's superuser.
 func administrator(t *testing.T) *pgx.Conn {
 	t.Helper()

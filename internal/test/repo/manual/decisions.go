@@ -7,7 +7,7 @@ import (
 	"regexp"
 )
 
-// title matches the number and title of a decision record.
+// This pattern matches the number and title of a decision record.
 var title = regexp.MustCompile(`\A# (\d{4}): (.+)\n`)
 
 // decisionTable returns a table of the records in docs/adr. The table's links are relative to the

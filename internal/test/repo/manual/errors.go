@@ -16,8 +16,8 @@ type reasonText struct {
 	happened, next string
 }
 
-// reasons describes every reason in package failure. Reasons with an unknown outcome come first,
-// then the retryable reasons, and then the final reasons.
+// This variable describes every reason in package failure. Reasons with an unknown outcome come
+// first, then the retryable reasons, and then the final reasons.
 var reasons = []reasonText{
 	{failure.OutcomeUnknown, "The reply was lost, or the node or a slow handler failed partway through.", "Retry with the same idempotency key."},
 	{failure.DeadlineExceeded, "Your deadline passed before the reply arrived.", "Retry with the same idempotency key and a longer timeout."},

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// tables maps the name of each table to its generator.
+// This variable maps the name of each table to its generator.
 var tables = map[string]func(*source) (string, error){
 	"commands":        commandTable,
 	"decisions":       decisionTable,
@@ -54,7 +54,7 @@ func (w *Writer) Fill(page string) (string, error) {
 	return filled, failed
 }
 
-// table formats a Markdown table. The first row is the header.
+// This helper formats a Markdown table. The first row is the header.
 func table(rows ...[]string) string {
 	var b strings.Builder
 	for i, row := range rows {
@@ -69,7 +69,7 @@ func table(rows ...[]string) string {
 	return b.String()
 }
 
-// code formats text as inline code. Empty text stays empty.
+// This helper formats text as inline code. Empty text stays empty.
 func code(text string) string {
 	if text == "" {
 		return ""

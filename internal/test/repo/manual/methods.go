@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// methodTable returns a table of the methods that can be called over HTTP. Each row has the fields
-// of the request, and the first sentence of the method's comment in the proto file, up to any
-// colon.
+// methodTable returns a table of the methods that can be called over HTTP. Each row lists the
+// fields of the request. It also has the first sentence of the method's comment in the proto file,
+// cut off at the first colon.
 func methodTable(s *source) (string, error) {
 	compiler := protocompile.Compiler{
 		Resolver: protocompile.WithStandardImports(&protocompile.SourceResolver{

@@ -1,7 +1,7 @@
 package manual
 
-// former is the prefix of the description of a deprecated metric name. A renamed metric is still
-// exported under its old name too.
+// This constant is the prefix of the description of a deprecated metric name. A renamed metric is
+// still exported under its old name too.
 const former = "deprecated alias of "
 
 // Metrics lists the metrics of nodes and clients.

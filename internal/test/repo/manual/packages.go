@@ -22,8 +22,8 @@ const (
 	TestSupport Group = "Test support"
 )
 
-// public lists the packages whose API is stable. The generated packages in the directory messages
-// are stable too, but the package table omits them.
+// This variable lists the packages whose API is stable. The generated packages in the directory
+// messages are stable too, but the package table omits them.
 var public = []string{".", "client", "failure", "grains", "grains/grainstest", "handles", "keyspace", "serve"}
 
 // A Package is a package of the module.
@@ -77,11 +77,11 @@ func Packages(root string) ([]Package, error) {
 	return all, err
 }
 
-// predicate matches a synopsis and captures the text after the package's name, up to the first
+// This pattern matches a synopsis and captures the text after the package's name, up to the first
 // colon or the final period.
 var predicate = regexp.MustCompile(`^(?:Package|Command) \S+ (.*?)(?:\.|:.*)$`)
 
-// links removes the brackets of doc links.
+// This replacer removes the brackets of doc links.
 var links = strings.NewReplacer("[", "", "]", "")
 
 // packageTable returns one table for each group. The table lists the group's packages with their

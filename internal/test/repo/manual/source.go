@@ -16,7 +16,7 @@ import (
 // module is the path of the module whose code is read.
 const module = "github.com/quern-io/quern"
 
-// source looks up the module's types and constants, including unexported ones, by parsing the
+// A source looks up the module's types and constants, including unexported ones, by parsing the
 // module's files. The lookups are fast because nothing is built.
 type source struct {
 	root     string
@@ -28,7 +28,7 @@ func newSource(root string) *source {
 	return &source{root, token.NewFileSet(), make(map[string]*types.Package)}
 }
 
-// durations is the part of package time that is needed to evaluate constants.
+// This constant is the part of package time that is needed to evaluate constants.
 const durations = `package time
 type Duration int64
 const (
@@ -92,7 +92,7 @@ func (s *source) find(folder, name string) (types.Object, error) {
 	return found, nil
 }
 
-// constant returns the value of a constant.
+// This method returns the value of a constant.
 func (s *source) constant(folder, name string) (constant.Value, error) {
 	found, err := s.find(folder, name)
 	if err != nil {
@@ -105,7 +105,7 @@ func (s *source) constant(folder, name string) (constant.Value, error) {
 	return c.Val(), nil
 }
 
-// number returns the value of an integer constant.
+// This method returns the value of an integer constant.
 func (s *source) number(folder, name string) (int64, error) {
 	value, err := s.constant(folder, name)
 	if err != nil {

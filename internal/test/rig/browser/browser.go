@@ -18,7 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// patience is the timeout for events that take only seconds on an idle machine.
+// This is the timeout for events that take only seconds on an idle machine.
 const patience = 2 * time.Minute
 
 type object = map[string]any
@@ -32,7 +32,7 @@ type Browser struct {
 	reader   *bufio.Reader
 	calls    int
 	session  string
-	// Refusals is true if the test expects failed requests, which the browser logs as errors.
+	// Set Refusals to true if the test expects failed requests, which the browser logs as errors.
 	Refusals bool
 }
 

@@ -16,7 +16,7 @@ type loopback struct {
 	relays []*relay   // guarded by mu
 }
 
-// proxied is one side of a loopback network.
+// This type is one side of a loopback network.
 type proxied struct {
 	gates map[Link]*gate
 
@@ -27,7 +27,7 @@ type proxied struct {
 	pids []int // guarded by mu; the processes started on this side
 }
 
-// opened reports whether a process on this side opened conn.
+// This method reports whether a process on this side opened conn.
 func (s *proxied) opened(conn net.Conn) bool {
 	s.mu.Lock()
 	pids := slices.Clone(s.pids)
@@ -64,7 +64,7 @@ func (n *loopback) Listen(side int) string { return n.sides[side-1].own }
 
 func (n *loopback) Advertise(side int) string { return n.sides[side-1].advertise }
 
-// between returns the gates between the side that opened conn and the given destination side.
+// This method returns the gates between the side that opened conn and the given destination side.
 func (n *loopback) between(conn net.Conn, to int) []*gate {
 	gates := []*gate{n.sides[to-1].gates[Peers]}
 	for i, s := range n.sides {

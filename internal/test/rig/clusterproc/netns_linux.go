@@ -84,11 +84,11 @@ func Begin() error {
 	return nil
 }
 
-// networks counts the networks in this process, so that each network gets unique interface names
-// and addresses.
+// This variable counts the networks in this process, so that each network gets unique interface
+// names and addresses.
 var networks atomic.Int32
 
-// namespaces is a Network of network namespaces. The bridge, the relays and the far end of each
+// This type is a Network of network namespaces. The bridge, the relays and the far end of each
 // link are in the process's own namespace.
 type namespaces struct {
 	number int
@@ -161,7 +161,7 @@ func (n *namespaces) macOf(side int, l Link, far bool) net.HardwareAddr {
 	return m
 }
 
-// base creates the bridge that connects the peers.
+// This method creates the bridge that connects the peers.
 func (n *namespaces) base(here interfaces) error {
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: n.bridgeName(), TxQLen: -1}}
 	if err := here.LinkAdd(bridge); err != nil {
@@ -305,7 +305,7 @@ func (n *namespaces) Close() {
 	n.sides = nil
 }
 
-// side is a network namespace and the thread that runs in it.
+// A side is a network namespace and the thread that runs in it.
 type side struct {
 	calls     chan func()
 	namespace int        // the namespace's file descriptor

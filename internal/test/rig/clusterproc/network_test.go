@@ -104,7 +104,7 @@ func ask() int {
 	return 0
 }
 
-// talker is an echo client or server process.
+// A talker is an echo client or server process.
 type talker struct {
 	stdin   io.Writer
 	answers *bufio.Scanner
@@ -138,7 +138,7 @@ func start(t *testing.T, n clusterproc.Network, side int, addr string) talker {
 	return talker{stdin, bufio.NewScanner(out)}
 }
 
-// asks reports whether the echo server at addr replies in time.
+// This method reports whether the echo server at addr replies in time.
 func (a talker) asks(t *testing.T, addr string, patience time.Duration) bool {
 	t.Helper()
 	fmt.Fprintln(a.stdin, patience, addr)

@@ -20,8 +20,8 @@ func DialTo(network, addr string) Dialer {
 	}
 }
 
-// gate blocks traffic while the gate is shut. As in a network partition, neither end gets an
-// error, and the blocked data is delivered once the gate opens.
+// A gate blocks traffic while it is shut. As in a network partition, neither end gets an error,
+// and the blocked data is delivered once the gate opens.
 type gate struct {
 	mu   sync.Mutex
 	open chan struct{} // guarded by mu; a receive from this channel blocks only while the gate is shut
@@ -62,8 +62,8 @@ func (g *gate) unlock() {
 	}
 }
 
-// relay forwards connections to a service. Each connection passes through gates, which may depend
-// on the side that opened the connection.
+// A relay forwards connections to a service. Each connection passes through gates, which may
+// depend on the side that opened the connection.
 type relay struct {
 	dial    Dialer
 	through func(near net.Conn) []*gate
@@ -118,7 +118,7 @@ func (r *relay) serve(near net.Conn) {
 	both.Wait()
 }
 
-// pass waits until all gates are open. The result is false if the relay is closed.
+// This method waits until all gates are open. The result is false if the relay is closed.
 func (r *relay) pass(gates []*gate) bool {
 	for _, g := range gates {
 		select {

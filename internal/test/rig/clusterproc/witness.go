@@ -46,18 +46,18 @@ type (
 
 // Verdict is the result of checking one window.
 type Verdict struct {
-	// Ops is the number of counter and lock operations that were started. Acked, Refused and
-	// Unknown count those operations by outcome.
+	// Ops is the number of counter and lock operations that were started. The other three fields
+	// count those operations by outcome.
 	Ops, Acked, Refused, Unknown int
-	// Lost is the number of acknowledged adds that are missing. Doubled is the number of adds that
-	// no acknowledged or unknown operation accounts for.
+	// The first field counts the acknowledged adds that are missing. The second counts the excess
+	// adds, which no acknowledged or unknown operation accounts for.
 	Lost, Doubled int64
-	// Wrong describes the first few violations of each kind.
+	// Descriptions of the first few violations of each kind.
 	Wrong []string
 	wrong map[string]int
 }
 
-// most is the maximum number of violations of one kind in Verdict.Wrong.
+// Verdict.Wrong lists at most this many violations of one kind.
 const most = 5
 
 func (v *Verdict) add(kind, format string, args ...any) {
@@ -138,7 +138,7 @@ func (w *Witness) inTime(ops []Op, v *Verdict) {
 	}
 }
 
-// received records the epoch, value or token that a reply revealed.
+// This method records the epoch, value or token that a reply revealed.
 func (w *Witness) received(op *Op) {
 	w.epochs[op.Shard] = max(w.epochs[op.Shard], op.Epoch)
 	switch op.Kind {
@@ -151,7 +151,7 @@ func (w *Witness) received(op *Op) {
 	}
 }
 
-// follows checks op's reply against the replies that were received before op started.
+// This method checks op's reply against the replies that were received before op started.
 func (w *Witness) follows(op *Op, v *Verdict) {
 	if seen := w.epochs[op.Shard]; op.Epoch != 0 && op.Epoch < seen {
 		v.add("epoch", "shard %d: reply in epoch %d from n%d after a reply in epoch %d", op.Shard, op.Epoch, op.Node, seen)
@@ -185,7 +185,7 @@ func (w *Witness) valueOf(op *Op) valueOf {
 	return valueOf{op.Key, op.Epoch}
 }
 
-// bounded checks that no reply has a value that is too high. The limit is the counter's value
+// This method checks that no reply has a value that is too high. The limit is the counter's value
 // before the window, plus all adds that had started by the time of the reply and were not
 // rejected.
 func (w *Witness) bounded(ops []Op, v *Verdict) {
@@ -210,7 +210,7 @@ func (w *Witness) bounded(ops []Op, v *Verdict) {
 	}
 }
 
-// holders checks that two clients never believe that they hold the same lock at the same time.
+// This method checks that two clients never believe that they hold the same lock at the same time.
 func (w *Witness) holders(ops []Op, v *Verdict) {
 	if !w.Durable {
 		return // a new owner forgets the holder, so only the tokens can be checked
@@ -244,8 +244,8 @@ func (w *Witness) holders(ops []Op, v *Verdict) {
 	}
 }
 
-// counted checks the final values. Every acknowledged add must be included. Any excess must come
-// from adds with an unknown outcome, which may be applied in a later window.
+// This method checks the final values. Every acknowledged add must be included. Any excess must
+// come from adds with an unknown outcome, which may be applied in a later window.
 func (w *Witness) counted(ops []Op, after map[uint32]int64, v *Verdict) {
 	acked, unknown := make(map[uint32]int64), make(map[uint32]int64)
 	for i := range ops {

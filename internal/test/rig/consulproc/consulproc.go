@@ -26,8 +26,8 @@ import (
 )
 
 const (
-	// attempts is the maximum number of attempts that Start makes. Start retries if another
-	// process takes one of the chosen ports before the agent binds that port.
+	// Start makes at most this many attempts. Start retries if another process takes one of the
+	// chosen ports before the agent binds that port.
 	attempts = 3
 	// stopTimeout is how long Stop waits before it kills the agent.
 	stopTimeout = 10 * time.Second
@@ -55,7 +55,7 @@ type Options struct {
 // TLS names the files of an agent's HTTPS interface.
 type TLS struct {
 	CA, Cert, Key string
-	// Clients requires clients to present a certificate signed by CA.
+	// If this field is true, clients must present a certificate signed by CA.
 	Clients bool
 }
 
@@ -71,7 +71,7 @@ type Process struct {
 	gossip string // the address that other agents join
 	acl    bool   // Options.ACL
 	log    tail
-	// policies counts the policy names that have been generated.
+	// The number of policy names that have been generated.
 	policies atomic.Int64
 }
 
@@ -192,9 +192,9 @@ func (p *Process) run() (err error) {
 	return err
 }
 
-// ready waits until the agent serves a consistent read. A read in any other consistency mode would
-// not be enough, because a newly elected leader may return stale data until it has applied its
-// log.
+// This method waits until the agent serves a consistent read. A read in any other consistency mode
+// would not be enough, because a newly elected leader may return stale data until it has applied
+// its log.
 func (p *Process) ready(ctx context.Context) error {
 	return p.Until(ctx, func() bool { return p.answers(ctx) })
 }
@@ -242,7 +242,7 @@ func (p *Process) Stop() {
 	_, _ = p.Wait(ctx) // kills the agent after the timeout
 }
 
-// tail keeps the last keepLog bytes that were written to it.
+// A tail keeps the last keepLog bytes that were written to it.
 type tail struct {
 	mu  sync.Mutex
 	buf bytes.Buffer

@@ -73,8 +73,8 @@ func TestFaults(t *testing.T) {
 	for name, test := range map[string]struct {
 		steps []step
 		tail  time.Duration
-		// These three fields hold the replies that the client receives, a description of how the
-		// stream ends, and the operations that the server eventually receives.
+		// The first field holds the replies that the client receives, and the second describes how
+		// the stream ends. The third holds the operations that the server eventually receives.
 		got, end, seen string
 	}{
 		"nothing":               {got: "1 2 3 4 5", end: "silence", seen: "[[1 2 3 4 5]]"},
@@ -109,8 +109,8 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// matches reports whether the operations that the server has seen are the expected ones. In the
-// expected string, the word "again" matches any second stream that repeats part of the first
+// This helper reports whether the operations that the server has seen are the expected ones. In
+// the expected string, the word "again" matches any second stream that repeats part of the first
 // stream.
 func matches(seen, want string) bool {
 	first, again := strings.CutSuffix(want, " again]")

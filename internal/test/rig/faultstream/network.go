@@ -18,7 +18,7 @@ var (
 	errClosed  = errors.New("faultstream: the network is closed")
 )
 
-// notes is the maximum number of lines in the log that Schedule returns.
+// The log that Schedule returns has at most this many lines.
 const notes = 4000
 
 // Network connects clients to one server. The methods of a Network may be called concurrently.
@@ -124,7 +124,7 @@ func (n *Network) Open(ctx context.Context) (wire.Stream, error) {
 	return clientEnd{c}, nil
 }
 
-// end closes the stream when the client's context ends, as a real transport does.
+// This method closes the stream when the client's context ends, as a real transport does.
 func (c clientEnd) end() {
 	if c.plan.tail > 0 {
 		c.cutLate(c.plan.tail)
@@ -187,7 +187,7 @@ func (n *Network) begin(c *conn) bool {
 	return true
 }
 
-// opened records sessions that the server has opened.
+// This method records sessions that the server has opened.
 func (n *Network) opened(s []Session) {
 	if len(s) == 0 {
 		return

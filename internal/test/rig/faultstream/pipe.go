@@ -9,14 +9,14 @@ import (
 // errCut is returned by both ends of a stream that was cut.
 var errCut = errors.New("faultstream: the stream was cut")
 
-// packet is a frame in flight.
+// A packet is a frame in flight.
 type packet struct {
 	bytes []byte
 	due   time.Time
 	never bool
 }
 
-// pipe is one direction of a stream.
+// A pipe is one direction of a stream.
 type pipe struct {
 	room int // the number of packets in flight at which send blocks
 
@@ -32,7 +32,7 @@ type pipe struct {
 
 func newPipe(room int) *pipe { return &pipe{room: room, changed: make(chan struct{})} }
 
-// change runs f under the mutex and wakes both ends.
+// This method runs f under the mutex and wakes both ends.
 func (p *pipe) change(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -41,10 +41,10 @@ func (p *pipe) change(f func()) {
 	p.changed = make(chan struct{})
 }
 
-// cut makes both ends fail.
+// This method makes both ends fail.
 func (p *pipe) cut() { p.change(func() { p.broken = true }) }
 
-// end makes recv return err after the packets that were already sent.
+// This method makes recv return err after the packets that were already sent.
 func (p *pipe) end(err error) {
 	p.change(func() {
 		if p.ended == nil {
@@ -53,19 +53,19 @@ func (p *pipe) end(err error) {
 	})
 }
 
-// leave makes recv fail without notifying the sender.
+// This method makes recv fail without notifying the sender.
 func (p *pipe) leave() { p.change(func() { p.left, p.queue = true, nil }) }
 
-// silence holds back all packets that are sent from now on.
+// This method holds back all packets that are sent from now on.
 func (p *pipe) silence() { p.change(func() { p.mute = true }) }
 
-// hold delays new packets until d has passed.
+// This method delays new packets until d has passed.
 func (p *pipe) hold(d time.Duration) {
 	p.change(func() { p.last = later(p.last, time.Now().Add(d)) })
 }
 
-// release delays the packets in flight until d has passed, and then ends the pipe. Packets that
-// were held back by pipe.silence are delivered too.
+// This method delays the packets in flight until d has passed, and then ends the pipe. Packets
+// that were held back by pipe.silence are delivered too.
 func (p *pipe) release(d time.Duration) {
 	p.change(func() {
 		due := time.Now().Add(d)

@@ -27,7 +27,7 @@ func Rough() Faults {
 	}
 }
 
-// action is a type of fault.
+// An action is a type of fault.
 type action string
 
 const (
@@ -39,7 +39,7 @@ const (
 	actReplay    action = "replay"
 )
 
-// step is a fault that occurs after a number of frames in one direction.
+// A step is a fault that occurs after a number of frames in one direction.
 type step struct {
 	act   action
 	up    bool // selects the client-to-server direction, both for counting frames and for a mute or stall
@@ -55,17 +55,17 @@ func (s step) String() string {
 	return fmt.Sprintf("%s after %d %s (%v)", s.act, s.after, direction, s.lasts)
 }
 
-// plan holds the faults of one stream.
+// A plan holds the faults of one stream.
 type plan struct {
 	steps []step
 	room  int
-	// open is how long the stream takes to open. A stream that is refused, or that gets no
-	// greeting from the server, never becomes usable.
+	// The stream takes this long to open. A stream that is refused, or that gets no greeting from
+	// the server, never becomes usable.
 	open      time.Duration
 	refused   bool
 	ungreeted bool
-	// tail is the time between the client closing the stream and the server receiving the frames
-	// in flight. If tail is 0, those frames are lost.
+	// The time between the client closing the stream and the server receiving the frames in
+	// flight. If this time is 0, those frames are lost.
 	tail time.Duration
 }
 

@@ -15,7 +15,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// record holds a stream's recent frames and the outcomes of their operations, for replays.
+// A record holds a stream's recent frames and the outcomes of their operations, for replays.
 type record struct {
 	mu      sync.Mutex // guards the fields below
 	base    quernv1.GrainServiceStreamRequest
@@ -26,7 +26,7 @@ type record struct {
 	broken  bool
 }
 
-// fate is the outcome of an operation. The zero value means that there has been no reply.
+// A fate is the outcome of an operation. The zero value means that there has been no reply.
 type fate uint8
 
 const (
@@ -34,7 +34,7 @@ const (
 	notDone                 // rejected; only the client may retry the operation
 )
 
-// kept is the number of recent frames that can be replayed.
+// This many recent frames can be replayed.
 const kept = 64
 
 func newRecord() *record {
@@ -44,7 +44,7 @@ func newRecord() *record {
 	}
 }
 
-// sent records a frame from the client.
+// This method records a frame from the client.
 func (r *record) sent(b []byte) {
 	m := new(quernv1.GrainServiceStreamRequest)
 	if proto.Unmarshal(b, m) != nil {
@@ -81,7 +81,7 @@ func fold(base, m *quernv1.GrainServiceStreamRequest) {
 	}
 }
 
-// answered records a frame from the server, and returns the sessions that the frame opens.
+// This method records a frame from the server, and returns the sessions that the frame opens.
 func (r *record) answered(b []byte) []Session {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -90,7 +90,7 @@ func (r *record) answered(b []byte) []Session {
 	return v.opened
 }
 
-// answers is the visitor that processes a frame from the server. The visitor runs while the
+// This type is the visitor that processes a frame from the server. The visitor runs while the
 // record's mutex is held.
 type answers struct {
 	record *record
@@ -113,7 +113,7 @@ func (v *answers) Reply(id uint64, place uint32, _ []byte, e *failure.Error) err
 	return nil
 }
 
-// ended records the reply to an operation. The caller holds mu.
+// This method records the reply to an operation. The caller holds mu.
 func (r *record) ended(id uint64, place int, e *failure.Error) {
 	all := r.current[id]
 	if place >= len(all) {
@@ -125,15 +125,15 @@ func (r *record) ended(id uint64, place int, e *failure.Error) {
 	}
 }
 
-// broke records that the client will receive no more replies.
+// This method records that the client will receive no more replies.
 func (r *record) broke() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.broken = true
 }
 
-// again returns the frames to replay, starting at a random frame. The result begins with an extra
-// frame, which holds the declarations that the replayed frames refer to.
+// This method returns the frames to replay, starting at a random frame. The result begins with an
+// extra frame, which holds the declarations that the replayed frames refer to.
 func (r *record) again(chance *rand.Rand) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -24,7 +24,7 @@ type conn struct {
 	closeSeenAt      time.Time // when the peer learns that this end is closed
 }
 
-// segment is the data of one write in flight. Nil data marks the end of the stream.
+// A segment is the data of one write in flight. Nil data marks the end of the stream.
 type segment struct {
 	data    []byte
 	arrives time.Time
@@ -45,7 +45,8 @@ func (c *conn) failure(op string, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: c.addr, Addr: c.peer.addr, Err: err}
 }
 
-// hears reports whether traffic from the peer currently gets through. The caller holds the mutex.
+// This method reports whether traffic from the peer currently gets through. The caller holds the
+// mutex.
 func (c *conn) hears() bool {
 	return !c.host.paused() && !c.peer.host.paused() && c.host.network.cuts[link{c.peer.host.ip, c.host.ip}] == 0
 }

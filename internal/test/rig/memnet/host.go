@@ -47,7 +47,8 @@ func (h *Host) Kill() {
 	})
 }
 
-// paused reports whether the process's traffic is held back. The caller holds the network's mutex.
+// This method reports whether the process's traffic is held back. The caller holds the network's
+// mutex.
 func (h *Host) paused() bool { return h.pauses > 0 && !h.ended }
 
 // Dial connects to an address. Dial blocks while a link between the machines is cut, and fails

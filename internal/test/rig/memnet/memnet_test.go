@@ -16,7 +16,7 @@ import (
 
 const clientIP, serverIP, serverAddr = "10.0.0.1", "10.0.0.2", "10.0.0.2:80"
 
-// pair is a connection between two machines.
+// A pair is a connection between two machines.
 type pair struct {
 	*memnet.Network
 

@@ -34,7 +34,7 @@ type Network struct {
 	changed   chan struct{} // closed and replaced when a fault begins or ends
 }
 
-// link is the direction from one machine to another.
+// A link is the direction from one machine to another.
 type link struct{ from, to string }
 
 // New returns a network whose one-way delay varies between latency/2 and latency. The seed
@@ -47,7 +47,7 @@ func New(seed uint64, latency time.Duration) *Network {
 	}
 }
 
-// change runs f under the mutex and wakes all blocked reads and dials.
+// This method runs f under the mutex and wakes all blocked reads and dials.
 func (n *Network) change(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -110,7 +110,7 @@ func (n *Network) Reset(a, b string) {
 	})
 }
 
-// transit returns the delay of the next write on a link. The caller holds mu.
+// This method returns the delay of the next write on a link. The caller holds mu.
 func (n *Network) transit(l link) time.Duration {
 	return n.latency/2 + time.Duration(n.random.Int64N(int64(n.latency/2)+1)) + n.delays[l]
 }

@@ -19,7 +19,7 @@ import (
 // maxPause is the longest interval between two readiness checks.
 const maxPause = 20 * time.Millisecond
 
-// built is the path of a prebuilt binary that several test packages share. The binary was built
+// This is the path of a prebuilt binary that several test packages share. The binary was built
 // with the same flags as the tests. If the path is empty, each package builds its own binary.
 var built = os.Getenv("QUERN_TEST_BINARY")
 
@@ -118,7 +118,7 @@ func (p *Process) Stdout() string { return p.stdout.String() }
 // Stderr returns the process's standard error so far.
 func (p *Process) Stderr() string { return p.stderr.String() }
 
-// output is a buffer that is safe for concurrent use.
+// This type is a buffer that is safe for concurrent use.
 type output struct {
 	mu sync.Mutex
 	b  bytes.Buffer // guarded by mu

@@ -36,8 +36,8 @@ func StartBouncer(ctx context.Context, server *Server, settings ...string) (*Bou
 		return nil, err
 	}
 	b := &Bouncer{server: server, libraries: "LD_LIBRARY_PATH="} // use the system's libraries
-	// Use the server's directory, because the user that runs the server can access that directory,
-	// and the function sweep cleans the directory up.
+	// Use the server's directory, because the user that runs the server can access it. That
+	// directory is also cleaned up by the function named sweep.
 	if b.home, err = os.MkdirTemp(server.home, "bouncer"); err != nil {
 		return nil, fmt.Errorf("pgproc: %w", err)
 	}
@@ -106,7 +106,7 @@ func (b *Bouncer) command(ctx context.Context, program string, args ...string) *
 	return cmd
 }
 
-// ready waits until PgBouncer accepts connections.
+// This method waits until PgBouncer accepts connections.
 func (b *Bouncer) ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

@@ -19,7 +19,7 @@ import (
 // stopTimeout is how long a graceful shutdown may take before the server is killed.
 const stopTimeout = 30 * time.Second
 
-// unprivileged returns the user that runs the server, or nil if this process is not running as
+// This helper returns the user that runs the server, or nil if this process is not running as
 // root.
 func unprivileged() (*syscall.Credential, error) {
 	if os.Getuid() != 0 {
@@ -78,14 +78,14 @@ func (s *Server) await(pids []int) error {
 	return nil
 }
 
-// alive reports whether a process exists and is not a zombie.
+// This helper reports whether a process exists and is not a zombie.
 func alive(pid int) bool {
 	state, _ := status(pid)
 	return state != "" && state != "Z" && state != "X"
 }
 
-// status returns a process's state and its parent's PID. The state is empty if the process does
-// not exist.
+// This helper returns a process's state and its parent's PID. The state is empty if the process
+// does not exist.
 func status(pid int) (state string, parent int) {
 	text, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {
