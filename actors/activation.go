@@ -77,14 +77,15 @@ func (a *activation) postAfter(delay time.Duration, event func()) *time.Timer {
 	return time.AfterFunc(delay, func() { a.post(event) })
 }
 
-// readStore runs the function read on a goroutine of the loader, and posts the event that the
+// readStore runs the given function on a goroutine of the loader, and posts the event that the
 // function returns. Only that event may touch the shard's state.
 func (a *activation) readStore(read func(context.Context) (event func())) {
 	a.owner.rt.loader.run(func(ctx context.Context) { a.post(read(ctx)) })
 }
 
-// inBackground is like readStore, but is meant for calls to other grains. It runs the function ask
-// on a new goroutine, with a context that ends after the timeout or when the runtime stops.
+// inBackground is like readStore, but is meant for calls to other grains. It runs the given
+// function on a new goroutine, with a context that ends after the timeout or when the runtime
+// stops.
 func (a *activation) inBackground(timeout time.Duration, ask func(context.Context) (event func())) {
 	rt := a.owner.rt
 	rt.askers.Go(func() {

@@ -33,7 +33,7 @@ const (
 	golden = 0x9e3779b97f4a7c15
 )
 
-// activity holds a runtime's measurements of its load.
+// This type holds a runtime's measurements of its load.
 type activity struct {
 	// passed is the sampling threshold. A call is sampled if the call's pseudorandom number is at
 	// least this high.
@@ -45,8 +45,8 @@ type activity struct {
 	kinds  []kindInfo
 
 	mu sync.Mutex // guards the fields below
-	// taken is the number of samples in the current tick, and the field represented is the number
-	// of calls that those samples stand for.
+	// The field "taken" is the number of samples in the current tick. The field "represented" is
+	// the number of calls that those samples stand for.
 	taken       int
 	represented float64
 	ticked      time.Duration

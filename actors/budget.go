@@ -16,7 +16,7 @@ import (
 type budget struct {
 	limits struct{ grains, bytes int64 }
 	// granule is the number of bytes by which a shard's total must change before the shard updates
-	// the field used. Adding every change would make all shards write to one cache line.
+	// the field "used". Adding every change would make all shards write to one cache line.
 	granule int64
 	used    atomic.Int64 // the bytes of the resident grains of all shards
 

@@ -75,8 +75,8 @@ func checkExportEpoch(epoch, highest uint64, now time.Time) *failure.Error {
 	return nil
 }
 
-// importEpoch returns the epoch that a shard must have for an import, or the argument current if
-// that epoch is high enough. The result is above the export's epoch. For a durable store, the
+// importEpoch returns the epoch that a shard must have for an import, or the shard's current epoch
+// if that epoch is high enough. The result is above the export's epoch. For a durable store, the
 // result is also ahead of the clock, because the exporting store may have been restarted since the
 // export. An in-memory store takes its epoch from the clock again after a restart, so its epoch is
 // raised as little as possible.

@@ -40,8 +40,8 @@ var clockOrigin = time.Now()
 // seen returns the shard's current time without caching it. Any goroutine may call it.
 func (k *shardClock) seen() int64 { return k.at(time.Since(clockOrigin)) }
 
-// at returns the shard's time at the given duration after clockOrigin. A simulated clock ignores
-// the duration and returns its current time.
+// This method returns the shard's time at the given duration after clockOrigin. A simulated clock
+// ignores the duration and returns its current time.
 func (k *shardClock) at(passed time.Duration) int64 {
 	if k.simulated != nil {
 		return k.simulatedTime()
@@ -90,7 +90,8 @@ func (k *shardClock) beginAt(passed time.Duration) {
 	k.cached, k.asked = max(k.cached, k.at(passed)), true
 }
 
-// now returns the shard's time in Unix milliseconds. It reads the clock at most once per batch.
+// This method returns the shard's time in Unix milliseconds. It reads the clock at most once per
+// batch.
 func (s *shard) now() int64 {
 	k := &s.clock
 	if !k.asked {

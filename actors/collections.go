@@ -14,9 +14,9 @@ import (
 type collections struct {
 	shard   *shard
 	entries *entries.Shard
-	// The field own is the Tx that is reused by all turns that run on the shard. The field current
-	// is the Tx of the running turn. It is set only for grains that can have collections, and is
-	// nil after the turn has ended.
+	// The field "own" is the Tx that is reused by all turns that run on the shard. The field
+	// "current" is the Tx of the running turn. It is set only for grains that can have collections,
+	// and is nil after the turn has ended.
 	own, current *entries.Tx
 	sweep        entrySweep
 	uploads      map[uploadKey]*upload // see collections_import.go

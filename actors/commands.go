@@ -58,7 +58,7 @@ func (m *methodMessages) reset() {
 // methodCache is not safe for concurrent use.
 type methodCache struct{ methods []*methodMessages }
 
-// of returns the messages of a method.
+// This method returns the messages of a method.
 func (w *methodCache) of(r *Runtime, m *handles.Method) *methodMessages {
 	for _, known := range w.methods {
 		if known.method == m {
@@ -447,8 +447,7 @@ func (s *shard) loseCommand(c *call, why *failure.Error) error {
 var errReplyLost = failure.New(failure.OutcomeUnknown, "the reply was lost when the handler of another call failed; retry the call to get the reply")
 
 // takeBackCommands fails the commands that changed a grain whose change is rolled back. It removes
-// those commands' results from the session, and adds the keys of the results to the map in the
-// argument changed.
+// those commands' results from the session, and adds the keys of the results to the given map.
 func (s *shard) takeBackCommands(g *grain, c *call, err error, changed map[resultKey]bool) {
 	for _, item := range c.items {
 		if item.grain != g {

@@ -42,8 +42,7 @@ type dedupTable struct {
 	// records.
 	total tally
 
-	// The next commit deletes the records that the field expired lists, and then writes the records
-	// that the field changed lists.
+	// The next commit deletes the expired records, and then writes the changed ones.
 	expired []string
 	changed []*dedupEntry
 	timers  dedupTimers
@@ -51,7 +50,7 @@ type dedupTable struct {
 
 // dedupEntry is the state of one idempotency key in memory. The entry stays in its table for as
 // long as it has a holder: a call with that key, a commit that is not durable yet, or the read of a
-// page. Every change of the key goes through its entry, so an entry whose field known is set is
+// page. Every change of the key goes through its entry, so an entry whose field "known" is set is
 // never stale.
 type dedupEntry struct {
 	table  *dedupTable
@@ -224,7 +223,7 @@ func (d *dedup) keep(e *dedupEntry, r *record.Result) error {
 	return nil
 }
 
-// store adds a record to the next commit. The argument at is the time of the record's result.
+// store adds a record to the next commit. The last argument is the time of the record's result.
 func (d *dedup) store(e *dedupEntry, encoded []byte, at int64) {
 	s, t := d.shard, e.table
 	if e.record == nil {

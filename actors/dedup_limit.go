@@ -58,7 +58,7 @@ const (
 	loadableMinAge  = int64(10 * time.Minute / time.Millisecond)
 )
 
-// tally holds the number, total size and age of a set of stored results.
+// A tally holds the number, total size and age of a set of stored results.
 type tally struct {
 	count, bytes int
 	oldest       int64 // the time of the oldest result, or 0 if there is none

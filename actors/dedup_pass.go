@@ -25,9 +25,9 @@ type pass struct {
 	// removeUntil, if not 0, makes the pass delete all results stored up to that time, even if
 	// they have not expired.
 	removeUntil int64
-	// queued is set while the pass waits for a page, and keeps the grain resident. reading is set
-	// while that page is being read, unless the pass has abandoned the page. The field held lists
-	// the entries that stay in the table only because of the read.
+	// The flag "queued" is set while the pass waits for a page, and keeps the grain resident. The
+	// flag "reading" is set while that page is being read, unless the pass has abandoned the page.
+	// The field "held" lists the entries that stay in the table only because of the read.
 	queued, reading bool
 	held            []*dedupEntry
 }
@@ -130,8 +130,8 @@ type pagedResult struct {
 	at    int64 // 0 if the record cannot be decoded; such a record is not deleted
 	bytes int
 	due   bool // the record is to be deleted
-	// The field kept is set if the result is due for deletion, but belongs to a message that may
-	// still be waiting.
+	// This field is set if the result is due for deletion, but belongs to a message that may still
+	// be waiting.
 	kept *record.Result
 }
 

@@ -17,16 +17,16 @@ const passesPerRetention = 8
 
 // dedupTimers is what a resident grain knows about the timers of its results.
 type dedupTimers struct {
-	// The field stored is the due time of the grain's current timer in the store, or 0 if no such
-	// timer is known.
+	// This field is the due time of the grain's current timer in the store, or 0 if no such timer
+	// is known.
 	stored int64
-	// The field wanted is the earliest expiry for which the next commit must ensure a timer, or 0
-	// if there is none.
+	// This field is the earliest expiry for which the next commit must ensure a timer, or 0 if
+	// there is none.
 	wanted int64
-	// The field fired holds the timers that wait for the pass in progress. Those timers stay in the
+	// This field holds the timers that wait for the pass in progress. Those timers stay in the
 	// store until the pass ends, so that a pass that is interrupted starts again.
 	fired []int64
-	// The field replaced holds the timers that the next commit deletes. replacedAt is when a pass
+	// The field "replaced" holds the timers that the next commit deletes. replacedAt is when a pass
 	// last replaced all due timers.
 	replaced   []int64
 	replacedAt int64

@@ -24,8 +24,8 @@ type gate struct {
 	// allOrNothing is set if some of the dirty states must be committed together. If the flag is
 	// set and any dirty state cannot be encoded, all dirty states are rolled back.
 	allOrNothing bool
-	// The field forced makes the next commit happen even if that commit has no records, so that the
-	// store records that the states belong to this epoch.
+	// This field makes the next commit happen even if that commit has no records, so that the store
+	// records that the states belong to this epoch.
 	forced      bool
 	dirtyGrains []*grain
 	// deletions are the keys of stale records, which the next commit removes.
@@ -279,10 +279,10 @@ func (gt *gate) markDirty(g *grain) {
 	}
 }
 
-// markChanged marks a grain dirty. The argument before is the size that the state had before the
+// markChanged marks a grain dirty. The second argument is the size that the state had before the
 // change. The function is small enough to be inlined, and does nothing in the common case of a
-// small state that is already dirty. The states of user-defined kinds are Sizers, so each of their
-// changes reaches noteChange and wakes their polls.
+// small state that is already dirty. The states of user-defined kinds are Sizers, so every change
+// to such a state reaches noteChange, which wakes the grain's polls.
 func (gt *gate) markChanged(g *grain, before int) {
 	if g.flags&(dirty|watched|mailOnly) != dirty || g.kind.sized {
 		gt.noteChange(g, before)
@@ -304,8 +304,8 @@ func (gt *gate) noteChange(g *grain, before int) {
 }
 
 // answer sends the reply of a call, or holds the reply at the gate until the state that the call
-// read or changed is durable. The argument g is nil for a call on several grains. The argument
-// flags combines the flags of all other grains that the call touched. Errors that reveal nothing
+// read or changed is durable. The argument g is nil for a call on several grains. The second
+// argument combines the flags of all other grains that the call touched. Errors that reveal nothing
 // about a state are sent immediately.
 func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 	s := gt.shard
@@ -349,7 +349,7 @@ func (gt *gate) withhold() {
 	}
 }
 
-// commitWaiter is a goroutine that waits until gate.commits reaches the value of the field after.
+// commitWaiter is a goroutine that waits until gate.commits reaches the value of the field "after".
 type commitWaiter struct {
 	after uint64
 	done  chan<- struct{}

@@ -54,7 +54,7 @@ const (
 
 // extra holds the fields that few grains use.
 type extra struct {
-	// loadWaiters are the calls that wait for the grain to be loaded. The field holds counts the
+	// loadWaiters are the calls that wait for the grain to be loaded. The field "holds" counts the
 	// other calls that keep the grain resident: calls that were resumed but have not run yet, and
 	// calls that wait elsewhere.
 	loadWaiters callList

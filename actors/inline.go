@@ -13,8 +13,8 @@ type Inline struct {
 	rt       *Runtime
 	call     *call // nil before the first batch, and after a batch whose handler panicked
 	messages methodCache
-	// passed is the time since clockOrigin when the clock was last read. The field fresh is the
-	// number of further batches that may reuse that reading.
+	// The field "passed" is the time since clockOrigin when the clock was last read. The field
+	// "fresh" is the number of further batches that may reuse that reading.
 	passed time.Duration
 	fresh  int
 	err    error // the error of a batch whose handler panicked

@@ -14,7 +14,7 @@ import (
 // KeyQuery asks for one page of the keys of a kind.
 type KeyQuery = scan.Query
 
-// ListKeys calls the function found for each key of a page, in byte order. It returns the cursor of
+// ListKeys calls the given function for each key of a page, in byte order. It returns the cursor of
 // the next page, which is empty after the last page. value is the reply to q.Get, or nil if q.Get
 // is nil or the state cannot be read.
 func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery, found func(key string, value proto.Message)) (next string, err error) {

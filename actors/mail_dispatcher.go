@@ -23,8 +23,8 @@ type dispatcher struct {
 	waiting []dispatchable   // in order of arrival
 	groups  []*deliveryGroup // for each shard, the group that still accepts batches, or nil
 	workers int
-	// taken counts the items that workers have removed from the list waiting. The field seen is the
-	// value that the field taken had at the last call of dispatcher.watch.
+	// The field "taken" counts the items that workers have removed from the waiting list. The field
+	// "seen" is the value of that count at the last call of dispatcher.watch.
 	taken, seen uint64
 }
 

@@ -12,8 +12,8 @@ type inbox struct {
 	// bytes is the size of the messages, and replyBytes is the part of that size that is in the replies
 	// of tasks. Replies do not count toward the limits on messages; see waitingReplyBytes.
 	bytes, replyBytes int
-	// own and ownBytes are the number and size of the messages here that the grain sent itself. The
-	// field away is the number of the grain's messages in the outbox.
+	// The fields "own" and "ownBytes" are the number and size of the messages here that the grain
+	// sent itself. The field "away" is the number of the grain's messages in the outbox.
 	own, ownBytes, away int
 	// fed and fedBytes are the number and size of the messages here that belong to subscriptions.
 	fed, fedBytes int
@@ -108,10 +108,10 @@ func (ib *inbox) due() (first int64) {
 	return first
 }
 
-// each calls the function visit for every message that can run as soon as it is due, and stops if
-// visit returns false. A message is skipped if an earlier message with the same sender and receiver
-// has failed and must go first. Reminders are exempt from this ordering. The entries of a feed
-// always stay in order.
+// This method calls the given function for every message that can run as soon as it is due. It
+// stops if the function returns false. A message is skipped if an earlier message with the same
+// sender and receiver has failed and must go first. Reminders are exempt from this ordering. The
+// entries of a feed always stay in order.
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
 	var stalled stalledFeeds

@@ -26,9 +26,9 @@ type localQueue struct {
 	to      uint32
 	queued  bool       // the queue is waiting for a worker, or is being dispatched
 	pending []*message // messages added since the field sent was last filled
-	// sent holds the messages that are being dispatched. The field arrived counts how many of those
-	// messages have been delivered. The delivered messages are at the start of the slice, and have
-	// been set to nil.
+	// The field "sent" holds the messages that are being dispatched. The field "arrived" counts how
+	// many of those messages have been delivered. The delivered messages are at the start of the
+	// slice, and have been set to nil.
 	sent     []*message
 	arrived  int
 	n, bytes int      // number and size of the messages delivered since the last Completed

@@ -28,7 +28,7 @@ type message struct {
 	// The flag is not set for a refused message that has returned to its sender's inbox.
 	reminder bool
 	// chain is the number of earlier messages in this message's chain, as far as this process
-	// knows. The field rested is set once a runaway chain has paused before this message. See
+	// knows. The field "rested" is set once a runaway chain has paused before this message. See
 	// mail_pace.go.
 	chain  uint32
 	rested bool

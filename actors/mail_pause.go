@@ -17,9 +17,9 @@ import (
 
 // grainPause is the pause state of one shard.
 type grainPause struct {
-	// The field since is the time at which the grains were paused, by the shard's clock, or 0 if
-	// they are not paused. The field committing is the pause time that the commit in flight writes,
-	// and the field stored is the pause time that is in the store.
+	// The field "since" is the time at which the grains were paused, by the shard's clock, or 0 if
+	// they are not paused. The field "committing" is the pause time that the commit in flight
+	// writes, and the field "stored" is the pause time that is in the store.
 	since, committing, stored int64
 	flags                     grainFlags // whether it is dirty or committing, as for a grain
 	// imposed is the start time of a pause that Config.Paused has caused and that is not stored

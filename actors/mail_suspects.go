@@ -18,7 +18,7 @@ import (
 // after an outage.
 const suspectsLogged = 20
 
-// suspects counts the overdue messages that were logged. Its methods may be called concurrently.
+// This type counts the overdue messages that were logged. Its methods may be called concurrently.
 type suspects struct {
 	mu     sync.Mutex
 	since  time.Time

@@ -45,7 +45,7 @@ type mailbox struct {
 	unwound   bool // a turn ended its goroutine, so the shard must run once more
 	suspended bool
 	// stopped is set when the actor has ended. Later calls are passed to the function in the field
-	// dead.
+	// "dead".
 	stopped  bool
 	schedule func() // calls driveMore on another goroutine
 	dead     func(*call)
@@ -144,7 +144,7 @@ func (m *mailbox) pop() *call {
 func (m *mailbox) driveMore() { m.drive(inlineCalls, &m.busy) }
 
 // drive runs the shard until its queue is empty or the quota is used up, in which case a worker
-// continues. The caller must be the runner. The argument own is the only call that may run user
+// continues. The caller must be the runner. The argument "own" is the only call that may run user
 // code on this goroutine. The special value &m.busy allows all calls to run user code.
 func (m *mailbox) drive(quota int, own *call) {
 	m.quota, m.own = quota, own

@@ -217,8 +217,8 @@ func (o *ownership) reload(err error) {
 	s.rt.epochRaiser.enqueue(o.raise(storage.Raise{Epoch: next, From: o.epoch()}))
 }
 
-// onFenced stops a shard whose epoch the store has rejected. The argument why is the store's error,
-// and the argument known is the store's epoch, or 0 if that epoch is unknown.
+// onFenced stops a shard whose epoch the store has rejected. The argument "why" is the store's
+// error, and the argument "known" is the store's epoch, or 0 if that epoch is unknown.
 func (o *ownership) onFenced(why error, known uint64) {
 	s := o.shard
 	s.rt.log.Error("shard lost: the store rejected this node's epoch",

@@ -19,7 +19,7 @@ type confirmer struct {
 	queue map[uint32]question // by shard, for the next check; guarded by mu
 }
 
-// question asks whether the store still has the given epoch for a shard.
+// A question asks whether the store still has the given epoch for a shard.
 type question struct {
 	activation *activation
 	epoch      uint64
@@ -61,9 +61,9 @@ func (c *confirmer) check(ctx context.Context) {
 	}
 }
 
-// confirmed requests a new check of the shard's epoch, and reports whether the check confirms the
-// epoch. It returns false early if ctx is done, or if the channel in the argument changed is
-// closed. Losing the shard also closes that channel.
+// This method requests a new check of the shard's epoch, and reports whether the check confirms the
+// epoch. It returns false early if ctx is done, or if the given channel is closed. Losing the shard
+// also closes that channel.
 func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {
 	beat, s := make(chan bool, 1), w.shard
 	s.box.post(func() {
@@ -117,7 +117,7 @@ type liveRaise struct {
 
 // raiseServed handles the requests for shards that this node is still serving, by raising each
 // shard's epoch from its current value. It stores the results of those requests in the argument
-// raised, and returns the indexes of the remaining requests.
+// "raised", and returns the indexes of the remaining requests.
 func (r *Runtime) raiseServed(ctx context.Context, requests []storage.Raise, raised []storage.Raised) (remaining []int, err error) {
 	type answer struct {
 		i      int

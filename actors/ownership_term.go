@@ -14,13 +14,13 @@ import (
 type leaseTerm struct {
 	shard      uint32
 	firstEpoch uint64 // the epoch with which the term began
-	// The field until is the end of the lease, in nanoseconds by Config.Clock. For a revoked lease,
-	// the field holds the constant named revoked.
+	// This field is the end of the lease, in nanoseconds by Config.Clock. For a revoked lease, the
+	// field holds the constant named revoked.
 	until atomic.Int64
 	// validToEnd is set if the lease was still valid after the term's last turn. The term's
 	// replies may then be sent even after the lease has ended.
 	validToEnd atomic.Bool
-	// expiredAt is the most recent lease end (see the field until) that was seen to have passed,
+	// expiredAt is the most recent lease end (see the field "until") that was seen to have passed,
 	// or 0 if there is none.
 	expiredAt atomic.Int64
 	// ended is closed once the term can no longer send replies or write to the store.

@@ -84,7 +84,7 @@ func (r *residents) sessions() *kindGrains { return &r.kinds[len(r.kinds)-1] }
 // lookup returns a resident grain, or nil. Unlike residents.find, lookup starts no load.
 func (r *residents) lookup(kindIndex int, key string) *grain { return r.kinds[kindIndex].grains[key] }
 
-// all yields every resident grain, kind by kind.
+// This method yields every resident grain, kind by kind.
 func (r *residents) all() iter.Seq[*grain] {
 	return func(yield func(*grain) bool) {
 		for i := range r.kinds {

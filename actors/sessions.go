@@ -51,10 +51,10 @@ func (ss *sessions) reset() { ss.shard.ownership.holdAll(&ss.openers) }
 
 func (r *Runtime) sessionIndex() int { return len(r.kinds) - 1 }
 
-// OpenSession opens a session at a shard. Once the session is durable, the function done is called
-// with the session's ID, under the same rules as a [Completer]. OpenSession fails with OVERLOADED
-// if the shard already has 8,192 sessions. A session expires after 5 minutes if it is never used,
-// and otherwise about an hour after its last use.
+// OpenSession opens a session at a shard. Once the session is durable, the callback is called with
+// the session's ID, under the same rules as a [Completer]. OpenSession fails with OVERLOADED if the
+// shard already has 8,192 sessions. A session expires after 5 minutes if it is never used, and
+// otherwise about an hour after its last use.
 func (r *Runtime) OpenSession(shard uint32, done func(id string, epoch uint64, err error)) {
 	o := &opening{done: done}
 	if err := r.checkShard(shard); err != nil {
@@ -66,9 +66,8 @@ func (r *Runtime) OpenSession(shard uint32, done func(id string, epoch uint64, e
 	r.shards[shard].submit(c, o)
 }
 
-// CloseSession deletes a session and all its results. Once the deletion is durable, the function
-// done is called, under the same rules as a [Completer]. Closing an unknown session is not an
-// error.
+// CloseSession deletes a session and all its results. Once the deletion is durable, the callback is
+// called, under the same rules as a [Completer]. Closing an unknown session is not an error.
 func (r *Runtime) CloseSession(shard uint32, id string, done func(epoch uint64, err error)) {
 	if err := r.checkShard(shard); err != nil {
 		done(0, err)

@@ -121,8 +121,8 @@ func (sb *subscriptions) owns(key string) bool {
 // loaded resumes the deliveries that have waited for a load.
 func (sb *subscriptions) loaded() { sb.shard.resume(&sb.loading) }
 
-// unpack adds the messages in an envelope to the inboxes of their subscribers. If the argument by
-// is not nil, that call also runs the handlers that can run now.
+// unpack adds the messages in an envelope to the inboxes of their subscribers. If a call is given,
+// that call also runs the handlers that can run now.
 func (sb *subscriptions) unpack(envelope *message, by *call) {
 	s := sb.shard
 	e, err := fanout.Open(&envelope.MessageRecord)

@@ -35,8 +35,8 @@ type attempt struct {
 	inbox   *inbox
 	message *message
 	// deadline is when the attempt times out, by the shard's clock. Once the attempt has timed out,
-	// deadline is when it is abandoned. The field since records when deadline was set, as an offset
-	// from clockOrigin.
+	// deadline is when it is abandoned. The field "since" records when deadline was set, as an
+	// offset from clockOrigin.
 	deadline int64
 	since    time.Duration
 	// trustedAt is when the earlier crashes of the task are forgotten, by the shard's clock, or 0.

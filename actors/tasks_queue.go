@@ -24,8 +24,9 @@ const (
 // taskQueue is the part of the stored queue that a shard has in memory.
 type taskQueue struct {
 	page []record.QueuedTask
-	// cursor is the highest ticket that has been read. The field more is set if the store may have
-	// waiting tasks beyond the cursor. added is set if the commit in flight adds a waiting task.
+	// cursor is the highest ticket that has been read. The field "more" is set if the store may
+	// have waiting tasks beyond the cursor. The field "added" is set if the commit in flight adds a
+	// waiting task.
 	cursor      uint64
 	more, added bool
 	reading     bool

@@ -43,9 +43,9 @@ type timers struct {
 	// their inboxes, so without this delay the shard would spin if the store kept refusing
 	// commits.
 	refused bool
-	// committing is the due time of the earliest timer in the commit in flight. The field missed is
-	// the due time of the earliest timer that the current sweep may have missed. Each field is 0 if
-	// there is no such timer.
+	// The field "committing" is the due time of the earliest timer in the commit in flight. The
+	// field "missed" is the due time of the earliest timer that the current sweep may have missed.
+	// Each field is 0 if there is no such timer.
 	committing, missed int64
 }
 
@@ -83,7 +83,7 @@ func (ts *timers) due() bool {
 	return next != 0 && next <= ts.shard.clock.seen()
 }
 
-// again makes the next sweep start from the beginning of the table, as soon as possible.
+// This method makes the next sweep start from the beginning of the table, as soon as possible.
 func (ts *timers) again() {
 	ts.cursor, ts.restart = nil, ts.inProgress
 	ts.next.Store(1)

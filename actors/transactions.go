@@ -231,7 +231,7 @@ func (tx *transactions) stepAlone(c *call, st *Step) error {
 	return nil
 }
 
-// stepsTurn runs the turn of a transaction. The argument own is the grain that stores the call's
+// stepsTurn runs the turn of a transaction. The argument "own" is the grain that stores the call's
 // result under its idempotency key, or nil if the call has no such key.
 func (tx *transactions) stepsTurn(own *grain, c *call) {
 	s := tx.shard

@@ -92,8 +92,8 @@ func (s *shard) plainTurn(g *grain, c *call) {
 
 // finishTurn applies the effects of a handler: it marks the grain dirty if the state has changed,
 // updates the grain's collections, sends the handler's messages, and resumes the calls that the
-// handler has woken. The argument before is the size that the state had before the turn. If a
-// message joined a local queue that is backed up, finishTurn returns that queue.
+// handler has woken. The last argument is the size that the state had before the turn. If a message
+// joined a local queue that is backed up, finishTurn returns that queue.
 func (s *shard) finishTurn(g *grain, changed bool, before int) (behind *localQueue) {
 	if finished := s.turnArg.Finished; finished != nil {
 		s.turnArg.Finished = nil

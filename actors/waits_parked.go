@@ -26,7 +26,7 @@ type parkedCalls struct {
 	// sweeper reads this field.
 	next atomic.Int64
 	// grains lists the grains at which calls are parked, and may include grains that no longer have
-	// a parked call. The field listed is the length of that list.
+	// a parked call. The field "listed" is the length of that list.
 	grains []*grain
 	listed atomic.Int32
 }

@@ -13,8 +13,8 @@ type jobFunc func()
 
 func (f jobFunc) run() { f() }
 
-// workers runs shards and slow handlers, each on its own goroutine. It reuses goroutines, because a
-// new goroutine would have to grow its stack again. The type also serves as the Dispatcher of the
+// This type runs shards and slow handlers, each on its own goroutine. It reuses goroutines, because
+// a new goroutine would have to grow its stack again. The type also serves as the Dispatcher of the
 // shards' actors.
 type workers struct {
 	// idle holds the idle workers. A sync.Pool keeps each worker near the processor that has its

@@ -16,14 +16,14 @@ type entryLedger struct {
 
 // entryAccount is the ledger's record for one key.
 type entryAccount struct {
-	// The field top is the highest version that a put returned, and the field last is the stamp of
-	// that put. Before the first put, the field top is the version from before the load.
+	// The field "top" is the highest version that a put returned, and the field "last" is the stamp
+	// of that put. Before the first put, the field "top" is the version from before the load.
 	top  uint64
 	last stamp
 	puts int64 // the number of acknowledged puts
 	// sum is the checksum of the value before the load.
 	sum uint32
-	// The field made is true if this run created the key.
+	// This field is true if this run created the key.
 	made bool
 }
 

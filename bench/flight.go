@@ -26,7 +26,7 @@ type flight struct {
 	stamp stamp
 	// check validates and records the reply. It sets op.Err if the reply cannot be decoded.
 	check func(w *worker, f *flight)
-	// The field other, if not nil, is sent instead of this flight in some rounds.
+	// The field "other", if not nil, is sent instead of this flight in some rounds.
 	other *flight
 }
 
@@ -115,7 +115,7 @@ func get(check func(*worker, *flight)) func(*worker) *flight {
 	}
 }
 
-// The function mixed returns a flight that is a read in some rounds and an add in others.
+// This function returns a flight that is a read in some rounds and an add in others.
 func mixed(w *worker) *flight {
 	read, write := get(checkGet)(w), add(checkAdd)(w)
 	read.other, write.other = write, read

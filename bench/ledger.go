@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// ledger records, for each counter, its value before the load, the adds that were acknowledged or
+// A ledger records, for each counter, its value before the load, the adds that were acknowledged or
 // have an unknown outcome, and the highest value returned.
 type ledger struct {
 	before []int64 // nil if all values were 0
@@ -122,7 +122,7 @@ func addSaturated(a, b int64) int64 {
 // maxExamples is the number of violations whose descriptions are kept.
 const maxExamples = 10
 
-// violations counts incorrect replies and keeps descriptions of the first few violations.
+// This type counts incorrect replies and keeps descriptions of the first few violations.
 type violations struct {
 	mu       sync.Mutex
 	count    int64    // guarded by mu

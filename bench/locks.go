@@ -32,7 +32,7 @@ type lockAccount struct {
 	holder atomic.Int64  // the number of the worker that holds the lock, starting at 1; 0 if free
 	top    atomic.Uint64 // the highest token granted
 	cycles atomic.Int64  // acknowledged releases
-	// The field unknown counts the cycles with an unknown outcome.
+	// This field counts the cycles with an unknown outcome.
 	unknown atomic.Int64
 }
 

@@ -39,7 +39,7 @@ type Point struct {
 	P50, P99, Max int64
 }
 
-// series merges the intervals of all recorders. mu guards points and latency.
+// A series merges the intervals of all recorders. mu guards points and latency.
 type series struct {
 	interval time.Duration
 	mu       sync.Mutex

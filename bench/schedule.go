@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// schedule hands out the operations of an open loop. Operation i is due at i/rate, and any free
+// A schedule hands out the operations of an open loop. Operation i is due at i/rate, and any free
 // worker takes the next operation. Nothing is queued: the backlog is just the difference between
 // the number of operations that are due and the number taken.
 type schedule struct {
@@ -14,8 +14,8 @@ type schedule struct {
 	next     atomic.Int64
 	pace     func(time.Duration, <-chan struct{})
 	stop     <-chan struct{}
-	// The field waiting is a lock held by the one worker that waits for the next due time. The
-	// lock is a channel, because blocking on a mutex would stop the clock in a synctest bubble.
+	// This field is a lock held by the one worker that waits for the next due time. The lock is a
+	// channel, because blocking on a mutex would stop the clock in a synctest bubble.
 	waiting chan struct{}
 }
 

@@ -26,7 +26,7 @@ type worker struct {
 	different *keySet              // set if the keys of a round must be distinct
 	entries   *entries
 	locks     *lockLedger
-	// The field owner counts the lock owner names that the worker has used.
+	// This field counts the lock owner names that the worker has used.
 	owner       int64
 	ownerPrefix string
 	// failures holds the errors of the last round.

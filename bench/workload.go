@@ -15,17 +15,17 @@ type workload struct {
 	pipeline int
 	// oneKey means that the workload has only one key, and checks that no value is returned twice.
 	oneKey bool
-	// The flag fresh makes the workload use a new key for each operation.
+	// This flag makes the workload use a new key for each operation.
 	fresh bool
 	// prefill gives a value to every empty key before the load starts.
 	prefill bool
-	// The flag columns makes the keys of a round distinct.
+	// This flag makes the keys of a round distinct.
 	columns bool
 	// entries is the operation on map entries, or noEntries for other kinds.
 	entries entryWork
-	// The flag locks makes each operation acquire and release a lock.
+	// This flag makes each operation acquire and release a lock.
 	locks bool
-	// The flag grains makes the workload use a user-defined kind instead of counters.
+	// This flag makes the workload use a user-defined kind instead of counters.
 	grains bool
 	// flight creates an operation for a worker's rounds. The field is nil for lock workloads.
 	flight func(w *worker) *flight

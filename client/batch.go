@@ -21,9 +21,10 @@ type batch struct {
 	id        uint64 // id on the stream; 0 until the batch is sent
 	calls     []*call
 	remaining int // calls without a reply
-	// The field first is the sequence number of the batch's first write, and the field generation
-	// identifies the session that assigned that number. The other writes have consecutive numbers.
-	// The field first is 0 until the batch is sent, unless the batch's calls already had numbers.
+	// The field "first" is the sequence number of the batch's first write, and the field
+	// "generation" identifies the session that assigned that number. The other writes have
+	// consecutive numbers. The field "first" is 0 until the batch is sent, unless the batch's calls
+	// already had numbers.
 	first      uint64
 	generation uint32
 	writes     uint32
@@ -453,7 +454,7 @@ func (e *engine) recycle(b *batch) {
 	e.spareBatches = append(e.spareBatches, b)
 }
 
-// each invokes the callback for every call on the stream.
+// This method invokes the callback for every call on the stream.
 func (st *stream) each(do func(*call)) {
 	for _, b := range slices.Concat(st.pending, st.inFlight) {
 		if b == nil {

@@ -24,7 +24,7 @@ type engine struct {
 	mu sync.Mutex // guards the fields below
 	// streams holds nil for a stream that is down. The slice starts with the client's own streams,
 	// which lead to the addresses passed to Dial; the field ownStreams is their number. The
-	// remaining streams lead to shard owners. The field turn selects one of the client's own
+	// remaining streams lead to shard owners. The field "turn" selects one of the client's own
 	// streams; see nextTurn.
 	streams    []*stream
 	ownStreams int

@@ -10,7 +10,7 @@ type session struct {
 	id    string
 	// generation changes each time the session is opened or lost.
 	generation uint32
-	// nonBlocking is the sequence for most operations. The field waits is the sequence for
+	// nonBlocking is the sequence for most operations. The field "waits" is the sequence for
 	// blocking operations.
 	nonBlocking, waits sequence
 	// opener is the stream on which the session was requested.
@@ -19,11 +19,11 @@ type session struct {
 	failures int
 }
 
-// sequence allocates the sequence numbers of a session. A number is settled once the caller of the
-// numbered call has the result or has given up.
+// A sequence allocates the sequence numbers of a session. A number is settled once the caller of
+// the numbered call has the result or has given up.
 type sequence struct {
-	// The field last is the highest number allocated. The field settled is the number up to which
-	// all numbers are settled.
+	// The field "last" is the highest number allocated. The field "settled" is the number up to
+	// which all numbers are settled.
 	last, settled uint64
 	// open counts the sequence numbers that are not settled yet.
 	open int

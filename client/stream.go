@@ -47,7 +47,7 @@ type stream struct {
 	cancels    []uint64 // ids of the batches to cancel with the next frame
 	// outstanding is the number of non-blocking calls without a reply.
 	outstanding int
-	// The field pending holds the batches for the next frame, and the field bytes is their
+	// The field "pending" holds the batches for the next frame, and the field "bytes" is their
 	// approximate encoded size.
 	pending, sparePending []*batch
 	bytes                 int

@@ -90,7 +90,7 @@ type Membership interface {
 // Registry stores the cluster record, the placement and the leader's lock.
 type Registry interface {
 	// Establish returns the cluster record. If no record exists, Establish creates one from the
-	// argument want. A field that is zero in that argument matches any value in an existing
+	// argument "want". A field that is zero in that argument matches any value in an existing
 	// record, and gets its default in a new record. Establish returns ErrRecord if the existing
 	// record is incompatible with the argument; see Record.Fit.
 	Establish(ctx context.Context, want Record) (Record, error)

@@ -183,8 +183,8 @@ func (v *View) unreadable(c *collection, key []byte, err error) {
 	v.access.fail(failure.Wrap(kind.ErrUnreadable, failure.Internal, "entry %s of %s in %s/%s cannot be read: %s", name, c.Name, v.of, v.key, excerpt(err)))
 }
 
-// attempt calls the function run, which runs an ordinary handler, and returns the handler's error.
-// If the handler's access to a collection has failed, attempt returns that error instead.
+// attempt calls the given function, which runs an ordinary handler, and returns the handler's
+// error. If the handler's access to a collection has failed, attempt returns that error instead.
 func (t *Turn) attempt(run func() error) (err error) {
 	defer func() {
 		if t.access.failed == nil {

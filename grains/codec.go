@@ -53,7 +53,7 @@ func decodeMessageJSON(b []byte, m proto.Message, strict bool) error {
 
 // coder encodes and decodes either the requests or the replies of a method.
 type coder[T any] struct {
-	// The function message returns an empty message. The function is nil if T is a plain Go type.
+	// This function returns an empty message. The function is nil if T is a plain Go type.
 	message func() T
 	// plan describes T or, if T is a message, the struct that T points to.
 	plan *plan.Plan

@@ -56,8 +56,8 @@ func encodedAnswer(m proto.Message) *answer {
 	return a
 }
 
-// newHandler returns a handler whose fields direct, encoded and slow are left for the caller to
-// set. The argument handle is the user's function.
+// newHandler returns a handler whose fields "direct", "encoded" and "slow" are left for the caller
+// to set. The argument "handle" is the user's function.
 func newHandler[S, Q, A any](m *method[Q, A], handle any, none bool) *handler[S] {
 	h := &handler[S]{declaration: &m.declaration, messages: m.request.message != nil, problems: slices.Clone(m.problems)}
 	h.losses = slices.Concat(m.request.plan.Losses(), m.reply.plan.Losses())

@@ -119,8 +119,8 @@ func (m *machine[S]) ToJSON(record []byte) ([]byte, bool) {
 	return record, err == nil
 }
 
-// messageToJSON converts an encoded message to JSON. The function empty returns an empty message of
-// the right type. messageToJSON returns false if the conversion would lose data.
+// messageToJSON converts an encoded message to JSON. The function "empty" returns an empty message
+// of the right type. messageToJSON returns false if the conversion would lose data.
 func messageToJSON(b []byte, empty func() proto.Message) (text []byte, ok bool) {
 	stored := empty()
 	if proto.Unmarshal(b, stored) != nil {

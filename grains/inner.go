@@ -121,7 +121,7 @@ func (t *innerCalls) invokeSigned(ctx context.Context, to handles.Invoker, by *q
 	return err
 }
 
-// sign adds the chain of callers and the idempotency key to a write. The returned function undo
+// sign adds the chain of callers and the idempotency key to a write. The returned function "undo"
 // restores the request.
 func (t *innerCalls) sign(by *quernv1.GrainCaller, op *handles.Operation, idempotencyKey string) (undo func()) {
 	path := append(slices.Clip(t.callers), by)

@@ -97,15 +97,15 @@ type handler[S any] struct {
 	messages bool     // requests and replies are protobuf messages
 	problems []string // validation errors for the handler's types and function
 	losses   []string // the fields of the handler's types that JSON omits
-	// The field keeps is true if the state could retain a pointer into a request or a reply.
-	// Requests and replies must then not be reused.
+	// This field is true if the state could retain a pointer into a request or a reply. Requests
+	// and replies must then not be reused.
 	keeps bool
 	// direct runs the handler on a request that was passed as a Go value; see handOver.
 	direct func(s *S, t *Turn, command, answer proto.Message) (done bool, err error)
 	// encoded runs the handler on an encoded request.
 	encoded func(s *S, t *Turn, q *command, a *answer) error
-	// The function slow is set only for a slow handler. The function returns the prepared call as
-	// a [kind.Slow], or an error if the handler cannot run.
+	// This function is set only for a slow handler. The function returns the prepared call as a
+	// [kind.Slow], or an error if the handler cannot run.
 	slow func(s *state[S], t *kind.Turn, request proto.Message) error
 	// describe returns a request as JSON.
 	describe func(q *command) ([]byte, error)

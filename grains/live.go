@@ -109,8 +109,8 @@ func (f Feed[V]) follow(ctx context.Context, to handles.Invoker, q *quernv1.Grai
 // errLoopEnded ends a watcher or a follower whose caller has stopped iterating.
 var errLoopEnded = errors.New("grains: the caller stopped iterating")
 
-// yielding returns an iterator over the values that the function run emits. The error with which
-// run returns is the iterator's last element.
+// yielding returns an iterator over the values that the given function emits. The error that the
+// function returns is the iterator's last element.
 func yielding[T any](run func(emit func(T) error) error) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		err := run(func(value T) error {

@@ -151,8 +151,8 @@ func (m *machine[S]) decode(record []byte) (s *state[S], err error) {
 	return s, err
 }
 
-// read decodes the state in a record into the argument value, which must be zero. The result named
-// complete reports whether every member of the record was used.
+// read decodes the state in a record into *value, which must be zero. The result "complete" reports
+// whether every member of the record was used.
 func (f *stateForm[S]) read(value *S, e *storev1.GrainState) (complete bool, err error) {
 	if err := checkType(e.GetType(), f.typ, reflect.TypeFor[S]()); err != nil {
 		return false, err

@@ -65,8 +65,8 @@ type more struct {
 	// size is the size of the encoded state when the state was last encoded or decoded, plus an
 	// upper bound on the growth since then.
 	size int32
-	// The field checked is true if the whole value is known to survive encoding and decoding. A
-	// turn then checks only the parts that it changed.
+	// This field is true if the whole value is known to survive encoding and decoding. A turn then
+	// checks only the parts that it changed.
 	checked bool
 	// large is true if the size exceeded largeState when it was last measured.
 	large bool

@@ -140,14 +140,14 @@ func (t *TaskTurn) asCaller() *quernv1.GrainCaller {
 	return &quernv1.GrainCaller{Kind: string(t.of), Key: t.Key(), Id: t.ID(), Task: t.attempt.Ticket, Attempt: t.attempt.Attempt}
 }
 
-// OnTask binds a task to its code. The function run is one attempt. It runs on its own goroutine,
+// OnTask binds a task to its code. The function "run" is one attempt. It runs on its own goroutine,
 // may block, and should return when t is done. If it returns a failure.Refusal, the task ends. Any
 // other error, or a panic, fails only the attempt. Attempts of one task can overlap after a shard
 // move.
 //
-// The function done receives the task's result in a turn of the grain. If done returns an error, its
-// changes are rolled back and it is retried like the handler of a message; the task does not run
-// again.
+// The function "done" receives the task's result in a turn of the grain. If that function returns
+// an error, its changes are rolled back and it is retried like the handler of a message; the task
+// does not run again.
 func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error), done func(state *S, t *Turn, r Result[Q, A]) error) Part[S] {
 	m := task.to
 	bound := &boundTask[S]{handler: newHandler[S](m, done, run == nil || done == nil), Task: &taskCode[Q, A]{m, run}}

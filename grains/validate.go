@@ -34,7 +34,7 @@ var (
 	decoders = []reflect.Type{reflect.TypeFor[json.Unmarshaler](), reflect.TypeFor[text.TextUnmarshaler]()}
 )
 
-// validateType validates t recursively. The argument seen lists the enclosing types.
+// validateType validates t recursively. The argument "seen" lists the enclosing types.
 func validateType(t reflect.Type, name string, seen []reflect.Type, report func(string)) {
 	if slices.Contains(seen, t) {
 		return

@@ -28,7 +28,7 @@ type ValueUpgrade[V any] struct {
 }
 
 // UpgradeValue converts values that were stored while the collection's value type was Old. The
-// argument from is the version of those values. The first value type is version 1, and each later
+// argument "from" is the version of those values. The first value type is version 1, and each later
 // type adds one. A collection must keep an upgrade from every earlier version directly to its
 // current type.
 //
@@ -55,7 +55,7 @@ func UpgradeValue[Old, V any](from int, convert func(old Old) (V, error)) ValueU
 
 // valueType describes a current or former value type of a collection.
 type valueType struct {
-	// The function empty returns an empty value, and is nil for a plain Go type.
+	// This function returns an empty value, and is nil for a plain Go type.
 	empty func() proto.Message
 	// hash returns kind.Entry.Type. The hash is computed on first use, because the name of a
 	// message may not be available during package initialization.

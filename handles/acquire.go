@@ -37,7 +37,7 @@ func (o LockOptions) withDefaults(to Invoker) LockOptions {
 	return o
 }
 
-// remainingWait returns how much longer the caller may wait for the lock. The argument began is
+// remainingWait returns how much longer the caller may wait for the lock. The argument "began" is
 // the time at which the wait started.
 func (o LockOptions) remainingWait(ctx context.Context, began time.Time) time.Duration {
 	if o.Wait < 0 {

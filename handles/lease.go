@@ -48,8 +48,8 @@ type Lease struct {
 	}
 }
 
-// newLease returns a lease for a grant and starts renewing it. The argument started is the time at
-// which the grant was requested.
+// newLease returns a lease for a grant and starts renewing it. The argument "started" is the time
+// at which the grant was requested.
 func newLease(ctx context.Context, lock Lock, g LockGrant, started time.Time) *Lease {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	l := &Lease{

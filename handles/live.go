@@ -34,7 +34,7 @@ type FeedEntry struct {
 	Value []byte
 }
 
-// WatchRead is the untyped form of grains.ReadMethod.Watch. It calls the function each with the
+// WatchRead is the untyped form of grains.ReadMethod.Watch. It calls the given function with the
 // current reply of a read-only method, and then with each new reply. If idle is positive, the
 // function also gets a heartbeat whenever there has been no update for idle or 30 s, whichever is
 // shorter.
@@ -51,10 +51,10 @@ func WatchRead(ctx context.Context, to Invoker, in *quernv1.GrainServiceWatchReq
 	})
 }
 
-// FollowFeed is the untyped form of grains.Feed.Follow. It calls the function each with the entries
-// of a public feed. If idle is positive and there is no entry to deliver at the start, the function
-// gets a heartbeat as soon as the request has been accepted. Later heartbeats and the returned
-// error are the same as for [WatchRead].
+// FollowFeed is the untyped form of grains.Feed.Follow. It calls the given function with the
+// entries of a public feed. If idle is positive and there is no entry to deliver at the start, the
+// function gets a heartbeat as soon as the request has been accepted. Later heartbeats and the
+// returned error are the same as for [WatchRead].
 func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowRequest, idle time.Duration, each func(*Update) error) error {
 	page := feedpage.Request{Feed: in.GetFeed(), Cursor: in.GetAfter()}
 	switch {
@@ -110,8 +110,8 @@ type poller struct {
 	begun  bool // a poll has returned a reply
 }
 
-// run polls until the watcher or follower ends. It passes each new reply to the function advance,
-// which fills in p.update and prepares p.next.
+// This method polls until the watcher or follower ends. It passes each new reply to the given
+// function, which fills in p.update and prepares p.next.
 func (p *poller) run(ctx context.Context, advance func(*quernv1.GrainServicePollResponse) error) error {
 	if p.idle > 0 {
 		p.next.WaitMs = uint32(min(max(p.idle.Milliseconds(), 1), math.MaxUint32))

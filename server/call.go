@@ -15,7 +15,7 @@ import (
 	"github.com/quern-io/quern/internal/access"
 )
 
-// transport abstracts the differences between gRPC and HTTP. Implementations are safe for
+// A transport abstracts the differences between gRPC and HTTP. Implementations are safe for
 // concurrent use.
 type transport interface {
 	// answered sends the client the node, shard and epoch that served the call. The method is

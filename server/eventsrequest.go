@@ -148,8 +148,8 @@ var errSilent = failure.New(failure.Unreachable, "the node that owns the grain i
 // untilSilent returns a context that is canceled if the backend misses two heartbeats in a row.
 // While a grain has no owner, the code in package handles keeps retrying and sends nothing. A proxy
 // would time out and respond with an error status, after which a browser never reconnects. The
-// function alive wraps the callback that receives the updates. Time spent in that callback does not
-// count as silence.
+// function "alive" wraps the callback that receives the updates. Time spent in that callback does
+// not count as silence.
 func untilSilent(ctx context.Context, heartbeat time.Duration) (_ context.Context, alive func(sendUpdate) sendUpdate, stop func()) {
 	limit := cmp.Or(2*heartbeat, math.MaxInt64)
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -24,7 +24,7 @@ type listener struct {
 	limit int64
 	// writeTimeout limits the time that a client may take to read each chunk. Zero means no limit.
 	writeTimeout time.Duration
-	// all counts the connections across all of the server's listeners.
+	// This field counts the connections across all of the server's listeners.
 	all *descriptors
 
 	open   atomic.Int64
@@ -120,8 +120,8 @@ type conn struct {
 	once sync.Once
 
 	ready *readyReader // created by the first call to ReadOnReady
-	// The field trying is normally zero. If the field is set to a file descriptor plus one, Read
-	// does a non-blocking read from that descriptor; see secureConn.TryRead.
+	// This field is normally zero. If the field is set to a file descriptor plus one, Read does a
+	// non-blocking read from that descriptor; see secureConn.TryRead.
 	trying uintptr
 	// peeked holds bytes that were read to detect the protocol. Read returns those bytes first.
 	peeked []byte

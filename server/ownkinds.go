@@ -92,8 +92,8 @@ func (s ownKinds) stream(_ any, stream grpc.ServerStream) error {
 	return stream.SendMsg(out)
 }
 
-// only is a helper that returns the single grain key in the given lists. It fails if the client
-// has sent no key or several keys.
+// This helper returns the single grain key in the given lists. It fails if the client has sent no
+// key or several keys.
 func only(names ...[]string) (string, *failure.Error) {
 	found := []string(nil)
 	for _, n := range names {
@@ -109,7 +109,7 @@ func only(names ...[]string) (string, *failure.Error) {
 	}
 }
 
-// before is middleware. It returns a handler that serves POST /Kind/Method as JSON, Connect or
+// This method is middleware. It returns a handler that serves POST /Kind/Method as JSON, Connect or
 // gRPC-Web, serves GET /Kind/name as server-sent events, and passes all other requests to the
 // handler next.
 func (s ownKinds) before(next http.Handler, events *caller, options ...connect.HandlerOption) http.Handler {
@@ -203,8 +203,8 @@ func (c rawCodec) Unmarshal(data []byte, message any) (err error) {
 	return err
 }
 
-// reflected adds the services of user-defined kinds to the services that reflection lists,
-// provided that their descriptors are linked into the binary.
+// This type adds the services of user-defined kinds to the services that reflection lists, provided
+// that their descriptors are linked into the binary.
 type reflected struct {
 	*grpc.Server
 

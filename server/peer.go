@@ -141,8 +141,8 @@ func (s *stream) closer() func(uint32, string, func(uint64, error)) {
 	return s.grains.backend.CloseSession
 }
 
-// again offers a failed operation to the backend for a retry on another node. If the result is
-// nil, the backend has taken the operation, and the caller must no longer use o.
+// This method offers a failed operation to the backend for a retry on another node. If the result
+// is nil, the backend has taken the operation, and the caller must no longer use o.
 func (s *stream) again(o *streamOp, err error) error {
 	if s.grains.peers == nil {
 		return err

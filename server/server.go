@@ -32,8 +32,8 @@ type Server struct {
 	stopping chan struct{} // closed when the first call to Stop begins
 	stopped  chan struct{} // closed when the first call to Stop has finished
 
-	// The field handlers tracks running HTTP handlers and stream goroutines. The field framed
-	// tracks the connections that carry frames without gRPC, and the field serving tracks the
+	// The field "handlers" tracks running HTTP handlers and stream goroutines. The field "framed"
+	// tracks the connections that carry frames without gRPC, and the field "serving" tracks the
 	// accept loops.
 	handlers, framed, serving sync.WaitGroup
 	warnings                  rateLimit // limits warnings about failed handshakes

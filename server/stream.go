@@ -49,10 +49,10 @@ const (
 	keptBuffer = 64 << 10
 )
 
-// stream serves one client's stream. One goroutine, the reader, reads frames and starts their
-// operations. Whichever goroutine completes an operation appends the reply to the stream's
-// buffers. The reader flushes the buffers at the end of a frame, when most of the frame's
-// operations have completed. A second goroutine, the writer, sends the replies that arrive later.
+// A stream serves one client's stream. One goroutine, the reader, reads frames and starts their
+// operations. Whichever goroutine completes an operation appends the reply to the stream's buffers.
+// The reader flushes the buffers at the end of a frame, when most of the frame's operations have
+// completed. A second goroutine, the writer, sends the replies that arrive later.
 type stream struct {
 	grains *grainService
 	frames wire.Stream
@@ -68,8 +68,8 @@ type stream struct {
 	turn     time.Time     // when the reader last yielded
 	worked   time.Duration // time spent on frames since yieldAfter last yielded
 	flushed  time.Time     // when replies last had a chance to be sent
-	// The field named asked counts all requests in the current frame. The field waited counts only
-	// the operations that may wait, and the field refused counts only the rejected requests to
+	// The field "asked" counts all requests in the current frame. The field "waited" counts only
+	// the operations that may wait, and the field "refused" counts only the rejected requests to
 	// open a session.
 	asked, waited, refused int
 	mayWait                bool // the stream has registered a method that may wait
@@ -89,9 +89,9 @@ type stream struct {
 	runner   op.CommandRunner // set while a frame is processed; may be nil
 	// leaseLost is true if replies were discarded; see checkLeases.
 	leaseLost bool
-	// The field admitted is set from the moment that the limiter counts a call until an operation
-	// becomes responsible for releasing the call from the limiter. If the reader panics during
-	// that time, cutOff releases the call.
+	// This field is set from the moment that the limiter counts a call until an operation becomes
+	// responsible for releasing the call from the limiter. If the reader panics during that time,
+	// cutOff releases the call.
 	admitted admission
 
 	buffer []byte // belongs to the goroutine that is sending
@@ -102,12 +102,12 @@ type stream struct {
 	lazyWriter
 
 	mu sync.Mutex // guards the fields below
-	// The field pending counts unanswered operations, and the field unsent counts the replies in
-	// the buffers.
+	// The field "pending" counts unanswered operations, and the field "unsent" counts the replies
+	// in the buffers.
 	pending, unsent int
 	bytes           int // total request size of the pending operations
-	// waits maps the ID of each operation that may wait to the function that cancels the
-	// operation. These operations are not counted in the field pending.
+	// waits maps the ID of each operation that may wait to the function that cancels the operation.
+	// These operations are not counted in the field "pending".
 	waits   map[uint64]func(final bool)
 	polls   pollReplies
 	out     outgoing
@@ -120,7 +120,7 @@ type stream struct {
 	ended   bool
 }
 
-// admission records how the limiter has counted a call.
+// An admission records how the limiter has counted a call.
 type admission uint8
 
 const (

@@ -17,8 +17,8 @@ const (
 const streamReply = 16 << 10
 
 // credit is the reader's current allowance. The unused part is returned at the end of each frame.
-// The field entered is the number of calls that the limiter has admitted in advance. The field
-// replies is the number of large replies for which streamReply bytes each have been reserved.
+// The field "entered" is the number of calls that the limiter has admitted in advance. The field
+// "replies" is the number of large replies for which streamReply bytes each have been reserved.
 type credit struct{ operations, bytes, entered, replies int }
 
 // errOverWindow ends the stream of a client that ignores its window.
@@ -132,7 +132,7 @@ func (s *stream) admit(waits bool) *failure.Error {
 	return s.grains.limiter.enterAs(waits)
 }
 
-// tally accumulates updates to the limiter and the metrics. All streams share those counters, so
+// A tally accumulates updates to the limiter and the metrics. All streams share those counters, so
 // updating the counters for each operation would be expensive.
 type tally struct {
 	finished int64 // calls to release from the limiter

@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// sink receives a watch's messages on any transport. Send may block for as long as the client does
-// not read. No messages are queued while Send is blocked.
+// A sink receives a watch's messages on any transport. Send may block for as long as the client
+// does not read. No messages are queued while Send is blocked.
 type sink interface {
 	Send(m proto.Message) error
 }

@@ -106,7 +106,7 @@ func LoadHandOver(to handles.Invoker, waiters int, key string, d time.Duration) 
 	})
 }
 
-// witness tracks the grants of one lock. Only the lock's holder writes to the witness.
+// A witness tracks the grants of one lock. Only the lock's holder writes to the witness.
 type witness struct {
 	holder atomic.Int64
 	token  atomic.Uint64

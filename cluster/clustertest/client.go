@@ -182,7 +182,7 @@ func (c *Client) send(ctx context.Context, a sendOptions, carryOut func()) error
 	return nil
 }
 
-// watch waits until the index exceeds w.Index, and then calls the function read.
+// watch waits until the index exceeds w.Index, and then calls the function "read".
 func (c *Client) watch(ctx context.Context, what string, w cluster.Watch, index func() uint64, read func()) (uint64, bool, error) {
 	wait := min(max(w.Wait, 0), cluster.MaxWait)
 	ctx, cancel := context.WithTimeout(ctx, wait+timeout)

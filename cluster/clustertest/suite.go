@@ -284,7 +284,7 @@ func shardRange(from, to uint32) []uint32 {
 	return shards
 }
 
-// together runs f in n concurrent goroutines and waits for them.
+// This function runs f in n concurrent goroutines and waits for them.
 func together(n int, f func(i int)) {
 	var wg sync.WaitGroup
 	for i := range n {

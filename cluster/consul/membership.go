@@ -144,7 +144,7 @@ func (a *Authority) Announce(ctx context.Context, s cluster.Session, state clust
 	return a.register(ctx, what, func(self *cluster.Member) { self.State = state })
 }
 
-// register applies the function change to the member as it was last registered, and registers the
+// register applies the given function to the member as it was last registered, and registers the
 // result.
 func (a *Authority) register(ctx context.Context, what string, change func(self *cluster.Member)) error {
 	a.registering.Lock()

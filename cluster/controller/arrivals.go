@@ -32,7 +32,7 @@ type Arrival struct {
 	At   time.Time
 }
 
-// arrivals records how this node got each shard. It is safe for concurrent use.
+// This type records how this node got each shard. It is safe for concurrent use.
 type arrivals struct {
 	mu     sync.Mutex
 	shards []shardPast

@@ -124,7 +124,7 @@ func (ctl *Controller) EpochBumped(shard uint32, epoch uint64) {
 }
 
 // Fenced tells the controller that the store rejected a write under the given epoch. The argument
-// known is the store's epoch, or 0 if that epoch is unknown.
+// "known" is the store's epoch, or 0 if that epoch is unknown.
 func (ctl *Controller) Fenced(shard uint32, epoch, known uint64) {
 	ctl.events.post(func(c *core) { c.fenced(shard, epoch, known) })
 }
@@ -239,7 +239,7 @@ func (ctl *Controller) noteCall(call string, err error) {
 	}
 }
 
-// self returns the Member that this node announces to the cluster.
+// This method returns the Member that this node announces to the cluster.
 func (ctl *Controller) self() cluster.Member {
 	m := ctl.cfg.Member
 	m.State, _ = ctl.state.Load().(cluster.State)

@@ -26,9 +26,9 @@ var ErrTwoStores = errors.New("controller: a cluster can have only one store")
 // their replicas. If one of the candidates already has data, that candidate bootstraps the store
 // alone, and the other nodes copy its data.
 //
-// The error wraps cluster.ErrRecord if the cluster record is incompatible with the argument want.
+// The error wraps cluster.ErrRecord if the cluster record is incompatible with the argument "want".
 // Any other error wraps ErrTwoStores or the context's error. Whenever the reason for waiting
-// changes, Found passes the reason to the callback named waits, on the caller's goroutine.
+// changes, Found passes the reason to the callback "waits", on the caller's goroutine.
 func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self cluster.Candidate, log *slog.Logger, waits func(why string)) (cluster.Record, error) {
 	f := founding{a: a, want: want, self: self, log: log, waits: waits}
 	defer func() {

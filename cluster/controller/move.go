@@ -41,9 +41,9 @@ const (
 	drainTimeout = 20 * time.Second
 )
 
-// moves tracks the shards that are being handed over.
+// This type tracks the shards that are being handed over.
 type moves struct {
-	// The field pending is set if there may be shards to move. retryAt and againAt are times at
+	// The field "pending" is set if there may be shards to move. retryAt and againAt are times at
 	// which that field is set again, or 0 if nothing is scheduled. No shard moves before retryAt,
 	// whereas againAt does not delay any move.
 	pending          bool
@@ -53,7 +53,7 @@ type moves struct {
 	inProgress map[uint32]string
 	// setbacks holds the shards whose last drain was aborted.
 	setbacks map[uint32]setback
-	// copies holds the copies of the shards that are about to move. The field copying counts the
+	// copies holds the copies of the shards that are about to move. The field "copying" counts the
 	// copies in progress.
 	copies  map[uint32]*copying
 	copying int
@@ -111,7 +111,7 @@ func (m *moves) due() time.Duration {
 	return due
 }
 
-// again makes sure that the field pending is set no later than the given time.
+// This method makes sure that the field "pending" is set no later than the given time.
 func (m *moves) again(at time.Duration) {
 	if m.againAt == 0 || at < m.againAt {
 		m.againAt = at

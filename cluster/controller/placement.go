@@ -30,8 +30,8 @@ const (
 // placementState holds the placement that this node knows, and the state of this node's work as
 // leader.
 type placementState struct {
-	// The field known is the last placement that was read or written, and index is that
-	// placement's index in the authority. The field present reports whether the authority
+	// The field "known" is the last placement that was read or written, and index is that
+	// placement's index in the authority. The field "present" reports whether the authority
 	// currently has a placement.
 	known   *placement.Record
 	index   uint64
@@ -334,7 +334,7 @@ func (c *core) placeShards(ctx context.Context, alive map[cluster.Incarnation]bo
 }
 
 // noteSessions records the members that have a passing health check but no session, and so cannot
-// acquire any lock. The argument alive is nil if the sessions are unknown.
+// acquire any lock. The argument "alive" is nil if the sessions are unknown.
 func (c *core) noteSessions(alive map[cluster.Incarnation]bool) {
 	sessionless := make(map[cluster.Incarnation]time.Duration)
 	for _, m := range c.members.List {

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// rivals tracks the members that have the same name or address as a starting node, and whose
+// This type tracks the members that have the same name or address as a starting node, and whose
 // health checks are passing. A rival may have exited even though its check is still passing, so
 // each rival is examined.
 type rivals struct {
@@ -20,9 +20,8 @@ type rivals struct {
 
 type rival struct {
 	ended bool
-	// The field passed is how long the rival's health check has been seen passing, and seenAt is
-	// when the rival was last seen. Time during which the authority did not respond does not
-	// count.
+	// This field is how long the rival's health check has been seen passing, and seenAt is when the
+	// rival was last seen. Time during which the authority did not respond does not count.
 	passed time.Duration
 	seenAt time.Time
 }

@@ -22,22 +22,22 @@ const (
 type nodeStatus struct {
 	// requested is the state that was requested. The initial value is Ready.
 	requested cluster.State
-	// The field announced is the state that the other members see. The field announcing is set
+	// The field "announced" is the state that the other members see. The field "announcing" is set
 	// while a call is changing that state, and announceAt is when to retry.
 	announced  cluster.State
 	announcing bool
 	announceAt time.Duration
 	waiting    []chan struct{}
-	// order is the operator's order for this node. The field lost is set if the authority has lost
-	// the order, which must then be written again. putDue is set while that write is due, and the
-	// field putting is set while the write is in progress.
+	// The field "order" is the operator's order for this node. The field "lost" is set if the
+	// authority has lost the order, which must then be written again. putDue is set while that
+	// write is due, and the field "putting" is set while the write is in progress.
 	order                 cluster.Order
 	lost, putDue, putting bool
 
 	skew   time.Duration
 	skewed bool
-	// incompatible is set if the cluster record is incompatible with this node. The field filling
-	// is set while this node's replica of the store is catching up.
+	// The field "incompatible" is set if the cluster record is incompatible with this node. The
+	// field "filling" is set while this node's replica of the store is catching up.
 	incompatible, filling bool
 }
 

@@ -30,7 +30,7 @@ func (m *Machine) EpochBumped(at time.Duration, shard uint32, epoch uint64) []De
 }
 
 // Fenced tells the machine that the store rejected a write under the given epoch. The argument
-// known is the store's epoch, or 0 if that epoch is unknown. The lease ends, and the states in
+// "known" is the store's epoch, or 0 if that epoch is unknown. The lease ends, and the states in
 // memory are considered stale.
 func (m *Machine) Fenced(at time.Duration, shard uint32, epoch, known uint64) []Decision {
 	if known > MaxEpoch {

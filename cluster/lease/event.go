@@ -85,10 +85,10 @@ type Acquire struct {
 
 	attempt uint64
 	start   time.Duration
-	// The field found is the value that the lock had when the lock was read, and the field since
-	// is when that value was first read. The field known is the highest epoch that was known when
-	// the request was made. That epoch is saved here because a read that shows this acquisition
-	// may arrive before the acquisition's outcome.
+	// The field "found" is the value that the lock had when the lock was read, and the field
+	// "since" is when that value was first read. The field "known" is the highest epoch that was
+	// known when the request was made. That epoch is saved here because a read that shows this
+	// acquisition may arrive before the acquisition's outcome.
 	found Value
 	known uint64
 	since time.Duration

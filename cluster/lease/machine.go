@@ -84,7 +84,7 @@ type Machine struct {
 	cluster string
 	base    uint64
 	// index and readAt are the index and time of the last reading that was not stale. The field
-	// read reports whether there has been such a reading.
+	// "read" reports whether there has been such a reading.
 	read   bool
 	index  uint64
 	readAt time.Duration
@@ -98,7 +98,7 @@ type Machine struct {
 	out []Decision
 }
 
-// omit disables safety rules, so that the tests can verify that they detect a missing rule.
+// This type disables safety rules, so that the tests can verify that they detect a missing rule.
 type omit struct {
 	// wait makes the machine acquire a free lock without waiting.
 	wait bool
@@ -169,8 +169,8 @@ func (m *Machine) Cluster(at time.Duration, id string, base uint64) []Decision {
 	})
 }
 
-// on handles an event for one shard. It ignores shard numbers that are out of range, which a node
-// of another cluster might send.
+// This method handles an event for one shard. It ignores shard numbers that are out of range, which
+// a node of another cluster might send.
 func (m *Machine) on(at time.Duration, shard uint32, event func(*state)) []Decision {
 	if shard >= m.cfg.Shards {
 		return m.Clock(at)
@@ -184,7 +184,7 @@ func (m *Machine) on(at time.Duration, shard uint32, event func(*state)) []Decis
 	return m.out
 }
 
-// each handles an event that concerns all shards.
+// This method handles an event that concerns all shards.
 func (m *Machine) each(at time.Duration, event func(*state)) []Decision {
 	m.now, m.out = max(m.now, at), nil
 	for i := range m.states {

@@ -86,9 +86,9 @@ func (m *Machine) renew() {
 	}
 }
 
-// Renewed handles the result of a renewal. If the renewal was split into several transactions,
-// call Renewed for each transaction, with only that transaction's locks in p.Locks. The argument
-// missing lists the shards whose locks were not held, and all other leases in p are renewed. Do
+// Renewed handles the result of a renewal. If the renewal was split into several transactions, call
+// Renewed for each transaction, with only that transaction's locks in p.Locks. The argument
+// "missing" lists the shards whose locks were not held, and all other leases in p are renewed. Do
 // not report transactions that got no response.
 func (m *Machine) Renewed(at time.Duration, p Renew, missing []uint32) []Decision {
 	lost := make(map[uint32]bool, len(missing))

@@ -15,11 +15,11 @@ type state struct {
 	// memoryEpoch is the epoch in the store that matches this node's states in memory, as far as
 	// the node knows. memoryEpoch is 0 if the node has no states in memory.
 	memoryEpoch uint64
-	// While the shard is served without a lease, the field confirmed is the epoch at which the
+	// While the shard is served without a lease, the field "confirmed" is the epoch at which the
 	// shard lost its lease; see [Confirm]. At other times the field is 0. The epoch may have been
 	// raised since.
 	confirmed uint64
-	// observed reports whether the field lock contains the result of a read. If observed is true,
+	// The flag "observed" is set if the field "lock" contains the result of a read. In that case,
 	// this node does not hold the lock, and the lock has not changed since observedAt.
 	observed   bool
 	lock       Lock
@@ -27,10 +27,10 @@ type state struct {
 	// countFrom is the earliest time at which the wait for a free lock can start.
 	countFrom time.Duration
 	// offer is the offer that this incarnation has received, or zero if there is none. The field
-	// offered is the time at which the offer arrived.
+	// "offered" is the time at which the offer arrived.
 	offer   Offer
 	offered time.Duration
-	// ahead is the last epoch that was raised before the lock was held.
+	// This field is the last epoch that was raised before the lock was held.
 	ahead ahead
 	// pending is the serial number of the request in progress, or 0 if there is none. The next
 	// request may start at retryAt.
@@ -54,17 +54,17 @@ type heldLock struct {
 	known uint64
 	// handoff is the ID of the planned move through which this node got the lock.
 	handoff string
-	// The field until is when the lease ends. The field lapsed reports whether the lease has ended
-	// without being renewed.
+	// The field "until" is when the lease ends. The field "lapsed" reports whether the lease has
+	// ended without being renewed.
 	until  time.Duration
 	lapsed bool
-	// waitUntil is when the previous owner's lease is certain to have ended. The field confirmed
+	// waitUntil is when the previous owner's lease is certain to have ended. The field "confirmed"
 	// reports whether a read after the acquisition has verified waitUntil. After a clean handover
 	// there is no need to wait, so both fields are ignored until noWaitUntil.
 	waitUntil, noWaitUntil time.Duration
 	confirmed              bool
 	// needsEpoch means that a new epoch must be written before the shard is served. rewriteValid
-	// means that the rewrite in progress started during the current lease. The field raised means
+	// means that the rewrite in progress started during the current lease. The field "raised" means
 	// that the store has the epoch. keepMemory means that the states in memory are current under
 	// that epoch.
 	needsEpoch, rewriteValid, raised, keepMemory bool

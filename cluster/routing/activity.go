@@ -8,7 +8,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// AskActivity fetches a node's recent activity. The argument after is the end time of the newest
+// AskActivity fetches a node's recent activity. The argument "after" is the end time of the newest
 // data point that the caller already has. The result is nil if the node runs an older release that
 // does not report activity. AskActivity returns the same errors as Offer.
 func (r *Router) AskActivity(ctx context.Context, node, addr string, after int64) (*quernv1.NodeActivity, error) {

@@ -26,8 +26,8 @@ func (i *invocation) Completed(epoch uint64, err error) {
 	close(i.over)
 }
 
-// invokeRemote runs an operation whose shard is owned by another node. The argument refused is the
-// error from the local runtime, or nil if the operation was not tried locally.
+// invokeRemote runs an operation whose shard is owned by another node. The argument "refused" is
+// the error from the local runtime, or nil if the operation was not tried locally.
 func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard uint32, refused error) error {
 	if err := keyspace.Check(op.Key); err != nil {
 		return err

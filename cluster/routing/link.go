@@ -272,8 +272,8 @@ func (l *link) limitFrame(t *task, before int) *failure.Error {
 	return nil
 }
 
-// now returns the current time, cached until unlock is called, so that many operations share one
-// clock read. l.mu must be held.
+// This method returns the current time, cached until unlock is called, so that many operations
+// share one clock read. l.mu must be held.
 func (l *link) now() time.Time {
 	if l.clock.IsZero() {
 		l.clock = time.Now()

@@ -44,7 +44,7 @@ type route struct {
 
 var noRoute route
 
-// table maps each shard to its owner.
+// A table maps each shard to its owner.
 type table struct {
 	routes  []atomic.Pointer[route]
 	changes atomic.Uint64

@@ -383,7 +383,7 @@ func (l *taskList) pop() *task {
 	return t
 }
 
-// remove removes and returns the tasks for which the function drop returns true, in order.
+// remove removes and returns the tasks for which the given function returns true, in order.
 func (l *taskList) remove(drop func(*task) bool) (out []*task) {
 	all := *l
 	*l = taskList{}

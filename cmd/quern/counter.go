@@ -60,8 +60,7 @@ func (k *writeKey) handle(c connection) handles.Counter {
 	return counter
 }
 
-// print prints the argument result as JSON if --json is set. Without --json, it prints only the
-// value.
+// print prints the result as JSON if --json is set. Without --json, it prints only the value.
 func (k *counterKey) print(a *app, value int64, result any) {
 	if k.JSON {
 		a.printJSON(result)

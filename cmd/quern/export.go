@@ -150,7 +150,7 @@ type exportLines struct {
 	keys  int
 	bytes int64
 	part  uint32 // the number of the next line within its key
-	// The field changed counts the keys that were written while they were read.
+	// This field counts the keys that were written while they were read.
 	changed      int
 	firstChanged string
 }

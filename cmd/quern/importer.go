@@ -19,7 +19,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// imported counts the keys of an import by outcome.
+// This type counts the keys of an import by outcome.
 type imported struct {
 	Added    int `json:"added"`
 	Replaced int `json:"replaced"`
@@ -86,15 +86,15 @@ type importer struct {
 	order          keyOrder
 	found, written imported
 	differ         []string // examples of keys that exist with different contents
-	// The field unknown is the warning about states and entries that have a member that their kind
-	// lacks. The field unchecked is the warning about those that the node could not compare.
+	// The field "unknown" is the warning about states and entries that have a member that their
+	// kind lacks. The field "unchecked" is the warning about those that the node could not compare.
 	unknown, unchecked warning
 	// number is the position in the file of the key that is being read, starting at 1. lastWhole is
 	// the number of the last key whose lines the first pass found complete.
 	number, lastWhole int
-	// The field present is indexed by key number, and marks the grains whose collections the store
-	// already has. A turn cannot compare collections, so the second pass relies on the comparison
-	// in the first pass.
+	// This field is indexed by key number, and marks the grains whose collections the store already
+	// has. A turn cannot compare collections, so the second pass relies on the comparison in the
+	// first pass.
 	present []bool
 	// hasLarge is set once a key has had collections or several lines. One such key may take most
 	// of the time, so progress is then shown in bytes instead of keys.
@@ -156,9 +156,9 @@ func (b *importBatch) lineError(index uint32, reason failure.Reason, message str
 	return &keyfile.LineError{Line: b.lines[index], Err: failure.New(reason, "%s %.512q: %s", b.kind, b.keys[index].GetKey(), message)}
 }
 
-// each reads the file from the start and calls the function take for every key that matches the
-// filters. If a key is split, the function piece is called first, for the key's entries and stored
-// results; see splitter.
+// This method reads the file from the start and calls the function "take" for every key that
+// matches the filters. If a key is split, the function "piece" is called first, for the key's
+// entries and stored results; see splitter.
 func (i *importer) each(ctx context.Context, what string, piece, take visit) error {
 	lines := splitter{piece: piece, key: take}
 	i.head = keyfile.Header{}

@@ -79,8 +79,8 @@ func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEnt
 	return piece, entries[n:]
 }
 
-// The function marked adds kind.Mark to the state of a key that has collections. A node whose
-// release does not support collections then rejects the key instead of importing only its state.
+// This function adds kind.Mark to the state of a key that has collections. A node whose release
+// does not support collections then rejects the key instead of importing only its state.
 func marked(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Collections != nil {
 		record.State = slices.Concat([]byte(kind.Mark), record.GetState())

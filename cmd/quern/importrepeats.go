@@ -77,7 +77,7 @@ func (i *importer) checkRepeats(ctx context.Context) error {
 }
 
 // findRepeat returns an error for the first line that contradicts an earlier line with the same
-// key. It checks only the keys for which the function suspect returns true.
+// key. It checks only the keys for which the given function returns true.
 func (i *importer) findRepeat(ctx context.Context, suspect func(kindAndKey) bool) error {
 	type occurrence struct {
 		line  int

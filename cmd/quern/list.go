@@ -86,7 +86,7 @@ func (k *grainListCommand) Run(ctx context.Context, a *app) error {
 	})
 }
 
-// list prints one line for each key. The function show formats a key's value, both as text and as
+// list prints one line for each key. The function "show" formats a key's value, both as text and as
 // a value for --json.
 func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quernv1.ListedKey) (string, any)) error {
 	dialing, cancel := context.WithTimeout(ctx, k.Timeout)

@@ -87,8 +87,7 @@ type entryWrite struct {
 	ID        string   `name:"id" type:"name" placeholder:"ID" help:"Idempotency key: a command that is repeated with the same ID is applied only once. By default, nodes remember an ID for 24 hours."`
 }
 
-// print prints the argument result as JSON if --json is set. Without --json, it prints the
-// argument text.
+// print prints the result as JSON if --json is set. Without --json, it prints the given text.
 func (k *entryKey) print(a *app, text string, result any) {
 	if k.JSON {
 		a.printJSON(result)

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/term"
 )
 
-// output wraps stdout. It records the first write error, so that a command fails if its result did
-// not reach the reader. On a terminal, output escapes control characters.
+// An output wraps stdout. It records the first write error, so that a command fails if its result
+// did not reach the reader. On a terminal, it escapes control characters.
 type output struct {
 	io.Writer
 

@@ -30,7 +30,7 @@ func (r *remote) call(ctx context.Context, a *app, f func(context.Context, conne
 	return r.within(ctx, a, 0, client.Options{Unary: true}, f)
 }
 
-// within is like remote.call, but adds the given wait time to the timeout, and uses the given
+// This method is like remote.call, but adds the given wait time to the timeout, and uses the given
 // client options.
 func (r *remote) within(ctx context.Context, a *app, wait time.Duration, o client.Options, f func(context.Context, connection) error) error {
 	if r.Timeout <= 0 {
@@ -70,7 +70,7 @@ func (n writeTracker) Invoke(ctx context.Context, op *handles.Operation) error {
 	return n.connection.Invoke(ctx, op)
 }
 
-// connect dials addr. The argument flag is the name of the flag that supplied the address, for
+// connect dials addr. The argument "flag" is the name of the flag that supplied the address, for
 // error messages.
 func (a *app) connect(ctx context.Context, flag, addr string, as *identity, o client.Options) (connection, error) {
 	if a.txn != nil {

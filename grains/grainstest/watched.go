@@ -29,7 +29,7 @@ type engine interface {
 	kind.Tasker
 }
 
-// watched wraps a kind and checks each of its turns.
+// This type wraps a kind and checks each of its turns.
 type watched struct {
 	engine
 
@@ -96,8 +96,8 @@ type state struct {
 	grain
 
 	of *watched
-	// The field changed is the state at the end of the last turn, before state.reload replaced the
-	// state. The field is nil if the state was not reloaded.
+	// This field is the state at the end of the last turn, before state.reload replaced the state.
+	// The field is nil if the state was not reloaded.
 	changed grain
 	// The field named "before" is the state's JSON from before the current write, and the field
 	// call describes that write.
@@ -187,16 +187,16 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	return changed, s.reload(name, t)
 }
 
-// watchedRead is a read that runs again, on a copy of the state, after a miss. The field before is
-// the JSON that the copy had before the run.
+// watchedRead is a read that runs again, on a copy of the state, after a miss. The field "before"
+// is the JSON that the copy had before the run.
 type watchedRead struct { //nolint:errname // it is returned as an error but is not a failure
 	kind.Rerun
 
 	before []byte
 }
 
-// twice runs a slow handler twice, each time on its own copies of the state and the request, and
-// discards the first result. Running twice simulates a power failure after the first run has
+// This type runs a slow handler twice, each time on its own copies of the state and the request,
+// and discards the first result. Running twice simulates a power failure after the first run has
 // finished but before its result is durable.
 type twice struct {
 	kind.Slow

@@ -358,7 +358,7 @@ func (l *lock) listHolders(now int64) (list []*quernv1.LockHolder) {
 	return list
 }
 
-// describe returns a holder as it appears in replies. The argument remaining is the time left on
+// describe returns a holder as it appears in replies. The argument "remaining" is the time left on
 // the holder's lease, in milliseconds.
 func (e *lockEntry) describe(remaining, now int64) *quernv1.LockHolder {
 	h := &quernv1.LockHolder{

@@ -112,8 +112,8 @@ func expiry(t *kind.Turn, ttl *durationpb.Duration, keep int64) (int64, error) {
 	return t.Now() + ms, nil
 }
 
-// set replaces the entry and returns its new version. set copies the argument value, because the
-// slice belongs to the caller.
+// set replaces the entry and returns its new version. It copies the given value, because the slice
+// belongs to the caller.
 func (e *entry) set(t *kind.Turn, value []byte, expires int64) uint64 {
 	*e = entry{value: bytes.Clone(value), version: t.Next(), expires: expires}
 	return e.version

@@ -134,7 +134,7 @@ func (c *Control) poll(now time.Time) {
 	}
 }
 
-// file tracks the contents of the access file.
+// A file tracks the contents of the access file.
 type file struct {
 	path        string
 	must        bool   // reject a file that turns enforcement off
@@ -329,7 +329,7 @@ func lacking(u *user, r right) *failure.Error {
 	return failure.New(failure.Denied, "%s", r)
 }
 
-// reports limits the rate of logging. In each period of length reportEvery, each text is logged
+// This type limits the rate of logging. In each period of length reportEvery, each text is logged
 // once, and the number of logged texts is limited to maxReports.
 type reports struct {
 	mu    sync.Mutex // guards the fields below

@@ -111,8 +111,8 @@ var needs = map[string]*Need{
 // NeedOf returns the Need of a method of the protocol, or nil if none is declared.
 func NeedOf(procedure string) *Need { return needs[procedure] }
 
-// at returns the right that the i-th part of a request requires, and whether that part exists. A
-// part may require no right.
+// This method returns the right that the i-th part of a request requires, and whether that part
+// exists. A part may require no right.
 func (n *Need) at(request proto.Message, i int) (r right, more bool) {
 	if n.parts != nil {
 		return n.parts(request, i)

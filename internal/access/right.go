@@ -104,7 +104,7 @@ func compile(all patterns) patterns {
 	return slices.Clip(out)
 }
 
-// within returns the patterns that apply to one kind, with the kind's name removed.
+// This method returns the patterns that apply to one kind, with the kind's name removed.
 // p.within(kind).cover("", key, all) is equivalent to p.cover(kind, key, all).
 func (p patterns) within(kind string) patterns {
 	var out patterns

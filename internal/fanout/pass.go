@@ -54,8 +54,8 @@ type requestKey struct {
 	seq uint64
 }
 
-// batch identifies the subscribers that can share an envelope. They are sent the entries after
-// the number in the field from, up to the number in the field to.
+// batch identifies the subscribers that can share an envelope. They are sent the entries after the
+// number in the field "from", up to the number in the field "to".
 type batch struct {
 	form
 

@@ -33,7 +33,7 @@ type Publisher struct {
 	subscribers, progress kind.Table
 }
 
-// NewPublisher opens the subscriptions to a feed. The argument now is in Unix milliseconds.
+// NewPublisher opens the subscriptions to a feed. The argument "now" is in Unix milliseconds.
 func NewPublisher(entries kind.Entries, feed string, settings *kind.Fanout, now int64) (p *Publisher, err error) {
 	p = &Publisher{name: feed, settings: settings, now: now, entries: entries}
 	if p.feed, err = entries.Feed(&kind.Collection{Name: feed}); err != nil {

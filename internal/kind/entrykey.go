@@ -42,8 +42,8 @@ func AppendKeyUint(b []byte, v uint64) []byte { return binary.BigEndian.AppendUi
 // AppendKeyInt appends a signed field of a key.
 func AppendKeyInt(b []byte, v int64) []byte { return AppendKeyUint(b, uint64(v)^signBit) }
 
-// AppendKeyString appends a string field of a key. The argument last reports whether the string is
-// the key's last field.
+// AppendKeyString appends a string field of a key. The argument "last" reports whether the string
+// is the key's last field.
 func AppendKeyString(b []byte, s string, last bool) []byte {
 	if last {
 		return append(b, s...)

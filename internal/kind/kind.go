@@ -104,7 +104,7 @@ type Pinner interface {
 // Watchable is a State that clients can watch.
 type Watchable interface {
 	State
-	// Event returns the event that describes the state to its watchers. The argument now is the
+	// Event returns the event that describes the state to its watchers. The argument "now" is the
 	// shard's clock in Unix milliseconds. Event is called once per commit for all watchers of the
 	// grain. The message must not change afterwards, so it may share only immutable parts of the
 	// state.

@@ -40,7 +40,7 @@ type Set struct {
 	changed chan struct{} // closed when the next value is gone; nil if nobody is waiting
 }
 
-// NewSet returns an empty set. The function now returns the shard's time in milliseconds, and may
+// NewSet returns an empty set. The function "now" returns the shard's time in milliseconds, and may
 // be called from any goroutine.
 func NewSet(now func() int64, log *slog.Logger, counts *Counts) *Set {
 	return &Set{now: now, log: log, counts: counts}

@@ -16,8 +16,8 @@ type Use struct {
 	grain  Grain
 	resets uint64   // Set.resets when the run began
 	held   []*value // guarded by Set.mu
-	// Get sets the field asked before it reads the field ended, and End does the opposite. So at
-	// least one of two concurrent calls notices the other.
+	// Get sets the field "asked" before it reads the field "ended", and End does the opposite. So
+	// at least one of two concurrent calls notices the other.
 	asked, ended atomic.Bool
 	canceled     atomic.Bool
 }

@@ -49,7 +49,7 @@ func (n *Node) UseFeature(name string) error {
 // than the time for which the router holds an operation, so that callers learn the real cause.
 const recordingTimeout = 3 * time.Second
 
-// recordings remembers when this node first asked the cluster to record each feature.
+// This type remembers when this node first asked the cluster to record each feature.
 type recordings struct {
 	mu    sync.Mutex
 	began map[string]time.Time

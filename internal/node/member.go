@@ -445,7 +445,7 @@ func shardsByNode(members []cluster.Member, owned []int) map[string]int {
 	return shards
 }
 
-// where returns the owner of a key.
+// This method returns the owner of a key.
 func (m *member) where(key string) (*quernv1.ClusterServiceWhereResponse, error) {
 	shard := keyspace.Shard(key, m.node.info.Shards)
 	of, epoch, ok := m.seen().Owner(shard)

@@ -36,7 +36,7 @@ func CheckMany(op *handles.Operation) (*quernv1.CounterServiceAddManyRequest, *q
 }
 
 // SubmitEach runs a bulk add that has no session. It splits the bulk add into one add per key, and
-// passes each add to the function submit.
+// passes each add to the given function.
 func SubmitEach(op *handles.Operation, submit func(*handles.Operation, time.Time, Completer), deadline time.Time, done Completer) {
 	in, out, err := CheckMany(op)
 	if err != nil || len(in.GetKeys()) == 0 {

@@ -55,7 +55,7 @@ type checker struct {
 	comparing bool
 }
 
-// value checks the value at p. The argument old is the value's shallow copy in the snapshot, or
+// value checks the value at p. The argument "old" is the value's shallow copy in the snapshot, or
 // nil if the value is new. The blocks of the shallow copy start at the index ref.
 func (c *checker) value(n *node, p, old unsafe.Pointer, ref int) error {
 	if old != nil && n.plain && n.same(p, old) {

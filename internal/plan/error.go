@@ -28,7 +28,8 @@ func (e *Error) Error() string {
 	return e.What + " in " + strings.Join(path, ".")
 }
 
-// within adds the name of a field to the path of an error. Only the innermost names are kept.
+// This function adds the name of a field to the path of an error. Only the innermost names are
+// kept.
 func within(name string, err error) error {
 	const longestPath = 8
 	if e, ok := err.(*Error); ok && len(e.fields) < longestPath { //nolint:errorlint // this package does not wrap it

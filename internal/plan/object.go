@@ -129,7 +129,7 @@ func (c *compiler) compileObject(n *node) {
 }
 
 // compileInline fills in the node of an object's outermost struct or of an embedded struct. The
-// argument outer lists the chain of structs from the outermost struct to the one being compiled.
+// argument "outer" lists the chain of structs from the outermost struct to the one being compiled.
 func (c *compiler) compileInline(n *node, prefix string, visible map[string]bool, outer []reflect.Type) {
 	n.kind, n.plain, n.inline = kindStruct, true, prefix != ""
 	for f := range n.typ.Fields() {

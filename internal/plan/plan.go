@@ -57,7 +57,7 @@ func (p *Plan) Plain() bool { return p.root.plain }
 // Move makes a shallow copy of a value.
 func (p *Plan) Move(to, from unsafe.Pointer) { p.root.move(to, from) }
 
-// kind determines how a node treats its values.
+// A kind determines how a node treats its values.
 type kind uint8
 
 const (
@@ -118,7 +118,7 @@ type node struct {
 	marshaler *marshaler
 }
 
-// role determines how a field is treated. The package comment describes the roles.
+// A role determines how a field is treated. The package comment describes the roles.
 type role uint8
 
 const (

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// trail summarizes the chain of references that a walk has followed to reach the current value. A
+// A trail summarizes the chain of references that a walk has followed to reach the current value. A
 // trail finds a cycle after a few rounds, in constant memory, as Brent's algorithm does: the trail
 // remembers one reference of the chain, and replaces that reference at growing distances.
 type trail struct {

@@ -47,7 +47,7 @@ func (c *cursor) next() bool {
 	return c.any()
 }
 
-// any is the slow path of cursor.next, and handles every field encoding.
+// This method is the slow path of cursor.next, and handles every field encoding.
 func (c *cursor) any() bool {
 	var n int
 	if c.rest[0] < 1<<7 {

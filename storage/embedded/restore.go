@@ -18,10 +18,10 @@ const restoreDir = "restore.tmp"
 // files.
 var ErrNotEmpty = errors.New("embedded: directory is not empty")
 
-// Restore creates a data directory. It calls the function fill to put the files of a [Snapshot]
+// Restore creates a data directory. It calls the function "fill" to put the files of a [Snapshot]
 // into a temporary directory, which may still contain the files of an interrupted restore. If fill
-// is nil, the store starts empty. Restore then opens the store and passes the store to the
-// function prepare, before any node can use the store.
+// is nil, the store starts empty. Restore then opens the store and passes the store to the function
+// "prepare", before any node can use the store.
 //
 // The target becomes a data directory only when the restore has completed. Restore returns
 // ErrNotEmpty, ErrLocked, ErrUnwritable, or an error from Open, fill, prepare or the file system.

@@ -13,9 +13,9 @@ type Copy struct {
 	sh   *shard
 	part Part // the move and the number of the next part
 
-	// These fields are guarded by sh.mu. The field last is the last key that the pass through the
-	// keys in order has copied, and the field walked is set when that pass is complete. The field
-	// changed holds the keys that were written after the pass had gone past those keys.
+	// These fields are guarded by sh.mu. The field "last" is the last key that the pass through the
+	// keys in order has copied, and the field "walked" is set when that pass is complete. The field
+	// "changed" holds the keys that were written after the pass had gone past those keys.
 	last    string
 	begun   bool
 	walked  bool
@@ -35,9 +35,9 @@ func (s *Store) Copy(shard uint32, move [16]byte) *Copy {
 }
 
 // Next returns the next part, of about the given size in bytes, and the number of records known to
-// remain. The caller must not modify the part. By setting the argument frozen, the caller promises
-// that there will be no more commits. In that case, the part that completes the copy is marked as
-// the last part.
+// remain. The caller must not modify the part. By setting the argument "frozen", the caller
+// promises that there will be no more commits. In that case, the part that completes the copy is
+// marked as the last part.
 func (c *Copy) Next(size int, frozen bool) (p Part, remaining int) {
 	c.sh.mu.Lock()
 	defer c.sh.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// claim records the last raise of a shard by this process.
+// A claim records the last raise of a shard by this process.
 type claim struct {
 	mu       sync.Mutex
 	epoch    uint64 // the highest epoch that this process has raised, or 0
@@ -189,7 +189,7 @@ func (s *Store) writeRows(ctx context.Context, conn *pgx.Conn, rows map[uint32]*
 	return conn.SendBatch(ctx, &b).Close()
 }
 
-// The function committed checks the server's reply to COMMIT.
+// This function checks the server's reply to COMMIT.
 func committed(tag pgconn.CommandTag) error {
 	if tag.String() != "COMMIT" {
 		return fmt.Errorf("postgres: the server replied %s to a commit", tag)

@@ -41,7 +41,8 @@ func (s *Store) ScanBackward(ctx context.Context, shard uint32, from, to []byte,
 	return s.scan(ctx, shard, span{from: from, to: to, backward: true}, yield)
 }
 
-// span selects the records with from <= key < to. An empty upper bound means the end of the shard.
+// A span selects the records with from <= key < to. An empty upper bound means the end of the
+// shard.
 type span struct {
 	from, to []byte
 	backward bool

@@ -163,7 +163,7 @@ func (o dirOptions) refound(dir string, id identity) error {
 	})
 }
 
-// replace reassigns the directory to the replica with the given identity. The function fill
+// replace reassigns the directory to the replica with the given identity. The given function
 // creates the new contents.
 func (o dirOptions) replace(id identity, fill func(in string) error) error {
 	f := datadir.New(storeName, id.cluster, id.shards)

@@ -7,9 +7,9 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// barrier lets a caller wait until this replica has applied every entry that was committed when
-// the wait began. A majority must confirm which entries those are. The channel in the field done
-// is closed when the wait is over.
+// barrier lets a caller wait until this replica has applied every entry that was committed when the
+// wait began. A majority must confirm which entries those are. The channel in the field "done" is
+// closed when the wait is over.
 type barrier struct {
 	done      chan struct{}
 	abandoned atomic.Bool // the caller has stopped waiting
@@ -17,7 +17,7 @@ type barrier struct {
 
 func newBarrier() *barrier { return &barrier{done: make(chan struct{})} }
 
-// barriers sends the leader one ReadIndex request at a time (Raft thesis 6.4). Each request serves
+// This type sends the leader one ReadIndex request at a time (Raft thesis 6.4). Each request serves
 // all barriers that arrived before the request was sent.
 type barriers struct {
 	waiting []*barrier

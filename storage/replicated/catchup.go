@@ -13,10 +13,10 @@ const catchUpBytes = 4 << 20
 type rationedLog struct {
 	disk
 
-	// The field applied points to core.applied. Entries after that index are never rationed,
-	// because raft must read an entry before the entry can be applied.
+	// This field points to core.applied. Entries after that index are never rationed, because raft
+	// must read an entry before the entry can be applied.
 	applied *uint64
-	// The field read counts the bytes of applied entries that were read since the last flush.
+	// This field counts the bytes of applied entries that were read since the last flush.
 	read int64
 }
 

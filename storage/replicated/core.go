@@ -41,25 +41,25 @@ type core struct {
 	votes      votes
 
 	term, leader uint64
-	// The field hard holds the term and the vote that have been saved or are queued for saving.
+	// This field holds the term and the vote that have been saved or are queued for saving.
 	hard *raftpb.HardState
-	// The field applied is the index of the last applied entry. appliedTerm is that entry's term,
+	// The field "applied" is the index of the last applied entry. appliedTerm is that entry's term,
 	// or 0 until this process has applied an entry.
 	applied, appliedTerm uint64
 	// image is a received snapshot that raft has not accepted yet.
 	image received
-	// The field changing is the index of the last membership change that raft has handed out to be
-	// applied. A snapshot that arrives before that change has been applied is held in c.early.
+	// This field is the index of the last membership change that raft has handed out to be applied.
+	// A snapshot that arrives before that change has been applied is held in c.early.
 	changing uint64
 	early    *arrival
 
-	// The flag saving is set while the disk is working on a save.
+	// This flag is set while the disk is working on a save.
 	saving   bool
 	saves    []*save
 	applies  []*applying
 	messages []*raftpb.Message
 
-	// The field last is the index of the last log entry. On the leader, the field owed maps each
+	// This field is the index of the last log entry. On the leader, the field "owed" maps each
 	// replica that is waiting to learn the commit index to the index that the replica waits for.
 	last uint64
 	owed map[uint64]uint64
@@ -68,8 +68,8 @@ type core struct {
 	rationed rationedLog // raft reads the log through this wrapper
 	room     room
 	vacancy  vacancy
-	// The field heard holds the tick of each replica's last heartbeat response. The field named
-	// "since" is the tick at which the leader or the term last changed.
+	// The field "heard" holds the tick of each replica's last heartbeat response. The field "since"
+	// is the tick at which the leader or the term last changed.
 	heard map[uint64]int
 	since int
 	// turn is the number of ticks until this replica campaigns, after the leader's process has
@@ -81,7 +81,7 @@ type core struct {
 	// applyStalled is set while the state database accepts no entries. Appends are dropped
 	// meanwhile, because their entries would pile up in memory.
 	applyStalled bool
-	// The flag old is set when the disk turns out to be an old copy. The replica must then stop.
+	// This flag is set when the disk turns out to be an old copy. The replica must then stop.
 	old bool
 }
 

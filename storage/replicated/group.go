@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// group runs a core. One goroutine owns the core, a second writes the raft log, and a third
+// A group runs a core. One goroutine owns the core, a second writes the raft log, and a third
 // applies entries.
 type group struct {
 	// origin is a random number that identifies this process.
@@ -36,13 +36,13 @@ type group struct {
 	toSave, saved    chan *save
 	toApply, applied chan *applying
 	applying         bool
-	// The field stuck counts the ticks that the current save has taken. The replica counts as
+	// The field "stuck" counts the ticks that the current save has taken. The replica counts as
 	// failing once a save has taken the number of ticks in failingTicks, or once the replica has
 	// had no majority for that long.
 	stuck, failingTicks int
-	// The field stalled counts the ticks during which entries were waiting to be applied but the
-	// applied index stayed at stalledAt. The limit for this count is twice failingTicks, because a
-	// backup normally delays entries for the duration of one checkpoint.
+	// This field counts the ticks during which entries were waiting to be applied but the applied
+	// index stayed at stalledAt. The limit for this count is twice failingTicks, because a backup
+	// normally delays entries for the duration of one checkpoint.
 	stalled   int
 	stalledAt uint64
 	failing   atomic.Pointer[error]
@@ -371,8 +371,8 @@ func ask[T any](g *group, call func(*core) T) (result T, ok bool) {
 	}
 }
 
-// The method named "do" passes a function to the goroutine that owns the core. The result is false
-// if the group has stopped.
+// This method passes a function to the goroutine that owns the core. The result is false if the
+// group has stopped.
 func (g *group) do(call func(*core)) bool { return hand(g, g.calls, call) }
 
 // hand sends v to one of the group's goroutines. The result is false if the group stops first.

@@ -52,11 +52,11 @@ type entryLog struct {
 	buf     []byte
 
 	mu sync.Mutex
-	// The field hard is the latest hard state. That state has been saved, or will be saved with
-	// the next entries.
+	// This field is the latest hard state. That state has been saved, or will be saved with the
+	// next entries.
 	hard hardState
-	// The field base is the last entry that has been dropped, and the field last is the last entry
-	// in the log.
+	// The field "base" is the last entry that has been dropped, and the field "last" is the last
+	// entry in the log.
 	base, last entryID
 	// terms holds the first entry of each term after base, in order.
 	terms []entryID
@@ -66,8 +66,7 @@ type entryLog struct {
 	recent     []*raftpb.Entry
 	recentSize int64
 	applied    uint64
-	// The field held lists the indexes of open snapshots; the entries after those indexes are
-	// kept.
+	// This field lists the indexes of open snapshots; the entries after those indexes are kept.
 	held []uint64
 }
 
@@ -83,7 +82,7 @@ type logFile struct {
 	next uint64
 }
 
-// mark records that all entries from index onward are in this frame or later frames.
+// A mark records that all entries from index onward are in this frame or later frames.
 type mark struct {
 	index uint64
 	file  *logFile
@@ -394,9 +393,9 @@ func (l *entryLog) release(index uint64) {
 
 const heldPart = 4
 
-// drop deletes the oldest files until the log's size is within the limit in the argument keep. The
-// method deletes only files whose entries are durable in the state database. The argument flushed
-// is the index of the last such entry.
+// drop deletes the oldest files until the log's size is within the limit in the argument "keep".
+// The method deletes only files whose entries are durable in the state database. The argument
+// "flushed" is the index of the last such entry.
 func (l *entryLog) drop(flushed uint64, keep int64) {
 	if first := l.cut(flushed, keep); first > 0 {
 		l.directory.Drop(first)

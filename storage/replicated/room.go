@@ -8,15 +8,15 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// room stops commits from using up the disk space that raises need. Each replica reports in its
-// heartbeat responses whether its disk is full, and the leader reports in its heartbeats whether
-// too many disks are full. Both reports use the Reject field, which raft does not use in those
-// messages.
+// This type stops commits from using up the disk space that raises need. Each replica reports in
+// its heartbeat responses whether its disk is full, and the leader reports in its heartbeats
+// whether too many disks are full. Both reports use the Reject field, which raft does not use in
+// those messages.
 type room struct {
-	// The flag full is set while commits are refused. The flag is atomic because callers'
-	// goroutines read it.
+	// This flag is set while commits are refused. The flag is atomic because callers' goroutines
+	// read it.
 	full atomic.Bool
-	// The field short marks the replicas that have reported a full disk to the current leader.
+	// This field marks the replicas that have reported a full disk to the current leader.
 	short map[uint64]bool
 }
 

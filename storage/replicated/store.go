@@ -30,8 +30,8 @@ type Store struct {
 	group   *group
 	others  *transport
 
-	// The field raised holds, for each shard, the epoch that this process set with its last raise.
-	// While the row still has that epoch, all of the shard's commits come from this process.
+	// This field holds, for each shard, the epoch that this process set with its last raise. While
+	// the row still has that epoch, all of the shard's commits come from this process.
 	raised []atomic.Uint64
 
 	snapshotting sync.Mutex // held while a Snapshot is open

@@ -27,7 +27,7 @@ const (
 	queueSize = 4 * maxInflightMessages
 )
 
-// transport sends a replica's messages to the other replicas, and delivers incoming messages to
+// A transport sends a replica's messages to the other replicas, and delivers incoming messages to
 // its group. The transport also reports lost connections to raft.
 type transport struct {
 	id    identity
@@ -35,14 +35,14 @@ type transport struct {
 	dial  func(ctx context.Context, member uint64) (net.Conn, error)
 	log   *slog.Logger
 	group *group
-	// The function now returns the time of day.
+	// This function returns the time of day.
 	now func() time.Time
 
 	mu     sync.Mutex
 	queues map[connKey]chan *raftpb.Message
 	conns  map[net.Conn]struct{}
 	ended  bool
-	// The field filling marks the replicas to which a snapshot is being sent.
+	// This field marks the replicas to which a snapshot is being sent.
 	filling map[uint64]bool
 	// fillPause holds the latest backoff for each replica whose last snapshot transfer failed.
 	fillPause map[uint64]time.Duration

@@ -10,8 +10,8 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// votes tracks which voters the group can rely on. A new voter makes up for a lost disk only after
-// the joint configuration has ended and the other voters have recorded the end of that
+// This type tracks which voters the group can rely on. A new voter makes up for a lost disk only
+// after the joint configuration has ended and the other voters have recorded the end of that
 // configuration on disk. Until then, the other voters would still ask the old voters for votes
 // after a restart.
 //
@@ -21,18 +21,18 @@ import (
 // voters. Raft uses neither field in those messages. A replica of an older release reports
 // nothing, and the leader does not wait for such a replica.
 type votes struct {
-	// The field keeping is the pending save that makes the last membership change durable, or nil.
+	// This field is the pending save that makes the last membership change durable, or nil.
 	keeping *save
-	// The field known is the index that this replica reports. The field named "reports" holds the
-	// indexes that the other replicas have reported, and the field agreed is the lowest reported
+	// The field "known" is the index that this replica reports. The field "reports" holds the
+	// indexes that the other replicas have reported, and the field "agreed" is the lowest reported
 	// index.
 	known, agreed uint64
 	reports       map[uint64]uint64
-	// The field latest lists the voters as of the last applied entry. The field named "since" is
-	// the index at which that list was first seen.
+	// The field "latest" lists the voters as of the last applied entry. The field "since" is the
+	// index at which that list was first seen.
 	latest []uint64
 	since  uint64
-	// The field reliable is the last list of voters that all reachable voters have on disk.
+	// This field is the last list of voters that all reachable voters have on disk.
 	reliable []uint64
 }
 

@@ -19,7 +19,7 @@ type Import struct {
 	shard     *Shard
 	kind, key string
 	tally     kind.Tally
-	// The field staged describes the stored entries, by collection name.
+	// This field describes the stored entries, by collection name.
 	staged map[string]*staged
 	commit uint64 // the commit that writes the latest staged entries
 }
@@ -38,7 +38,7 @@ func (st *staged) all() record.Range {
 // NewImport starts an import into a grain.
 func (s *Shard) NewImport(kind, key string) *Import { return &Import{shard: s, kind: kind, key: key} }
 
-// count adds the entries of a record to the tally. The argument converted is the result of
+// count adds the entries of a record to the tally. The argument "converted" is the result of
 // kind.ConvertEntries.
 func (in *Import) count(r *quernv1.KeyRecord, converted [][]kind.ImportedEntry) error {
 	for i, c := range r.GetCollections() {

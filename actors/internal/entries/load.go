@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// side says which entries a miss reads, relative to its key.
+// A side says which entries a miss reads, relative to its key.
 type side uint8
 
 const (

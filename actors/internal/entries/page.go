@@ -28,15 +28,14 @@ type page struct {
 	// commit is the number of the commit that writes the page's latest change. The number is 0 if
 	// the page has not changed since it was read.
 	commit uint64
-	// The field charged is the size that the cache has counted, and is 0 if the page is not in the
-	// cache.
+	// This field is the size that the cache has counted, and is 0 if the page is not in the cache.
 	charged int
 	touched bool // the page has been used since the clock hand last passed it
 
 	prev, next *page // guarded by Cache.mu
 }
 
-// slot locates an entry in page.data. The value follows the key.
+// A slot locates an entry in page.data. The value follows the key.
 type slot struct{ start, keyLen, valueLen uint32 }
 
 func (s slot) size() int { return int(s.keyLen + s.valueLen) }
@@ -59,7 +58,7 @@ func (p *page) size() int {
 
 func (p *page) full() bool { return len(p.slots) >= pageEntries || p.live >= pageBytes }
 
-// covers reports whether key is in the page's range. If the argument below is true, it checks the
+// covers reports whether key is in the page's range. If the argument "below" is true, it checks the
 // position just below key instead.
 func (p *page) covers(key []byte, below bool) bool {
 	lo, hi := bytes.Compare(p.lo, key), bytes.Compare(key, p.hi)

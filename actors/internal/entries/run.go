@@ -16,20 +16,20 @@ const (
 	maxAhead   = 256
 )
 
-// run holds the cached pages of one generation of a collection. The grain's mutex guards it.
+// A run holds the cached pages of one generation of a collection. The grain's mutex guards it.
 type run struct {
 	grain  *Grain
 	prefix []byte  // the prefix of the entries' keys in the store
 	pages  []*page // in key order; their ranges do not overlap
-	// The field ahead is the number of entries that the next miss reads. Each miss doubles the
-	// number and each eviction halves it. A collection that fits into the cache is thus soon cached
+	// This field is the number of entries that the next miss reads. Each miss doubles the number
+	// and each eviction halves it. A collection that fits into the cache is thus soon cached
 	// completely, and a larger collection wastes few reads.
 	ahead int
-	// The field forgotten counts the changed pages that have left the cache; see install.
+	// This field counts the changed pages that have left the cache; see install.
 	forgotten uint64
 }
 
-// find returns the index of the page that covers key. If the argument below is true, it looks for
+// find returns the index of the page that covers key. If the argument "below" is true, it looks for
 // the position just below key instead. If the position is in a gap, find returns false and the
 // index of the page after the gap.
 func (r *run) find(key []byte, below bool) (i int, covered bool) {
@@ -76,7 +76,7 @@ func (r *run) drop(i, j int) {
 }
 
 // install caches adjacent pages that were read from the store, unless they may be stale. The
-// argument forgotten is the value that r.forgotten had before the read. Any change since then is
+// argument "forgotten" is the value that r.forgotten had before the read. Any change since then is
 // detected in one of two ways. If the changed page is still cached, it overlaps the new pages. If
 // it has left the cache, r.forgotten has increased.
 func (r *run) install(pages []*page, forgotten uint64) {

@@ -55,9 +55,9 @@ type Shard struct {
 
 	forks     []*Tx // the open forks, oldest first
 	snapshots int   // the number of read-only forks
-	// The field spared identifies, by number, the garbage ranges that hold an Import's staged
-	// entries. A number stays in the map after the import has ended, because the sweep may already
-	// have read its range.
+	// This field identifies, by number, the garbage ranges that hold an Import's staged entries. A
+	// number stays in the map after the import has ended, because the sweep may already have read
+	// its range.
 	spared map[uint64]bool
 }
 

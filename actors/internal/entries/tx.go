@@ -20,8 +20,8 @@ type Tx struct {
 	views []*view
 	// arena holds the keys and values in the overlays.
 	arena []byte
-	// The field written is the size of the changes. The field overhead is the number of extra bytes
-	// that each change adds to that size.
+	// The field "written" is the size of the changes. The field "overhead" is the number of extra
+	// bytes that each change adds to that size.
 	written, overhead int
 	// work estimates the time that the handler has spent on reading entries; see pace.
 	work       int

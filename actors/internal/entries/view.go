@@ -18,12 +18,12 @@ type view struct {
 	base, head record.Head
 	run        *run                                 // nil if base is empty
 	overlay    *btreemap.BTreeMap[[]byte, override] // nil until it is needed
-	// The field cleared is set if all entries of the run have been removed in one step.
+	// This field is set if all entries of the run have been removed in one step.
 	cleared bool
 	changed bool
 	// finger is the page that was used last. That page remains usable even if it leaves the cache.
 	finger *page
-	// The field ahead is the number of entries to read the next time that a seek misses.
+	// This field is the number of entries to read the next time that a seek misses.
 	ahead int
 	// vacant lets seeks skip the entries that the overlay has deleted. It is nil until a seek has
 	// passed such an entry.
@@ -317,7 +317,7 @@ type entry struct {
 	key []byte
 }
 
-// nearest merges the overlay into the result of a seek. The argument stored is the nearest entry
+// nearest merges the overlay into the result of a seek. The argument "stored" is the nearest entry
 // of the run. If the overlay has an entry that is at least as near, nearest returns that entry.
 // Otherwise it returns the run's entry, and reports whether the overlay has deleted it. Skipping a
 // deleted entry costs one unit of work.

@@ -34,7 +34,7 @@ func repliesCost(n int) time.Duration {
 	return min(time.Duration(min(n, crowd))*replyCost+time.Duration(max(0, n-crowd))*crowdCost, maxRepliesCost)
 }
 
-// load counts the reads in progress of a topic or a shard.
+// A load counts the reads in progress of a topic or a shard.
 type load struct{ queued, reads int32 }
 
 func (l *load) add(queued, reads int32) { l.queued, l.reads = l.queued+queued, l.reads+reads }

@@ -45,8 +45,8 @@ type topic struct {
 	queries   int
 	load      load
 	budget    budget
-	// expiry runs while the topic may have no queries. The field used is set if the topic has lost
-	// its last query since that timer started.
+	// expiry runs while the topic may have no queries. The field "used" is set if the topic has
+	// lost its last query since that timer started.
 	expiry *time.Timer
 	used   bool
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // Compare reports the outcome that importing keys into the kind k would have, without changing
-// anything. The argument next is the lowest version or fencing token that such an import would
+// anything. The argument "next" is the lowest version or fencing token that such an import would
 // reject.
 func (s *Scanner) Compare(ctx context.Context, k Kind, keys []*quernv1.KeyRecord, next uint64) (*quernv1.TransferServiceCompareResponse, error) {
 	byShard := make([][]int, s.Shards)

@@ -22,7 +22,7 @@ type Query struct {
 	Get func(key string) (command, reply proto.Message)
 }
 
-// List calls the function found for each key of a page of the kind k, in byte order. It returns the
+// List calls the given function for each key of a page of the kind k, in byte order. It returns the
 // cursor of the next page, which is empty after the last page. value is the reply to q.Get, or nil
 // if q.Get is nil or the state cannot be read.
 func (s *Scanner) List(ctx context.Context, k Kind, q *Query, found func(key string, value proto.Message)) (next string, err error) {

@@ -38,7 +38,7 @@ type entry struct {
 
 // shardPart holds the records that one table of one shard contributes to a page, in key order.
 type shardPart struct {
-	// more is true if the keys were found in a table other than the state table.
+	// This field is true if the keys were found in a table other than the state table.
 	more      bool
 	keys      string // concatenated
 	buffer    []byte // reused for building keys
@@ -50,15 +50,15 @@ type shardPart struct {
 // recordEnd holds the offsets at which a record ends in the keys and states of its part.
 type recordEnd struct{ key, state uint32 }
 
-// position locates a record in the parts of a page. The struct has no pointers, so that positions
+// A position locates a record in the parts of a page. The struct has no pointers, so that positions
 // sort quickly.
 type position struct {
 	head        uint64 // the start of the key after the prefix that all keys share; see keyHead
 	part, index uint32
 }
 
-// at returns the ith record in key order. The record's state is valid only until the parts are read
-// again, but the record's key may be retained.
+// This method returns the ith record in key order. The record's state is valid only until the parts
+// are read again, but the record's key may be retained.
 func (p *page) at(i int) entry { return p.parts[p.order[i].part].at(int(p.order[i].index)) }
 
 func (p *shardPart) at(i int) entry {

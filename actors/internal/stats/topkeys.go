@@ -34,7 +34,7 @@ type TopKeys struct {
 	index map[keyID]int // the position of each key in the slice keys
 	keys  []countedKey
 	total float64
-	// Instead of decaying all stored weights, Add scales new weights up. The field scaled is the
+	// Instead of decaying all stored weights, Add scales new weights up. The field "scaled" is the
 	// time at which the scale factor is 1.
 	scaled time.Duration
 	began  time.Duration // time of the first Add

@@ -57,7 +57,7 @@ type writer struct {
 	dir      string // the backup's directory; it is renamed at the end
 	snapshot *embedded.Snapshot
 	header   header
-	// The field had holds the tables that earlier backups already contain.
+	// This field holds the tables that earlier backups already contain.
 	had  map[table]storedFile
 	list listWriter
 	// These fields count bytes: the total, the bytes stored so far, and the bytes reused from
@@ -69,7 +69,7 @@ type writer struct {
 	rested time.Time
 }
 
-// table identifies a table file; see doc.go.
+// A table identifies a table file; see doc.go.
 type table struct {
 	name           string
 	bytes, changed int64

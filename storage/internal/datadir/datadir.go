@@ -200,7 +200,7 @@ func ensure(fs vfs.FS, dir string) error {
 }
 
 // Create turns an empty or unfinished directory into a data directory. It creates the given
-// subdirectories and calls the function fill to populate those subdirectories.
+// subdirectories and calls the given function to populate them.
 func Create(fs vfs.FS, dir string, f *Format, subdirs []string, fill func() error) error {
 	if err := begin(fs, dir, f); err != nil {
 		return err
@@ -219,7 +219,7 @@ func Create(fs vfs.FS, dir string, f *Format, subdirs []string, fill func() erro
 	return finish(fs, dir)
 }
 
-// begin writes the format file under its temporary name. The function finish renames the file
+// begin writes the format file under its temporary name. The function "finish" renames the file
 // later.
 func begin(fs vfs.FS, dir string, f *Format) error {
 	content, err := f.Encode()
@@ -242,9 +242,9 @@ func finish(fs vfs.FS, dir string) error {
 	return files.SyncDir(fs, dir)
 }
 
-// Replace hands a data directory over to another store or another replica. Replace calls the
-// function fill to build the new subdirectories in a temporary directory, and then replaces the
-// format file. The change is atomic. Until the format file is replaced, the old data is in effect.
+// Replace hands a data directory over to another store or another replica. Replace calls the given
+// function to build the new subdirectories in a temporary directory, and then replaces the format
+// file. The change is atomic. Until the format file is replaced, the old data is in effect.
 // Afterwards, Load moves the new subdirectories into place. The caller must hold the directory's
 // lock.
 func Replace(fs vfs.FS, dir string, f *Format, fill func(in string) error) error {

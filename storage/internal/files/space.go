@@ -61,7 +61,7 @@ func (s *Space) Room() float64 {
 }
 
 // Check returns ErrFull if writing n more bytes would leave less free space than the reserve
-// divided by the argument part.
+// divided by the argument "part".
 func (s *Space) Check(n int64, part uint64) error {
 	if s.want < 0 {
 		return nil

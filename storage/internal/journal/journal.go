@@ -33,7 +33,7 @@ type Journal struct {
 
 	file   vfs.File
 	header Header
-	// The field off is the offset of the next frame, and the field filled is the offset up to
+	// The field "off" is the offset of the next frame, and the field "filled" is the offset up to
 	// which the file has been written or zero-filled.
 	off, filled int64
 	// next is the sequence number of the next frame.
@@ -42,8 +42,8 @@ type Journal struct {
 
 // Begin starts a new file. It fills in the cluster and the salt of h. The file keeps a temporary
 // name until Publish has synced the file's header, so every published file has an intact header.
-// The file is zero-filled in steps whose size in bytes is the argument grow, or not at all if that
-// argument is negative.
+// The file is zero-filled in steps whose size in bytes is the argument "grow", or not at all if
+// that argument is negative.
 func (f *Directory) Begin(h Header, grow int64) (*Journal, error) {
 	file, size, err := f.blank()
 	if err != nil {

@@ -63,8 +63,8 @@ func AppendRowEntry(b []byte, shard uint32, r *Row) []byte {
 	return AppendRow(b, r)
 }
 
-// AppendBatchHeader appends the header of a batch entry. The caller must then append exactly as
-// many records as the argument count specifies.
+// AppendBatchHeader appends the header of a batch entry. The caller must then append exactly the
+// given number of records.
 func AppendBatchHeader(b []byte, shard uint32, epoch uint64, time int64, count int) []byte {
 	b = append(b, kindBatch)
 	b = binary.LittleEndian.AppendUint32(b, shard)

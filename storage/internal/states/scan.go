@@ -105,7 +105,7 @@ const (
 	maxItems   = 1024
 )
 
-// run iterates over the records of a tail during a scan, fetching the records in parts.
+// A run iterates over the records of a tail during a scan, fetching the records in parts.
 type run struct {
 	tail  *Tail
 	keys  Range // the range from which part was fetched

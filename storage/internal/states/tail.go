@@ -36,9 +36,9 @@ type Tail struct {
 
 	// chunkBytes is the size of a new chunk. Writer only.
 	chunkBytes int
-	// The field used is the number of accepted bytes in the last chunk. Writer only.
+	// This field is the number of accepted bytes in the last chunk. Writer only.
 	used int
-	// The field bytes is the total number of accepted bytes. Writer only.
+	// This field is the total number of accepted bytes. Writer only.
 	bytes int64
 	// applier is reused by Apply to avoid an allocation. Writer only.
 	applier applier
