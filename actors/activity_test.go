@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// adder increments counters through one of the paths that an operation can take.
+// An adder increments counters through one of the paths that an operation can take.
 type adder struct {
 	name string
 	add  func(t *testing.T, r *rig) func(keys []string) error
@@ -100,8 +100,8 @@ func TestHotKeys(t *testing.T) {
 	}
 }
 
-// TestWaits checks that a contended lock is listed with the number of its waiters and their waiting
-// time, and that the lock disappears from the list some time after the last wait.
+// TestWaits checks that a contended lock is listed with the number of its waiters and their
+// waiting time. The lock must disappear from the list some time after the last wait.
 func TestWaits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -89,12 +89,11 @@ func TestLockPassesOnAheadOfABacklog(t *testing.T) {
 	})
 }
 
-// badPages is a store that fails scans that start past the beginning of a table. The field named
-// left is the number of such scans that will still fail.
+// badPages is a store that fails scans that start past the beginning of a table.
 type badPages struct {
 	storage.Store
 
-	left atomic.Int32
+	left atomic.Int32 // the number of such scans that will still fail
 }
 
 func (b *badPages) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {

@@ -21,7 +21,7 @@ import (
 
 func withMap(c *actors.Config) { c.Kinds = append(c.Kinds, mapentry.Kind{}) }
 
-// command is one command of a batch, together with its outcome.
+// A command is one command of a batch, together with its outcome.
 type command struct {
 	method         *handles.Method
 	key            string
@@ -78,7 +78,7 @@ func (b *batcher) batch(in handles.Session, all []*command) *op.Commands {
 	return c
 }
 
-// together runs a batch, inline if possible, and collects its results.
+// This method runs a batch, inline if possible, and collects its results.
 func (b *batcher) together(c *op.Commands, all []*command) error {
 	done, err := false, error(nil)
 	if b.inline != nil {
@@ -123,9 +123,9 @@ func take(c *op.Commands, all []*command, err error) error {
 	return nil
 }
 
-// run runs a batch, and then runs as single operations the commands that the batch did not run.
-// The writes are numbered consecutively from in.Number. run returns the error of the batch as a
-// whole.
+// run runs a batch. Any command that the batch did not run is then run as a single operation. The
+// writes are numbered consecutively from in.Number. The returned error is the error of the batch
+// as a whole.
 func (b *batcher) run(in handles.Session, all ...*command) error {
 	for _, one := range all {
 		proto.Reset(one.reply)
@@ -143,7 +143,7 @@ func (b *batcher) run(in handles.Session, all ...*command) error {
 	return err
 }
 
-// single runs a command as an operation.
+// This method runs a command as a single operation.
 func (b *batcher) single(in handles.Session, one *command) error {
 	proto.Reset(one.reply)
 	op := &actors.Operation{Kind: one.method.Kind, Key: one.key, Method: one.method.Procedure, ReadOnly: !one.method.Write, Command: one.request, Reply: one.reply}
@@ -158,7 +158,7 @@ func (b *batcher) single(in handles.Session, one *command) error {
 	return <-done
 }
 
-// singles runs commands as single operations, in order.
+// This method runs commands as single operations, in order.
 func (b *batcher) singles(in handles.Session, all ...*command) {
 	for _, one := range all {
 		one.err, one.left = b.single(in, one), true
@@ -168,7 +168,7 @@ func (b *batcher) singles(in handles.Session, all ...*command) {
 	}
 }
 
-// starter starts a node and returns a batcher for it.
+// A starter starts a node and returns a batcher for it.
 type starter func(change ...func(*actors.Config)) *batcher
 
 // eachWay runs a test once for each path by which a batch can reach its shard.
@@ -199,8 +199,8 @@ func reasonOf(err error) failure.Reason {
 	return 0
 }
 
-// rogue is a kind that accepts the requests of counters, and misbehaves if the delta has certain
-// special values.
+// The rogue kind accepts the requests of counters, and misbehaves if the delta has certain special
+// values.
 type rogue struct{}
 
 const (

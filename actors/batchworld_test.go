@@ -39,7 +39,7 @@ type batchWorld struct {
 
 const mostOfASum = 20
 
-// command returns a random new command. A write gets the next number.
+// This method returns a random new command. A write gets the next number.
 func (w *batchWorld) command() *command {
 	key := "{x}" + strconv.Itoa(w.random.IntN(6))
 	var c *command
@@ -193,7 +193,7 @@ func (w *batchWorld) sendBadly(store *faultStore, all []*command) {
 	}
 }
 
-// record returns the session's stored record.
+// This method returns the session's stored record.
 func (w *batchWorld) record() *storev1.SessionRecord {
 	record, key := new(storev1.SessionRecord), actors.StateKey(actors.SessionKindName, w.session.ID)
 	err := w.store.Read(w.t.Context(), w.nodes[0].shardOf("{x}"), [][]byte{key}, func(_ int, b []byte) {
@@ -251,7 +251,7 @@ func (w *batchWorld) disturb() {
 }
 
 // TestBatchesAgainstAModel checks that reads and writes of several kinds get the same results as a
-// simple model, and that each write is applied once, however the commands are sent and retried.
+// simple model. Each write must be applied once, no matter how the commands are sent and retried.
 // Meanwhile the shard moves, reloads, evicts grains and fails to commit.
 func TestBatchesAgainstAModel(t *testing.T) {
 	t.Parallel()

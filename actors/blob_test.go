@@ -17,8 +17,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// blob is a kind whose state is the last string that it received, and whose reply is the previous
-// string. A state that begins with "bad" cannot be encoded, and neither can the reply to "garble".
+// The blob kind stores the last string that it received, and replies with the previous string. A
+// state that begins with "bad" cannot be encoded, and neither can the reply to "garble".
 type blob struct{}
 
 func (blob) Name() string      { return "blob" }
@@ -76,7 +76,7 @@ func (r *rig) swap(key, value string, in handles.Session) (string, error) {
 }
 
 // TestStateThatDoesNotEncode checks that if a state cannot be encoded, the results that depend on
-// that state are removed from their session, and other results stay.
+// that state are removed from their session. Other results must stay.
 func TestStateThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

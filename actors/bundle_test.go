@@ -13,7 +13,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// together is a bundle of operations that each add 1 to a key, with their replies.
+// This type holds a bundle of operations and their replies. Each operation adds 1 to a key.
 type together struct {
 	bundle  actors.Bundle
 	replies []*quernv1.CounterServiceAddResponse

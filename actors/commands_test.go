@@ -21,9 +21,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// TestCommandThatFails checks that a failing command affects no other commands: the failing
-// command's changes are undone, the other commands' changes stay, and a retry gets the same
-// results.
+// TestCommandThatFails checks that a failing command affects no other commands. Its changes are
+// undone, while the changes of the other commands stay. A retry gets the same results.
 func TestCommandThatFails(t *testing.T) {
 	t.Parallel()
 	get := &quernv1.LockServiceGetRequest{Key: "{x}a"}
@@ -329,8 +328,8 @@ func TestCommandsAreWatched(t *testing.T) {
 	})
 }
 
-// TestCommandsOfManyClients checks that the commands of concurrent clients are each applied once,
-// with a low resident limit.
+// TestCommandsOfManyClients runs concurrent clients with a low resident limit, and checks that
+// each command is applied once.
 func TestCommandsOfManyClients(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, start starter) {
@@ -445,8 +444,8 @@ func TestCommandsUnderALease(t *testing.T) {
 	}
 }
 
-// TestCommandsPastALease checks that replies that waited for their commit are withheld if the
-// lease has ended by then, and that the writes report an unknown outcome.
+// TestCommandsPastALease lets the lease end while replies are waiting for their commit. The
+// replies must be withheld, and the writes must report an unknown outcome.
 func TestCommandsPastALease(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

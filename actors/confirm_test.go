@@ -115,7 +115,7 @@ func TestServesOnWithoutALease(t *testing.T) {
 }
 
 // TestLosesWithoutALease checks that the shard stops serving once another owner has raised the
-// epoch, and that waiting calls and watches then fail even if no new call arrives.
+// epoch. Waiting calls and watches must then fail, even if no new call arrives.
 func TestLosesWithoutALease(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(r leased, shard uint32){

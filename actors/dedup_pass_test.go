@@ -116,8 +116,9 @@ func holdScans(store *faultStore) (release func()) {
 	return func() { close(hold) }
 }
 
-// TestStalePageKeepsANewResult reuses an expired key after a page has read its old record. The page
-// must neither delete the new record nor leave the key out of the filter.
+// TestStalePageKeepsANewResult reuses an expired idempotency key after a scan has read a page that
+// contains the key's old record. Processing that page must neither delete the new record nor leave
+// the key out of the filter.
 func TestStalePageKeepsANewResult(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -147,8 +148,8 @@ func TestStalePageKeepsANewResult(t *testing.T) {
 	})
 }
 
-// TestSlowPageHoldsFewResults writes results while a page is being read. They must not accumulate
-// in memory without limit, and the filter must still contain their keys.
+// TestSlowPageHoldsFewResults writes results while a page is being read. The results must not
+// accumulate in memory without limit. The filter must still contain their keys.
 func TestSlowPageHoldsFewResults(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -220,9 +221,9 @@ func TestResultsOfEarlierReleases(t *testing.T) {
 	})
 }
 
-// The helper named "limited" starts a runtime on which a grain needs the many-results feature to
-// keep more than 16 results. Each attempt to use the feature is counted in *uses, and fails with
-// the error in *answer, if there is one.
+// This helper starts a runtime on which a grain needs the many-results feature to keep more than
+// 16 results. Each attempt to use the feature is counted in *uses. If *answer holds an error, the
+// attempt fails with that error.
 func limited(t *testing.T, uses *atomic.Int64, answer *atomic.Pointer[failure.Error]) *rig {
 	t.Helper()
 	return newRig(t, smallStore(), actors.SweepSeldom, func(c *actors.Config) {
@@ -282,8 +283,8 @@ func TestLimitHoldsUntilAllNodesHaveTheFeature(t *testing.T) {
 }
 
 // TestCallsContinueWhileTheFeatureIsRecorded checks that calls succeed while the cluster records
-// the feature, until the grain exceeds its limit by more than the allowed margin. No result may be
-// removed, however long the recording takes.
+// the many-results feature, until the grain exceeds its limit by more than the allowed margin. No
+// result may be removed, however long the recording takes.
 func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -307,8 +308,8 @@ func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
 }
 
 // TestImportedResults checks that imported results are added to the filter of a resident grain,
-// and do not replace the grain's own results. They may exceed the limit of earlier releases only
-// if the feature is available.
+// and do not replace the grain's own results. The imported results may exceed the limit of earlier
+// releases only if the many-results feature is available.
 func TestImportedResults(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

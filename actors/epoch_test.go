@@ -12,7 +12,8 @@ import (
 )
 
 // TestReraise checks that no call is served from memory until the store has raised the epochs
-// again, and that the node loses a shard whose epoch another node has raised in the meantime.
+// again. If another node has raised a shard's epoch in the meantime, this node must lose that
+// shard.
 func TestReraise(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

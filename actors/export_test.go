@@ -91,7 +91,7 @@ func (r *Runtime) SessionsAt(shard uint32) int {
 	return <-n
 }
 
-// Raising reports whether a shard waits for its epoch.
+// Raising reports whether a shard is waiting for its epoch to be raised.
 func (r *Runtime) Raising(shard uint32) bool {
 	is := make(chan bool, 1)
 	s := r.shards[shard]

@@ -11,7 +11,7 @@ import (
 
 var errBroken = errors.New("the store is broken by the test")
 
-// faultStore is a memory store that claims to be durable, and that a test can block or make fail.
+// faultStore is a memory store that claims to be durable. A test can make it block or fail.
 type faultStore struct {
 	storage.Store
 
@@ -89,7 +89,7 @@ func (f *faultStore) ScanBackward(ctx context.Context, shard uint32, from, to []
 	return f.Store.ScanBackward(ctx, shard, from, to, yield)
 }
 
-// scanned calls the hook that follows each scan.
+// This method calls the hook that follows each scan.
 func (f *faultStore) scanned(shard uint32) {
 	f.mu.Lock()
 	scan := f.scan

@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// answer is the result of an operation that runs on its own goroutine.
+// An answer is the result of an operation that runs on its own goroutine.
 type answer struct {
 	value int64
 	err   error

@@ -15,13 +15,13 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// hand is a clock that the test sets manually.
+// A hand is a clock that the test sets manually.
 type hand struct{ now atomic.Int64 }
 
 func (h *hand) read() time.Duration  { return time.Duration(h.now.Load()) }
 func (h *hand) set(to time.Duration) { h.now.Store(int64(to)) }
 
-// leased is a runtime whose shards serve under leases.
+// This type is a runtime whose shards serve under leases.
 type leased struct {
 	*rig
 	clock *hand

@@ -20,7 +20,7 @@ import (
 
 const forLong = time.Hour
 
-// begun is a leased shard with every type of work in progress:
+// This type is a leased shard with every type of work in progress:
 //
 //   - a blocked commit, behind which a write, a read and a new session are waiting;
 //   - a call that waits for a lock;
@@ -167,8 +167,8 @@ func TestDrain(t *testing.T) {
 	}
 }
 
-// TestDrainTakenBack checks that a shard keeps serving and keeps its watches and waiting calls in
-// two cases: the drain times out, or the shard is drained but not handed over.
+// TestDrainTakenBack checks that a shard keeps serving, without losing its watches or waiting
+// calls, in two cases: the drain times out, or the shard is drained but not handed over.
 func TestDrainTakenBack(t *testing.T) {
 	t.Parallel()
 	for _, inTime := range []bool{false, true} {
@@ -344,7 +344,7 @@ func TestTurnOutlivesTheLease(t *testing.T) {
 	})
 }
 
-// told records the calls of Config.OnEpoch and Config.OnFenced.
+// This type records the calls of Config.OnEpoch and Config.OnFenced.
 type told struct {
 	mu    sync.Mutex
 	calls [][3]uint64 // guarded by mu

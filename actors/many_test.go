@@ -25,7 +25,7 @@ import (
 
 func withMany(c *actors.Config) { c.Kinds = append(c.Kinds, many.Kind{}) }
 
-// some holds a request that adds to many keys under one session number, together with its reply.
+// This type holds a request and its reply. The request adds to many keys under one session number.
 type some struct {
 	request quernv1.CounterServiceAddManyRequest
 	reply   quernv1.CounterServiceAddManyResponse
@@ -35,7 +35,7 @@ func addsTo(keys ...string) *some {
 	return &some{request: quernv1.CounterServiceAddManyRequest{Keys: keys}}
 }
 
-// failed returns the reason of each failed add, by index.
+// This method returns the reason of each failed add, by index.
 func (a *some) failed() map[int]failure.Reason {
 	all := make(map[int]failure.Reason)
 	for _, f := range a.reply.GetFailures() {
@@ -59,7 +59,7 @@ func (r *rig) beginMany(in handles.Session, a *some) end {
 	return r.submitMany(in, a.request.GetKeys(), &a.request, &a.reply)
 }
 
-// many adds 1 to each key.
+// This method adds 1 to each key.
 func (r *rig) many(in handles.Session, keys ...string) ([]int64, error) {
 	a := addsTo(keys...)
 	err := <-r.beginMany(in, a)
@@ -241,9 +241,9 @@ func TestManyWithoutMemory(t *testing.T) {
 	}
 }
 
-// TestManyOfWhichSomeFail checks that a panic or a refusal fails only its own add. If a state
-// cannot be encoded, or the outcome is unknown, the whole request fails, and a retry applies the
-// request once.
+// TestManyOfWhichSomeFail checks that a panic or a refusal fails only its own add. The whole
+// request fails if a state cannot be encoded or if the outcome is unknown. A retry then applies
+// the request once.
 func TestManyOfWhichSomeFail(t *testing.T) {
 	t.Parallel()
 	keys := []string{"{x}a", "{x}b", "{x}c", "{x}b"}

@@ -19,10 +19,10 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// inbox is the state of a grain that sends numbers and records the numbers that it receives.
+// An inbox is the state of a grain that sends numbers and records the numbers that it receives.
 type inbox struct{ Got []int }
 
-// numbers asks a grain to send the numbers from First to Last.
+// This request asks a grain to send the numbers from First to Last.
 type numbers struct {
 	To          string
 	First, Last int
@@ -55,8 +55,8 @@ func (b *inbox) take(_ *grains.Turn, n int) (none struct{}, err error) {
 
 func (b *inbox) got(*grains.View, struct{}) ([]int, error) { return b.Got, nil }
 
-// withInboxes makes a runtime serve the kind Inbox, with the methods of the old program and any
-// additional parts that are given.
+// withInboxes makes a runtime serve the kind Inbox. The kind has the methods of the old program,
+// plus any parts that are given.
 func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) {
 	t.Helper()
 	kinds, err := grains.Engines([]*grains.Kind{grains.New("Inbox", append(more,

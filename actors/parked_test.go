@@ -43,7 +43,7 @@ func (r *rig) hold(t *testing.T, key, owner string, ttl time.Duration) uint64 {
 	return g.Token
 }
 
-// grant is the result of a waiting Acquire.
+// A grant is the result of a waiting Acquire.
 type grant struct {
 	handles.LockGrant
 	err error

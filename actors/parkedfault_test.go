@@ -24,7 +24,7 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// odd is a kind that parks, wakes and misbehaves on command.
+// The odd kind parks, wakes and misbehaves on command.
 type odd struct{}
 
 func (odd) Name() string      { return "odd" }
@@ -97,8 +97,9 @@ func (s *oddState) Decode(b []byte) error {
 
 func withOdd(c *actors.Config) { c.Kinds = append(c.Kinds, script{}, odd{}) }
 
-// odd submits an operation on an odd grain, or submits the steps of a script if the text contains
-// a space. It uses a new goroutine, because the turn may end that goroutine.
+// This method submits an operation to a grain of the odd kind. If the text contains a space, the
+// method submits the steps of a script instead. It uses a new goroutine, because the turn may end
+// that goroutine.
 func (r *rig) odd(key, text string) (end, *actors.Ticket, *wrapperspb.StringValue) {
 	done, reply, kind := make(end, 4), &wrapperspb.StringValue{}, "odd"
 	if strings.Contains(text, " ") {
@@ -114,8 +115,8 @@ func (r *rig) odd(key, text string) (end, *actors.Ticket, *wrapperspb.StringValu
 	return done, <-ticket, reply
 }
 
-// torn starts a commit that hangs, and then creates a state that cannot be encoded. The returned
-// function lets the commit continue.
+// This method starts a commit that hangs, and then creates a state that cannot be encoded. The
+// returned function lets the commit continue.
 func (r *rig) torn(t *testing.T, store *faultStore) (let func()) {
 	t.Helper()
 	a, _, _ := r.odd("{x}c", "good")
@@ -262,7 +263,7 @@ func TestLeaseEndsByTheShardsClock(t *testing.T) {
 	})
 }
 
-// wait returns an Acquire operation with a session's number or an idempotency key.
+// This helper returns an Acquire operation with a session's number or an idempotency key.
 func wait(key, owner string, in handles.Session, once string) *actors.Operation {
 	return &actors.Operation{
 		Kind: "lock", Key: key, Method: "acquire", Session: in, IdempotencyKey: once,
@@ -359,7 +360,7 @@ func TestIDReusedWhileTheFirstWaits(t *testing.T) {
 }
 
 // TestCopyOfAGivenUpWait checks that a duplicate of a canceled request does not get the lock. The
-// duplicate may already be waiting or arrive later, and the session may have to be reloaded.
+// duplicate may already be waiting, or it may arrive later. The session may have to be reloaded.
 func TestCopyOfAGivenUpWait(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()

@@ -15,7 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// probe is a kind whose handlers misbehave on command.
+// The probe kind has handlers that misbehave on command.
 type probe struct {
 	entered chan struct{}
 	block   chan struct{}

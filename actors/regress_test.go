@@ -118,7 +118,7 @@ func TestManyKeptAnswersRunOut(t *testing.T) {
 			}
 		}
 		largest.Store(0)
-		time.Sleep(28 * time.Hour) // the records stay for up to an eighth longer than the results
+		time.Sleep(28 * time.Hour) // a record may outlast its result by up to an eighth of the retention period
 		r.Barrier(r.shardOf("{same}"))
 		if n := r.records(t, "{same}"); n != 4 {
 			t.Errorf("%d records are left, want the 4 states", n)

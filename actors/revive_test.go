@@ -19,7 +19,8 @@ func TestEpochBeyond(t *testing.T) {
 	start := time.Unix(1_800_000_000, 0)
 	for _, test := range []struct {
 		name string
-		// The field named ahead is the epoch's lead over the clock at the time of the backup.
+		// The first duration is the epoch's lead over the clock at the time of the backup. The
+		// second is how long the store ran after the backup.
 		ahead, lived time.Duration
 	}{
 		{"a store that was started once", 0, time.Hour},
@@ -38,8 +39,8 @@ func TestEpochBeyond(t *testing.T) {
 	}
 }
 
-// TestRevive checks that all shards get the same epoch, above the previous highest, and that
-// earlier epochs can no longer write.
+// TestRevive checks that all shards get the same epoch, which is above the previous highest epoch.
+// Writes with earlier epochs must then be rejected.
 func TestRevive(t *testing.T) {
 	t.Parallel()
 	store := memory.New(4)

@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rig is a runtime on a store that the test chooses. The types of package handles can call it.
+// A rig is a runtime on a store that the test chooses. The types of package handles can call it.
 type rig struct {
 	*actors.Runtime
 	shards uint32

@@ -15,10 +15,10 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// alarm is a kind whose grains request a turn at a fixed interval.
+// An alarm is a kind whose grains request a turn at a fixed interval.
 type alarm struct{ rang *[]ring }
 
-// ring records one turn of an alarm.
+// A ring records one turn of an alarm.
 type ring struct {
 	key     string
 	due, at int64
@@ -96,7 +96,7 @@ func TestSettleRunsTimersInTheirOrder(t *testing.T) {
 		if next == 0 || ahead.Load()+int64(next) > int64(day) {
 			break
 		}
-		if steps%50 == 0 { // before the clock advances, or a ring could be rolled back and then be counted twice
+		if steps%50 == 0 { // reload before the clock advances, or a ring could be rolled back and counted twice
 			r.RaiseEpochs(errBroken)
 		}
 		ahead.Add(int64(next))

@@ -175,7 +175,7 @@ func TestTransactionResults(t *testing.T) {
 }
 
 // TestTransactionAtTheGate checks that no caller sees any part of a transaction before the whole
-// transaction is durable, or if the transaction's commit fails.
+// transaction is durable. If the commit fails, no caller may ever see any part of the transaction.
 func TestTransactionAtTheGate(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
@@ -428,8 +428,8 @@ func TestTransactionGuards(t *testing.T) {
 	}
 }
 
-// script is a Composer whose command is a list of steps of the form "kind key command", separated
-// by semicolons. If the command begins with "!", its reply cannot be encoded.
+// A script is a Composer whose command is a list of steps of the form "kind key command",
+// separated by semicolons. If the command begins with "!", its reply cannot be encoded.
 type script struct{ stateless }
 
 func (script) Name() string        { return "script" }
@@ -555,9 +555,9 @@ func TestTransactionReplyIsBounded(t *testing.T) {
 	}
 }
 
-// TestKeptRepliesAreBounded checks that once a key's stored idempotency results exceed 16 MiB in a
-// cluster with an earlier release, new idempotency keys are rejected until the first results are old
-// enough to be removed.
+// TestKeptRepliesAreBounded simulates a cluster with an earlier release. Once a key's stored
+// idempotency results exceed 16 MiB, new idempotency keys must be rejected until the first results
+// are old enough to be removed.
 func TestKeptRepliesAreBounded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

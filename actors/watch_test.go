@@ -20,7 +20,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// seen is a decoded event of a counter.
+// This type is a decoded event of a counter.
 type seen struct {
 	handles.Place
 	value       int64
@@ -35,7 +35,7 @@ func seenOf(e *handles.Event) seen {
 	}
 }
 
-// observer is a watch that blocks on each event until the test receives the event.
+// An observer is a watch that blocks on each event until the test receives the event.
 type observer struct {
 	events chan seen
 	end    chan error
@@ -65,8 +65,8 @@ func (r *rig) observe(tb testing.TB, key string, idle time.Duration) *observer {
 	return o
 }
 
-// until receives events and checks their order. It stops at the first event that has the given
-// value.
+// This method receives events and checks their order. It stops at the first event that has the
+// given value.
 func (o *observer) until(tb testing.TB, value int64) seen {
 	tb.Helper()
 	var last seen
@@ -94,7 +94,7 @@ func (o *observer) nothing(tb testing.TB, when string) {
 	}
 }
 
-// ended waits for the end of a watch that the test has canceled.
+// This method waits for the end of a watch that the test has canceled.
 func (o *observer) ended(tb testing.TB) {
 	tb.Helper()
 	if err := <-o.end; !errors.Is(err, failure.Canceled) {
@@ -342,8 +342,8 @@ func TestWatchRefusals(t *testing.T) {
 	}
 }
 
-// TestWatchersAreBounded checks the limits on watchers, and that a watcher that leaves frees its
-// slot immediately.
+// TestWatchersAreBounded checks the limits on watchers. A watcher that leaves must free its slot
+// immediately.
 func TestWatchersAreBounded(t *testing.T) {
 	t.Parallel()
 	const perKey, perShard = 3, 5

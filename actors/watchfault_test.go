@@ -56,7 +56,7 @@ func TestEventsThatPassTheGateAreNoticed(t *testing.T) {
 	}
 }
 
-// ledger is a store that records each value of the counter "a" that a commit has written.
+// A ledger is a store that records each value of the counter "a" that a commit has written.
 type ledger struct {
 	*faultStore
 

@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 )
 
-// TestWorkers checks that workers run every job once, even while idle workers are being trimmed,
-// and leave no goroutine behind. A leaked goroutine would fail the synctest bubble.
+// TestWorkers checks that workers run every job once, even while idle workers are being trimmed.
+// The workers must leave no goroutine behind, or the synctest bubble fails.
 func TestWorkers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

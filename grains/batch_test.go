@@ -20,24 +20,24 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// batched is one session on a rig.
+// This type is one session on a rig.
 type batched struct {
 	*rig
 	memo handles.Memo
 	id   string
 }
 
-// command returns a call to the kind Waiting.
+// This helper returns a command for the kind Waiting.
 func command(key, method, request string) *quernv1.GrainCommand {
 	return &quernv1.GrainCommand{Key: key, Kind: "Waiting", Method: method, Request: []byte(request)}
 }
 
-// one runs a single command with the given sequence number.
+// This method runs a single command with the given sequence number.
 func (b *batched) one(number uint64, c *quernv1.GrainCommand) (string, error) {
 	return b.numbered(handles.Session{ID: b.id, Number: number}, c)
 }
 
-// waiting is like batched.one, but for a command that may block.
+// This method runs a single command that may block, with the given sequence number.
 func (b *batched) waiting(number uint64, c *quernv1.GrainCommand) (string, error) {
 	return b.numbered(handles.Session{ID: b.id, Number: number, Waits: true}, c)
 }
@@ -51,7 +51,7 @@ func (b *batched) numbered(as handles.Session, c *quernv1.GrainCommand) (string,
 	return string(a.GetReply()), err
 }
 
-// together runs commands in one batch, with sequence numbers starting at the given number.
+// This method runs commands in one batch, with sequence numbers starting at the given number.
 func (b *batched) together(number uint64, all ...*quernv1.GrainCommand) (*op.Commands, error) {
 	ended := make(submitted, 1)
 	c := &op.Commands{Session: handles.Session{ID: b.id, Number: number}, Memo: &b.memo, Methods: []*handles.Method{handles.GrainWrite}, Done: ended}
@@ -165,7 +165,7 @@ func TestBatchReplies(t *testing.T) {
 	}
 }
 
-// durable is a store whose commits the runtime waits for.
+// This type is a store that claims to be durable, so the runtime waits for its commits.
 type durable struct{ storage.Store }
 
 func (d durable) Info() storage.Info {

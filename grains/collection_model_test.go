@@ -19,7 +19,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// twin is the model of a Library grain. It uses a map and a slice in place of the collections.
+// A twin is the model of a Library grain. It uses a map and a slice in place of the collections.
 type twin struct { //nolint:recvcheck // Only play changes a twin, and the others are called on map values.
 	turns   int
 	shelves map[shelfMark][]int
@@ -171,8 +171,8 @@ type modelRun struct {
 	twins  map[string]twin
 }
 
-// turn runs a random write, by a call or by a message, on a store that may fail. It returns the
-// grain's new twin.
+// This method runs a random write, by a call or by a message, on a store that may fail. It returns
+// the grain's new twin.
 func (m *modelRun) turn(key string, step int) twin {
 	seed, before, ending := m.random.Uint64(), m.twins[key], m.random.IntN(12)
 	var after twin

@@ -19,7 +19,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// command returns the command that runs f as a handler of a method.
+// This helper returns a command that runs f as the handler of the given method.
 func (k *keeper) command(method, key string, f func(t grains.AnyTurn) string) *quernv1.GrainCommand {
 	task := k.task(func(_ *library, t grains.AnyTurn) (string, error) { return f(t), nil })
 	return &quernv1.GrainCommand{Kind: "Library", Key: key, Method: method, Request: fmt.Append(nil, task)}
@@ -287,7 +287,8 @@ func TestDrainLoadsSessionOfResult(t *testing.T) {
 }
 
 // TestMessageThatReadsTooLong checks that later messages overtake a message whose handler keeps
-// timing out while it reads entries. They must not overtake a message whose reads fail.
+// timing out while it reads entries. If the handler's reads fail instead, later messages must
+// wait.
 func TestMessageThatReadsTooLong(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {

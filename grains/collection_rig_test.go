@@ -13,7 +13,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// library is the state of a kind whose handlers run the functions that a test passes to them.
+// A library is the state of a kind whose handlers run the functions that a test passes to them.
 type library struct {
 	Turns int    `json:",omitempty"`
 	Note  string `json:",omitempty"`
@@ -43,7 +43,7 @@ type (
 	reading = func(s *library, t grains.Reader) string
 )
 
-// shaky is a durable store that counts the calls to it. A test can make it block or fail.
+// A shaky store is a durable store that counts the calls to it. A test can make it block or fail.
 type shaky struct {
 	storage.Store
 
@@ -107,7 +107,7 @@ func (s *shaky) ScanBackward(ctx context.Context, shard uint32, from, to []byte,
 	return s.Store.ScanBackward(ctx, shard, from, to, yield)
 }
 
-// keeper runs the kind Library.
+// A keeper runs the kind Library.
 type keeper struct {
 	*rig
 
@@ -151,7 +151,7 @@ func (k *keeper) restart(kept ...grains.Collection) {
 	k.rig = newRigWith(k.t, k.cfg, k.kind())
 }
 
-// task returns the request that makes a handler run f.
+// This method returns the request that makes a handler run f.
 func (k *keeper) task(f any) int {
 	n := int(k.last.Add(1))
 	k.tasks.Store(n, f)
@@ -185,7 +185,7 @@ func (k *keeper) want(want string, f func(t grains.Reader) string) {
 	}
 }
 
-// records returns the number of records in a table of the store.
+// This method returns the number of records in a table of the store.
 func (k *keeper) records(table byte) (n int) {
 	k.t.Helper()
 	err := k.store.Store.Scan(k.t.Context(), 0, []byte{table}, []byte{table + 1}, func(_, _ []byte) bool {

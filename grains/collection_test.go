@@ -24,7 +24,7 @@ import (
 
 func title(i int) string { return fmt.Sprintf("%07d", i) }
 
-// stock puts n books and appends n loans.
+// This method puts n books and appends n loans.
 func (k *keeper) stock(n int) {
 	k.t.Helper()
 	for from := 0; from < n; from += 10_000 {
@@ -206,8 +206,9 @@ func TestStoreFailureDuringMissIsRetryable(t *testing.T) {
 	k.want("4 5 5", lengths)
 }
 
-// TestReadThatMissesSeesOneMoment also checks that such a read delays no write, and that the sweep
-// does not delete the entries that the read can see.
+// TestReadThatMissesSeesOneMoment checks that a read that has to load entries sees a consistent
+// snapshot. The read must delay no write, and the sweep must not delete the entries that the read
+// can see.
 func TestReadThatMissesSeesOneMoment(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -268,8 +269,8 @@ func TestLongIterationLeavesTheShard(t *testing.T) {
 	})
 }
 
-// TestSlowHandlerSharesCollectionsWithItsGoroutines also checks that a goroutine that outlives the
-// handler changes nothing.
+// TestSlowHandlerSharesCollectionsWithItsGoroutines checks that a slow handler's goroutines can
+// use collections concurrently. A goroutine that outlives the handler must change nothing.
 func TestSlowHandlerSharesCollectionsWithItsGoroutines(t *testing.T) {
 	t.Parallel()
 	k := newKeeper(t, actors.Config{EntryCacheBytes: 1})
@@ -343,7 +344,8 @@ func TestReadsNeverRevealUncommittedEntries(t *testing.T) {
 	})
 }
 
-// TestMessagesKeepTheirOrderDuringMiss also covers a refusal handler that has to load entries.
+// TestMessagesKeepTheirOrderDuringMiss checks that messages stay in order while a handler loads
+// entries. It also covers a refusal handler that has to load entries.
 func TestMessagesKeepTheirOrderDuringMiss(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -609,7 +611,8 @@ func TestEntriesConvertToJSONAndBack(t *testing.T) {
 	}
 }
 
-// TestStateIsMarkedWhileGrainHasEntries also checks a program that no longer declares collections.
+// TestStateIsMarkedWhileGrainHasEntries checks that a state's record carries a mark for as long as
+// the grain has entries, even if the program no longer declares collections.
 func TestStateIsMarkedWhileGrainHasEntries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// person is a later version of account with an additional field.
+// The person type is a later version of the account type, with an additional field.
 type person struct {
 	Balance int64
 	Name    string            `json:",omitempty"`
@@ -152,7 +152,7 @@ func TestUnknownFieldsStay(t *testing.T) {
 	unknown(r, 0)
 }
 
-// euros is the state type of the first version of account.
+// This type is the state of an account in its first version.
 type euros struct{ Euros int64 }
 
 func fromEuros(old *euros, a *account) error {

@@ -14,7 +14,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// visit is a request that makes a chain of calls through the grains whose keys are listed in Path.
+// A visit is a request that makes a chain of calls through the grains whose keys are listed in
+// Path.
 type visit struct{ Path, How string }
 
 type traveller struct{ Visits int64 }

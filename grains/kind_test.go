@@ -11,7 +11,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// account has a value-receiver method in addition to its pointer-receiver methods.
+// The account type has a value-receiver method in addition to its pointer-receiver methods.
 type account struct{ Balance int64 } //nolint:recvcheck // the mistake that is tested
 
 var (
@@ -32,7 +32,7 @@ func (a account) Lost(_ *grains.Turn, cents int64) (int64, error) {
 // echo is a generic handler that returns its request.
 func echo[S, T, Q any](_ *S, _ T, in Q) (Q, error) { return in, nil }
 
-// holding returns a kind with the state S.
+// This helper returns a kind with the state S.
 func holding[S any]() *grains.Kind {
 	return grains.New("Account", grains.OnWrite(deposit, echo[S, *grains.Turn, int64]))
 }

@@ -24,7 +24,7 @@ import (
 
 var notices = grains.NewFeed[string]("Library", "notices").Public()
 
-// newNoticeBoard returns a keeper whose kind also keeps the public feed notices.
+// newNoticeBoard returns a keeper whose kind also has the public feed "notices".
 func newNoticeBoard(t *testing.T, cfg actors.Config) *keeper {
 	t.Helper()
 	k := newKeeper(t, cfg)
@@ -32,7 +32,7 @@ func newNoticeBoard(t *testing.T, cfg actors.Config) *keeper {
 	return k
 }
 
-// post appends entries to the feed notices in one turn.
+// post appends entries to the feed "notices" in one turn.
 func (k *keeper) post(values ...string) {
 	k.t.Helper()
 	k.change(func(t grains.AnyTurn) {
@@ -42,7 +42,7 @@ func (k *keeper) post(values ...string) {
 	})
 }
 
-// listener records what a watcher or a follower yields.
+// A listener records what a watcher or a follower yields.
 type listener struct {
 	mu   sync.Mutex
 	seen []string
@@ -284,8 +284,8 @@ func TestBlockedLoopsDelayNobody(t *testing.T) {
 	})
 }
 
-// TestSlowWatchersDoNotStarveWrites compares the time for 100 writes, a millisecond apart, with the
-// time that they would take if each caused a read.
+// TestSlowWatchersDoNotStarveWrites makes 100 writes, a millisecond apart. They must take far less
+// time than they would if each write caused a read.
 func TestSlowWatchersDoNotStarveWrites(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -334,7 +334,7 @@ func TestFollowerLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newNoticeBoard(t, actors.Config{FollowerLimit: 2})
 		large := grains.Read[string, string]("Library", "Read").Watch(t.Context(), k, "main", strings.Repeat("x", 2<<10))
-		listen(large, strings.Clone).wantEnd(t, failure.TooManyFollowers, "limit 2") // the request counts as three
+		listen(large, strings.Clone).wantEnd(t, failure.TooManyFollowers, "limit 2") // this large request counts as three followers
 		release := make(chan struct{})
 		busy := listen(notices.Follow(t.Context(), k, "main", 0), func(e grains.Entry[string]) string { <-release; return showNotice(e) })
 		ctx, leave := context.WithCancel(t.Context())
@@ -358,8 +358,8 @@ func TestFollowerLimit(t *testing.T) {
 	})
 }
 
-// TestFollowConvertsValues follows a feed of protobuf messages that has an entry of an earlier type
-// and an entry that cannot be upgraded.
+// TestFollowConvertsValues follows a feed of protobuf messages. One entry has an earlier type, and
+// another entry cannot be upgraded.
 func TestFollowConvertsValues(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

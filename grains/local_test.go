@@ -30,21 +30,22 @@ var (
 	uninstall = grains.Write[struct{}, struct{}]("Device", "Uninstall")
 )
 
-// link is a local value.
+// A link is a local value.
 type link struct {
 	name string
 	ctx  context.Context //nolint:containedctx // the tests check when it ends
 }
 
-// devices runs a kind whose slow handler and task hand their turns to the test. It records when the
-// kind's local values are opened and closed.
+// This type runs a kind whose slow handler and task pass their turns to the test. It records when
+// the kind's local values are opened and closed.
 type devices struct {
 	*rig
 
 	links   grains.Local[*link]
 	turns   chan heldTurn
 	metrics *metrics.Set
-	// The test may set these hooks, which run at the start of open and at the end of close.
+	// The test may set these hooks, which run at the start of devices.open and at the end of
+	// devices.close.
 	opening func(context.Context) error
 	closing func()
 
@@ -141,7 +142,7 @@ func (d *devices) of(turn heldTurn) *link {
 	return l
 }
 
-// use runs a slow handler that gets the grain's value.
+// This method runs a slow handler that gets the grain's local value.
 func (d *devices) use(key string) *link {
 	d.t.Helper()
 	turn := d.slowTurn(key)
@@ -149,7 +150,7 @@ func (d *devices) use(key string) *link {
 	return d.of(turn)
 }
 
-// expect checks the events since its previous call.
+// expect checks the events that have occurred since it was last called.
 func (d *devices) expect(when, want string) {
 	d.t.Helper()
 	synctest.Wait()

@@ -18,7 +18,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// waiting provides handlers that a test can block, for both a flat state and a non-flat state.
+// This type provides handlers that a test can block, for both a flat state and a non-flat state.
 type waiting struct {
 	Balance int64
 	Notes   []string `json:",omitempty"`
@@ -122,7 +122,7 @@ func TestSlowHandler(t *testing.T) {
 	})
 }
 
-// submitted receives the result of an operation.
+// This channel type receives the result of an operation.
 type submitted chan error
 
 func (s submitted) Completed(_ uint64, err error) { s <- err }

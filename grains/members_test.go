@@ -49,7 +49,8 @@ func TestUnknownMembersAreKeptAndLogged(t *testing.T) {
 	}
 }
 
-// budget has its own unmarshaler. An earlier version stored Left instead of Used.
+// The budget type has its own unmarshaler. An earlier version stored the field Left instead of the
+// field Used.
 type budget struct{ Used int }
 
 func (b *budget) UnmarshalJSON(data []byte) error {
@@ -98,7 +99,7 @@ func TestUndoneDeleteKeepsUnknownMembers(t *testing.T) {
 }
 
 // TestRenamedFieldOfAWaitingMessage renames a field of a request type while a message of that type
-// is waiting. The message must fail and be retained, and be applied once the old field name is
+// is waiting. The message must fail but be retained. It must be applied once the old field name is
 // restored.
 func TestRenamedFieldOfAWaitingMessage(t *testing.T) {
 	t.Parallel()

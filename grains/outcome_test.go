@@ -16,17 +16,17 @@ import (
 
 const errNoSeats = failure.Refusal("NO_SEATS")
 
-// script is a slow handler for the method play of the kind Scripted.
+// A script is the slow handler of the kind Scripted.
 type script func(t *grains.SlowTurn) (string, error)
 
 var play = grains.Write[string, string]("Scripted", "Play")
 
-// detour intercepts the calls that a handler makes, so that a test can replace their results.
+// A detour intercepts the calls that a handler makes, so that a test can replace their results.
 type detour struct {
 	*rig
 
-	// If the field named "instead" is not nil, that function is called for each inner call. One of
-	// its arguments is a function that performs the inner call.
+	// If this function is not nil, it is called in place of each inner call. Its second argument
+	// performs the inner call.
 	instead func(op *handles.Operation, invoke func() error) error
 }
 
@@ -39,7 +39,7 @@ func (d *detour) Invoke(ctx context.Context, op *handles.Operation) error {
 	return d.instead(op, invoke)
 }
 
-// newDetour runs the traveller kind, and a script that can call that kind.
+// newDetour starts a runtime with the traveller kind and with a script that can call that kind.
 func newDetour(t *testing.T, store storage.Store, s script) *detour {
 	t.Helper()
 	d := new(detour)

@@ -17,7 +17,7 @@ type tickLog struct {
 	began time.Time
 
 	mu   sync.Mutex
-	dues []time.Duration // since began
+	dues []time.Duration // measured from tickLog.began
 	ids  []string
 }
 
@@ -29,8 +29,8 @@ func (l *tickLog) add(t grains.AnyTurn) int {
 	return len(l.dues)
 }
 
-// want checks the due times of the runs, in seconds, and checks that two runs have the same ID
-// exactly if they have the same due time.
+// want checks the due times of the runs, which are given in seconds. Two runs must have the same
+// ID if and only if they have the same due time.
 func (l *tickLog) want(t *testing.T, seconds ...time.Duration) {
 	t.Helper()
 	l.mu.Lock()
@@ -50,8 +50,9 @@ func TestPeriodicReminder(t *testing.T) {
 	name, every := grains.Named("x"), grains.Every(10*time.Second)
 	for title, row := range map[string]struct {
 		options []grains.SendOption
-		// tick is the handler, which receives the number of its run. meanwhile runs after 15 seconds.
-		tick      func(t *grains.Turn, run int) error
+		// the handler, which receives the number of its run
+		tick func(t *grains.Turn, run int) error
+		// a function that runs after 15 seconds
 		meanwhile func(e *errands)
 		want      []time.Duration
 	}{

@@ -46,7 +46,7 @@ func rigWithLog(t *testing.T, store storage.Store, kinds ...*grains.Kind) (*rig,
 	return newRigWith(t, actors.Config{Store: store, Logger: slog.New(slog.NewTextHandler(log, nil))}, kinds...), log
 }
 
-// box is one grain with a state of type S, on which a test runs functions as handlers.
+// A box is one grain with a state of type S, on which a test runs functions as handlers.
 type box[S any] struct {
 	*rig
 
@@ -108,7 +108,7 @@ func (b *box[S]) wantJSON(want string) {
 	}
 }
 
-// level is a type that encodes its zero value as text that it cannot decode.
+// The level type encodes its zero value as text that it cannot decode.
 type level int
 
 var levels = []string{"none", "silver", "gold"}
@@ -266,8 +266,7 @@ func TestWhatARefusalRestores(t *testing.T) {
 	})
 }
 
-// brittle is a type that snapshots must copy by encoding, and whose unmarshaler can be made to
-// fail.
+// Snapshots must copy this type by encoding it. A test can make its unmarshaler fail.
 type brittle struct{ text *string }
 
 var brittleFails bool
@@ -339,7 +338,7 @@ func TestFieldsThatJSONLoses(t *testing.T) {
 	wantFailure(t, shows.try(func(s *show) { s.Seats = 3 }), failure.HandlerFailed, "would lose in Seats")
 }
 
-// price has pointer-receiver methods.
+// The price type has pointer-receiver methods.
 type price struct{ cents int }
 
 func (p *price) MarshalJSON() ([]byte, error)    { return json.Marshal(p.cents) }
@@ -358,7 +357,7 @@ func TestPointerReceiversInCalls(t *testing.T) {
 	wantFailure(t, err, failure.IDReused, "different request")
 }
 
-// tree is a recursive type that contains no struct.
+// A tree is a recursive type that contains no struct.
 type tree map[string]tree
 
 func TestRecursiveMapAsState(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 
 const noFunds = failure.Refusal("NO_FUNDS") //nolint:errname // a refusal is named after its cause
 
-// cart is a state that is not flat.
+// A cart is a state that is not flat.
 type cart struct {
 	Owner string           `json:"owner,omitempty"`
 	Items map[string]int64 `json:"items"`
@@ -85,8 +85,8 @@ func guards() *grains.Kind {
 	}))
 }
 
-// The function named everything calls one grain for each sort of state. The function's result does
-// not depend on the current state, because all calls have idempotency keys.
+// This helper calls one grain for each sort of state. Its result does not depend on the current
+// state, because all calls have idempotency keys.
 func everything(ctx context.Context, to handles.Invoker) string {
 	var b strings.Builder
 	say := func(answer any, err error) { fmt.Fprintf(&b, "%v, %v\n", answer, err) }

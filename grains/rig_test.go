@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rig runs kinds on a store with one shard.
+// A rig runs kinds on a store with one shard.
 type rig struct {
 	t  *testing.T
 	rt *actors.Runtime
@@ -71,7 +71,7 @@ func (r *rig) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// raw calls a method with an encoded request, as a client in another language does.
+// This helper calls a method with an encoded request, as a client in another language does.
 func (r *rig) raw(kind, method, key, once string, as quernv1.Encoding, request string) (string, error) {
 	var a quernv1.GrainReply
 	err := r.Invoke(r.t.Context(), &handles.Operation{

@@ -25,7 +25,7 @@ import (
 // act is the method of the kind Script. The request names the function that the turn runs.
 var act = grains.Write[string, int]("Script", "Step")
 
-// stepper is a kind whose turns a test provides as named functions. A step without a function
+// A stepper is a kind whose turns a test provides as named functions. A step without a function
 // succeeds.
 type stepper struct {
 	steps map[string]func(t *grains.Turn) error
@@ -61,10 +61,10 @@ func (s *stepper) count(name string) (n int) {
 	return n
 }
 
-// steps are the functions of a stepper.
+// This type holds the functions of a stepper, by name.
 type steps = map[string]func(t *grains.Turn) error
 
-// sends returns a step that sends another step to its own grain.
+// This helper returns a step that sends another step to its own grain.
 func sends(name string, options ...grains.SendOption) func(*grains.Turn) error {
 	return func(t *grains.Turn) error {
 		act.Send(t, t.Key(), name, options...)

@@ -19,7 +19,7 @@ import (
 
 var slowly = grains.Write[string, int64]("Waiting", "Slowly")
 
-// step is one run of a slow handler that returns when the test tells the handler to return.
+// A step is one run of a slow handler. The handler returns when the test tells it to.
 type step struct {
 	turn *grains.SlowTurn
 	in   string
@@ -289,7 +289,7 @@ func TestSlowHandlerRunsOnce(t *testing.T) {
 	}
 }
 
-// ruled is a durable store for which the test decides the status of each commit.
+// This type is a durable store for which the test decides the status of each commit.
 type ruled struct {
 	storage.Store
 	rule func(storage.Batch) storage.Status // nil means Done

@@ -17,7 +17,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// diary is the state of the kind Diary: the entries of its calls and messages, in the order of their turns.
+// A diary is the state of the kind Diary. It holds the entries of its calls and messages, in the
+// order of their turns.
 type diary struct{ Entries []string }
 
 var (

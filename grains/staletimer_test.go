@@ -12,10 +12,10 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// barrier blocks the goroutines that call its pass method while the barrier is closed.
+// While a barrier is closed, it blocks the goroutines that call barrier.pass.
 type barrier struct{ opened atomic.Pointer[chan struct{}] }
 
-// close blocks later calls of pass until the returned function is called.
+// close blocks later calls of barrier.pass until the returned function is called.
 func (b *barrier) close() (open func()) {
 	opened := make(chan struct{})
 	b.opened.Store(&opened)
@@ -28,7 +28,7 @@ func (b *barrier) pass() {
 	}
 }
 
-// lateStore can delay commits, and the results of reads of the timer table.
+// lateStore can delay commits. It can also delay the results of reads of the timer table.
 type lateStore struct {
 	gatedStore
 

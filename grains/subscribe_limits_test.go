@@ -16,8 +16,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestUnsendableEntry checks that an entry whose upgrade goes wrong ends only the subscription that
-// needs it, after the earlier entries, and that the grain can subscribe again.
+// TestUnsendableEntry checks that an entry whose upgrade fails ends only the subscription that
+// needs the entry. The subscriber must receive the earlier entries first, and must be able to
+// subscribe again.
 func TestUnsendableEntry(t *testing.T) {
 	t.Parallel()
 	for want, convert := range map[string]func() (string, error){
@@ -106,8 +107,8 @@ func TestOverflowSurvivesOneFailure(t *testing.T) {
 	})
 }
 
-// TestWaitingEntriesDoNotFillShard checks that a shard accepts deliveries although one inbox has more
-// entries than the shard may have grains.
+// TestWaitingEntriesDoNotFillShard checks that a shard accepts deliveries even if the number of
+// entries in one inbox exceeds the shard's limit on resident grains.
 func TestWaitingEntriesDoNotFillShard(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -144,8 +145,9 @@ func TestWaitingEntriesAreNoBacklog(t *testing.T) {
 	})
 }
 
-// TestReturnedEntryCannotBeDropped checks that an operator cannot remove the message on which the
-// marker of a refused entry waits.
+// TestReturnedEntryCannotBeDropped checks that an operator cannot drop a refused entry that has
+// been returned to its publisher. A marker in the subscriber's inbox waits for that message to be
+// handled.
 func TestReturnedEntryCannotBeDropped(t *testing.T) {
 	inPress(t, actors.MailLimits{}, func(t *testing.T, p *press) {
 		p.trouble("r", 0, errNotInterested)

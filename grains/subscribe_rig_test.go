@@ -21,16 +21,17 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// paper is the state of a publisher.
+// A paper is the state of a publisher.
 type paper struct {
-	// Members are the current subscribers, and Owed lists the entries that each grain must receive.
+	// Members holds the current subscribers. The field Owed lists the entries that each grain must
+	// receive.
 	Members map[string]bool     `json:",omitempty"`
 	Owed    map[string][]uint64 `json:",omitempty"`
 	// Refusals lists the refusals that OnRefusal has seen.
 	Refusals []string `json:",omitempty"`
 }
 
-// reader is the state of a subscriber.
+// A reader is the state of a subscriber.
 type reader struct {
 	Got   []uint64 `json:",omitempty"`
 	Notes int      `json:",omitempty"`
@@ -50,16 +51,16 @@ var (
 
 const errNotInterested = failure.Refusal("NOT_INTERESTED")
 
-// unsteady is a store whose commits can be refused, or end with an unknown outcome.
+// An unsteady store can refuse a commit, or report its outcome as unknown.
 type unsteady struct {
 	storage.Store
 
 	volatile bool
 	// slowReads makes each read of states take longer than a commit.
 	slowReads atomic.Bool
-	// next is the status of the next commit. An unclear commit is written.
+	// The status of the next commit. If the status is Unclear, the commit is written.
 	next atomic.Int32
-	// written counts the records that commits have written or deleted, by table.
+	// The number of records that commits have written or deleted, by table.
 	written [256]atomic.Int64
 }
 
@@ -92,20 +93,21 @@ func (s *unsteady) Commit(ctx context.Context, batches []storage.Batch) []storag
 	return verdicts
 }
 
-// press runs the kinds Paper and Reader on several shards, in a synctest bubble.
+// A press runs the kinds Paper and Reader on several shards, in a synctest bubble.
 type press struct {
 	t     *testing.T
 	rt    *actors.Runtime
 	cfg   actors.Config
 	store *unsteady
 	more  []*grains.Kind
-	feed  grains.Feed[string] // the version of the feed issues that Paper keeps
+	feed  grains.Feed[string] // the version of the feed "issues" that Paper keeps
 
 	edits    sync.Map // the functions that Paper/Edit runs, by number
 	lastEdit atomic.Int64
-	// troubles maps the key of a reader to a function that returns its handler's error for an entry.
+	// For each reader's key, a function that returns the error of the reader's handler for an
+	// entry.
 	troubles sync.Map
-	// broken makes Reader/Note and the publisher's OnRefusal handler fail.
+	// If this flag is set, Reader/Note and the publisher's OnRefusal handler fail.
 	broken atomic.Bool
 	ids    sync.Map // maps each Turn.ID that a reader has seen to the delivery that had it
 }
@@ -179,7 +181,7 @@ func (p *press) receive(s *reader, t grains.AnyTurn, value string) error {
 	return nil
 }
 
-// trouble makes a reader's handler return err for the entries from the given number on.
+// This method makes a reader's handler return err for every entry, starting at the given number.
 func (p *press) trouble(key string, from uint64, err error) {
 	p.troubles.Store(key, func(seq uint64) error {
 		if seq < from {
@@ -224,7 +226,7 @@ func (p *press) restart() {
 	p.start()
 }
 
-// rig gives access to the helpers that do not depend on the number of shards.
+// This method returns a rig, for the helpers that do not depend on the number of shards.
 func (p *press) rig() *rig { return &rig{t: p.t, rt: p.rt} }
 
 // Invoke implements handles.Invoker.
@@ -235,7 +237,7 @@ func (p *press) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// raw calls a method with a JSON request.
+// This helper calls a method with a JSON request.
 func (p *press) raw(kind, method, key, request string) ([]byte, error) {
 	var a quernv1.GrainReply
 	err := p.Invoke(p.t.Context(), &handles.Operation{
@@ -319,7 +321,7 @@ func readerKeys(n int) []string {
 	return keys
 }
 
-// stored returns the number of records in a table of the store.
+// This method returns the number of records in a table of the store.
 func (p *press) stored(table byte) (n int) {
 	p.t.Helper()
 	for shard := range p.store.Info().Shards {
@@ -334,7 +336,8 @@ func (p *press) stored(table byte) (n int) {
 	return n
 }
 
-// listed returns the values in a collection of the publisher, as "quern grain show" prints them.
+// This method returns the values in a collection of the publisher, as "quern grain show" prints
+// them.
 func (p *press) listed(collection string) (values []string) {
 	p.t.Helper()
 	out, err := p.rt.ListEntries(p.t.Context(), "Paper", "daily", &quernv1.EntryQuery{Collection: collection, Limit: 1000})

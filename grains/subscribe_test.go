@@ -63,7 +63,7 @@ func TestSubscriptionsAgainstModel(t *testing.T) {
 			for range 150 {
 				if key := keys[random.IntN(len(keys))]; random.IntN(4) > 0 {
 					edits := random.Uint64()
-					_ = p.try(func(s *paper, t *grains.Turn) error { return s.editAtRandom(t, keys, edits) }) // the state records whether the turn counts
+					_ = p.try(func(s *paper, t *grains.Turn) error { return s.editAtRandom(t, keys, edits) }) // if the turn fails, the model in the state is rolled back with it
 				} else if !volatile || random.IntN(2) == 0 {
 					p.disturb(random, key)
 				}
@@ -153,8 +153,9 @@ func (p *press) disturb(random *rand.Rand, key string) {
 	}
 }
 
-// TestFailingSubscriber checks that a subscriber whose handler keeps failing holds only a window of
-// entries, delays nothing else, and later gets every entry although the feed was trimmed.
+// TestFailingSubscriber checks that a subscriber whose handler keeps failing holds only a window
+// of entries and delays nothing else. The subscriber must later get every entry, although the feed
+// was trimmed.
 func TestFailingSubscriber(t *testing.T) {
 	const window, entries = 8, 1500
 	inPress(t, actors.MailLimits{Window: window, Backlog: 100, FirstRetry: time.Millisecond}, func(t *testing.T, p *press) {
@@ -209,8 +210,8 @@ func TestWindowOfLargeEntries(t *testing.T) {
 	})
 }
 
-// TestCostOfDeliveries counts the records that one entry to many subscribers writes, both if the
-// subscribers are in memory and if they must be loaded.
+// TestCostOfDeliveries counts the records that are written when one entry is delivered to many
+// subscribers. It covers subscribers that are in memory and subscribers that must be loaded.
 func TestCostOfDeliveries(t *testing.T) {
 	const subscribers = 3000
 	inPress(t, actors.MailLimits{}, func(t *testing.T, p *press) {
@@ -238,7 +239,7 @@ func TestCostOfDeliveries(t *testing.T) {
 }
 
 // TestPublisherWaitsForOutbox checks that a publisher does not run ahead of the shards of its
-// subscribers, and that its other messages continue meanwhile.
+// subscribers. The publisher's other messages must still be delivered meanwhile.
 func TestPublisherWaitsForOutbox(t *testing.T) {
 	const subscribers, size = 100, 500_000
 	inPress(t, actors.MailLimits{}, func(t *testing.T, p *press) {
@@ -301,7 +302,7 @@ func TestRefusalEndsSubscription(t *testing.T) {
 }
 
 // TestLateRefusal checks that a refusal does not end a later subscription of the same grain, even
-// if the entries of both are waiting in the grain's inbox.
+// if the entries of both subscriptions are waiting in the grain's inbox.
 func TestLateRefusal(t *testing.T) {
 	inPress(t, actors.MailLimits{}, func(t *testing.T, p *press) {
 		p.trouble("r", 0, errBroken)
@@ -472,7 +473,8 @@ func TestSubscriberIsRenamed(t *testing.T) {
 	})
 }
 
-// TestAppendAtMessageLimit checks that a publisher with the most pending messages can still publish.
+// TestAppendAtMessageLimit checks that a publisher can still publish when it has reached its limit
+// of pending messages.
 func TestAppendAtMessageLimit(t *testing.T) {
 	inPress(t, actors.MailLimits{}, func(_ *testing.T, p *press) {
 		p.subscribe("r")

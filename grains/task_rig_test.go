@@ -19,13 +19,15 @@ import (
 )
 
 var (
-	// errand is the task of the kind Script. If its request is "deaf", it ignores its context.
+	// This is the task of the kind Script. If its request is "deaf", the task ignores its context.
 	errand = grains.NewTask[string, string]("Script", "Errand")
-	// linger is a slow handler that keeps its grain busy until the test closes errands.release.
+	// This method has a slow handler that keeps its grain busy until the test closes
+	// errands.release.
 	linger = grains.Write[string, int]("Script", "Linger")
 )
 
-// errands runs the kind Script in a synctest bubble, with a task whose attempts the test controls.
+// This type runs the kind Script in a synctest bubble, with a task whose attempts the test
+// controls.
 type errands struct {
 	*rig
 	stepper
@@ -33,17 +35,18 @@ type errands struct {
 	cfg     actors.Config
 	store   *shaky
 	release chan struct{}
-	// unbound leaves the task out of the kind, as an older program would.
+	// If this flag is set, the kind lacks the task, as it would in an older program.
 	unbound bool
 
 	lock     sync.Mutex
 	attempts []*errandAttempt // the attempts that the test has not taken yet
 	results  []grains.Result[string, string]
-	// done, if not nil, runs before a result is recorded, and may fail the turn.
+	// If this function is not nil, it runs before a result is recorded, and may fail the turn.
 	done func(t *grains.Turn) error
 }
 
-// errandAttempt is a running attempt. It returns the results of the function that it receives.
+// errandAttempt is a running attempt. It waits for the test to send it a function, and returns
+// that function's results.
 type errandAttempt struct {
 	*grains.TaskTurn
 
@@ -56,7 +59,7 @@ func (a *errandAttempt) returns(reply string, err error) {
 	synctest.Wait()
 }
 
-// starts returns a step that starts the task.
+// This helper returns a step that starts the task.
 func starts(in string, options ...grains.SendOption) func(*grains.Turn) error {
 	return func(t *grains.Turn) error {
 		errand.Start(t, in, options...)
@@ -154,7 +157,7 @@ func (e *errands) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// started returns the attempts that have started since the last call.
+// This method returns the attempts that have started since the last call.
 func (e *errands) started() []*errandAttempt {
 	synctest.Wait()
 	e.lock.Lock()

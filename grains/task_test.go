@@ -184,8 +184,8 @@ func TestCanceledTask(t *testing.T) {
 	})
 }
 
-// TestTaskSurvivesRefusedCommits checks that neither a cancellation nor a result takes effect if the
-// store refuses its commit, and that the task is not lost and does not run again.
+// TestTaskSurvivesRefusedCommits checks that neither a cancellation nor a result takes effect if
+// the store refuses its commit. The task must neither be lost nor run again.
 func TestTaskSurvivesRefusedCommits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -246,7 +246,7 @@ func TestInterruptedTask(t *testing.T) {
 		if _, err := act.Call(t.Context(), first, "k", "write"); !errors.Is(err, failure.FencedToken) {
 			t.Errorf("the write of the superseded attempt got %v, want FENCED_TOKEN", err)
 		}
-		if _, err := act.Call(second, second, "k", "write"); err != nil || e.count("write") != 1 { // it has the idempotency key of the rejected write
+		if _, err := act.Call(second, second, "k", "write"); err != nil || e.count("write") != 1 { // this write has the same idempotency key as the rejected write
 			t.Errorf("the write of the current attempt got %v, and ran %d times", err, e.count("write"))
 		}
 		first.returns("late", nil)
@@ -457,8 +457,8 @@ func TestUnreadableTasksDoNotStarveOthers(t *testing.T) {
 	})
 }
 
-// TestTaskLimit checks that waiting tasks are not in memory, and that they start in order within a
-// shard while the shards take turns.
+// TestTaskLimit checks that waiting tasks are not in memory. The tasks of each shard must start in
+// order, and the shards must take turns.
 func TestTaskLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

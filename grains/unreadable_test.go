@@ -61,8 +61,8 @@ func TestUnreadableGrain(t *testing.T) {
 	b.wantJSON(`{"Level":"silver","Cents":0}`)
 }
 
-// TestUpgradeThatPanics checks that the panic is logged with the key and the stack, and does not
-// break listing keys.
+// TestUpgradeThatPanics checks that the panic is logged with the key and the stack. Listing the
+// keys must still work.
 func TestUpgradeThatPanics(t *testing.T) {
 	t.Parallel()
 	b := newBox(t, storeWith(t, "[]"), grains.Upgrade(1, func(old *[]int, s *int) error {

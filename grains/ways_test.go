@@ -20,7 +20,7 @@ const (
 	asJSON  = quernv1.Encoding_ENCODING_JSON
 )
 
-// order is a request with fields of many types.
+// An order is a request with fields of many types.
 type order struct {
 	Item  string            `json:"item"`
 	Count float64           `json:"count"`
@@ -139,7 +139,7 @@ var (
 
 var errNoMoney = errors.New("no money")
 
-// end makes a handler succeed or fail, in the way that its argument names.
+// This helper makes a handler succeed or fail, in the way that its argument names.
 func end(how string) (string, error) {
 	switch how {
 	case "panic":
@@ -247,7 +247,7 @@ func TestFailuresLeaveNothing(t *testing.T) {
 	wantNumber(t, "balance", n, 666, err)
 }
 
-// shown returns the states of the grains that are called by the function named everything.
+// This helper returns the states of the grains that everything() calls.
 func shown(t *testing.T, r *rig) string {
 	t.Helper()
 	var b strings.Builder

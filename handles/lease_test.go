@@ -26,14 +26,14 @@ type lockScript struct {
 	received []*quernv1.LockServiceReleaseRequest
 }
 
-// renewals returns the times of the renewal attempts so far.
+// This method returns the times of the renewal attempts so far.
 func (s *lockScript) renewals() []time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.tried
 }
 
-// released returns the release requests so far.
+// This method returns the release requests so far.
 func (s *lockScript) released() []*quernv1.LockServiceReleaseRequest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,10 +141,9 @@ func TestLeaseIsLostBeforeItsEnd(t *testing.T) {
 		name string
 		// renew handles the nth attempt, starting at 1.
 		renew func(ctx context.Context, n int) error
-		// The field named "after" is the number of the last successful attempt (0 for Acquire).
-		// The field named "lost" is the time from the start of that attempt to the loss of the
-		// lease.
-		after  int
+		// the number of the last successful attempt (0 for Acquire)
+		after int
+		// the time from the start of that attempt to the loss of the lease
 		lost   time.Duration
 		reason failure.Reason
 	}{

@@ -47,7 +47,7 @@ func (n *lockNode) turn(resumed bool) *actors.Turn {
 	}.Turn()
 }
 
-// The method after ends a turn by waking the blocked calls that can proceed and setting the timer.
+// This method ends a turn. It wakes the blocked calls that can proceed, and sets the timer.
 func (n *lockNode) after() {
 	for _, owner := range n.woken {
 		for _, c := range n.parked[owner] {
@@ -91,7 +91,7 @@ func (n *lockNode) crash() {
 	n.expire()
 }
 
-// calm stops injecting faults.
+// This method stops the injection of faults.
 func (n *lockNode) calm() *lockNode {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -105,7 +105,7 @@ func (n *lockNode) chance(of int) bool {
 	return n.faults && n.r.IntN(of) == 0
 }
 
-// network delays or drops a message.
+// This method simulates the network, which delays or drops a message.
 func (n *lockNode) network(ctx context.Context) error {
 	n.mu.Lock()
 	d := time.Duration(0)
@@ -178,8 +178,7 @@ func (n *lockNode) cancel(op *handles.Operation, owner string) {
 	n.after()
 }
 
-// section is the critical section that the lock protects. It tracks which callers are inside the
-// critical section.
+// A section is the critical section that the lock protects. It tracks which callers are inside.
 type section struct {
 	mu                sync.Mutex
 	readers, writers  int

@@ -10,8 +10,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// store is a fake Batcher that holds counters. Its hook, the field named "fail", can make an
-// operation return an error.
+// This type is a fake Batcher that holds counters. A test can set a hook that makes an operation
+// return an error.
 type store struct {
 	values map[string]int64
 	entry  []byte // the only map entry

@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern"
 )
 
-// fake is a node that is told to stop as soon as it has started.
+// A fake is a node that is told to stop as soon as it has started.
 type fake struct {
 	cfg   quern.Config // the configuration with which the node was opened
 	drain func(ctx context.Context) error
@@ -28,7 +28,7 @@ func (f *fake) Close(ctx context.Context) error {
 	return nil
 }
 
-// ran is the result of a program.
+// This type is the result of running a program.
 type ran struct {
 	code           int
 	stdout, stderr string

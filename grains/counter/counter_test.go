@@ -35,7 +35,7 @@ func counterAt(tb testing.TB, value, expires int64) kind.State {
 	return c
 }
 
-// stored returns a counter's record, decoded by the generated code.
+// This helper returns a counter's record, decoded by the generated code.
 func stored(tb testing.TB, c kind.State) *storev1.CounterState {
 	tb.Helper()
 	record, err := c.Append(nil)
@@ -145,7 +145,7 @@ func TestAddAgainstBigInts(t *testing.T) {
 	}
 }
 
-// between reports whether the result of an add lies between the old value and the exact sum,
+// This helper reports whether the result of an add lies between the old value and the exact sum,
 // inclusive.
 func between(from, got int64, sum *big.Int) bool {
 	a, b := big.NewInt(from), sum

@@ -18,7 +18,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// purse pays other purses with messages, and records its reminders.
+// A purse pays other purses by sending messages. It also records its reminders.
 type purse struct {
 	Cents    int64
 	Payments int

@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
-// TestOwnSubscriber checks a grain that subscribes to its own feed, and whose handler appends to that
-// feed and fails until an hour of virtual time has passed.
+// TestOwnSubscriber checks a grain that subscribes to its own feed. The grain's handler appends to
+// that feed. For one of the entries, the handler fails until an hour of virtual time has passed.
 func TestOwnSubscriber(t *testing.T) {
 	t.Parallel()
 	type countdown struct {

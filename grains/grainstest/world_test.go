@@ -58,8 +58,8 @@ func (a *account) get(_ *grains.View, change string) (int64, error) {
 	return a.Balance, nil
 }
 
-// accounts returns a kind that retains the slice of names from its last request, although a kind
-// must never retain part of a request.
+// This helper returns a kind that retains the slice of names from its last request, although a
+// kind must never retain part of a request.
 func accounts(kept *[]string) *grains.Kind {
 	return grains.New("Account", grains.OnWrite(deposit, (*account).deposit), grains.OnRead(get, (*account).get),
 		grains.OnWrite(rename, func(a *account, _ *grains.Turn, names []string) (int, error) {
@@ -69,7 +69,7 @@ func accounts(kept *[]string) *grains.Kind {
 		}))
 }
 
-// recorder is a testing.TB that records failures instead of reporting them.
+// A recorder is a testing.TB that records failures instead of reporting them.
 type recorder struct {
 	testing.TB
 
@@ -88,7 +88,7 @@ func (r *recorder) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// logged reports whether the log contains text.
+// This method reports whether the log contains the given text.
 func (r *recorder) logged(text string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -106,7 +106,7 @@ func (r *recorder) Fatal(args ...any) {
 	runtime.Goexit()
 }
 
-// took returns the failures that were recorded since the last call.
+// This method returns the failures that were recorded since the last call.
 func (r *recorder) took() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -121,7 +121,7 @@ func TestWorld(t *testing.T) {
 	var kept []string
 	ctx, noted := t.Context(), &recorder{TB: t}
 	w := grainstest.New(noted, accounts(&kept))
-	for want := int64(1005); want < 1020; want += 5 { // the reply adds 1000 times the field seen, which must be reset between calls
+	for want := int64(1005); want < 1020; want += 5 { // the reply includes 1000 * account.seen, a field that must be reset between calls
 		if n, err := deposit.Call(ctx, w, "alice", 5); n != want || err != nil {
 			t.Errorf("deposit: %d, %v; want %d", n, err, want)
 		}
@@ -211,7 +211,7 @@ func TestStatesThatChangeOnTheWay(t *testing.T) {
 	}
 }
 
-// label is an index into the global slice labels, so a rollback cannot restore the label's text.
+// A label is an index into a global slice of texts, so a rollback cannot restore the label's text.
 type label int
 
 var labels = []string{"", "first"}

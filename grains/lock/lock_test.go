@@ -58,7 +58,7 @@ func TestLockRefusesFieldsByName(t *testing.T) {
 	}
 }
 
-// fill returns a lock that one owner holds for a day, and that has n waiters. It bypasses the
+// fill returns a lock with n waiters and one owner, who holds the lock for a day. It bypasses the
 // simulation's checks, which would encode the whole record in every turn.
 func fill(tb testing.TB, n int) *lockSim {
 	tb.Helper()
@@ -117,9 +117,9 @@ func TestLockBoundsItsRecord(t *testing.T) {
 	}
 }
 
-// TestLockDueTurnKeepsTheTimer checks two properties that the timer table relies on. A renewal or
-// a read of a freshly loaded lock does not move the timer, and the turn that the timer causes sets
-// the timer again.
+// TestLockDueTurnKeepsTheTimer checks two properties that the timer table relies on. First, a
+// renewal or a read of a freshly loaded lock does not move the timer. Second, when the timer
+// fires, the resulting turn sets the timer again.
 func TestLockDueTurnKeepsTheTimer(t *testing.T) {
 	t.Parallel()
 	s := newLockSim(t)

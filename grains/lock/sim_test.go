@@ -18,7 +18,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// now is the time at which tests begin, in Unix milliseconds.
+// This constant is the time at which tests begin, in Unix milliseconds.
 const now = int64(1_000_000)
 
 // lockSim simulates the shard. It holds parked calls, resumes the woken ones, and runs the lock's
@@ -29,12 +29,12 @@ type lockSim struct {
 	undo  kind.State
 	now   int64
 	token uint64
-	// The field parked holds the waiting calls in the order in which they parked, and the field
-	// woken holds the owners whose calls run next. The calls of the owners that are marked as deaf
-	// are never resumed.
+	// the waiting calls, in the order in which they parked
 	parked []*quernv1.LockServiceAcquireRequest
-	woken  []string
-	deaf   map[string]bool
+	// the owners whose calls run next
+	woken []string
+	// the owners whose calls are never resumed
+	deaf map[string]bool
 	// onResult receives the results of calls that were parked.
 	onResult func(owner string, a *quernv1.LockServiceAcquireResponse, err error)
 }
@@ -64,8 +64,7 @@ func (s *lockSim) record() []byte {
 	return b
 }
 
-// apply runs one turn and verifies that the lock reports correctly whether the turn changed the
-// lock.
+// apply runs one turn. It fails the test if the turn changes the lock without reporting a change.
 func (s *lockSim) apply(resumed bool, command, reply proto.Message) error {
 	s.tb.Helper()
 	before, due := s.record(), s.lock.Due()

@@ -130,12 +130,13 @@ func (w *twinLock) reload() {
 	}
 }
 
-// renewed models a Renew, and forced models a ForceRelease.
+// This method models a Renew.
 func (w *twinLock) renewed(owner string, ttl int64) {
 	e := &w.holders[of(w.holders, owner)]
 	*e = twinEntry{owner: owner, ttl: ttl, due: w.now + ttl, shared: e.shared}
 }
 
+// This method models a ForceRelease.
 func (w *twinLock) forced() {
 	w.holders = nil
 	w.promote()
@@ -173,8 +174,9 @@ type lockDuel struct {
 	*lockSim
 	twin *twinLock
 	r    *rand.Rand
-	// tokens holds the tokens seen so far, by owner, and highest is their maximum.
-	tokens  map[string]uint64
+	// the tokens seen so far, by owner
+	tokens map[string]uint64
+	// the highest token seen so far
 	highest uint64
 }
 
@@ -340,7 +342,7 @@ func (d *lockDuel) compare(what string) {
 	}
 }
 
-// ends advances the clock until every lease and every wait has ended.
+// This method advances the clock until every lease and every wait has ended.
 func (d *lockDuel) ends() {
 	d.tb.Helper()
 	d.advance(48 * time.Hour)

@@ -20,7 +20,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// now is the time at which tests begin, in Unix milliseconds.
+// This constant is the time at which tests begin, in Unix milliseconds.
 const now = int64(1_000_000)
 
 // mapSim is a map entry together with a simulated shard clock and sequence.
@@ -167,8 +167,8 @@ func TestMapCompareAndSwap(t *testing.T) {
 	}
 }
 
-// TestMapSharesNoBytesWithItsCaller checks that an entry copies the value of a request, which the
-// caller may modify, and the value of a record, which the store may reuse.
+// TestMapSharesNoBytesWithItsCaller checks that an entry copies the values of requests and
+// records. The caller may modify a request, and the store may reuse a record.
 func TestMapSharesNoBytesWithItsCaller(t *testing.T) {
 	t.Parallel()
 	m := newMapSim(t, &storev1.MapState{})

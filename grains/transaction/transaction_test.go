@@ -127,7 +127,7 @@ func TestLockCondition(t *testing.T) {
 }
 
 // FuzzCompose checks that every request that decodes is either rejected with a failure reason or
-// split into steps, with the conditions first and a reply for each operation.
+// split into steps. The conditions must come first, and each operation must have a reply.
 func FuzzCompose(f *testing.F) {
 	q := everyOperation()
 	q.Conditions = []*quernv1.TransactionCondition{

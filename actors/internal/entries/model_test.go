@@ -23,7 +23,7 @@ var (
 	aFeed  = &kind.Collection{Name: "feed"}
 )
 
-// model holds the expected entries of aTable and aFeed.
+// A model holds the expected entries of aTable and aFeed.
 type model struct {
 	table, feed map[string]string
 	last        uint64
@@ -31,14 +31,14 @@ type model struct {
 
 func (m model) clone() model { return model{maps.Clone(m.table), maps.Clone(m.feed), m.last} }
 
-// snapshot is an open read-only fork and the entries that it must see.
+// A snapshot holds an open read-only fork and the entries that the fork must see.
 type snapshot struct {
 	tx   *Tx
 	want model
 }
 
-// world interleaves turns, snapshots, commits, evictions and sweeps in one goroutine. It also takes
-// steps in the middle of a snapshot's read of the store.
+// A world interleaves turns, snapshots, commits, evictions and sweeps in one goroutine. It also
+// takes steps while a snapshot is reading from the store.
 type world struct {
 	storage.Store
 
@@ -119,7 +119,8 @@ func (w *world) key(random *rand.Rand) string {
 	return strings.TrimLeft(fmt.Sprintf("%04d", random.IntN(w.keys)), "0") // includes the empty key
 }
 
-// turn runs a random handler on the shard and, if it misses, again in a fork.
+// This method runs a random handler on the shard. If the handler needs an entry that is not in
+// memory, the handler runs again in a fork.
 func (w *world) turn() {
 	seed, tx, next := w.random.Uint64(), w.own, w.want.clone()
 	tx.Begin(w.grain, "Kind", "key")
@@ -189,8 +190,8 @@ func (w *world) handle(tx *Tx, m *model, seed uint64) (err error) {
 	return err
 }
 
-// check compares what tx sees with the model: the lengths, one lookup, and a walk whose length is
-// limited by the argument steps.
+// check compares what tx sees with the model. It compares the lengths, one lookup, and a walk of
+// at most the given number of steps.
 func (w *world) check(tx *Tx, m model, random *rand.Rand, steps int) error {
 	table, _ := tx.Table(aTable)
 	feed, _ := tx.Feed(aFeed)

@@ -114,7 +114,7 @@ func TestExportRefusesCallersThatWouldLoseEntries(t *testing.T) {
 	}
 }
 
-// restless is a store in which the grain Box/k gets a record after each read of its state.
+// A restless store adds a record to the grain Box/k after each read of the grain's state.
 type restless struct {
 	table
 
