@@ -19,7 +19,7 @@ import (
 
 // BenchmarkBesideClient compares the generator's CPU time per operation with the CPU time of a
 // plain loop that makes the same calls through the same client. The generator and the loop
-// alternate every half second, and the node runs in a separate process. The metric "ratio" is the
+// alternate every half second. The node runs in a separate process. The metric "ratio" is the
 // median ratio over all alternations.
 func BenchmarkBesideClient(b *testing.B) {
 	binary, err := nodeproc.Build(b.Context(), b.TempDir(), false)

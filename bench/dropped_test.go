@@ -15,8 +15,8 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// The type forgetful is a store that acknowledges one commit in a hundred without writing that
-// commit. The store ends the load after a few thousand commits.
+// This store acknowledges one commit in a hundred without writing it. The store ends the load
+// after a few thousand commits.
 type forgetful struct {
 	storage.Store
 	forgets bool
@@ -45,7 +45,7 @@ func (f *forgetful) Commit(ctx context.Context, batches []storage.Batch) []stora
 	return verdicts
 }
 
-// shards adapts a runtime so that the runtime can be the target of a run.
+// This type adapts a runtime so that it can be the target of a run.
 type shards struct {
 	*actors.Runtime
 	n uint32

@@ -19,9 +19,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fake is an in-memory target. Its optional hooks, the fields named "before" and "after", run
-// around each operation and can make the operation fail. The hooks' argument n counts the adds and
-// puts, starting at 1.
+// A fake is an in-memory target. Its two optional hooks run before and after each operation, and
+// can make the operation fail. The hooks' argument n counts the adds and puts, starting at 1.
 type fake struct {
 	mu      sync.Mutex
 	values  map[string]int64
@@ -128,20 +127,20 @@ func grainMessages(op *handles.Operation) (*quernv1.GrainCommand, *quernv1.Grain
 	return q, a
 }
 
-// The helper named "adds" reports whether an operation adds to a counter or a grain.
+// This helper reports whether an operation adds to a counter or a grain.
 func adds(op *handles.Operation) bool {
 	q, ok := op.Request.(interface{ GetMethod() string })
 	return op.Method == handles.CounterAdd || ok && q.GetMethod() == "Add"
 }
 
-// set requires mu to be held.
+// The caller of this method must hold mu.
 func (f *fake) set(key string, value []byte) (version uint64) {
 	f.version++
 	f.entries[key] = handles.MapValue{Value: slices.Clone(value), Version: f.version}
 	return f.version
 }
 
-// change modifies a counter as another client would.
+// This method modifies a counter as another client would.
 func (f *fake) change(key string, delta int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -155,8 +154,7 @@ func reply[T proto.Message](op *handles.Operation) T {
 
 var errLost = errors.New("connection lost")
 
-// The type null is a target that replies immediately, so that only the generator's own cost
-// remains.
+// This target replies immediately, so that only the generator's own cost remains.
 type null struct {
 	value int64
 	fixed bool // every add returns 1

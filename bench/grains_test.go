@@ -42,7 +42,7 @@ func grainSum(t *testing.T, to handles.Invoker, key string) int64 {
 	return sum.GetValue()
 }
 
-// The type enough is a target that ends a load after a given number of adds.
+// This target ends a load after a given number of adds.
 type enough struct {
 	handles.Batcher
 	remaining chan struct{}

@@ -14,15 +14,14 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// spoiler is a node whose replies a test can alter. Calling the function in the field named
-// "enough" ends the load.
+// A spoiler is a node whose replies a test can alter. It also holds a function that ends the load.
 type spoiler struct {
 	*quern.Node
 	enough           func()
 	grants, releases atomic.Int64
 
-	// The hook named "granted" can alter the nth grant. The hook named "released" can intercept
-	// the nth release. A release that the hook does not intercept is sent to the node.
+	// The first hook can alter the nth grant, and the second can intercept the nth release. A
+	// release that is not intercepted is sent to the node.
 	granted  func(n int64, out *quernv1.LockServiceAcquireResponse)
 	released func(n int64) (answered bool, err error)
 }
@@ -46,7 +45,7 @@ func (s *spoiler) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// The method last reports whether n is the hundredth release, and ends the load if so.
+// This method reports whether n is the hundredth release, and ends the load if so.
 func (s *spoiler) last(n int64) bool {
 	if n == 100 {
 		s.enough()

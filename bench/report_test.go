@@ -16,7 +16,7 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the files in testdata")
 
-// The helper reported writes the report of a short run whose texts need HTML escaping.
+// This helper writes the report of a short run whose texts need HTML escaping.
 func reported(t *testing.T, sabotage func(*Result)) (dir string) {
 	t.Helper()
 	r := runInSynctest(t, newFake(), time.Millisecond, Config{

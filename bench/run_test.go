@@ -45,7 +45,7 @@ func runTargetInSynctest(t *testing.T, f handles.Batcher, took time.Duration, cf
 	return r
 }
 
-// The type slow is a target that delays every operation. A batch is delayed only once.
+// This target delays every operation. A batch is delayed only once.
 type slow struct {
 	to   handles.Batcher
 	took time.Duration
@@ -61,7 +61,7 @@ func (s slow) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	s.to.InvokeAll(ctx, ops)
 }
 
-// modes lists the ways to send the same load.
+// These are the different ways to send the same load.
 var modes = []struct {
 	name     string
 	pipeline int
@@ -369,7 +369,7 @@ func TestStuckOperationsEndAsUnknown(t *testing.T) {
 	})
 }
 
-// The type stuck is a target that replies to only the first n adds.
+// This target replies to only the first n adds.
 type stuck struct {
 	*fake
 	n int
@@ -465,5 +465,5 @@ func TestConfigIsRefusedByName(t *testing.T) {
 	}
 }
 
-// The type single is a target without support for batches.
+// This target does not support batches.
 type single struct{ handles.Invoker }

@@ -9,7 +9,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// The type telling is a target that reports its resource usage.
+// This target reports its resource usage.
 type telling struct {
 	*fake
 	asked int

@@ -25,8 +25,8 @@ func addTo(ctx context.Context, c *client.Client, key string, delta int64) <-cha
 	return got
 }
 
-// batch returns the client's next batch. Any session that the client requests first is opened with
-// the given id.
+// This method returns the client's next batch. If the client requests a session first, the method
+// opens one with the given id.
 func (s *fakeStream) batch(session string) *quernv1.StreamBatch {
 	s.t.Helper()
 	for {
@@ -41,7 +41,7 @@ func (s *fakeStream) batch(session string) *quernv1.StreamBatch {
 	}
 }
 
-// answer replies to a batch of additions. Each reply is either a value or the reason for a
+// This method replies to a batch of additions. Each reply is either a value or the reason for a
 // failure.
 func (s *fakeStream) answer(b *quernv1.StreamBatch, answers ...any) {
 	reply := &quernv1.StreamBatchReply{Id: b.GetId()}
@@ -62,9 +62,10 @@ func (s *fakeStream) answer(b *quernv1.StreamBatch, answers ...any) {
 	})
 }
 
-// The helper together starts one caller per context while the stream is busy sending another
-// addition, so that their calls share the next frame. The callers add 1, 2, 3 and so on to the
-// keys a, b, c. The helper returns the resulting batch, whose sequence numbers start at 3.
+// This helper starts one caller per context while the stream is busy sending an earlier addition,
+// so that the new calls share the next frame. The first caller adds 1 to the key "a", the second
+// adds 2 to "b", and so on. The helper returns the resulting batch, whose sequence numbers start
+// at 3.
 func together(t *testing.T, ctxs ...context.Context) (*fakeNode, *client.Client, *fakeStream, *quernv1.StreamBatch, []<-chan result) {
 	t.Helper()
 	g := newFakeNode(t)
@@ -140,8 +141,9 @@ func TestCallersShareABatch(t *testing.T) {
 	})
 }
 
-// TestKeyedWritesShareABatch checks that writes with idempotency keys travel in one batch without
-// numbers, apart from the numbered writes, and that one with an unknown outcome is sent again.
+// TestKeyedWritesShareABatch checks that writes with idempotency keys travel in a batch of their
+// own, which has no sequence numbers. It also checks that such a write is sent again if its
+// outcome is unknown.
 func TestKeyedWritesShareABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

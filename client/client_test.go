@@ -25,7 +25,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // testTimeout bounds every wait in these tests.
 const testTimeout = 20 * time.Second
 
-// node is a gRPC server whose Add handler the test provides.
+// A node is a gRPC server whose Add handler the test provides.
 type node struct {
 	quernv1.UnimplementedCounterServiceServer
 	add func(context.Context) (*quernv1.CounterServiceAddResponse, error)

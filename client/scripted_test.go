@@ -22,7 +22,7 @@ type fakeNode struct {
 	window  uint32
 	batches bool // whether the node accepts batches
 	streams chan *fakeStream
-	// The field refuse, if set, is the error that opening a stream returns.
+	// If the error below is set, opening a stream fails with it.
 	mu      sync.Mutex
 	refuse  error  // guarded by mu
 	cluster []byte // guarded by mu
@@ -40,7 +40,7 @@ type fakeStream struct {
 	cancel context.CancelFunc
 	in     chan *quernv1.GrainServiceStreamRequest
 	out    chan []byte
-	// While the channel hold is not nil, Send blocks.
+	// While this channel is not nil, Send blocks.
 	hold chan struct{}
 }
 
@@ -73,7 +73,7 @@ func (s *fakeStream) Recv() ([]byte, error) {
 
 func (s *fakeStream) Close() { s.cancel() }
 
-// open opens a stream for a client.
+// This method opens a stream for a client.
 func (g *fakeNode) open(ctx context.Context) (wire.Stream, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -108,7 +108,7 @@ func (g *fakeNode) dial(o client.Options) (*client.Client, *fakeStream) {
 	return c, <-g.streams
 }
 
-// send sends a frame from the node to the client.
+// This method sends a frame from the node to the client.
 func (s *fakeStream) send(m *quernv1.GrainServiceStreamResponse) {
 	b, err := proto.Marshal(m)
 	if err != nil {
@@ -134,8 +134,8 @@ func (s *fakeStream) next() *quernv1.GrainServiceStreamRequest {
 	}
 }
 
-// operation returns the client's next operation. Any session that the client requests first is
-// opened with the given id.
+// This method returns the client's next operation. If the client requests a session first, the
+// method opens one with the given id.
 func (s *fakeStream) operation(session string) *quernv1.StreamOperation {
 	s.t.Helper()
 	for {
@@ -153,7 +153,7 @@ func (s *fakeStream) grant(m *quernv1.GrainServiceStreamRequest, session string)
 	}
 }
 
-// value replies to an addition with v.
+// This method replies to an addition with the value v.
 func (s *fakeStream) value(o *quernv1.StreamOperation, v int64) {
 	s.reply(o, &quernv1.CounterServiceAddResponse{Value: v, Applied: 1})
 }
@@ -169,12 +169,12 @@ func (s *fakeStream) reply(o *quernv1.StreamOperation, m proto.Message) {
 	})
 }
 
-// refuse replies with an error.
+// This method replies to an operation with an error.
 func (s *fakeStream) refuse(o *quernv1.StreamOperation, e *quernv1.StreamError) {
 	s.send(&quernv1.GrainServiceStreamResponse{Replies: []*quernv1.StreamReply{{Id: o.GetId(), Error: e}}})
 }
 
-// result is the result of an addition.
+// This type holds the result of an addition.
 type result struct {
 	value int64
 	err   error

@@ -12,9 +12,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestRepeatUnderALostSession retries two additions. The first addition is rejected because the
-// session has expired, and the stream breaks before the second addition gets a reply. The second
-// addition must not be resent in a new session, because that addition could then be applied twice.
+// TestRepeatUnderALostSession retries two additions. The first is rejected because the session has
+// expired. The stream then breaks before the second gets a reply. The second addition must not be
+// resent in a new session, because it could then be applied twice.
 func TestRepeatUnderALostSession(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

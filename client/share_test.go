@@ -80,7 +80,7 @@ func TestCallersShareAStream(t *testing.T) {
 	}
 }
 
-// sent returns the operations in the frames received so far.
+// This method returns the operations in the frames received so far.
 func (s *fakeStream) sent() (all []*quernv1.StreamOperation) {
 	for {
 		select {
@@ -92,7 +92,7 @@ func (s *fakeStream) sent() (all []*quernv1.StreamOperation) {
 	}
 }
 
-// found replies to reads.
+// This method replies to the given reads.
 func (s *fakeStream) found(all []*quernv1.StreamOperation) {
 	b, err := proto.Marshal(&quernv1.CounterServiceGetResponse{Value: 1})
 	if err != nil {

@@ -43,7 +43,8 @@ func TestOneCallIsOneFrame(t *testing.T) {
 	})
 }
 
-// end closes a client, and makes the fake node confirm immediately that the sessions are closed.
+// This helper closes a client. It makes the fake node confirm immediately that the sessions are
+// closed.
 func end(c *client.Client, s *fakeStream) {
 	go func() {
 		for m := range s.in {

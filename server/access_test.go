@@ -62,7 +62,7 @@ func (f policyFile) enforce(users map[string][]string) {
 	}
 }
 
-// controlled returns an access file with the given users, and an option that makes a server
+// This helper returns an access file with the given users, and an option that makes a server
 // enforce the file.
 func controlled(t *testing.T, users map[string][]string) (policyFile, func(*server.Config)) {
 	t.Helper()
@@ -76,7 +76,7 @@ func controlled(t *testing.T, users map[string][]string) (policyFile, func(*serv
 	return f, func(cfg *server.Config) { cfg.Access = c }
 }
 
-// reached is a backend that does nothing except report that a call has reached it.
+// This backend does nothing except report that a call has reached it.
 type reached struct{ fake }
 
 var errReached = failure.New(failure.Overflow, "reached")
@@ -204,7 +204,7 @@ var rightsOf = map[string][]string{
 	"PeerService/Copy":                nil,
 }
 
-// records holds a key with a message to another grain.
+// These records describe one key with messages to other grains.
 var records = []*quernv1.KeyRecord{{Key: "k", Messages: []*storev1.MessageRecord{{Kind: "bank.Account", Key: "k"}, {Kind: "map", Key: "m"}}}}
 
 // requestOf builds a request of the given type, with its keys and a guard filled in.
@@ -243,8 +243,8 @@ func requestOf(d protoreflect.MessageDescriptor) proto.Message {
 	return m.Interface()
 }
 
-// way calls a method through one of the server's entry points, using the given token. It returns
-// the response, or "" if the method is not available through that entry point.
+// A function of this type calls a method through one of the server's entry points, using the given
+// token. It returns the response, or "" if the method is not available through that entry point.
 type way func(t *testing.T, s *server.Server, token string, m protoreflect.MethodDescriptor) string
 
 func procedureOf(m protoreflect.MethodDescriptor) string {
@@ -401,7 +401,7 @@ func TestEveryMethodEveryWay(t *testing.T) {
 	}
 }
 
-// each converts a list of descriptors to a slice.
+// This helper converts a list of descriptors to a slice.
 func each[D any](all interface {
 	Len() int
 	Get(i int) D
@@ -613,8 +613,7 @@ func TestMetricsAndHealth(t *testing.T) {
 	}
 }
 
-// grants is a backend whose locks are always free. The backend counts how often a lock is
-// released.
+// This backend's locks are always free. It counts how often a lock is released.
 type grants struct {
 	fake
 

@@ -19,10 +19,10 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// arrival is the time allowed for a request to arrive.
+// This is the time allowed for a request to arrive.
 const arrival = time.Minute
 
-// pipes is an in-memory network whose connections use the clock of a synctest bubble. It
+// This type is an in-memory network whose connections use the clock of a synctest bubble. It
 // implements net.Listener.
 type pipes struct {
 	conns chan net.Conn

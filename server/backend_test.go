@@ -25,13 +25,13 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // testTimeout limits every wait in a test.
 const testTimeout = 2 * time.Minute
 
-// fake is a backend that keeps counters in memory. Set the fields before using the backend.
+// A fake is a backend that keeps counters in memory. Set the fields before using the backend.
 type fake struct {
 	calls atomic.Int64
-	// If the function answer is set, it handles all operations, and the counters are not used.
+	// If this function is set, it handles all operations, and the counters are not used.
 	answer func(ctx context.Context, op *handles.Operation) error
 	ready  atomic.Pointer[failure.Error]
-	// A test sends events to watches on the channel events, and final errors on the channel ends.
+	// A test uses these two channels to send events and final errors to watches.
 	events chan *handles.Event
 	ends   chan error
 

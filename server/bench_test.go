@@ -17,7 +17,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// echo is a minimal CounterService on plain grpc-go.
+// This type is a minimal CounterService on plain grpc-go.
 type echo struct {
 	quernv1.UnimplementedCounterServiceServer
 }
@@ -26,7 +26,7 @@ func (echo) Add(_ context.Context, in *quernv1.CounterServiceAddRequest) (*quern
 	return &quernv1.CounterServiceAddResponse{Value: in.GetDelta(), Applied: in.GetDelta()}, nil
 }
 
-// answering is a backend that replies without taking a lock or accessing a map.
+// This backend replies without taking a lock or accessing a map.
 type answering struct{ fake }
 
 func (*answering) Invoke(_ context.Context, op *handles.Operation) error {
@@ -47,9 +47,9 @@ func BenchmarkAdd(b *testing.B) {
 	perCallers(b, throughQuern(b))
 }
 
-// BenchmarkAddAgainstBareEcho alternates between Add and the echo in rounds of 1,000 calls, and
-// reports the ratios of their CPU times and wall times. It uses the median of the rounds, because
-// other load on the machine hardly affects the median.
+// BenchmarkAddAgainstBareEcho alternates between Add and the minimal grpc-go service in rounds of
+// 1,000 calls. It reports the ratio of their CPU times and the ratio of their wall times. It uses
+// the median of the rounds, because other load on the machine hardly affects the median.
 func BenchmarkAddAgainstBareEcho(b *testing.B) {
 	const calls, round = 64, 1000
 	peer, quern := bareEcho(b), throughQuern(b)
@@ -67,7 +67,7 @@ func BenchmarkAddAgainstBareEcho(b *testing.B) {
 	b.ReportMetric(wall[len(wall)/2], "wall-ratio")
 }
 
-// call makes one call.
+// A function of this type makes one call.
 type call func(ctx context.Context, key string) error
 
 func bareEcho(b *testing.B) call {
@@ -112,7 +112,7 @@ func perCallers(b *testing.B, f call) {
 
 type used struct{ wall, cpu time.Duration }
 
-// run spreads the given number of calls over concurrent callers.
+// This helper spreads the given number of calls over concurrent callers.
 func run(b *testing.B, callers, calls int, f call) used {
 	b.Helper()
 	var (

@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// busy is a backend that reports the same activity to every caller.
+// This backend reports the same activity to every caller.
 type busy struct {
 	fake
 	answer *quernv1.MaintenanceServiceActivityResponse
@@ -26,14 +26,15 @@ func (b *busy) Activity(context.Context, *quernv1.MaintenanceServiceActivityRequ
 	return b.answer, nil
 }
 
-// page is a response to a browser.
+// A page is a response to a browser.
 type page struct {
 	code   int
 	header http.Header
 	body   []byte
 }
 
-// get sends a request as a browser would. headers holds alternating names and values.
+// This helper sends a request as a browser would. The headers are given as alternating names and
+// values.
 func get(t *testing.T, s *server.Server, path string, headers ...string) page {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+s.HTTPAddr()+path, nil)
@@ -55,8 +56,8 @@ func get(t *testing.T, s *server.Server, path string, headers ...string) page {
 	return page{response.StatusCode, response.Header, body}
 }
 
-// TestConsoleFiles checks that browsers can fetch every file of the console, and are not allowed
-// to run or load anything else.
+// TestConsoleFiles checks that browsers can fetch every file of the console. They must not be
+// allowed to run or load anything else.
 func TestConsoleFiles(t *testing.T) {
 	t.Parallel()
 	s := start(t, &fake{})

@@ -8,7 +8,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// large is a backend whose Status response is large.
+// This backend's Status response is large.
 type large struct {
 	answering
 	store string

@@ -130,7 +130,7 @@ func FuzzProtobufRequest(f *testing.F) {
 	})
 }
 
-// raw is a codec that passes bytes through.
+// This codec passes bytes through unchanged.
 type raw struct{}
 
 var _ encoding.Codec = raw{}

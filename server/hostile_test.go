@@ -22,8 +22,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// stranger opens a raw connection that is closed when the test ends. The connection's deadline is
-// the test timeout.
+// This helper opens a raw connection that is closed when the test ends. The connection's deadline
+// is the test timeout.
 func stranger(tb testing.TB, addr string) net.Conn {
 	tb.Helper()
 	c, err := (&net.Dialer{}).DialContext(tb.Context(), "tcp", addr)
@@ -150,15 +150,15 @@ func TestReset(t *testing.T) {
 	}
 }
 
-// These constants set the size of a flood of frames and the resources that the server may use
-// during the flood.
+// These constants set the size of a flood of frames. They also limit the resources that the server
+// may use during the flood.
 const (
 	floodFrames  = 100_000 // the test sends only a tenth as many under the race detector, which distorts memory use
 	floodStreams = 100     // Config.MaxStreams
 	floodBytes   = 64 << 20
 )
 
-// flooded is a backend whose calls on one key block until the test ends.
+// This backend blocks the calls on one key until the test ends.
 type flooded struct {
 	fake
 	release    chan struct{}

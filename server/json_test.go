@@ -20,7 +20,7 @@ const (
 	commitPath = "/quern.v1.TransactionService/Commit"
 )
 
-// asked is a backend that records the last request and returns a fixed reply.
+// This backend records the last request and returns a fixed reply.
 type asked struct {
 	fake
 	request, reply proto.Message

@@ -15,8 +15,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// bulk is a backend that replies to the parts of columns as if it had forwarded them. The value of
-// a key is the key's length.
+// This backend replies to the parts of columns as if it had forwarded them. The value of a key is
+// the key's length.
 type bulk struct{ fake }
 
 func (*bulk) Submit(op *handles.Operation, _ time.Time, done op.Completer) {
@@ -42,7 +42,8 @@ func (*bulk) Submit(op *handles.Operation, _ time.Time, done op.Completer) {
 // addMany registers AddMany as method 5 of a stream.
 var addMany = &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 5, Procedure: handles.CounterAddMany.Procedure}}}
 
-// column returns a column with one single-key part per key, for shards 0, 1 and so on.
+// This helper returns a column that has one part for each key. The parts are for shards 0, 1 and
+// so on.
 func column(id uint64, keys ...string) *quernv1.StreamColumn {
 	c := &quernv1.StreamColumn{Id: id, Method: 5, Keys: keys}
 	for i := range keys {

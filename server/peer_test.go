@@ -16,7 +16,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// member is a fake cluster node that owns all shards.
+// A member is a fake cluster node that owns all shards.
 type member struct{ *fake }
 
 func (member) Serving(uint32) bool { return true }

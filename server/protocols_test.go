@@ -16,8 +16,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// gzipped returns a connection that compresses its messages. It does not import gRPC's gzip
-// package, which would register the compressor for the server as well.
+// This helper returns a connection that compresses its messages. It avoids gRPC's gzip package,
+// because importing that package would register the compressor for the server as well.
 func gzipped(t *testing.T, addr string) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()),

@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// greeting is a plausible start of a connection between replicas.
+// This is a plausible start of a connection between replicas.
 const greeting = wire.StorePreface + "AFT, and what follows"
 
 // reachStore opens a replica connection, with the given certificate or in plaintext, and returns

@@ -48,7 +48,7 @@ func (b *heldBackend) Submit(op *handles.Operation, _ time.Time, done op.Complet
 	b.more <- struct{}{}
 }
 
-// take waits until n operations are held, and then removes and returns them.
+// This method waits until n operations are held, and then removes and returns them.
 func (b *heldBackend) take(n int) []held {
 	for range n {
 		<-b.more
@@ -74,12 +74,12 @@ type testStream struct {
 	hello *quernv1.StreamHello
 }
 
-// link is a client's end of a stream.
+// A link is a client's end of a stream.
 type link interface {
 	send(b []byte) error
 	recv() ([]byte, error)
 	closeSend() error
-	// ended returns the failure with which the stream has ended.
+	// This method returns the failure with which the stream has ended.
 	ended(err error) (*failure.Error, bool)
 }
 
@@ -139,7 +139,7 @@ func (k *testStream) receive() *quernv1.GrainServiceStreamResponse {
 	return &m
 }
 
-// reason returns the reason why the stream ended.
+// This method returns the reason why the stream ended.
 func (k *testStream) reason() failure.Reason {
 	k.t.Helper()
 	for {
@@ -451,7 +451,7 @@ func cutByNode(l link, err error) bool {
 	return !errors.Is(err, net.ErrClosed) && !errors.Is(err, os.ErrDeadlineExceeded) && status.Code(err) != codes.DeadlineExceeded
 }
 
-// readsOf returns a frame of n map reads, which also registers their method as number 2.
+// readsOf returns a frame of n map reads. The frame also registers their method as number 2.
 func readsOf(t *testing.T, n int) *quernv1.GrainServiceStreamRequest {
 	t.Helper()
 	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 2, Procedure: handles.MapGet.Procedure}}}

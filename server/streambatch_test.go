@@ -25,25 +25,24 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// together is a backend that accepts batches. It rejects commands whose key ends in "busy", and
-// defers commands whose key ends in "later". Set the fields before using the backend.
+// This backend accepts batches. It rejects commands whose key ends in "busy", and defers commands
+// whose key ends in "later". Set the fields before using the backend.
 type together struct {
 	fake
 
 	atOnce bool // run batches inline
-	// If held is not nil, submitted batches are sent to this channel, and the test completes the
-	// batches.
+	// If this channel is not nil, submitted batches are sent to it, and the test completes them.
 	held chan *op.Commands
-	// If the field named whole is not nil, every batch completes with this error.
+	// If this error is not nil, every batch completes with it.
 	whole error
 	// If this function is not nil, it is called for each command.
 	each func(key string)
-	// The field lost is true if another node has taken the shards. The function found, if not nil,
-	// is called when a stream detects the loss.
-	lost   atomic.Bool
+	// This flag is true if another node has taken the shards.
+	lost atomic.Bool
+	// If this function is not nil, it is called when a stream detects that the shards were taken.
 	found  func()
 	begins atomic.Int64
-	// numbers receives the key and sequence number of each command that arrives as a single
+	// This channel receives the key and sequence number of each command that arrives as a single
 	// operation.
 	numbers chan string
 }
@@ -146,7 +145,7 @@ var batchMethods = &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.Stream
 	{Ref: refMapGet, Procedure: handles.MapGet.Procedure},
 }}
 
-// batch returns a batch of adds to the given keys, all in the shard of "{k}".
+// This helper returns a batch of adds to the given keys, all in the shard of "{k}".
 func batch(id uint64, keys ...string) *quernv1.StreamBatch {
 	b := &quernv1.StreamBatch{Id: id, Shard: keyspace.Shard("{k}", 256), Methods: []uint32{1}}
 	for _, key := range keys {
@@ -160,7 +159,7 @@ func batches(all ...*quernv1.StreamBatch) *quernv1.GrainServiceStreamRequest {
 	return &quernv1.GrainServiceStreamRequest{Batches: all}
 }
 
-// outcome is the result of a command: a failure reason or a value.
+// An outcome is the result of a command: a failure reason or a value.
 type outcome struct {
 	reason string
 	value  int64
@@ -208,7 +207,7 @@ func receiveAll(t *testing.T, receive func() *quernv1.GrainServiceStreamResponse
 	return all
 }
 
-// frames is a stream backed by channels.
+// This type is a stream backed by channels.
 type frames struct {
 	ctx      context.Context //nolint:containedctx // as wire.Stream has it
 	end      context.CancelFunc
@@ -242,7 +241,7 @@ func (f *frames) Recv() ([]byte, error) {
 }
 
 // TestBatches checks that each command of a batch is answered exactly once, whatever the command's
-// outcome, and that afterwards neither the stream nor the node counts anything as in flight.
+// outcome. Afterwards, neither the stream nor the node may count anything as in flight.
 func TestBatches(t *testing.T) {
 	t.Parallel()
 	ok := func(values ...int64) (all []outcome) {

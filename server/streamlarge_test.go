@@ -11,8 +11,9 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// TestLargeRepliesAreBounded checks that if a client reads nothing, the server starts only as many
-// operations with large replies as fit into the buffers of both ends and of the kernel.
+// TestLargeRepliesAreBounded covers a client that reads nothing. The server must start only as
+// many operations with large replies as the buffers of the server, the client and the kernel can
+// hold.
 func TestLargeRepliesAreBounded(t *testing.T) { overBoth(t, largeRepliesAreBounded) }
 
 func largeRepliesAreBounded(t *testing.T, openStream streamOpener) {
@@ -23,7 +24,7 @@ func largeRepliesAreBounded(t *testing.T, openStream streamOpener) {
 		most         = 320 // each reply has 64 KiB, so 320 replies take 20 MiB
 	)
 	answer := answerLarge(make([]byte, 64<<10))
-	var begun, last, before atomic.Int64 // the last variable counts the operations started before the first pause
+	var begun, last, before atomic.Int64 // the third variable counts the operations started before the first pause
 	started := time.Now()
 	s := start(t, &fake{answer: func(ctx context.Context, op *handles.Operation) error {
 		now := int64(time.Since(started))
@@ -56,8 +57,8 @@ func largeRepliesToCome(t *testing.T, openStream streamOpener) {
 	b := newHeldBackend()
 	k := openStream(t, start(t, b))
 	reads := readsOf(t, asked)
-	// An operation with an unknown method fails immediately, and the error is sent when the reader
-	// blocks or finishes the frame.
+	// An operation with an unknown method fails immediately. Its error is sent when the server's
+	// reader blocks or finishes the frame.
 	reads.Operations = append([]*quernv1.StreamOperation{{Id: asked + 1, Method: 3}}, reads.Operations...)
 	k.send(reads)
 	_ = k.receive()

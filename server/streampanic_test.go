@@ -20,8 +20,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// fragile is a backend that panics or exits its goroutine on a certain key. As every backend must,
-// this backend still completes the operations that it was given.
+// This backend panics or exits its goroutine on a certain key. It still completes the operations
+// that it was given, as every backend must.
 type fragile struct {
 	*together
 
@@ -50,7 +50,7 @@ func (b *fragile) SubmitWait(op *handles.Operation, deadline time.Time, done op.
 	return nil
 }
 
-// has reports whether a batch contains a command for the key.
+// This helper reports whether a batch contains a command for the key.
 func has(c *op.Commands, key string) bool {
 	return slices.ContainsFunc(c.Requests, func(b []byte) bool { return strings.HasSuffix(string(b), key) })
 }

@@ -13,7 +13,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// polled is a backend that passes its waiting operations to the test.
+// This backend passes its waiting operations to the test.
 type polled struct {
 	fake
 

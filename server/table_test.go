@@ -27,8 +27,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// contract is the public mapping of failure reasons to codes. The mapping deliberately duplicates
-// the table in package failure.
+// This table is the public mapping of failure reasons to codes. It deliberately duplicates the
+// table in package failure.
 var contract = []struct {
 	reason  failure.Reason
 	name    string
@@ -79,8 +79,8 @@ func isLater(reason string) bool { return reason == "DENIED" || reason == "UNAUT
 
 const wait = 1500 * time.Millisecond
 
-// refusing sets the operation's origin, and fails the operation with the reason that the
-// operation's key names.
+// This helper sets the operation's origin, and then fails the operation. The operation's key names
+// the reason for the failure.
 func refusing(_ context.Context, op *handles.Operation) error {
 	op.Origin = origin
 	reason, ok := failure.ParseReason(op.Key)
@@ -274,7 +274,7 @@ func btoi(b bool) int {
 	return 0
 }
 
-// plain returns a gRPC connection that does not use Quern's client.
+// This helper returns a gRPC connection that does not use Quern's client.
 func plain(tb testing.TB, addr string) *grpc.ClientConn {
 	tb.Helper()
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -295,7 +295,7 @@ func h2c(tb testing.TB) *http.Client {
 	return &http.Client{Transport: t}
 }
 
-// response is an HTTP response whose body has been read.
+// This type holds an HTTP response whose body has been read.
 type response struct {
 	code   int
 	header http.Header

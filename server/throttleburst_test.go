@@ -10,14 +10,14 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// silent is a transport without a client.
+// This type is a transport without a client.
 type silent struct{ wire.Stream }
 
 func (silent) Context() context.Context { return context.Background() }
 
 // TestHaste sends 1,000 back-to-back frames per stream. If the node has other streams, all but a
-// stream's first 50 frames must be throttled, and several throttled streams must share one rate
-// limit. A client that pauses between frames is not throttled.
+// stream's first 50 frames must be throttled. Several throttled streams must share one rate limit.
+// A client that pauses between frames is not throttled.
 func TestHaste(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -57,7 +57,7 @@ func TestHaste(t *testing.T) {
 }
 
 // TestRefusedAreHeldBack checks that denied requests are answered at a limited rate across all
-// clients, and without delay if there are only a few denials.
+// clients. If there are only a few denials, they must be answered without delay.
 func TestRefusedAreHeldBack(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

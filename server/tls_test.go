@@ -32,7 +32,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// authority is a certificate authority with a directory for the certificates that it has issued.
+// This type is a certificate authority with a directory for the certificates that it has issued.
 type authority struct {
 	dir string
 	ca  *certs.Pair
@@ -51,7 +51,7 @@ func newAuthority(tb testing.TB) authority {
 	return a
 }
 
-// files writes a key pair to the directory and returns the paths of the pair's files.
+// This method writes a key pair to the directory and returns the paths of the pair's files.
 func (a authority) files(tb testing.TB, name string, pair *certs.Pair, err error) certs.Files {
 	tb.Helper()
 	if err == nil {
@@ -100,10 +100,10 @@ func config(tb testing.TB, f certs.Files) *tls.Config {
 	return c
 }
 
-// ways lists the transports of the Go client.
+// These are the transports of the Go client.
 var ways = map[string]client.Options{"frames": {}, "stream": {GRPC: true}, "grpc": {Unary: true}}
 
-// add increments a counter through a new client.
+// This helper increments a counter through a new client.
 func add(t *testing.T, s *server.Server, o client.Options) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
@@ -118,7 +118,7 @@ func add(t *testing.T, s *server.Server, o client.Options) error {
 	return err
 }
 
-// fetch posts an add over the given version of HTTP.
+// This helper posts an add over the given version of HTTP.
 func fetch(t *testing.T, s *server.Server, config *tls.Config, version int) (string, error) {
 	t.Helper()
 	transport := &http.Transport{DisableKeepAlives: true, Protocols: new(http.Protocols)}
@@ -217,7 +217,7 @@ func TestNamesOfClients(t *testing.T) {
 	}
 }
 
-// secured returns a gRPC connection over TLS.
+// This helper returns a gRPC connection over TLS.
 func secured(t *testing.T, s *server.Server, f certs.Files) *grpc.ClientConn {
 	t.Helper()
 	config := config(t, f)

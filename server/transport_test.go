@@ -154,7 +154,7 @@ func TestClientThatLeavesWaitsForNothing(t *testing.T) {
 	<-b.canceled
 }
 
-// waiting is a backend whose locks are never free.
+// This backend's locks are never free.
 type waiting struct {
 	fake
 

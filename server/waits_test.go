@@ -16,7 +16,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// patient is a backend in which every operation waits until it is canceled.
+// In this backend, every operation waits until it is canceled.
 type patient struct{ fake }
 
 func (*patient) SubmitWait(_ *handles.Operation, _ time.Time, done op.Completer) func(bool) {
@@ -58,7 +58,7 @@ func TestWaitsAreBounded(t *testing.T) {
 	}
 }
 
-// acquires returns a frame of waiting operations whose IDs cover the given range.
+// This helper returns a frame of waiting operations whose IDs cover the given range.
 func acquires(t *testing.T, first, last int) *quernv1.GrainServiceStreamRequest {
 	t.Helper()
 	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.LockAcquire.Procedure}}}

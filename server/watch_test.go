@@ -31,8 +31,9 @@ func newWatched() *fake {
 // nextEvent returns the next response of a watch, or the reason why the watch ended.
 type nextEvent func() (*quernv1.CounterServiceWatchResponse, string)
 
-// watchWays has a function for each transport that supports watches. The function starts a watch,
-// and returns a reader for the watch's events and the header that names the responding node.
+// watchWays has a function for each transport that supports watches. Each starts a watch and
+// returns two functions. The first reads the watch's events, and the second returns the header
+// that names the responding node.
 var watchWays = map[string]func(t *testing.T, ctx context.Context, s *server.Server, key string) (nextEvent, func() string){
 	"gRPC": func(t *testing.T, ctx context.Context, s *server.Server, key string) (nextEvent, func() string) {
 		t.Helper()
@@ -98,7 +99,7 @@ func connectWay(options ...connect.ClientOption) func(t *testing.T, ctx context.
 	}
 }
 
-// lines starts a watch as curl would.
+// This helper starts a watch as curl would.
 func lines(ctx context.Context, t *testing.T, c *http.Client, s *server.Server, key string) (http.Header, nextEvent) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+s.HTTPAddr()+"/quern.v1.CounterService/Watch", strings.NewReader(`{"key":"`+key+`"}`))
@@ -239,7 +240,7 @@ func TestWatchesAreBounded(t *testing.T) {
 }
 
 // TestUnreadWatch checks that a client that reads nothing is sent no more than its flow control
-// windows hold, and does not delay a shutdown.
+// windows hold. Such a client must not delay a shutdown either.
 func TestUnreadWatch(t *testing.T) {
 	t.Parallel()
 	f := newWatched()

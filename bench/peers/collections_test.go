@@ -18,7 +18,7 @@ const valueBytes = 100
 
 var filler = strings.Repeat("x", valueBytes)
 
-// shelf is the state of a grain that keeps everything in its collections.
+// A shelf is the state of a grain that keeps everything in its collections.
 type shelf struct{}
 
 type rank struct {
@@ -26,7 +26,7 @@ type rank struct {
 	Player string
 }
 
-// span selects N entries, starting with the key From.
+// A span selects N entries, starting at the key in its From field.
 type span struct{ From, N int }
 
 type item struct {
@@ -53,7 +53,7 @@ var (
 
 func player(i int) string { return "player:" + strconv.Itoa(i) }
 
-// score adds a point to a player's total with one get, one delete and two puts.
+// This helper adds a point to a player's total. That takes one get, one delete and two puts.
 func score(t *grains.Turn, name string) int64 {
 	points, ranked := totals.Get(t, name)
 	if ranked {
@@ -64,7 +64,7 @@ func score(t *grains.Turn, name string) int64 {
 	return points + 1
 }
 
-// filling returns a handler that calls add for each key of a span.
+// This helper returns a handler that calls the given function for each key of a span.
 func filling(add func(t *grains.Turn, key int)) func(*shelf, *grains.Turn, span) (int, error) {
 	return func(_ *shelf, t *grains.Turn, s span) (int, error) {
 		for i := range s.N {
@@ -113,7 +113,7 @@ func fillWith(t *testing.T, to handles.Invoker, method grains.WriteMethod[span, 
 	}
 }
 
-// calling returns a closed loop in which each caller repeats a call.
+// This helper returns a closed loop in which each caller repeats a call.
 func calling(callers int, call func(context.Context, *rand.Rand) error) func(context.Context, time.Duration) (float64, error) {
 	return func(ctx context.Context, d time.Duration) (float64, error) {
 		return loop(callers, d, func(chance *rand.Rand, _ int) func() (int, error) {

@@ -25,8 +25,8 @@ const (
 	roundEnv  = "QUERN_BENCH_PEERS_ROUND"
 )
 
-// TestCompareInProcess measures non-durable counters in one process. A map with mutexes is the
-// upper bound, and Proto.Actor is the library on which Quern is built.
+// TestCompareInProcess measures non-durable counters in one process. A map with mutexes provides
+// the upper bound. The test also measures Proto.Actor, the library on which Quern is built.
 func TestCompareInProcess(t *testing.T) {
 	rounds, d := comparison(t)
 	keys := Keys("k", 1000)
@@ -180,8 +180,8 @@ func adder(ctx context.Context, to handles.Invoker) func(key string, delta int64
 	return func(key string, delta int64) (int64, error) { return handles.NewCounter(to, key).Add(ctx, delta) }
 }
 
-// comparison skips the test unless comparisons are enabled, and returns the number of rounds and
-// their length.
+// This helper skips the test unless comparisons are enabled. It returns the number of rounds and
+// the length of a round.
 func comparison(t *testing.T) (rounds int, d time.Duration) {
 	t.Helper()
 	if os.Getenv(compareEnv) == "" {

@@ -22,11 +22,12 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// shrinkEnv names an environment variable by which the sizes of the large collections are divided,
-// for a quick trial run.
+// shrinkEnv names an environment variable for quick trial runs. The sizes of the large collections
+// are divided by its value.
 const shrinkEnv = "QUERN_BENCH_PEERS_SHRINK"
 
-// shrunk returns the size of a large collection.
+// This helper returns the size of a large collection, divided by the value of shrinkEnv if that
+// variable is set.
 func shrunk(t *testing.T, entries int) int {
 	t.Helper()
 	s := os.Getenv(shrinkEnv)
@@ -40,7 +41,8 @@ func shrunk(t *testing.T, entries int) int {
 	return entries / by
 }
 
-// shelfNode is a process that serves the kind Shelf from the embedded store, with a client.
+// shelfNode holds a node's process and a client of that node. The node serves the kind Shelf from
+// the embedded store.
 type shelfNode struct {
 	*client.Client
 
@@ -64,7 +66,7 @@ func startShelves(t *testing.T, data string) *shelfNode {
 	return n
 }
 
-// restart replaces the process, which empties the node's cache.
+// This method replaces the node's process, and so empties the node's cache.
 func (n *shelfNode) restart(t *testing.T, data string) {
 	t.Helper()
 	if _, err := n.process.Stop(t.Context()); err != nil {
@@ -150,7 +152,7 @@ func TestCompareCollections(t *testing.T) {
 	figures.publish(t)
 }
 
-// metered is a load on one node. It also counts the bytes that the node writes to its journal.
+// This type is a load on one node that also counts the bytes that the node writes to its journal.
 type metered struct {
 	node   *shelfNode
 	before func() // if not nil, called before each round
@@ -224,7 +226,8 @@ func TestCompareCollectionSizes(t *testing.T) {
 	compare("append", appending(new("large")), small)
 	compare("cached put", putting("large", func(chance *rand.Rand) int { return anyOfFew(chance) * (many / few) }), putting("small", anyOfFew))
 
-	// A restart empties the node's cache, and a prime stride visits every entry before it repeats.
+	// A restart empties the node's cache. The stride is prime, so every entry is visited before
+	// any is repeated.
 	var visited atomic.Int64
 	cold := putting("large", func(*rand.Rand) int { return int(visited.Add(1) * 611_953 % int64(many)) })
 	cold.before = func() { node.restart(t, data) }
@@ -303,10 +306,10 @@ func TestCompareColdScan(t *testing.T) {
 	figures.publish(t)
 }
 
-// scanned is the key of the grain that TestCompareColdScan scans. The tag selects the shard.
+// This is the key of the grain that TestCompareColdScan scans. The key's tag selects the shard.
 const scanned = "{shard}large"
 
-// compareColdScan adds a row to figures. It calls the function cool before each round.
+// compareColdScan adds a row to the given table. It calls the given function before each round.
 func compareColdScan(t *testing.T, figures *table, row string, node *shelfNode, entries int, cool func()) {
 	t.Helper()
 	rounds, d := comparison(t)

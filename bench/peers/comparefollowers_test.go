@@ -18,7 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// clients returns new clients of the node, each with its own connection.
+// This method returns new clients of the node, each with its own connection.
 func (n *shelfNode) clients(t *testing.T, count int) []*client.Client {
 	t.Helper()
 	all, addr := make([]*client.Client, count), addrOf(t, n.process)
@@ -40,9 +40,9 @@ func (n *shelfNode) awaitFollowers(ctx context.Context, want int) error {
 	}
 }
 
-// deliveries measures the entries that followers receive per second, while writers append entries
-// for the given time. Each follower runs the function follow, which reports the entries that it
-// receives. The time includes the wait until every follower has every entry.
+// This helper measures how many entries the followers receive per second while writers append for
+// the duration d. Each follower runs the first callback, which reports the entries that it
+// receives. The measured time includes the wait until every follower has every entry.
 func deliveries(ctx context.Context, d time.Duration, followers, writers int,
 	follow func(ctx context.Context, follower int, got func(entries int)) error, ready func() error, write func(writer int) error,
 ) (float64, error) {

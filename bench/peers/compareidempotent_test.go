@@ -12,9 +12,9 @@ import (
 )
 
 // TestCompareIdempotent compares adds to one counter with and without idempotency keys, over
-// loopback on the embedded store. The counter that gets the keys already has a million stored
-// results. Each contender has its own node, so that neither pays for the other's compactions
-// directly.
+// loopback on the embedded store. The counter that gets the idempotency keys already has a million
+// stored results. Each of the two loads has its own node, so that neither pays directly for the
+// other's compactions.
 func TestCompareIdempotent(t *testing.T) {
 	const results = 1_000_000
 	rounds, d := comparison(t)

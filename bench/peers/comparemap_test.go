@@ -16,8 +16,8 @@ import (
 )
 
 // TestCompareMap measures puts of 100 bytes to 1,000 map entries over loopback, and compares the
-// puts with SET in redis-benchmark. Quern numbers each put so that a retry is applied only once,
-// and gives the entry a version. Redis neither deduplicates retries nor keeps versions.
+// puts with SET in redis-benchmark. Quern numbers each put so that a retry is applied only once.
+// It also gives each entry a version. Redis neither deduplicates retries nor keeps versions.
 func TestCompareMap(t *testing.T) {
 	rounds, d := comparison(t)
 	var figures table
@@ -97,8 +97,8 @@ func TestPuts(t *testing.T) {
 	})
 }
 
-// The helper named "loads" runs a load briefly. If the machine is so busy that no operation
-// completes in that time, the helper retries with longer durations.
+// This helper runs a load briefly. If the machine is so busy that no operation completes in that
+// time, the helper retries with longer durations.
 func loads(t *testing.T, load func(round time.Duration) (rate float64, err error)) {
 	t.Helper()
 	for round := 20 * time.Millisecond; ; round *= 2 {

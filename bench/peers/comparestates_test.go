@@ -54,8 +54,8 @@ func TestWorkloads(t *testing.T) {
 	}
 }
 
-// The helper named "writes" returns a closed loop in which each caller writes to random keys. A
-// negative amount is refused.
+// This helper returns a closed loop in which each caller writes to random keys. A negative amount
+// is refused.
 func writes(callers int, keys []string, amount int64, write writeFunc) func(context.Context, time.Duration) (float64, error) {
 	return func(_ context.Context, d time.Duration) (float64, error) {
 		return loop(callers, d, func(chance *rand.Rand, _ int) func() (int, error) {

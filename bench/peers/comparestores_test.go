@@ -52,7 +52,7 @@ func TestCompareStores(t *testing.T) {
 	figures.publish(t)
 }
 
-// The helper settled waits until the shards are spread evenly over three nodes.
+// This helper waits until the shards are spread evenly over three nodes.
 func settled(t *testing.T, c *client.Client) *client.Client {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

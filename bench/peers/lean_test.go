@@ -67,8 +67,8 @@ func TestCompareRedisLean(t *testing.T) {
 	figures.publish(t)
 }
 
-// frame encodes a request as a gRPC message: a zero byte for "uncompressed", four bytes of length,
-// and the payload.
+// This helper encodes a request as a gRPC message: a zero byte for "uncompressed", four bytes of
+// length, and the payload.
 func frame(t *testing.T, request proto.Message) []byte {
 	t.Helper()
 	message, err := proto.Marshal(request)

@@ -16,9 +16,9 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// TestCompareOneCaller compares the latency of a single caller's durable add with the add's
-// unavoidable costs: an empty unary call, and appending 4 KiB to a file followed by fdatasync. The
-// measurements alternate call by call.
+// TestCompareOneCaller compares the latency of a single caller's durable add with two unavoidable
+// costs. One is an empty unary call. The other is a 4 KiB append to a file, followed by fdatasync.
+// The measurements alternate call by call.
 func TestCompareOneCaller(t *testing.T) {
 	rounds, d := comparison(t)
 	scratch := t.TempDir()

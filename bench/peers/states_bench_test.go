@@ -19,8 +19,8 @@ func BenchmarkStates(b *testing.B) {
 	})
 }
 
-// BenchmarkDurableStates runs Quern's side of TestCompareDurableStates, with the client and the
-// node in one process, so that one profile shows the client and the node.
+// BenchmarkDurableStates runs Quern's side of TestCompareDurableStates. The client and the node
+// run in one process, so that one profile shows both.
 func BenchmarkDurableStates(b *testing.B) {
 	benchmarkStates(b, overLoopback, func(b *testing.B) handles.Invoker {
 		b.Helper()

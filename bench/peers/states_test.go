@@ -57,7 +57,7 @@ type (
 	}
 )
 
-// clock provides the current time. A grain passes its turn as the clock, and a plain actor uses
+// A clock provides the current time. A grain passes its turn as the clock, and a plain actor uses
 // the wall clock.
 type clock interface{ Now() time.Time }
 
@@ -130,7 +130,7 @@ func writeWall(s *statesv1.Wall, c clock, in request) int64 {
 // writeFunc runs a workload's write on one key.
 type writeFunc func(key string, in request) (int64, error)
 
-// workload is one type of state, implemented in all three forms.
+// A workload is one type of state, implemented in all three forms.
 type workload struct {
 	name             string
 	kinds            []*grains.Kind
@@ -138,8 +138,8 @@ type workload struct {
 	actor            func() pactor.Actor
 }
 
-// The constant refused is the result of a write with a negative amount. The handler changes the
-// state before it refuses, which makes the rollback as expensive as possible.
+// This refusal is the result of a write with a negative amount. The handler changes the state
+// before it refuses, which makes the rollback as expensive as possible.
 const refused = failure.Refusal("REFUSED")
 
 func verdict(in request) error {
@@ -201,7 +201,8 @@ func (a *stateActor[S]) Receive(c pactor.Context) {
 	}
 }
 
-// actors spawns an actor for each key. The returned function stop shuts the actors down.
+// This method spawns an actor for each key. The second function that it returns shuts the actors
+// down.
 func (w workload) actors(keys []string) (write writeFunc, stop func()) {
 	system, pids := pactor.NewActorSystem(quiet()), make(map[string]*pactor.PID, len(keys))
 	for _, key := range keys {

@@ -16,16 +16,16 @@ const pageEnv = "QUERN_BENCH_PEERS_PAGE"
 // ratioColumn is the column heading if a table has only one column of ratios.
 const ratioColumn = "throughput ratio"
 
-// table is a table in docs/benchmarks.md. It has a row for each load and peer, and a column for
-// each setting.
+// This type represents a table in docs/benchmarks.md. The table has a row for each combination of
+// load and peer, and a column for each setting.
 type table struct {
 	settings []string
 	rows     [][2]string          // load and peer
 	cells    map[[3]string]string // by load, peer and setting
 }
 
-// compare adds the throughput ratio of contender i to each of the peers. The first row also shows
-// the contender's throughput.
+// This method adds to the table the ratio of contender i's throughput to each peer's. The first
+// row also shows the contender's throughput.
 func (f *table) compare(load, setting string, r Result, i int, peers ...int) {
 	rate := ", " + perSecond(r.Rate(i).Median)
 	for _, peer := range peers {
@@ -68,8 +68,8 @@ func (f *table) String() string {
 	return b.String()
 }
 
-// publish logs the table unless the test has failed, and writes the table into the page that
-// pageEnv names.
+// Unless the test has failed, this method logs the table and writes it into the page that pageEnv
+// names.
 func (f *table) publish(t *testing.T) {
 	t.Helper()
 	if t.Failed() || len(f.rows) == 0 {
@@ -101,7 +101,7 @@ func fill(page, name, text string) (filled string, ok bool) {
 	return before + begin + text + "<!-- end -->" + after, found && ended
 }
 
-// short formats a figure with about three significant digits.
+// This helper formats a figure with about three significant digits.
 func short(figure float64) string {
 	switch {
 	case figure < 10:

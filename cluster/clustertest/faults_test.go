@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/cluster/clustertest"
 )
 
-// rig is a FakeConsul with two members, in a synctest bubble.
+// A rig is a FakeConsul with two members, in a synctest bubble.
 type rig struct {
 	*testing.T
 
@@ -45,7 +45,8 @@ func (r *rig) join(c *clustertest.Client, name string) cluster.Session {
 	return s
 }
 
-// lock reads lock 1 through a new client, so that the members' faults do not affect the read.
+// This method reads lock 1 through a new client, so that the members' faults do not affect the
+// read.
 func (r *rig) lock() cluster.ShardLock {
 	r.Helper()
 	table, err := r.consul.Connect("c", 0).Table(r.Context(), cluster.Watch{})
@@ -56,7 +57,7 @@ func (r *rig) lock() cluster.ShardLock {
 	return lock
 }
 
-// acquire acquires lock 1 at its current index. It ignores the error, because the verdict also
+// This method acquires lock 1 at its current index. It ignores the error, because the verdict also
 // shows whether the call failed.
 func (r *rig) acquire(c *clustertest.Client, s cluster.Session) cluster.Verdict {
 	r.Helper()

@@ -36,7 +36,7 @@ func TestIdleNodesAskLittle(t *testing.T) {
 	})
 }
 
-// idler is a node that does nothing except keep its locks.
+// An idler is a node that does nothing except keep its locks.
 type idler struct {
 	*testing.T
 
@@ -94,7 +94,7 @@ func (n *idler) run(ctx context.Context, wg *sync.WaitGroup) {
 	})
 }
 
-// every makes a call repeatedly until ctx is done.
+// This method makes a call repeatedly until ctx is done.
 func (n *idler) every(ctx context.Context, wg *sync.WaitGroup, period time.Duration, call func() error) {
 	wg.Go(func() {
 		for ctx.Err() == nil {

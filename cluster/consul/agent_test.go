@@ -214,8 +214,8 @@ func TestOutage(t *testing.T) {
 	}
 }
 
-// TestHandsInTheData checks how the authority handles values that Quern did not write, and
-// services and checks that something else has registered.
+// TestHandsInTheData checks how the authority handles data that does not come from Quern: values,
+// services and health checks.
 func TestHandsInTheData(t *testing.T) {
 	t.Parallel()
 	server := startAgent(t)
@@ -270,7 +270,7 @@ func TestHandsInTheData(t *testing.T) {
 		for _, e := range entries {
 			checks += len(e.Checks)
 		}
-		if len(entries) == 2 && checks == 5 { // each of the two instances has the checks serfHealth and disk, and the member also has its own
+		if len(entries) == 2 && checks == 5 { // both instances have the checks "serfHealth" and "disk"; the fifth check is the member's own
 			break
 		}
 	}
@@ -301,7 +301,7 @@ func services(t *testing.T, server agent) map[string]*api.AgentService {
 }
 
 // TestRights runs against a Consul that denies by default. Errors must name the missing
-// permission, and the permissions that docs/operations.md lists must be sufficient.
+// permission. The permissions that docs/operations.md lists must be sufficient.
 func TestRights(t *testing.T) {
 	t.Parallel()
 	p := testservice.Consul(t, consulproc.Options{Config: `acl { enabled = true default_policy = "deny" }`})

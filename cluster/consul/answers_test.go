@@ -21,12 +21,12 @@ import (
 	"github.com/quern-io/quern/cluster/consul"
 )
 
-// trip is an http.RoundTripper that responds without using the network.
+// A trip is an http.RoundTripper that responds without using the network.
 type trip func(*http.Request) (*http.Response, error)
 
 func (t trip) RoundTrip(r *http.Request) (*http.Response, error) { return t(r) }
 
-// scripted returns an authority whose requests are handled by f.
+// This helper returns an authority whose requests are handled by f.
 func scripted(t *testing.T, f trip) *consul.Authority {
 	t.Helper()
 	conf := api.DefaultConfig()
@@ -48,7 +48,7 @@ func opsIn(t *testing.T, r *http.Request) api.TxnOps {
 	return ops
 }
 
-// granted responds to a transaction as if all its operations had succeeded.
+// This helper responds to a transaction as if all its operations had succeeded.
 func granted(t *testing.T, r *http.Request) *http.Response {
 	t.Helper()
 	var response api.TxnResponse

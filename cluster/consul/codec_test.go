@@ -135,7 +135,7 @@ func FuzzValues(f *testing.F) {
 	})
 }
 
-// again checks that v survives a round trip through encode and decode.
+// This helper checks that v is unchanged after it has been encoded and decoded.
 func again[T comparable](t *testing.T, v T, encode func(T) ([]byte, error), decode func([]byte) (T, error)) {
 	t.Helper()
 	text, err := encode(v)

@@ -25,7 +25,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// guarded is a Consul that requires a token and certificates, along with a client's files.
+// This type holds a Consul that requires a token and certificates. It also holds the credential
+// files of one client.
 type guarded struct {
 	*consulproc.Process
 
@@ -64,7 +65,7 @@ func (g *guarded) config() consul.Config {
 	}}
 }
 
-// logged is a log buffer that is safe for concurrent use.
+// This type is a log buffer that is safe for concurrent use.
 type logged struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -106,8 +107,8 @@ func TestReplacedFiles(t *testing.T) {
 	var watching sync.WaitGroup
 	watching.Go(func() { a.Watch(ctx) })
 	defer func() { cancel(); watching.Wait() }()
-	// changed calls the given function to replace files, and waits until the log has a new line
-	// that contains the given text.
+	// This helper calls the given function to replace files. It then waits until the log has a new
+	// line that contains the given text.
 	changed := func(words string, replace func()) {
 		t.Helper()
 		before := strings.Count(log.String(), words)

@@ -13,14 +13,14 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// streaming responds to reads of the members like an agent of Consul 1.10 or later. It serves
-// blocking queries from its local view, whatever consistency mode is requested, unless the nodes
-// are to be sorted by distance.
+// This fake agent responds to reads of the members as Consul 1.10 or later does. It serves
+// blocking queries from its local view, whatever consistency mode is requested. The exception is a
+// query that sorts the nodes by distance.
 type streaming struct {
 	t *testing.T
-	// leader is the servers' state, and view is the agent's local view.
+	// These are the members according to the servers, and according to the agent's local view.
 	leader, view []*api.ServiceEntry
-	// If the field always is set, the agent uses its local view even for sorted queries.
+	// If this flag is set, the agent uses its local view even for sorted queries.
 	always bool
 }
 

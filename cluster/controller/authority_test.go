@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/cluster/controller"
 )
 
-// moving simulates an authority with several servers during a leader election. Calls fail for a
-// while, and blocking reads hang because they were forwarded to the former leader.
+// This type simulates an authority with several servers during a leader election. Calls fail for a
+// while. Blocking reads hang, because they were forwarded to the former leader.
 type moving struct {
 	cluster.Authority
 
@@ -31,7 +31,7 @@ func (m *moving) elect(takes time.Duration) {
 	m.moved, m.leads = make(chan struct{}), time.Now().Add(takes)
 }
 
-// passed is called at the start of a read. The returned function reports whether the read's
+// This method is called at the start of a read. The returned function reports whether the read's
 // response was lost in an election.
 func (m *moving) passed(ctx context.Context) (lost func() error) {
 	m.mu.Lock()

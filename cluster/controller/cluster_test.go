@@ -17,8 +17,8 @@ import (
 
 const clusterName = "c"
 
-// testCluster is a cluster in one synctest bubble. It has a FakeConsul, nodes, either a shared
-// store or one store per node, and a witness that observes which shards each node would serve.
+// testCluster is a cluster of nodes and a FakeConsul in one synctest bubble. The nodes either
+// share a store or have one each. A witness observes which shards each node would serve.
 type testCluster struct {
 	*testing.T
 
@@ -27,12 +27,13 @@ type testCluster struct {
 	began  time.Time
 	shards uint32
 	shared bool
-	// confirms makes nodes keep serving without leases, and check the store before each reply.
+	// If this flag is set, nodes keep serving without leases, and check the store before each
+	// reply.
 	confirms bool
-	// filling gives the nodes that boot from now on an empty replica of the store.
+	// If this flag is set, nodes that boot from now on get an empty replica of the store.
 	filling bool
-	// The field earlier makes nodes behave like release 0.1.0, whose nodes do not report whether
-	// they are serving shards.
+	// If this flag is set, nodes do not report whether they are serving shards, as in release
+	// 0.1.0.
 	earlier bool
 	// protocol is the protocol version of the nodes that boot from now on.
 	protocol uint32
@@ -45,7 +46,7 @@ type testCluster struct {
 	// lookEvery is how often the witness checks the nodes. The witness also checks them whenever a
 	// node starts serving a shard.
 	lookEvery time.Duration
-	// authority, if set, wraps each node's authority.
+	// This function, if set, wraps each node's authority.
 	authority func(cluster.Authority) cluster.Authority
 
 	mu    sync.Mutex
@@ -68,10 +69,10 @@ func newTestCluster(t *testing.T, seed uint64, shards uint32, shared bool) *test
 	return w
 }
 
-// clock is the clock that all nodes share.
+// This method reads the clock that all nodes share.
 func (w *testCluster) clock() time.Duration { return time.Since(w.began) }
 
-// node is one incarnation of a node.
+// This type represents one incarnation of a node.
 type node struct {
 	w          *testCluster
 	member     cluster.Member
@@ -202,7 +203,7 @@ func (n *node) reachable() (alive bool, gate chan struct{}) {
 	return !n.dead, n.gate
 }
 
-// peers reaches the other nodes without a network.
+// This type lets a node reach the other nodes without a network.
 type peers struct{ n *node }
 
 var errNoPeer = errors.New("no such peer")
@@ -246,7 +247,7 @@ func (p peers) Highest(ctx context.Context, of cluster.Member, asks cluster.Inca
 	return other.controller.Highest(asks, shards), nil
 }
 
-// replaced reports whether another process of the same node listens on a member's address.
+// This method reports whether another process of the same node listens on a member's address.
 func (w *testCluster) replaced(m cluster.Member) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -269,16 +270,16 @@ func (p peers) Serves(ctx context.Context, of cluster.Member) (bool, error) {
 	return other.count() > 0, nil
 }
 
-// rows is a fake store, which is either shared by all nodes or belongs to a single node.
+// This type is a fake store, which either is shared by all nodes or belongs to a single node.
 type rows struct {
 	mu     sync.Mutex
 	epochs map[uint32]uint64
 	by     map[uint32]cluster.Incarnation
-	// The field written records, for each shard, which node last served the states in this store.
-	// The field received holds the copies that arrived for a move.
+	// The first map records, for each shard, which node last served the states in this store. The
+	// second holds the copies that arrived for a move.
 	written  map[uint32]lastServed
 	received map[uint32]received
-	// installed counts the copies that were installed in this store.
+	// This is the number of copies that were installed in this store.
 	installed int
 }
 
@@ -326,7 +327,7 @@ func (r *rows) cas(shard uint32, from uint64) bool {
 	return true
 }
 
-// has reports whether a shard still has the given epoch, or a higher epoch that the given
+// This method reports whether a shard still has the given epoch, or a higher epoch that the given
 // incarnation has written.
 func (r *rows) has(shard uint32, epoch uint64, by cluster.Incarnation) bool {
 	r.mu.Lock()
@@ -346,8 +347,8 @@ func (r *rows) Empty(shard uint32) {
 	delete(r.written, shard)
 }
 
-// copies implements controller.Copies. It copies no real states, only the information about which
-// node last wrote the states.
+// This type implements controller.Copies. It copies no real states, only the information about
+// which node last wrote the states.
 type copies struct{ n *node }
 
 type statesCopy struct {
@@ -399,12 +400,13 @@ type fakeShards struct {
 	dead   bool
 	served map[uint32]controller.Serving
 	last   map[uint32]uint64
-	// confirmed holds the shards that are served without a lease.
+	// This map marks the shards that are served without a lease.
 	confirmed map[uint32]bool
-	// The field drains is how long a drain takes, except for the shards in the field done. The
-	// field frozen holds the shards that are draining or drained.
+	// This is how long a drain takes.
 	drains time.Duration
-	done   map[uint32]bool
+	// These shards drain without that delay.
+	done map[uint32]bool
+	// These shards are draining or drained.
 	frozen map[uint32]bool
 }
 
@@ -483,7 +485,7 @@ func (f *fakeShards) die() {
 	clear(f.served)
 }
 
-// answers reports whether the node would reply for a shard at the given time, and under which
+// This method reports whether the node would reply for a shard at the given time, and under which
 // epoch.
 func (f *fakeShards) answers(shard uint32, at time.Duration) (uint64, bool) {
 	f.mu.Lock()
@@ -491,7 +493,7 @@ func (f *fakeShards) answers(shard uint32, at time.Duration) (uint64, bool) {
 	return f.answersLocked(shard, at)
 }
 
-// answersLocked is like answers, but the caller must hold mu.
+// answersLocked is like the method above, but the caller must hold mu.
 func (f *fakeShards) answersLocked(shard uint32, at time.Duration) (uint64, bool) {
 	s, ok := f.served[shard]
 	ok = ok && !f.frozen[shard]
@@ -520,22 +522,22 @@ func (f *fakeShards) reraise(shard uint32) {
 	f.n.controller.EpochBumped(shard, s.Epoch+1)
 }
 
-// witness repeatedly checks all nodes against the shared clock.
+// A witness repeatedly checks all nodes against the shared clock.
 type witness struct {
 	w    *testCluster
 	mu   sync.Mutex
 	all  []uint32
 	last []lastServed
-	// The field silent holds the last time at which each shard was served. The field longest is
-	// the longest time that a shard was unserved since the last call to gap.
-	silent  []time.Duration
+	// This slice holds the time at which each shard was last served.
+	silent []time.Duration
+	// This is the longest time that a shard was unserved since the last call to testCluster.gap.
 	longest time.Duration
 	wrong   string
 	served  int
-	// The field kept counts how often a shard started with its latest states. The field lost
-	// counts how often a shard started without any states.
+	// The first number is how often a shard started with its latest states. The second is how
+	// often a shard that had been served before started without any states.
 	kept, lost int
-	// forgets disables the check that epochs increase.
+	// This flag disables the check that epochs increase.
 	forgets bool
 }
 
@@ -558,8 +560,8 @@ func (v *witness) fail(format string, args ...any) {
 	}
 }
 
-// known returns the highest epoch of a shard that is known to n or to a node that n can reach. It
-// ignores the epochs that n itself wrote.
+// This method returns the highest epoch of a shard that is known to n or to a node that n can
+// reach. It ignores the epochs that n itself wrote.
 func (w *testCluster) known(n *node, shard uint32) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -573,7 +575,7 @@ func (w *testCluster) known(n *node, shard uint32) uint64 {
 	return known
 }
 
-// serves records that a node starts serving a shard under an epoch.
+// This method records that a node starts serving a shard under an epoch.
 func (v *witness) serves(n *node, s controller.Serving) {
 	known := v.w.known(n, s.Shard)
 	v.mu.Lock()
@@ -617,7 +619,8 @@ func (v *witness) rose(n *node, shard uint32, epoch uint64) {
 	}
 }
 
-// check verifies that no shard is served by two nodes, and records which shards are unserved.
+// This method verifies that no shard is served by two nodes. It also records how long shards go
+// unserved.
 func (v *witness) check(shards ...uint32) {
 	v.w.mu.Lock()
 	nodes := make([]*node, 0, len(v.w.nodes))
@@ -653,12 +656,12 @@ func (v *witness) check(shards ...uint32) {
 	}
 }
 
-// pass lets time pass.
+// This helper lets time pass.
 func pass(d time.Duration) {
 	time.Sleep(d)
 }
 
-// run lets time pass while the witness checks the nodes.
+// This method lets time pass while the witness checks the nodes.
 func (w *testCluster) run(d time.Duration) {
 	w.Helper()
 	for end := w.clock() + d; w.clock() < end; {
@@ -673,8 +676,8 @@ func (w *testCluster) run(d time.Duration) {
 	}
 }
 
-// fence tells a node that is still serving a shard without a lease when another node has taken
-// over that shard.
+// This method finds the nodes that still serve a shard without a lease although another node has
+// taken the shard over. It tells those nodes that they are fenced.
 func (w *testCluster) fence() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -696,7 +699,7 @@ func (f *fakeShards) fence() {
 	}
 }
 
-// gap returns the longest time that a shard was unserved since the last call to gap.
+// This method returns the longest time that a shard was unserved since the method was last called.
 func (w *testCluster) gap() time.Duration {
 	v := w.witness
 	v.mu.Lock()
@@ -709,7 +712,7 @@ func (w *testCluster) gap() time.Duration {
 	return longest
 }
 
-// unserved returns the number of shards that no node serves.
+// This method returns the number of shards that no node serves.
 func (w *testCluster) unserved() int {
 	v := w.witness
 	v.check()
@@ -754,7 +757,7 @@ func (n *node) count() int {
 	return count
 }
 
-// end closes all nodes.
+// This method closes all nodes.
 func (w *testCluster) end() {
 	w.mu.Lock()
 	nodes := make([]*node, 0, len(w.nodes))

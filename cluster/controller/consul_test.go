@@ -20,7 +20,7 @@ type agentNode struct {
 	mu         sync.Mutex
 	until      map[uint32]time.Duration
 	began      time.Time
-	// started is signaled when the node starts serving a shard.
+	// This channel is signaled when the node starts serving a shard.
 	started chan struct{}
 }
 
@@ -66,7 +66,7 @@ func (r *agentNode) count() int {
 	return n
 }
 
-// direct lets the nodes of this process call each other without a network.
+// This type lets the nodes of this process call each other without a network.
 type direct map[cluster.Incarnation]*agentNode
 
 func (d direct) Offer(_ context.Context, to cluster.Member, from cluster.Incarnation, offers []controller.Offer) error {
@@ -85,7 +85,7 @@ func (d direct) Highest(_ context.Context, of cluster.Member, asks cluster.Incar
 	return d[of.Incarnation].controller.Highest(asks, shards), nil
 }
 
-// instant is a shared store without any delay.
+// This type is a shared store that responds without any delay.
 type instant struct{ *rows }
 
 func (s instant) Raise(_ context.Context, requests []controller.EpochRaise) ([]controller.EpochRaised, error) {

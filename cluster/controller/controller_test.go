@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// bubble runs a test on its own cluster, in a synctest bubble.
+// This helper runs a test on its own cluster, in a synctest bubble.
 func bubble(t *testing.T, seed uint64, shards uint32, shared bool, test func(w *testCluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -64,8 +64,8 @@ func TestIdle(t *testing.T) {
 		pass(seconds * time.Second)
 		each := float64(w.consul.Requests()-before) / seconds / 3
 		t.Logf("an idle node asks %.2f times a second", each)
-		// Renewing 86 leases takes two transactions, twice per second. The check is renewed every
-		// 0.67 s and the session every 5 s, and each of the two watches returns every 10 s.
+		// Renewing 86 leases takes two transactions, twice per second. The health check is renewed
+		// every 0.67 s, and the session every 5 s. Each of the two watches returns every 10 s.
 		if each > 6.2 {
 			t.Errorf("an idle node asks %.2f times a second", each)
 		}
@@ -255,7 +255,7 @@ func TestOtherRecord(t *testing.T) {
 }
 
 // TestHigherProtocol checks that the cluster record has the highest protocol version that all
-// members support, and keeps out nodes that do not support that version. Raising the version does
+// members support. Nodes that do not support that version cannot join. Raising the version does
 // not disturb the running nodes.
 func TestHigherProtocol(t *testing.T) {
 	t.Parallel()
@@ -300,8 +300,8 @@ func (w *testCluster) recordNow() cluster.Record {
 	return r
 }
 
-// TestLeaveThatCannot checks that Leave releases the remaining shards and returns an error when
-// the context is done, and that another node then serves those shards.
+// TestLeaveThatCannot lets the context of Leave expire during the handover. Leave must release the
+// remaining shards and return an error. Another node must then serve those shards.
 func TestLeaveThatCannot(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 32, true, func(w *testCluster) {

@@ -7,7 +7,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// events lists things that can happen to a cluster of three nodes, each with a bound on how long a
+// These are the events that can happen to a cluster of three nodes. Each has a bound on how long a
 // shard may be without an owner. The first node is the leader.
 var events = []struct {
 	name  string
@@ -184,9 +184,9 @@ func (w *testCluster) session(n *node) cluster.Session {
 }
 
 // TestEvents checks after each event that no shard is ever served by two nodes, that epochs
-// increase, that each shard is served again within the bound, and that the shards end up evenly
-// distributed. The test runs both with a shared store and with one store per node. If no node is
-// lost, no states may be lost.
+// increase, that each shard is served again within the event's time bound, and that the shards end
+// up evenly distributed. The test runs both with a shared store and with one store per node. If no
+// node is lost, no states may be lost.
 func TestEvents(t *testing.T) {
 	t.Parallel()
 	for _, event := range events {

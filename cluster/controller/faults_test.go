@@ -17,18 +17,18 @@ var (
 	seeds     = flag.Uint64("seeds", 8, "how many seeds TestFaults plays")
 )
 
-// chaos injects overlapping faults into a cluster.
+// This type injects overlapping faults into a cluster.
 type chaos struct {
 	*testCluster
 
 	live  []*node
 	names int
 	saved []clustertest.Snapshot
-	// log records what happened.
+	// This is a log of what happened.
 	log []string
-	// The field keeps is true if the authority never loses data. With one store per node, epochs
-	// are guaranteed to increase only in that case, because every node that knew the last epoch
-	// may be gone.
+	// This flag is true if the authority never loses data. With one store per node, epochs are
+	// guaranteed to increase only in that case, because every node that knew the last epoch may be
+	// gone.
 	keeps bool
 }
 
@@ -42,14 +42,14 @@ func (c *chaos) between(from, to time.Duration) time.Duration {
 	return from + time.Duration(c.rng.Int64N(int64(to-from)))
 }
 
-// later calls the given function after d, unless the test has ended.
+// This method calls the given function after d, unless the test has ended.
 func (c *chaos) later(d time.Duration, do func()) {
 	timer := time.AfterFunc(d, do)
 	c.Cleanup(func() { timer.Stop() })
 }
 
-// boots starts a node in the background, because the node may have to wait until its name is free
-// or the authority is available.
+// This method starts a node in the background, because the node may have to wait until its name is
+// free or the authority is available.
 func (c *chaos) boots(name string) {
 	n := c.boot(name)
 	c.live = append(c.live, n)
@@ -144,7 +144,7 @@ func (c *chaos) fault() {
 	}
 }
 
-// play runs a cluster through a period of faults, followed by a period without faults.
+// This helper runs a cluster through a period of faults, followed by a period without faults.
 func play(t *testing.T, seed uint64) {
 	t.Helper()
 	bubble(t, seed, 16, seed%2 == 0, func(w *testCluster) {
@@ -207,9 +207,9 @@ func (w *testCluster) looksRight(n *node) {
 	}
 }
 
-// TestFaults checks that, whatever faults occur, no shard is ever served by two nodes and epochs
-// increase. After the faults, the shards must be evenly distributed, and every node must know the
-// shards' owners.
+// TestFaults checks that no shard is ever served by two nodes and that epochs increase, whatever
+// faults occur. After the faults, the shards must be evenly distributed, and every node must know
+// the shards' owners.
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {

@@ -32,7 +32,8 @@ func (w *testCluster) wantRecorded(want cluster.Features) {
 	}
 }
 
-// use calls UseFeature for the feature "feeds" until the call succeeds, retrying as a client does.
+// This method calls UseFeature for the feature "feeds" until the call succeeds, retrying as a
+// client does.
 func (w *testCluster) use(n *node) {
 	w.Helper()
 	for end := w.clock() + time.Second; ; w.run(20 * time.Millisecond) {

@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/cluster/controller"
 )
 
-// candidates runs nodes that bootstrap a store on one FakeConsul.
+// This type runs nodes that bootstrap a store on one FakeConsul.
 type candidates struct {
 	*testing.T
 
@@ -35,8 +35,8 @@ func (w *candidates) Write(line []byte) (int, error) {
 	return w.log.Write(line)
 }
 
-// stand starts a node that calls Found. It returns the node's connection, so that the test can cut
-// the connection.
+// This method starts a node that calls Found. It returns the node's connection, so that the test
+// can cut it.
 func (w *candidates) stand(ctx context.Context, c cluster.Candidate) *clustertest.Client {
 	client := w.consul.Connect("c", 0)
 	want := cluster.Record{Store: "replicated", Format: 1, Protocol: 1}
@@ -49,7 +49,7 @@ func (w *candidates) stand(ctx context.Context, c cluster.Candidate) *clustertes
 	return client
 }
 
-// said returns what was logged since the last call.
+// This method returns what was logged since it was last called.
 func (w *candidates) said() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -57,7 +57,8 @@ func (w *candidates) said() string {
 	return w.log.String()
 }
 
-// ended returns the number of nodes whose call to Found has returned, with or without an error.
+// This method returns the number of nodes whose call to Found has returned, with or without an
+// error.
 func (w *candidates) ended() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()

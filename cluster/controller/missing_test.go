@@ -14,8 +14,7 @@ func TestAwaited(t *testing.T) {
 	const (
 		delay = 2 * time.Second
 		held  = delay + 2*2*time.Second
-		// The constant again is how long the other nodes may take to rejoin once the authority is
-		// back.
+		// This is how long the other nodes may take to rejoin once the authority is back.
 		again = time.Second
 	)
 	for _, test := range []struct {

@@ -22,8 +22,9 @@ func (f *fakeShards) drainsFor(d time.Duration, but ...uint32) {
 	}
 }
 
-// TestDrainTakenBack checks that the owner keeps serving a shard that cannot be drained in half a
-// second, reports why, and retries with growing pauses. Other shards move in the meantime.
+// TestDrainTakenBack covers a shard that cannot be drained in half a second. The owner must keep
+// serving the shard, report the reason, and retry with growing pauses. Other shards move in the
+// meantime.
 func TestDrainTakenBack(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 8, true, func(w *testCluster) {
@@ -66,7 +67,7 @@ func TestDrainTakenBack(t *testing.T) {
 	})
 }
 
-// lagging is an authority whose tables arrive late.
+// This type is an authority whose tables arrive late.
 type lagging struct{ cluster.Authority }
 
 const lag = 200 * time.Millisecond

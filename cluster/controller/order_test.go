@@ -15,9 +15,9 @@ func (w *testCluster) putOrder(by *node, name string, o cluster.Order) {
 	}
 }
 
-// TestOrders checks that a drained node hands over all its shards without an interruption, and
-// gets its share back when the order is cleared or the node restarts. A cordoned node gets no
-// shards, even after a restart and after the authority was wiped.
+// TestOrders checks that a drained node hands over all its shards without an interruption. The
+// node gets its share back when it restarts or the drain order is cleared. A cordoned node gets no
+// shards, even after it has restarted or the authority was wiped.
 func TestOrders(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 64, true, func(w *testCluster) {

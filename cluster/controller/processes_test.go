@@ -13,8 +13,8 @@ import (
 // sessionEnd is how long the session of an exited process survives after a restore.
 const sessionEnd = 2 * cluster.SessionTTL
 
-// restoreEnded starts the nodes a, b and c, kills c, and restores a snapshot in which c has a
-// passing health check and the given state. It returns a and b.
+// restoreEnded starts the nodes a, b and c, and kills c. It then restores a snapshot in which c is
+// in the given state and passes its health check. It returns a and b.
 func restoreEnded(w *testCluster, state cluster.State) (a, b *node) {
 	w.Helper()
 	w.confirms, w.lookEvery = true, 50*time.Millisecond
@@ -163,8 +163,8 @@ func TestStaleCheckAfterOutage(t *testing.T) {
 	})
 }
 
-// passes reports whether the first node has a fresh view in which the second node's health check
-// is passing.
+// This helper reports whether the first node has a fresh view in which the second node's health
+// check is passing.
 func passes(by, other *node) bool {
 	v := by.controller.View()
 	for _, m := range v.Members {

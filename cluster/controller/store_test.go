@@ -17,7 +17,7 @@ func (n *node) fail(why error) {
 }
 
 // TestStoreFails checks that a node whose store cannot commit releases its shards immediately,
-// even if that node is the leader, and rejoins when the store recovers.
+// even if that node is the leader. The node must rejoin when the store recovers.
 func TestStoreFails(t *testing.T) {
 	t.Parallel()
 	for which, whose := range []string{"who led", "who did not lead"} {
@@ -49,7 +49,7 @@ func TestStoreFails(t *testing.T) {
 				w.settle(0, append(nodes[:which:which], nodes[which+1:]...)...)
 				nodes[which].fail(nil)
 				w.settle(5*time.Second, nodes...)
-				// If all stores fail at the same time, no node can take over, and all nodes serve
+				// If all stores fail at the same time, no node can take over. All nodes serve
 				// again after the recovery.
 				for _, n := range nodes {
 					n.fail(errors.New("no majority"))

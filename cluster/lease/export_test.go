@@ -2,7 +2,7 @@ package lease
 
 import "time"
 
-// Omitted names a rule that a test disables.
+// An Omitted value names a rule that a test disables.
 type Omitted string
 
 // The rules that can be disabled.

@@ -34,7 +34,7 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// owner returns a machine that started serving all its shards at the time 2 s.
+// This helper returns a machine that started serving all its shards at the time 2 s.
 func owner(t *testing.T, shards uint32) *lease.Machine {
 	t.Helper()
 	m, err := lease.New(lease.Config{Shards: shards, Incarnation: "a"})
@@ -87,8 +87,8 @@ func find[D lease.Decision](t *testing.T, decisions []lease.Decision) D {
 	return found[0]
 }
 
-// TestRenewalIsPerShard checks that if a renewal finds one lock not held, only that lock is lost
-// and the other leases are renewed. The outcome must be the same if the result arrives in parts.
+// TestRenewalIsPerShard checks that if a renewal finds one lock not held, only that lock is lost.
+// The other leases must be renewed. The outcome must be the same if the result arrives in parts.
 func TestRenewalIsPerShard(t *testing.T) {
 	t.Parallel()
 	const second = time.Second
@@ -185,8 +185,8 @@ func TestWakeOfAnIdleMachine(t *testing.T) {
 	}
 }
 
-// TestLoads checks that a node's own states are loaded only if they are from the epoch in the
-// lock, and no higher epoch is known.
+// TestLoads checks that a node loads its own states only if they are from the epoch in the lock
+// and no higher epoch is known.
 func TestLoads(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

@@ -8,15 +8,15 @@ import (
 	"github.com/quern-io/quern/cluster/lease"
 )
 
-// node is one machine with a simulated controller. It carries out decisions, reads locks, keeps a
-// session and hands shards over. The node can be paused or cut off.
+// A node is one lease machine with a simulated controller. It carries out decisions, reads locks,
+// keeps a session and hands shards over. The node can be paused or cut off.
 type node struct {
 	w       *simulation
 	name    string
 	machine *lease.Machine
-	// id is the incarnation. The field life counts restarts, so that events for an earlier
-	// incarnation can be dropped.
-	id   string
+	// This string identifies the incarnation.
+	id string
+	// This is the number of restarts. It lets the node drop events for an earlier incarnation.
 	life int
 	// The node's clock starts at n.offset and runs at the speed n.rate.
 	rate   float64
@@ -25,19 +25,20 @@ type node struct {
 	session  string
 	sessions []string
 	want     [simShards]bool
-	// memory holds the epoch under which this incarnation last served each shard.
+	// This array holds the epoch under which this incarnation last served each shard.
 	memory [simShards]uint64
-	// confirmed holds the epoch under which each shard is served without a lease.
+	// This array holds the epoch under which each shard is served without a lease.
 	confirmed [simShards]uint64
-	// These are the times at which three faults end. The node is frozen until n.paused, is cut off
-	// until n.cut, and gets its responses late until n.slow.
+	// These are the times at which three faults end: a pause of the node, a cut in its network,
+	// and a delay of its responses.
 	paused, cut, slow time.Duration
 	handoffs          int
-	// history is the value that the authority's history counter had at the last read.
+	// This is the value that the authority's counter of data losses had at the last read.
 	history int
 }
 
-// start starts a new incarnation. Messages from the previous incarnation are still in flight.
+// This method starts a new incarnation. Messages from the previous incarnation are still in
+// flight.
 func (n *node) start() {
 	n.life++
 	n.id = fmt.Sprintf("%s.%d", n.name, n.life)
@@ -62,8 +63,8 @@ func (n *node) start() {
 
 func (n *node) clock() time.Duration { return n.offset + time.Duration(float64(n.w.now)*n.rate) }
 
-// later calls the given function after d, unless the node has restarted. If the node is paused at
-// that time, the call is delayed until the pause ends.
+// This method calls the given function after d, unless the node has restarted. If the node is
+// paused at that time, the call is delayed until the pause ends.
 func (n *node) later(d time.Duration, do func()) {
 	life := n.life
 	var try func()
@@ -85,9 +86,9 @@ func (n *node) every(d time.Duration, do func(again func())) {
 	again()
 }
 
-// ask sends a request to the authority or to the store. Unlike the authority, the store never
-// stalls. ask calls the function done exactly once, either with the result of the request or with
-// nil after a timeout.
+// This helper sends a request to the authority or to the store. Unlike the authority, the store
+// never stalls. The last argument is called exactly once, either with the result of the request or
+// with nil after a timeout.
 func ask[T any](n *node, store bool, request func() T, done func(*T)) {
 	w := n.w
 	told := false
@@ -148,7 +149,8 @@ func (n *node) poll(again func()) {
 	})
 }
 
-// keep renews or opens the session, and creates the cluster record if that record is missing.
+// This method renews or opens the session. It also creates the cluster record if that record is
+// missing.
 func (n *node) keep(again func()) {
 	a := n.w.locks
 	session, highest := n.session, uint64(0)
@@ -200,7 +202,8 @@ func (n *node) open() {
 	})
 }
 
-// plan tells the machine which shards the node should own, gossips epochs, and starts moves.
+// This method tells the machine which shards the node should own. It also gossips epochs and
+// starts moves.
 func (n *node) plan(again func()) {
 	defer again()
 	w := n.w
@@ -221,7 +224,7 @@ func (n *node) plan(again func()) {
 }
 
 // reraise raises the epoch of a served shard by compare-and-set, as the runtime does after a
-// commit with an unknown outcome, and reports the result to the machine.
+// commit with an unknown outcome. It then reports the result to the machine.
 func (n *node) reraise(shard uint32, from uint64) {
 	ask(n, true, func() raised {
 		row := &n.w.store[shard]
@@ -250,7 +253,7 @@ func (n *node) reraise(shard uint32, from uint64) {
 	})
 }
 
-// move offers a shard to a node that wants the shard, and releases the shard once the offer is
+// This method offers a shard to a node that wants it, and releases the shard once the offer is
 // accepted. Some moves are aborted.
 func (n *node) move(shard uint32, epoch uint64) {
 	w := n.w
@@ -293,7 +296,7 @@ func (n *node) tellFreed(shard uint32, l lease.Lock) {
 	}
 }
 
-// do carries out decisions.
+// This method carries out the machine's decisions.
 func (n *node) do(decisions []lease.Decision) {
 	for _, d := range decisions {
 		n.carry(d)
@@ -399,14 +402,14 @@ func (n *node) raise(r lease.Raise) {
 	})
 }
 
-// confirms reports whether the node would reply for a shard without a lease, after checking the
+// This method reports whether the node would reply for a shard without a lease, after checking the
 // store.
 func (n *node) confirms(shard uint32) bool {
 	epoch := n.confirmed[shard]
 	return epoch != 0 && (n.w.store[shard] == epoch || n.w.unasked)
 }
 
-// serve checks the guarantees that a node relies on when it starts serving a shard.
+// This method checks the guarantees that a node relies on when it starts serving a shard.
 func (n *node) serve(s lease.Serve) {
 	w, i := n.w, s.Inherit
 	last := &w.last[s.Shard]

@@ -12,18 +12,18 @@ import (
 
 const simShards = 4
 
-// simulation runs several nodes, an authority with locks, a store, and a network that delays and
-// drops messages, all in virtual time.
+// A simulation runs several nodes, an authority with locks, a store and a network in virtual time.
+// The network delays and drops messages.
 type simulation struct {
 	rng  *rand.Rand
 	omit lease.Omitted
-	// blind means that the store is not shared and no peer reports epochs, so that only the timing
-	// of leases prevents two nodes from serving a shard at the same time. In this mode every
-	// reader notices when the index has decreased, and epochs and in-memory states are not
-	// checked.
+	// If this flag is set, the store is not shared and no peer reports epochs. Only the timing of
+	// leases then prevents two nodes from serving a shard at the same time. In this mode, every
+	// reader notices when the index has decreased. The simulation checks neither epochs nor
+	// in-memory states.
 	blind bool
-	// witness means that nodes keep serving without leases, and the store confirms their replies.
-	// The field unasked means that the nodes skip that confirmation.
+	// If the first flag is set, nodes keep serving without leases, and the store confirms their
+	// replies. The second flag makes the nodes skip that confirmation.
 	witness, unasked bool
 	// The clocks run at rates between w.slow and w.fast, and the margin must cover the difference.
 	margin     time.Duration
@@ -34,14 +34,15 @@ type simulation struct {
 	nodes      []*node
 	locks      *authority
 	store      [simShards]uint64
-	// calm means that no messages are lost and delays are short.
+	// If this flag is set, delays are short and no messages are lost.
 	calm bool
-	// last holds the epoch and the incarnation that last served each shard.
+	// For each shard, this array holds the incarnation that last served it and the epoch that was
+	// used.
 	last [simShards]served
-	// wrong is the first violation that was found.
+	// This is the first violation that was found.
 	wrong string
 	count map[string]int
-	// log holds the most recent events.
+	// This is a log of the most recent events.
 	log []string
 }
 
@@ -99,7 +100,7 @@ func (w *simulation) after(d time.Duration, do func()) {
 	heap.Push(&w.queue, event{w.now + d, w.seq, do})
 }
 
-// run processes events for the duration d, and checks for a violation after each event.
+// This method processes events for the duration d, and checks for a violation after each event.
 func (w *simulation) run(d time.Duration) {
 	for end := w.now + d; w.wrong == "" && len(w.queue) > 0 && w.queue[0].at <= end; {
 		e := heap.Pop(&w.queue).(event) //nolint:errcheck // nothing else was pushed
@@ -109,8 +110,8 @@ func (w *simulation) run(d time.Duration) {
 	}
 }
 
-// look checks that each shard is served by at most one node. A paused node counts as serving if,
-// on resuming now, it would serve the shard.
+// This method checks that each shard is served by at most one node. A paused node counts as
+// serving if it would serve the shard on resuming now.
 func (w *simulation) look() {
 	for shard := range uint32(simShards) {
 		var by *node
@@ -146,7 +147,7 @@ func (w *simulation) between(from, to time.Duration) time.Duration {
 	return from + time.Duration(w.rng.Int64N(int64(to-from)))
 }
 
-// leg returns how long a message takes, and whether it arrives at all.
+// This method returns how long a message takes, and whether it arrives at all.
 func (w *simulation) leg() (time.Duration, bool) {
 	switch {
 	case w.calm:
@@ -173,23 +174,23 @@ func (w *simulation) reshuffle() {
 	}
 }
 
-// authority stores locks like Consul, but enforces no lock-delay, so safety depends on the machine
-// alone.
+// This authority stores locks like Consul, but enforces no lock-delay, so safety depends on the
+// lease machine alone.
 type authority struct {
 	w *simulation
-	// index is the index of the last change as readers see it. raft is the counter from which
-	// indexes are issued, which a restore does not lower.
+	// The first number is the index of the last change as readers see it. The second is the
+	// counter from which indexes are issued. A restore does not lower that counter.
 	index, raft uint64
 	locks       [simShards]lease.Lock
 	// sessions holds the time of each session's last renewal.
 	sessions map[string]time.Duration
-	// id and base form the cluster record.
+	// These two fields form the cluster record.
 	id    string
 	base  uint64
 	saved *authority
-	// history increases whenever the authority loses data.
+	// This counter increases whenever the authority loses data.
 	history int
-	// stalled is the time until which the authority does not respond.
+	// The authority does not respond until this time.
 	stalled time.Duration
 }
 
@@ -240,7 +241,7 @@ func (a *authority) create(shard uint32) {
 	}
 }
 
-// write changes a lock if its index and its holder are as expected.
+// This method changes a lock if its index and its holder are as expected.
 func (a *authority) write(shard uint32, index uint64, held, session, next string, v lease.Value) (lease.Outcome, uint64) {
 	l := &a.locks[shard]
 	if l.Index != index || l.Index == 0 || l.Session != held || !a.live(session) {
@@ -279,8 +280,8 @@ func (a *authority) save() {
 	a.saved = &c
 }
 
-// restore restores the saved state. The index stays lower only until the next change, so a node
-// that does not read before that change does not notice the restore.
+// This method restores the saved state. The index stays lower only until the next change, so a
+// node that does not read before that change does not notice the restore.
 func (a *authority) restore() {
 	if a.saved == nil {
 		return

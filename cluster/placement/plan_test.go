@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/cluster/placement"
 )
 
-// cluster is a record along with the members for which it was last computed.
+// A cluster is a placement record along with the members for which it was last computed.
 type cluster struct {
 	record  *placement.Record
 	members []placement.Member
@@ -44,7 +44,7 @@ func (c *cluster) leaveUnplanned(name string) {
 	c.members = slices.DeleteFunc(slices.Clone(c.members), func(m placement.Member) bool { return m.Name == name })
 }
 
-// loads returns the number of shards on each node, and the number of unassigned shards.
+// This helper returns the number of shards on each node, and the number of unassigned shards.
 func loads(r *placement.Record) (on map[string]int, none int) {
 	on = make(map[string]int)
 	for shard := range r.Shards() {
@@ -57,7 +57,7 @@ func loads(r *placement.Record) (on map[string]int, none int) {
 	return on, none
 }
 
-// moved returns the shards whose node differs between the two records.
+// This helper returns the shards whose node differs between the two records.
 func moved(a, b *placement.Record) []uint32 {
 	var shards []uint32
 	for shard := range a.Shards() {
@@ -232,7 +232,7 @@ func TestRandomSeries(t *testing.T) {
 	}
 }
 
-// change makes one random change to the members.
+// This helper makes one random change to the members.
 func change(rng *rand.Rand, c *cluster, step int) string {
 	some := func() string { return c.members[rng.IntN(len(c.members))].Name }
 	name := fmt.Sprintf("new-%d", step)
@@ -304,8 +304,8 @@ func judge(before, after *placement.Record, old, members []placement.Member) str
 	return strings.Join(wrong, "; ")
 }
 
-// needed returns the minimum number of shards that must move. It gives the largest quotas to the
-// most loaded members, lets each member keep shards up to its quota, and counts the remaining
+// This helper returns the minimum number of shards that must move. It gives the largest quotas to
+// the most loaded members, lets each member keep shards up to its quota, and counts the remaining
 // shards.
 func needed(open int, active []string, had map[string]int) int {
 	loads := make([]int, len(active))
@@ -324,8 +324,8 @@ func needed(open int, active []string, had map[string]int) int {
 	return open - keep
 }
 
-// joined returns the previous number of members if the change is a plain join: exactly one member
-// was added, and all members are active. For any other change it returns 0.
+// This helper returns the previous number of members if the change is a plain join: exactly one
+// member was added, and all members are active. For any other change it returns 0.
 func joined(old, members []placement.Member) int {
 	idle := func(m placement.Member) bool { return m.Cordoned || m.Draining }
 	if len(members) != len(old)+1 || slices.ContainsFunc(members, idle) {

@@ -12,10 +12,10 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestBatch checks that the commands of a batch get the same replies and are applied exactly once,
-// wherever their shard is served and even if the shard moves in the meantime. Two commands for one
-// key run in order if the shard does not move. If the shard moves, the order of the commands is
-// undefined, because each command is retried separately.
+// TestBatch checks that the commands of a batch are applied exactly once. Their replies must be
+// the same wherever their shard is served, even if the shard moves in the meantime. Two commands
+// for one key run in order if the shard does not move. If the shard moves, the order of the
+// commands is undefined, because each command is retried separately.
 func TestBatch(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -91,7 +91,7 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-// invoking adapts a function to handles.Invoker.
+// This type adapts a function to handles.Invoker.
 type invoking func(context.Context, *handles.Operation) error
 
 // TestSomeKeysOfABulkAddMove covers a bulk add over several shards of one node. The keys of a

@@ -20,8 +20,8 @@ const (
 	Silence       = pingAfter + pingTimeout
 )
 
-// Queued returns the number of operations that are waiting for an owner, and Passed returns the
-// number that were forwarded to other nodes.
+// Queued returns the number of operations that are waiting for an owner. The next method returns
+// the number that were forwarded to other nodes.
 func (r *Router) Queued() int       { return r.retryQueue.count() }
 func (r *Router) Forwarded() uint64 { return r.counts.forwarded.Get() }
 
@@ -33,7 +33,7 @@ func (r *Router) Learn(shard uint32, o Owner, viewed bool) bool {
 // ApplyRoutes applies the table of another node.
 func (r *Router) ApplyRoutes(of *quernv1.ClusterServiceRoutesResponse) { r.applyRoutes(of) }
 
-// Vacate and At expose the table's methods.
+// These two methods expose the table's methods of the same names.
 func (r *Router) Vacate(shard uint32) bool { return r.table.vacate(shard) }
 func (r *Router) At(shard uint32) Owner    { return r.table.at(shard).owner }
 

@@ -207,8 +207,8 @@ func TestMovingShard(t *testing.T) {
 	}
 }
 
-// TestUnreachableOwner checks that an operation that never reached the owner is not applied, and
-// continues once the owner is reachable.
+// TestUnreachableOwner checks that an operation that never reached the owner is not applied. The
+// operation must continue once the owner is reachable.
 func TestUnreachableOwner(t *testing.T) {
 	t.Parallel()
 	w, a, _, _ := three(t)
@@ -450,7 +450,7 @@ func TestEndWaits(t *testing.T) {
 	}
 }
 
-// try returns an Acquire that does not wait.
+// This helper returns an Acquire that does not wait.
 func try(key, owner string) *handles.Operation {
 	return &handles.Operation{
 		Method: handles.LockAcquire, Key: key,

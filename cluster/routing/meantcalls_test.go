@@ -21,8 +21,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// alike starts servers that could be mistaken for node b, and returns their addresses. The map's
-// key is the text that must appear in the error when a call reaches that server.
+// This helper starts servers that could be mistaken for node b, and returns their addresses. The
+// map's key is the text that must appear in the error when a call reaches that server.
 func alike(t *testing.T, w *testCluster) map[string]string {
 	t.Helper()
 	other := newTestCluster()
@@ -131,8 +131,8 @@ func TestCallsToAnother(t *testing.T) {
 	}
 }
 
-// TestMeantForAnother checks that a node rejects a call that is addressed to another node, and
-// identifies itself. Calls from clients name no target.
+// TestMeantForAnother checks that a node rejects a call that is addressed to another node. The
+// rejecting node must identify itself. Calls from clients name no target.
 func TestMeantForAnother(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster()

@@ -81,7 +81,7 @@ func TestWaitMovesOften(t *testing.T) {
 	})
 }
 
-// numbered gives an operation a sequence number in a session that every node knows.
+// This method gives an operation a sequence number in a session that every node knows.
 func (n *node) numbered(op *handles.Operation, number uint64) *handles.Operation {
 	n.testCluster.mu.Lock()
 	defer n.testCluster.mu.Unlock()
@@ -120,7 +120,7 @@ func TestWaitOutlivesItsOwners(t *testing.T) {
 	})
 }
 
-// greeting returns a silent stream with the given hello.
+// This helper returns a stream that sends the given hello and nothing else.
 func greeting(h *quernv1.StreamHello) *silentStream {
 	s := newSilentStream()
 	<-s.hello
@@ -217,7 +217,7 @@ func TestRefusalOfARepeat(t *testing.T) {
 	}
 }
 
-// ending receives the result of an operation.
+// This channel receives the result of an operation.
 type ending chan error
 
 func (e ending) Completed(_ uint64, err error) { e <- err }

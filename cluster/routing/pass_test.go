@@ -151,7 +151,7 @@ func TestTransactionIsPassedOn(t *testing.T) {
 	}
 }
 
-// plain returns a plain gRPC connection.
+// This helper returns a plain gRPC connection.
 func plain(t *testing.T, n *node) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient(n.srv.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -162,8 +162,7 @@ func plain(t *testing.T, n *node) *grpc.ClientConn {
 	return conn
 }
 
-// until polls a condition until the condition is true. Use this helper for conditions that no
-// channel signals.
+// This helper polls a condition until it is true. Use it for conditions that no channel signals.
 func until(t *testing.T, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(testTimeout); !ok(); {

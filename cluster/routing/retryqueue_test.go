@@ -25,7 +25,7 @@ func acquireOf(key string) *handles.Operation {
 	return &handles.Operation{Method: handles.LockAcquire, Key: key, Request: q, Reply: &quernv1.LockServiceAcquireResponse{}}
 }
 
-// alone returns the only node of a new cluster, without a server.
+// This helper returns the only node of a new cluster. The node has no server.
 func alone(t *testing.T, dial func(context.Context, string) (wire.Stream, error)) *node {
 	t.Helper()
 	w := newTestCluster()
@@ -48,7 +48,7 @@ func (n *node) end(t *testing.T) {
 	}
 }
 
-// own makes the node the owner of a shard, without an address.
+// This method makes the node the owner of a shard, without giving it an address.
 func (n *node) own(shard uint32, epoch uint64) { n.local.epochs[shard].Store(epoch) }
 
 // TestHeld checks that an operation whose shard has no owner waits for an owner, but only up to
@@ -204,7 +204,7 @@ func (s *silentStream) Recv() ([]byte, error) {
 }
 
 // TestSilentOwnerIsGivenUp checks that the link to a silent owner is closed. A write that was sent
-// has an unknown outcome, and a write that was queued behind a full window is not applied.
+// has an unknown outcome. A write that was queued behind a full window is not applied.
 func TestSilentOwnerIsGivenUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -73,7 +73,7 @@ func newTestCluster() *testCluster {
 	}
 }
 
-// view is one node's view of the cluster.
+// This type holds one node's view of the cluster.
 type view struct {
 	owners  map[uint32]routing.Owner
 	members []routing.Member
@@ -89,10 +89,10 @@ func (v *view) Members() []routing.Member { return v.members }
 func (v *view) Fresh() bool               { return v.fresh }
 func (v *view) Changed() <-chan struct{}  { return v.changed }
 
-// unasked supplies the methods of server.Backend that no test calls.
+// This type supplies the methods of server.Backend that no test calls.
 type unasked struct{ server.Backend }
 
-// node combines a Local and a router into a server backend.
+// A node combines a Local and a router into a server backend.
 type node struct {
 	*routing.Router
 	unasked
@@ -107,7 +107,7 @@ type node struct {
 	frozen  *view
 	streams []wire.Stream // streams to other nodes
 	cut     bool          // no other node is reachable
-	// old, if not nil, is the routing table that clients receive.
+	// If this routing table is not nil, clients receive it instead of the current one.
 	old *quernv1.ClusterServiceRoutesResponse
 }
 
@@ -122,7 +122,7 @@ func (n *node) Routes(ctx context.Context, version uint64) (*quernv1.ClusterServ
 	return n.Router.Routes(ctx, version)
 }
 
-// age freezes the routing table that clients receive, so that it becomes stale.
+// This method freezes the routing table that clients receive, so that it becomes stale.
 func (n *node) age(tb testing.TB) {
 	tb.Helper()
 	old, err := n.Router.Routes(tb.Context(), 0)
@@ -162,21 +162,21 @@ func (n *node) breakStreams() {
 	}
 }
 
-// local is a node's fake runtime.
+// This type is a node's fake runtime.
 type local struct {
 	node   *node
 	epochs [shards]atomic.Uint64 // 0 if the shard is not served
 	calls  atomic.Int64
 	moving atomic.Bool // reject everything with MOVING
-	// denied selects a shard that is served but rejects operations with MOVING. Its value is the
-	// shard's number plus one, or 0 for no shard.
+	// This field selects a shard that is served but rejects operations with MOVING. Its value is
+	// the shard's number plus one, or 0 for no shard.
 	denied atomic.Uint32
 	added  atomic.Int64 // number of adds that arrived in batches
-	// If hang is not nil, operations are sent to this channel instead of being run.
+	// If this channel is set, operations are sent to it instead of being run.
 	hang atomic.Pointer[chan hung]
 }
 
-// hung is an operation that has not been answered.
+// This type holds an operation that has not been answered.
 type hung struct {
 	op   *handles.Operation
 	done op.Completer
@@ -206,7 +206,7 @@ func (n *node) view() routing.View {
 	return v
 }
 
-// give moves shards from their current owners to the named node.
+// This method moves shards from their current owners to the named node.
 func (w *testCluster) give(to string, ids ...uint32) {
 	w.mu.Lock()
 	for _, shard := range ids {
@@ -228,7 +228,7 @@ func (w *testCluster) give(to string, ids ...uint32) {
 	w.mu.Unlock()
 }
 
-// take removes shards from their owner without updating any view.
+// This method removes shards from their owner without updating any view.
 func (w *testCluster) take(ids ...uint32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -239,7 +239,7 @@ func (w *testCluster) take(ids ...uint32) {
 	}
 }
 
-// start starts a node with a server on loopback.
+// This method starts a node with a server on loopback.
 func (w *testCluster) start(tb testing.TB, name string) *node {
 	tb.Helper()
 	n := &node{testCluster: w, name: name}
@@ -277,7 +277,7 @@ func (n *node) stop(tb testing.TB) {
 	}
 }
 
-// dial returns a client of the node that is closed when the test ends.
+// dial returns a client of the node. The client is closed when the test ends.
 func (n *node) dial(tb testing.TB, o client.Options) *client.Client {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), testTimeout)
@@ -438,8 +438,8 @@ func (*local) Begin() {}
 // Proven implements op.CommandRunner.
 func (*local) Proven() bool { return true }
 
-// Run implements op.CommandRunner. It runs adds, once per sequence number or idempotency key, and
-// defers all other commands.
+// Run implements op.CommandRunner. It applies each add once per sequence number or idempotency
+// key. It defers all other commands.
 func (l *local) Run(c *op.Commands) (bool, error) {
 	w, shard, number := l.node.testCluster, c.Origin.Shard, c.Session.Number
 	w.mu.Lock()
@@ -473,7 +473,7 @@ func (l *local) Run(c *op.Commands) (bool, error) {
 
 func (l *local) EndWaits() {}
 
-// over is the cancel function of an operation that has already completed.
+// This is the cancel function of an operation that has already completed.
 func over(bool) {}
 
 var errNotOwner = failure.New(failure.NotOwner, "not here").After(5 * time.Millisecond)
@@ -646,14 +646,14 @@ func (w *testCluster) apply(n *node, op *handles.Operation) error {
 	return nil
 }
 
-// applied returns the number of adds that have been applied.
+// This method returns the number of adds that have been applied.
 func (w *testCluster) applied() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.adds
 }
 
-// add adds delta to a key. w.mu must be held.
+// This method adds delta to a key. w.mu must be held.
 func (w *testCluster) add(key string, delta int64) {
 	w.adds++
 	w.counters[key] += delta

@@ -12,7 +12,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// stranger is a node that has taken over another node's address.
+// A stranger is a node that has taken over another node's address.
 type stranger struct {
 	called chan struct{} // signaled for each connection
 	frames chan []byte   // the frames that clients send

@@ -21,8 +21,8 @@ type (
 		Row  int
 		Name string
 	}
-	// posting is a request to add N seats and N lines, each line with the size Bytes. If Keep is
-	// not 0, the feed is then trimmed to that many lines.
+	// A posting is a request to add N seats and N lines. Bytes is the size of each line. If the
+	// Keep field is not 0, the feed is then trimmed to that many lines.
 	posting struct {
 		Topic          string
 		N, Bytes, Keep int
@@ -111,8 +111,8 @@ func wantOutput(t *testing.T, got, want string) {
 	}
 }
 
-// TestTransferOfCollections exports and imports small, large, trimmed and deleted collections, and
-// then repeats the import before and after the grains have changed.
+// TestTransferOfCollections exports and imports small, large, trimmed and deleted collections. It
+// then repeats the import twice: before the grains have changed, and after.
 func TestTransferOfCollections(t *testing.T) {
 	t.Parallel()
 	from := openRooms(t, quern.Config{Store: quern.StoreMemory})
@@ -196,7 +196,8 @@ func TestImportOfQuestionableCollections(t *testing.T) {
 	wantRoom(t, n, "whole", roomSummary{Lines: 2, Bytes: 6, Last: 4})
 	wantRoom(t, n, "parts", roomSummary{Lines: 2, Bytes: 6, Last: 4})
 
-	// The import notices different entries even if their number and the state are unchanged.
+	// The import notices that entries differ even if the number of entries and the grain's state
+	// are unchanged.
 	other := line("parts", `"more":true,`, `{"key":3,"value":"other"}`) + line("parts", `"part":1,`, four)
 	wantOutput(t, importLines(t, 1, n, other+end), "different contents")
 	wantOutput(t, importLines(t, 1, n, line("whole", "", `{"key":3,"value":"other"},`+four)+end), "different contents")

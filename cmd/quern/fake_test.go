@@ -20,7 +20,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// fake acts both as a node and as a connection to that node. If the field err is set, every call
+// A fake acts both as a node and as a connection to that node. If its err field is set, every call
 // returns that error.
 type fake struct {
 	mu       sync.Mutex
@@ -124,7 +124,7 @@ func (f *fake) Where(_ context.Context, key string) (*quernv1.ClusterServiceWher
 	return &quernv1.ClusterServiceWhereResponse{Key: key, Shard: 7, Node: "n1", Addr: "127.0.0.1:7411", Epoch: 1 << 60}, f.err
 }
 
-// These types extend fake with the methods that differ between a connection and a node.
+// These types extend the fake with the methods that differ between a connection and a node.
 type (
 	fakeConnection struct{ *fake }
 	fakeNode       struct{ *fake }
@@ -169,13 +169,13 @@ func (n fakeNode) Close(ctx context.Context) error {
 	return nil
 }
 
-// ran is the result of a command.
+// This type holds the result of a command.
 type ran struct {
 	code           int
 	stdout, stderr string
 }
 
-// try runs a command line against f.
+// This method runs a command line against f.
 func (f *fake) try(t *testing.T, args ...string) ran {
 	t.Helper()
 	var stdout, stderr bytes.Buffer

@@ -48,8 +48,8 @@ func TestGrainWatchAndFollow(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer node.Close(t.Context())
-	// Each command starts with two notes. A third is added once the command has printed a line,
-	// and must reach the terminal without its control characters.
+	// The feed has two notes when each command starts. A third is added once the command has
+	// printed a line. The control characters in that note must not reach the terminal.
 	const third, escaped = "a\n\x1b[2J\u009b\u202e", `"a\\n\\u001b\[2J[ -~\x{fffd}]+"`
 	for _, tt := range []struct {
 		args           string

@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern"
 )
 
-// gzipped returns a gzip file that contains the string head, then the string filler repeated up to
-// the given number of MiB, and then the string tail.
+// This helper returns a gzip file whose contents are the three given strings, in order. The middle
+// string is repeated up to the given number of MiB.
 func gzipped(t *testing.T, head, filler string, mebibytes int, tail string) string {
 	t.Helper()
 	member := func(text string) string {

@@ -15,7 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// wire is a proxy that forwards connections to a node until the test cuts the wire. The
+// A wire is a proxy that forwards connections to a node until the test cuts the wire. The
 // connections then stay open, but no data passes.
 type wire struct {
 	listener net.Listener
@@ -78,7 +78,7 @@ func (w *wire) carry(from io.Reader, to io.Writer) {
 	}
 }
 
-// stamped returns the last timestamp that the function stamp wrote to a file.
+// This helper returns the last timestamp that a child process wrote to a file.
 func stamped(t *testing.T, file string) time.Time {
 	t.Helper()
 	text, err := os.ReadFile(file)

@@ -58,9 +58,9 @@ func tellSignals(more ...os.Signal) int {
 	return 7
 }
 
-// stamp ignores signals and keeps writing the current time to the first file. The process
-// simulates a program that refuses to stop using the resource that a lock protects. For each
-// further file, stamp starts another such process.
+// This function ignores signals and keeps writing the current time to the first file. It simulates
+// a program that refuses to stop using the resource that a lock protects. For each further file,
+// it starts another process that does the same.
 func stamp(files []string) int {
 	signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
 	f, err := os.Create(files[0])
@@ -93,12 +93,12 @@ func stamp(files []string) int {
 	return 0
 }
 
-// under is a type that represents a "lock run" process. The program that the process runs under
-// the lock is the test binary, in one of the roles that asChild selects.
+// This type represents a "lock run" process. The program that the process runs under the lock is
+// the test binary, in one of the roles that asChild selects.
 type under struct {
 	*process
 	out *bufio.Scanner
-	far *os.File // the write end of the pipe in the field out; nil if package exec created the pipe
+	far *os.File // the write end of the stdout pipe; nil if package exec created the pipe
 }
 
 func lockRun(t *testing.T, addr, role string, flags string, args ...string) *under {
@@ -124,7 +124,7 @@ func (u *under) begin(t *testing.T) *under {
 	return u
 }
 
-// line reads one line of stdout and compares it with the expected text.
+// This method reads one line of stdout and compares it with the expected text.
 func (u *under) line(t *testing.T, want string) {
 	t.Helper()
 	if !u.out.Scan() || u.out.Text() != want {
@@ -132,8 +132,8 @@ func (u *under) line(t *testing.T, want string) {
 	}
 }
 
-// exit waits for EOF on stdout, which all processes under the lock share, and checks the exit
-// code.
+// This method waits for EOF on stdout, which all processes under the lock share. It then checks
+// the exit code.
 func (u *under) exit(t *testing.T, code int) {
 	t.Helper()
 	for u.out.Scan() {

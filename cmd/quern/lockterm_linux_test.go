@@ -35,8 +35,8 @@ func newTerminal(t *testing.T) (person, programs *os.File) {
 	return person, programs
 }
 
-// socket makes the stdout of u a socket. Like a terminal, a socket is not a pipe, so "lock run"
-// does not assume that it is in a pipeline.
+// This method makes the stdout of u a socket. Like a terminal, a socket is not a pipe, so "lock
+// run" does not assume that it is in a pipeline.
 func (u *under) socket(t *testing.T) {
 	t.Helper()
 	ends, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
@@ -77,7 +77,7 @@ func TestLockRunIsStoppedByItsTerminal(t *testing.T) {
 	person, programs := newTerminal(t)
 	u := lockRun(t, node.GRPC, "jobs", "--ttl 1h")
 	u.socket(t)
-	// The shell gives its job its own process group, and prints the job's state.
+	// The shell runs the job in a separate process group, and prints the job's state.
 	script := `set -m; "$@"; echo stopped $?; read x; fg >&2; echo ended $?`
 	u.Path, u.Args = "/bin/bash", append([]string{"bash", "-c", script}, append([]string{"sh"}, u.Args...)...)
 	// The shell does job control only if the shell's standard error is a terminal too.

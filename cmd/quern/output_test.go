@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/client"
 )
 
-// full is a writer that always fails.
+// This type is a writer that always fails.
 type full struct{ err error }
 
 func (f full) Write([]byte) (int, error) { return 0, f.err }
@@ -46,7 +46,7 @@ func TestOutputThatCannotBeWritten(t *testing.T) {
 	}
 }
 
-// map get --raw prints exactly the bytes that were put.
+// The command "map get --raw" prints exactly the bytes that were put.
 func TestMapGetRaw(t *testing.T) {
 	clearEnv(t)
 	try := onNode(t)

@@ -44,7 +44,7 @@ func hearHangups() {
 	}
 }
 
-// process is a running quern process.
+// This type represents a running quern process.
 type process struct {
 	*exec.Cmd
 	stdout, stderr bytes.Buffer
@@ -65,7 +65,7 @@ func startNode(t *testing.T, args ...string) (*nodeproc.Process, nodeproc.Node) 
 	return startNodeIn(t, t.TempDir(), append([]string{"--listen", "127.0.0.1:0"}, args...)...)
 }
 
-// startNodeIn is like startNode, but the caller chooses the data directory and passes --listen.
+// startNodeIn is like startNode, but the caller must choose the data directory and pass --listen.
 func startNodeIn(t *testing.T, dir string, args ...string) (*nodeproc.Process, nodeproc.Node) {
 	t.Helper()
 	serve := program(t, append([]string{"serve", "--http", "127.0.0.1:0", "--data", dir}, args...)...)
@@ -81,7 +81,7 @@ func startNodeIn(t *testing.T, dir string, args ...string) (*nodeproc.Process, n
 	return p, node
 }
 
-// end waits for the process and returns its exit code.
+// This method waits for the process to exit and returns its exit code.
 func (p *process) end(t *testing.T) int {
 	t.Helper()
 	_ = p.Wait() // the caller checks the exit code

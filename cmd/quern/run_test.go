@@ -243,8 +243,8 @@ func TestHelpCommand(t *testing.T) {
 	}
 }
 
-// A flag name must take a value either in all commands or in none. The function arrange relies on
-// this rule, because arrange does not know which command a flag belongs to.
+// A flag name must take a value either in all commands or in none. The function named "arrange"
+// relies on this rule, because it does not know which command a flag belongs to.
 func TestAFlagTakesAValueInAllCommandsOrInNone(t *testing.T) {
 	parser, err := kong.New(new(commands))
 	if err != nil {

@@ -16,12 +16,13 @@ import (
 )
 
 type (
-	// broadcast is a request to subscribe some listeners, and then to append N entries and trim them.
+	// A broadcast is a request to subscribe some listeners and then append N entries. The feed is
+	// trimmed after each append.
 	broadcast struct {
 		Listeners []string
 		N         int
 	}
-	// listener has heard the entries from 1 to Last, unless Wrong is set.
+	// A listener has received the entries from 1 to Last in order, unless its Wrong field is set.
 	listener struct {
 		Last  uint64
 		Wrong bool
@@ -35,7 +36,8 @@ var (
 	listenerGet = grains.Read[struct{}, listener]("Listener", "Get")
 )
 
-// openStation opens a node whose listeners pass each entry to the function hear.
+// openStation opens a node whose listeners call the given function for each entry that they
+// receive.
 func openStation(t *testing.T, shards uint32, hear func(key string) error) *quern.Node {
 	t.Helper()
 	return openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: shards, Kinds: []*grains.Kind{
@@ -82,9 +84,9 @@ func awaitListeners(t *testing.T, n *quern.Node, keys []string, last uint64) {
 	}
 }
 
-// TestTransferOfSubscriptions exports entries that wait in each possible place: in a subscriber's
-// inbox, in an envelope between shards, and trimmed in the feed. The importing node has more
-// shards.
+// TestTransferOfSubscriptions exports entries that are waiting for delivery in each possible
+// place: in a subscriber's inbox, in an envelope between shards, and in the trimmed part of the
+// feed. The importing node has more shards than the exporting node.
 func TestTransferOfSubscriptions(t *testing.T) {
 	t.Parallel()
 	const shards = 2
@@ -112,7 +114,7 @@ func TestTransferOfSubscriptions(t *testing.T) {
 	wantOutput(t, command(t, 0, from, "grain", "show", "Station", "radio", "news.subscribers"), `"Listener","Listen","deaf"]	{"behind":true,"sent":"256"}`)
 	wantOutput(t, command(t, 0, from, "grain", "show", "Listener", "deaf"), `$entry       {"feed":"news","seq":1,"request":{"Seq":1,`)
 
-	// While a listener blocks one envelope, the next one stays in the outbox.
+	// While a listener blocks one envelope, the next envelope stays in the outbox.
 	blocks.Store(true)
 	send(t, from, broadcast{N: 1})
 	<-blocked

@@ -15,8 +15,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// unruly is text that would disturb a terminal. The text clears the screen twice, once with ESC
-// and once with a C1 control character, and reverses the direction of the text that follows.
+// This text would disturb a terminal. It clears the screen twice, once with ESC and once with a C1
+// control character. It also reverses the direction of the text that follows.
 const (
 	unruly       = "it's\x1b[2J\u009b2J\u202e\r"
 	unrulyQuoted = `$'it\'s\x1b[2J\xc2\x9b2J\xe2\x80\xae\r'`

@@ -36,8 +36,8 @@ var (
 	purseGet  = grains.Read[struct{}, purse]("Purse", "Get")
 )
 
-// purses returns a kind whose grains pay each other with messages. The purse t/closed refuses all
-// payments.
+// This helper returns a kind whose grains are purses that pay each other with messages. The purse
+// t/closed refuses all payments.
 func purses() *grains.Kind {
 	return grains.New("Purse",
 		grains.OnWrite(purseTake, func(p *purse, t *grains.Turn, cents int64) (int64, error) {
@@ -61,7 +61,7 @@ func purses() *grains.Kind {
 	)
 }
 
-// note is a state that can be as large as a grain allows. The kind of notes also returns large
+// A note is a state that can be as large as a grain allows. The kind Note also returns large
 // replies.
 type note struct{ Text string }
 
@@ -89,7 +89,8 @@ func openPurses(t *testing.T, config quern.Config) *quern.Node {
 	return n
 }
 
-// command runs a command against a node, checks its exit code, and returns its output.
+// This helper runs a command against a node, checks the exit code, and returns the command's
+// output.
 func command(t *testing.T, code int, node *quern.Node, args ...string) string {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
@@ -123,8 +124,8 @@ func equalKeys(t *testing.T, got, want []string) {
 	}
 }
 
-// busy generates background writes until the test ends. It does not touch the keys that the test
-// compares.
+// This helper generates background writes until the test ends. It does not touch the keys that the
+// test compares.
 func busy(t *testing.T, nodes ...*quern.Node) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -207,9 +208,9 @@ func cents(t *testing.T, n *quern.Node) (sum, payments int64) {
 	return sum, payments
 }
 
-// TestTransfer exports keys and imports them into a node with a different store and number of
-// shards. Every key must be identical on that node, and must behave as it would have on the
-// original node.
+// TestTransfer exports keys and imports them into a node that has a different store and a
+// different number of shards. Every key must be identical on that node, and must behave as it
+// would have on the original node.
 func TestTransfer(t *testing.T) {
 	clearEnv(t)
 	from := openPurses(t, quern.Config{Store: quern.StoreEmbedded, DataDir: t.TempDir()})

@@ -17,7 +17,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// told is a connection whose watch sends the given events, one second apart.
+// This type is a connection whose watch sends the given events, one second apart.
 type told struct {
 	fakeConnection
 

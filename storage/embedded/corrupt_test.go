@@ -50,7 +50,7 @@ func lastByte(b []byte) int {
 	return len(b)
 }
 
-// The helper flipped opens a copy of the directory with one byte of the journal modified, and
+// This helper opens a copy of the directory in which one byte of the journal is modified. It
 // returns how many of the five commits are present.
 func flipped(t *testing.T, disk *vfs.MemFS, path string, content []byte, at int, bit byte, hooks embedded.Hooks) (int, error) {
 	t.Helper()

@@ -37,12 +37,11 @@ func (s shardState) equal(o shardState) bool {
 	return s.epoch == o.epoch && s.time == o.time && maps.Equal(s.records, o.records)
 }
 
-// history records the acknowledged and the pending operations.
+// A history records the acknowledged and the pending operations.
 type history struct {
 	mu sync.Mutex
-	// acked is the state that the acknowledged operations produce. The field named "perhaps" is
-	// the state that also includes the pending operation, or an operation whose verdict was
-	// Unclear.
+	// The first array holds the state that the acknowledged operations produce. The second also
+	// includes the pending operation, or an operation whose verdict was Unclear.
 	acked, perhaps [crashShards]shardState
 }
 
@@ -55,7 +54,7 @@ func newHistory() *history {
 	return h
 }
 
-// copy returns a copy of the history. h.mu must be held.
+// This method returns a copy of the history. h.mu must be held.
 func (h *history) copy() *history {
 	c := &history{}
 	for i := range h.acked {
@@ -64,7 +63,7 @@ func (h *history) copy() *history {
 	return c
 }
 
-// driver performs random operations on a store and records their history.
+// A driver performs random operations on a store and records their history.
 type driver struct {
 	*history
 	rng   *rand.Rand
@@ -240,8 +239,8 @@ func stateOf(ctx context.Context, s *embedded.Store, shard uint32) (shardState, 
 	return state, nil
 }
 
-// cutter simulates a power failure just before the n-th file operation, by copying the disk in the
-// state that a crash would leave.
+// A cutter simulates a power failure just before the n-th file operation, by copying the disk in
+// the state that a crash would leave.
 type cutter struct {
 	disk *vfs.MemFS
 	rng  *rand.Rand
@@ -262,8 +261,8 @@ func (c *cutter) before(string, string) error {
 	return nil
 }
 
-// cut copies the disk. It locks the history, so that nothing is acknowledged between copying the
-// history and copying the disk. c.mu must be held.
+// This method copies the disk. It locks the history, so that nothing is acknowledged between
+// copying the history and copying the disk. c.mu must be held.
 func (c *cutter) cut() {
 	c.hist.mu.Lock()
 	defer c.hist.mu.Unlock()
@@ -272,7 +271,7 @@ func (c *cutter) cut() {
 	c.after = c.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: c.rng})
 }
 
-// finish cuts the power now unless the power has already been cut.
+// This method cuts the power now unless the power has already been cut.
 func (c *cutter) finish() (*vfs.MemFS, *history) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -357,7 +356,7 @@ func verify(ctx context.Context, disk *vfs.MemFS, hist *history, hooks embedded.
 	return nil
 }
 
-// seeds makes the power failure test longer: go test -run PowerCut -args -seeds 10000.
+// This flag makes the power failure test longer: go test -run PowerCut -args -seeds 10000.
 var seeds = flag.Int("seeds", 0, "number of power cut runs")
 
 func crashSeeds() int {

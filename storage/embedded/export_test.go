@@ -3,7 +3,7 @@ package embedded
 // Hooks are the bugs that tests can inject.
 type Hooks struct {
 	SkipSync, ShowBeforeSync, DropBeforeFlush, Lenient, KeepOldTail bool
-	// Reached is called at named points, sometimes by several goroutines.
+	// This hook is called at named points, sometimes by several goroutines.
 	Reached func(point string)
 }
 

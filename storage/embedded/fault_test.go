@@ -25,7 +25,7 @@ import (
 
 var errDisk = errors.New("input/output error")
 
-// rig is a store on a disk that a test can break.
+// A rig is a store on a disk that a test can break.
 type rig struct {
 	*testing.T
 	disk  *vfs.MemFS
@@ -33,7 +33,8 @@ type rig struct {
 	store *embedded.Store
 }
 
-// faultFS fails operations according to rule, and reports the free space given in usage.
+// faultFS is a file system on which a test can make operations fail. The test can also set the
+// free space that it reports.
 type faultFS struct {
 	vfs.FS
 	rule  atomic.Pointer[func(op, path string) error]
@@ -103,7 +104,7 @@ func (r *rig) commit(key, value string) storage.Verdict {
 	}}})[0]
 }
 
-// The helper named "must" retries a commit until the commit is no longer refused.
+// This method retries a commit until it is no longer refused.
 func (r *rig) must(key, value string) {
 	r.Helper()
 	v := r.commit(key, value)
@@ -116,8 +117,8 @@ func (r *rig) must(key, value string) {
 	}
 }
 
-// get returns the value of key. The method commit always writes a second key with the same value,
-// and get checks that the two keys still have the same value.
+// This method returns the value of key. Each of the rig's commits writes a second key with the
+// same value, so the method also checks that the two keys still agree.
 func (r *rig) get(s *embedded.Store, key string) string {
 	r.Helper()
 	var got [2]string
@@ -137,7 +138,7 @@ func (r *rig) wantValue(key string, want ...string) {
 	r.Errorf("%q holds %q, want one of %q", key, got, want)
 }
 
-// The helper named "once" returns a rule that fails the first matching operation.
+// This helper returns a rule that fails the first matching operation.
 func once(op string, where func(string) bool, err error) func(string, string) error {
 	var done atomic.Bool
 	return func(o, path string) error {

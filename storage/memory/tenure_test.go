@@ -8,7 +8,7 @@ import (
 )
 
 // TestWritten checks that Written returns the epoch of the last commit, even if that commit was
-// empty, and returns 0 after the state is discarded.
+// empty. After the state is discarded, the method must return 0.
 func TestWritten(t *testing.T) {
 	t.Parallel()
 	id := [16]byte{7}

@@ -17,13 +17,13 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// schemas numbers the schemas of a run.
+// This counter numbers the schemas of a run.
 var schemas atomic.Int64
 
 // schema returns a URL parameter that selects a new schema.
 func schema() string { return fmt.Sprintf("schema=test_%d", schemas.Add(1)) }
 
-// open opens a store, which the caller must close. The helper retries, because on a busy machine
+// This helper opens a store, which the caller must close. It retries, because on a busy machine
 // the server may not respond within the store's timeout.
 func open(tb testing.TB, o postgres.Options) *postgres.Store {
 	tb.Helper()

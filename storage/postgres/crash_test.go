@@ -20,13 +20,13 @@ import (
 	"github.com/quern-io/quern/storage/storagetest"
 )
 
-// The helper waiting reports whether a session is waiting for an advisory lock.
+// This helper reports whether a session is waiting for an advisory lock.
 func waiting(t *testing.T, url string) bool {
 	t.Helper()
 	return is(t, url, `SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted)`)
 }
 
-// The helper named "is" returns the result of a boolean query.
+// This helper returns the result of a boolean query.
 func is(t *testing.T, url, question string) bool {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), url)
@@ -39,7 +39,7 @@ func is(t *testing.T, url, question string) bool {
 	return conn.QueryRow(t.Context(), question).Scan(&yes) == nil && yes
 }
 
-// chance returns a random number generator. The seed is logged, and can be set with
+// This helper returns a random number generator. The seed is logged, and can be set with
 // QUERN_POSTGRES_SEED.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()
@@ -54,8 +54,8 @@ func chance(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, seed))
 }
 
-// writer writes to a shard as the shard's owner would. An acknowledged commit must be present. An
-// unclear commit must be either completely present or absent, and must stay that way once the
+// A writer writes to a shard as the shard's owner would. An acknowledged commit must be present.
+// An unclear commit must be either completely present or absent, and must stay that way once the
 // epoch has been raised.
 type writer struct {
 	store    storage.Store
@@ -66,7 +66,7 @@ type writer struct {
 	statuses [4]int
 }
 
-// run writes until ctx ends, and returns an error if it finds a violation.
+// This method writes until ctx ends, and returns an error if it finds a violation.
 func (w *writer) run(ctx context.Context) error {
 	background := context.WithoutCancel(ctx)
 	for ctx.Err() == nil {
@@ -136,7 +136,7 @@ func (w *writer) expect(ctx context.Context, low, high int) error {
 	}
 }
 
-// storm writes to every shard and verifies the results. Meanwhile, storm repeatedly calls the
+// This helper writes to every shard and verifies the results. Meanwhile, it repeatedly calls the
 // given function to inject a fault.
 func storm(t *testing.T, url string, rounds int, fault func()) {
 	t.Helper()
@@ -191,7 +191,7 @@ func TestKillServer(t *testing.T) {
 	})
 }
 
-// moment sleeps for a random time, so that a fault can hit at any point.
+// This helper sleeps for a random time, so that a fault can hit at any point.
 func moment(t *testing.T, chance *rand.Rand) {
 	t.Helper()
 	timer := time.NewTimer(time.Duration(chance.Int64N(int64(20 * time.Millisecond))))
@@ -210,8 +210,8 @@ func TestEndSessions(t *testing.T) {
 	})
 }
 
-// TestSilentServer suspends the server during a commit. The commit must return Unclear in time,
-// and once the server resumes, a raise must wait for the old transaction.
+// TestSilentServer suspends the server during a commit. The commit must return Unclear in time.
+// Once the server resumes, a raise must wait for the old transaction.
 func TestSilentServer(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)

@@ -57,7 +57,7 @@ func get(t *testing.T, s storage.Store, shard uint32, key string) string {
 	return value
 }
 
-// eventually polls until the given condition is true.
+// This helper polls until the given condition is true.
 func eventually(t *testing.T, so func() bool) {
 	t.Helper()
 	poll.Within(t, 30*time.Second, "the condition holds", so)
@@ -90,7 +90,8 @@ func TestOwnersRace(t *testing.T) {
 	}
 }
 
-// race returns the value that the new owner loads and the value that the store has at the end.
+// This helper returns the value that the new owner loads and the value that the store has at the
+// end.
 func race(t *testing.T, server *pgproc.Server, lock string) (loaded, left string) {
 	t.Helper()
 	url := server.URL(schema())
@@ -252,8 +253,8 @@ func TestOtherTimeline(t *testing.T) {
 	wantCommit(t, s, batch(1, 8, "k", "v"), storage.Done, nil)
 }
 
-// The helper stopped checks that every operation on shard 1 under the given epoch fails with the
-// expected error.
+// This helper checks that every operation on shard 1 under the given epoch fails with the expected
+// error.
 func stopped(t *testing.T, s storage.Store, epoch uint64, want error) {
 	t.Helper()
 	wantCommit(t, s, batch(1, epoch, "k", "v"), storage.Fenced, want)

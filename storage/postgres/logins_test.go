@@ -21,8 +21,8 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// guarded is a server that requires TLS, a client certificate and a password, together with a
-// client's credential files.
+// This type holds a server that requires TLS, a client certificate and a password. It also holds
+// the credential files of one client.
 type guarded struct {
 	*pgproc.Server
 
@@ -69,7 +69,8 @@ func (g *guarded) url(set ...string) string {
 	return "postgres://" + user + "@" + host + "/quern?" + with.Encode()
 }
 
-// renewed terminates all connections of the role, which forces the store to log in again.
+// This method terminates all connections of the store's database role, which forces the store to
+// log in again.
 func (g *guarded) renewed(t *testing.T) {
 	t.Helper()
 	admin(t, g.Server, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'`)
@@ -94,7 +95,8 @@ func (l *lockedLog) String() string {
 }
 
 // TestReplacedLogins replaces the password and the certificates while a store commits and reads
-// continuously and the store's connections are repeatedly terminated. No call may be refused.
+// continuously. Meanwhile, the store's connections are repeatedly terminated. No call may be
+// refused.
 func TestReplacedLogins(t *testing.T) {
 	t.Parallel()
 	g := newGuarded(t)

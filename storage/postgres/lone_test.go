@@ -47,8 +47,8 @@ func TestSecondLoneNodeIsRefused(t *testing.T) {
 	}
 }
 
-// delays returns a logger, and a function that reports whether a store has logged that the store
-// is waiting for the previous owner.
+// This helper returns a logger and a function. The function reports whether a store has logged
+// that it is waiting for the previous owner.
 func delays() (log *slog.Logger, waited func() bool) {
 	var told lockedBuffer
 	return slog.New(slog.NewTextHandler(&told, nil)), func() bool { return strings.Contains(told.String(), "was not stopped cleanly") }

@@ -166,7 +166,7 @@ func awaitWaiting(t *testing.T, s *postgres.Store, callers int) {
 	}
 }
 
-// fill writes keys whose values name their shard and key.
+// This helper writes the given keys. Each value names its shard and its key.
 func fill(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 	t.Helper()
 	raised, err := s.Raise(t.Context(), []storage.Raise{{Shard: shard, Epoch: 1}})
@@ -184,7 +184,7 @@ func fill(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 
 func value(shard uint32, key string) string { return fmt.Sprintf("%d/%s", shard, key) }
 
-// The helper wants reads keys and checks their values. The key "none" must be missing.
+// This helper reads keys and checks their values. The key "none" must be missing.
 func wants(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 	t.Helper()
 	var asked [][]byte
@@ -203,7 +203,7 @@ func wants(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 	}
 }
 
-// The helper scans checks that a shard contains exactly the given keys.
+// This helper checks that a shard contains exactly the given keys.
 func scans(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 	t.Helper()
 	var got, want []string

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// refused checks that a member's raise is rejected with the expected error.
+// This helper checks that a member's raise is rejected with the expected error.
 func refused(t *testing.T, s storage.Store, r storage.Raise, want error) {
 	t.Helper()
 	r.Incarnation = self

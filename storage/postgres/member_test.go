@@ -32,8 +32,8 @@ func TestMembersShareAStore(t *testing.T) {
 		t.Error(err)
 	}
 
-	// A single node can use the cluster's schema now, and members are rejected while the single
-	// node is running.
+	// A single node can use the cluster's schema now. Members are rejected while that node is
+	// running.
 	alone := open(t, lone)
 	defer func() { _ = alone.Close(context.WithoutCancel(t.Context())) }()
 	if _, err := postgres.Open(t.Context(), member); !errors.Is(err, postgres.ErrTaken) {

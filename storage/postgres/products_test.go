@@ -16,8 +16,7 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// The helper replaced returns SQL that replaces a built-in function with a function that runs
-// body.
+// This helper returns SQL that replaces a built-in function with one that has the given body.
 func replaced(signature, returns, body string) string {
 	name, _, _ := strings.Cut(signature, "(")
 	return `ALTER FUNCTION pg_catalog.` + signature + ` RENAME TO former_` + name + `;
@@ -72,8 +71,8 @@ func TestOtherProducts(t *testing.T) {
 	}
 }
 
-// The helper named "uses" opens a store, writes and reads. If want is not nil, the helper expects
-// Open to fail instead.
+// This helper opens a store, and then writes to it and reads from it. If an error is given, the
+// helper expects Open to fail instead.
 func uses(t *testing.T, o postgres.Options, want error, says string) {
 	t.Helper()
 	s, err := postgres.Open(t.Context(), postgres.Hasty(o))

@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 )
 
-// answer is one message from a server.
+// An answer is one message from a server.
 type answer struct {
 	kind byte
 	body []byte
@@ -22,10 +22,11 @@ func (a answer) bytes() []byte {
 	return append(out, a.body...)
 }
 
-// completes reports whether the message is a CommandComplete with the given tag.
+// This method reports whether the message is a CommandComplete with the given tag.
 func (a answer) completes(tag string) bool { return a.kind == 'C' && string(a.body) == tag+"\x00" }
 
-// refusal builds an error message. The message has the severity twice: localized and untranslated.
+// This helper builds an error message. The message has the severity twice: localized and
+// untranslated.
 func refusal(localized, severity, code, text string) answer {
 	var body bytes.Buffer
 	for _, field := range [][2]string{{"S", localized}, {"V", severity}, {"C", code}, {"M", text}} {
@@ -35,13 +36,13 @@ func refusal(localized, severity, code, text string) answer {
 	return answer{'E', body.Bytes()}
 }
 
-// relay sits between a store and its server, like a pooler. The relay parses the server's messages
-// and can replace those messages.
+// A relay sits between a store and its server, like a pooler. It parses the server's messages and
+// can replace them.
 type relay struct {
 	to string
-	// The field named "each" is a callback that receives all of the server's messages up to the
-	// next ReadyForQuery, and returns the messages to send instead. If the callback returns true
-	// as well, the connection is then closed. The callback is called from many goroutines.
+	// This callback receives all of the server's messages up to the next ReadyForQuery, and
+	// returns the messages to send instead. If the callback returns true as well, the connection
+	// is then closed. The callback is called from many goroutines.
 	each    func(said []answer) (instead []answer, end bool)
 	running sync.WaitGroup
 }

@@ -86,19 +86,19 @@ func pathTo(t *testing.T, server *pgproc.Server, late time.Duration) (string, *l
 	return "postgres://" + pgproc.Role + "@" + lis.Addr().String() + "/" + pgproc.Role + "?sslmode=disable", p
 }
 
-// latePath is a proxy that delays the client's Terminate message and the closing of its
-// connection.
+// latePath is a proxy that delays two things: the client's Terminate message, and the closing of
+// the client's connection.
 type latePath struct {
 	to      string
 	late    time.Duration
 	stop    chan struct{}
 	running sync.WaitGroup
-	// The field lives counts the simulated outages. Connections opened before the latest outage
-	// pass no more data to the server.
+	// This is the number of simulated outages. Connections opened before the latest outage pass no
+	// more data to the server.
 	lives atomic.Int32
 }
 
-// lose permanently silences all existing connections. New connections still work.
+// This method permanently silences all existing connections. New connections still work.
 func (p *latePath) lose() { p.lives.Add(1) }
 
 func (p *latePath) accept(lis net.Listener) {

@@ -29,7 +29,7 @@ func (d scannedDisk) Scan(ctx context.Context, shard uint32, from, to []byte, yi
 	return d.disk.Scan(ctx, states.Range{Shard: shard, From: from, To: to}, yield)
 }
 
-// The helper named "everything" returns all records of a store or a disk, by shard and key.
+// This helper returns all records of a store or a disk, by shard and key.
 func everything(t *testing.T, shards uint32, in interface {
 	Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error
 },

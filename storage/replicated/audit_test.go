@@ -12,14 +12,13 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// The variable tiny holds limits so small that nearly every commit causes a checkpoint and fills
-// the window.
+// These limits are so small that nearly every commit causes a checkpoint and fills the window.
 var tiny = Limits{
 	TailBytes: 200, CacheBytes: 1, LogFileBytes: 1, LogKeepBytes: 1, InflightMessages: 1, InflightBytes: 1, AppendBytes: 100, ApplyBytes: 1,
 }
 
-// startDirs starts three founders on data directories in an in-memory file system, each with its
-// own limits. The stores use the disks that the function wrap returns.
+// startDirs starts three founders, each with its own limits, on data directories in an in-memory
+// file system. The stores use the disks that the given function returns.
 func startDirs(t *testing.T, o Options, limits [3]Limits, wrap func(disk) disk) *trio {
 	t.Helper()
 	g := &trio{T: t, network: newNetwork()}

@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/storage/internal/journal"
 )
 
-// flip changes one bit of a file.
+// This helper flips one bit of a file.
 func flip(t *testing.T, fs vfs.FS, path string, at int64, bit int) {
 	t.Helper()
 	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
@@ -38,7 +38,7 @@ func flip(t *testing.T, fs vfs.FS, path string, at int64, bit int) {
 }
 
 // TestDamagedLog flips single bits in the log. An entry must be read either correctly or not at
-// all, and opening the log must fail if the log lacks entries that the state database needs.
+// all. Opening the log must fail if it lacks entries that the state database needs.
 func TestDamagedLog(t *testing.T) {
 	t.Parallel()
 	r, err := newLogRig(3, nil)

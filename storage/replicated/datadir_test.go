@@ -27,8 +27,8 @@ type diskRig struct {
 	fail  atomic.Pointer[func(op, path string) error]
 	disk  *dirDisk
 	model *memDisk
-	// The field made holds the effects of each entry. An entry's data is the index of the entry's
-	// effects in this slice.
+	// This slice holds the effects of each entry. An entry's data is the index of its effects in
+	// the slice.
 	made []*effects
 	term uint64
 }
@@ -98,7 +98,7 @@ func (r *diskRig) save() error {
 	return r.both(func(d disk) error { return r.again(func() error { return d.Save(hard, []*raftpb.Entry{entry}, true) }) })
 }
 
-// The method named "again" retries an operation after a disk failure, as a replica does.
+// This method retries an operation after a disk failure, as a replica does.
 func (r *diskRig) again(do func() error) error {
 	err := do()
 	for n := 0; err != nil && r.fail.Load() != nil && n < 1000; n++ {
@@ -108,7 +108,7 @@ func (r *diskRig) again(do func() error) error {
 	return err
 }
 
-// apply applies the saved entries that have not been applied yet, up to the given index.
+// This method applies the saved entries that have not been applied yet, up to the given index.
 func (r *diskRig) apply(d disk, last uint64) error {
 	for index := d.Applied() + 1; index <= last; index++ {
 		found, err := d.Entries(index, index+1, 1)
@@ -141,7 +141,7 @@ func (r *diskRig) step() error {
 	return r.save()
 }
 
-// The method named "same" compares the disk's whole state with the model's state.
+// This method compares the disk's whole state with the model's state.
 func (r *diskRig) same() error {
 	if r.disk.Applied() != r.model.Applied() {
 		return fmt.Errorf("applied up to %d, want %d", r.disk.Applied(), r.model.Applied())
@@ -170,7 +170,7 @@ func (r *diskRig) same() error {
 	return nil
 }
 
-// crash cuts the power, reopens the disk and applies the log again.
+// This method cuts the power, reopens the disk and applies the log again.
 func (r *diskRig) crash() (err error) {
 	old, mem := r.disk, r.mem
 	r.mem = mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: r.rng.IntN(3) * 50, RNG: r.rng})

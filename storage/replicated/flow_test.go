@@ -107,7 +107,7 @@ func TestSlowElection(t *testing.T) {
 
 // TestWaking lets a follower that has missed much of the log respond to many heartbeats in a
 // burst, as a process does after being suspended. For each response, raft reads entries from the
-// log to build an append, and the leader sends no heartbeats in the meantime, so the reads must be
+// log to build an append. The leader sends no heartbeats in the meantime, so the reads must be
 // limited.
 func TestWaking(t *testing.T) {
 	t.Parallel()

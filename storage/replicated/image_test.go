@@ -14,8 +14,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// The helper filled runs a workload on a rig. It returns the rig, an image of the rig's disk, and
-// a copy of the model at that point.
+// This helper runs a workload on a rig. It returns the rig, an image of the rig's disk, and a copy
+// of the model at that point.
 func filled(t *testing.T, seed uint64, steps int) (*diskRig, image, *memDisk) {
 	t.Helper()
 	r, err := newDiskRig(seed, 7)

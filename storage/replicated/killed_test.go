@@ -15,11 +15,11 @@ import (
 	"github.com/quern-io/quern/storage/storagetest"
 )
 
-// hardware is the part of a replica that survives a crash of its machine.
+// This interface represents the part of a replica that survives a crash of its machine.
 type hardware interface {
-	// open returns the disk in the state in which the next process would find it.
+	// This method returns the disk in the state in which the next process would find it.
 	open(tb testing.TB) disk
-	// crash loses the data that was not synced.
+	// This method discards the data that was not synced.
 	crash()
 }
 
@@ -28,7 +28,7 @@ type memHardware struct{ disk *memDisk }
 func (h *memHardware) open(testing.TB) disk { return h.disk }
 func (h *memHardware) crash()               { h.disk = h.disk.crash() }
 
-// founders returns the machines of a new group, with empty disks.
+// This helper returns the machines of a new group, with empty disks.
 func founders(tb testing.TB, n int, dirs bool) []hardware {
 	tb.Helper()
 	machines := make([]hardware, n)
@@ -50,15 +50,16 @@ func TestAllKilled(t *testing.T) {
 	})
 }
 
-// load commits to every shard, as the shard's owner, until the replicas are killed.
+// A load is a workload that acts as the owner of every shard. It makes commits until the replicas
+// are killed.
 type load struct {
 	*testing.T
 	stores []*Store
-	// The flag dead is set before anything is killed. Results that callers get after the flag is
-	// set do not count.
+	// This flag is set before anything is killed. Results that callers get after the flag is set
+	// do not count.
 	dead  atomic.Bool
 	total atomic.Int64
-	// acked and tried are the last acknowledged and the last attempted value of each shard.
+	// These arrays hold the last acknowledged and the last attempted value of each shard.
 	acked, tried [storagetest.Shards]int
 }
 
@@ -99,8 +100,8 @@ func killAll(t *testing.T, machines []hardware, rounds int) {
 	t.Logf("the last values are %v", l.acked)
 }
 
-// The method named "own" takes over a shard on one of the replicas, checks the shard's contents,
-// and commits.
+// This method takes over a shard on one of the replicas and checks the shard's contents. It then
+// commits to the shard until the replicas are killed.
 func (l *load) own(shard uint32, epoch uint64, most int64, enough chan<- struct{}) {
 	s := l.stores[(uint64(shard)+epoch)%uint64(len(l.stores))]
 	r, err := s.Raise(l.Context(), []storage.Raise{{Shard: shard, Epoch: epoch}})

@@ -39,8 +39,8 @@ type logRig struct {
 	// These are three possible states of the log: as acknowledged, as it would be if a failed save
 	// was written after all, and as it would be if that save only started a new file.
 	saved, perhaps, partly modelLog
-	// flushed is the index up to which the state database is durable. Entries up to the index
-	// r.committed are never replaced.
+	// The state database is durable up to the first of these indexes. Entries up to the second are
+	// never replaced.
 	flushed, committed uint64
 	fail               func(op, path string) error
 }
@@ -76,7 +76,7 @@ func newLogRig(seed uint64, hooks *journal.Hooks) (*logRig, error) {
 	return r, err
 }
 
-// step performs one random action of raft or of the checkpointer.
+// This method performs one random action of raft or of the checkpointer.
 func (r *logRig) step() error {
 	last := uint64(len(r.saved.entries))
 	switch r.rng.IntN(10) {
@@ -166,7 +166,8 @@ func holds(l *entryLog, want modelLog, flushed uint64) error {
 	return nil
 }
 
-// logRun saves entries, cuts the power, and checks the saved entries, several times.
+// logRun saves entries, cuts the power, and checks the saved entries. It repeats these steps
+// several times.
 func logRun(seed uint64, faults bool, hooks *journal.Hooks) error {
 	r, err := newLogRig(seed, hooks)
 	if err != nil {

@@ -25,23 +25,23 @@ type memDisk struct {
 
 	mu  sync.Mutex
 	log memLog
-	// synced is the log that survives a crash.
+	// This is the log that survives a crash.
 	synced memLog
 	states memStates
-	// The field kept is the state that survives a crash. The log has all later entries.
+	// This is the state that survives a crash. The log has all later entries.
 	kept memStates
-	// The field released is the last entry that the log may drop.
+	// This is the last entry that the log may drop.
 	released uint64
-	// The field changed is the index of the last membership change since the start.
+	// This is the index of the last membership change since the start.
 	changed uint64
-	// fail is an optional hook that is called before each Save and Apply. Setting the field hang
-	// blocks each Save, and setting the field stall blocks each Apply.
-	fail        func() error
+	// This optional hook is called before each Save and Apply.
+	fail func() error
+	// If set, the first channel blocks each Save, and the second blocks each Apply.
 	hang, stall atomic.Pointer[chan struct{}]
 	full        atomic.Bool
 	// syncTime is how long a sync takes, as a time.Duration.
 	syncTime atomic.Int64
-	// syncs counts the syncs.
+	// This is the number of syncs so far.
 	syncs int
 }
 
@@ -92,14 +92,14 @@ func newMemDisk(id identity, voters ...uint64) *memDisk {
 	return d
 }
 
-// crash returns the disk in the state in which a replica would find it after a crash.
+// This method returns the disk in the state in which a replica would find it after a crash.
 func (d *memDisk) crash() *memDisk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return &memDisk{id: d.id, log: d.synced, synced: d.synced, states: d.kept.clone(), kept: d.kept.clone()}
 }
 
-// knows reports whether the latest membership change would survive a crash.
+// This method reports whether the latest membership change would survive a crash.
 func (d *memDisk) knows() bool { return d.changed <= max(d.kept.Index, d.synced.hard.GetCommit()) }
 
 // checkpoint makes the state durable and drops the applied log entries, except for the given
@@ -313,7 +313,7 @@ func (d *memDisk) Scan(ctx context.Context, r states.Range, yield func(key, valu
 	return ctx.Err()
 }
 
-// memImage implements the interfaces image and received.
+// memImage implements the two interfaces named "image" and "received".
 type memImage struct {
 	io.Reader
 	states memStates

@@ -35,14 +35,15 @@ type sim struct {
 	plant   plant
 	members []*simMember
 	flying  []*simMessage
-	// The field apart marks the replicas on one side of a network partition.
+	// This map marks the replicas on one side of a network partition.
 	apart  map[uint64]bool
 	owners [simShards]*simOwner
 	reader simReader
 	truth  [simShards]simTruth
-	// log records the entry at each index, as seen by the first replica that applied the entry.
+	// This map records the entry at each index, as seen by the first replica that applied the
+	// entry.
 	log map[uint64]string
-	// The field numbered holds the index of each proposal that was applied.
+	// This map holds the index of each proposal that was applied.
 	numbered map[header]uint64
 	acked    int
 	wrong    string
@@ -51,7 +52,7 @@ type sim struct {
 	replaced int // number of directories lost
 }
 
-// plant is an injected bug that the simulation must catch.
+// A plant is an injected bug that the simulation must catch.
 type plant int
 
 const (
@@ -228,7 +229,7 @@ func (s *sim) member(id uint64) *simMember {
 	return nil
 }
 
-// deliver delivers one message, roughly in order, or drops it.
+// This method delivers one message, roughly in order, or drops it.
 func (s *sim) deliver(loss int) {
 	if len(s.flying) == 0 {
 		return
@@ -272,7 +273,7 @@ func (s *sim) deliver(loss int) {
 	}
 }
 
-// work lets a replica's disk start or finish one piece of work.
+// This method lets a replica's disk start or finish one piece of work.
 func (s *sim) work(m *simMember) {
 	c := m.core
 	switch {
@@ -359,7 +360,8 @@ func (s *sim) applyEntry(m *simMember, a *applying, e *raftpb.Entry) {
 	}
 }
 
-// use lets a shard's owner take its next step, or lets another process take the shard over.
+// This method lets a shard's owner take its next step, or lets another process take the shard
+// over.
 func (s *sim) use(shard uint32) {
 	o := s.owners[shard]
 	switch {
@@ -395,7 +397,7 @@ func (s *sim) raise(shard uint32, o *simOwner) {
 	o.core.propose(o.proposal)
 }
 
-// settled checks a proposal's outcome, if the outcome is known.
+// This method checks a proposal's outcome, if the outcome is known.
 func (s *sim) settled(shard uint32, o *simOwner) {
 	p := o.proposal
 	select {
@@ -460,7 +462,8 @@ func (s *sim) checkStep() {
 
 func (s *sim) read(shard uint32, m *simMember) string { return m.disk.states.Records[shard]["last"] }
 
-// contains checks that value is the shard's latest value or one of the shard's earlier values.
+// This method checks that the given value is the shard's latest value or one of its earlier
+// values.
 func (s *sim) contains(shard uint32, m *simMember, value, who string) {
 	records := m.disk.states.Records[shard]
 	seen := map[string]bool{}
@@ -486,7 +489,7 @@ func (s *sim) tick() {
 	}
 }
 
-// trouble injects one random event, such as a partition, a crash, a restart or a checkpoint.
+// This method injects one random event, such as a partition, a crash, a restart or a checkpoint.
 func (s *sim) trouble() {
 	m := s.members[s.rng.IntN(len(s.members))]
 	switch n := s.rng.IntN(20); {
@@ -537,7 +540,7 @@ func (s *sim) step(troubled bool) {
 	}
 }
 
-// run runs the simulation and returns a description of the first violation, or "".
+// This method runs the simulation and returns a description of the first violation, or "".
 func (s *sim) run(steps int) (wrong string) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -573,7 +576,7 @@ func (s *sim) run(steps int) (wrong string) {
 	return s.wrong
 }
 
-// The method named "same" lets the replicas settle and compares their copies.
+// This method lets the replicas settle and then compares their copies.
 func (s *sim) same() bool {
 	for range 3000 {
 		s.tickAndWork()

@@ -22,7 +22,7 @@ import (
 
 const shards = 4
 
-// rig is a store together with the disk that it shares with its backups.
+// A rig is a store together with the disk that it shares with its backups.
 type rig struct {
 	*testing.T
 	fs    *brittle
@@ -30,7 +30,7 @@ type rig struct {
 	epoch uint64
 }
 
-// The type brittle is a file system on which a test can make writes to the backups fail.
+// This type is a file system on which a test can make writes to the backups fail.
 type brittle struct {
 	vfs.FS
 	fail atomic.Pointer[func(op, path string) error]
@@ -112,8 +112,8 @@ func (r *rig) raise() {
 	}
 }
 
-// put writes a value to n keys of each shard. The argument filler is the size to which each record
-// is padded.
+// This method writes a value to n keys of each shard. The last argument is the size to which each
+// record is padded.
 func (r *rig) put(value uint64, from, n, filler int) {
 	r.Helper()
 	for shard := range uint32(shards) {
@@ -140,7 +140,7 @@ func (r *rig) backup() (*backup.Backup, int64) {
 	return made, added
 }
 
-// restore restores a backup into a data directory and opens the restored store.
+// This method restores a backup into a data directory and opens the restored store.
 func (r *rig) restore(from, to string) (*embedded.Store, error) {
 	r.Helper()
 	b, err := backup.Find(r.fs, from)
@@ -157,7 +157,7 @@ func (r *rig) restore(from, to string) (*embedded.Store, error) {
 	return open(r.T, r.fs, to), nil
 }
 
-// value checks that all keys of a store have the same value, and returns that value.
+// This helper checks that all keys of a store have the same value, and returns that value.
 func value(t *testing.T, s *embedded.Store, want int) (value uint64) {
 	t.Helper()
 	n := 0
@@ -181,7 +181,7 @@ func value(t *testing.T, s *embedded.Store, want int) (value uint64) {
 }
 
 // TestGenerations checks that each backup has the contents that the store had when the backup was
-// taken, takes space only for the changes, and is self-contained.
+// taken. Each backup must also be self-contained, yet take space only for the changes.
 func TestGenerations(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -325,7 +325,7 @@ func TestDamage(t *testing.T) {
 	}
 }
 
-// flip flips a bit in the middle of a file. A second call restores the bit.
+// This helper flips a bit in the middle of a file. A second call restores the bit.
 func flip(t *testing.T, fs vfs.FS, path string) {
 	t.Helper()
 	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)

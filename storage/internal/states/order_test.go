@@ -11,8 +11,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 
-// watchedTail returns a function that writes random keys to shard 0 of a new tail. The tail's index
-// calls compared for each comparison of two keys.
+// watchedTail returns a function that writes random keys to shard 0 of a new tail. The given
+// callback runs whenever the tail's index compares two keys.
 func watchedTail(t *testing.T, compared func(s *shardTail)) (tail *Tail, write func(keys int)) {
 	t.Helper()
 	tail = NewTail(1)
