@@ -107,6 +107,22 @@ func TestOverflowSurvivesOneFailure(t *testing.T) {
 	})
 }
 
+// TestOverflowSparesMissingMethod checks that a backlog does not end a subscription whose method the
+// node's program lacks, as it may during an upgrade.
+func TestOverflowSparesMissingMethod(t *testing.T) {
+	inPress(t, actors.MailLimits{Entries: 5}, func(t *testing.T, p *press) {
+		later := grains.Write[grains.Entry[string], struct{}]("Reader", "Later")
+		p.edit(func(_ *paper, t *grains.Turn) { issues.Subscribe(t, later, "r") })
+		for range 20 {
+			p.edit(func(_ *paper, t *grains.Turn) { issues.Append(t, "news") })
+			pass(time.Second)
+		}
+		if n := len(p.waiting("r")); n < 20 {
+			t.Errorf("%d of 20 entries are waiting for the method", n)
+		}
+	})
+}
+
 // TestWaitingEntriesDoNotFillShard checks that a shard accepts deliveries even if the number of
 // entries in one inbox exceeds the shard's limit on resident grains.
 func TestWaitingEntriesDoNotFillShard(t *testing.T) {

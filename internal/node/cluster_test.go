@@ -166,6 +166,13 @@ func TestFirstUseOfFeature(t *testing.T) {
 				})
 			}
 			calls.Wait()
+			for _, p := range all {
+				p.client.Heal()
+			}
+			w.pass(time.Minute)
+			if _, err := wind.Call(w.Context(), all[0], "k", true); err != nil {
+				w.Errorf("with Consul available, a later call returned %v", err)
+			}
 		})
 	}
 }

@@ -49,21 +49,25 @@ func (n *Node) UseFeature(name string) error {
 // than the time for which the router holds an operation, so that callers learn the real cause.
 const recordingTimeout = 3 * time.Second
 
-// This type remembers when this node first asked the cluster to record each feature.
+// recordings remembers since when this node has been asking the cluster to record each feature.
 type recordings struct {
 	mu    sync.Mutex
-	began map[string]time.Time
+	asked map[string]struct{ first, last time.Time }
 }
 
-// age returns the time since the first call for a feature.
+// age returns the time since the first call for a feature. The count starts again after a pause of
+// recordingTimeout, so that an earlier outage of Consul does not fail a later use.
 func (r *recordings) age(name string) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.began == nil {
-		r.began = make(map[string]time.Time)
+	if r.asked == nil {
+		r.asked = make(map[string]struct{ first, last time.Time })
 	}
-	if _, ok := r.began[name]; !ok {
-		r.began[name] = time.Now()
+	now, asked := time.Now(), r.asked[name]
+	if now.Sub(asked.last) > recordingTimeout {
+		asked.first = now
 	}
-	return time.Since(r.began[name])
+	asked.last = now
+	r.asked[name] = asked
+	return now.Sub(asked.first)
 }
