@@ -33,7 +33,7 @@ const (
 	golden = 0x9e3779b97f4a7c15
 )
 
-// This type holds a runtime's measurements of its load.
+// activity holds a runtime's measurements of its load.
 type activity struct {
 	// passed is the sampling threshold. A call is sampled if the call's pseudorandom number is at
 	// least this high.

@@ -143,7 +143,7 @@ func (b *batcher) run(in handles.Session, all ...*command) error {
 	return err
 }
 
-// This method runs a command as a single operation.
+// single runs a command as a single operation.
 func (b *batcher) single(in handles.Session, one *command) error {
 	proto.Reset(one.reply)
 	op := &actors.Operation{Kind: one.method.Kind, Key: one.key, Method: one.method.Procedure, ReadOnly: !one.method.Write, Command: one.request, Reply: one.reply}
@@ -158,7 +158,7 @@ func (b *batcher) single(in handles.Session, one *command) error {
 	return <-done
 }
 
-// This method runs commands as single operations, in order.
+// singles runs commands as single operations, in order.
 func (b *batcher) singles(in handles.Session, all ...*command) {
 	for _, one := range all {
 		one.err, one.left = b.single(in, one), true

@@ -39,7 +39,7 @@ type batchWorld struct {
 
 const mostOfASum = 20
 
-// This method returns a random new command. A write gets the next number.
+// command returns a random new command. A write gets the next number.
 func (w *batchWorld) command() *command {
 	key := "{x}" + strconv.Itoa(w.random.IntN(6))
 	var c *command
@@ -193,7 +193,7 @@ func (w *batchWorld) sendBadly(store *faultStore, all []*command) {
 	}
 }
 
-// This method returns the session's stored record.
+// record returns the session's stored record.
 func (w *batchWorld) record() *storev1.SessionRecord {
 	record, key := new(storev1.SessionRecord), actors.StateKey(actors.SessionKindName, w.session.ID)
 	err := w.store.Read(w.t.Context(), w.nodes[0].shardOf("{x}"), [][]byte{key}, func(_ int, b []byte) {

@@ -166,7 +166,7 @@ func TestExpiry(t *testing.T) {
 	})
 }
 
-// This method returns the number of stored records in the key's shard.
+// records returns the number of stored records in the key's shard.
 func (r *rig) records(t *testing.T, key string) (n int) {
 	t.Helper()
 	err := r.store.Scan(t.Context(), r.shardOf(key), nil, nil, func(_, _ []byte) bool {

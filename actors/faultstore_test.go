@@ -89,7 +89,7 @@ func (f *faultStore) ScanBackward(ctx context.Context, shard uint32, from, to []
 	return f.Store.ScanBackward(ctx, shard, from, to, yield)
 }
 
-// This method calls the hook that follows each scan.
+// scanned calls the hook that follows each scan.
 func (f *faultStore) scanned(shard uint32) {
 	f.mu.Lock()
 	scan := f.scan

@@ -21,7 +21,7 @@ type hand struct{ now atomic.Int64 }
 func (h *hand) read() time.Duration  { return time.Duration(h.now.Load()) }
 func (h *hand) set(to time.Duration) { h.now.Store(int64(to)) }
 
-// This type is a runtime whose shards serve under leases.
+// leased is a runtime whose shards serve under leases.
 type leased struct {
 	*rig
 	clock *hand

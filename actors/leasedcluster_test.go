@@ -63,7 +63,7 @@ func (s *clusterStore) Commit(ctx context.Context, batches []storage.Batch) []st
 	return verdicts
 }
 
-// This method writes a batch whose outcome was reported as unknown. If its last argument is true,
+// land writes a batch whose outcome was reported as unknown. If its last argument is true,
 // the write happens after a delay.
 func (w *leasedCluster) land(store storage.Store, b storage.Batch, late bool) {
 	if !late {
@@ -113,7 +113,7 @@ func (s *clusterStore) Confirm(ctx context.Context, epochs []storage.ShardEpoch)
 	return verdicts
 }
 
-// This type selects which safeguards are enabled and which faults occur.
+// rules selects which safeguards are enabled and which faults occur.
 type rules struct {
 	durable  bool
 	blind    bool // the runtimes ignore the end of their leases
@@ -207,7 +207,7 @@ func (w *leasedCluster) prolong(shard uint32, until time.Duration) {
 	w.terms[shard][len(w.terms[shard])-1].until = until
 }
 
-// This method reports whether a node may serve a shard now.
+// granted reports whether a node may serve a shard now.
 func (w *leasedCluster) granted(shard uint32, node int, epoch uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -219,7 +219,7 @@ func (w *leasedCluster) granted(shard uint32, node int, epoch uint64) bool {
 	return false
 }
 
-// This method repeatedly leases a shard to a random node, until ctx ends.
+// rule repeatedly leases a shard to a random node, until ctx ends.
 func (w *leasedCluster) rule(ctx context.Context, shard uint32) {
 	epoch, last := uint64(0), -1
 	for ctx.Err() == nil {
@@ -289,7 +289,7 @@ func (w *leasedCluster) drain(ctx context.Context, r *rig, shard uint32, epoch u
 	_ = r.Drain(ctx, shard, epoch) // after an error, the shard keeps serving
 }
 
-// This method checks that a node was allowed to send a reply. Its last epoch argument is the
+// replied checks that a node was allowed to send a reply. Its last epoch argument is the
 // highest epoch that had been seen for the shard when the operation started.
 func (w *leasedCluster) replied(node int, shard uint32, epoch, begun uint64) {
 	if !w.rules.lenient && !w.rules.confirms && !w.granted(shard, node, epoch) {
@@ -429,7 +429,7 @@ func (w *leasedCluster) count(key string) *looseCount {
 	return w.loose[key]
 }
 
-// This method simulates a client that adds to random keys, and retries each add until it is
+// client simulates a client that adds to random keys, and retries each add until it is
 // acknowledged.
 func (w *leasedCluster) client(id, adds int) {
 	batchers := make([]*batcher, len(w.nodes))
@@ -523,7 +523,7 @@ func runLeasedCluster(t *testing.T, seed uint64, rules rules) (problem error) {
 	return problem
 }
 
-// This method compares the stored values with the acknowledged adds.
+// total compares the stored values with the acknowledged adds.
 func (w *leasedCluster) total(t *testing.T, store storage.Store, want int) error {
 	t.Helper()
 	total := int64(0)

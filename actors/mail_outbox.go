@@ -92,7 +92,7 @@ type outQueue struct {
 	retry      int64
 }
 
-// This type records the highest message number that this shard has accepted from another shard.
+// taken records the highest message number that this shard has accepted from another shard.
 type taken struct {
 	from                       uint32
 	highest, committed, stored uint64

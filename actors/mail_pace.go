@@ -50,7 +50,7 @@ type mailPace struct {
 // chain returns the length of the chain that the running turn continues.
 func (ml *mail) chain() uint32 { return ml.pace.chain }
 
-// This type records the last runaway of a shard. The struct outlives activations, because a runaway
+// runaways records the last runaway of a shard. The struct outlives activations, because a runaway
 // is reported for a minute after it was last seen.
 type runaways struct {
 	last   atomic.Pointer[Runaway] // any goroutine may read it

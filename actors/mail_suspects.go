@@ -18,7 +18,7 @@ import (
 // after an outage.
 const suspectsLogged = 20
 
-// This type counts the overdue messages that were logged. Its methods may be called concurrently.
+// suspects counts the overdue messages that were logged. Its methods may be called concurrently.
 type suspects struct {
 	mu     sync.Mutex
 	since  time.Time

@@ -35,7 +35,7 @@ func addsTo(keys ...string) *some {
 	return &some{request: quernv1.CounterServiceAddManyRequest{Keys: keys}}
 }
 
-// This method returns the reason of each failed add, by index.
+// failed returns the reason of each failed add, by index.
 func (a *some) failed() map[int]failure.Reason {
 	all := make(map[int]failure.Reason)
 	for _, f := range a.reply.GetFailures() {

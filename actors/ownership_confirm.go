@@ -61,7 +61,7 @@ func (c *confirmer) check(ctx context.Context) {
 	}
 }
 
-// This method requests a new check of the shard's epoch, and reports whether the check confirms the
+// confirmed requests a new check of the shard's epoch, and reports whether the check confirms the
 // epoch. It returns false early if ctx is done, or if the given channel is closed. Losing the shard
 // also closes that channel.
 func (w *watcher) confirmed(ctx context.Context, changed <-chan struct{}) bool {

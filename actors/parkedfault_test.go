@@ -97,7 +97,7 @@ func (s *oddState) Decode(b []byte) error {
 
 func withOdd(c *actors.Config) { c.Kinds = append(c.Kinds, script{}, odd{}) }
 
-// This method submits an operation to a grain of the odd kind. If the text contains a space, the
+// odd submits an operation to a grain of the odd kind. If the text contains a space, the
 // method submits the steps of a script instead. It uses a new goroutine, because the turn may end
 // that goroutine.
 func (r *rig) odd(key, text string) (end, *actors.Ticket, *wrapperspb.StringValue) {
@@ -115,7 +115,7 @@ func (r *rig) odd(key, text string) (end, *actors.Ticket, *wrapperspb.StringValu
 	return done, <-ticket, reply
 }
 
-// This method starts a commit that hangs, and then creates a state that cannot be encoded. The
+// torn starts a commit that hangs, and then creates a state that cannot be encoded. The
 // returned function lets the commit continue.
 func (r *rig) torn(t *testing.T, store *faultStore) (let func()) {
 	t.Helper()
@@ -263,7 +263,7 @@ func TestLeaseEndsByTheShardsClock(t *testing.T) {
 	})
 }
 
-// This helper returns an Acquire operation with a session's number or an idempotency key.
+// wait returns an Acquire operation with a session's number or an idempotency key.
 func wait(key, owner string, in handles.Session, once string) *actors.Operation {
 	return &actors.Operation{
 		Kind: "lock", Key: key, Method: "acquire", Session: in, IdempotencyKey: once,

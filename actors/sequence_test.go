@@ -16,7 +16,7 @@ func withMaps(c *actors.Config) { c.Kinds = append(c.Kinds, mapentry.Kind{}) }
 
 func (r *rig) entry(key string) handles.MapEntry { return handles.NewMapEntry(r, key) }
 
-// This type writes map entries, and checks that each version is higher than the previous one.
+// rising writes map entries, and checks that each version is higher than the previous one.
 type rising struct {
 	t    *testing.T
 	last uint64

@@ -42,7 +42,7 @@ func (r *rig) mustOpen(tb testing.TB, key string) string {
 	return id
 }
 
-// This method closes a session.
+// shut closes a session.
 func (r *rig) shut(key, id string) (err error) {
 	closed := make(chan struct{})
 	r.CloseSession(r.shardOf(key), id, func(_ uint64, e error) {
@@ -53,7 +53,7 @@ func (r *rig) shut(key, id string) (err error) {
 	return err
 }
 
-// This method adds to a counter, as a numbered operation in a session.
+// numbered adds to a counter, as a numbered operation in a session.
 func (r *rig) numbered(key string, in handles.Session, request *quernv1.CounterServiceAddRequest) (int64, error) {
 	var reply quernv1.CounterServiceAddResponse
 	_, err := r.Runtime.Invoke(context.Background(), r.shardOf(key), &actors.Operation{

@@ -15,7 +15,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a completer that sends the error on a channel.
+// end is a completer that sends the error on a channel.
 type end chan error
 
 func (e end) Completed(_ uint64, err error) { e <- err }
@@ -108,7 +108,7 @@ func TestWaiterThatGivesUp(t *testing.T) {
 	all.Wait(t.Context())
 }
 
-// This type is a completer that counts completions and failures.
+// counted is a completer that counts completions and failures.
 type counted struct {
 	n, failed atomic.Int64
 	first     error

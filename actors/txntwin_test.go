@@ -77,7 +77,7 @@ func (w *twin) run(o twinOp) (answer string, fails error) {
 	}
 }
 
-// This method reports whether a condition holds.
+// holds reports whether a condition holds.
 func (w *twin) holds(o twinOp) bool {
 	_, there := w.entries[o.key]
 	switch o.do {
@@ -185,7 +185,7 @@ func read(answers []func() string) (all []string) {
 	return all
 }
 
-// This method runs a single operation outside of a transaction.
+// single runs a single operation outside of a transaction.
 func (r *rig) single(ctx context.Context, o twinOp) (string, error) {
 	limit := int64(twinLimit)
 	c, m := r.counter(o.key), r.entry(o.key)
@@ -264,7 +264,7 @@ func againstTwin(t *testing.T, seed uint64, steps int, kinds func(*actors.Config
 	return nil
 }
 
-// This type is a committed transaction, with its position in the serial order. The value of the
+// noted is a committed transaction, with its position in the serial order. The value of the
 // counter {x}order gives that position.
 type noted struct {
 	order      int64
@@ -358,7 +358,7 @@ func checkSerial(all []noted) error {
 	return nil
 }
 
-// This type is a broken counter kind, which ignores every tenth Assign and so sometimes misses an
+// leaky is a broken counter kind, which ignores every tenth Assign and so sometimes misses an
 // undo.
 type leaky struct{ counter.Kind }
 

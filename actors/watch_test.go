@@ -20,7 +20,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// This type is a decoded event of a counter.
+// seen is a decoded event of a counter.
 type seen struct {
 	handles.Place
 	value       int64
@@ -94,7 +94,7 @@ func (o *observer) nothing(tb testing.TB, when string) {
 	}
 }
 
-// This method waits for the end of a watch that the test has canceled.
+// ended waits for the end of a watch that the test has canceled.
 func (o *observer) ended(tb testing.TB) {
 	tb.Helper()
 	if err := <-o.end; !errors.Is(err, failure.Canceled) {

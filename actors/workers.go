@@ -13,7 +13,7 @@ type jobFunc func()
 
 func (f jobFunc) run() { f() }
 
-// This type runs shards and slow handlers, each on its own goroutine. It reuses goroutines, because
+// workers runs shards and slow handlers, each on its own goroutine. It reuses goroutines, because
 // a new goroutine would have to grow its stack again. The type also serves as the Dispatcher of the
 // shards' actors.
 type workers struct {

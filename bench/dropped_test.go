@@ -45,7 +45,7 @@ func (f *forgetful) Commit(ctx context.Context, batches []storage.Batch) []stora
 	return verdicts
 }
 
-// This type adapts a runtime so that it can be the target of a run.
+// shards adapts a runtime so that it can be the target of a run.
 type shards struct {
 	*actors.Runtime
 	n uint32

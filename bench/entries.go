@@ -45,7 +45,7 @@ type stamp uint64
 // 2^16 workers.
 const stampWorker = 48
 
-// This type creates the values for puts, and recognizes those values when they are read back. A
+// payloads creates the values for puts, and recognizes those values when they are read back. A
 // value consists of a hash of the run, a stamp, and padding that is the same in all values.
 type payloads struct{ like []byte }
 

@@ -140,7 +140,7 @@ func (f *fake) set(key string, value []byte) (version uint64) {
 	return f.version
 }
 
-// This method modifies a counter as another client would.
+// change modifies a counter as another client would.
 func (f *fake) change(key string, delta int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -122,7 +122,7 @@ func addSaturated(a, b int64) int64 {
 // maxExamples is the number of violations whose descriptions are kept.
 const maxExamples = 10
 
-// This type counts incorrect replies and keeps descriptions of the first few violations.
+// violations counts incorrect replies and keeps descriptions of the first few violations.
 type violations struct {
 	mu       sync.Mutex
 	count    int64    // guarded by mu

@@ -8,7 +8,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This helper returns an engine with an open session and one stream, on which n additions are
+// gathering returns an engine with an open session and one stream, on which n additions are
 // pending.
 func gathering(t *testing.T, n int) (*engine, *stream, *group) {
 	t.Helper()

@@ -25,7 +25,7 @@ func addTo(ctx context.Context, c *client.Client, key string, delta int64) <-cha
 	return got
 }
 
-// This method returns the client's next batch. If the client requests a session first, the method
+// batch returns the client's next batch. If the client requests a session first, the method
 // opens one with the given id.
 func (s *fakeStream) batch(session string) *quernv1.StreamBatch {
 	s.t.Helper()
@@ -41,7 +41,7 @@ func (s *fakeStream) batch(session string) *quernv1.StreamBatch {
 	}
 }
 
-// This method replies to a batch of additions. Each reply is either a value or the reason for a
+// answer replies to a batch of additions. Each reply is either a value or the reason for a
 // failure.
 func (s *fakeStream) answer(b *quernv1.StreamBatch, answers ...any) {
 	reply := &quernv1.StreamBatchReply{Id: b.GetId()}

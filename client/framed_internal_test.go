@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// This type is a fake dialer whose behavior depends on the address.
+// addresses is a fake dialer whose behavior depends on the address.
 type addresses struct {
 	mu    sync.Mutex
 	tried []string   // guarded by mu

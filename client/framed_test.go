@@ -103,7 +103,7 @@ func serveFramed(c net.Conn, talk func(*wire.Conn)) {
 	}
 }
 
-// This helper returns a callback that replies to every addition with the given value until the
+// answering returns a callback that replies to every addition with the given value until the
 // client disconnects.
 func answering(value int64) func(*wire.Conn) {
 	return func(f *wire.Conn) {

@@ -18,7 +18,7 @@ func TestClusterAtTheAddressChanges(t *testing.T) {
 	recovered := wire.SuccessorID(wire.SuccessorID(first))
 	for name, test := range map[string]struct {
 		id []byte
-		// This function replies to the resent write. It is nil if the node must not receive the
+		// answer replies to the resent write. It is nil if the node must not receive the
 		// write.
 		answer func(*testing.T, *fakeStream, uint64)
 		want   error

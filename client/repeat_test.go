@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// This type is an HTTP/2 server that performs a scripted action on each stream.
+// scripted is an HTTP/2 server that performs a scripted action on each stream.
 type scripted struct {
 	script func(n int, f *http2.Framer, stream uint32) (closeConn bool)
 
@@ -29,7 +29,7 @@ func (s *scripted) next() int {
 	return s.streams
 }
 
-// This method runs the server until the test ends.
+// run runs the server until the test ends.
 func (s *scripted) run(t *testing.T) string {
 	t.Helper()
 	lis := listen(t)
@@ -76,7 +76,7 @@ func (s *scripted) serve(c net.Conn) {
 	}
 }
 
-// This helper sends the reply {value: 1}.
+// answer sends the reply {value: 1}.
 func answer(f *http2.Framer, stream uint32) bool {
 	_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, EndHeaders: true, BlockFragment: block(":status", "200", "content-type", "application/grpc")})
 	_ = f.WriteData(stream, false, []byte{0, 0, 0, 0, 2, 8, 1})
@@ -84,7 +84,7 @@ func answer(f *http2.Framer, stream uint32) bool {
 	return false
 }
 
-// This helper returns an action that responds with headers only.
+// trailers returns an action that responds with headers only.
 func trailers(fields ...string) func(f *http2.Framer, stream uint32) bool {
 	return func(f *http2.Framer, stream uint32) bool {
 		_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, EndHeaders: true, EndStream: true, BlockFragment: block(fields...)})

@@ -73,7 +73,7 @@ func (s *fakeStream) Recv() ([]byte, error) {
 
 func (s *fakeStream) Close() { s.cancel() }
 
-// This method opens a stream for a client.
+// open opens a stream for a client.
 func (g *fakeNode) open(ctx context.Context) (wire.Stream, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -108,7 +108,7 @@ func (g *fakeNode) dial(o client.Options) (*client.Client, *fakeStream) {
 	return c, <-g.streams
 }
 
-// This method sends a frame from the node to the client.
+// send sends a frame from the node to the client.
 func (s *fakeStream) send(m *quernv1.GrainServiceStreamResponse) {
 	b, err := proto.Marshal(m)
 	if err != nil {
@@ -134,7 +134,7 @@ func (s *fakeStream) next() *quernv1.GrainServiceStreamRequest {
 	}
 }
 
-// This method returns the client's next operation. If the client requests a session first, the
+// operation returns the client's next operation. If the client requests a session first, the
 // method opens one with the given id.
 func (s *fakeStream) operation(session string) *quernv1.StreamOperation {
 	s.t.Helper()
@@ -153,7 +153,7 @@ func (s *fakeStream) grant(m *quernv1.GrainServiceStreamRequest, session string)
 	}
 }
 
-// This method replies to an addition with the value v.
+// value replies to an addition with the value v.
 func (s *fakeStream) value(o *quernv1.StreamOperation, v int64) {
 	s.reply(o, &quernv1.CounterServiceAddResponse{Value: v, Applied: 1})
 }
@@ -169,12 +169,12 @@ func (s *fakeStream) reply(o *quernv1.StreamOperation, m proto.Message) {
 	})
 }
 
-// This method replies to an operation with an error.
+// refuse replies to an operation with an error.
 func (s *fakeStream) refuse(o *quernv1.StreamOperation, e *quernv1.StreamError) {
 	s.send(&quernv1.GrainServiceStreamResponse{Replies: []*quernv1.StreamReply{{Id: o.GetId(), Error: e}}})
 }
 
-// This type holds the result of an addition.
+// result holds the result of an addition.
 type result struct {
 	value int64
 	err   error

@@ -12,7 +12,7 @@ func (s shardSet) has(shard uint32) bool { return s[shard/64]&(1<<(shard%64)) !=
 func (s shardSet) add(shard uint32)      { s[shard/64] |= 1 << (shard % 64) }
 func (s shardSet) remove(shard uint32)   { s[shard/64] &^= 1 << (shard % 64) }
 
-// This type holds, for each shard, the node that most recently replied on any stream. Streams
+// owners holds, for each shard, the node that most recently replied on any stream. Streams
 // usually agree about the owners, so each stream stores only the entries that differ from this
 // table. The table is guarded by engine.mu.
 type owners struct{ last []*handles.Origin }

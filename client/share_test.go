@@ -80,7 +80,7 @@ func TestCallersShareAStream(t *testing.T) {
 	}
 }
 
-// This method returns the operations in the frames received so far.
+// sent returns the operations in the frames received so far.
 func (s *fakeStream) sent() (all []*quernv1.StreamOperation) {
 	for {
 		select {
@@ -92,7 +92,7 @@ func (s *fakeStream) sent() (all []*quernv1.StreamOperation) {
 	}
 }
 
-// This method replies to the given reads.
+// found replies to the given reads.
 func (s *fakeStream) found(all []*quernv1.StreamOperation) {
 	b, err := proto.Marshal(&quernv1.CounterServiceGetResponse{Value: 1})
 	if err != nil {

@@ -43,7 +43,7 @@ func TestOneCallIsOneFrame(t *testing.T) {
 	})
 }
 
-// This helper closes a client. It makes the fake node confirm immediately that the sessions are
+// end closes a client. It makes the fake node confirm immediately that the sessions are
 // closed.
 func end(c *client.Client, s *fakeStream) {
 	go func() {

@@ -32,7 +32,7 @@ func TokenFile(path string) func() (string, error) {
 // tokenEvery is how often the client calls Options.Token.
 const tokenEvery = time.Second
 
-// This type caches the client's token.
+// tokens caches the client's token.
 type tokens struct {
 	ask func() (string, error) // Options.Token; nil if there is no token
 	// sending is a mutex that prevents an older token from being sent after a newer one.

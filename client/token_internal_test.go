@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// This type is a fake connection with a given remote address.
+// reaching is a fake connection with a given remote address.
 type reaching struct {
 	net.Conn
 

@@ -35,7 +35,7 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 	return nil
 }
 
-// This type receives the header and the peer of a gRPC call. gRPC does not modify these fields
+// feedback receives the header and the peer of a gRPC call. gRPC does not modify these fields
 // after Invoke returns.
 type feedback struct {
 	header  metadata.MD
@@ -230,7 +230,7 @@ func contextEnded(err error) *failure.Error {
 	return failure.Wrap(err, failure.Canceled, "the call was canceled before the reply arrived")
 }
 
-// This type wraps ErrUnreachable and its cause.
+// unreachable wraps ErrUnreachable and its cause.
 type unreachable struct{ err error }
 
 func (u *unreachable) Error() string { return ErrUnreachable.Error() + ": " + u.err.Error() }

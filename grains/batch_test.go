@@ -20,14 +20,14 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// This type is one session on a rig.
+// batched is one session on a rig.
 type batched struct {
 	*rig
 	memo handles.Memo
 	id   string
 }
 
-// This helper returns a command for the kind Waiting.
+// command returns a command for the kind Waiting.
 func command(key, method, request string) *quernv1.GrainCommand {
 	return &quernv1.GrainCommand{Key: key, Kind: "Waiting", Method: method, Request: []byte(request)}
 }
@@ -37,7 +37,7 @@ func (b *batched) one(number uint64, c *quernv1.GrainCommand) (string, error) {
 	return b.numbered(handles.Session{ID: b.id, Number: number}, c)
 }
 
-// This method runs a single command that may block, with the given sequence number.
+// waiting runs a single command that may block, with the given sequence number.
 func (b *batched) waiting(number uint64, c *quernv1.GrainCommand) (string, error) {
 	return b.numbered(handles.Session{ID: b.id, Number: number, Waits: true}, c)
 }
@@ -165,7 +165,7 @@ func TestBatchReplies(t *testing.T) {
 	}
 }
 
-// This type is a store that claims to be durable, so the runtime waits for its commits.
+// durable is a store that claims to be durable, so the runtime waits for its commits.
 type durable struct{ storage.Store }
 
 func (d durable) Info() storage.Info {

@@ -171,7 +171,7 @@ type modelRun struct {
 	twins  map[string]twin
 }
 
-// This method runs a random write, by a call or by a message, on a store that may fail. It returns
+// turn runs a random write, by a call or by a message, on a store that may fail. It returns
 // the grain's new twin.
 func (m *modelRun) turn(key string, step int) twin {
 	seed, before, ending := m.random.Uint64(), m.twins[key], m.random.IntN(12)

@@ -19,7 +19,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// This helper returns a command that runs f as the handler of the given method.
+// command returns a command that runs f as the handler of the given method.
 func (k *keeper) command(method, key string, f func(t grains.AnyTurn) string) *quernv1.GrainCommand {
 	task := k.task(func(_ *library, t grains.AnyTurn) (string, error) { return f(t), nil })
 	return &quernv1.GrainCommand{Kind: "Library", Key: key, Method: method, Request: fmt.Append(nil, task)}

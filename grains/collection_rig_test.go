@@ -151,7 +151,7 @@ func (k *keeper) restart(kept ...grains.Collection) {
 	k.rig = newRigWith(k.t, k.cfg, k.kind())
 }
 
-// This method returns the request that makes a handler run f.
+// task returns the request that makes a handler run f.
 func (k *keeper) task(f any) int {
 	n := int(k.last.Add(1))
 	k.tasks.Store(n, f)
@@ -185,7 +185,7 @@ func (k *keeper) want(want string, f func(t grains.Reader) string) {
 	}
 }
 
-// This method returns the number of records in a table of the store.
+// records returns the number of records in a table of the store.
 func (k *keeper) records(table byte) (n int) {
 	k.t.Helper()
 	err := k.store.Store.Scan(k.t.Context(), 0, []byte{table}, []byte{table + 1}, func(_, _ []byte) bool {

@@ -24,7 +24,7 @@ import (
 
 func title(i int) string { return fmt.Sprintf("%07d", i) }
 
-// This method puts n books and appends n loans.
+// stock puts n books and appends n loans.
 func (k *keeper) stock(n int) {
 	k.t.Helper()
 	for from := 0; from < n; from += 10_000 {

@@ -152,7 +152,7 @@ func TestUnknownFieldsStay(t *testing.T) {
 	unknown(r, 0)
 }
 
-// This type is the state of an account in its first version.
+// euros is the state of an account in its first version.
 type euros struct{ Euros int64 }
 
 func fromEuros(old *euros, a *account) error {

@@ -34,7 +34,7 @@ func encoded(t *testing.T, m proto.Message) []byte {
 	return b
 }
 
-// This type is a state with its undo log.
+// grain is a state with its undo log.
 type grain struct{ kind.Undoer }
 
 func newGrain(t *testing.T, k kind.Kind) grain {
@@ -47,7 +47,7 @@ func newGrain(t *testing.T, k kind.Kind) grain {
 	return grain{s}
 }
 
-// This helper imports a record into a grain and returns the resulting record.
+// imported imports a record into a grain and returns the resulting record.
 func imported(t *testing.T, s grain, record []byte, overwrite bool) ([]byte, quernv1.KeyOutcome, error) {
 	t.Helper()
 	in := &kind.Import{KeyRecord: &quernv1.KeyRecord{Key: "k", State: record}, Overwrite: overwrite}

@@ -32,7 +32,7 @@ func (a account) Lost(_ *grains.Turn, cents int64) (int64, error) {
 // echo is a generic handler that returns its request.
 func echo[S, T, Q any](_ *S, _ T, in Q) (Q, error) { return in, nil }
 
-// This helper returns a kind with the state S.
+// holding returns a kind with the state S.
 func holding[S any]() *grains.Kind {
 	return grains.New("Account", grains.OnWrite(deposit, echo[S, *grains.Turn, int64]))
 }

@@ -36,7 +36,7 @@ type link struct {
 	ctx  context.Context //nolint:containedctx // the tests check when it ends
 }
 
-// This type runs a kind whose slow handler and task pass their turns to the test. It records when
+// devices runs a kind whose slow handler and task pass their turns to the test. It records when
 // the kind's local values are opened and closed.
 type devices struct {
 	*rig
@@ -142,7 +142,7 @@ func (d *devices) of(turn heldTurn) *link {
 	return l
 }
 
-// This method runs a slow handler that gets the grain's local value.
+// use runs a slow handler that gets the grain's local value.
 func (d *devices) use(key string) *link {
 	d.t.Helper()
 	turn := d.slowTurn(key)

@@ -18,7 +18,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type provides handlers that a test can block, for both a flat state and a non-flat state.
+// waiting provides handlers that a test can block, for both a flat state and a non-flat state.
 type waiting struct {
 	Balance int64
 	Notes   []string `json:",omitempty"`

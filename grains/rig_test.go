@@ -71,7 +71,7 @@ func (r *rig) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// This helper calls a method with an encoded request, as a client in another language does.
+// raw calls a method with an encoded request, as a client in another language does.
 func (r *rig) raw(kind, method, key, once string, as quernv1.Encoding, request string) (string, error) {
 	var a quernv1.GrainReply
 	err := r.Invoke(r.t.Context(), &handles.Operation{

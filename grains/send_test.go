@@ -61,10 +61,10 @@ func (s *stepper) count(name string) (n int) {
 	return n
 }
 
-// This type holds the functions of a stepper, by name.
+// steps holds the functions of a stepper, by name.
 type steps = map[string]func(t *grains.Turn) error
 
-// This helper returns a step that sends another step to its own grain.
+// sends returns a step that sends another step to its own grain.
 func sends(name string, options ...grains.SendOption) func(*grains.Turn) error {
 	return func(t *grains.Turn) error {
 		act.Send(t, t.Key(), name, options...)

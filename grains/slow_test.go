@@ -289,7 +289,7 @@ func TestSlowHandlerRunsOnce(t *testing.T) {
 	}
 }
 
-// This type is a durable store for which the test decides the status of each commit.
+// ruled is a durable store for which the test decides the status of each commit.
 type ruled struct {
 	storage.Store
 	rule func(storage.Batch) storage.Status // nil means Done

@@ -181,7 +181,7 @@ func (p *press) receive(s *reader, t grains.AnyTurn, value string) error {
 	return nil
 }
 
-// This method makes a reader's handler return err for every entry, starting at the given number.
+// trouble makes a reader's handler return err for every entry, starting at the given number.
 func (p *press) trouble(key string, from uint64, err error) {
 	p.troubles.Store(key, func(seq uint64) error {
 		if seq < from {
@@ -226,7 +226,7 @@ func (p *press) restart() {
 	p.start()
 }
 
-// This method returns a rig, for the helpers that do not depend on the number of shards.
+// rig returns a rig, for the helpers that do not depend on the number of shards.
 func (p *press) rig() *rig { return &rig{t: p.t, rt: p.rt} }
 
 // Invoke implements handles.Invoker.
@@ -237,7 +237,7 @@ func (p *press) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// This helper calls a method with a JSON request.
+// raw calls a method with a JSON request.
 func (p *press) raw(kind, method, key, request string) ([]byte, error) {
 	var a quernv1.GrainReply
 	err := p.Invoke(p.t.Context(), &handles.Operation{
@@ -321,7 +321,7 @@ func readerKeys(n int) []string {
 	return keys
 }
 
-// This method returns the number of records in a table of the store.
+// stored returns the number of records in a table of the store.
 func (p *press) stored(table byte) (n int) {
 	p.t.Helper()
 	for shard := range p.store.Info().Shards {
@@ -336,7 +336,7 @@ func (p *press) stored(table byte) (n int) {
 	return n
 }
 
-// This method returns the values in a collection of the publisher, as "quern grain show" prints
+// listed returns the values in a collection of the publisher, as "quern grain show" prints
 // them.
 func (p *press) listed(collection string) (values []string) {
 	p.t.Helper()

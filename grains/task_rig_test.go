@@ -21,12 +21,12 @@ import (
 var (
 	// This is the task of the kind Script. If its request is "deaf", the task ignores its context.
 	errand = grains.NewTask[string, string]("Script", "Errand")
-	// This method has a slow handler that keeps its grain busy until the test closes
+	// linger has a slow handler that keeps its grain busy until the test closes
 	// errands.release.
 	linger = grains.Write[string, int]("Script", "Linger")
 )
 
-// This type runs the kind Script in a synctest bubble, with a task whose attempts the test
+// errands runs the kind Script in a synctest bubble, with a task whose attempts the test
 // controls.
 type errands struct {
 	*rig
@@ -59,7 +59,7 @@ func (a *errandAttempt) returns(reply string, err error) {
 	synctest.Wait()
 }
 
-// This helper returns a step that starts the task.
+// starts returns a step that starts the task.
 func starts(in string, options ...grains.SendOption) func(*grains.Turn) error {
 	return func(t *grains.Turn) error {
 		errand.Start(t, in, options...)
@@ -157,7 +157,7 @@ func (e *errands) Invoke(ctx context.Context, op *handles.Operation) error {
 	return err
 }
 
-// This method returns the attempts that have started since the last call.
+// started returns the attempts that have started since the last call.
 func (e *errands) started() []*errandAttempt {
 	synctest.Wait()
 	e.lock.Lock()

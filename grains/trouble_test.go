@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// This helper retries or drops the first message of a grain.
+// command retries or drops the first message of a grain.
 func (r *rig) command(method, key string) error {
 	r.t.Helper()
 	_, err := r.raw("Script", method, key, "", quernv1.Encoding_ENCODING_JSON, strconv.Quote(r.messages("Script", key)[0].ID))

@@ -39,7 +39,7 @@ func TestMessagesByValue(t *testing.T) {
 	}
 }
 
-// This type is a message whose package is still being initialized, so it has no descriptor yet.
+// early is a message whose package is still being initialized, so it has no descriptor yet.
 type early struct{ proto.Message }
 
 func (*early) ProtoReflect() protoreflect.Message { panic("too early") }

@@ -139,7 +139,7 @@ var (
 
 var errNoMoney = errors.New("no money")
 
-// This helper makes a handler succeed or fail, in the way that its argument names.
+// end makes a handler succeed or fail, in the way that its argument names.
 func end(how string) (string, error) {
 	switch how {
 	case "panic":
@@ -247,7 +247,7 @@ func TestFailuresLeaveNothing(t *testing.T) {
 	wantNumber(t, "balance", n, 666, err)
 }
 
-// This helper returns the states of the grains that everything() calls.
+// shown returns the states of the grains that everything() calls.
 func shown(t *testing.T, r *rig) string {
 	t.Helper()
 	var b strings.Builder

@@ -30,7 +30,7 @@ func TestAcquire(t *testing.T) {
 		name    string
 		options handles.LockOptions
 		timeout time.Duration // the context's timeout; 0 means none
-		// This function handles the nth attempt, starting at 1.
+		// answer handles the nth attempt, starting at 1.
 		answer   func(ctx context.Context, n int, a *quernv1.LockServiceAcquireResponse) error
 		refused  failure.Reason
 		attempts int           // expected number of attempts; -n means at most n

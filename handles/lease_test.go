@@ -26,14 +26,14 @@ type lockScript struct {
 	received []*quernv1.LockServiceReleaseRequest
 }
 
-// This method returns the times of the renewal attempts so far.
+// renewals returns the times of the renewal attempts so far.
 func (s *lockScript) renewals() []time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.tried
 }
 
-// This method returns the release requests so far.
+// released returns the release requests so far.
 func (s *lockScript) released() []*quernv1.LockServiceReleaseRequest {
 	s.mu.Lock()
 	defer s.mu.Unlock()

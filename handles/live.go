@@ -110,7 +110,7 @@ type poller struct {
 	begun  bool // a poll has returned a reply
 }
 
-// This method polls until the watcher or follower ends. It passes each new reply to the given
+// run polls until the watcher or follower ends. It passes each new reply to the given
 // function, which fills in p.update and prepares p.next.
 func (p *poller) run(ctx context.Context, advance func(*quernv1.GrainServicePollResponse) error) error {
 	if p.idle > 0 {

@@ -91,7 +91,7 @@ func (n *lockNode) crash() {
 	n.expire()
 }
 
-// This method stops the injection of faults.
+// calm stops the injection of faults.
 func (n *lockNode) calm() *lockNode {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -105,7 +105,7 @@ func (n *lockNode) chance(of int) bool {
 	return n.faults && n.r.IntN(of) == 0
 }
 
-// This method simulates the network, which delays or drops a message.
+// network simulates the network, which delays or drops a message.
 func (n *lockNode) network(ctx context.Context) error {
 	n.mu.Lock()
 	d := time.Duration(0)

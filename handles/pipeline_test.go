@@ -10,7 +10,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a fake Batcher that holds counters. A test can set a hook that makes an operation
+// store is a fake Batcher that holds counters. A test can set a hook that makes an operation
 // return an error.
 type store struct {
 	values map[string]int64

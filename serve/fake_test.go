@@ -28,7 +28,7 @@ func (f *fake) Close(ctx context.Context) error {
 	return nil
 }
 
-// This type is the result of running a program.
+// ran is the result of running a program.
 type ran struct {
 	code           int
 	stdout, stderr string

@@ -62,7 +62,7 @@ func (f policyFile) enforce(users map[string][]string) {
 	}
 }
 
-// This helper returns an access file with the given users, and an option that makes a server
+// controlled returns an access file with the given users, and an option that makes a server
 // enforce the file.
 func controlled(t *testing.T, users map[string][]string) (policyFile, func(*server.Config)) {
 	t.Helper()

@@ -22,7 +22,7 @@ import (
 // This is the time allowed for a request to arrive.
 const arrival = time.Minute
 
-// This type is an in-memory network whose connections use the clock of a synctest bubble. It
+// pipes is an in-memory network whose connections use the clock of a synctest bubble. It
 // implements net.Listener.
 type pipes struct {
 	conns chan net.Conn

@@ -17,7 +17,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a minimal CounterService on plain grpc-go.
+// echo is a minimal CounterService on plain grpc-go.
 type echo struct {
 	quernv1.UnimplementedCounterServiceServer
 }
@@ -112,7 +112,7 @@ func perCallers(b *testing.B, f call) {
 
 type used struct{ wall, cpu time.Duration }
 
-// This helper spreads the given number of calls over concurrent callers.
+// run spreads the given number of calls over concurrent callers.
 func run(b *testing.B, callers, calls int, f call) used {
 	b.Helper()
 	var (

@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// This type wraps a request that is being decoded. If a codec returns an error, grpc-go responds
+// received wraps a request that is being decoded. If a codec returns an error, grpc-go responds
 // before the handler can attach a reason. So when the codec decodes into this wrapper, the codec
 // stores any error in the wrapper instead of returning the error.
 type received struct {

@@ -33,7 +33,7 @@ type page struct {
 	body   []byte
 }
 
-// This helper sends a request as a browser would. The headers are given as alternating names and
+// get sends a request as a browser would. The headers are given as alternating names and
 // values.
 func get(t *testing.T, s *server.Server, path string, headers ...string) page {
 	t.Helper()

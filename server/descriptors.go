@@ -10,7 +10,7 @@ const (
 	maxReserve = 4_096
 )
 
-// This type limits the connections across all listeners, so that clients cannot use up the file
+// descriptors limits the connections across all listeners, so that clients cannot use up the file
 // descriptors that the store needs.
 type descriptors struct {
 	budget int64 // zero means no limit

@@ -22,7 +22,7 @@ import (
 
 const watchPath = "/Board/Top?key=k&request=10"
 
-// This helper returns a backend whose polls return the given replies. Any further poll waits.
+// replying returns a backend whose polls return the given replies. Any further poll waits.
 func replying(replies ...string) *fake {
 	b := &fake{}
 	b.answer = func(ctx context.Context, op *handles.Operation) error {
@@ -69,7 +69,7 @@ func openEvents(t *testing.T, s *server.Server, path string) *bufio.Reader {
 	return bufio.NewReader(resp.Body)
 }
 
-// This helper reads as many lines as the given pattern has, and matches them against the pattern.
+// expect reads as many lines as the given pattern has, and matches them against the pattern.
 func expect(t *testing.T, from *bufio.Reader, want string) {
 	t.Helper()
 	got := ""
@@ -217,7 +217,7 @@ func TestEventsAndRebinding(t *testing.T) {
 	}
 }
 
-// This type is a loopback listener that claims to listen on all addresses.
+// public is a loopback listener that claims to listen on all addresses.
 type public struct{ net.Listener }
 
 func (p *public) Addr() net.Addr {

@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// This helper returns malformed input that a misbehaving client might send.
+// garbage returns malformed input that a misbehaving client might send.
 func garbage(tb testing.TB) map[string][]byte {
 	tb.Helper()
 	random := make([]byte, 64<<10)

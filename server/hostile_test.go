@@ -22,7 +22,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// This helper opens a raw connection that is closed when the test ends. The connection's deadline
+// stranger opens a raw connection that is closed when the test ends. The connection's deadline
 // is the test timeout.
 func stranger(tb testing.TB, addr string) net.Conn {
 	tb.Helper()

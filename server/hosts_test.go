@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// This helper posts an Add with the given Host header. Other headers are given as alternating
+// ask posts an Add with the given Host header. Other headers are given as alternating
 // names and values.
 func ask(t *testing.T, s *server.Server, host string, headers ...string) (code int, body string) {
 	t.Helper()

@@ -341,7 +341,7 @@ func idleCount(t *testing.T) int {
 
 type usedMemory struct{ heap, stack, goroutines int }
 
-// This helper returns the lowest of several measurements. A connection briefly holds a 32 KiB
+// quietest returns the lowest of several measurements. A connection briefly holds a 32 KiB
 // buffer while it is pinged, and on a slow machine many connections hold such a buffer at the same
 // time.
 func quietest(conns int, before usedMemory, maxBytes int) usedMemory {
@@ -357,7 +357,7 @@ func quietest(conns int, before usedMemory, maxBytes int) usedMemory {
 	return least
 }
 
-// This helper returns the amount of memory that is currently live.
+// usage returns the amount of memory that is currently live.
 func usage() usedMemory {
 	runtime.GC()
 	runtime.GC() // a second collection frees the memory that finalizers released after the first collection
@@ -366,7 +366,7 @@ func usage() usedMemory {
 	return usedMemory{heap: int(m.HeapAlloc), stack: int(m.StackInuse), goroutines: runtime.NumGoroutine()}
 }
 
-// This helper returns the server's own count of connections.
+// connections returns the server's own count of connections.
 func connections(t *testing.T, s *server.Server, transport string) int {
 	t.Helper()
 	name := fmt.Sprintf("quern_server_connections{transport=%q} ", transport)

@@ -42,7 +42,7 @@ func (*bulk) Submit(op *handles.Operation, _ time.Time, done op.Completer) {
 // addMany registers AddMany as method 5 of a stream.
 var addMany = &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 5, Procedure: handles.CounterAddMany.Procedure}}}
 
-// This helper returns a column that has one part for each key. The parts are for shards 0, 1 and
+// column returns a column that has one part for each key. The parts are for shards 0, 1 and
 // so on.
 func column(id uint64, keys ...string) *quernv1.StreamColumn {
 	c := &quernv1.StreamColumn{Id: id, Method: 5, Keys: keys}

@@ -2,5 +2,5 @@
 
 package server_test
 
-// This constant is true if the race detector is enabled.
+// raced is true if the race detector is enabled.
 const raced = false

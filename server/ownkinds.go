@@ -203,7 +203,7 @@ func (c rawCodec) Unmarshal(data []byte, message any) (err error) {
 	return err
 }
 
-// This type adds the services of user-defined kinds to the services that reflection lists, provided
+// reflected adds the services of user-defined kinds to the services that reflection lists, provided
 // that their descriptors are linked into the binary.
 type reflected struct {
 	*grpc.Server

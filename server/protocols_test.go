@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// This helper returns a connection that compresses its messages. It avoids gRPC's gzip package,
+// gzipped returns a connection that compresses its messages. It avoids gRPC's gzip package,
 // because importing that package would register the compressor for the server as well.
 func gzipped(t *testing.T, addr string) *grpc.ClientConn {
 	t.Helper()

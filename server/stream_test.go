@@ -48,7 +48,7 @@ func (b *heldBackend) Submit(op *handles.Operation, _ time.Time, done op.Complet
 	b.more <- struct{}{}
 }
 
-// This method waits until n operations are held, and then removes and returns them.
+// take waits until n operations are held, and then removes and returns them.
 func (b *heldBackend) take(n int) []held {
 	for range n {
 		<-b.more
@@ -79,7 +79,7 @@ type link interface {
 	send(b []byte) error
 	recv() ([]byte, error)
 	closeSend() error
-	// This method returns the failure with which the stream has ended.
+	// ended returns the failure with which the stream has ended.
 	ended(err error) (*failure.Error, bool)
 }
 
@@ -139,7 +139,7 @@ func (k *testStream) receive() *quernv1.GrainServiceStreamResponse {
 	return &m
 }
 
-// This method returns the reason why the stream ended.
+// reason returns the reason why the stream ended.
 func (k *testStream) reason() failure.Reason {
 	k.t.Helper()
 	for {

@@ -145,7 +145,7 @@ var batchMethods = &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.Stream
 	{Ref: refMapGet, Procedure: handles.MapGet.Procedure},
 }}
 
-// This helper returns a batch of adds to the given keys, all in the shard of "{k}".
+// batch returns a batch of adds to the given keys, all in the shard of "{k}".
 func batch(id uint64, keys ...string) *quernv1.StreamBatch {
 	b := &quernv1.StreamBatch{Id: id, Shard: keyspace.Shard("{k}", 256), Methods: []uint32{1}}
 	for _, key := range keys {
@@ -207,7 +207,7 @@ func receiveAll(t *testing.T, receive func() *quernv1.GrainServiceStreamResponse
 	return all
 }
 
-// This type is a stream backed by channels.
+// frames is a stream backed by channels.
 type frames struct {
 	ctx      context.Context //nolint:containedctx // as wire.Stream has it
 	end      context.CancelFunc

@@ -79,7 +79,7 @@ func isLater(reason string) bool { return reason == "DENIED" || reason == "UNAUT
 
 const wait = 1500 * time.Millisecond
 
-// This helper sets the operation's origin, and then fails the operation. The operation's key names
+// refusing sets the operation's origin, and then fails the operation. The operation's key names
 // the reason for the failure.
 func refusing(_ context.Context, op *handles.Operation) error {
 	op.Origin = origin
@@ -274,7 +274,7 @@ func btoi(b bool) int {
 	return 0
 }
 
-// This helper returns a gRPC connection that does not use Quern's client.
+// plain returns a gRPC connection that does not use Quern's client.
 func plain(tb testing.TB, addr string) *grpc.ClientConn {
 	tb.Helper()
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -295,7 +295,7 @@ func h2c(tb testing.TB) *http.Client {
 	return &http.Client{Transport: t}
 }
 
-// This type holds an HTTP response whose body has been read.
+// response holds an HTTP response whose body has been read.
 type response struct {
 	code   int
 	header http.Header

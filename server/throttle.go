@@ -71,7 +71,7 @@ const (
 	callRefusals    = 20 // a denied call counts as this many denied stream operations
 )
 
-// This type paces events, such as bursts or denials, across all clients. The field "pause" is the
+// spacing paces events, such as bursts or denials, across all clients. The field "pause" is the
 // minimum time between two events, and the field "most" is the longest that a caller is delayed.
 type spacing struct {
 	pause, most time.Duration

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// This type is a transport without a client.
+// silent is a transport without a client.
 type silent struct{ wire.Stream }
 
 func (silent) Context() context.Context { return context.Background() }

@@ -32,7 +32,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// This type is a certificate authority with a directory for the certificates that it has issued.
+// authority is a certificate authority with a directory for the certificates that it has issued.
 type authority struct {
 	dir string
 	ca  *certs.Pair
@@ -51,7 +51,7 @@ func newAuthority(tb testing.TB) authority {
 	return a
 }
 
-// This method writes a key pair to the directory and returns the paths of the pair's files.
+// files writes a key pair to the directory and returns the paths of the pair's files.
 func (a authority) files(tb testing.TB, name string, pair *certs.Pair, err error) certs.Files {
 	tb.Helper()
 	if err == nil {
@@ -103,7 +103,7 @@ func config(tb testing.TB, f certs.Files) *tls.Config {
 // These are the transports of the Go client.
 var ways = map[string]client.Options{"frames": {}, "stream": {GRPC: true}, "grpc": {Unary: true}}
 
-// This helper increments a counter through a new client.
+// add increments a counter through a new client.
 func add(t *testing.T, s *server.Server, o client.Options) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
@@ -118,7 +118,7 @@ func add(t *testing.T, s *server.Server, o client.Options) error {
 	return err
 }
 
-// This helper posts an add over the given version of HTTP.
+// fetch posts an add over the given version of HTTP.
 func fetch(t *testing.T, s *server.Server, config *tls.Config, version int) (string, error) {
 	t.Helper()
 	transport := &http.Transport{DisableKeepAlives: true, Protocols: new(http.Protocols)}
@@ -217,7 +217,7 @@ func TestNamesOfClients(t *testing.T) {
 	}
 }
 
-// This helper returns a gRPC connection over TLS.
+// secured returns a gRPC connection over TLS.
 func secured(t *testing.T, s *server.Server, f certs.Files) *grpc.ClientConn {
 	t.Helper()
 	config := config(t, f)

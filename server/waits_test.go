@@ -58,7 +58,7 @@ func TestWaitsAreBounded(t *testing.T) {
 	}
 }
 
-// This helper returns a frame of waiting operations whose IDs cover the given range.
+// acquires returns a frame of waiting operations whose IDs cover the given range.
 func acquires(t *testing.T, first, last int) *quernv1.GrainServiceStreamRequest {
 	t.Helper()
 	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.LockAcquire.Procedure}}}

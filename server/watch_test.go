@@ -99,7 +99,7 @@ func connectWay(options ...connect.ClientOption) func(t *testing.T, ctx context.
 	}
 }
 
-// This helper starts a watch as curl would.
+// lines starts a watch as curl would.
 func lines(ctx context.Context, t *testing.T, c *http.Client, s *server.Server, key string) (http.Header, nextEvent) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+s.HTTPAddr()+"/quern.v1.CounterService/Watch", strings.NewReader(`{"key":"`+key+`"}`))

@@ -53,7 +53,7 @@ var (
 
 func player(i int) string { return "player:" + strconv.Itoa(i) }
 
-// This helper adds a point to a player's total. That takes one get, one delete and two puts.
+// score adds a point to a player's total. That takes one get, one delete and two puts.
 func score(t *grains.Turn, name string) int64 {
 	points, ranked := totals.Get(t, name)
 	if ranked {
@@ -64,7 +64,7 @@ func score(t *grains.Turn, name string) int64 {
 	return points + 1
 }
 
-// This helper returns a handler that calls the given function for each key of a span.
+// filling returns a handler that calls the given function for each key of a span.
 func filling(add func(t *grains.Turn, key int)) func(*shelf, *grains.Turn, span) (int, error) {
 	return func(_ *shelf, t *grains.Turn, s span) (int, error) {
 		for i := range s.N {
@@ -113,7 +113,7 @@ func fillWith(t *testing.T, to handles.Invoker, method grains.WriteMethod[span, 
 	}
 }
 
-// This helper returns a closed loop in which each caller repeats a call.
+// calling returns a closed loop in which each caller repeats a call.
 func calling(callers int, call func(context.Context, *rand.Rand) error) func(context.Context, time.Duration) (float64, error) {
 	return func(ctx context.Context, d time.Duration) (float64, error) {
 		return loop(callers, d, func(chance *rand.Rand, _ int) func() (int, error) {

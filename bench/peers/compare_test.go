@@ -180,7 +180,7 @@ func adder(ctx context.Context, to handles.Invoker) func(key string, delta int64
 	return func(key string, delta int64) (int64, error) { return handles.NewCounter(to, key).Add(ctx, delta) }
 }
 
-// This helper skips the test unless comparisons are enabled. It returns the number of rounds and
+// comparison skips the test unless comparisons are enabled. It returns the number of rounds and
 // the length of a round.
 func comparison(t *testing.T) (rounds int, d time.Duration) {
 	t.Helper()

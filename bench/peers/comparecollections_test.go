@@ -26,7 +26,7 @@ import (
 // are divided by its value.
 const shrinkEnv = "QUERN_BENCH_PEERS_SHRINK"
 
-// This helper returns the size of a large collection, divided by the value of shrinkEnv if that
+// shrunk returns the size of a large collection, divided by the value of shrinkEnv if that
 // variable is set.
 func shrunk(t *testing.T, entries int) int {
 	t.Helper()
@@ -66,7 +66,7 @@ func startShelves(t *testing.T, data string) *shelfNode {
 	return n
 }
 
-// This method replaces the node's process, and so empties the node's cache.
+// restart replaces the node's process, and so empties the node's cache.
 func (n *shelfNode) restart(t *testing.T, data string) {
 	t.Helper()
 	if _, err := n.process.Stop(t.Context()); err != nil {
@@ -152,7 +152,7 @@ func TestCompareCollections(t *testing.T) {
 	figures.publish(t)
 }
 
-// This type is a load on one node that also counts the bytes that the node writes to its journal.
+// metered is a load on one node that also counts the bytes that the node writes to its journal.
 type metered struct {
 	node   *shelfNode
 	before func() // if not nil, called before each round

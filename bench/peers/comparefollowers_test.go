@@ -18,7 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// This method returns new clients of the node, each with its own connection.
+// clients returns new clients of the node, each with its own connection.
 func (n *shelfNode) clients(t *testing.T, count int) []*client.Client {
 	t.Helper()
 	all, addr := make([]*client.Client, count), addrOf(t, n.process)
@@ -40,7 +40,7 @@ func (n *shelfNode) awaitFollowers(ctx context.Context, want int) error {
 	}
 }
 
-// This helper measures how many entries the followers receive per second while writers append for
+// deliveries measures how many entries the followers receive per second while writers append for
 // the duration d. Each follower runs the first callback, which reports the entries that it
 // receives. The measured time includes the wait until every follower has every entry.
 func deliveries(ctx context.Context, d time.Duration, followers, writers int,

@@ -67,7 +67,7 @@ func TestCompareRedisLean(t *testing.T) {
 	figures.publish(t)
 }
 
-// This helper encodes a request as a gRPC message: a zero byte for "uncompressed", four bytes of
+// frame encodes a request as a gRPC message: a zero byte for "uncompressed", four bytes of
 // length, and the payload.
 func frame(t *testing.T, request proto.Message) []byte {
 	t.Helper()

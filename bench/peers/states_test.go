@@ -201,7 +201,7 @@ func (a *stateActor[S]) Receive(c pactor.Context) {
 	}
 }
 
-// This method spawns an actor for each key. The second function that it returns shuts the actors
+// actors spawns an actor for each key. The second function that it returns shuts the actors
 // down.
 func (w workload) actors(keys []string) (write writeFunc, stop func()) {
 	system, pids := pactor.NewActorSystem(quiet()), make(map[string]*pactor.PID, len(keys))

@@ -16,7 +16,7 @@ const pageEnv = "QUERN_BENCH_PEERS_PAGE"
 // ratioColumn is the column heading if a table has only one column of ratios.
 const ratioColumn = "throughput ratio"
 
-// This type represents a table in docs/benchmarks.md. The table has a row for each combination of
+// table represents a table in docs/benchmarks.md. The table has a row for each combination of
 // load and peer, and a column for each setting.
 type table struct {
 	settings []string
@@ -24,7 +24,7 @@ type table struct {
 	cells    map[[3]string]string // by load, peer and setting
 }
 
-// This method adds to the table the ratio of contender i's throughput to each peer's. The first
+// compare adds to the table the ratio of contender i's throughput to each peer's. The first
 // row also shows the contender's throughput.
 func (f *table) compare(load, setting string, r Result, i int, peers ...int) {
 	rate := ", " + perSecond(r.Rate(i).Median)
@@ -101,7 +101,7 @@ func fill(page, name, text string) (filled string, ok bool) {
 	return before + begin + text + "<!-- end -->" + after, found && ended
 }
 
-// This helper formats a figure with about three significant digits.
+// short formats a figure with about three significant digits.
 func short(figure float64) string {
 	switch {
 	case figure < 10:

@@ -12,7 +12,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// This type adapts a FakeConsul to clustertest.Server.
+// hands adapts a FakeConsul to clustertest.Server.
 type hands struct{ *clustertest.FakeConsul }
 
 func (h hands) Connect(_ testing.TB, name string, checkTTL time.Duration) cluster.Authority {

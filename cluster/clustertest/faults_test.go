@@ -45,7 +45,7 @@ func (r *rig) join(c *clustertest.Client, name string) cluster.Session {
 	return s
 }
 
-// This method reads lock 1 through a new client, so that the members' faults do not affect the
+// lock reads lock 1 through a new client, so that the members' faults do not affect the
 // read.
 func (r *rig) lock() cluster.ShardLock {
 	r.Helper()
@@ -57,7 +57,7 @@ func (r *rig) lock() cluster.ShardLock {
 	return lock
 }
 
-// This method acquires lock 1 at its current index. It ignores the error, because the verdict also
+// acquire acquires lock 1 at its current index. It ignores the error, because the verdict also
 // shows whether the call failed.
 func (r *rig) acquire(c *clustertest.Client, s cluster.Session) cluster.Verdict {
 	r.Helper()

@@ -26,7 +26,7 @@ type trip func(*http.Request) (*http.Response, error)
 
 func (t trip) RoundTrip(r *http.Request) (*http.Response, error) { return t(r) }
 
-// This helper returns an authority whose requests are handled by f.
+// scripted returns an authority whose requests are handled by f.
 func scripted(t *testing.T, f trip) *consul.Authority {
 	t.Helper()
 	conf := api.DefaultConfig()
@@ -48,7 +48,7 @@ func opsIn(t *testing.T, r *http.Request) api.TxnOps {
 	return ops
 }
 
-// This helper responds to a transaction as if all its operations had succeeded.
+// granted responds to a transaction as if all its operations had succeeded.
 func granted(t *testing.T, r *http.Request) *http.Response {
 	t.Helper()
 	var response api.TxnResponse

@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// This type adapts a private Consul agent to clustertest.Server.
+// agent adapts a private Consul agent to clustertest.Server.
 type agent struct {
 	addr string
 	api  *api.Client
@@ -99,7 +99,7 @@ func TestConsul(t *testing.T) {
 	})
 }
 
-// This type adapts a FakeConsul to clustertest.Server.
+// hands adapts a FakeConsul to clustertest.Server.
 type hands struct{ *clustertest.FakeConsul }
 
 func (h hands) Connect(_ testing.TB, name string, checkTTL time.Duration) cluster.Authority {

@@ -25,7 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// This type holds a Consul that requires a token and certificates. It also holds the credential
+// guarded holds a Consul that requires a token and certificates. It also holds the credential
 // files of one client.
 type guarded struct {
 	*consulproc.Process
@@ -65,7 +65,7 @@ func (g *guarded) config() consul.Config {
 	}}
 }
 
-// This type is a log buffer that is safe for concurrent use.
+// logged is a log buffer that is safe for concurrent use.
 type logged struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -107,7 +107,7 @@ func TestReplacedFiles(t *testing.T) {
 	var watching sync.WaitGroup
 	watching.Go(func() { a.Watch(ctx) })
 	defer func() { cancel(); watching.Wait() }()
-	// This helper calls the given function to replace files. It then waits until the log has a new
+	// changed calls the given function to replace files. It then waits until the log has a new
 	// line that contains the given text.
 	changed := func(words string, replace func()) {
 		t.Helper()

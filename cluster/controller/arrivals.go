@@ -32,7 +32,7 @@ type Arrival struct {
 	At   time.Time
 }
 
-// This type records how this node got each shard. It is safe for concurrent use.
+// arrivals records how this node got each shard. It is safe for concurrent use.
 type arrivals struct {
 	mu     sync.Mutex
 	shards []shardPast

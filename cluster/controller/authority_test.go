@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/cluster/controller"
 )
 
-// This type simulates an authority with several servers during a leader election. Calls fail for a
+// moving simulates an authority with several servers during a leader election. Calls fail for a
 // while. Blocking reads hang, because they were forwarded to the former leader.
 type moving struct {
 	cluster.Authority
@@ -31,7 +31,7 @@ func (m *moving) elect(takes time.Duration) {
 	m.moved, m.leads = make(chan struct{}), time.Now().Add(takes)
 }
 
-// This method is called at the start of a read. The returned function reports whether the read's
+// passed is called at the start of a read. The returned function reports whether the read's
 // response was lost in an election.
 func (m *moving) passed(ctx context.Context) (lost func() error) {
 	m.mu.Lock()

@@ -113,7 +113,7 @@ func (c *core) send(ctx context.Context) {
 	c.pending.renewals = nil
 }
 
-// This method runs the given function in a goroutine with a timeout. That function returns a second
+// call runs the given function in a goroutine with a timeout. That function returns a second
 // function, which the controller's loop then runs to handle the result.
 func (c *core) call(ctx context.Context, k callKind, timeout time.Duration, ask func(context.Context) func(*core)) {
 	ctl := c.ctl

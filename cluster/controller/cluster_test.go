@@ -69,10 +69,10 @@ func newTestCluster(t *testing.T, seed uint64, shards uint32, shared bool) *test
 	return w
 }
 
-// This method reads the clock that all nodes share.
+// clock reads the clock that all nodes share.
 func (w *testCluster) clock() time.Duration { return time.Since(w.began) }
 
-// This type represents one incarnation of a node.
+// node represents one incarnation of a node.
 type node struct {
 	w          *testCluster
 	member     cluster.Member
@@ -203,7 +203,7 @@ func (n *node) reachable() (alive bool, gate chan struct{}) {
 	return !n.dead, n.gate
 }
 
-// This type lets a node reach the other nodes without a network.
+// peers lets a node reach the other nodes without a network.
 type peers struct{ n *node }
 
 var errNoPeer = errors.New("no such peer")
@@ -247,7 +247,7 @@ func (p peers) Highest(ctx context.Context, of cluster.Member, asks cluster.Inca
 	return other.controller.Highest(asks, shards), nil
 }
 
-// This method reports whether another process of the same node listens on a member's address.
+// replaced reports whether another process of the same node listens on a member's address.
 func (w *testCluster) replaced(m cluster.Member) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -270,7 +270,7 @@ func (p peers) Serves(ctx context.Context, of cluster.Member) (bool, error) {
 	return other.count() > 0, nil
 }
 
-// This type is a fake store, which either is shared by all nodes or belongs to a single node.
+// rows is a fake store, which either is shared by all nodes or belongs to a single node.
 type rows struct {
 	mu     sync.Mutex
 	epochs map[uint32]uint64
@@ -347,7 +347,7 @@ func (r *rows) Empty(shard uint32) {
 	delete(r.written, shard)
 }
 
-// This type implements controller.Copies. It copies no real states, only the information about
+// copies implements controller.Copies. It copies no real states, only the information about
 // which node last wrote the states.
 type copies struct{ n *node }
 
@@ -485,7 +485,7 @@ func (f *fakeShards) die() {
 	clear(f.served)
 }
 
-// This method reports whether the node would reply for a shard at the given time, and under which
+// answers reports whether the node would reply for a shard at the given time, and under which
 // epoch.
 func (f *fakeShards) answers(shard uint32, at time.Duration) (uint64, bool) {
 	f.mu.Lock()
@@ -560,7 +560,7 @@ func (v *witness) fail(format string, args ...any) {
 	}
 }
 
-// This method returns the highest epoch of a shard that is known to n or to a node that n can
+// known returns the highest epoch of a shard that is known to n or to a node that n can
 // reach. It ignores the epochs that n itself wrote.
 func (w *testCluster) known(n *node, shard uint32) uint64 {
 	w.mu.Lock()
@@ -575,7 +575,7 @@ func (w *testCluster) known(n *node, shard uint32) uint64 {
 	return known
 }
 
-// This method records that a node starts serving a shard under an epoch.
+// serves records that a node starts serving a shard under an epoch.
 func (v *witness) serves(n *node, s controller.Serving) {
 	known := v.w.known(n, s.Shard)
 	v.mu.Lock()
@@ -619,7 +619,7 @@ func (v *witness) rose(n *node, shard uint32, epoch uint64) {
 	}
 }
 
-// This method verifies that no shard is served by two nodes. It also records how long shards go
+// check verifies that no shard is served by two nodes. It also records how long shards go
 // unserved.
 func (v *witness) check(shards ...uint32) {
 	v.w.mu.Lock()
@@ -656,12 +656,12 @@ func (v *witness) check(shards ...uint32) {
 	}
 }
 
-// This helper lets time pass.
+// pass lets time pass.
 func pass(d time.Duration) {
 	time.Sleep(d)
 }
 
-// This method lets time pass while the witness checks the nodes.
+// run lets time pass while the witness checks the nodes.
 func (w *testCluster) run(d time.Duration) {
 	w.Helper()
 	for end := w.clock() + d; w.clock() < end; {
@@ -676,7 +676,7 @@ func (w *testCluster) run(d time.Duration) {
 	}
 }
 
-// This method finds the nodes that still serve a shard without a lease although another node has
+// fence finds the nodes that still serve a shard without a lease although another node has
 // taken the shard over. It tells those nodes that they are fenced.
 func (w *testCluster) fence() {
 	w.mu.Lock()
@@ -699,7 +699,7 @@ func (f *fakeShards) fence() {
 	}
 }
 
-// This method returns the longest time that a shard was unserved since the method was last called.
+// gap returns the longest time that a shard was unserved since the method was last called.
 func (w *testCluster) gap() time.Duration {
 	v := w.witness
 	v.mu.Lock()
@@ -712,7 +712,7 @@ func (w *testCluster) gap() time.Duration {
 	return longest
 }
 
-// This method returns the number of shards that no node serves.
+// unserved returns the number of shards that no node serves.
 func (w *testCluster) unserved() int {
 	v := w.witness
 	v.check()
@@ -757,7 +757,7 @@ func (n *node) count() int {
 	return count
 }
 
-// This method closes all nodes.
+// end closes all nodes.
 func (w *testCluster) end() {
 	w.mu.Lock()
 	nodes := make([]*node, 0, len(w.nodes))

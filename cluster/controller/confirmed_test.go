@@ -56,7 +56,7 @@ func TestAuthorityAway(t *testing.T) {
 	}
 }
 
-// This method returns the number of shards that the node serves without checking the store.
+// leased returns the number of shards that the node serves without checking the store.
 func (n *node) leased() int {
 	n.shards.mu.Lock()
 	defer n.shards.mu.Unlock()

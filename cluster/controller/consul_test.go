@@ -66,7 +66,7 @@ func (r *agentNode) count() int {
 	return n
 }
 
-// This type lets the nodes of this process call each other without a network.
+// direct lets the nodes of this process call each other without a network.
 type direct map[cluster.Incarnation]*agentNode
 
 func (d direct) Offer(_ context.Context, to cluster.Member, from cluster.Incarnation, offers []controller.Offer) error {
@@ -85,7 +85,7 @@ func (d direct) Highest(_ context.Context, of cluster.Member, asks cluster.Incar
 	return d[of.Incarnation].controller.Highest(asks, shards), nil
 }
 
-// This type is a shared store that responds without any delay.
+// instant is a shared store that responds without any delay.
 type instant struct{ *rows }
 
 func (s instant) Raise(_ context.Context, requests []controller.EpochRaise) ([]controller.EpochRaised, error) {

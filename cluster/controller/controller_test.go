@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// This helper runs a test on its own cluster, in a synctest bubble.
+// bubble runs a test on its own cluster, in a synctest bubble.
 func bubble(t *testing.T, seed uint64, shards uint32, shared bool, test func(w *testCluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

@@ -17,7 +17,7 @@ var (
 	seeds     = flag.Uint64("seeds", 8, "how many seeds TestFaults plays")
 )
 
-// This type injects overlapping faults into a cluster.
+// chaos injects overlapping faults into a cluster.
 type chaos struct {
 	*testCluster
 
@@ -48,7 +48,7 @@ func (c *chaos) later(d time.Duration, do func()) {
 	c.Cleanup(func() { timer.Stop() })
 }
 
-// This method starts a node in the background, because the node may have to wait until its name is
+// boots starts a node in the background, because the node may have to wait until its name is
 // free or the authority is available.
 func (c *chaos) boots(name string) {
 	n := c.boot(name)
@@ -144,7 +144,7 @@ func (c *chaos) fault() {
 	}
 }
 
-// This helper runs a cluster through a period of faults, followed by a period without faults.
+// play runs a cluster through a period of faults, followed by a period without faults.
 func play(t *testing.T, seed uint64) {
 	t.Helper()
 	bubble(t, seed, 16, seed%2 == 0, func(w *testCluster) {

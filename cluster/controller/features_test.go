@@ -32,7 +32,7 @@ func (w *testCluster) wantRecorded(want cluster.Features) {
 	}
 }
 
-// This method calls UseFeature for the feature "feeds" until the call succeeds, retrying as a
+// use calls UseFeature for the feature "feeds" until the call succeeds, retrying as a
 // client does.
 func (w *testCluster) use(n *node) {
 	w.Helper()

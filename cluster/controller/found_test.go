@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/cluster/controller"
 )
 
-// This type runs nodes that bootstrap a store on one FakeConsul.
+// candidates runs nodes that bootstrap a store on one FakeConsul.
 type candidates struct {
 	*testing.T
 
@@ -35,7 +35,7 @@ func (w *candidates) Write(line []byte) (int, error) {
 	return w.log.Write(line)
 }
 
-// This method starts a node that calls Found. It returns the node's connection, so that the test
+// stand starts a node that calls Found. It returns the node's connection, so that the test
 // can cut it.
 func (w *candidates) stand(ctx context.Context, c cluster.Candidate) *clustertest.Client {
 	client := w.consul.Connect("c", 0)
@@ -57,7 +57,7 @@ func (w *candidates) said() string {
 	return w.log.String()
 }
 
-// This method returns the number of nodes whose call to Found has returned, with or without an
+// ended returns the number of nodes whose call to Found has returned, with or without an
 // error.
 func (w *candidates) ended() int {
 	w.mu.Lock()

@@ -41,7 +41,7 @@ const (
 	drainTimeout = 20 * time.Second
 )
 
-// This type tracks the shards that are being handed over.
+// moves tracks the shards that are being handed over.
 type moves struct {
 	// The field "pending" is set if there may be shards to move. retryAt and againAt are times at
 	// which that field is set again, or 0 if nothing is scheduled. No shard moves before retryAt,

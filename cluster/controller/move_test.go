@@ -67,7 +67,7 @@ func TestDrainTakenBack(t *testing.T) {
 	})
 }
 
-// This type is an authority whose tables arrive late.
+// lagging is an authority whose tables arrive late.
 type lagging struct{ cluster.Authority }
 
 const lag = 200 * time.Millisecond

@@ -163,7 +163,7 @@ func TestStaleCheckAfterOutage(t *testing.T) {
 	})
 }
 
-// This helper reports whether the first node has a fresh view in which the second node's health
+// passes reports whether the first node has a fresh view in which the second node's health
 // check is passing.
 func passes(by, other *node) bool {
 	v := by.controller.View()

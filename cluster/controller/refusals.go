@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// This type tracks which calls the authority is denying, so that each denied call is logged only
+// refusals tracks which calls the authority is denying, so that each denied call is logged only
 // once.
 type refusals struct {
 	mu    sync.Mutex

@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/cluster/clustertest"
 )
 
-// This method returns the name of the node that serves each shard.
+// owners returns the name of the node that serves each shard.
 func (w *testCluster) owners() map[uint32]string {
 	owners := make(map[uint32]string)
 	for _, n := range w.nodes {

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// This type tracks the members that have the same name or address as a starting node, and whose
+// rivals tracks the members that have the same name or address as a starting node, and whose
 // health checks are passing. A rival may have exited even though its check is still passing, so
 // each rival is examined.
 type rivals struct {

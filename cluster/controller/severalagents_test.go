@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 )
 
-// This type is an authority at whose address several agents respond.
+// balanced is an authority at whose address several agents respond.
 type balanced struct{ cluster.Authority }
 
 func (balanced) KeepAlive(context.Context, cluster.Session) error {

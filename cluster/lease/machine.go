@@ -98,7 +98,7 @@ type Machine struct {
 	out []Decision
 }
 
-// This type disables safety rules, so that the tests can verify that they detect a missing rule.
+// omit disables safety rules, so that the tests can verify that they detect a missing rule.
 type omit struct {
 	// wait makes the machine acquire a free lock without waiting.
 	wait bool

@@ -34,7 +34,7 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// This helper returns a machine that started serving all its shards at the time 2 s.
+// owner returns a machine that started serving all its shards at the time 2 s.
 func owner(t *testing.T, shards uint32) *lease.Machine {
 	t.Helper()
 	m, err := lease.New(lease.Config{Shards: shards, Incarnation: "a"})

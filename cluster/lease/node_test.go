@@ -37,7 +37,7 @@ type node struct {
 	history int
 }
 
-// This method starts a new incarnation. Messages from the previous incarnation are still in
+// start starts a new incarnation. Messages from the previous incarnation are still in
 // flight.
 func (n *node) start() {
 	n.life++
@@ -86,7 +86,7 @@ func (n *node) every(d time.Duration, do func(again func())) {
 	again()
 }
 
-// This helper sends a request to the authority or to the store. Unlike the authority, the store
+// ask sends a request to the authority or to the store. Unlike the authority, the store
 // never stalls. The last argument is called exactly once, either with the result of the request or
 // with nil after a timeout.
 func ask[T any](n *node, store bool, request func() T, done func(*T)) {
@@ -149,7 +149,7 @@ func (n *node) poll(again func()) {
 	})
 }
 
-// This method renews or opens the session. It also creates the cluster record if that record is
+// keep renews or opens the session. It also creates the cluster record if that record is
 // missing.
 func (n *node) keep(again func()) {
 	a := n.w.locks
@@ -202,7 +202,7 @@ func (n *node) open() {
 	})
 }
 
-// This method tells the machine which shards the node should own. It also gossips epochs and
+// plan tells the machine which shards the node should own. It also gossips epochs and
 // starts moves.
 func (n *node) plan(again func()) {
 	defer again()
@@ -253,7 +253,7 @@ func (n *node) reraise(shard uint32, from uint64) {
 	})
 }
 
-// This method offers a shard to a node that wants it, and releases the shard once the offer is
+// move offers a shard to a node that wants it, and releases the shard once the offer is
 // accepted. Some moves are aborted.
 func (n *node) move(shard uint32, epoch uint64) {
 	w := n.w
@@ -402,14 +402,14 @@ func (n *node) raise(r lease.Raise) {
 	})
 }
 
-// This method reports whether the node would reply for a shard without a lease, after checking the
+// confirms reports whether the node would reply for a shard without a lease, after checking the
 // store.
 func (n *node) confirms(shard uint32) bool {
 	epoch := n.confirmed[shard]
 	return epoch != 0 && (n.w.store[shard] == epoch || n.w.unasked)
 }
 
-// This method checks the guarantees that a node relies on when it starts serving a shard.
+// serve checks the guarantees that a node relies on when it starts serving a shard.
 func (n *node) serve(s lease.Serve) {
 	w, i := n.w, s.Inherit
 	last := &w.last[s.Shard]

@@ -151,7 +151,7 @@ func (s *scriptedMachine) command(words []string) {
 	}
 }
 
-// This method passes the outcome of a request to the machine.
+// answer passes the outcome of a request to the machine.
 func (s *scriptedMachine) answer(name string, args []string) {
 	m, now := s.machine, s.now
 	outcome, index := s.outcome(args[0])
@@ -236,7 +236,7 @@ func (s *scriptedMachine) see(r lease.Reading) {
 	s.take(s.machine.Read(s.now, r))
 }
 
-// This method lets time pass, waking the machine and repeating reads as the controller would.
+// pass lets time pass, waking the machine and repeating reads as the controller would.
 func (s *scriptedMachine) pass(d time.Duration) {
 	for end := s.now + d; s.now < end; {
 		wake := min(end, s.machine.Wake())
@@ -256,7 +256,7 @@ func (s *scriptedMachine) pass(d time.Duration) {
 	}
 }
 
-// This method records decisions and prints them.
+// take records decisions and prints them.
 func (s *scriptedMachine) take(decisions []lease.Decision) {
 	say := func(format string, args ...any) {
 		fmt.Fprintf(&s.said, "%v %s\n", s.now, fmt.Sprintf(format, args...))
@@ -299,7 +299,7 @@ func (s *scriptedMachine) take(decisions []lease.Decision) {
 	}
 }
 
-// This helper describes the states that an owner may start from.
+// inherits describes the states that an owner may start from.
 func inherits(i lease.Inherit) string {
 	var from []string
 	if i.Keep {

@@ -15,7 +15,7 @@ var (
 	seeds     = flag.Uint64("seeds", 24, "how many seeds TestOneOwner plays")
 )
 
-// This helper runs one cluster through two minutes of faults, followed by a period without faults.
+// play runs one cluster through two minutes of faults, followed by a period without faults.
 func play(seed uint64, omit lease.Omitted, blind bool) *simulation {
 	w := newSimulation(seed, omit, blind)
 	w.run(6 * time.Second)

@@ -100,7 +100,7 @@ func (w *simulation) after(d time.Duration, do func()) {
 	heap.Push(&w.queue, event{w.now + d, w.seq, do})
 }
 
-// This method processes events for the duration d, and checks for a violation after each event.
+// run processes events for the duration d, and checks for a violation after each event.
 func (w *simulation) run(d time.Duration) {
 	for end := w.now + d; w.wrong == "" && len(w.queue) > 0 && w.queue[0].at <= end; {
 		e := heap.Pop(&w.queue).(event) //nolint:errcheck // nothing else was pushed
@@ -110,7 +110,7 @@ func (w *simulation) run(d time.Duration) {
 	}
 }
 
-// This method checks that each shard is served by at most one node. A paused node counts as
+// look checks that each shard is served by at most one node. A paused node counts as
 // serving if it would serve the shard on resuming now.
 func (w *simulation) look() {
 	for shard := range uint32(simShards) {
@@ -147,7 +147,7 @@ func (w *simulation) between(from, to time.Duration) time.Duration {
 	return from + time.Duration(w.rng.Int64N(int64(to-from)))
 }
 
-// This method returns how long a message takes, and whether it arrives at all.
+// leg returns how long a message takes, and whether it arrives at all.
 func (w *simulation) leg() (time.Duration, bool) {
 	switch {
 	case w.calm:
@@ -241,7 +241,7 @@ func (a *authority) create(shard uint32) {
 	}
 }
 
-// This method changes a lock if its index and its holder are as expected.
+// write changes a lock if its index and its holder are as expected.
 func (a *authority) write(shard uint32, index uint64, held, session, next string, v lease.Value) (lease.Outcome, uint64) {
 	l := &a.locks[shard]
 	if l.Index != index || l.Index == 0 || l.Session != held || !a.live(session) {
@@ -280,7 +280,7 @@ func (a *authority) save() {
 	a.saved = &c
 }
 
-// This method restores the saved state. The index stays lower only until the next change, so a
+// restore restores the saved state. The index stays lower only until the next change, so a
 // node that does not read before that change does not notice the restore.
 func (a *authority) restore() {
 	if a.saved == nil {

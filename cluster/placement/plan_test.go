@@ -44,7 +44,7 @@ func (c *cluster) leaveUnplanned(name string) {
 	c.members = slices.DeleteFunc(slices.Clone(c.members), func(m placement.Member) bool { return m.Name == name })
 }
 
-// This helper returns the number of shards on each node, and the number of unassigned shards.
+// loads returns the number of shards on each node, and the number of unassigned shards.
 func loads(r *placement.Record) (on map[string]int, none int) {
 	on = make(map[string]int)
 	for shard := range r.Shards() {
@@ -57,7 +57,7 @@ func loads(r *placement.Record) (on map[string]int, none int) {
 	return on, none
 }
 
-// This helper returns the shards whose node differs between the two records.
+// moved returns the shards whose node differs between the two records.
 func moved(a, b *placement.Record) []uint32 {
 	var shards []uint32
 	for shard := range a.Shards() {
@@ -232,7 +232,7 @@ func TestRandomSeries(t *testing.T) {
 	}
 }
 
-// This helper makes one random change to the members.
+// change makes one random change to the members.
 func change(rng *rand.Rand, c *cluster, step int) string {
 	some := func() string { return c.members[rng.IntN(len(c.members))].Name }
 	name := fmt.Sprintf("new-%d", step)
@@ -304,7 +304,7 @@ func judge(before, after *placement.Record, old, members []placement.Member) str
 	return strings.Join(wrong, "; ")
 }
 
-// This helper returns the minimum number of shards that must move. It gives the largest quotas to
+// needed returns the minimum number of shards that must move. It gives the largest quotas to
 // the most loaded members, lets each member keep shards up to its quota, and counts the remaining
 // shards.
 func needed(open int, active []string, had map[string]int) int {
@@ -324,7 +324,7 @@ func needed(open int, active []string, had map[string]int) int {
 	return open - keep
 }
 
-// This helper returns the previous number of members if the change is a plain join: exactly one
+// joined returns the previous number of members if the change is a plain join: exactly one
 // member was added, and all members are active. For any other change it returns 0.
 func joined(old, members []placement.Member) int {
 	idle := func(m placement.Member) bool { return m.Cordoned || m.Draining }

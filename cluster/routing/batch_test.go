@@ -91,7 +91,7 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-// This type adapts a function to handles.Invoker.
+// invoking adapts a function to handles.Invoker.
 type invoking func(context.Context, *handles.Operation) error
 
 // TestSomeKeysOfABulkAddMove covers a bulk add over several shards of one node. The keys of a

@@ -13,7 +13,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a runtime that replies immediately.
+// echo is a runtime that replies immediately.
 type echo struct{ *local }
 
 func (e echo) Submit(op *handles.Operation, _ time.Time, done op.Completer) {

@@ -450,7 +450,7 @@ func TestEndWaits(t *testing.T) {
 	}
 }
 
-// This helper returns an Acquire that does not wait.
+// try returns an Acquire that does not wait.
 func try(key, owner string) *handles.Operation {
 	return &handles.Operation{
 		Method: handles.LockAcquire, Key: key,

@@ -21,7 +21,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// This helper starts servers that could be mistaken for node b, and returns their addresses. The
+// alike starts servers that could be mistaken for node b, and returns their addresses. The
 // map's key is the text that must appear in the error when a call reaches that server.
 func alike(t *testing.T, w *testCluster) map[string]string {
 	t.Helper()

@@ -81,7 +81,7 @@ func TestWaitMovesOften(t *testing.T) {
 	})
 }
 
-// This method gives an operation a sequence number in a session that every node knows.
+// numbered gives an operation a sequence number in a session that every node knows.
 func (n *node) numbered(op *handles.Operation, number uint64) *handles.Operation {
 	n.testCluster.mu.Lock()
 	defer n.testCluster.mu.Unlock()
@@ -120,7 +120,7 @@ func TestWaitOutlivesItsOwners(t *testing.T) {
 	})
 }
 
-// This helper returns a stream that sends the given hello and nothing else.
+// greeting returns a stream that sends the given hello and nothing else.
 func greeting(h *quernv1.StreamHello) *silentStream {
 	s := newSilentStream()
 	<-s.hello

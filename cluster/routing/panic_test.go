@@ -15,7 +15,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a request that panics when it is encoded.
+// unreadable is a request that panics when it is encoded.
 type unreadable struct {
 	*quernv1.CounterServiceAddRequest
 }

@@ -151,7 +151,7 @@ func TestTransactionIsPassedOn(t *testing.T) {
 	}
 }
 
-// This helper returns a plain gRPC connection.
+// plain returns a plain gRPC connection.
 func plain(t *testing.T, n *node) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient(n.srv.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))

@@ -73,7 +73,7 @@ func newTestCluster() *testCluster {
 	}
 }
 
-// This type holds one node's view of the cluster.
+// view holds one node's view of the cluster.
 type view struct {
 	owners  map[uint32]routing.Owner
 	members []routing.Member
@@ -89,7 +89,7 @@ func (v *view) Members() []routing.Member { return v.members }
 func (v *view) Fresh() bool               { return v.fresh }
 func (v *view) Changed() <-chan struct{}  { return v.changed }
 
-// This type supplies the methods of server.Backend that no test calls.
+// unasked supplies the methods of server.Backend that no test calls.
 type unasked struct{ server.Backend }
 
 // A node combines a Local and a router into a server backend.
@@ -122,7 +122,7 @@ func (n *node) Routes(ctx context.Context, version uint64) (*quernv1.ClusterServ
 	return n.Router.Routes(ctx, version)
 }
 
-// This method freezes the routing table that clients receive, so that it becomes stale.
+// age freezes the routing table that clients receive, so that it becomes stale.
 func (n *node) age(tb testing.TB) {
 	tb.Helper()
 	old, err := n.Router.Routes(tb.Context(), 0)
@@ -162,13 +162,13 @@ func (n *node) breakStreams() {
 	}
 }
 
-// This type is a node's fake runtime.
+// local is a node's fake runtime.
 type local struct {
 	node   *node
 	epochs [shards]atomic.Uint64 // 0 if the shard is not served
 	calls  atomic.Int64
 	moving atomic.Bool // reject everything with MOVING
-	// This field selects a shard that is served but rejects operations with MOVING. Its value is
+	// denied selects a shard that is served but rejects operations with MOVING. Its value is
 	// the shard's number plus one, or 0 for no shard.
 	denied atomic.Uint32
 	added  atomic.Int64 // number of adds that arrived in batches
@@ -176,7 +176,7 @@ type local struct {
 	hang atomic.Pointer[chan hung]
 }
 
-// This type holds an operation that has not been answered.
+// hung holds an operation that has not been answered.
 type hung struct {
 	op   *handles.Operation
 	done op.Completer
@@ -206,7 +206,7 @@ func (n *node) view() routing.View {
 	return v
 }
 
-// This method moves shards from their current owners to the named node.
+// give moves shards from their current owners to the named node.
 func (w *testCluster) give(to string, ids ...uint32) {
 	w.mu.Lock()
 	for _, shard := range ids {
@@ -228,7 +228,7 @@ func (w *testCluster) give(to string, ids ...uint32) {
 	w.mu.Unlock()
 }
 
-// This method removes shards from their owner without updating any view.
+// take removes shards from their owner without updating any view.
 func (w *testCluster) take(ids ...uint32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -239,7 +239,7 @@ func (w *testCluster) take(ids ...uint32) {
 	}
 }
 
-// This method starts a node with a server on loopback.
+// start starts a node with a server on loopback.
 func (w *testCluster) start(tb testing.TB, name string) *node {
 	tb.Helper()
 	n := &node{testCluster: w, name: name}
@@ -646,14 +646,14 @@ func (w *testCluster) apply(n *node, op *handles.Operation) error {
 	return nil
 }
 
-// This method returns the number of adds that have been applied.
+// applied returns the number of adds that have been applied.
 func (w *testCluster) applied() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.adds
 }
 
-// This method adds delta to a key. w.mu must be held.
+// add adds delta to a key. w.mu must be held.
 func (w *testCluster) add(key string, delta int64) {
 	w.adds++
 	w.counters[key] += delta

@@ -42,7 +42,7 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-// This helper returns a resolver for the given proto files.
+// sources returns a resolver for the given proto files.
 func sources(files map[string]string) *protocompile.SourceResolver {
 	return &protocompile.SourceResolver{Accessor: protocompile.SourceAccessorFromMap(files)}
 }
@@ -95,7 +95,7 @@ func respondTo(t *testing.T, request *pluginpb.CodeGeneratorRequest) *pluginpb.C
 	return response
 }
 
-// This helper returns the files that the plugin writes, by name.
+// generated returns the files that the plugin writes, by name.
 func generated(t *testing.T, request *pluginpb.CodeGeneratorRequest) map[string]string {
 	t.Helper()
 	response := respondTo(t, request)
@@ -109,7 +109,7 @@ func generated(t *testing.T, request *pluginpb.CodeGeneratorRequest) map[string]
 	return files
 }
 
-// This helper returns the output of protoc-gen-go.
+// messages returns the output of protoc-gen-go.
 func messages(t *testing.T, request *pluginpb.CodeGeneratorRequest) string {
 	t.Helper()
 	in, err := proto.Marshal(request)

@@ -22,7 +22,7 @@ func TestExportOfAnIdleNodeDoesNotWarn(t *testing.T) {
 	}
 }
 
-// This type is a connection whose export returns the given pages.
+// paged is a connection whose export returns the given pages.
 type paged struct {
 	connection
 

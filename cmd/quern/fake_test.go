@@ -169,13 +169,13 @@ func (n fakeNode) Close(ctx context.Context) error {
 	return nil
 }
 
-// This type holds the result of a command.
+// ran holds the result of a command.
 type ran struct {
 	code           int
 	stdout, stderr string
 }
 
-// This method runs a command line against f.
+// try runs a command line against f.
 func (f *fake) try(t *testing.T, args ...string) ran {
 	t.Helper()
 	var stdout, stderr bytes.Buffer

@@ -33,7 +33,7 @@ func (g *guard) Decode(ctx *kong.DecodeContext) error {
 	return cli.CheckName(g.Lock)
 }
 
-// This type adds the --guard flag to a command that writes.
+// guarded adds the --guard flag to a command that writes.
 type guarded struct {
 	Guard *guard `placeholder:"LOCKKEY:TOKEN" help:"Guard the write with a lock's fencing token. The write is rejected if an earlier write to the key carried a higher token of the same lock."`
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern"
 )
 
-// This helper returns a gzip file whose contents are the three given strings, in order. The middle
+// gzipped returns a gzip file whose contents are the three given strings, in order. The middle
 // string is repeated up to the given number of MiB.
 func gzipped(t *testing.T, head, filler string, mebibytes int, tail string) string {
 	t.Helper()

@@ -19,7 +19,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type counts the keys of an import by outcome.
+// imported counts the keys of an import by outcome.
 type imported struct {
 	Added    int `json:"added"`
 	Replaced int `json:"replaced"`

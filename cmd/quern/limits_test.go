@@ -13,7 +13,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a connection to a node that accepts every call and never replies.
+// silent is a connection to a node that accepts every call and never replies.
 type silent struct{ fakeConnection }
 
 func (silent) Invoke(ctx context.Context, _ *handles.Operation) error {

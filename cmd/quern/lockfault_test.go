@@ -78,7 +78,7 @@ func (w *wire) carry(from io.Reader, to io.Writer) {
 	}
 }
 
-// This helper returns the last timestamp that a child process wrote to a file.
+// stamped returns the last timestamp that a child process wrote to a file.
 func stamped(t *testing.T, file string) time.Time {
 	t.Helper()
 	text, err := os.ReadFile(file)

@@ -58,7 +58,7 @@ func tellSignals(more ...os.Signal) int {
 	return 7
 }
 
-// This function ignores signals and keeps writing the current time to the first file. It simulates
+// stamp ignores signals and keeps writing the current time to the first file. It simulates
 // a program that refuses to stop using the resource that a lock protects. For each further file,
 // it starts another process that does the same.
 func stamp(files []string) int {
@@ -124,7 +124,7 @@ func (u *under) begin(t *testing.T) *under {
 	return u
 }
 
-// This method reads one line of stdout and compares it with the expected text.
+// line reads one line of stdout and compares it with the expected text.
 func (u *under) line(t *testing.T, want string) {
 	t.Helper()
 	if !u.out.Scan() || u.out.Text() != want {
@@ -132,7 +132,7 @@ func (u *under) line(t *testing.T, want string) {
 	}
 }
 
-// This method waits for EOF on stdout, which all processes under the lock share. It then checks
+// exit waits for EOF on stdout, which all processes under the lock share. It then checks
 // the exit code.
 func (u *under) exit(t *testing.T, code int) {
 	t.Helper()

@@ -35,7 +35,7 @@ func newTerminal(t *testing.T) (person, programs *os.File) {
 	return person, programs
 }
 
-// This method makes the stdout of u a socket. Like a terminal, a socket is not a pipe, so "lock
+// socket makes the stdout of u a socket. Like a terminal, a socket is not a pipe, so "lock
 // run" does not assume that it is in a pipeline.
 func (u *under) socket(t *testing.T) {
 	t.Helper()

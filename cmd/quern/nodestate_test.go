@@ -8,7 +8,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a fake cluster in which the node n1 loses one shard with each status request.
+// draining is a fake cluster in which the node n1 loses one shard with each status request.
 type draining struct {
 	fakeConnection
 

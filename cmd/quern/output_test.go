@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/client"
 )
 
-// This type is a writer that always fails.
+// full is a writer that always fails.
 type full struct{ err error }
 
 func (f full) Write([]byte) (int, error) { return 0, f.err }

@@ -44,7 +44,7 @@ func hearHangups() {
 	}
 }
 
-// This type represents a running quern process.
+// process represents a running quern process.
 type process struct {
 	*exec.Cmd
 	stdout, stderr bytes.Buffer
@@ -81,7 +81,7 @@ func startNodeIn(t *testing.T, dir string, args ...string) (*nodeproc.Process, n
 	return p, node
 }
 
-// This method waits for the process to exit and returns its exit code.
+// end waits for the process to exit and returns its exit code.
 func (p *process) end(t *testing.T) int {
 	t.Helper()
 	_ = p.Wait() // the caller checks the exit code

@@ -18,7 +18,7 @@ import (
 	"github.com/quern-io/quern/serve"
 )
 
-// This type defines the command line.
+// commands defines the command line.
 type commands struct {
 	Serve   serve.Command   `cmd:"" help:"Run a node."`
 	Counter counterCommands `cmd:"" help:"Read and change counters."`

@@ -36,7 +36,7 @@ var (
 	purseGet  = grains.Read[struct{}, purse]("Purse", "Get")
 )
 
-// This helper returns a kind whose grains are purses that pay each other with messages. The purse
+// purses returns a kind whose grains are purses that pay each other with messages. The purse
 // t/closed refuses all payments.
 func purses() *grains.Kind {
 	return grains.New("Purse",
@@ -89,7 +89,7 @@ func openPurses(t *testing.T, config quern.Config) *quern.Node {
 	return n
 }
 
-// This helper runs a command against a node, checks the exit code, and returns the command's
+// command runs a command against a node, checks the exit code, and returns the command's
 // output.
 func command(t *testing.T, code int, node *quern.Node, args ...string) string {
 	t.Helper()
@@ -124,7 +124,7 @@ func equalKeys(t *testing.T, got, want []string) {
 	}
 }
 
-// This helper generates background writes until the test ends. It does not touch the keys that the
+// busy generates background writes until the test ends. It does not touch the keys that the
 // test compares.
 func busy(t *testing.T, nodes ...*quern.Node) {
 	t.Helper()

@@ -35,7 +35,7 @@ func counterAt(tb testing.TB, value, expires int64) kind.State {
 	return c
 }
 
-// This helper returns a counter's record, decoded by the generated code.
+// stored returns a counter's record, decoded by the generated code.
 func stored(tb testing.TB, c kind.State) *storev1.CounterState {
 	tb.Helper()
 	record, err := c.Append(nil)

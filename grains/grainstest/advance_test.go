@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// This method returns the time that a grain sees.
+// look returns the time that a grain sees.
 var look = grains.Read[struct{}, time.Time]("Clock", "Look")
 
 func clocks() *grains.Kind {

@@ -29,7 +29,7 @@ type engine interface {
 	kind.Tasker
 }
 
-// This type wraps a kind and checks each of its turns.
+// watched wraps a kind and checks each of its turns.
 type watched struct {
 	engine
 

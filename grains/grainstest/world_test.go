@@ -58,7 +58,7 @@ func (a *account) get(_ *grains.View, change string) (int64, error) {
 	return a.Balance, nil
 }
 
-// This helper returns a kind that retains the slice of names from its last request, although a
+// accounts returns a kind that retains the slice of names from its last request, although a
 // kind must never retain part of a request.
 func accounts(kept *[]string) *grains.Kind {
 	return grains.New("Account", grains.OnWrite(deposit, (*account).deposit), grains.OnRead(get, (*account).get),
@@ -88,7 +88,7 @@ func (r *recorder) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// This method reports whether the log contains the given text.
+// logged reports whether the log contains the given text.
 func (r *recorder) logged(text string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -106,7 +106,7 @@ func (r *recorder) Fatal(args ...any) {
 	runtime.Goexit()
 }
 
-// This method returns the failures that were recorded since the last call.
+// took returns the failures that were recorded since the last call.
 func (r *recorder) took() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -130,7 +130,7 @@ func (w *twinLock) reload() {
 	}
 }
 
-// This method models a Renew.
+// renewed models a Renew.
 func (w *twinLock) renewed(owner string, ttl int64) {
 	e := &w.holders[of(w.holders, owner)]
 	*e = twinEntry{owner: owner, ttl: ttl, due: w.now + ttl, shared: e.shared}
@@ -342,7 +342,7 @@ func (d *lockDuel) compare(what string) {
 	}
 }
 
-// This method advances the clock until every lease and every wait has ended.
+// ends advances the clock until every lease and every wait has ended.
 func (d *lockDuel) ends() {
 	d.tb.Helper()
 	d.advance(48 * time.Hour)

@@ -329,7 +329,7 @@ func lacking(u *user, r right) *failure.Error {
 	return failure.New(failure.Denied, "%s", r)
 }
 
-// This type limits the rate of logging. In each period of length reportEvery, each text is logged
+// reports limits the rate of logging. In each period of length reportEvery, each text is logged
 // once, and the number of logged texts is limited to maxReports.
 type reports struct {
 	mu    sync.Mutex // guards the fields below

@@ -28,7 +28,7 @@ func later(c *Control, now time.Time) {
 	}
 }
 
-// This helper returns a Control, the path of its access file, and the log that the Control writes.
+// opened returns a Control, the path of its access file, and the log that the Control writes.
 func opened(t *testing.T, text string) (c *Control, path string, log *bytes.Buffer) {
 	t.Helper()
 	path, log = filepath.Join(t.TempDir(), "access.yaml"), new(bytes.Buffer)
@@ -339,7 +339,7 @@ func TestCheckDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// This helper returns a Control that has no file and that discards its log.
+// quiet returns a Control that has no file and that discards its log.
 func quiet(tb testing.TB) *Control {
 	tb.Helper()
 	p, err := Parse([]byte(good))

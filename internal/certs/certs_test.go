@@ -33,7 +33,7 @@ func authority(t *testing.T, valid time.Duration) *certs.Pair {
 	return ca
 }
 
-// This helper writes a node's certificate, the node's key and the authority's certificate into
+// write writes a node's certificate, the node's key and the authority's certificate into
 // dir, replacing any existing files.
 func write(t *testing.T, dir string, ca *certs.Pair, valid time.Duration, hosts ...string) certs.Files {
 	t.Helper()
@@ -79,7 +79,7 @@ func connect(t *testing.T, server, client *certs.Source, host string) (*tls.Conn
 	return c, err
 }
 
-// This helper returns the serial number of the certificate that a server currently presents.
+// serial returns the serial number of the certificate that a server currently presents.
 func serial(t *testing.T, s *certs.Source) string {
 	t.Helper()
 	c, err := connect(t, s, s, certs.NodeName("shop"))
@@ -108,7 +108,7 @@ func (l *logged) take() string {
 	return l.text.String()
 }
 
-// This helper opens a Source as a node does, and closes the Source when the test ends.
+// open opens a Source as a node does, and closes the Source when the test ends.
 func open(t *testing.T, f certs.Files, set *metrics.Set) (*certs.Source, *logged) {
 	t.Helper()
 	log := new(logged)

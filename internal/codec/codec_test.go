@@ -12,7 +12,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This helper returns several messages that have generated codecs, and one message that has none.
+// messages returns several messages that have generated codecs, and one message that has none.
 func messages() []proto.Message {
 	return []proto.Message{
 		&quernv1.CounterServiceAddRequest{},

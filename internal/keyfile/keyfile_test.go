@@ -24,7 +24,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This helper returns the test's random generator. Set KEYFILE_SEED to repeat a run.
+// seed returns the test's random generator. Set KEYFILE_SEED to repeat a run.
 func seed(t *testing.T) *rand.Rand {
 	t.Helper()
 	n, err := strconv.ParseUint(os.Getenv("KEYFILE_SEED"), 10, 64)
@@ -38,7 +38,7 @@ func seed(t *testing.T) *rand.Rand {
 // pick returns a random one of the values.
 func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }
 
-// This helper returns a random string of the sort that users choose for keys, owners and values.
+// text returns a random string of the sort that users choose for keys, owners and values.
 func text(r *rand.Rand) string {
 	return pick(r, "a", "page:42", "=1+1", "Müller", "two\nlines", "two\r\nlines", "\u2028", "\ufeffx", `say "no"`, `c:\temp\`, "\x00\x7f\u0085",
 		"😀", "{user42}:cart", "a,b;c\td", "[]", " ", "null", "1e3", strings.Repeat("long ", r.IntN(90)+1)) + fmt.Sprint(r.IntN(1000))
@@ -86,7 +86,7 @@ func refusal(r *rand.Rand) *storev1.Refusal {
 	return &storev1.Refusal{Reason: "REFUSED", Message: text(r), Name: "NO_FUNDS", Details: map[string]string{text(r): text(r)}}
 }
 
-// This helper returns a random key, which may have every type of related record.
+// record returns a random key, which may have every type of related record.
 func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 	t.Helper()
 	k := &quernv1.KeyRecord{Key: text(r)}
@@ -192,7 +192,7 @@ func inUTF16(order binary.AppendByteOrder, mark string) func([]byte) []byte {
 	}
 }
 
-// This helper returns the ways in which other programs may rewrite a file.
+// changes returns the ways in which other programs may rewrite a file.
 func changes(r *rand.Rand) map[string]func([]byte) []byte {
 	return map[string]func([]byte) []byte{
 		"as it is":     func(b []byte) []byte { return b },

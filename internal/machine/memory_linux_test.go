@@ -49,7 +49,7 @@ type found struct {
 	Failed bool
 }
 
-// This helper writes the given control group files, and the two files for /proc/self.
+// groups writes the given control group files, and the two files for /proc/self.
 func groups(t *testing.T, cgroup, fstype string, files map[string]string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()

@@ -33,7 +33,7 @@ const (
 	listedRanges                        = 100
 )
 
-// This type caches the last activity response for all callers. The response is rebuilt on demand
+// activity caches the last activity response for all callers. The response is rebuilt on demand
 // after it has expired.
 type activity struct {
 	mu     sync.Mutex // held while a response is built

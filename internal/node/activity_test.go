@@ -23,7 +23,7 @@ var (
 	sends   = grains.Write[string, int]("Fault", "Send")
 )
 
-// This helper returns a kind whose handlers panic or refuse messages.
+// faults returns a kind whose handlers panic or refuse messages.
 func faults() *grains.Kind {
 	return grains.New("Fault",
 		grains.OnWrite(breaks, func(*int, *grains.Turn, int) (int, error) { panic("a defect") }),

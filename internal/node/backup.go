@@ -99,7 +99,7 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 	return writeBackup(ctx, store, backup.Options{Dir: dir}, progress)
 }
 
-// This type tracks the backups started by remote callers.
+// backups tracks the backups started by remote callers.
 type backups struct {
 	mu  sync.Mutex
 	job *backupJob // the most recent backup

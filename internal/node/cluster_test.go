@@ -25,7 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 )
 
-// This type is a cluster of complete nodes in a synctest bubble.
+// members is a cluster of complete nodes in a synctest bubble.
 type members struct {
 	*testing.T
 

@@ -17,7 +17,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a request that panics when its guard is read.
+// unguarded is a request that panics when its guard is read.
 type unguarded struct {
 	*quernv1.CounterServiceAddRequest
 }
@@ -26,7 +26,7 @@ func (unguarded) GetGuard() *quernv1.Guard {
 	panic("no guard")
 }
 
-// This type is a request that panics when it is encoded.
+// unreadable is a request that panics when it is encoded.
 type unreadable struct {
 	*quernv1.CounterServiceAddRequest
 }
@@ -49,12 +49,12 @@ func openMemory(t *testing.T) *node.Node {
 	return n
 }
 
-// This type is a completer that sends the result on a channel.
+// ended is a completer that sends the result on a channel.
 type ended chan error
 
 func (e ended) Completed(_ uint64, err error) { e <- err }
 
-// This helper returns a submission that adds to a counter in the given shard.
+// submission returns a submission that adds to a counter in the given shard.
 func submission(shard uint32, done op.Completer) *op.Submission {
 	request := &quernv1.CounterServiceAddRequest{Key: "{l}"}
 	return &op.Submission{

@@ -69,7 +69,7 @@ func (m *mover) add(ctx context.Context) {
 	}
 }
 
-// This method checks that each read sees every add that was acknowledged before the read started.
+// read checks that each read sees every add that was acknowledged before the read started.
 func (m *mover) read(ctx context.Context) {
 	for ctx.Err() == nil {
 		before := m.count.Load()
@@ -80,7 +80,7 @@ func (m *mover) read(ctx context.Context) {
 	}
 }
 
-// This method holds a lock while another client waits for the lock. The returned function releases
+// lock holds a lock while another client waits for the lock. The returned function releases
 // the lock.
 func (m *mover) lock(ctx context.Context) (release func()) {
 	l := handles.NewLock(m.w, "{"+m.key+"}lock")

@@ -69,7 +69,7 @@ func (w *moveWorld) crashAt(step string, victim *moveNode) (last string) {
 	return last
 }
 
-// This method crashes the victim node if the given step is the one that crashAt scheduled.
+// reached crashes the victim node if the given step is the one that crashAt scheduled.
 func (w *moveWorld) reached(step string) {
 	w.mu.Lock()
 	victim := w.victim
@@ -157,20 +157,20 @@ func (w *moveWorld) start(name string) *moveNode {
 	return n
 }
 
-// This method blocks while the node is frozen.
+// running blocks while the node is frozen.
 func (n *moveNode) running() {
 	for frozen := n.frozen.Load(); frozen != nil; frozen = n.frozen.Load() {
 		<-*frozen
 	}
 }
 
-// This method returns the node's CLOCK_BOOTTIME.
+// clock returns the node's CLOCK_BOOTTIME.
 func (n *moveNode) clock() time.Duration {
 	n.running()
 	return n.w.clock()
 }
 
-// This method stops all nodes, including crashed ones.
+// end stops all nodes, including crashed ones.
 func (w *moveWorld) end() {
 	for _, n := range w.nodes {
 		_ = n.controller.Close(w.Context())
@@ -197,7 +197,7 @@ func (s moveStore) Info() storage.Info {
 	return info
 }
 
-// This method simulates the latency of a request, and reports whether the node is still alive.
+// pass simulates the latency of a request, and reports whether the node is still alive.
 func (n *moveNode) pass() bool {
 	time.Sleep(time.Millisecond)
 	n.running()

@@ -25,7 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
-// This type is a cluster with a replicated store, on a fake Consul and the loopback interface.
+// replicas is a cluster with a replicated store, on a fake Consul and the loopback interface.
 type replicas struct {
 	*testing.T
 
@@ -106,7 +106,7 @@ func (w *replicas) try(cfg node.Config) error {
 	return err
 }
 
-// This method starts the named nodes concurrently.
+// open starts the named nodes concurrently.
 func (w *replicas) open(names ...string) {
 	w.Helper()
 	var all sync.WaitGroup

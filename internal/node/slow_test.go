@@ -154,7 +154,7 @@ func TestHandlersCallEachOther(t *testing.T) {
 	})
 }
 
-// This helper returns a kind whose handler waits for the duration in its request, and then calls
+// finishing returns a kind whose handler waits for the duration in its request, and then calls
 // another slow handler.
 func finishing(runs *atomic.Int32) []*grains.Kind {
 	return tallies(func(t *grains.SlowTurn, in string) error {

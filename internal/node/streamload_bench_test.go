@@ -66,7 +66,7 @@ func BenchmarkStreamNode(b *testing.B) {
 	}
 }
 
-// This type is a node with a server, but no network.
+// loaded is a node with a server, but no network.
 type loaded struct {
 	*node.Node
 

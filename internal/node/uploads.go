@@ -15,7 +15,7 @@ const (
 	maxUploadID = 128
 )
 
-// This type reassembles states that are too large for a single CompareKeys request.
+// uploads reassembles states that are too large for a single CompareKeys request.
 type uploads struct {
 	mu  sync.Mutex
 	all []upload // oldest first

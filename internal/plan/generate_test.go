@@ -38,7 +38,7 @@ func eachSeed(t *testing.T, divisor uint64, property func(r *rand.Rand) error) {
 
 func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }
 
-// This type cannot decode its own zero value.
+// grade cannot decode its own zero value.
 type grade uint8
 
 func (g grade) MarshalText() ([]byte, error) { return fmt.Appendf(nil, "g%d", g), nil }
@@ -58,7 +58,7 @@ func (s *shout) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// This type is a map that is written as a list.
+// set is a map that is written as a list.
 type set map[string]bool
 
 func (s set) MarshalJSON() ([]byte, error) {
@@ -172,7 +172,7 @@ type mutator struct {
 
 func newMutator(seed uint64, wild bool) mutator { return mutator{rand.New(rand.NewPCG(seed, 1)), wild} }
 
-// This helper returns one of the good values, or occasionally the bad value, which cannot be
+// rarely returns one of the good values, or occasionally the bad value, which cannot be
 // stored.
 func rarely[T any](m mutator, bad T, good ...T) T {
 	if m.IntN(40) == 0 {
@@ -291,7 +291,7 @@ func (m mutator) changeMap(v reflect.Value, depth int) {
 	}
 }
 
-// This helper lists the non-zero data in a value that is meant to be stored. The function ignores
+// contents lists the non-zero data in a value that is meant to be stored. The function ignores
 // the rules of JSON, so the list reveals data that an encoding has lost.
 func contents(v reflect.Value) string {
 	found := make(map[string]bool)

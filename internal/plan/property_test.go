@@ -51,7 +51,7 @@ func withoutEmpty(b []byte) (tree any) {
 	return tree
 }
 
-// This helper returns an error if a value would not survive a restart in the given encoding.
+// survives returns an error if a value would not survive a restart in the given encoding.
 func survives(v reflect.Value, encoded []byte) error {
 	back := reflect.New(v.Type().Elem())
 	if err := json.Unmarshal(encoded, back.Interface()); err != nil {
@@ -95,7 +95,7 @@ type history struct {
 	stored      []byte // nil until a turn has passed the check
 }
 
-// This method runs a turn as package grains does, and returns how the turn ended.
+// turn runs a turn as package grains does, and returns how the turn ended.
 func (h *history) turn(seed uint64, refused bool) (outcome string, err error) {
 	at := h.value.UnsafePointer()
 	if err := h.snapshot.Save(at); err != nil {

@@ -9,7 +9,7 @@ import (
 	"unicode/utf16"
 )
 
-// This helper returns text in every supported encoding.
+// saved returns text in every supported encoding.
 func saved(text string) map[string][]byte {
 	out := map[string][]byte{"UTF-8": []byte(text), "UTF-8 with a mark": []byte("\ufeff" + text)}
 	for name, order := range map[string]binary.AppendByteOrder{"little": binary.LittleEndian, "big": binary.BigEndian} {

@@ -12,7 +12,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This helper encodes a batch as clients do.
+// written encodes a batch as clients do.
 func written(m *quernv1.StreamBatch) []byte {
 	b, start := wire.AppendBatch([]byte{}, &wire.Batch{
 		ID: m.GetId(), Shard: m.GetShard(), Number: m.GetNumber(), Settled: m.GetSettled(), SettledOther: m.GetSettledOther(),

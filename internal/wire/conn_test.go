@@ -27,7 +27,7 @@ const (
 	maxFrame    = 1 << 20
 )
 
-// This helper returns the two ends of a new connection.
+// pair returns the two ends of a new connection.
 func pair(tb testing.TB) (client, node *net.TCPConn) {
 	tb.Helper()
 	lis, err := (&net.ListenConfig{}).Listen(tb.Context(), "tcp", "127.0.0.1:0")
@@ -126,7 +126,7 @@ func TestFramesArrive(t *testing.T) {
 	}
 }
 
-// This helper returns a record header.
+// header returns a record header.
 func header(kind byte, size uint32) []byte { return binary.BigEndian.AppendUint32([]byte{kind}, size) }
 
 // TestNoMemoryBeforeTheBytes checks that the receiver allocates no memory for a record when only

@@ -10,7 +10,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type collects the failures in a frame.
+// refusals collects the failures in a frame.
 type refusals struct {
 	responses
 

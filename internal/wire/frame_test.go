@@ -13,7 +13,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a visitor that rebuilds the protobuf message of a client's frame.
+// requests is a visitor that rebuilds the protobuf message of a client's frame.
 type requests struct {
 	m         quernv1.GrainServiceStreamRequest
 	announced int // operations that have yet to be visited
@@ -172,7 +172,7 @@ func TestNothingIsAppendedOfABadRequest(t *testing.T) {
 	}
 }
 
-// This type is a visitor that rebuilds the protobuf message of a node's frame.
+// responses is a visitor that rebuilds the protobuf message of a node's frame.
 type responses struct {
 	m quernv1.GrainServiceStreamResponse
 }
@@ -340,7 +340,7 @@ func forget(m *quernv1.GrainServiceStreamRequest) {
 	}
 }
 
-// This type is a visitor that discards a frame's operations.
+// count is a visitor that discards a frame's operations.
 type count struct {
 	requests
 

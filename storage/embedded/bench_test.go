@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/storage/embedded"
 )
 
-// This helper returns n records of 40 bytes each.
+// records returns n records of 40 bytes each.
 func records(n int) []storage.Record {
 	rs := make([]storage.Record, n)
 	for i := range rs {

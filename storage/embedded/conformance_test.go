@@ -13,7 +13,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// This helper returns a target that opens each store in its own directory. With a small tail,
+// target returns a target that opens each store in its own directory. With a small tail,
 // every test runs through many checkpoints.
 func target(o embedded.Options, where func(tb testing.TB) (vfs.FS, string)) storagetest.Target {
 	return storagetest.Target{

@@ -54,7 +54,7 @@ func newHistory() *history {
 	return h
 }
 
-// This method returns a copy of the history. h.mu must be held.
+// copy returns a copy of the history. h.mu must be held.
 func (h *history) copy() *history {
 	c := &history{}
 	for i := range h.acked {
@@ -261,7 +261,7 @@ func (c *cutter) before(string, string) error {
 	return nil
 }
 
-// This method copies the disk. It locks the history, so that nothing is acknowledged between
+// cut copies the disk. It locks the history, so that nothing is acknowledged between
 // copying the history and copying the disk. c.mu must be held.
 func (c *cutter) cut() {
 	c.hist.mu.Lock()
@@ -271,7 +271,7 @@ func (c *cutter) cut() {
 	c.after = c.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: c.rng})
 }
 
-// This method cuts the power now unless the power has already been cut.
+// finish cuts the power now unless the power has already been cut.
 func (c *cutter) finish() (*vfs.MemFS, *history) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

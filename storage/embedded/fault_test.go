@@ -117,7 +117,7 @@ func (r *rig) must(key, value string) {
 	}
 }
 
-// This method returns the value of key. Each of the rig's commits writes a second key with the
+// get returns the value of key. Each of the rig's commits writes a second key with the
 // same value, so the method also checks that the two keys still agree.
 func (r *rig) get(s *embedded.Store, key string) string {
 	r.Helper()

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/storage/memory"
 )
 
-// This helper returns all records of a shard.
+// states returns all records of a shard.
 func states(t *testing.T, s *memory.Store, shard uint32) map[string]string {
 	t.Helper()
 	all := make(map[string]string)

@@ -23,7 +23,7 @@ var schemas atomic.Int64
 // schema returns a URL parameter that selects a new schema.
 func schema() string { return fmt.Sprintf("schema=test_%d", schemas.Add(1)) }
 
-// This helper opens a store, which the caller must close. It retries, because on a busy machine
+// open opens a store, which the caller must close. It retries, because on a busy machine
 // the server may not respond within the store's timeout.
 func open(tb testing.TB, o postgres.Options) *postgres.Store {
 	tb.Helper()

@@ -39,7 +39,7 @@ func is(t *testing.T, url, question string) bool {
 	return conn.QueryRow(t.Context(), question).Scan(&yes) == nil && yes
 }
 
-// This helper returns a random number generator. The seed is logged, and can be set with
+// chance returns a random number generator. The seed is logged, and can be set with
 // QUERN_POSTGRES_SEED.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()
@@ -66,7 +66,7 @@ type writer struct {
 	statuses [4]int
 }
 
-// This method writes until ctx ends, and returns an error if it finds a violation.
+// run writes until ctx ends, and returns an error if it finds a violation.
 func (w *writer) run(ctx context.Context) error {
 	background := context.WithoutCancel(ctx)
 	for ctx.Err() == nil {
@@ -136,7 +136,7 @@ func (w *writer) expect(ctx context.Context, low, high int) error {
 	}
 }
 
-// This helper writes to every shard and verifies the results. Meanwhile, it repeatedly calls the
+// storm writes to every shard and verifies the results. Meanwhile, it repeatedly calls the
 // given function to inject a fault.
 func storm(t *testing.T, url string, rounds int, fault func()) {
 	t.Helper()
@@ -191,7 +191,7 @@ func TestKillServer(t *testing.T) {
 	})
 }
 
-// This helper sleeps for a random time, so that a fault can hit at any point.
+// moment sleeps for a random time, so that a fault can hit at any point.
 func moment(t *testing.T, chance *rand.Rand) {
 	t.Helper()
 	timer := time.NewTimer(time.Duration(chance.Int64N(int64(20 * time.Millisecond))))

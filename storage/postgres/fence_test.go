@@ -57,7 +57,7 @@ func get(t *testing.T, s storage.Store, shard uint32, key string) string {
 	return value
 }
 
-// This helper polls until the given condition is true.
+// eventually polls until the given condition is true.
 func eventually(t *testing.T, so func() bool) {
 	t.Helper()
 	poll.Within(t, 30*time.Second, "the condition holds", so)
@@ -90,7 +90,7 @@ func TestOwnersRace(t *testing.T) {
 	}
 }
 
-// This helper returns the value that the new owner loads and the value that the store has at the
+// race returns the value that the new owner loads and the value that the store has at the
 // end.
 func race(t *testing.T, server *pgproc.Server, lock string) (loaded, left string) {
 	t.Helper()

@@ -21,7 +21,7 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// This type holds a server that requires TLS, a client certificate and a password. It also holds
+// guarded holds a server that requires TLS, a client certificate and a password. It also holds
 // the credential files of one client.
 type guarded struct {
 	*pgproc.Server
@@ -69,7 +69,7 @@ func (g *guarded) url(set ...string) string {
 	return "postgres://" + user + "@" + host + "/quern?" + with.Encode()
 }
 
-// This method terminates all connections of the store's database role, which forces the store to
+// renewed terminates all connections of the store's database role, which forces the store to
 // log in again.
 func (g *guarded) renewed(t *testing.T) {
 	t.Helper()

@@ -47,7 +47,7 @@ func TestSecondLoneNodeIsRefused(t *testing.T) {
 	}
 }
 
-// This helper returns a logger and a function. The function reports whether a store has logged
+// delays returns a logger and a function. The function reports whether a store has logged
 // that it is waiting for the previous owner.
 func delays() (log *slog.Logger, waited func() bool) {
 	var told lockedBuffer

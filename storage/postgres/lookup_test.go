@@ -166,7 +166,7 @@ func awaitWaiting(t *testing.T, s *postgres.Store, callers int) {
 	}
 }
 
-// This helper writes the given keys. Each value names its shard and its key.
+// fill writes the given keys. Each value names its shard and its key.
 func fill(t *testing.T, s *postgres.Store, shard uint32, keys ...string) {
 	t.Helper()
 	raised, err := s.Raise(t.Context(), []storage.Raise{{Shard: shard, Epoch: 1}})

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// This helper checks that a member's raise is rejected with the expected error.
+// refused checks that a member's raise is rejected with the expected error.
 func refused(t *testing.T, s storage.Store, r storage.Raise, want error) {
 	t.Helper()
 	r.Incarnation = self

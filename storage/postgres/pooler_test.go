@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// This helper starts a PgBouncer in front of a server.
+// bouncer starts a PgBouncer in front of a server.
 func bouncer(t *testing.T, server *pgproc.Server, settings ...string) *pgproc.Bouncer {
 	t.Helper()
 	b, err := pgproc.StartBouncer(t.Context(), server, settings...)

@@ -22,10 +22,10 @@ func (a answer) bytes() []byte {
 	return append(out, a.body...)
 }
 
-// This method reports whether the message is a CommandComplete with the given tag.
+// completes reports whether the message is a CommandComplete with the given tag.
 func (a answer) completes(tag string) bool { return a.kind == 'C' && string(a.body) == tag+"\x00" }
 
-// This helper builds an error message. The message has the severity twice: localized and
+// refusal builds an error message. The message has the severity twice: localized and
 // untranslated.
 func refusal(localized, severity, code, text string) answer {
 	var body bytes.Buffer

@@ -17,7 +17,7 @@ import (
 // long Close waits for the last such session.
 const endTimeout = 2 * time.Second
 
-// This type tracks the store's sessions that hold session-level locks. The server releases those
+// sessions tracks the store's sessions that hold session-level locks. The server releases those
 // locks when the session ends on the server, which happens some time after the client has closed
 // the connection. Until then, the next process to open the store would find the store locked.
 type sessions struct {

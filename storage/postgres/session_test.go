@@ -98,7 +98,7 @@ type latePath struct {
 	lives atomic.Int32
 }
 
-// This method permanently silences all existing connections. New connections still work.
+// lose permanently silences all existing connections. New connections still work.
 func (p *latePath) lose() { p.lives.Add(1) }
 
 func (p *latePath) accept(lis net.Listener) {

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// This type counts the calls in progress. No new calls are admitted once the method wait has been
+// workers counts the calls in progress. No new calls are admitted once the method wait has been
 // called.
 type workers struct {
 	mu     sync.Mutex

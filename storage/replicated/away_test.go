@@ -68,7 +68,7 @@ func (g *trio) setMembers(ids ...uint64) {
 	}
 }
 
-// This method waits for a leader. It returns the leader's index and the indexes of the two other
+// roles waits for a leader. It returns the leader's index and the indexes of the two other
 // founders.
 func (g *trio) roles() (leader, follower, third int) {
 	leader = g.leader()
@@ -78,10 +78,10 @@ func (g *trio) roles() (leader, follower, third int) {
 // id returns the id of the replica at index i.
 func (g *trio) id(i int) uint64 { return g.stores[i].Member() }
 
-// This helper lets virtual time pass.
+// pass lets virtual time pass.
 func pass(d time.Duration) { time.Sleep(d) }
 
-// This method makes n commits to shard 1, whose epoch must be 1. Each commit is sent in a separate
+// write makes n commits to shard 1, whose epoch must be 1. Each commit is sent in a separate
 // message.
 func (g *trio) write(i, n int) {
 	g.Helper()
@@ -93,7 +93,7 @@ func (g *trio) write(i, n int) {
 	}
 }
 
-// This method keeps a replica from applying entries until the returned function is called.
+// stall keeps a replica from applying entries until the returned function is called.
 func (g *trio) stall(i int) (resume func()) {
 	stall := make(chan struct{})
 	g.disks[i].stall.Store(&stall)
@@ -103,7 +103,7 @@ func (g *trio) stall(i int) (resume func()) {
 	}
 }
 
-// This method crashes a replica and restarts it from the data that survives on its disk.
+// restart crashes a replica and restarts it from the data that survives on its disk.
 func (g *trio) restart(i int) {
 	if err := g.stores[i].Close(g.Context()); err != nil {
 		g.Error(err)
@@ -125,14 +125,14 @@ func (g *trio) commit(i int, shard uint32, epoch uint64, key, value string) stor
 	}})[0]
 }
 
-// This method reads a key on a replica. The read waits for a barrier unless that replica owns the
+// read reads a key on a replica. The read waits for a barrier unless that replica owns the
 // shard.
 func (g *trio) read(i int, shard uint32, key string) (value string, err error) {
 	err = g.stores[i].Read(g.Context(), shard, [][]byte{[]byte(key)}, func(_ int, v []byte) { value = string(v) })
 	return value, err
 }
 
-// This method waits until a majority agrees on a leader, and returns the leader's index.
+// leader waits until a majority agrees on a leader, and returns the leader's index.
 func (g *trio) leader() int {
 	for {
 		time.Sleep(time.Second)

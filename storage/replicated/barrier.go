@@ -17,7 +17,7 @@ type barrier struct {
 
 func newBarrier() *barrier { return &barrier{done: make(chan struct{})} }
 
-// This type sends the leader one ReadIndex request at a time (Raft thesis 6.4). Each request serves
+// barriers sends the leader one ReadIndex request at a time (Raft thesis 6.4). Each request serves
 // all barriers that arrived before the request was sent.
 type barriers struct {
 	waiting []*barrier

@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// This method returns the voters that replica i reports.
+// voters returns the voters that replica i reports.
 func (g *trio) voters(i int) (ids []uint64) {
 	for _, m := range g.stores[i].Members() {
 		if m.Votes {
@@ -100,7 +100,7 @@ func TestReplacementBehindImage(t *testing.T) {
 	})
 }
 
-// This method reports whether a replica considers itself a voter.
+// votes reports whether a replica considers itself a voter.
 func (g *trio) votes(i int) bool { return slices.Contains(g.voters(i), g.id(i)) }
 
 // replace permanently disconnects a founder, and starts replica 4 to replace that founder.

@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/storage/internal/journal"
 )
 
-// This helper flips one bit of a file.
+// flip flips one bit of a file.
 func flip(t *testing.T, fs vfs.FS, path string, at int64, bit int) {
 	t.Helper()
 	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)

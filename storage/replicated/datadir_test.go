@@ -108,7 +108,7 @@ func (r *diskRig) again(do func() error) error {
 	return err
 }
 
-// This method applies the saved entries that have not been applied yet, up to the given index.
+// apply applies the saved entries that have not been applied yet, up to the given index.
 func (r *diskRig) apply(d disk, last uint64) error {
 	for index := d.Applied() + 1; index <= last; index++ {
 		found, err := d.Entries(index, index+1, 1)
@@ -170,7 +170,7 @@ func (r *diskRig) same() error {
 	return nil
 }
 
-// This method cuts the power, reopens the disk and applies the log again.
+// crash cuts the power, reopens the disk and applies the log again.
 func (r *diskRig) crash() (err error) {
 	old, mem := r.disk, r.mem
 	r.mem = mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: r.rng.IntN(3) * 50, RNG: r.rng})

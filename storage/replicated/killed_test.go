@@ -17,9 +17,9 @@ import (
 
 // This interface represents the part of a replica that survives a crash of its machine.
 type hardware interface {
-	// This method returns the disk in the state in which the next process would find it.
+	// open returns the disk in the state in which the next process would find it.
 	open(tb testing.TB) disk
-	// This method discards the data that was not synced.
+	// crash discards the data that was not synced.
 	crash()
 }
 
@@ -28,7 +28,7 @@ type memHardware struct{ disk *memDisk }
 func (h *memHardware) open(testing.TB) disk { return h.disk }
 func (h *memHardware) crash()               { h.disk = h.disk.crash() }
 
-// This helper returns the machines of a new group, with empty disks.
+// founders returns the machines of a new group, with empty disks.
 func founders(tb testing.TB, n int, dirs bool) []hardware {
 	tb.Helper()
 	machines := make([]hardware, n)

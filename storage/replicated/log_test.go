@@ -76,7 +76,7 @@ func newLogRig(seed uint64, hooks *journal.Hooks) (*logRig, error) {
 	return r, err
 }
 
-// This method performs one random action of raft or of the checkpointer.
+// step performs one random action of raft or of the checkpointer.
 func (r *logRig) step() error {
 	last := uint64(len(r.saved.entries))
 	switch r.rng.IntN(10) {

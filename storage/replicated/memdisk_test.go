@@ -92,14 +92,14 @@ func newMemDisk(id identity, voters ...uint64) *memDisk {
 	return d
 }
 
-// This method returns the disk in the state in which a replica would find it after a crash.
+// crash returns the disk in the state in which a replica would find it after a crash.
 func (d *memDisk) crash() *memDisk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return &memDisk{id: d.id, log: d.synced, synced: d.synced, states: d.kept.clone(), kept: d.kept.clone()}
 }
 
-// This method reports whether the latest membership change would survive a crash.
+// knows reports whether the latest membership change would survive a crash.
 func (d *memDisk) knows() bool { return d.changed <= max(d.kept.Index, d.synced.hard.GetCommit()) }
 
 // checkpoint makes the state durable and drops the applied log entries, except for the given

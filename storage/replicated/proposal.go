@@ -246,7 +246,7 @@ func (ps *proposals) messages(from, to uint64, list []*proposal, first uint64) [
 	return messages
 }
 
-// This type maps each proposal stream to the position of the last proposal that the leader has
+// admissions maps each proposal stream to the position of the last proposal that the leader has
 // accepted from that stream. The map lasts for one term, because each term has new streams.
 type admissions map[uint64]uint64
 

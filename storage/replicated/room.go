@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// This type stops commits from using up the disk space that raises need. Each replica reports in
+// room stops commits from using up the disk space that raises need. Each replica reports in
 // its heartbeat responses whether its disk is full, and the leader reports in its heartbeats
 // whether too many disks are full. Both reports use the Reject field, which raft does not use in
 // those messages.

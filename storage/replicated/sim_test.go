@@ -229,7 +229,7 @@ func (s *sim) member(id uint64) *simMember {
 	return nil
 }
 
-// This method delivers one message, roughly in order, or drops it.
+// deliver delivers one message, roughly in order, or drops it.
 func (s *sim) deliver(loss int) {
 	if len(s.flying) == 0 {
 		return
@@ -273,7 +273,7 @@ func (s *sim) deliver(loss int) {
 	}
 }
 
-// This method lets a replica's disk start or finish one piece of work.
+// work lets a replica's disk start or finish one piece of work.
 func (s *sim) work(m *simMember) {
 	c := m.core
 	switch {
@@ -360,7 +360,7 @@ func (s *sim) applyEntry(m *simMember, a *applying, e *raftpb.Entry) {
 	}
 }
 
-// This method lets a shard's owner take its next step, or lets another process take the shard
+// use lets a shard's owner take its next step, or lets another process take the shard
 // over.
 func (s *sim) use(shard uint32) {
 	o := s.owners[shard]
@@ -397,7 +397,7 @@ func (s *sim) raise(shard uint32, o *simOwner) {
 	o.core.propose(o.proposal)
 }
 
-// This method checks a proposal's outcome, if the outcome is known.
+// settled checks a proposal's outcome, if the outcome is known.
 func (s *sim) settled(shard uint32, o *simOwner) {
 	p := o.proposal
 	select {
@@ -462,7 +462,7 @@ func (s *sim) checkStep() {
 
 func (s *sim) read(shard uint32, m *simMember) string { return m.disk.states.Records[shard]["last"] }
 
-// This method checks that the given value is the shard's latest value or one of its earlier
+// contains checks that the given value is the shard's latest value or one of its earlier
 // values.
 func (s *sim) contains(shard uint32, m *simMember, value, who string) {
 	records := m.disk.states.Records[shard]
@@ -489,7 +489,7 @@ func (s *sim) tick() {
 	}
 }
 
-// This method injects one random event, such as a partition, a crash, a restart or a checkpoint.
+// trouble injects one random event, such as a partition, a crash, a restart or a checkpoint.
 func (s *sim) trouble() {
 	m := s.members[s.rng.IntN(len(s.members))]
 	switch n := s.rng.IntN(20); {
@@ -540,7 +540,7 @@ func (s *sim) step(troubled bool) {
 	}
 }
 
-// This method runs the simulation and returns a description of the first violation, or "".
+// run runs the simulation and returns a description of the first violation, or "".
 func (s *sim) run(steps int) (wrong string) {
 	defer func() {
 		if r := recover(); r != nil {

@@ -58,7 +58,7 @@ func newNetwork() *network {
 	}
 }
 
-// This method starts a replica on a disk.
+// open starts a replica on a disk.
 func (n *network) open(tb testing.TB, d disk, o Options) *Store {
 	tb.Helper()
 	o.Dial = n.dialer(d.Identity().member)
@@ -101,7 +101,7 @@ func (n *network) dial(from, to uint64) (net.Conn, error) {
 	return near, nil
 }
 
-// This method returns both ends of a connection.
+// pair returns both ends of a connection.
 func (n *network) pair() (near, far net.Conn, err error) {
 	if !n.tcp {
 		near, far = net.Pipe()
@@ -145,7 +145,7 @@ func (n *network) stall(member uint64, stalled bool) {
 	n.stalled[member] = stalled
 }
 
-// This method disconnects a replica from the network, or reconnects the replica.
+// cut disconnects a replica from the network, or reconnects the replica.
 func (n *network) cut(member uint64, away bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -169,7 +169,7 @@ func (n *network) sever(from, to uint64, severed bool) {
 	}
 }
 
-// This type is a whole group in one process. Its methods are those of the replica in its Store
+// members is a whole group in one process. Its methods are those of the replica in its Store
 // field.
 type members struct {
 	*Store

@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// This type tracks which voters the group can rely on. A new voter makes up for a lost disk only
+// votes tracks which voters the group can rely on. A new voter makes up for a lost disk only
 // after the joint configuration has ended and the other voters have recorded the end of that
 // configuration on disk. Until then, the other voters would still ask the old voters for votes
 // after a restart.

@@ -123,7 +123,7 @@ func (g *greeting) check(cluster [16]byte, member uint64) error {
 	return nil
 }
 
-// This type reads and writes the frames of a connection after the greetings. One read and one write
+// frames reads and writes the frames of a connection after the greetings. One read and one write
 // may run concurrently.
 type frames struct {
 	conn net.Conn
@@ -233,7 +233,7 @@ func (f *frames) readMessage() (*raftpb.Message, error) {
 	return m, nil
 }
 
-// This type reads the frames of an image, up to the empty frame that ends the image.
+// content reads the frames of an image, up to the empty frame that ends the image.
 type content struct {
 	*frames
 	rest  []byte

@@ -19,7 +19,7 @@ type Import struct {
 	shard     *Shard
 	kind, key string
 	tally     kind.Tally
-	// This field describes the stored entries, by collection name.
+	// staged describes the stored entries, by collection name.
 	staged map[string]*staged
 	commit uint64 // the commit that writes the latest staged entries
 }

@@ -119,7 +119,7 @@ func (w *world) key(random *rand.Rand) string {
 	return strings.TrimLeft(fmt.Sprintf("%04d", random.IntN(w.keys)), "0") // includes the empty key
 }
 
-// This method runs a random handler on the shard. If the handler needs an entry that is not in
+// turn runs a random handler on the shard. If the handler needs an entry that is not in
 // memory, the handler runs again in a fork.
 func (w *world) turn() {
 	seed, tx, next := w.random.Uint64(), w.own, w.want.clone()

@@ -6,7 +6,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// This type holds, for each direction, a range of keys in which a seek has found only deleted
+// vacancies holds, for each direction, a range of keys in which a seek has found only deleted
 // entries. Later seeks jump over that range. Without the jump, a turn that repeatedly removes the
 // first or the last entry of a table would take quadratic time.
 type vacancies struct{ up, down vacancy }

@@ -28,7 +28,7 @@ type badDays struct {
 	good    string // n1's address
 }
 
-// This constant is used in place of an expected exit code. It means that the program should keep
+// waits is used in place of an expected exit code. It means that the program should keep
 // waiting, and should exit with 0 on SIGTERM.
 const waits = -1
 
@@ -110,7 +110,7 @@ func newBadDays(t *testing.T) *badDays {
 	return b
 }
 
-// This helper starts a Consul agent that denies every request, and returns the agent's address.
+// denying starts a Consul agent that denies every request, and returns the agent's address.
 func denying(t *testing.T) string {
 	t.Helper()
 	return testservice.Consul(t, consulproc.Options{Config: `acl { enabled = true default_policy = "deny" }`}).Addr()
@@ -179,7 +179,7 @@ func until(t *testing.T, p *clusterproc.Process, done func() bool) {
 	}
 }
 
-// This method checks that a node refuses to join a cluster whose cluster record has a newer
+// newer checks that a node refuses to join a cluster whose cluster record has a newer
 // protocol version.
 func (b *badDays) newer(t *testing.T) {
 	t.Helper()
@@ -191,7 +191,7 @@ func (b *badDays) newer(t *testing.T) {
 	b.expect(t, 1, `protocol.*99|99.*protocol`, "--cluster", "newer", "--store", b.pg.URL("schema=newer"))
 }
 
-// This method checks that the healthy node still serves all shards and has kept its data.
+// unharmed checks that the healthy node still serves all shards and has kept its data.
 func (b *badDays) unharmed() {
 	b.t.Helper()
 	c, err := client.Dial(soon(b.t), b.good)

@@ -43,7 +43,7 @@ var programs = []struct {
 	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestPayments"}},
 }
 
-// This helper builds the programs that the selected tests need. The builds run before all tests,
+// build builds the programs that the selected tests need. The builds run before all tests,
 // because compiling would distort the tests' time measurements.
 func build(folder string) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
@@ -76,7 +76,7 @@ go build -buildvcs=false -o "$2" "./$3"`
 	return nil
 }
 
-// This helper reports whether a top-level test might run, given the flags -run and -skip.
+// selected reports whether a top-level test might run, given the flags -run and -skip.
 func selected(test string) bool {
 	matches := func(pattern string) bool {
 		ok, err := regexp.MatchString(pattern, test)

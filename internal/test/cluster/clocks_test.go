@@ -22,7 +22,7 @@ type clockOff struct {
 	boot time.Duration // CLOCK_BOOTTIME, which measures leases
 }
 
-// This method returns a command that runs a program with these clock offsets.
+// command returns a command that runs a program with these clock offsets.
 func (c clockOff) command(t *testing.T, program string, args []string) *exec.Cmd {
 	t.Helper()
 	if c.boot != 0 {

@@ -130,7 +130,7 @@ func (w *testCluster) startServers() {
 	w.t.Cleanup(w.servers.Kill)
 }
 
-// This helper returns a directory for logs and data, which is kept if the test fails. The path is
+// scratch returns a directory for logs and data, which is kept if the test fails. The path is
 // logged at the start of the test, so that the output of a failed test ends with the failed
 // assertion.
 func scratch(t *testing.T) string {
@@ -163,7 +163,7 @@ func keepLog(t *testing.T, file string, log func() string) {
 
 var crashLine = regexp.MustCompile(`(?m)^(panic: |fatal error: |WARNING: DATA RACE).*`)
 
-// This method kills the nodes, and fails the test if any of them crashed or had a data race.
+// end kills the nodes, and fails the test if any of them crashed or had a data race.
 func (w *testCluster) end() {
 	w.cluster.Kill()
 	for node := 1; node <= w.nodes; node++ {
@@ -218,7 +218,7 @@ func (w *testCluster) dial(node int) *client.Client {
 	return c
 }
 
-// This method returns the addresses of all nodes, in the form that client.Dial accepts.
+// addresses returns the addresses of all nodes, in the form that client.Dial accepts.
 func (w *testCluster) addresses() string {
 	var all []string
 	for node := 1; node <= w.nodes; node++ {
@@ -227,7 +227,7 @@ func (w *testCluster) addresses() string {
 	return strings.Join(all, ",")
 }
 
-// This method waits until every shard has an owner and the shards are balanced, which means that
+// settle waits until every shard has an owner and the shards are balanced, which means that
 // the running nodes' shard counts differ by at most one.
 func (w *testCluster) settle() {
 	w.t.Helper()
@@ -250,7 +250,7 @@ func (w *testCluster) settle() {
 	}
 }
 
-// This method reports whether the given status shows a balanced cluster. Shards are counted by
+// settled reports whether the given status shows a balanced cluster. Shards are counted by
 // node name, because a process that has exited may remain a member for a while.
 func (w *testCluster) settled(status *quernv1.ClusterServiceStatusResponse) bool {
 	shards := make(map[int]uint32)
@@ -390,7 +390,7 @@ func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
 	}
 }
 
-// This helper describes the operations on a key around a pause, and lists the shards whose
+// history describes the operations on a key around a pause, and lists the shards whose
 // operations took about as long as the pause.
 func history(ops []clusterproc.Op, p clusterproc.Pause) string {
 	var b strings.Builder
@@ -414,7 +414,7 @@ func history(ops []clusterproc.Op, p clusterproc.Pause) string {
 	return b.String()
 }
 
-// This helper returns the time at which the first operation was due.
+// begin returns the time at which the first operation was due.
 func begin(ops []clusterproc.Op) int64 {
 	first := clusterproc.Now()
 	for i := range ops {
@@ -470,7 +470,7 @@ func (w *testCluster) leader() int {
 	return 0
 }
 
-// This method waits until the Consul server on a node's side accepts writes.
+// accepts waits until the Consul server on a node's side accepts writes.
 func (w *testCluster) accepts(node int) {
 	w.t.Helper()
 	for ctx := soon(w.t); ctx.Err() == nil; {
@@ -484,7 +484,7 @@ func (w *testCluster) accepts(node int) {
 	w.t.Fatalf("the server of Consul beside n%d takes no writes; see %s", node, w.servers.LogFile(node))
 }
 
-// This method returns a random running node.
+// present returns a random running node.
 func (w *testCluster) present() int {
 	node := w.any()
 	for node == w.away {
@@ -493,7 +493,7 @@ func (w *testCluster) present() int {
 	return node
 }
 
-// This method returns the node that writes the placement, or 0 if that node is unknown.
+// places returns the node that writes the placement, or 0 if that node is unknown.
 func (w *testCluster) places() int {
 	w.t.Helper()
 	if w.consul == nil {

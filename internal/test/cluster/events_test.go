@@ -132,7 +132,7 @@ func killLeader(w *testCluster, _ *observed) {
 	w.sameOwners(before)
 }
 
-// This method measures the longest time for which Consul rejects writes after a partitioned server
+// leaderless measures the longest time for which Consul rejects writes after a partitioned server
 // has reconnected. The reconnected server may have a higher Raft term, which forces a new
 // election.
 func (w *testCluster) leaderless(node int) (longest time.Duration) {
@@ -164,7 +164,7 @@ func (w *testCluster) all(events []event) {
 	w.t, w.load.t = t, t
 }
 
-// This method records that a node must serve again within the given time from now.
+// healed records that a node must serve again within the given time from now.
 func (o *observed) healed(node int, within time.Duration) {
 	o.back, o.since, o.within = node, clusterproc.Now(), within
 }
@@ -199,7 +199,7 @@ func stopConsul(w *testCluster, _ *observed) {
 	w.sameOwners(before)
 }
 
-// This method returns the node that owns each counter.
+// owners returns the node that owns each counter.
 func (w *testCluster) owners() map[string]string {
 	owners := make(map[string]string)
 	for key := range uint32(keys) {

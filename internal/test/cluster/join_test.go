@@ -56,7 +56,7 @@ func TestJoinBesideAMillionCounters(t *testing.T) {
 	}
 }
 
-// This helper returns the p99 latency of the calls that were due in the given time range. The
+// slowest returns the p99 latency of the calls that were due in the given time range. The
 // clients on the new node's side are ignored, because they had no node to call before the new node
 // started.
 func slowest(ops []clusterproc.Op, from, to int64) time.Duration {

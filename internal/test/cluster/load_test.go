@@ -87,7 +87,7 @@ func (l *load) start(network clusterproc.Network, side int, config string) *load
 	return p
 }
 
-// This method waits for a loader's next line of output.
+// answer waits for a loader's next line of output.
 func (l *load) answer(side int) string {
 	l.t.Helper()
 	select {
@@ -120,7 +120,7 @@ func (l *load) file(side int) string {
 	return filepath.Join(l.folder, fmt.Sprintf("ops%d-%d", l.windows, side+1))
 }
 
-// This method starts a window of load. The method named end finishes the window and returns its
+// begin starts a window of load. The method named end finishes the window and returns its
 // operations.
 func (l *load) begin() {
 	l.t.Helper()
@@ -147,7 +147,7 @@ func (l *load) end() []clusterproc.Op {
 	return all
 }
 
-// This method returns the send time of the latest operation to which a node has replied.
+// seen returns the send time of the latest operation to which a node has replied.
 func (l *load) seen(node int) int64 {
 	l.t.Helper()
 	last := int64(0)

@@ -214,7 +214,7 @@ func (l *loader) once(ctx context.Context, c *client.Client, op clusterproc.Op) 
 	}
 }
 
-// This method makes one counter call. The reply is read only on success, because the client may
+// counter makes one counter call. The reply is read only on success, because the client may
 // still be using the reply message after a failure.
 func (l *loader) counter(ctx context.Context, c *client.Client, op clusterproc.Op, call *handles.Operation, reply interface{ GetValue() int64 }) bool {
 	call.Key = counterKey(op.Key)
@@ -266,7 +266,7 @@ func (l *loader) note(op clusterproc.Op) {
 	l.ops = append(l.ops, op)
 }
 
-// This method records op's send time if op is the latest operation to which the serving node has
+// saw records op's send time if op is the latest operation to which the serving node has
 // replied.
 func (l *loader) saw(op clusterproc.Op) {
 	if int(op.Node) >= len(l.seen) {

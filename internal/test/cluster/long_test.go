@@ -12,7 +12,7 @@ import (
 const (
 	// Each fault lasts this long.
 	fault = 30 * time.Second
-	// This constant is true if the tests run at full length and have the machine to themselves.
+	// long is true if the tests run at full length and have the machine to themselves.
 	long = true
 	// The load is reduced by this factor.
 	less = 1

@@ -62,7 +62,7 @@ func TestMain(m *testing.M) {
 	os.Exit(enter(m))
 }
 
-// This helper builds the programs and runs the tests, in network namespaces if possible.
+// enter builds the programs and runs the tests, in network namespaces if possible.
 func enter(m *testing.M) int {
 	folder, err := os.MkdirTemp("", "quern-cluster")
 	if err != nil {
@@ -96,7 +96,7 @@ func keepEnv(name string) bool {
 		name == "QUERN_REQUIRE_SERVICES" || name == "QUERN_POSTGRES_BIN" || name == "QUERN_TEST_POSTGRES"
 }
 
-// This helper returns a random number generator. The seed is logged, and can be set through the
+// chance returns a random number generator. The seed is logged, and can be set through the
 // environment variable seedEnv.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()
@@ -128,7 +128,7 @@ func soon(t *testing.T) context.Context {
 	return ctx
 }
 
-// This helper sleeps for d, for example to let a fault take effect.
+// hold sleeps for d, for example to let a fault take effect.
 func hold(t *testing.T, d time.Duration) {
 	t.Helper()
 	timer := time.NewTimer(d)

@@ -149,7 +149,7 @@ func (p *path) carry(near net.Conn) {
 	_, _ = io.Copy(far, near)
 }
 
-// This method reports whether a connection for unary calls may be forwarded.
+// call reports whether a connection for unary calls may be forwarded.
 func (p *path) call(near net.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -161,7 +161,7 @@ func (p *path) call(near net.Conn) bool {
 	return true
 }
 
-// This method closes the connections for unary calls, and refuses new ones.
+// silence closes the connections for unary calls, and refuses new ones.
 func (p *path) silence() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -171,7 +171,7 @@ func (p *path) silence() {
 	}
 }
 
-// This method returns the number of connections that were refused.
+// unheard returns the number of connections that were refused.
 func (p *path) unheard() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()

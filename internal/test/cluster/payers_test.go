@@ -160,7 +160,7 @@ func (b *bank) beginLife(node, program string) {
 	b.lives[node] = life{node, program, b.lives[node].number + 1}
 }
 
-// This method lists the shards that were observed to return to a process that had owned them
+// returns lists the shards that were observed to return to a process that had owned them
 // before.
 func (b *bank) returns() (all []tenure) {
 	b.mu.Lock()
@@ -173,7 +173,7 @@ func (b *bank) returns() (all []tenure) {
 	return all
 }
 
-// This method returns the accounts whose payments may have been lost or repeated because of the
+// excused returns the accounts whose payments may have been lost or repeated because of the
 // known bug in the last release; see TestRollingUpgrade. The bug can strike when a shard returns
 // to a process that runs that release. An account is excused if its own shard, or the shard of one
 // of its payers, has returned to such a process.
@@ -192,7 +192,7 @@ func (b *bank) excused() map[string]bool {
 	return excused
 }
 
-// This method returns the number of acknowledged payments for each pair. The test fails
+// acknowledged returns the number of acknowledged payments for each pair. The test fails
 // immediately if a payer has failed.
 func (b *bank) acknowledged() map[pair]int64 {
 	b.t.Helper()
@@ -202,7 +202,7 @@ func (b *bank) acknowledged() map[pair]int64 {
 	return maps.Clone(b.acked)
 }
 
-// This method returns the number of all acknowledged payments.
+// total returns the number of all acknowledged payments.
 func (b *bank) total() (sum int64) {
 	b.t.Helper()
 	for _, n := range b.acknowledged() {
@@ -249,7 +249,7 @@ func (b *bank) audit() {
 	}
 }
 
-// This method reads all accounts. It returns the number of payments that have arrived for each
+// arrived reads all accounts. It returns the number of payments that have arrived for each
 // pair, and the violations that each account has recorded.
 func (b *bank) arrived() (arrived map[pair]int64, wrong map[string]string) {
 	b.t.Helper()

@@ -85,7 +85,7 @@ func TestReleasedMemory(t *testing.T) {
 	}
 }
 
-// This method starts a client that checks every reply, on the first node's side. The returned
+// exact starts a client that checks every reply, on the first node's side. The returned
 // function stops the client.
 func (w *testCluster) exact(program string, args ...string) (end func()) {
 	w.t.Helper()

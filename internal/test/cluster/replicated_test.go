@@ -73,7 +73,7 @@ func loseFolder(w *testCluster, o *observed) {
 	join(w, o)
 }
 
-// This method waits until all nodes are voters.
+// votes waits until all nodes are voters.
 func (w *testCluster) votes() {
 	w.t.Helper()
 	for ctx := soon(w.t); ; {

@@ -28,7 +28,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// This type is a running cluster on which an operator enables TLS and access control. The secrets
+// secured is a running cluster on which an operator enables TLS and access control. The secrets
 // of the cluster's nodes and clients are all in one directory.
 type secured struct {
 	t         *testing.T
@@ -105,14 +105,14 @@ func (s *secured) allow(enforce bool, tokens ...string) {
 		enforce, strings.Join(secrets, ", ")))
 }
 
-// This method returns the settings of a node that trusts its network.
+// open returns the settings of a node that trusts its network.
 func (s *secured) open() []string {
 	return []string{
 		"QUERN_STORE=" + s.postgres.URLAs("app", "", pgproc.Role), "QUERN_CONSUL=" + s.consul.Addr(), "CONSUL_HTTP_TOKEN=" + s.token.Secret,
 	}
 }
 
-// This method returns the settings of a node that uses TLS and access control.
+// closed returns the settings of a node that uses TLS and access control.
 func (s *secured) closed() []string {
 	return []string{
 		"QUERN_STORE=postgres://app@" + s.host + "/quern", "PGSSLMODE=verify-full", "PGPASSFILE=" + s.file("pass"),
@@ -146,7 +146,7 @@ func (s *secured) tls(ca string) *tls.Config {
 	return config
 }
 
-// This method returns the options of a client that presents the token in the file "user".
+// known returns the options of a client that presents the token in the file "user".
 func (s *secured) known() client.Options {
 	s.t.Helper()
 	read := client.TokenFile(s.file("user"))
@@ -157,7 +157,7 @@ func (s *secured) known() client.Options {
 	}}
 }
 
-// This method checks that a client with these options cannot write.
+// refuses checks that a client with these options cannot write.
 func (s *secured) refuses(o client.Options) {
 	s.t.Helper()
 	o.FailFast, o.Patience = true, -1
@@ -228,7 +228,7 @@ func (s *secured) settle() {
 	}
 }
 
-// This type is a set of goroutines that each increment their own counter, so a lost or repeated
+// users is a set of goroutines that each increment their own counter, so a lost or repeated
 // write shows immediately. The goroutines also hold a lock for as long as they use the same
 // client.
 type users struct {
@@ -252,7 +252,7 @@ func (s *secured) use(name string, count int) *users {
 	return u
 }
 
-// This method switches the users to another client.
+// turn switches the users to another client.
 func (u *users) turn(to *client.Client) {
 	u.s.t.Helper()
 	u.held()
@@ -263,7 +263,7 @@ func (u *users) turn(to *client.Client) {
 	}
 }
 
-// This method checks that the lock was never lost, and then releases the lock.
+// held checks that the lock was never lost, and then releases the lock.
 func (u *users) held() {
 	u.s.t.Helper()
 	if u.lease == nil {
@@ -298,7 +298,7 @@ func (u *users) add(key string) {
 	}
 }
 
-// This method waits until the users have made further progress.
+// work waits until the users have made further progress.
 func (u *users) work(after string) {
 	u.s.t.Helper()
 	ctx := soon(u.s.t)
@@ -412,7 +412,7 @@ func (s *secured) replaceAuthority() {
 	s.newConnections()
 }
 
-// This method calls the given function, and then waits until every node has logged the given words
+// heard calls the given function, and then waits until every node has logged the given words
 // one more time.
 func (s *secured) heard(words string, do func()) {
 	s.t.Helper()

@@ -30,7 +30,7 @@ const (
 type (
 	oldCart struct{ Things int64 }
 	cart    struct{ Things, Newer, Notes int64 }
-	// This type is the reply to a write. The first version always sets Newer to 0.
+	// added is the reply to a write. The first version always sets Newer to 0.
 	added struct{ Value, Newer int64 }
 )
 
@@ -61,7 +61,7 @@ func (c *cart) Note(_ *grains.Turn, n int64) (added, error) {
 
 func (c *cart) Read(*grains.View, struct{}) (cart, error) { return *c, nil }
 
-// This type implements a kind whose state is a protobuf message. Later versions store an
+// accounts implements a kind whose state is a protobuf message. Later versions store an
 // additional field, which they encode by hand as an unknown field.
 type accounts struct {
 	bankv1.AccountGrain // the other methods are never called

@@ -45,7 +45,7 @@ func newShop(t *testing.T) *shop {
 	return s
 }
 
-// This method stops a node gracefully, so that the other nodes take its shards. The method named
+// leave stops a node gracefully, so that the other nodes take its shards. The method named
 // enter restarts the node with a given version.
 func (s *shop) leave(node int) {
 	s.t.Helper()
@@ -103,14 +103,14 @@ var purchases = []purchase{
 
 const shopKeys = 24
 
-// This type records the results of one type of purchase for one key.
+// bought records the results of one type of purchase for one key.
 type bought struct {
 	acked, newer int64 // the number of acknowledged calls, and how many of those calls were handled by a version with the new field
 	unknown      int64
 	seen         added // the highest values in any reply
 }
 
-// This type makes purchases while the nodes are upgraded.
+// customers makes purchases while the nodes are upgraded.
 type customers struct {
 	shop  *shop
 	done  chan struct{}
@@ -186,7 +186,7 @@ func (c *customers) wait(n int64) {
 	}
 }
 
-// This method stops the load, and compares the stored values with the acknowledged purchases.
+// leave stops the load, and compares the stored values with the acknowledged purchases.
 func (c *customers) leave() {
 	t := c.shop.t
 	t.Helper()

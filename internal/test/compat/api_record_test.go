@@ -126,7 +126,7 @@ func isGenerated(p *types.Package) bool { return strings.Contains(p.Path(), gene
 type api struct {
 	text    bytes.Buffer
 	imports map[string]bool
-	// This field holds the type parameters of the object that is being declared, if it has any.
+	// generic holds the type parameters of the object that is being declared, if it has any.
 	generic *types.TypeParamList
 }
 
@@ -211,7 +211,7 @@ func (a *api) object(o types.Object, name string) {
 	}
 }
 
-// This method writes declarations that use the fields and methods of a type. For an interface, the
+// defined writes declarations that use the fields and methods of a type. For an interface, the
 // bool argument is true if programs implement the interface.
 func (a *api) defined(t types.Type, name string, implemented bool) {
 	switch under := t.Underlying().(type) {

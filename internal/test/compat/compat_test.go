@@ -169,7 +169,7 @@ func closeNode(t *testing.T, node *quern.Node) {
 	}
 }
 
-// This method starts an agent, loads the keys from the named file, and returns the agent's
+// consul starts an agent, loads the keys from the named file, and returns the agent's
 // address.
 func (r release) consul(t *testing.T, name string) string {
 	t.Helper()

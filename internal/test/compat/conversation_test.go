@@ -63,7 +63,7 @@ func (r release) load(t *testing.T, name string) *conversation {
 	return c
 }
 
-// This method returns empty messages for a method's request and reply.
+// messages returns empty messages for a method's request and reply.
 func (c *conversation) messages(t *testing.T, method string) (request, reply proto.Message) {
 	t.Helper()
 	d, err := c.protocol.FindDescriptorByName(protoreflect.FullName("quern.v1." + method))
@@ -87,7 +87,7 @@ func (c *conversation) decode(t *testing.T, o operation) proto.Message {
 	return reply
 }
 
-// This method returns a client's first frame, which contains the given operations. Each
+// frame returns a client's first frame, which contains the given operations. Each
 // operation's ID is its position, starting at 1.
 func (c *conversation) frame(t *testing.T, sessions []session, operations []operation) *quernv1.GrainServiceStreamRequest {
 	t.Helper()
@@ -119,7 +119,7 @@ func (c *conversation) frame(t *testing.T, sessions []session, operations []oper
 	return f
 }
 
-// This helper opens a stream that is closed when the test ends.
+// stream opens a stream that is closed when the test ends.
 func stream(t *testing.T, addr string) quernv1.GrainService_StreamClient {
 	t.Helper()
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))

@@ -34,7 +34,7 @@ var delivered = map[string][]string{
 	notebook.Broken: {"failed", "behind the failed one"},
 }
 
-// This type holds a notebook's state and its pending messages, as a node reports them.
+// shown holds a notebook's state and its pending messages, as a node reports them.
 type shown struct {
 	Notes    []string  `json:"notes,omitempty"`
 	Messages []message `json:"messages,omitempty"`
@@ -66,7 +66,7 @@ func (m message) String() string {
 	return text
 }
 
-// This helper returns the notes by key, and a sorted list of all pending messages. The list
+// summary returns the notes by key, and a sorted list of all pending messages. The list
 // ignores which notebook holds a message, because an export moves messages to their recipients.
 func summary(notebooks map[string]shown) (notes map[string][]string, waiting []string) {
 	notes = make(map[string][]string)
@@ -113,7 +113,7 @@ func showAll(t *testing.T, c *client.Client) map[string]shown {
 	return all
 }
 
-// This helper makes calls with idempotency keys. When the data is recorded, the node executes the
+// repeatable makes calls with idempotency keys. When the data is recorded, the node executes the
 // calls. A node that later opens the data must return the stored results instead. Running the
 // handlers again would give different results.
 func repeatable(t *testing.T, c *client.Client) {

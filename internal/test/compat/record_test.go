@@ -196,7 +196,7 @@ func save(t *testing.T, name string, v any) {
 	recorded.write(t, name, append(text, '\n'))
 }
 
-// This helper runs the conversation with a node and saves the conversation to the named file.
+// record runs the conversation with a node and saves the conversation to the named file.
 func record(t *testing.T, addr, name string) {
 	t.Helper()
 	c := recorded.newConversation(t)
@@ -292,7 +292,7 @@ func write(t *testing.T, method string, request proto.Message) operation {
 	return operation{Method: method, Request: text}
 }
 
-// This helper returns the writes to record, in order. Each write without an idempotency key gets a
+// writes returns the writes to record, in order. Each write without an idempotency key gets a
 // number in the session of its key's shard.
 func writes(t *testing.T) []operation {
 	t.Helper()
@@ -350,7 +350,7 @@ func writes(t *testing.T) []operation {
 	return all
 }
 
-// This helper returns a read of every key that was written, and of one key that was never written.
+// reads returns a read of every key that was written, and of one key that was never written.
 func reads(t *testing.T, written []operation) []operation {
 	t.Helper()
 	all := []operation{

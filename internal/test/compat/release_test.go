@@ -50,7 +50,7 @@ func (r release) protocol(t *testing.T) *protoregistry.Files {
 	return files
 }
 
-// This helper returns all recorded releases.
+// releases returns all recorded releases.
 func releases(t *testing.T) (all []release) {
 	t.Helper()
 	entries, err := os.ReadDir(releasesDir)
@@ -105,7 +105,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// This helper returns the path of the current quern binary.
+// present returns the path of the current quern binary.
 func present(t *testing.T) string {
 	t.Helper()
 	program, err := build()
@@ -148,7 +148,7 @@ func ready(t *testing.T, p *nodeproc.Process) nodeproc.Node {
 	return node
 }
 
-// This helper polls until the given function returns nil.
+// eventually polls until the given function returns nil.
 func eventually(t *testing.T, check func() error) {
 	t.Helper()
 	poll := time.NewTicker(50 * time.Millisecond)

@@ -37,7 +37,7 @@ func TestReleasedRoutes(t *testing.T) {
 	})
 }
 
-// This method checks that every line of a recorded file is among the given lines.
+// contains checks that every line of a recorded file is among the given lines.
 func (r release) contains(t *testing.T, name string, got []string) {
 	t.Helper()
 	for line := range strings.SplitSeq(strings.TrimSpace(string(r.read(t, name))), "\n") {
@@ -89,7 +89,7 @@ func commandLine(t *testing.T, program, tree string) (lines []string) {
 	return slices.Compact(lines)
 }
 
-// This method starts a program as a node. The method then sends an empty request to each method of
+// routes starts a program as a node. The method then sends an empty request to each method of
 // the release's protocol, and to the HTTP paths that are not methods. The result has one line with
 // the status of each response.
 func (r release) routes(t *testing.T, program string) (lines []string) {
@@ -124,7 +124,7 @@ func (r release) routes(t *testing.T, program string) (lines []string) {
 	return lines
 }
 
-// This method returns the paths of all methods in the release's protocol.
+// procedures returns the paths of all methods in the release's protocol.
 func (r release) procedures(t *testing.T) (all []string) {
 	t.Helper()
 	r.protocol(t).RangeFilesByPackage("quern.v1", func(file protoreflect.FileDescriptor) bool {

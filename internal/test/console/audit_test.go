@@ -86,7 +86,7 @@ func (b *page) auditAccessibility(view string) {
 	}
 }
 
-// This method saves a screenshot of the current view if the -pictures flag is set.
+// picture saves a screenshot of the current view if the -pictures flag is set.
 func (b *page) picture(name string, s browser.Screen) {
 	b.Helper()
 	if *pictures == "" {

@@ -44,7 +44,7 @@ func openNodes(t *testing.T, configs ...quern.Config) []*quern.Node {
 	return nodes
 }
 
-// This helper generates load until the test ends. The load reads one hot counter, writes a few
+// traffic generates load until the test ends. The load reads one hot counter, writes a few
 // other counters, and contends for a lock.
 func traffic(t *testing.T, n *quern.Node) {
 	t.Helper()

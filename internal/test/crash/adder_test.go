@@ -106,7 +106,7 @@ func adderMain(to adding) int {
 	return 0
 }
 
-// This method sends adds until the adder is stopped. One add in four has an idempotency key, and
+// work sends adds until the adder is stopped. One add in four has an idempotency key, and
 // is retried until it succeeds.
 func (a *adder) work(chance *rand.Rand) {
 	for {
@@ -194,7 +194,7 @@ func (a *adder) pause() bool {
 	}
 }
 
-// This type holds the client processes of one test.
+// adders holds the client processes of one test.
 type adders struct {
 	t       *testing.T
 	acks    atomic.Int64

@@ -85,7 +85,7 @@ func quern(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// This type is a set of goroutines that increment their own counters and make payments until the
+// traffic is a set of goroutines that increment their own counters and make payments until the
 // channel traffic.stop is closed.
 type traffic struct {
 	stop  chan struct{}

@@ -31,7 +31,7 @@ type game interface {
 	start(ctx context.Context, t *testing.T, c *client.Client)
 	// play performs one operation. The argument id is unique to that operation.
 	play(ctx context.Context, t *testing.T, c *client.Client, id string, chance *rand.Rand)
-	// This method returns the actual and the expected quantity. The actual quantity may be too low
+	// count returns the actual and the expected quantity. The actual quantity may be too low
 	// while messages are in flight.
 	count(ctx context.Context, t *testing.T, c *client.Client) (got, want int64)
 }
@@ -130,7 +130,7 @@ func awaitCount(ctx context.Context, t *testing.T, c *client.Client, g game) {
 	}
 }
 
-// This helper retries a call until the call's outcome is known. The result is nil or the handler's
+// answered retries a call until the call's outcome is known. The result is nil or the handler's
 // refusal. Any other error that is not retryable fails the test.
 func answered(ctx context.Context, t *testing.T, call func(ctx context.Context) error) error {
 	t.Helper()

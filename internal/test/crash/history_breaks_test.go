@@ -32,7 +32,7 @@ func TestHistoriesAreNoticed(t *testing.T) {
 	})
 }
 
-// This type is a store that claims not to be durable, so replies do not wait for commits.
+// ungated is a store that claims not to be durable, so replies do not wait for commits.
 type ungated struct{ storage.Store }
 
 func (u ungated) Info() storage.Info {
@@ -41,7 +41,7 @@ func (u ungated) Info() storage.Info {
 	return info
 }
 
-// This type is a store that drops every twentieth commit, so later reads return old states.
+// lagging is a store that drops every twentieth commit, so later reads return old states.
 type lagging struct {
 	storage.Store
 

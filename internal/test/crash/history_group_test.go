@@ -27,7 +27,7 @@ const groupSeedEnv = "QUERN_CRASHTEST_GROUP_SEED"
 // groupCount is the number of key groups.
 const groupCount = 4
 
-// This type is a workload of transactions and single operations on the same keys. All keys of a
+// groups is a workload of transactions and single operations on the same keys. All keys of a
 // group share one history. That history must be linearizable, with each transaction as one atomic
 // step.
 type groups struct{ *histories }
@@ -69,10 +69,10 @@ func (h *groups) work(i int, r *rand.Rand) {
 	}
 }
 
-// This method returns a unique value.
+// text returns a unique value.
 func (w *groupWorker) text() string { return fmt.Sprintf("%s.%d.%d", w.name, w.n, w.r.Uint32()) }
 
-// This method adds a step to the history. If the step failed because of a condition or a bound,
+// record adds a step to the history. If the step failed because of a condition or a bound,
 // that failure is recorded as the step's result, which the model checks.
 func (w *groupWorker) record(tag string, call int64, s groupStep, err error) {
 	end := w.tick()
@@ -117,7 +117,7 @@ func placeOf(err error) int {
 	return n + 1
 }
 
-// This method records an operation outside a transaction.
+// single records an operation outside a transaction.
 func (w *groupWorker) single(tag string, kind groupKind, key int, call int64, s step, err error) {
 	w.record(tag, call, groupStep{operations: []groupOperation{{kind: kind, key: key, step: s}}}, err)
 }
@@ -168,7 +168,7 @@ func (w *groupWorker) entry(ctx context.Context, tag string) {
 	}
 }
 
-// This method tries to acquire a lock, runs a transaction while holding the lock, and releases the
+// lock tries to acquire a lock, runs a transaction while holding the lock, and releases the
 // lock. Sometimes the worker then runs another transaction with the stale token.
 func (w *groupWorker) lock(ctx context.Context, tag string) {
 	lock, owner, call := w.client.Lock(groupKey(tag, ofLock, 0)), w.text(), w.tick()
@@ -188,7 +188,7 @@ func (w *groupWorker) lock(ctx context.Context, tag string) {
 	}
 }
 
-// This method releases a lock that the given owner may be holding, and retries until the outcome
+// release releases a lock that the given owner may be holding, and retries until the outcome
 // is known.
 func (w *groupWorker) release(lock handles.Lock, tag, owner string, token uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), patient)
@@ -223,7 +223,7 @@ func (w *groupWorker) look(ctx context.Context, lock handles.Lock, tag string) {
 	w.single(tag, ofLock, 0, call, s, err)
 }
 
-// This method commits a random transaction. If token is not 0, the transaction requires the lock
+// transaction commits a random transaction. If token is not 0, the transaction requires the lock
 // to be held with that token.
 func (w *groupWorker) transaction(ctx context.Context, tag string, token uint64) {
 	x := w.client.Txn(tag)
@@ -271,7 +271,7 @@ func (w *groupWorker) condition(x *handles.Txn, tag string) (c groupCondition) {
 	return c
 }
 
-// This method adds the ith operation to a transaction, alternating between counters and entries.
+// operation adds the ith operation to a transaction, alternating between counters and entries.
 // The returned function reads the operation's result. If the argument snapshot is true, the
 // operation is a read.
 func (w *groupWorker) operation(x *handles.Txn, tag string, i int, snapshot bool) (groupOperation, func(*groupOperation) error) {
@@ -382,7 +382,7 @@ func TestGroupHistories(t *testing.T) {
 	})
 }
 
-// This method counts the steps by type. The counts reveal a run in which nothing happened.
+// summary counts the steps by type. The counts reveal a run in which nothing happened.
 func (h *groups) summary() string {
 	var all, transactions, conditions, operations, unknown int
 	for _, steps := range h.steps {

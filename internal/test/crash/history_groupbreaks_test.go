@@ -82,7 +82,7 @@ func apart(batches []storage.Batch) (first, rest []storage.Batch, both bool) {
 	return first, rest, both
 }
 
-// This type is a store that writes a commit in two halves, with enough time between the halves for
+// splitting is a store that writes a commit in two halves, with enough time between the halves for
 // a power cut.
 type splitting struct{ storage.Store }
 
@@ -101,7 +101,7 @@ func (s splitting) Commit(ctx context.Context, batches []storage.Batch) []storag
 	return s.Store.Commit(ctx, rest)
 }
 
-// This type is a store that occasionally drops half of a commit and still reports success. The
+// halving is a store that occasionally drops half of a commit and still reports success. The
 // loss becomes visible when the state is reloaded.
 type halving struct {
 	storage.Store

@@ -79,7 +79,7 @@ func groupModel(g groupState, s groupStep) (groupState, bool) {
 	return after, s.condition == 0 && s.operation == 0
 }
 
-// This method reports whether a condition holds. A version that no client has seen never matches,
+// holds reports whether a condition holds. A version that no client has seen never matches,
 // because no client can have put that version in a condition.
 func (g groupState) holds(c groupCondition) bool {
 	switch {

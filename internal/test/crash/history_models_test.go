@@ -66,7 +66,7 @@ type entryState struct {
 
 const unseen = ^uint64(0)
 
-// This method reports whether the entry can have the given version, and returns the entry's state
+// seen reports whether the entry can have the given version, and returns the entry's state
 // if so.
 func (e entryState) seen(version uint64) (entryState, bool) {
 	if e.version == unseen && version > e.top {
@@ -120,7 +120,7 @@ type lockState struct {
 	holder, queue string
 }
 
-// This method reports whether the lock can be held with the given token, and returns the lock's
+// granted reports whether the lock can be held with the given token, and returns the lock's
 // state if so.
 func (l lockState) granted(token uint64) (lockState, bool) {
 	if l.token == unseen && token > l.top {

@@ -31,7 +31,7 @@ const (
 	historyLocks = 3
 )
 
-// This type records the results that a simulation's clients receive, and uses porcupine to check
+// histories records the results that a simulation's clients receive, and uses porcupine to check
 // that the results are linearizable (Herlihy and Wing). Results are linearizable if some
 // sequential order of the operations explains all the results. This type is also the workload for
 // locks with waiters. Another workload, the type named groups, covers the other operations.
@@ -56,7 +56,7 @@ func (h *histories) tick() int64 {
 	return h.now
 }
 
-// This method adds a step, whose start time is the second argument. A step with an unknown outcome
+// record adds a step, whose start time is the second argument. A step with an unknown outcome
 // may take effect at any later time. A step that was reported as not done is omitted.
 func (h *histories) record(key string, call int64, s step, err error) {
 	end := h.tick()
@@ -102,7 +102,7 @@ func (h *histories) patience(r *rand.Rand) (context.Context, context.CancelFunc)
 	return context.WithTimeout(context.Background(), patient)
 }
 
-// This method either acquires and releases a lock, or reads it.
+// lock either acquires and releases a lock, or reads it.
 func (h *histories) lock(ctx context.Context, c *client.Client, key, owner string, r *rand.Rand) {
 	lock := c.Lock(key)
 	if r.IntN(3) == 0 {
@@ -132,7 +132,7 @@ func (h *histories) lock(ctx context.Context, c *client.Client, key, owner strin
 	h.record(key, call, s, err)
 }
 
-// This method requests a lock, and retries with the same owner until the outcome is known. If the
+// take requests a lock, and retries with the same owner until the outcome is known. If the
 // owner loses its position in the queue in the meantime, the owner joins the queue again.
 func (h *histories) take(ctx context.Context, lock handles.Lock, key string, o handles.LockOptions) (token uint64, held bool) {
 	call, began := h.tick(), time.Now()

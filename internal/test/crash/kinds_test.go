@@ -62,7 +62,7 @@ func (p *purse) TakeOut(t *grains.Turn, cents int64) (int64, error) {
 
 func (p *purse) Look(*grains.View, struct{}) (purse, error) { return *p, nil }
 
-// This type is a kind whose state is a protobuf message. The methods that the type inherits from
+// accounts is a kind whose state is a protobuf message. The methods that the type inherits from
 // the embedded interface are never called.
 type accounts struct{ bankv1.AccountGrain }
 
@@ -187,7 +187,7 @@ func killKinds(t *testing.T, store string) { //nolint:thelper // this is the bod
 	stop(t, node)
 }
 
-// This type sends orders, which are payments with idempotency keys. Two clients send each order,
+// orders sends orders, which are payments with idempotency keys. Two clients send each order,
 // and retry the order until they get a result.
 type orders struct {
 	seed    uint64
@@ -222,7 +222,7 @@ func (o *orders) over() bool {
 	}
 }
 
-// This method returns an order's key and amount. There are only a few keys, with low balances, so
+// order returns an order's key and amount. There are only a few keys, with low balances, so
 // many orders are refused.
 func (o *orders) order(number int) (key string, delta int64) {
 	chance := rand.New(rand.NewPCG(o.seed, uint64(number)))

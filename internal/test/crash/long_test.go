@@ -2,5 +2,5 @@
 
 package crash
 
-// This constant is true if the tests run at full length.
+// long is true if the tests run at full length.
 const long = true

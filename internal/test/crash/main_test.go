@@ -126,7 +126,7 @@ func run(t *testing.T, data string, cmd *exec.Cmd) *nodeproc.Process {
 	return p
 }
 
-// This helper waits until the node accepts calls.
+// ready waits until the node accepts calls.
 func ready(t *testing.T, p *nodeproc.Process) nodeproc.Node {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -148,7 +148,7 @@ func stop(t *testing.T, p *nodeproc.Process) {
 	}
 }
 
-// This helper waits for a process to exit by itself, and returns its exit code.
+// exit waits for a process to exit by itself, and returns its exit code.
 func exit(t *testing.T, p *nodeproc.Process) int {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -210,7 +210,7 @@ func addr(t *testing.T, chance *rand.Rand) string {
 	return ""
 }
 
-// This helper returns a random number generator. The seed is logged, and can be set through the
+// chance returns a random number generator. The seed is logged, and can be set through the
 // environment variable seedEnv.
 func chance(t *testing.T) *rand.Rand {
 	t.Helper()

@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// This helper checks a node that must fail to start. The node must exit with the given code, and
+// refused checks a node that must fail to start. The node must exit with the given code, and
 // print each of the given strings to stderr. The node must not print a stack trace, write to
 // stdout or leave a node.json.
 func refused(t *testing.T, p *nodeproc.Process, data string, code int, says ...string) {

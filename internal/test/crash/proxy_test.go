@@ -62,7 +62,7 @@ func (p *proxy) accept() {
 	}
 }
 
-// This type describes the fault that is planned for one connection.
+// fault describes the fault that is planned for one connection.
 type fault struct {
 	what  string
 	up    bool          // whether the fault affects the direction from the client to the node

@@ -25,7 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// This type holds a Consul agent and a PostgreSQL server that require secrets. It also holds the
+// confidants holds a Consul agent and a PostgreSQL server that require secrets. It also holds the
 // files from which a node reads those secrets. The tests search all output for the secrets.
 type confidants struct {
 	t        *testing.T
@@ -126,7 +126,7 @@ func (c *confidants) start(t *testing.T, environ []string, args ...string) *node
 	return p
 }
 
-// This helper waits until a node has logged the given words.
+// says waits until a node has logged the given words.
 func says(t *testing.T, p *nodeproc.Process, words string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -191,7 +191,7 @@ func TestSecrets(t *testing.T) {
 	})
 }
 
-// This method searches a node's HTTP pages, the output of commands, and the process list for
+// look searches a node's HTTP pages, the output of commands, and the process list for
 // secrets.
 func (c *confidants) look(t *testing.T, p *nodeproc.Process, n nodeproc.Node) {
 	t.Helper()
@@ -238,7 +238,7 @@ func (c *confidants) look(t *testing.T, p *nodeproc.Process, n nodeproc.Node) {
 	c.search(t, "the process list", text)
 }
 
-// This method presents valid and invalid tokens to a node with access control.
+// callers presents valid and invalid tokens to a node with access control.
 func (c *confidants) callers(t *testing.T) {
 	t.Helper()
 	made, err := exec.CommandContext(t.Context(), binary(t), "token", "new").Output()
@@ -279,7 +279,7 @@ func (c *confidants) callers(t *testing.T) {
 	stop(t, p)
 }
 
-// This method starts nodes with invalid settings.
+// refused starts nodes with invalid settings.
 func (c *confidants) refused(t *testing.T) {
 	t.Helper()
 	at := "@" + c.host + "/quern"

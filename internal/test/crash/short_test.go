@@ -2,5 +2,5 @@
 
 package crash
 
-// This constant is true if the tests run at full length, as in "make test-long".
+// long is true if the tests run at full length, as in "make test-long".
 const long = false

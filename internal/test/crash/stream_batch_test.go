@@ -87,7 +87,7 @@ func (f *firstAnswers) noteBatch(c *op.Commands, first handles.Session, encoded 
 	}
 }
 
-// This type wraps a backend, including its support for batches. The wrapper can count the commands
+// batches wraps a backend, including its support for batches. The wrapper can count the commands
 // that run inline. It can also corrupt the session fields of each batch.
 type batches struct {
 	server.Backend

@@ -29,7 +29,7 @@ type sickStore struct {
 
 var errSick = errors.New("the store is sick by the test's wish")
 
-// This method chooses the status to report for a batch, and whether to write the batch.
+// verdict chooses the status to report for a batch, and whether to write the batch.
 func (s *sickStore) verdict() (status storage.Status, written bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -68,7 +68,7 @@ func (s *sickStore) Commit(ctx context.Context, batches []storage.Batch) []stora
 
 // The remaining types inject bugs, to check that the tests would detect such bugs.
 
-// This type is a backend that gives a retry a different sequence number than the first attempt
+// renumbering is a backend that gives a retry a different sequence number than the first attempt
 // had.
 type renumbering struct {
 	server.Backend
@@ -95,7 +95,7 @@ func (r *renumbering) Submit(op *handles.Operation, deadline time.Time, done op.
 	r.Backend.Submit(op, deadline, done)
 }
 
-// This type is a backend that removes the session from each operation, so no result is stored.
+// forgetting is a backend that removes the session from each operation, so no result is stored.
 type forgetting struct{ server.Backend }
 
 func (f forgetting) Submit(op *handles.Operation, deadline time.Time, done op.Completer) {
@@ -103,7 +103,7 @@ func (f forgetting) Submit(op *handles.Operation, deadline time.Time, done op.Co
 	f.Backend.Submit(op, deadline, done)
 }
 
-// This type is a backend that occasionally marks a sequence number as settled before the client
+// hasty is a backend that occasionally marks a sequence number as settled before the client
 // has settled that number.
 type hasty struct{ server.Backend }
 
@@ -114,7 +114,7 @@ func (h hasty) Submit(op *handles.Operation, deadline time.Time, done op.Complet
 	h.Backend.Submit(op, deadline, done)
 }
 
-// This type is a store that does not commit stored results together with the states that they
+// parting is a store that does not commit stored results together with the states that they
 // belong to. In every second commit, the store drops the results, or delays them until the shard's
 // next commit.
 type parting struct {
@@ -164,7 +164,7 @@ func (p *parting) part(b storage.Batch) storage.Batch {
 // withoutBatches hides a backend's support for batches from the server.
 type withoutBatches struct{ server.Backend }
 
-// This type is a store that keeps a session's results, but forgets which of the session's sequence
+// unsettled is a store that keeps a session's results, but forgets which of the session's sequence
 // numbers are settled.
 type unsettled struct{ storage.Store }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// This type runs operations of every form, and records their results in a ledger.
+// callers runs operations of every form, and records their results in a ledger.
 type callers struct {
 	ledger *ledger
 	keys   int
@@ -131,7 +131,7 @@ func (o *callers) addMany(ctx context.Context, c *client.Client, r *rand.Rand, s
 	}
 }
 
-// This method records the result of an add.
+// ended records the result of an add.
 func (o *callers) ended(key string, delta, floor, value int64, err error, sure bool) {
 	o.ledger.add(key, delta, floor, value, err)
 	if err == nil && o.acked != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// This type is a backend that can hold back replies. The operations still run, but their callers
+// withholding is a backend that can hold back replies. The operations still run, but their callers
 // do not get the results.
 type withholding struct {
 	server.Backend
@@ -64,7 +64,7 @@ type withheld struct {
 
 func (w withheld) Completed(epoch uint64, err error) { w.keeper.pass(epoch, err, w.done) }
 
-// This method delivers a reply, or queues the reply while replies are being held back.
+// pass delivers a reply, or queues the reply while replies are being held back.
 func (k *keeper) pass(epoch uint64, err error, done op.Completer) {
 	k.mu.Lock()
 	hold := k.hold

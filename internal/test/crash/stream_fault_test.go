@@ -63,7 +63,7 @@ func TestStreamFaultsAreNoticed(t *testing.T) {
 	})
 }
 
-// This helper runs a subtest for each of the given bugs. Each subtest checks that, with the bug
+// noticed runs a subtest for each of the given bugs. Each subtest checks that, with the bug
 // injected, the given simulation reports a violation for at least one of the first 60 seeds.
 func noticed(t *testing.T, ways map[string]breaks, run func(t *testing.T, seed uint64, b breaks) (wrong []string)) {
 	t.Helper()

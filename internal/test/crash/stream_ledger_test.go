@@ -36,7 +36,7 @@ type span struct {
 
 func newLedger() *ledger { return &ledger{entries: make(map[string]*entry)} }
 
-// This method returns a key's entry, creating it if necessary. The caller holds mu.
+// entry returns a key's entry, creating it if necessary. The caller holds mu.
 func (l *ledger) entry(key string) *entry {
 	e := l.entries[key]
 	if e == nil {
@@ -46,7 +46,7 @@ func (l *ledger) entry(key string) *entry {
 	return e
 }
 
-// This method returns a value that the counter is known to have reached. An operation that starts
+// floor returns a value that the counter is known to have reached. An operation that starts
 // now must see at least that value.
 func (l *ledger) floor(key string) int64 {
 	l.mu.Lock()
@@ -122,7 +122,7 @@ func (l *ledger) close(values map[string]int64) []string {
 	return l.wrong
 }
 
-// This helper describes the adds whose spans overlap. Spans cannot overlap if each add was applied
+// overlaps describes the adds whose spans overlap. Spans cannot overlap if each add was applied
 // once.
 func overlaps(spans []span) []string {
 	var all []string

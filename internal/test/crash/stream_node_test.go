@@ -32,7 +32,7 @@ import (
 // faultShards is the number of shards in a simulated node.
 const faultShards = 4
 
-// This type injects bugs into a node by wrapping the node's components, to check that the tests
+// breaks injects bugs into a node by wrapping the node's components, to check that the tests
 // detect the bugs. Nil fields have no effect.
 type breaks struct {
 	store func(storage.Store) storage.Store
@@ -208,7 +208,7 @@ func (f *firstAnswers) setDeaf(deaf bool) {
 	f.deaf = deaf
 }
 
-// This type is a completer that records an operation's reply before passing the reply to the
+// recording is a completer that records an operation's reply before passing the reply to the
 // server.
 type recording struct {
 	to    *firstAnswers
@@ -228,7 +228,7 @@ func (r *recording) Completed(epoch uint64, err error) {
 	r.done.Completed(epoch, err)
 }
 
-// This method records the encoded reply for a session and sequence number.
+// note records the encoded reply for a session and sequence number.
 func (f *firstAnswers) note(place handles.Session, b []byte) {
 	place.Settled, place.SettledOther = 0, 0
 	f.mu.Lock()

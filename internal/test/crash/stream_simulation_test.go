@@ -26,7 +26,7 @@ const (
 	patient = 20 * time.Minute
 )
 
-// This type lists the faults that a simulation injects in addition to the network's faults.
+// trouble lists the faults that a simulation injects in addition to the network's faults.
 type trouble struct {
 	// The first three fields say how many times the node crashes, restarts and forgets a session.
 	// The fourth says how many clients are closed while in use.
@@ -267,7 +267,7 @@ func (w *simulation) readAll() map[string]int64 {
 
 func simKey(i int) string { return fmt.Sprintf("key-%d", i) }
 
-// This method runs a worker's operations.
+// work runs a worker's operations.
 func (w *simulation) work(i int, r *rand.Rand) {
 	for range simOps {
 		w.callers.operate(w.clients[i%simClients].Load(), r)

@@ -98,7 +98,7 @@ func streamerMain() int {
 	return 0
 }
 
-// This helper runs operations until the given channel is closed.
+// stream runs operations until the given channel is closed.
 func stream(stop <-chan struct{}, o *callers, c *client.Client, r *rand.Rand) {
 	for {
 		o.operate(c, r)

@@ -27,7 +27,7 @@ func account(bank, i int) string {
 	return "{bank:" + strconv.Itoa(bank) + "}" + strconv.Itoa(i%transferAccounts)
 }
 
-// This type moves money between a bank's accounts in transactions, while readers read all of the
+// transfers moves money between a bank's accounts in transactions, while readers read all of the
 // accounts atomically.
 type transfers struct {
 	client *client.Client
@@ -73,7 +73,7 @@ func startTransfers(c *client.Client, chance *rand.Rand) *transfers {
 	return w
 }
 
-// This method makes one transfer. The transfer debits one account, credits two others, and
+// move makes one transfer. The transfer debits one account, credits two others, and
 // increments the bank's count of transfers.
 func (w *transfers) move(ctx context.Context, bank int, chance *rand.Rand) {
 	from, amount := chance.IntN(transferAccounts), 2*chance.Int64N(50)
@@ -93,7 +93,7 @@ func (w *transfers) move(ctx context.Context, bank int, chance *rand.Rand) {
 	}
 }
 
-// This method reads all accounts of a bank and checks the balances. The result is the number of
+// look reads all accounts of a bank and checks the balances. The result is the number of
 // transfers so far, or -1 if the read failed.
 func (w *transfers) look(ctx context.Context, bank int) int64 {
 	acked := w.acked[bank].Load()

@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// This type is one line of output from any watch command with --json.
+// printed is one line of output from any watch command with --json.
 type printed struct {
 	Key      string
 	Value    json.RawMessage

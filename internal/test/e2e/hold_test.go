@@ -19,7 +19,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This helper returns a plain gRPC client for a node's LockService, like the one that a program in
+// holder returns a plain gRPC client for a node's LockService, like the one that a program in
 // any language would use.
 func holder(t *testing.T, node *quern.Node) quernv1.LockServiceClient {
 	t.Helper()

@@ -102,7 +102,7 @@ func TestKeysAreListed(t *testing.T) {
 	}
 }
 
-// This helper checks that listing a prefix returns exactly the expected keys that start with that
+// listed checks that listing a prefix returns exactly the expected keys that start with that
 // prefix.
 func listed(t *testing.T, store string, from handles.KeyLister, kind, prefix string, want map[string]int64, value func(*quernv1.ListedKey) string) {
 	t.Helper()

@@ -54,7 +54,7 @@ func lockClient(t *testing.T, node *quern.Node, o client.Options) *client.Client
 	return c
 }
 
-// This helper waits until a lock has n waiters.
+// queued waits until a lock has n waiters.
 func queued(t *testing.T, l quern.Lock, n int) {
 	t.Helper()
 	for {

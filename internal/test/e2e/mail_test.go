@@ -35,7 +35,7 @@ var (
 	purseGet     = grains.Read[struct{}, purse]("Purse", "Get")
 )
 
-// This helper returns the kind of purses. The purse "closed" refuses all payments.
+// purses returns the kind of purses. The purse "closed" refuses all payments.
 func purses() *grains.Kind {
 	return grains.New("Purse",
 		grains.OnWrite(purseDeposit, func(p *purse, t *grains.Turn, cents int64) (int64, error) {

@@ -48,7 +48,7 @@ func openEngine(t *testing.T) *node.Node {
 	return engine
 }
 
-// This type is a completer that sends the result to a channel.
+// ended is a completer that sends the result to a channel.
 type ended chan error
 
 func (e ended) Completed(_ uint64, err error) { e <- err }

@@ -22,7 +22,7 @@ type passWays struct {
 	direct, passed []string
 }
 
-// This helper opens a cluster of two nodes on the memory store, and a client of the first node.
+// passing opens a cluster of two nodes on the memory store, and a client of the first node.
 func passing(tb testing.TB) *passWays {
 	tb.Helper()
 	nodes := openCluster(tb, 2, quern.StoreMemory)

@@ -32,7 +32,7 @@ func operationOf(kind string, value []byte) (*handles.Operation, func(key string
 	}
 }
 
-// This helper runs n operations on random keys, in batches.
+// work runs n operations on random keys, in batches.
 func work(b *testing.B, c *client.Client, kind string, names []string, caller, batch, n int) {
 	b.Helper()
 	ops, keys := make([]*handles.Operation, batch), make([]func(string), batch)

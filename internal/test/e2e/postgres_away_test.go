@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// This helper returns one call of each type on a key.
+// calls returns one call of each type on a key.
 func calls(node *quern.Node, key string) map[string]func(context.Context) error {
 	return map[string]func(context.Context) error{
 		"add": func(ctx context.Context) error { _, err := node.Counter(key).Add(ctx, 1); return err },

@@ -2,5 +2,5 @@
 
 package e2e
 
-// This constant reports whether the tests run with the race detector.
+// raced reports whether the tests run with the race detector.
 const raced = true

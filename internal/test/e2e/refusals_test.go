@@ -16,7 +16,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This type is a request that names a key.
+// keyed is a request that names a key.
 type keyed interface {
 	proto.Message
 	GetKey() string

@@ -310,7 +310,7 @@ func (w *trio) lose(names ...string) {
 	}
 }
 
-// This method closes all nodes. Errors are only logged, because the last nodes have no majority to
+// end closes all nodes. Errors are only logged, because the last nodes have no majority to
 // confirm their shutdown.
 func (w *trio) end() {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.Context()), clusterPatience)
@@ -341,7 +341,7 @@ func (w *trio) forget() {
 	_ = answer.Body.Close()
 }
 
-// This method waits until three replicas are voters.
+// votes waits until three replicas are voters.
 func (w *trio) votes() {
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)

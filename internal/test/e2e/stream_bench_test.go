@@ -45,7 +45,7 @@ func remote(tb testing.TB, connections int) *client.Client {
 	return remotes(tb, quern.StoreMemory, 1, connections)[0]
 }
 
-// This helper opens a node and returns several clients of it.
+// remotes opens a node and returns several clients of it.
 func remotes(tb testing.TB, store string, clients, connections int) []*client.Client {
 	tb.Helper()
 	node, err := quern.Open(tb.Context(), quern.Config{Store: store, DataDir: tb.TempDir(), Listen: "127.0.0.1:0"})

@@ -18,7 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// This helper creates a certificate authority and a node certificate for a cluster. It writes both
+// certified creates a certificate authority and a node certificate for a cluster. It writes both
 // to a new directory, and returns the directory.
 func certified(tb testing.TB, cluster string) string {
 	tb.Helper()
@@ -34,7 +34,7 @@ func certified(tb testing.TB, cluster string) string {
 	return dir
 }
 
-// This helper returns cfg with the TLS files in dir.
+// secure returns cfg with the TLS files in dir.
 func secure(cfg quern.Config, dir string) quern.Config {
 	cfg.TLSCert, cfg.TLSKey, cfg.TLSCA = filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key"), filepath.Join(dir, "ca.crt")
 	return cfg

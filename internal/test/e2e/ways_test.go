@@ -13,7 +13,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// This helper is like allWays, but also includes JSON over HTTP.
+// fronts is like allWays, but also includes JSON over HTTP.
 func fronts(t *testing.T) (*quern.Node, map[string]handles.Invoker) {
 	t.Helper()
 	node, ways := allWays(t)

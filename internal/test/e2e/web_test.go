@@ -110,7 +110,7 @@ func getEvents(t *testing.T, n *quern.Node, path string, headers ...string) *eve
 	return &eventSource{Response: resp, t: t, lines: bufio.NewReader(resp.Body)}
 }
 
-// This method reads the fields up to the next empty line.
+// block reads the fields up to the next empty line.
 func (s *eventSource) block() (name, data string) {
 	s.t.Helper()
 	for {
@@ -257,7 +257,7 @@ func grainStub(t *testing.T, n *quern.Node) quernv1.GrainServiceClient {
 	return quernv1.NewGrainServiceClient(conn)
 }
 
-// This helper returns a function that returns value, or fails the test if err is not nil.
+// succeeded returns a function that returns value, or fails the test if err is not nil.
 func succeeded[T any](value T, err error) func(*testing.T) T {
 	return func(t *testing.T) T {
 		t.Helper()
@@ -268,7 +268,7 @@ func succeeded[T any](value T, err error) func(*testing.T) T {
 	}
 }
 
-// This helper adapts a Connect stream to a function that works like gRPC's Recv.
+// receiver adapts a Connect stream to a function that works like gRPC's Recv.
 func receiver[M any](stream *connect.ServerStreamForClient[M]) func() (*M, error) {
 	return func() (*M, error) {
 		if !stream.Receive() {

@@ -80,7 +80,7 @@ func TestAMillionWaiters(t *testing.T) {
 	}
 }
 
-// This method opens streams concurrently, and sends the given number of acquires on each.
+// come opens streams concurrently, and sends the given number of acquires on each.
 func (c *crowd) come(t *testing.T, ctx context.Context, addr string, streams, each int) {
 	t.Helper()
 	var senders sync.WaitGroup
@@ -98,7 +98,7 @@ func (c *crowd) come(t *testing.T, ctx context.Context, addr string, streams, ea
 	senders.Wait()
 }
 
-// This helper increments unrelated counters in the background. The returned function stops the
+// alongside increments unrelated counters in the background. The returned function stops the
 // increments and returns the number of adds. A failed add fails the test.
 func alongside(t *testing.T, c *client.Client) (stop func() int) {
 	t.Helper()
@@ -140,7 +140,7 @@ func fallsBack(t *testing.T, addr string, bound int) {
 	}
 }
 
-// This helper returns the size of a node's heap, according to the node's metrics.
+// allocated returns the size of a node's heap, according to the node's metrics.
 func allocated(t *testing.T, addr string) int {
 	t.Helper()
 	q, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/metrics", nil)

@@ -91,7 +91,7 @@ var neighbours = map[string]func(addr string) error{
 	},
 }
 
-// This helper returns a frame with one operation.
+// tiny returns a frame with one operation.
 func tiny(id uint64) *quernv1.GrainServiceStreamRequest {
 	return &quernv1.GrainServiceStreamRequest{Operations: []*quernv1.StreamOperation{get(id)}}
 }
@@ -116,7 +116,7 @@ func get(id uint64) *quernv1.StreamOperation {
 	return &quernv1.StreamOperation{Id: id, Method: 1, Request: b}
 }
 
-// This helper sends frames over the given number of connections as fast as the node accepts the
+// floods sends frames over the given number of connections as fast as the node accepts the
 // frames, and reads the replies. The client reconnects if the node closes a connection.
 func floods(addr string, connections int, next func(id uint64) *quernv1.GrainServiceStreamRequest) error {
 	fmt.Println(begun)
@@ -207,7 +207,7 @@ func TestNeighbours(t *testing.T) {
 	}
 }
 
-// This helper starts a misbehaving client, and waits until it is running. The returned function
+// neighbour starts a misbehaving client, and waits until it is running. The returned function
 // kills the client.
 func neighbour(t *testing.T, kind, addr string) (stop func()) {
 	t.Helper()

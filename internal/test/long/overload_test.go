@@ -51,7 +51,7 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 		t.Cleanup(func() { _ = c.Close() })
 		load.clients = append(load.clients, c)
 	}
-	// This function runs the load, and returns the throughput and the node's CPU time per add in
+	// price runs the load, and returns the throughput and the node's CPU time per add in
 	// microseconds.
 	price := func(callers int, d time.Duration, sample func()) (perSecond, each float64) {
 		before := cpu(t, load.clients[0])

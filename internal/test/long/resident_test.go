@@ -69,7 +69,7 @@ func TestFiveMillionCounters(t *testing.T) {
 
 func key(i int) string { return "many:" + strconv.Itoa(i) }
 
-// This helper calls op for each number in the range. The calls come from many goroutines, so that
+// parallel calls op for each number in the range. The calls come from many goroutines, so that
 // the writes share commits.
 func parallel(t *testing.T, from, to int, op func(i int) error) {
 	t.Helper()
@@ -102,7 +102,7 @@ func parallel(t *testing.T, from, to int, op func(i int) error) {
 	}
 }
 
-// This helper returns the heap size after a garbage collection.
+// heap returns the heap size after a garbage collection.
 func heap() uint64 {
 	runtime.GC()
 	var m runtime.MemStats

@@ -102,7 +102,7 @@ func TestTransferOfAMillionKeys(t *testing.T) {
 	}
 }
 
-// This type is a running node and a client of it.
+// served is a running node and a client of it.
 type served struct {
 	*nodeproc.Process
 	nodeproc.Node

@@ -114,7 +114,7 @@ func (c *crowd) read(ctx context.Context, stream grpc.ServerStreamingClient[quer
 	}
 }
 
-// This helper returns the number of waiters for a held lock. The number is read from a failed
+// waiting returns the number of waiters for a held lock. The number is read from a failed
 // attempt to acquire the lock. Such an attempt is cheaper than Get, which lists the waiters. The
 // attempt is retried, because a shard is briefly overloaded while many waiters arrive or leave.
 func waiting(t *testing.T, lock handles.Lock) int {
@@ -130,7 +130,7 @@ func waiting(t *testing.T, lock handles.Lock) int {
 	}
 }
 
-// This method waits until every acquire is either waiting or has been rejected, and returns the
+// settled waits until every acquire is either waiting or has been rejected, and returns the
 // number of waiters.
 func (c *crowd) settled(t *testing.T, lock handles.Lock) (waiters int) {
 	t.Helper()
@@ -167,7 +167,7 @@ func handOver(t *testing.T, lock handles.Lock, times int) {
 	}
 }
 
-// This helper waits until the queue is empty, releases the last holder by force, and checks that
+// emptied waits until the queue is empty, releases the last holder by force, and checks that
 // the lock can be acquired.
 func emptied(t *testing.T, lock handles.Lock) {
 	t.Helper()

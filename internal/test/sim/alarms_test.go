@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// This type is the workload for reminders. The workload checks that a canceled or replaced
+// alarms is the workload for reminders. The workload checks that a canceled or replaced
 // reminder never runs, even if it was already due. The workload also checks that a runaway (an
 // endless chain of reminders without delay) does not starve its shard, and that a reminder does
 // not wait behind a failing message.
@@ -69,7 +69,7 @@ func alarmKind() *grains.Kind {
 		grains.OnRead(showAlarm, func(a *alarm, _ *grains.View, _ none) (alarm, error) { return *a, nil }))
 }
 
-// This method sets the reminder. For every third order, the method also cancels the reminder in
+// arm sets the reminder. For every third order, the method also cancels the reminder in
 // the same turn.
 func (a *alarm) arm(t *grains.Turn, o alarmOrder) {
 	a.Armed = o.ID

@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// This type is the workload for collections. An archive has a table and a feed, and its state
+// archives is the workload for collections. An archive has a table and a feed, and its state
 // holds a copy of both. Ordinary handlers, slow handlers and messages make the same changes to the
 // collections and to the copies. Many of those turns are then refused or fail. An entry that is
 // lost, doubled, resurrected or out of order therefore contradicts the state. The clients also
@@ -146,7 +146,7 @@ func archiveKind() *grains.Kind {
 	).Keeps(folders, archiveLines)
 }
 
-// This method applies a filing, and returns the sequence number of its first line. It calls pause
+// file applies a filing, and returns the sequence number of its first line. It calls pause
 // before each edit.
 func (a *archive) file(t grains.AnyTurn, f filing, pause func()) (first uint64, err error) {
 	for range f.Lines {
@@ -188,7 +188,7 @@ func linger(t grains.AnyTurn, d time.Duration) {
 	pass(d)
 }
 
-// This method applies an edit to a collection and to its copy. It returns any contradiction that
+// edit applies an edit to a collection and to its copy. It returns any contradiction that
 // it finds.
 func (a *archive) edit(t grains.AnyTurn, e edit, id int) (wrong string) {
 	if a.Folders == nil {
@@ -222,7 +222,7 @@ func (a *archive) edit(t grains.AnyTurn, e edit, id int) (wrong string) {
 	return ""
 }
 
-// This method compares the collections with their copies. It reads up to e.N entries from each
+// contradiction compares the collections with their copies. It reads up to e.N entries from each
 // end, and from a position in the middle that e.Key selects.
 func (a *archive) contradiction(r grains.Reader, e edit) string {
 	if f, l := folders.Len(r), archiveLines.Len(r); f != len(a.Folders) || l != len(a.Lines) {
@@ -249,7 +249,7 @@ func (a *archive) contradiction(r grains.Reader, e edit) string {
 		differs("the feed's Before", e.N, numbered(archiveLines.Before(r, seq)), reversed(a.Lines[:older])))
 }
 
-// This helper describes the difference between the first n elements of an iteration and of want,
+// differs describes the difference between the first n elements of an iteration and of want,
 // or returns "" if there is none.
 func differs[E comparable](what string, n int, iteration iter.Seq[E], want []E) string {
 	var got []E
@@ -355,7 +355,7 @@ func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64],
 	}
 }
 
-// This method calls a filing handler, and records the outcome.
+// file calls a filing handler, and records the outcome.
 func (l *archives) file(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing, mayHaveKey bool) {
 	c := filingCall{id: f.ID}
 	call := func(ctx context.Context, id string) (err error) {

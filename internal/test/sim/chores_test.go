@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// This type is the workload for tasks and periodic reminders. Every task that is not canceled must
+// chores is the workload for tasks and periodic reminders. Every task that is not canceled must
 // end exactly once, with the right result. A task must keep its ID, and must not repeat an attempt
 // number. A grain must see neither the writes nor the results of canceled or superseded attempts.
 // The ticks of a periodic reminder must keep their phase, and must never be early or repeated.
@@ -95,7 +95,7 @@ func (l *choreList) cancel(t *grains.Turn, o choreOrder) {
 	}
 }
 
-// This method runs one attempt of a task. It reports to the task's grain before and after doing
+// attempt runs one attempt of a task. It reports to the task's grain before and after doing
 // the work.
 func (c *chores) attempt(t *grains.TaskTurn, o choreOrder) (choreReport, error) {
 	c.note(o.ID, t)

@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// This type is the workload for slow handlers that fail and that call each other. The workload
+// clerks is the workload for slow handlers that fail and that call each other. The workload
 // checks that a write made by such a handler is applied exactly once. If the handler's caller was
 // told that the call was not done, the write must not be applied at all. The workload also checks
 // that messages whose handlers deadlock are eventually applied.

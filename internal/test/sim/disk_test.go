@@ -78,7 +78,7 @@ func (d *disk) mount() *mount {
 	return m
 }
 
-// This method detaches a process from the disk, and keeps the given percentage of the process's
+// crash detaches a process from the disk, and keeps the given percentage of the process's
 // unsynced writes.
 func (d *disk) crash(of *mount, unsyncedPercent int) {
 	d.mu.Lock()
@@ -93,7 +93,7 @@ func (d *disk) saveTime() time.Duration {
 	return d.syncTime/2 + time.Duration(d.dice.Int64N(int64(d.syncTime))+d.slowBy.Load())
 }
 
-// This method returns a random delay for the store step that the plan has chosen to be slow. The
+// hiccup returns a random delay for the store step that the plan has chosen to be slow. The
 // delay is usually zero.
 func (d *disk) hiccup() time.Duration {
 	d.mu.Lock()

@@ -66,7 +66,7 @@ var families = [][]*fault{{
 	{"resize", func(s strike) bool { return s.operator.resize(s.victim, s.chance(0, 2), s.chance(1, 2)) }},
 }}
 
-// This method returns the event's ith random choice, which is true with probability 1/n.
+// chance returns the event's ith random choice, which is true with probability 1/n.
 func (s strike) chance(i uint64, n int) bool { return newDice(uint64(s.variant), i).oneIn(n) }
 
 // This method waits for the fault's duration, and then calls the given functions to heal the
@@ -79,7 +79,7 @@ func (s strike) until(heals ...func()) bool {
 	return true
 }
 
-// This method enables a disk fault for the event's duration.
+// during enables a disk fault for the event's duration.
 func (s strike) during(level *atomic.Int32) bool {
 	level.Add(1)
 	return s.until(func() { level.Add(-1) })
@@ -152,7 +152,7 @@ func (s strike) cutPowerEverywhere() bool {
 
 func (s strike) pause() bool { return s.until(s.victim.last().pause()) }
 
-// This method returns the IP addresses of all machines and clients, except the given ones.
+// addresses returns the IP addresses of all machines and clients, except the given ones.
 func (w *world) addresses(except ...string) []string {
 	all := slices.Clone(clientIPs)
 	for _, m := range w.machines {

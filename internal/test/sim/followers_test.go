@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// This type is the workload for a feed that every client follows. Every client also watches the
+// followers is the workload for a feed that every client follows. Every client also watches the
 // feed's newest entry. Each entry is the ID of the write that appended it. Writers, followers and
 // watchers must all agree on which ID has which sequence number. They would disagree if one of
 // them saw an entry that was undone later. No follower or watcher may end with an error, and each
@@ -24,7 +24,7 @@ type followers struct {
 	end    context.CancelFunc
 }
 
-// This type holds the observations of one round.
+// followed holds the observations of one round.
 type followed struct {
 	world *world
 	key   string
@@ -78,7 +78,7 @@ func (s *followers) begin() int {
 	return 1
 }
 
-// This method checks an observation against the earlier ones.
+// note checks an observation against the earlier ones.
 func (r *followed) note(who string, h headline) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -88,7 +88,7 @@ func (r *followed) note(who string, h headline) {
 	r.ids[h.Seq] = h.ID
 }
 
-// This method records the progress of a follower or a watcher, and returns its previous position.
+// reach records the progress of a follower or a watcher, and returns its previous position.
 func (r *followed) reach(index int, seq uint64) (before uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -96,7 +96,7 @@ func (r *followed) reach(index int, seq uint64) (before uint64) {
 	return before
 }
 
-// This method runs a follower. Until the first entry arrives, the follower is restarted after any
+// follow runs a follower. Until the first entry arrives, the follower is restarted after any
 // error, because even a temporary error ends a follower that has not been accepted yet.
 func (r *followed) follow(ctx context.Context, c *client.Client, index int) {
 	for begun := false; ctx.Err() == nil && !begun; pass(time.Second) {
@@ -114,7 +114,7 @@ func (r *followed) follow(ctx context.Context, c *client.Client, index int) {
 	}
 }
 
-// This method is like the previous one, but runs a watcher.
+// watch is like the previous one, but runs a watcher.
 func (r *followed) watch(ctx context.Context, c *client.Client, index int) {
 	for begun := false; ctx.Err() == nil && !begun; pass(time.Second) {
 		for h, err := range latestBulletin.Watch(ctx, c, r.key, none{}) {

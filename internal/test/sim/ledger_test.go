@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// This type is the workload for the kinds in program_test.go. The workload checks that money is
+// ledger is the workload for the kinds in program_test.go. The workload checks that money is
 // conserved, that messages between two grains arrive once and in order, that reminders run once
 // and never early, and that callers get correct outcomes.
 type ledger struct {

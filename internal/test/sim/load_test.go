@@ -194,7 +194,7 @@ func (k *worker) callContext() (context.Context, context.CancelFunc) {
 	}
 }
 
-// This method makes one call, with a timeout that is sometimes too short.
+// attempt makes one call, with a timeout that is sometimes too short.
 func (k *worker) attempt(call func(context.Context) error) result {
 	w := k.load.world
 	ctx, cancel := k.callContext()

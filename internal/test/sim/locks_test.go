@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// This type is the workload for one lock and the map entry that the lock guards. The workload
+// locks is the workload for one lock and the map entry that the lock guards. The workload
 // checks that the lock has one holder at a time, and that fencing tokens and versions increase,
 // even across a restore.
 type locks struct {

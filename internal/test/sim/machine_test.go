@@ -78,7 +78,7 @@ func (m *machine) last() *process {
 	return m.process
 }
 
-// This method returns the machine's node, or nil if the node is down or still starting.
+// running returns the machine's node, or nil if the node is down or still starting.
 func (m *machine) running() *node.Node {
 	if p := m.last(); p != nil && !p.dead.Load() {
 		return p.node.Load()
@@ -86,7 +86,7 @@ func (m *machine) running() *node.Node {
 	return nil
 }
 
-// This method reports whether the machine's node believes that it is the Raft leader.
+// leads reports whether the machine's node believes that it is the Raft leader.
 func (m *machine) leads() bool {
 	n := m.running()
 	if n == nil {
@@ -228,7 +228,7 @@ func (p *process) close(limit time.Duration) {
 	}
 }
 
-// This type adapts a client of the fake Consul, which has no credentials to watch and nothing to
+// authority adapts a client of the fake Consul, which has no credentials to watch and nothing to
 // close.
 type authority struct{ *clustertest.Client }
 

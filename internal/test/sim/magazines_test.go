@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// This type is the workload for subscriptions. A magazine appends entries, called issues, to its
+// magazines is the workload for subscriptions. A magazine appends entries, called issues, to its
 // feed and trims the feed. It also subscribes and unsubscribes readers. The magazine's state lists
 // the issues that each reader is owed, and each reader lists the issues that it has applied. In
 // the end, the lists must be equal, although readers sometimes fail for a while or refuse an

@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// This type is the workload for local values. A value must never be closed twice, or while it is
+// modems is the workload for local values. A value must never be closed twice, or while it is
 // in use. A grain must not open a second value while it has an unused one. In the end, every value
 // must be closed.
 type modems struct {
@@ -40,7 +40,7 @@ type lineOwner struct {
 	permanent bool
 }
 
-// This type is the request of a handler or task that uses a line.
+// talk is the request of a handler or task that uses a line.
 type talk struct {
 	Takes              time.Duration
 	Permanent, Discard bool
@@ -53,7 +53,7 @@ var (
 	deleteModem = grains.Write[none, none]("Modem", "Delete")
 )
 
-// This method returns the kind Modem for one process.
+// kind returns the kind Modem for one process.
 func (m *modems) kind(p *process) *grains.Kind {
 	local := func(permanent bool) grains.Local[*line] {
 		return grains.NewLocal(func(_ context.Context, key string) (*line, error) {

@@ -26,7 +26,7 @@ type operator struct {
 	backup *backup // nil until a backup has been taken
 }
 
-// This type holds a node's backup after it has been copied off the node's disk.
+// backup holds a node's backup after it has been copied off the node's disk.
 type backup struct {
 	files *vfs.MemFS
 	// The logical time at which the backup began; see world.steps. The backup contains all
@@ -46,7 +46,7 @@ func (o *operator) ask(preferred *machine) *node.Node {
 	return nil
 }
 
-// This method sets the state of the named node. The request is preferably sent to the node on the
+// order sets the state of the named node. The request is preferably sent to the node on the
 // given machine.
 func (o *operator) order(via *machine, name, state string) error {
 	n := o.ask(via)
@@ -60,7 +60,7 @@ func (o *operator) order(via *machine, name, state string) error {
 	return err
 }
 
-// This method succeeds if a node's status lists exactly the current members, with the right number
+// settled succeeds if a node's status lists exactly the current members, with the right number
 // of voters. The method also removes any listed node that has left permanently, because restoring
 // Consul can bring such nodes back into the status.
 func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterServiceStatusResponse, error) {
@@ -113,7 +113,7 @@ func (o *operator) settledAt(via *machine) func(context.Context) error {
 	}
 }
 
-// This method succeeds if all members are running and report a healthy cluster. The method also
+// healthy succeeds if all members are running and report a healthy cluster. The method also
 // uncordons any nodes that were left cordoned or draining.
 func (o *operator) healthy(ctx context.Context) error {
 	for _, m := range o.world.members() {

@@ -69,7 +69,7 @@ type event struct {
 	variant int
 }
 
-// This type is one goroutine's source of random choices.
+// dice is one goroutine's source of random choices.
 type dice struct{ *rand.Rand }
 
 func newDice(seed, stream uint64) dice { return dice{rand.New(rand.NewPCG(seed, stream))} }

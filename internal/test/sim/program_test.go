@@ -79,7 +79,7 @@ var (
 	}
 )
 
-// This helper returns the kinds of the newer or the older program.
+// program returns the kinds of the newer or the older program.
 func program(upgraded bool) []*grains.Kind {
 	parts := []grains.Part[account]{
 		grains.OnWrite(payInVain, (*account).payInVain),
@@ -132,7 +132,7 @@ func (a *account) send(t *grains.Turn, by grains.WriteMethod[payment, none], to 
 	by.Send(t, to, payment{t.Key(), a.Sent[to], cents})
 }
 
-// This helper returns a handler that sends payments, alternating between the given methods.
+// paying returns a handler that sends payments, alternating between the given methods.
 func paying(methods ...grains.WriteMethod[payment, none]) func(*account, *grains.Turn, order) (none, error) {
 	return func(a *account, t *grains.Turn, o order) (none, error) {
 		if err := a.debit(o, o.Cents*int64(o.Times)); err != nil {

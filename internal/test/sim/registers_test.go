@@ -17,7 +17,7 @@ import (
 // with a new one, because each such write may double the work of the linearizability check.
 const maxUnknown = 3
 
-// This type is the workload for counters, map entries and transactions. The workload checks that
+// registers is the workload for counters, map entries and transactions. The workload checks that
 // the history of those operations is linearizable.
 type registers struct {
 	world *world
@@ -35,7 +35,7 @@ type group struct {
 	unknown int
 }
 
-// This type is the state of a group: its two counters, and the number in its map entry.
+// values is the state of a group: its two counters, and the number in its map entry.
 type values [3]int64
 
 const entry = 2
@@ -74,7 +74,7 @@ func (r *registers) begin() int {
 	return 3
 }
 
-// This method returns the open group with the given index, and replaces the group first if
+// group returns the open group with the given index, and replaces the group first if
 // necessary.
 func (r *registers) group(place int) *group {
 	r.mu.Lock()
@@ -146,13 +146,13 @@ func (g *group) transact(ctx context.Context, txn *handles.Txn, n int64) (seen v
 	return seen, nil
 }
 
-// This helper returns the number in a map entry, or zero if the entry is absent.
+// number returns the number in a map entry, or zero if the entry is absent.
 func number(v handles.MapValue) int64 {
 	n, _ := strconv.ParseInt(string(v.Value), 10, 64)
 	return n
 }
 
-// This method adds an operation to a group's history. An operation that was reported as not done
+// record adds an operation to a group's history. An operation that was reported as not done
 // is omitted, so the check fails if that operation had any effect.
 func (r *registers) record(g *group, a access, seen values, res result) {
 	r.mu.Lock()

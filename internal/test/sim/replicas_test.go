@@ -7,7 +7,7 @@ import (
 	"github.com/quern-io/quern/storage/replicated"
 )
 
-// This method returns an audit of each member's replica. The method fails if a replica's running
+// audits returns an audit of each member's replica. The method fails if a replica's running
 // Raft configuration differs from the configuration on the replica's disk, or if a membership
 // change is incomplete.
 func (w *world) audits(ctx context.Context) (map[string]replicated.Audit, error) {

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// This type is the workload for states that contain a map, a slice and a time. Every write
+// shelves is the workload for states that contain a map, a slice and a time. Every write
 // modifies all three values in place. Many writes are then refused, fail, or leave a value that
 // cannot be stored. Those writes must leave no trace, and the successful writes must survive every
 // restart.
@@ -27,11 +27,11 @@ type shelves struct {
 	acknowledged map[string][]int
 }
 
-// This type describes a kind that the shelves workload can use.
+// furniture describes a kind that the shelves workload can use.
 type furniture struct {
 	name  string
 	stock func(ctx context.Context, to handles.Invoker, key, idempotencyKey string, in stocking) error
-	// This function returns the IDs in a grain's log. It also returns any contradiction in the
+	// show returns the IDs in a grain's log. It also returns any contradiction in the
 	// grain's state.
 	show func(ctx context.Context, to handles.Invoker, key string) (ids []int, wrong string, err error)
 }

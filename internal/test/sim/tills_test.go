@@ -17,7 +17,7 @@ const briefRetention = 6 * time.Second
 // A call that takes at least retriedAfter may have been retried by a client or a node.
 const retriedAfter = 100 * time.Millisecond
 
-// This type is the workload for idempotency keys on busy counters. It sends batches of increments,
+// tills is the workload for idempotency keys on busy counters. It sends batches of increments,
 // some with new keys and some with keys that were used before. The reply to an increment
 // identifies the turn that ran it. The workload checks that a repeated key gets the first reply
 // during the retention period, and a new reply after that period. It also checks that the calls
@@ -93,7 +93,7 @@ func (r *tills) take(k *worker, c *till) (taken []*tillKey) {
 	return taken
 }
 
-// This method checks and records the result of an increment that was sent at the given time.
+// note checks and records the result of an increment that was sent at the given time.
 func (r *tills) note(c *till, one *tillKey, began time.Time, value int64, err error) {
 	const rounding = 5 * time.Millisecond // allows for rounding in the shards' clocks
 	w, now := r.world, time.Now()

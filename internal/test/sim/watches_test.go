@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/client"
 )
 
-// This type is the workload for an increasing counter that every client watches. The workload
+// watches is the workload for an increasing counter that every client watches. The workload
 // checks that no watcher sees a value that is later rolled back, and that every watcher sees the
 // final value.
 type watches struct {

@@ -88,7 +88,7 @@ func (w *world) run() {
 	}
 }
 
-// This method runs a schedule under load, and then runs all checks. The result reports whether the
+// round runs a schedule under load, and then runs all checks. The result reports whether the
 // checks passed.
 func (w *world) round(l *load, schedule []event) bool {
 	l.start()
@@ -105,7 +105,7 @@ func (w *world) round(l *load, schedule []event) bool {
 		w.checkReplicasEqual()
 }
 
-// This method injects the faults of a schedule, and returns when the last fault is over.
+// storm injects the faults of a schedule, and returns when the last fault is over.
 func (w *world) storm(schedule []event) {
 	w.storming.Store(true)
 	defer w.storming.Store(false)
@@ -138,7 +138,7 @@ func (w *world) inject(e event) {
 	}
 }
 
-// This method returns the machines whose nodes belong to the cluster, including those that are
+// members returns the machines whose nodes belong to the cluster, including those that are
 // down.
 func (w *world) members() []*machine {
 	return slices.DeleteFunc(slices.Clone(w.machines), func(m *machine) bool { return !m.member.Load() })
@@ -159,7 +159,7 @@ func (w *world) failed() bool {
 	return len(w.violations) > 0
 }
 
-// This method waits until the given function succeeds, and records a violation if the wait takes
+// eventually waits until the given function succeeds, and records a violation if the wait takes
 // longer than progressBound. The result is false if the run has had any violation.
 func (w *world) eventually(what string, check func(context.Context) error) bool {
 	logged := time.Now()
@@ -205,7 +205,7 @@ func (w *world) logger(who string) *slog.Logger {
 	}})).With("by", who)
 }
 
-// This helper sleeps in simulated time.
+// pass sleeps in simulated time.
 func pass(d time.Duration) { time.Sleep(d) }
 
 // A claim gives one fault at a time exclusive access to a resource. Unlike a mutex, a claim does

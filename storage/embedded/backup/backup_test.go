@@ -112,7 +112,7 @@ func (r *rig) raise() {
 	}
 }
 
-// This method writes a value to n keys of each shard. The last argument is the size to which each
+// put writes a value to n keys of each shard. The last argument is the size to which each
 // record is padded.
 func (r *rig) put(value uint64, from, n, filler int) {
 	r.Helper()
@@ -140,7 +140,7 @@ func (r *rig) backup() (*backup.Backup, int64) {
 	return made, added
 }
 
-// This method restores a backup into a data directory and opens the restored store.
+// restore restores a backup into a data directory and opens the restored store.
 func (r *rig) restore(from, to string) (*embedded.Store, error) {
 	r.Helper()
 	b, err := backup.Find(r.fs, from)
@@ -157,7 +157,7 @@ func (r *rig) restore(from, to string) (*embedded.Store, error) {
 	return open(r.T, r.fs, to), nil
 }
 
-// This helper checks that all keys of a store have the same value, and returns that value.
+// value checks that all keys of a store have the same value, and returns that value.
 func value(t *testing.T, s *embedded.Store, want int) (value uint64) {
 	t.Helper()
 	n := 0
@@ -325,7 +325,7 @@ func TestDamage(t *testing.T) {
 	}
 }
 
-// This helper flips a bit in the middle of a file. A second call restores the bit.
+// flip flips a bit in the middle of a file. A second call restores the bit.
 func flip(t *testing.T, fs vfs.FS, path string) {
 	t.Helper()
 	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)

@@ -268,7 +268,7 @@ func importsOf(t *testing.T, specs []*ast.ImportSpec, module string) []string {
 	return all
 }
 
-// This helper returns the packages that the given package imports, directly or through other
+// reachable returns the packages that the given package imports, directly or through other
 // packages of this module. The result maps each package to the chain of imports that leads to that
 // package.
 func reachable(imports map[string][]string, from string) map[string][]string {
@@ -311,7 +311,7 @@ func modulePath(t *testing.T) string {
 	return ""
 }
 
-// This helper reports whether imp is in this module. readImports has removed the module path from
+// ours reports whether imp is in this module. readImports has removed the module path from
 // imp, so this function looks at the first path element. The first element is enough because no
 // external import starts with the name of one of our directories.
 func ours(imp string) bool {

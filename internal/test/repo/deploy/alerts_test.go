@@ -38,7 +38,7 @@ var (
 	window    = regexp.MustCompile(`\[\w+\]`)
 )
 
-// This helper returns the rules in deploy/alerts.yaml and their names. To make the alerts fire
+// rules returns the rules in deploy/alerts.yaml and their names. To make the alerts fire
 // quickly, the function removes the "for" clauses and shortens all ranges to 10 seconds.
 func rules(t *testing.T) (text []byte, names map[string]bool) {
 	t.Helper()
@@ -56,7 +56,7 @@ var (
 	sends   = grains.Write[int, int]("Fault", "Send")
 )
 
-// This helper returns a kind whose handlers panic or refuse messages.
+// faults returns a kind whose handlers panic or refuse messages.
 func faults() *grains.Kind {
 	return grains.New("Fault",
 		grains.OnWrite(breaks, func(*int, *grains.Turn, int) (int, error) { panic("a defect") }),
@@ -76,7 +76,7 @@ func open(t *testing.T, c quern.Config) *quern.Node {
 	return node
 }
 
-// This helper returns the free disk space in bytes.
+// room returns the free disk space in bytes.
 func room(t *testing.T) int64 {
 	t.Helper()
 	var disk unix.Statfs_t
@@ -233,7 +233,7 @@ func TestAlertsFire(t *testing.T) {
 	checkDashboard(t, p) // runs while one store is still unavailable
 }
 
-// This helper returns the names of the alerts that a node's console shows, or nil if the node does
+// findings returns the names of the alerts that a node's console shows, or nil if the node does
 // not respond.
 func findings(t *testing.T, addr string) (alerts []string) {
 	t.Helper()

@@ -28,7 +28,7 @@ type prometheus struct {
 
 var listening = regexp.MustCompile(`msg="Listening on" address=(\S+)`)
 
-// This type is a buffer that is safe for concurrent use.
+// output is a buffer that is safe for concurrent use.
 type output struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -119,7 +119,7 @@ func (p *prometheus) ask(t *testing.T, path string, query url.Values, data any) 
 	}
 }
 
-// This method returns the names of the alerts that are firing.
+// firing returns the names of the alerts that are firing.
 func (p *prometheus) firing(t *testing.T) (names []string) {
 	t.Helper()
 	var data struct {

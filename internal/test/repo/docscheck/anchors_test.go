@@ -32,7 +32,7 @@ func TestAnchors(t *testing.T) {
 	}
 }
 
-// This helper returns the anchors that GitHub generates for a page's headings.
+// anchors returns the anchors that GitHub generates for a page's headings.
 func anchors(page string) map[string]bool {
 	names := make(map[string]bool)
 	for _, m := range heading.FindAllStringSubmatch(fence.ReplaceAllString(page, ""), -1) {

@@ -92,7 +92,7 @@ func locate(t *testing.T, doc, file string) []string {
 	return found
 }
 
-// This helper reports whether a file declares the given name. If the argument method is not empty,
+// declares reports whether a file declares the given name. If the argument method is not empty,
 // the name must be a type, and the file must declare that method or field for the type.
 func declares(t *testing.T, file, name, method string) bool {
 	t.Helper()
@@ -116,7 +116,7 @@ func declares(t *testing.T, file, name, method string) bool {
 	return false
 }
 
-// This helper reports whether s declares a type, constant or variable with the given name. If the
+// specifies reports whether s declares a type, constant or variable with the given name. If the
 // argument member is not empty, s must declare a type with that field or interface method.
 func specifies(s ast.Spec, name, member string) bool {
 	switch s := s.(type) {
@@ -236,7 +236,7 @@ func TestLongTests(t *testing.T) {
 	}
 }
 
-// This helper returns the paths of the project's Markdown files, relative to the root.
+// documents returns the paths of the project's Markdown files, relative to the root.
 func documents(t *testing.T) []string {
 	t.Helper()
 	var all []string

@@ -199,7 +199,7 @@ func newSection(t *testing.T) *section {
 	return s
 }
 
-// This method runs a listing to completion. If the listing runs until Ctrl-C, the method only
+// shell runs a listing to completion. If the listing runs until Ctrl-C, the method only
 // waits for the listing to start.
 func (s *section) shell(t *testing.T, text string) {
 	t.Helper()
@@ -240,7 +240,7 @@ func (s *section) begin(t *testing.T, text string) *process {
 	return l
 }
 
-// This method runs the lines of a console listing that start with "$ ", and compares the commands'
+// session runs the lines of a console listing that start with "$ ", and compares the commands'
 // output with the listing's other lines. An ellipsis matches any text.
 func (s *section) session(t *testing.T, text string) {
 	t.Helper()
@@ -303,7 +303,7 @@ func start(t *testing.T, folder, text string) *process {
 	return l
 }
 
-// This method sends the given signal to the listing's processes, unless the signal is 0. The
+// end sends the given signal to the listing's processes, unless the signal is 0. The
 // method then waits for the listing to exit, and kills any remaining child processes.
 func (l *process) end(t *testing.T, by syscall.Signal) {
 	t.Helper()
@@ -322,7 +322,7 @@ func (l *process) end(t *testing.T, by syscall.Signal) {
 	t.Logf("%s\n%s", l.text, l.output.String())
 }
 
-// This helper reports whether .ci/run builds a make target, directly or as a prerequisite.
+// made reports whether .ci/run builds a make target, directly or as a prerequisite.
 func made(t *testing.T, name string) bool {
 	t.Helper()
 	if regexp.MustCompile(`(?m)^(?:step |run ")make\b.* ` + name + `\b`).MatchString(read(t, ".ci/run")) {
@@ -332,7 +332,7 @@ func made(t *testing.T, name string) bool {
 	return slices.ContainsFunc(needs, func(m []string) bool { return made(t, m[1]) })
 }
 
-// This helper reports whether a listing is an excerpt from an example, ignoring indentation.
+// exemplified reports whether a listing is an excerpt from an example, ignoring indentation.
 // Examples have their own tests.
 func exemplified(t *testing.T, text string) bool {
 	t.Helper()
@@ -351,7 +351,7 @@ func exemplified(t *testing.T, text string) bool {
 	})
 }
 
-// This method builds and runs a Go listing.
+// program builds and runs a Go listing.
 func (s *section) program(t *testing.T, text string) {
 	t.Helper()
 	source, binary := filepath.Join(s.folder, "main.go"), filepath.Join(s.folder, "main")
@@ -383,7 +383,7 @@ func configure(t *testing.T, text string) {
 	}
 }
 
-// This helper starts an empty PostgreSQL server at the default address, and connects as the
+// administrator starts an empty PostgreSQL server at the default address, and connects as the
 // server's superuser.
 func administrator(t *testing.T) *pgx.Conn {
 	t.Helper()

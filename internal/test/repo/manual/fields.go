@@ -35,7 +35,7 @@ func fieldTable(folder, name string) func(*source) (string, error) {
 	}
 }
 
-// This method returns the fields of a struct, with their comments.
+// fields returns the fields of a struct, with their comments.
 func (s *source) fields(folder, name string) (*ast.FieldList, error) {
 	folder = filepath.Join(s.root, folder)
 	found, err := build.ImportDir(folder, 0)

@@ -77,7 +77,7 @@ func limitTable(s *source) (string, error) {
 	return table(rows...), nil
 }
 
-// This helper formats a number of bytes.
+// size formats a number of bytes.
 func size(n int64) string {
 	switch {
 	case n >= 1<<20 && n%(1<<20) == 0:
@@ -89,7 +89,7 @@ func size(n int64) string {
 	}
 }
 
-// This helper formats a number with thousands separators.
+// count formats a number with thousands separators.
 func count(n int64) string {
 	if n < 1000 {
 		return strconv.FormatInt(n, 10)
@@ -97,7 +97,7 @@ func count(n int64) string {
 	return fmt.Sprintf("%s,%03d", count(n/1000), n%1000)
 }
 
-// This helper formats a number of nanoseconds in days or hours if it is a whole number of days or
+// duration formats a number of nanoseconds in days or hours if it is a whole number of days or
 // hours, and as a time.Duration otherwise.
 func duration(n int64) string {
 	const day = 24 * time.Hour

@@ -54,7 +54,7 @@ func (w *Writer) Fill(page string) (string, error) {
 	return filled, failed
 }
 
-// This helper formats a Markdown table. The first row is the header.
+// table formats a Markdown table. The first row is the header.
 func table(rows ...[]string) string {
 	var b strings.Builder
 	for i, row := range rows {
@@ -69,7 +69,7 @@ func table(rows ...[]string) string {
 	return b.String()
 }
 
-// This helper formats text as inline code. Empty text stays empty.
+// code formats text as inline code. Empty text stays empty.
 func code(text string) string {
 	if text == "" {
 		return ""

@@ -1,6 +1,6 @@
 package manual
 
-// This constant is the prefix of the description of a deprecated metric name. A renamed metric is
+// former is the prefix of the description of a deprecated metric name. A renamed metric is
 // still exported under its old name too.
 const former = "deprecated alias of "
 

@@ -28,7 +28,7 @@ func newSource(root string) *source {
 	return &source{root, token.NewFileSet(), make(map[string]*types.Package)}
 }
 
-// This constant is the part of package time that is needed to evaluate constants.
+// durations is the part of package time that is needed to evaluate constants.
 const durations = `package time
 type Duration int64
 const (
@@ -92,7 +92,7 @@ func (s *source) find(folder, name string) (types.Object, error) {
 	return found, nil
 }
 
-// This method returns the value of a constant.
+// constant returns the value of a constant.
 func (s *source) constant(folder, name string) (constant.Value, error) {
 	found, err := s.find(folder, name)
 	if err != nil {
@@ -105,7 +105,7 @@ func (s *source) constant(folder, name string) (constant.Value, error) {
 	return c.Val(), nil
 }
 
-// This method returns the value of an integer constant.
+// number returns the value of an integer constant.
 func (s *source) number(folder, name string) (int64, error) {
 	value, err := s.constant(folder, name)
 	if err != nil {

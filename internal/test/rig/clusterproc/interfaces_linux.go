@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This type configures the network interfaces in the namespace of the thread that opened the
+// interfaces configures the network interfaces in the namespace of the thread that opened the
 // netlink handle.
 type interfaces struct{ *netlink.Handle }
 
@@ -25,13 +25,13 @@ func explain(what string, err error) error {
 	return nil
 }
 
-// This type is one end of a veth pair.
+// end is one end of a veth pair.
 type end struct {
 	name string
 	mac  net.HardwareAddr
 }
 
-// This method creates a veth pair with one end in this namespace, and the other end in the
+// pair creates a veth pair with one end in this namespace, and the other end in the
 // namespace with the given file descriptor.
 func (i interfaces) pair(here, there end, namespace int) error {
 	return explain("veth "+here.name, i.LinkAdd(&netlink.Veth{
@@ -40,7 +40,7 @@ func (i interfaces) pair(here, there end, namespace int) error {
 	}))
 }
 
-// This method calls the given function with the named interface.
+// change calls the given function with the named interface.
 func (i interfaces) change(name string, do func(netlink.Link) error) error {
 	l, err := i.LinkByName(name)
 	if err == nil {
@@ -64,14 +64,14 @@ func (i interfaces) set(name string, up bool) error {
 	return i.change(name, i.LinkSetDown)
 }
 
-// This method assigns an address in a /24 network to an interface.
+// address assigns an address in a /24 network to an interface.
 func (i interfaces) address(name string, a netip.Addr) error {
 	return i.change(name, func(l netlink.Link) error {
 		return i.AddrAdd(l, &netlink.Addr{IPNet: &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(24, 32)}})
 	})
 }
 
-// This method adds a permanent ARP entry, which keeps a cut link silent. Without the entry, ARP
+// neighbour adds a permanent ARP entry, which keeps a cut link silent. Without the entry, ARP
 // requests would go unanswered and the kernel would report the host as unreachable.
 func (i interfaces) neighbour(name string, a netip.Addr, to net.HardwareAddr) error {
 	return i.change(name, func(l netlink.Link) error {

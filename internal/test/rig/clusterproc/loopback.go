@@ -16,7 +16,7 @@ type loopback struct {
 	relays []*relay   // guarded by mu
 }
 
-// This type is one side of a loopback network.
+// proxied is one side of a loopback network.
 type proxied struct {
 	gates map[Link]*gate
 
@@ -27,7 +27,7 @@ type proxied struct {
 	pids []int // guarded by mu; the processes started on this side
 }
 
-// This method reports whether a process on this side opened conn.
+// opened reports whether a process on this side opened conn.
 func (s *proxied) opened(conn net.Conn) bool {
 	s.mu.Lock()
 	pids := slices.Clone(s.pids)

@@ -88,7 +88,7 @@ func Begin() error {
 // names and addresses.
 var networks atomic.Int32
 
-// This type is a Network of network namespaces. The bridge, the relays and the far end of each
+// namespaces is a Network of network namespaces. The bridge, the relays and the far end of each
 // link are in the process's own namespace.
 type namespaces struct {
 	number int
@@ -161,7 +161,7 @@ func (n *namespaces) macOf(side int, l Link, far bool) net.HardwareAddr {
 	return m
 }
 
-// This method creates the bridge that connects the peers.
+// base creates the bridge that connects the peers.
 func (n *namespaces) base(here interfaces) error {
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: n.bridgeName(), TxQLen: -1}}
 	if err := here.LinkAdd(bridge); err != nil {

@@ -138,7 +138,7 @@ func start(t *testing.T, n clusterproc.Network, side int, addr string) talker {
 	return talker{stdin, bufio.NewScanner(out)}
 }
 
-// This method reports whether the echo server at addr replies in time.
+// asks reports whether the echo server at addr replies in time.
 func (a talker) asks(t *testing.T, addr string, patience time.Duration) bool {
 	t.Helper()
 	fmt.Fprintln(a.stdin, patience, addr)

@@ -118,7 +118,7 @@ func (r *relay) serve(near net.Conn) {
 	both.Wait()
 }
 
-// This method waits until all gates are open. The result is false if the relay is closed.
+// pass waits until all gates are open. The result is false if the relay is closed.
 func (r *relay) pass(gates []*gate) bool {
 	for _, g := range gates {
 		select {

@@ -138,7 +138,7 @@ func (w *Witness) inTime(ops []Op, v *Verdict) {
 	}
 }
 
-// This method records the epoch, value or token that a reply revealed.
+// received records the epoch, value or token that a reply revealed.
 func (w *Witness) received(op *Op) {
 	w.epochs[op.Shard] = max(w.epochs[op.Shard], op.Epoch)
 	switch op.Kind {
@@ -151,7 +151,7 @@ func (w *Witness) received(op *Op) {
 	}
 }
 
-// This method checks op's reply against the replies that were received before op started.
+// follows checks op's reply against the replies that were received before op started.
 func (w *Witness) follows(op *Op, v *Verdict) {
 	if seen := w.epochs[op.Shard]; op.Epoch != 0 && op.Epoch < seen {
 		v.add("epoch", "shard %d: reply in epoch %d from n%d after a reply in epoch %d", op.Shard, op.Epoch, op.Node, seen)
@@ -185,7 +185,7 @@ func (w *Witness) valueOf(op *Op) valueOf {
 	return valueOf{op.Key, op.Epoch}
 }
 
-// This method checks that no reply has a value that is too high. The limit is the counter's value
+// bounded checks that no reply has a value that is too high. The limit is the counter's value
 // before the window, plus all adds that had started by the time of the reply and were not
 // rejected.
 func (w *Witness) bounded(ops []Op, v *Verdict) {
@@ -210,7 +210,7 @@ func (w *Witness) bounded(ops []Op, v *Verdict) {
 	}
 }
 
-// This method checks that two clients never believe that they hold the same lock at the same time.
+// holders checks that two clients never believe that they hold the same lock at the same time.
 func (w *Witness) holders(ops []Op, v *Verdict) {
 	if !w.Durable {
 		return // a new owner forgets the holder, so only the tokens can be checked
@@ -244,7 +244,7 @@ func (w *Witness) holders(ops []Op, v *Verdict) {
 	}
 }
 
-// This method checks the final values. Every acknowledged add must be included. Any excess must
+// counted checks the final values. Every acknowledged add must be included. Any excess must
 // come from adds with an unknown outcome, which may be applied in a later window.
 func (w *Witness) counted(ops []Op, after map[uint32]int64, v *Verdict) {
 	acked, unknown := make(map[uint32]int64), make(map[uint32]int64)

@@ -192,7 +192,7 @@ func (p *Process) run() (err error) {
 	return err
 }
 
-// This method waits until the agent serves a consistent read. A read in any other consistency mode
+// ready waits until the agent serves a consistent read. A read in any other consistency mode
 // would not be enough, because a newly elected leader may return stale data until it has applied
 // its log.
 func (p *Process) ready(ctx context.Context) error {

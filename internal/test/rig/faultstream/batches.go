@@ -9,7 +9,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This method splits a batch into equivalent single operations, so that they can be replayed
+// operations splits a batch into equivalent single operations, so that they can be replayed
 // individually.
 func (r *record) operations(b *quernv1.StreamBatch) []*quernv1.StreamOperation {
 	all := make([]*quernv1.StreamOperation, len(b.GetRequests()))
@@ -25,7 +25,7 @@ func (r *record) operations(b *quernv1.StreamBatch) []*quernv1.StreamOperation {
 	return all
 }
 
-// This helper reports whether a procedure is a write.
+// changes reports whether a procedure is a write.
 func changes(procedure string) bool {
 	return !strings.HasSuffix(procedure, "/Get") && !strings.HasSuffix(procedure, "/Read")
 }

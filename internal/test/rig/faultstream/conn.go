@@ -85,7 +85,7 @@ func (c clientEnd) Close() {
 // Close implements wire.Stream.
 func (c serverEnd) Close() { c.cut() }
 
-// This method makes both ends fail immediately.
+// cut makes both ends fail immediately.
 func (c *conn) cut() {
 	c.log.broke()
 	c.leave()

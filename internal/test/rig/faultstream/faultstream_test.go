@@ -109,7 +109,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// This helper reports whether the operations that the server has seen are the expected ones. In
+// matches reports whether the operations that the server has seen are the expected ones. In
 // the expected string, the word "again" matches any second stream that repeats part of the first
 // stream.
 func matches(seen, want string) bool {

@@ -124,7 +124,7 @@ func (n *Network) Open(ctx context.Context) (wire.Stream, error) {
 	return clientEnd{c}, nil
 }
 
-// This method closes the stream when the client's context ends, as a real transport does.
+// end closes the stream when the client's context ends, as a real transport does.
 func (c clientEnd) end() {
 	if c.plan.tail > 0 {
 		c.cutLate(c.plan.tail)
@@ -187,7 +187,7 @@ func (n *Network) begin(c *conn) bool {
 	return true
 }
 
-// This method records sessions that the server has opened.
+// opened records sessions that the server has opened.
 func (n *Network) opened(s []Session) {
 	if len(s) == 0 {
 		return

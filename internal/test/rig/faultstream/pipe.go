@@ -32,7 +32,7 @@ type pipe struct {
 
 func newPipe(room int) *pipe { return &pipe{room: room, changed: make(chan struct{})} }
 
-// This method runs f under the mutex and wakes both ends.
+// change runs f under the mutex and wakes both ends.
 func (p *pipe) change(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -41,10 +41,10 @@ func (p *pipe) change(f func()) {
 	p.changed = make(chan struct{})
 }
 
-// This method makes both ends fail.
+// cut makes both ends fail.
 func (p *pipe) cut() { p.change(func() { p.broken = true }) }
 
-// This method makes recv return err after the packets that were already sent.
+// end makes recv return err after the packets that were already sent.
 func (p *pipe) end(err error) {
 	p.change(func() {
 		if p.ended == nil {
@@ -53,18 +53,18 @@ func (p *pipe) end(err error) {
 	})
 }
 
-// This method makes recv fail without notifying the sender.
+// leave makes recv fail without notifying the sender.
 func (p *pipe) leave() { p.change(func() { p.left, p.queue = true, nil }) }
 
-// This method holds back all packets that are sent from now on.
+// silence holds back all packets that are sent from now on.
 func (p *pipe) silence() { p.change(func() { p.mute = true }) }
 
-// This method delays new packets until d has passed.
+// hold delays new packets until d has passed.
 func (p *pipe) hold(d time.Duration) {
 	p.change(func() { p.last = later(p.last, time.Now().Add(d)) })
 }
 
-// This method delays the packets in flight until d has passed, and then ends the pipe. Packets
+// release delays the packets in flight until d has passed, and then ends the pipe. Packets
 // that were held back by pipe.silence are delivered too.
 func (p *pipe) release(d time.Duration) {
 	p.change(func() {

@@ -44,7 +44,7 @@ func newRecord() *record {
 	}
 }
 
-// This method records a frame from the client.
+// sent records a frame from the client.
 func (r *record) sent(b []byte) {
 	m := new(quernv1.GrainServiceStreamRequest)
 	if proto.Unmarshal(b, m) != nil {
@@ -81,7 +81,7 @@ func fold(base, m *quernv1.GrainServiceStreamRequest) {
 	}
 }
 
-// This method records a frame from the server, and returns the sessions that the frame opens.
+// answered records a frame from the server, and returns the sessions that the frame opens.
 func (r *record) answered(b []byte) []Session {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -90,7 +90,7 @@ func (r *record) answered(b []byte) []Session {
 	return v.opened
 }
 
-// This type is the visitor that processes a frame from the server. The visitor runs while the
+// answers is the visitor that processes a frame from the server. The visitor runs while the
 // record's mutex is held.
 type answers struct {
 	record *record
@@ -113,7 +113,7 @@ func (v *answers) Reply(id uint64, place uint32, _ []byte, e *failure.Error) err
 	return nil
 }
 
-// This method records the reply to an operation. The caller holds mu.
+// ended records the reply to an operation. The caller holds mu.
 func (r *record) ended(id uint64, place int, e *failure.Error) {
 	all := r.current[id]
 	if place >= len(all) {
@@ -125,7 +125,7 @@ func (r *record) ended(id uint64, place int, e *failure.Error) {
 	}
 }
 
-// This method records that the client will receive no more replies.
+// broke records that the client will receive no more replies.
 func (r *record) broke() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -45,7 +45,7 @@ func (c *conn) failure(op string, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: c.addr, Addr: c.peer.addr, Err: err}
 }
 
-// This method reports whether traffic from the peer currently gets through. The caller holds the
+// hears reports whether traffic from the peer currently gets through. The caller holds the
 // mutex.
 func (c *conn) hears() bool {
 	return !c.host.paused() && !c.peer.host.paused() && c.host.network.cuts[link{c.peer.host.ip, c.host.ip}] == 0

@@ -47,7 +47,7 @@ func (h *Host) Kill() {
 	})
 }
 
-// This method reports whether the process's traffic is held back. The caller holds the network's
+// paused reports whether the process's traffic is held back. The caller holds the network's
 // mutex.
 func (h *Host) paused() bool { return h.pauses > 0 && !h.ended }
 

@@ -47,7 +47,7 @@ func New(seed uint64, latency time.Duration) *Network {
 	}
 }
 
-// This method runs f under the mutex and wakes all blocked reads and dials.
+// change runs f under the mutex and wakes all blocked reads and dials.
 func (n *Network) change(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -110,7 +110,7 @@ func (n *Network) Reset(a, b string) {
 	})
 }
 
-// This method returns the delay of the next write on a link. The caller holds mu.
+// transit returns the delay of the next write on a link. The caller holds mu.
 func (n *Network) transit(l link) time.Duration {
 	return n.latency/2 + time.Duration(n.random.Int64N(int64(n.latency/2)+1)) + n.delays[l]
 }

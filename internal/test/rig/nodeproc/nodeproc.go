@@ -118,7 +118,7 @@ func (p *Process) Stdout() string { return p.stdout.String() }
 // Stderr returns the process's standard error so far.
 func (p *Process) Stderr() string { return p.stderr.String() }
 
-// This type is a buffer that is safe for concurrent use.
+// output is a buffer that is safe for concurrent use.
 type output struct {
 	mu sync.Mutex
 	b  bytes.Buffer // guarded by mu

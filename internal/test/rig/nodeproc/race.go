@@ -2,5 +2,5 @@
 
 package nodeproc
 
-// This constant reports whether this binary was built with the race detector.
+// raced reports whether this binary was built with the race detector.
 const raced = true

@@ -106,7 +106,7 @@ func (b *Bouncer) command(ctx context.Context, program string, args ...string) *
 	return cmd
 }
 
-// This method waits until PgBouncer accepts connections.
+// ready waits until PgBouncer accepts connections.
 func (b *Bouncer) ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

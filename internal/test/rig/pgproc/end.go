@@ -19,7 +19,7 @@ import (
 // stopTimeout is how long a graceful shutdown may take before the server is killed.
 const stopTimeout = 30 * time.Second
 
-// This helper returns the user that runs the server, or nil if this process is not running as
+// unprivileged returns the user that runs the server, or nil if this process is not running as
 // root.
 func unprivileged() (*syscall.Credential, error) {
 	if os.Getuid() != 0 {
@@ -78,13 +78,13 @@ func (s *Server) await(pids []int) error {
 	return nil
 }
 
-// This helper reports whether a process exists and is not a zombie.
+// alive reports whether a process exists and is not a zombie.
 func alive(pid int) bool {
 	state, _ := status(pid)
 	return state != "" && state != "Z" && state != "X"
 }
 
-// This helper returns a process's state and its parent's PID. The state is empty if the process
+// status returns a process's state and its parent's PID. The state is empty if the process
 // does not exist.
 func status(pid int) (state string, parent int) {
 	text, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))

@@ -54,7 +54,7 @@ func findBouncer() (program, root string, err error) {
 	return "", "", ErrNoBouncer
 }
 
-// This helper returns the bin directory of the highest version in dir, or "" if there is none.
+// newest returns the bin directory of the highest version in dir, or "" if there is none.
 func newest(dir string) string {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -79,7 +79,7 @@ func hasServer(bin string) bool {
 	return true
 }
 
-// This helper returns an LD_LIBRARY_PATH setting for the libraries that were unpacked in root.
+// libraries returns an LD_LIBRARY_PATH setting for the libraries that were unpacked in root.
 func libraries(root string) string {
 	var found []string
 	for _, folder := range []string{"usr/lib", "lib"} {

@@ -164,7 +164,7 @@ func (s *Server) run(ctx context.Context, name string, args ...string) (string, 
 	return string(out), nil
 }
 
-// This method runs a statement in single-user mode. The server must be stopped.
+// single runs a statement in single-user mode. The server must be stopped.
 func (s *Server) single(ctx context.Context, statement string) error {
 	cmd := exec.CommandContext(ctx, filepath.Join(s.bin, "postgres"), "--single", "-F", "-D", s.data(), "postgres") //nolint:gosec // the server's own program
 	s.arrange(cmd)
@@ -247,7 +247,7 @@ func launch(cmd *exec.Cmd, log func() string) (*nodeproc.Life, error) {
 	return nodeproc.StartTied(cmd, log)
 }
 
-// This method waits until the server's lock file shows that the server accepts connections.
+// ready waits until the server's lock file shows that the server accepts connections.
 func (s *Server) ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -262,7 +262,7 @@ func (s *Server) ready(ctx context.Context) error {
 	return err
 }
 
-// This helper reports whether a server in the given state accepts connections.
+// accepts reports whether a server in the given state accepts connections.
 func accepts(state string) bool {
 	state = strings.TrimSpace(state)
 	return state == "ready" || state == "standby"

@@ -110,7 +110,7 @@ func start(ctx context.Context, quern, folder string, n int, store, consul strin
 	return node, nil
 }
 
-// This helper stops a node gracefully, so that the node hands over its shards.
+// end stops a node gracefully, so that the node hands over its shards.
 func end(node *nodeproc.Life) {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
