@@ -38,7 +38,7 @@ const (
 
 func (l DedupLimits) withDefaults(budget int64) (DedupLimits, error) {
 	if l.Retention < 0 || l.Page < 0 || l.FilterBytes < 0 || l.HeldBytes < 0 || l.Loadable < 0 {
-		return l, fmt.Errorf("actors: Config.Dedup is %+v, must not have a negative field", l)
+		return l, fmt.Errorf("actors: Config.Dedup must not have a negative field: %+v", l)
 	}
 	return DedupLimits{
 		Retention: cmp.Or(l.Retention, defaultRetention), Page: cmp.Or(l.Page, defaultDedupPage),

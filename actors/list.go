@@ -34,7 +34,7 @@ func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery, found func(key stri
 func (r *Runtime) DescribeCollections(ctx context.Context, kind string, keys []*quernv1.ListedKey) error {
 	k, err := r.scanKind(kind)
 	if err != nil || !k.KeepsCollections() {
-		return nil //nolint:nilerr // another node may serve the kind, and has provided the states
+		return nil //nolint:nilerr // the states may come from another node, which serves the kind
 	}
 	if err := r.prepareScan(ctx); err != nil {
 		return err

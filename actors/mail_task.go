@@ -31,7 +31,7 @@ const (
 	// has not received yet.
 	blockedTaskRetry  = 5000
 	waitingReplyBytes = 16 << 20
-	// resultHeadroom multiplies the limits mailLimit and mailBytes for the turn that receives a result.
+	// resultHeadroom is the factor by which mailLimit and mailBytes are raised for a result's turn.
 	// That turn needs the room because waiting results count toward mailLimit and no other turn can
 	// apply them.
 	resultHeadroom = 10

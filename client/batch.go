@@ -167,7 +167,7 @@ func (c *call) leaveBatch() {
 	c.batch = nil
 }
 
-// filter removes each call from an unsent batch unless the callback returns true for that call.
+// filter keeps only those calls of an unsent batch for which the callback returns true.
 func (b *batch) filter(stays func(*call) bool) {
 	all := slices.Clone(b.calls)
 	clear(b.calls)

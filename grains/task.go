@@ -19,7 +19,7 @@ import (
 const (
 	// DefaultTaskTimeout is the time limit of each attempt of a task, unless [Timeout] sets another.
 	DefaultTaskTimeout = time.Minute
-	// MaxTaskTimeout is the largest value for [Timeout], which is 365 days.
+	// MaxTaskTimeout (365 days) is the largest value for [Timeout].
 	MaxTaskTimeout = kind.MaxTaskTimeout
 	// MaxTaskReplyBytes is the maximum size of the encoded reply of a task.
 	MaxTaskReplyBytes = 1 << 20

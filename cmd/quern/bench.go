@@ -40,7 +40,7 @@ type benchRunCommand struct {
 	Payload     *int          `placeholder:"BYTES" help:"Size of each value in bytes, for the workloads map-put and map-get (default 100)."`
 	Dist        string        `default:"uniform" enum:"uniform,zipf" placeholder:"NAME" help:"Key distribution: uniform, or zipf with exponent 0.99."`
 	Rate        *float64      `placeholder:"OPS" help:"Target rate in operations per second. Latency is measured from each operation's scheduled time. By default, operations are sent as fast as replies arrive."`
-	Prefix      string        `type:"name" placeholder:"P" help:"Prefix of the generated keys (default bench:RUN:). Each key is the prefix followed by a number."`
+	Prefix      string        `type:"name" placeholder:"P" help:"Prefix of the generated keys (default bench:RUN:, where RUN identifies the run). Each key is the prefix followed by a number."`
 	Out         string        `placeholder:"DIR" local:"" help:"Directory in which to write result.json, the latency histogram, the time series and report.html."`
 	Timeout     time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
 	JSON        bool          `name:"json" help:"Print the result as one line of JSON."`

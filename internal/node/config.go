@@ -98,7 +98,7 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	if c.Node == "" {
 		host, err := os.Hostname()
 		if err != nil {
-			return c, nil, fmt.Errorf("%w: cannot determine the host name, set Node: %w", ErrConfig, err)
+			return c, nil, fmt.Errorf("%w: cannot determine the host name (%w); set Node", ErrConfig, err)
 		}
 		c.Node = host
 	}

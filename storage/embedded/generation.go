@@ -12,7 +12,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/states"
 )
 
-// generation is one opening of the journal and the state database. A failed write ends the
+// A generation is a period during which the journal and the state database are open.
+// A failed write ends the
 // generation, and recovery opens the next generation. The fence stops an ended generation from
 // modifying files.
 type generation struct {
