@@ -29,8 +29,8 @@ func (r *rig) wantOnce(t *testing.T, id int, want int64) {
 }
 
 // TestNewKeysRunInBatchesWithoutReads checks that a grain accepts more idempotency keys than
-// earlier releases did. Nearly all of the writes must run in their batches without a read, and
-// their results must leave memory. The test repeats these checks after a restart.
+// earlier releases did. Nearly all of the writes must run as part of a batch, without reading the
+// store. Their results must not stay in memory. The test repeats these checks after a restart.
 func TestNewKeysRunInBatchesWithoutReads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -35,8 +35,8 @@ type Record struct {
 	version uint64
 	// nodes lists the nodes that have at least one shard, in ascending order.
 	nodes []string
-	// owners holds, for each shard, the index of the shard's node in the field nodes, or the
-	// constant nobody.
+	// owners[s] is the index in Record.nodes of the owner of shard s. If the shard has no owner, the
+	// value is the constant "nobody".
 	owners []int32
 }
 

@@ -35,7 +35,7 @@ func causeOf(err error) cause {
 	}
 }
 
-// failed returns the error with which "lock run" exits for a cause.
+// failed returns the error that "lock run" exits with, given the cause c.
 func (k *lockRunCommand) failed(c cause, err error) error {
 	code := exitNotLocked
 	if k.ExitCodes {

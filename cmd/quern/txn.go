@@ -32,8 +32,8 @@ type txnCommand struct {
 
 // Help implements kong.HelpProvider.
 func (k *txnCommand) Help() string {
-	return `FILE contains one command per line, without the leading "quern". The commands are counter add, get, set, cas,
-reset and expire, and map put, get and delete. A line that starts with "if" is a condition:
+	return `FILE contains one command per line, without the leading "quern". You can use the counter commands add, get, set,
+cas, reset and expire, and the map commands put, get and delete. A line that starts with "if" is a condition:
 
     # if at least 3 items are in stock, take 3 and record the order
     if counter {sku7}stock >= 3

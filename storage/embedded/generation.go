@@ -13,9 +13,8 @@ import (
 )
 
 // A generation is a period during which the journal and the state database are open.
-// A failed write ends the
-// generation, and recovery opens the next generation. The fence stops an ended generation from
-// modifying files.
+// A failed write ends the generation, and recovery opens the next generation. The fence stops an
+// ended generation from modifying files.
 type generation struct {
 	*states.DB
 
