@@ -247,7 +247,7 @@ func (o *ownership) fence(known uint64) {
 	}
 }
 
-// holdAll passes calls that have had no turn to the next activation. It drops the calls for timers
+// holdAll gives the next activation the calls that have not run yet. It drops the calls for timers
 // and messages, because the next activation finds those timers and messages again in the store.
 func (o *ownership) holdAll(l *callList) {
 	calls := l.take()

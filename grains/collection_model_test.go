@@ -20,7 +20,7 @@ import (
 )
 
 // A twin is the model of a Library grain. It uses a map and a slice in place of the collections.
-type twin struct { //nolint:recvcheck // Only play changes a twin, and the others are called on map values.
+type twin struct { //nolint:recvcheck // Only twin.play modifies its receiver. The other methods are called on map elements.
 	turns   int
 	shelves map[shelfMark][]int
 	loans   []string

@@ -78,8 +78,8 @@ func (l lagging) Table(ctx context.Context, w cluster.Watch) (cluster.Table, err
 	return t, err
 }
 
-// TestMovesWaitForNoWatch checks that the pause of a move does not include the latency of a watch,
-// because the nodes notify each other of the move's progress.
+// TestMovesWaitForNoWatch checks that a moving shard does not stay paused while a node waits for a
+// watch in Consul. Instead, the nodes notify each other of the move's progress.
 func TestMovesWaitForNoWatch(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 64, true, func(w *testCluster) {
