@@ -148,6 +148,20 @@ func (e *errands) receive(turns *int, t *grains.Turn, r grains.Result[string, st
 	return nil
 }
 
+// onResult sets the function that runs before a result is recorded.
+func (e *errands) onResult(done func(*grains.Turn) error) {
+	e.lock.Lock()
+	defer e.lock.Unlock()
+	e.done = done
+}
+
+// forgetResults discards the results that have been recorded.
+func (e *errands) forgetResults() {
+	e.lock.Lock()
+	defer e.lock.Unlock()
+	e.results = nil
+}
+
 // Invoke implements handles.Invoker.
 func (e *errands) Invoke(ctx context.Context, op *handles.Operation) error {
 	_, err := e.rt.Invoke(ctx, keyspace.Shard(op.Key, e.store.Info().Shards), &actors.Operation{

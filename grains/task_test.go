@@ -204,7 +204,7 @@ func TestTaskSurvivesRefusedCommits(t *testing.T) {
 		e.judge(refuseAll)
 		a.returns("out", nil)
 		pass(3 * time.Second)
-		e.results = nil // the turns that received the result were rolled back
+		e.forgetResults() // the turns that received the result were rolled back
 		e.judge(nil)
 		pass(3 * time.Second)
 		e.wantNoAttempt()
@@ -358,12 +358,12 @@ func TestResultIsStored(t *testing.T) {
 	t.Parallel()
 	inBubble(t, "the handler fails", func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, nil)
-		e.done = func(*grains.Turn) error { return errClosedToday }
+		e.onResult(func(*grains.Turn) error { return errClosedToday })
 		e.run("k", "start")
 		e.wantAttempt(1).returns("out", nil)
 		e.wantStatus("failed")
 		e.crash()
-		e.done = nil
+		e.onResult(nil)
 		pass(2 * time.Second)
 		e.wantNoAttempt()
 		e.wantResults("out")
@@ -405,7 +405,7 @@ func TestWaitingResults(t *testing.T) {
 				}
 				return nil
 			}})
-			e.done = func(*grains.Turn) error { return errBroken }
+			e.onResult(func(*grains.Turn) error { return errBroken })
 			e.run("k", "fill")
 			reply := strings.Repeat("x", row.bytes)
 			for _, a := range e.started() {
