@@ -84,7 +84,6 @@ func TestDamagedReplica(t *testing.T) {
 	t.Parallel()
 	w := newTrio(t)
 	w.open("n1", "n2", "n3")
-	w.addToAll(1)
 	dir := w.config("n3").DataDir
 	owner := func() string {
 		format, err := os.ReadFile(filepath.Join(dir, "FORMAT"))
@@ -93,30 +92,41 @@ func TestDamagedReplica(t *testing.T) {
 		}
 		return string(format)
 	}
-	for _, damage := range []struct {
-		files   string
-		running bool
-	}{{"states/*.sst", true}, {"log/*.log", false}, {"states/*.sst", false}} {
+	var value int64
+	// rebuilds damages the given files, and reports whether the node has rebuilt its replica.
+	rebuilds := func(files string, running bool) bool {
 		before := owner()
+		value++
+		w.addToAll(value)
 		if _, err := w.nodes["n3"].Backup(t.Context(), t.TempDir()); err != nil { // the backup flushes all states to table files
 			t.Fatal(err)
 		}
-		if !damage.running {
+		if !running {
 			w.close("n3")
 		}
-		overwrite(t, filepath.Join(dir, damage.files))
-		if !damage.running {
+		overwrite(t, filepath.Join(dir, files))
+		if !running {
 			w.open("n3")
 		}
-		w.listAll("n3")
+		w.listAll("n3", value)
 		w.votes()
-		if owner() == before {
-			t.Errorf("%+v: the node goes on with its folder", damage)
+		return owner() != before
+	}
+	// If a background read caches the new table before the test damages it, the running node does
+	// not read the damaged file. The next attempt writes another table.
+	for attempt := 1; !rebuilds("states/*.sst", true); attempt++ {
+		if attempt == 3 {
+			t.Fatal("the running node has not noticed that its tables are damaged")
+		}
+	}
+	for _, files := range []string{"log/*.log", "states/*.sst"} {
+		if !rebuilds(files, false) {
+			t.Errorf("the node has started with the damaged files %s, and has not rebuilt its replica", files)
 		}
 	}
 	w.open() // wait until the shards are balanced
 	w.close("n2")
-	w.addToAll(2)
+	w.addToAll(value + 1)
 }
 
 // overwrite corrupts the first half of each file that matches pattern.
@@ -140,8 +150,8 @@ func overwrite(t *testing.T, pattern string) {
 }
 
 // listAll waits until a node can list the counters from its replica, and checks that each counter
-// is 1.
-func (w *trio) listAll(by string) {
+// has the given value.
+func (w *trio) listAll(by string, want int64) {
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)
 	defer cancel()
@@ -152,7 +162,7 @@ func (w *trio) listAll(by string) {
 		if errors.Is(err, failure.StoreUnavailable) && ctx.Err() == nil {
 			continue
 		}
-		wrong := slices.ContainsFunc(page.GetKeys(), func(k *quernv1.ListedKey) bool { return k.GetCounter().GetValue() != 1 })
+		wrong := slices.ContainsFunc(page.GetKeys(), func(k *quernv1.ListedKey) bool { return k.GetCounter().GetValue() != want })
 		if err != nil || wrong || len(page.GetKeys()) != trioKeys {
 			w.Fatalf("%d keys, wrong ones: %t, %v", len(page.GetKeys()), wrong, err)
 		}
