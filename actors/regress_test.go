@@ -170,7 +170,7 @@ func TestGoexitBetweenParkedCalls(t *testing.T) {
 	}
 }
 
-// badTime is a kind that panics in the turn that runs when its state is due.
+// badTime is a kind that panics when its timer fires.
 type badTime struct{}
 
 func (badTime) Name() string      { return "badtime" }

@@ -63,8 +63,8 @@ func (s *state[S]) Append(b []byte) ([]byte, error) {
 		b = protowire.AppendFixed32(protowire.AppendTag(b, fieldType, protowire.Fixed32Type), m.form.typ)
 	}
 	b = protowire.AppendTag(b, fieldState, protowire.BytesType)
-	// The length precedes the state. Reserve as many bytes as the estimated size needs, which is
-	// usually the right number of bytes.
+	// The length precedes the state. Reserve room for the length by encoding the estimated size,
+	// which usually takes as many bytes as the actual size.
 	var length [binary.MaxVarintLen64]byte
 	start, room := len(b), protowire.SizeVarint(uint64(s.Size()))
 	b, _, err := s.write(append(b, length[:room]...))
