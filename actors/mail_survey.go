@@ -23,8 +23,8 @@ const (
 // survey is the scan of the inboxes for one activation of a shard.
 type survey struct {
 	done chan struct{} // closed when the survey is finished or obsolete
-	// outdated holds the grains whose failures a commit has changed since the activation began. The
-	// mutex of the shard's failureTable guards this map.
+	// outdated holds the grains whose failures were changed by a commit after the activation began.
+	// The mutex of the shard's failureTable guards this map.
 	outdated map[keyID]bool
 }
 

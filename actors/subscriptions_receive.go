@@ -183,8 +183,8 @@ func (sb *subscriptions) retryEarly(g *grain, ib *inbox) {
 // ends the entry's subscription, and removes the subscription's other entries from the inbox.
 func (sb *subscriptions) refuseOverflow(g *grain, ib *inbox, msg *message, cause error) {
 	sb.refused(g, msg, failure.New(failure.Overloaded,
-		"the subscriber keeps failing, and too many entries are waiting for it: %d messages and %d bytes, limits %d and %d; the last failure was %s",
-		ib.fed, ib.fedBytes, sb.shard.rt.cfg.Mail.Entries, inboxBytes, shortReason(failureText(cause))))
+		"the subscriber keeps failing, and too many entries are waiting for it: %d entries (limit %d) with %d bytes (limit %d); the last failure was %s",
+		ib.fed, sb.shard.rt.cfg.Mail.Entries, ib.fedBytes, inboxBytes, shortReason(failureText(cause))))
 }
 
 // run processes the n messages that a subscriber has just received, or schedules a turn for them.

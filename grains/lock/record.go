@@ -13,8 +13,8 @@ import (
 )
 
 // lockLog is the undo log of a turn. It holds the previous values of the lock's core and of the
-// entries that the turn changed, so the log's size does not depend on the length of the queue. The
-// log is stored in the shard's spare state, so it takes no memory per lock.
+// entries that the turn changed, so the log's size does not depend on the length of the queue. A
+// shard reuses one log for all its locks, so the log takes no memory per lock.
 type lockLog struct {
 	core    lockCore
 	entries []savedEntry

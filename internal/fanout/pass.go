@@ -151,7 +151,7 @@ func (st *step) save() error {
 	return put(st.progress, progressKey, pass)
 }
 
-// visit sends a subscriber the entries that it is owed, as far as its window allows.
+// visit sends a subscriber the entries that it has yet to receive, as far as its window allows.
 func (st *step) visit(key []byte, s *storev1.Subscription) error {
 	to, stagger, err := parseKey(key)
 	if err != nil {

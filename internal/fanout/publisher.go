@@ -15,7 +15,7 @@ import (
 
 const (
 	// MaxGaps is the number of times that a grain can be unsubscribed and subscribed again while it
-	// is still owed earlier entries.
+	// has yet to receive earlier entries.
 	MaxGaps = 100
 	// KeptEnds is the number of entries that FEED.ended keeps.
 	KeptEnds = 1000
@@ -258,7 +258,7 @@ func position(s *storev1.Subscription, shared uint64) uint64 {
 // waiting reports whether a subscriber gets no entries until it has confirmed its last checkpoint.
 func waiting(s *storev1.Subscription) bool { return s.GetBehind() && s.GetConfirmed() < s.GetSent() }
 
-// openGap returns the gap that a grain is in if it has unsubscribed but is still owed entries.
+// openGap returns the gap that a grain is in if it has unsubscribed but has entries to receive.
 // Otherwise it returns nil. The argument may be nil.
 func openGap(s *storev1.Subscription) *storev1.SubscriptionGap {
 	if gaps := s.GetGaps(); len(gaps) > 0 && gaps[len(gaps)-1].GetThrough() == 0 {

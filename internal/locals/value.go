@@ -45,7 +45,7 @@ type value struct {
 
 func (v *value) idleAt() int64 { return v.activeAt + v.idleFor }
 
-var errOpenPanicked = errors.New("the open function of a local value panicked; see the node's log")
+var errOpenPanicked = errors.New("the function that opens a local value panicked; see the node's log")
 
 // open opens a value once its predecessors are gone.
 func (s *Set) open(ctx context.Context, v *value, predecessors []*value) {
