@@ -34,7 +34,8 @@ func (k *shardClock) start(last int64) {
 	k.runs, k.asked = true, false
 }
 
-// clockOrigin is the reference point for all monotonic times in this process.
+// clockOrigin is the reference point for all monotonic times in this process. Such times are
+// negative in a testing/synctest bubble, so only 0 may stand for "no time".
 var clockOrigin = time.Now()
 
 // seen returns the shard's current time without caching it. Any goroutine may call it.

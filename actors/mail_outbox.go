@@ -89,7 +89,7 @@ type outQueue struct {
 	queued     bool // the queue is in outbox.ready
 	inProgress bool
 	failures   int
-	retry      int64
+	retry      int64 // when a failed delivery is retried, as the time since clockOrigin, or 0
 }
 
 // taken records the highest message number that this shard has accepted from another shard.
@@ -305,7 +305,7 @@ func (o *outbox) send() {
 	for i, queue := range o.ready {
 		o.ready[i] = nil
 		queue.queued = false
-		if queue.inProgress || queue.retry > 0 {
+		if queue.inProgress || queue.retry != 0 {
 			continue
 		}
 		if n := queue.durable(s.rt.cfg.Mail.Parcel); n > 0 {
@@ -406,9 +406,10 @@ func (o *outbox) retry() {
 	o.startLoad() // in case the load has failed
 	for _, queue := range o.queues {
 		switch {
+		case queue.retry == 0:
 		case queue.retry > now:
 			next = earlier(next, queue.retry)
-		case queue.retry > 0:
+		default:
 			queue.retry = 0
 			o.enqueue(queue)
 		}

@@ -69,13 +69,6 @@ func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) 
 	return func(c *actors.Config) { c.Kinds = kinds }
 }
 
-// processStarted is a time just after the origin of the runtime's clock.
-var processStarted = time.Now()
-
-// skipToPresent moves a synctest bubble's clock past the start of the process. The outbox measures
-// its retry times from the start of the process, and those times must be positive.
-func skipToPresent() { pass(time.Until(processStarted) + time.Second) }
-
 // pass lets virtual time pass.
 func pass(d time.Duration) { time.Sleep(d) }
 
@@ -114,7 +107,6 @@ func (c *switchedCarrier) Carry(_ context.Context, _, _ uint32, _ []uint64, mess
 func TestShardReturnsToItsFormerOwner(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		skipToPresent()
 		store, carrier := newFaultStore(), new(switchedCarrier)
 		carries := func(c *actors.Config) { c.Carrier = carrier }
 		a, b := newLeased(t, store, withInboxes(t), carries), newLeased(t, store, withInboxes(t), carries)
@@ -154,7 +146,6 @@ func TestMessagesWaitForAMissingMethod(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				skipToPresent()
 				store := newFaultStore()
 				old := newLeased(t, store, withInboxes(t), actors.SweepSeldom)
 				old.serve(t, "{s}ann", 1, time.Hour)
@@ -186,7 +177,6 @@ func TestMessagesWaitForAMissingMethod(t *testing.T) {
 func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		skipToPresent()
 		var (
 			tell   = grains.Write[int, struct{}]("Inbox", "Tell")
 			take   = grains.Write[int, struct{}]("Box", "Take")
@@ -230,7 +220,6 @@ func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
 func TestBacklogWaitsAfterARefusedCommit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		skipToPresent()
 		store := newFaultStore()
 		old := newLeased(t, store, withInboxes(t))
 		old.serve(t, "{s}ann", 1, time.Hour)
