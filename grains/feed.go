@@ -13,8 +13,8 @@ import (
 // numbers, starting at 1. A number is never used again, not even after [Feed.Trim] or after the
 // grain was deleted.
 //
-// A feed is stored, undone and read like a [Table]. Of a feed's methods, only the iterators ever
-// read from the disk.
+// A feed is stored and read like a [Table], and its changes are undone in the same way. Only a
+// feed's iterators ever read from the disk.
 type Feed[V any] struct {
 	_      [0]func() // prevents comparison, so that fields can be added later
 	of     *collection

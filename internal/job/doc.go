@@ -7,8 +7,8 @@
 // cannot be signaled.
 //
 // If the current process is in the foreground of the terminal on its standard input, and is not
-// part of a pipeline, the job's group becomes the foreground group. The job's group then reads the
-// terminal and receives the terminal's signals instead of the current process. When the program is
+// part of a pipeline, the job's group becomes the foreground group. The terminal's input and
+// signals then go to the job's group, and not to the current process. When the program is
 // stopped, for example by Ctrl-Z, the caller is notified so that the caller can stop the current
 // process too. The shell that started the current process regains control only when that process
 // stops.

@@ -131,8 +131,8 @@ func IsAuxiliary(name string) bool {
 	return name == "node.json" || name == "replica.json" || name == "replica.json.new" || name == "lost+found" || name == lockFile
 }
 
-// Inspect returns the state of a directory and the names of the directory's entries. Inspect fails
-// with ErrUnwritable.
+// Inspect returns the state of a directory and the names of the directory's entries. If the
+// directory cannot be read, the error matches ErrUnwritable.
 func Inspect(fs vfs.FS, dir string) (State, []string, error) {
 	names, err := fs.List(dir)
 	switch {
