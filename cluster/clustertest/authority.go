@@ -388,10 +388,9 @@ func noSession(what string) error {
 	return fmt.Errorf("clustertest: %s: %w", what, cluster.ErrSessionLost)
 }
 
-// This method calls the function "do" for each lock, and groups the locks into transactions. The
-// argument "together" is the maximum number of locks in a transaction. If one lock is refused, the
-// whole transaction that contains the lock is refused. If the function "check" is not nil, it runs
-// first and can refuse the transaction.
+// each calls do for every lock, grouping the locks into transactions whose maximum size is the
+// together parameter. If one lock is refused, the whole transaction that contains the lock is
+// refused. If check is not nil, it runs first and can refuse the transaction.
 func (c *Client) each(
 	ctx context.Context, what string, locks []cluster.LockWrite, together int,
 	do func(key, cluster.LockWrite, time.Time) (cluster.Verdict, uint64), check func() error,

@@ -37,8 +37,8 @@ type Target struct {
 	Virtual bool
 }
 
-// tests is the suite. A test in which the field named "alone" is set affects the whole server, so
-// it runs on a separate server.
+// tests is the suite. A test whose alone field is set affects the whole server, so it runs on a
+// separate server.
 var tests = []struct {
 	name  string
 	alone bool
@@ -158,7 +158,7 @@ func (f *fixture) joinWith(name string, checkTTL, lockDelay time.Duration) *node
 	n := &node{Authority: f.server.Connect(f, f.name, checkTTL), f: f, self: newMember(name)}
 	session, err := n.Join(f.ctx(), n.self, lockDelay)
 	if err != nil || session == "" {
-		f.Fatalf("join of %s: %q, %v", name, session, err)
+		f.Fatalf("Join of %s = %q, %v; want a session", name, session, err)
 	}
 	n.session = session
 	return n
@@ -171,7 +171,7 @@ func (f *fixture) table(a cluster.Authority) cluster.Table {
 		f.Fatalf("table: %v", err)
 	}
 	if table.Index == 0 {
-		f.Fatal("the table's index is zero")
+		f.Fatal("the table's index is 0, want a positive index")
 	}
 	return table
 }
@@ -186,7 +186,7 @@ func (f *fixture) eventually(what string, holds func() bool) {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			f.Fatalf("it never happens that %s", what)
+			f.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
@@ -253,14 +253,14 @@ func (f *fixture) want(what string, results []cluster.Result, err error, shards 
 func (f *fixture) wantEach(what string, results []cluster.Result, shards []uint32, want func(uint32) cluster.Verdict) {
 	f.Helper()
 	if len(results) != len(shards) {
-		f.Fatalf("%s: %d results for %d shards", what, len(results), len(shards))
+		f.Fatalf("%s: got %d results, want %d (one per shard)", what, len(results), len(shards))
 	}
 	for i, r := range results {
 		if r.Shard != shards[i] || r.Verdict != want(shards[i]) {
-			f.Errorf("%s: shard %d is %v (of shard %d), want %v", what, shards[i], r.Verdict, r.Shard, want(shards[i]))
+			f.Errorf("%s: the result for shard %d has verdict %v and names shard %d, want verdict %v and the same shard", what, shards[i], r.Verdict, r.Shard, want(shards[i]))
 		}
 		if written := r.Verdict == cluster.Done && what != "check"; (r.Index != 0) != written {
-			f.Errorf("%s: shard %d is %v, with index %d", what, r.Shard, r.Verdict, r.Index)
+			f.Errorf("%s: shard %d has verdict %v and index %d, want a non-zero index if and only if the lock was written", what, r.Shard, r.Verdict, r.Index)
 		}
 	}
 	if f.Failed() {
@@ -271,7 +271,7 @@ func (f *fixture) wantEach(what string, results []cluster.Result, shards []uint3
 func (f *fixture) wantErr(what string, err, want error) {
 	f.Helper()
 	if !errors.Is(err, want) {
-		f.Errorf("%s: %v, want %v", what, err, want)
+		f.Errorf("%s: got error %v, want %v", what, err, want)
 	}
 }
 
@@ -284,7 +284,7 @@ func shardRange(from, to uint32) []uint32 {
 	return shards
 }
 
-// This function runs f in n concurrent goroutines and waits for them.
+// together runs f in n concurrent goroutines and waits for them.
 func together(n int, f func(i int)) {
 	var wg sync.WaitGroup
 	for i := range n {

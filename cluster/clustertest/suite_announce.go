@@ -12,7 +12,7 @@ import (
 func testAnnounce(f *fixture) {
 	n, other := f.joinWith("a", shortCheck, delay), f.join("b")
 	n.holds(1, 2)
-	f.eventually("it passes", func() bool { return slices.Contains(f.passing(other), "a") })
+	f.eventually("the member's health check passes", func() bool { return slices.Contains(f.passing(other), "a") })
 	stop := make(chan struct{})
 	gaps := make(chan bool, 1)
 	f.watchPassing(other, "a", stop, gaps)
@@ -23,7 +23,7 @@ func testAnnounce(f *fixture) {
 			f.Fatalf("announce %s: %v", state, err)
 		}
 		n.self.State, n.self.Passing = state, true
-		f.eventually("the others see it", func() bool {
+		f.eventually("the other member sees the announced state", func() bool {
 			members, err := other.Members(f.ctx(), cluster.Watch{})
 			if err != nil {
 				f.Fatalf("members: %v", err)
@@ -38,7 +38,7 @@ func testAnnounce(f *fixture) {
 	}
 	close(stop)
 	if <-gaps {
-		f.Error("it did not pass for a while")
+		f.Error("the member's health check failed during the announcements, want it to pass throughout")
 	}
 	n.acquire(cluster.Done, 1)
 	if err := n.KeepAlive(f.ctx(), n.session); err != nil {
@@ -50,12 +50,12 @@ func testAnnounce(f *fixture) {
 	f.wantErr("announce after leave", n.Announce(f.ctx(), n.session, cluster.Ready), cluster.ErrSessionLost)
 	f.wantErr("announce without a session", other.Announce(f.ctx(), "", cluster.Ready), cluster.ErrSessionLost)
 	if slices.Contains(f.passing(other), "a") {
-		f.Error("announcing has brought it back")
+		f.Error("the member is listed as passing after Leave and Announce, want it to stay removed")
 	}
 }
 
-// watchPassing watches a member until the channel stop is closed. It then reports whether the
-// member's health check was ever failing, by sending on the channel named gaps.
+// watchPassing watches a member until stop is closed. It then sends true on gaps if the member's
+// health check ever failed, and false otherwise.
 func (f *fixture) watchPassing(a cluster.Authority, name string, stop <-chan struct{}, gaps chan<- bool) {
 	ctx := f.ctx()
 	go func() {

@@ -29,17 +29,17 @@ func testLocks(f *fixture) {
 	})
 	for _, lock := range f.table(a).Locks {
 		if lock.Holder != "" || lock.Damaged || lock.Value.Epoch != uint64(lock.Shard)+1000 {
-			f.Errorf("created: %+v", lock)
+			f.Errorf("a newly created lock is %+v, want it free, undamaged and with epoch 1000 plus its shard", lock)
 		}
 	}
 	results = a.acquire(cluster.Done, all...)
 	table := f.table(b)
 	if len(table.Locks) != 200 {
-		f.Fatalf("%d locks", len(table.Locks))
+		f.Fatalf("the table has %d locks, want 200", len(table.Locks))
 	}
 	for i, r := range results {
 		if lock := table.Locks[i]; lock.Shard != r.Shard || lock.Index != r.Index || lock.Holder != a.session {
-			f.Errorf("acquired %+v, in the table %+v", r, lock)
+			f.Errorf("Acquire returned %+v, but the table has %+v; want the same shard and index, held by the acquiring session", r, lock)
 		}
 	}
 	a.checkHeld(cluster.Done, all...)
@@ -57,7 +57,7 @@ func testLocks(f *fixture) {
 		func() ([]cluster.Result, error) { return a.CheckHeld(f.ctx(), a.session, nil) },
 	} {
 		if results, err := none(); err != nil || len(results) != 0 {
-			f.Errorf("of nothing: %v, %v", results, err)
+			f.Errorf("a call with no locks returned %v, %v; want no results and no error", results, err)
 		}
 	}
 }
@@ -75,12 +75,12 @@ func testLockValues(f *fixture) {
 	f.want("release", results, err, []uint32{65535}, cluster.Done)
 	table := f.table(b)
 	if lock, _ := table.Lock(65535); lock.Value != clean || lock.Holder != "" || lock.Index != results[0].Index {
-		f.Errorf("released: %+v", lock)
+		f.Errorf("the lock is %+v after a clean release, want it free, with the value and index of the release", lock)
 	}
 	b.acquire(cluster.Done, 65535)
 	table = f.table(a)
 	if lock, _ := table.Lock(65535); lock.Value.Clean != (cluster.CleanRelease{}) || lock.Holder != b.session {
-		f.Errorf("acquired: %+v", lock)
+		f.Errorf("the lock is %+v after b acquired it, want it held by b with the clean release cleared", lock)
 	}
 }
 
@@ -120,7 +120,7 @@ func testAcquireIsGuarded(f *fixture) {
 	f.want("rewrite", results, err, shards[:1], cluster.Done)
 	table := f.table(b)
 	if lock, _ := table.Lock(0); lock.Value.Epoch != 5000 || lock.Holder != b.session || lock.Index != results[0].Index {
-		f.Errorf("rewritten: %+v", lock)
+		f.Errorf("the lock is %+v after the rewrite, want it held by b with epoch 5000 and the index of the rewrite", lock)
 	}
 	b.checkHeld(cluster.Done, 0)
 	// Writing the same value again succeeds, and does not change the index.
@@ -128,7 +128,7 @@ func testAcquireIsGuarded(f *fixture) {
 	again, err := b.Acquire(f.ctx(), b.session, rewrite)
 	f.want("rewrite again", again, err, shards[:1], cluster.Done)
 	if again[0].Index != results[0].Index {
-		f.Errorf("written again: index %d, before %d", again[0].Index, results[0].Index)
+		f.Errorf("the index is %d after the same value was written again, want it to remain %d", again[0].Index, results[0].Index)
 	}
 }
 
@@ -186,7 +186,7 @@ func testRace(f *fixture) {
 	})
 	for shard := range wins {
 		if n := wins[shard].Load(); n != 1 {
-			f.Errorf("shard %d was won %d times", shard, n)
+			f.Errorf("the lock of shard %d was acquired by %d nodes, want exactly one", shard, n)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func testNoSession(f *fixture) {
 		results, err := a.Acquire(f.ctx(), s, a.writes(1))
 		f.wantErr("acquire", err, cluster.ErrSessionLost)
 		if len(results) != 1 || results[0].Verdict != cluster.Refused {
-			f.Errorf("acquire: %v", results)
+			f.Errorf("Acquire without a live session returned %v, want one result with verdict refused", results)
 		}
 	}
 	_, err := a.Lead(f.ctx(), a.session)
@@ -208,7 +208,7 @@ func testNoSession(f *fixture) {
 	results, err := a.CheckHeld(f.ctx(), "", []uint32{1})
 	f.wantErr("check", err, cluster.ErrSessionLost)
 	if len(results) != 1 || results[0].Verdict != cluster.Refused {
-		f.Errorf("check: %v", results)
+		f.Errorf("CheckHeld with an empty session returned %v, want one result with verdict refused", results)
 	}
 	_, err = a.Release(f.ctx(), "", a.writes(1))
 	f.wantErr("release", err, cluster.ErrSessionLost)
@@ -234,12 +234,12 @@ func testLockDelay(f *fixture) {
 	f.wantEach("acquire", results, []uint32{1, 2}, func(s uint32) cluster.Verdict {
 		return map[uint32]cluster.Verdict{1: cluster.Delayed, 2: cluster.Done}[s]
 	})
-	f.eventually("the lock can be taken", func() bool {
+	f.eventually("the lock can be acquired", func() bool {
 		results, err := b.Acquire(f.ctx(), b.session, b.writes(1))
 		return err == nil && results[0].Verdict == cluster.Done
 	})
 	if took := time.Since(ended); took < delay {
-		f.Errorf("it was taken after %v, the delay is %v", took, delay)
+		f.Errorf("the lock was acquired %v after its session ended, want at least the lock-delay of %v", took, delay)
 	}
 }
 
@@ -265,7 +265,7 @@ func testDeletedLock(f *fixture) {
 		return map[uint32]cluster.Verdict{1: cluster.Done, 2: cluster.Gone, 3: cluster.Done}[s]
 	})
 	if table := f.table(b); len(table.Locks) != 2 {
-		f.Errorf("locks are %+v", table.Locks)
+		f.Errorf("the locks are %+v after lock 2 was deleted, want two locks", table.Locks)
 	}
 	b.holds(2)
 	a.checkHeld(cluster.Gone, 2)
@@ -280,14 +280,14 @@ func testLead(f *fixture) {
 	leads := func(n *node, want bool) {
 		f.Helper()
 		if got, err := n.Lead(f.ctx(), n.session); got != want || err != nil {
-			f.Errorf("%s leads: %v, %v", n.self.Name, got, err)
+			f.Errorf("Lead by %s = %v, %v; want no error, and true only if no other node is the leader", n.self.Name, got, err)
 		}
 	}
 	leads(a, true)
 	leads(a, true)
 	leads(b, false)
 	if table := f.table(b); table.Leader != a.session || len(table.Locks) != 0 {
-		f.Errorf("the table is %+v", table)
+		f.Errorf("the table is %+v, want a's session as the leader and no locks", table)
 	}
 	if err := a.Leave(f.ctx(), a.session); err != nil {
 		f.Fatal(err)
@@ -305,32 +305,32 @@ func testPlacement(f *fixture) {
 		return n.PutPlacement(f.ctx(), n.session, index, []byte(value))
 	}
 	_, err := put(a, 0, "too early")
-	f.wantErr("without lead", err, cluster.ErrIndexMoved)
+	f.wantErr("PutPlacement while there is no leader", err, cluster.ErrIndexMoved)
 	if leads, err := a.Lead(f.ctx(), a.session); !leads || err != nil {
-		f.Fatalf("lead: %v, %v", leads, err)
+		f.Fatalf("Lead = %v, %v; want true, nil", leads, err)
 	}
 	opaque := "\x00\xff{\"\n"
 	first, err := put(a, 0, opaque)
 	if err != nil || first == 0 {
-		f.Fatalf("first: %d, %v", first, err)
+		f.Fatalf("the first PutPlacement = %d, %v; want a non-zero index", first, err)
 	}
 	if p := f.table(b).Placement; string(p.Value) != opaque || p.Index != first {
-		f.Errorf("the placement is %+v, its index was %d", p, first)
+		f.Errorf("the placement is %+v, want the value that was written and index %d", p, first)
 	}
 	_, err = put(a, 0, "again")
-	f.wantErr("as if there were none", err, cluster.ErrIndexMoved)
+	f.wantErr("PutPlacement with index 0 when a placement exists", err, cluster.ErrIndexMoved)
 	second, err := put(a, first, "second")
 	if err != nil || second <= first {
-		f.Errorf("second: %d after %d, %v", second, first, err)
+		f.Errorf("the second PutPlacement returned index %d (the first returned %d) and error %v, want a higher index and no error", second, first, err)
 	}
 	_, err = put(a, first, "third")
-	f.wantErr("under an old index", err, cluster.ErrIndexMoved)
+	f.wantErr("PutPlacement with a stale index", err, cluster.ErrIndexMoved)
 	_, err = put(b, second, "b's")
-	f.wantErr("by another", err, cluster.ErrIndexMoved)
+	f.wantErr("PutPlacement by a node that is not the leader", err, cluster.ErrIndexMoved)
 	_, err = a.PutPlacement(f.ctx(), "", second, nil)
-	f.wantErr("by nobody", err, cluster.ErrSessionLost)
+	f.wantErr("PutPlacement without a session", err, cluster.ErrSessionLost)
 	if p := f.table(b).Placement; string(p.Value) != "second" || p.Index != second {
-		f.Errorf("the placement is %+v", p)
+		f.Errorf("the placement is %+v after the rejected writes, want the value and index of the second write", p)
 	}
 }
 
@@ -344,25 +344,25 @@ func testRecord(f *fixture) {
 	}
 	next := r
 	next.Protocol, next.Features = 2, cluster.NewFeatures("tasks", "feeds")
-	f.wantErr("without lead", a.PutRecord(f.ctx(), a.session, next), cluster.ErrIndexMoved)
+	f.wantErr("PutRecord while there is no leader", a.PutRecord(f.ctx(), a.session, next), cluster.ErrIndexMoved)
 	if leads, err := a.Lead(f.ctx(), a.session); !leads || err != nil {
-		f.Fatalf("lead: %v, %v", leads, err)
+		f.Fatalf("Lead = %v, %v; want true, nil", leads, err)
 	}
-	f.wantErr("by another", b.PutRecord(f.ctx(), b.session, next), cluster.ErrIndexMoved)
-	f.wantErr("by nobody", a.PutRecord(f.ctx(), "", next), cluster.ErrSessionLost)
+	f.wantErr("PutRecord by a node that is not the leader", b.PutRecord(f.ctx(), b.session, next), cluster.ErrIndexMoved)
+	f.wantErr("PutRecord without a session", a.PutRecord(f.ctx(), "", next), cluster.ErrSessionLost)
 	if err := b.PutRecord(f.ctx(), f.table(b).Leader, next); err != nil {
-		f.Fatalf("under the leader's session: %v", err)
+		f.Fatalf("PutRecord by another node with the leader's session: %v", err)
 	}
-	f.wantErr("under an old index", a.PutRecord(f.ctx(), a.session, r), cluster.ErrIndexMoved)
+	f.wantErr("PutRecord with a stale index", a.PutRecord(f.ctx(), a.session, r), cluster.ErrIndexMoved)
 	now := f.table(b).Record
 	if now == nil || now.Index <= r.Index {
-		f.Fatalf("the record is %+v", now)
+		f.Fatalf("the record is %+v after PutRecord, want a record with a higher index", now)
 	}
 	if next.Index = now.Index; *now != next {
 		f.Errorf("the record is %+v, want %+v", now, next)
 	}
 	if _, err := b.Establish(f.ctx(), cluster.Record{Protocol: 1}); !errors.Is(err, cluster.ErrRecord) {
-		f.Errorf("a node of protocol 1: %v", err)
+		f.Errorf("Establish with protocol 1 in a cluster with protocol 2: got error %v, want ErrRecord", err)
 	}
 }
 
@@ -391,13 +391,13 @@ func testContexts(f *fixture) {
 		f.wantErr(what, err, context.Canceled)
 	}
 	if len(results) != 1 || results[0].Shard != 2 || results[0].Verdict != cluster.Unknown {
-		f.Errorf("create: %v", results)
+		f.Errorf("Create with a canceled context returned %v, want one result for shard 2 with verdict unknown", results)
 	}
 	late, cancel := context.WithDeadline(f.Context(), time.Now())
 	defer cancel()
 	_, err := a.Table(late, cluster.Watch{})
-	f.wantErr("table, too late", err, cluster.ErrUnreachable)
-	f.wantErr("table, too late", err, context.DeadlineExceeded)
+	f.wantErr("Table with an expired deadline", err, cluster.ErrUnreachable)
+	f.wantErr("Table with an expired deadline", err, context.DeadlineExceeded)
 	a.acquire(cluster.Done, 1)
 }
 
@@ -412,7 +412,7 @@ func testOrders(f *fixture) {
 	want := map[string]cluster.Order{odd: {Cordoned: true}, "gone": {Cordoned: true, Drains: cluster.NewIncarnation()}}
 	for node, o := range want {
 		if err := a.PutOrder(f.ctx(), node, o); err != nil {
-			f.Fatalf("%s: %v", node, err)
+			f.Fatalf("PutOrder for node %s: %v", node, err)
 		}
 	}
 	if got := f.table(b).Orders; !maps.Equal(got, want) {
@@ -420,11 +420,11 @@ func testOrders(f *fixture) {
 	}
 	for range 2 { // clearing a missing order is not an error
 		if err := b.PutOrder(f.ctx(), odd, cluster.Order{}); err != nil {
-			f.Fatalf("take back: %v", err)
+			f.Fatalf("clearing an order: %v", err)
 		}
 	}
 	delete(want, odd)
 	if got := f.table(b).Orders; !maps.Equal(got, want) {
-		f.Errorf("then the orders are %+v, want %+v", got, want)
+		f.Errorf("the orders are %+v after one was cleared, want %+v", got, want)
 	}
 }

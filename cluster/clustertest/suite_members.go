@@ -14,33 +14,33 @@ import (
 func testEstablish(f *fixture) {
 	a := f.connect()
 	if table := f.table(a); table.Record != nil {
-		f.Fatalf("a record before any: %+v", table.Record)
+		f.Fatalf("the table has the record %+v before Establish, want none", table.Record)
 	}
 	want := cluster.Record{ClusterID: [16]byte{7}, Store: "postgres", Shards: 64, LockDelay: 3 * time.Second, Base: 1 << 60, Format: 1, Protocol: 1}
 	first, err := a.Establish(f.ctx(), want)
 	if err != nil || first.Index == 0 {
-		f.Fatalf("first: %+v, %v", first, err)
+		f.Fatalf("the first Establish = %+v, %v; want a record with a non-zero index", first, err)
 	}
 	index := first.Index
 	first.Index = 0
 	if first != want {
-		f.Errorf("established %+v, want %+v", first, want)
+		f.Errorf("the first Establish returned %+v, want %+v", first, want)
 	}
 	want.Index = index
 	for _, own := range []cluster.Record{{}, {Shards: 64, LockDelay: time.Second, Base: 1}, {Protocol: 2}} {
 		if got, err := f.connect().Establish(f.ctx(), own); got != want || err != nil {
-			f.Errorf("with %+v: %+v, %v", own, got, err)
+			f.Errorf("Establish(%+v) = %+v, %v; want the existing record", own, got, err)
 		}
 	}
 	for _, own := range []cluster.Record{{Shards: 128}, {Store: "memory"}, {ClusterID: [16]byte{8}}, {Format: 2}} {
 		_, err := a.Establish(f.ctx(), own)
-		f.wantErr("another record", err, cluster.ErrRecord)
+		f.wantErr("Establish with an incompatible record", err, cluster.ErrRecord)
 	}
 	if table := f.table(a); table.Record == nil || *table.Record != want {
-		f.Errorf("the table has %+v", table.Record)
+		f.Errorf("the table has the record %+v, want the first record that was established", table.Record)
 	}
 	_, err = f.server.Connect(f, f.name+"-other", 0).Establish(f.ctx(), cluster.Record{Shards: 3})
-	f.wantErr("a record out of bounds", err, cluster.ErrRecord)
+	f.wantErr("Establish with an invalid number of shards", err, cluster.ErrRecord)
 }
 
 func testEstablishAtOnce(f *fixture) {
@@ -58,7 +58,7 @@ func testEstablishAtOnce(f *fixture) {
 		found[record] = true
 	})
 	if len(found) != 1 {
-		f.Errorf("%d records: %v", len(found), found)
+		f.Errorf("concurrent calls to Establish returned %d different records, want one: %v", len(found), found)
 	}
 }
 
@@ -79,11 +79,11 @@ func testApart(f *fixture) {
 	for i, n := range nodes {
 		table := f.table(n)
 		if lock, _ := table.Lock(1); table.Record == nil || table.Record.Shards != 64<<i || len(table.Locks) != 1 || lock.Holder != n.session {
-			f.Errorf("the table of %s is %+v", names[i], table)
+			f.Errorf("the table of cluster %s is %+v, want only that cluster's record and lock", names[i], table)
 		}
 		members, err := n.Members(f.ctx(), cluster.Watch{})
 		if err != nil || len(members.List) != 1 || members.List[0].Incarnation != n.self.Incarnation {
-			f.Errorf("the members of %s are %+v, %v", names[i], members.List, err)
+			f.Errorf("Members of cluster %s = %+v, %v; want only that cluster's member", names[i], members.List, err)
 		}
 	}
 }
@@ -91,11 +91,11 @@ func testApart(f *fixture) {
 func testMembers(f *fixture) {
 	b, a := f.join("b"), f.join("a")
 	var members cluster.Members
-	f.eventually("both pass", func() bool {
+	f.eventually("both members pass their health checks", func() bool {
 		var err error
 		members, err = a.Members(f.ctx(), cluster.Watch{})
 		if err != nil || members.Index == 0 {
-			f.Fatalf("members: %+v, %v", members, err)
+			f.Fatalf("Members = %+v, %v; want a non-zero index and no error", members, err)
 		}
 		return len(passing(members)) == 2
 	})
@@ -105,11 +105,11 @@ func testMembers(f *fixture) {
 	}
 	// Another incarnation of the same node is a separate member.
 	again := f.join("a")
-	f.eventually("all three pass", func() bool { return len(f.passing(b)) == 3 })
+	f.eventually("all three members pass their health checks", func() bool { return len(f.passing(b)) == 3 })
 	if err := again.Leave(f.ctx(), again.session); err != nil {
 		f.Fatalf("leave: %v", err)
 	}
-	f.eventually("one has left", func() bool { return slices.Equal(f.passing(b), []string{"a", "b"}) })
+	f.eventually("only the first two members are listed as passing", func() bool { return slices.Equal(f.passing(b), []string{"a", "b"}) })
 	if err := again.Leave(f.ctx(), again.session); err != nil {
 		f.Errorf("leave again: %v", err)
 	}
@@ -117,10 +117,10 @@ func testMembers(f *fixture) {
 	// A process that joins twice is listed once.
 	session, err := a.Join(f.ctx(), a.self, delay)
 	if err != nil || session == a.session {
-		f.Errorf("join again: %q after %q, %v", session, a.session, err)
+		f.Errorf("the second Join returned session %q (the first returned %q) and error %v, want a new session", session, a.session, err)
 	}
 	if got := f.passing(b); len(got) != 2 {
-		f.Errorf("after joining again: %v", got)
+		f.Errorf("the passing members are %v after one joined again, want two", got)
 	}
 }
 
@@ -139,7 +139,7 @@ func testOrderOfProcesses(f *fixture) {
 		f.Fatalf("join again: %v", err)
 	}
 	var got []cluster.Incarnation
-	f.eventually("the first one is cordoned", func() bool {
+	f.eventually("the first process is listed as cordoned", func() bool {
 		members, err := first.Members(f.ctx(), cluster.Watch{})
 		if err != nil {
 			f.Fatalf("members: %v", err)
@@ -170,12 +170,12 @@ func testMemberNames(f *fixture) {
 		n := f.join(name)
 		n.self.Addr = "[::1]:7411"
 		if _, err := n.Join(f.ctx(), n.self, delay); err != nil {
-			f.Fatalf("%q: %v", name, err)
+			f.Fatalf("%q: join: %v", name, err)
 		}
 		if err := n.KeepAlive(f.ctx(), n.session); err != nil {
 			f.Errorf("%q: keep alive: %v", name, err)
 		}
-		f.eventually("it has the new address", func() bool {
+		f.eventually("the member is listed with its new address", func() bool {
 			members, err := n.Members(f.ctx(), cluster.Watch{})
 			if err != nil {
 				f.Fatalf("members: %v", err)
@@ -187,7 +187,7 @@ func testMemberNames(f *fixture) {
 			f.Errorf("%q: leave: %v", name, err)
 		}
 	}
-	f.eventually("all have left", func() bool { return len(f.passing(f.connect())) == 0 })
+	f.eventually("all members have left", func() bool { return len(f.passing(f.connect())) == 0 })
 }
 
 // testCheckEnds lets a member's check expire. The member's locks become free and can be acquired
@@ -199,29 +199,29 @@ func testCheckEnds(f *fixture) {
 		table := f.table(other)
 		lock, _ := table.Lock(1)
 		if lock.Value.Epoch != 1001 || lock.Value.Owner != silent.self.Incarnation {
-			f.Fatalf("the value is %+v", lock.Value)
+			f.Fatalf("the lock's value is %+v, want it to keep epoch 1001 and the silent member as its owner", lock.Value)
 		}
 		return lock.Holder == ""
 	})
-	f.eventually("it does not pass", func() bool { return slices.Equal(f.passing(other), []string{"other"}) })
+	f.eventually("the silent member's health check fails", func() bool { return slices.Equal(f.passing(other), []string{"other"}) })
 	silent.checkHeld(cluster.Gone, 1, 2)
-	f.eventually("the session is known to be lost", func() bool {
+	f.eventually("Acquire reports that the session is lost", func() bool {
 		results, err := silent.Acquire(f.ctx(), silent.session, silent.writes(1, 2))
 		for _, r := range results {
 			// During the lock-delay, an authority may report Delayed without checking the session.
 			// The shards' verdicts may differ, because the delay may end partway through the call.
 			if r.Verdict != cluster.Refused && r.Verdict != cluster.Delayed {
-				f.Fatalf("shard %d is %v, %v", r.Shard, r.Verdict, err)
+				f.Fatalf("Acquire with a lost session: shard %d has verdict %v (error %v), want refused or delayed", r.Shard, r.Verdict, err)
 			}
 		}
 		return errors.Is(err, cluster.ErrSessionLost)
 	})
 	session, err := silent.Join(f.ctx(), silent.self, delay)
 	if err != nil || session == silent.session {
-		f.Fatalf("join again: %q after %q, %v", session, silent.session, err)
+		f.Fatalf("the second Join returned session %q (the first returned %q) and error %v, want a new session", session, silent.session, err)
 	}
 	silent.session = session
-	f.eventually("a new session can take them", func() bool {
+	f.eventually("a new session can acquire the locks", func() bool {
 		if err := silent.KeepAlive(f.ctx(), silent.session); err != nil {
 			f.Fatalf("keep alive: %v", err)
 		}
@@ -246,23 +246,23 @@ func testSessions(f *fixture) {
 		return alive
 	}
 	if alive := sessions(); len(alive) != 2 || !alive[silent.self.Incarnation] || !alive[other.self.Incarnation] {
-		f.Errorf("sessions %v", alive)
+		f.Errorf("the live sessions are %v, want the sessions of the two members that have not left", alive)
 	}
-	f.eventually("its session is gone", func() bool { return !sessions()[silent.self.Incarnation] })
-	f.eventually("it passes", func() bool {
+	f.eventually("the silent member's session has ended", func() bool { return !sessions()[silent.self.Incarnation] })
+	f.eventually("the silent member's health check passes again", func() bool {
 		if err := silent.KeepAlive(f.ctx(), silent.session); err != nil && !errors.Is(err, cluster.ErrSessionLost) {
 			f.Fatalf("keep alive: %v", err)
 		}
 		return slices.Contains(f.passing(other), "silent")
 	})
 	if alive := sessions(); len(alive) != 1 {
-		f.Errorf("sessions %v, of one that passes again", alive)
+		f.Errorf("the live sessions are %v after the health check passed again, want exactly one", alive)
 	}
 	if _, err := silent.Join(f.ctx(), silent.self, delay); err != nil {
 		f.Fatalf("join again: %v", err)
 	}
 	if !sessions()[silent.self.Incarnation] {
-		f.Error("the one that has joined again has no session")
+		f.Error("Sessions omits the member that joined again, want it listed")
 	}
 }
 
@@ -280,10 +280,10 @@ func testKeepAlive(f *fixture) {
 	}
 	n.checkHeld(cluster.Done, 1)
 	if got := f.passing(n); !slices.Equal(got, []string{"a"}) {
-		f.Errorf("members are %v", got)
+		f.Errorf("the passing members are %v, want [a]", got)
 	}
 	f.server.EndSession(f, n.session)
-	f.eventually("the loss is noticed", func() bool {
+	f.eventually("KeepAlive reports that the session is lost", func() bool {
 		<-ticker.C
 		err := n.KeepAlive(f.ctx(), n.session)
 		if err != nil {
@@ -291,5 +291,5 @@ func testKeepAlive(f *fixture) {
 		}
 		return err != nil
 	})
-	f.wantErr("no session", n.KeepAlive(f.ctx(), ""), cluster.ErrSessionLost)
+	f.wantErr("keep alive without a session", n.KeepAlive(f.ctx(), ""), cluster.ErrSessionLost)
 }

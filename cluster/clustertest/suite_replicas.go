@@ -19,22 +19,22 @@ func testReplicas(f *fixture) {
 	want := map[string]cluster.Replica{odd: {ID: 1<<64 - 1, Addr: "[::1]:7411", Filled: true}, "b": {ID: 2, Addr: "b:1"}}
 	for node, r := range want {
 		if err := a.PutReplica(f.ctx(), node, r); err != nil {
-			f.Fatalf("%s: %v", node, err)
+			f.Fatalf("PutReplica for node %s: %v", node, err)
 		}
 	}
 	table := f.table(b)
 	if !maps.Equal(table.Replicas, want) || table.Record == nil || table.Record.Founders != founders {
-		f.Errorf("the replicas are %+v, want %+v; the record is %+v", table.Replicas, want, table.Record)
+		f.Errorf("the replicas are %+v, want %+v; the record is %+v, want it to keep its founders", table.Replicas, want, table.Record)
 	}
 	want["b"] = cluster.Replica{ID: 3, Addr: "b:1"}
 	for node, r := range map[string]cluster.Replica{"b": want["b"], odd: {}, "never": {}} {
 		if err := b.PutReplica(f.ctx(), node, r); err != nil {
-			f.Fatalf("%s: %v", node, err)
+			f.Fatalf("PutReplica for node %s: %v", node, err)
 		}
 	}
 	delete(want, odd)
 	if got := f.table(a).Replicas; !maps.Equal(got, want) {
-		f.Errorf("then the replicas are %+v, want %+v", got, want)
+		f.Errorf("the replicas are %+v after one was replaced and one removed, want %+v", got, want)
 	}
 }
 
@@ -49,22 +49,22 @@ func testCandidates(f *fixture) {
 		connections[i] = f.connect()
 		var err error
 		if sessions[i], err = connections[i].Stand(f.ctx(), "", all[i]); err != nil || sessions[i] == "" {
-			f.Fatalf("candidate %d: %q, %v", i, sessions[i], err)
+			f.Fatalf("Stand for candidate %d = %q, %v; want a session", i, sessions[i], err)
 		}
 	}
 	want := func(what string, want []cluster.Candidate) {
 		f.Helper()
 		if got := f.table(connections[0]).Candidates; !slices.Equal(got, want) {
-			f.Errorf("%s there are %+v, want %+v", what, got, want)
+			f.Errorf("%s, the candidates are %+v, want %+v", what, got, want)
 		}
 	}
-	want("at first", all)
+	want("after registration", all)
 	for i, s := range sessions {
 		if again, err := connections[i].Stand(f.ctx(), s, all[i]); again != s || err != nil {
-			f.Errorf("renewed as %q, %v", again, err)
+			f.Errorf("renewing with Stand returned %q, %v; want the same session", again, err)
 		}
 	}
-	want("renewed,", all)
+	want("after renewal", all)
 	before := f.table(connections[0])
 	for range 2 { // withdrawing twice is not an error
 		if err := connections[1].Withdraw(f.ctx(), sessions[1]); err != nil {
@@ -72,13 +72,13 @@ func testCandidates(f *fixture) {
 		}
 	}
 	if t, err := connections[0].Table(f.ctx(), cluster.Watch{Index: before.Index, Wait: suiteTimeout}); err != nil || len(t.Candidates) != 3 {
-		f.Errorf("the watch shows %+v, %v", t.Candidates, err)
+		f.Errorf("the watch returned %+v, %v after one candidate withdrew; want three candidates", t.Candidates, err)
 	}
 	f.server.EndSession(f, sessions[2])
-	want("at last", []cluster.Candidate{all[0], all[3]})
+	want("after one withdrew and another's session ended", []cluster.Candidate{all[0], all[3]})
 	_, err := connections[2].Stand(f.ctx(), sessions[2], all[2])
-	f.wantErr("renew what has ended", err, cluster.ErrSessionLost)
+	f.wantErr("Stand with a session that has ended", err, cluster.ErrSessionLost)
 	if err := connections[2].Withdraw(f.ctx(), ""); err != nil {
-		f.Errorf("withdraw what never stood: %v", err)
+		f.Errorf("Withdraw without a session: %v", err)
 	}
 }

@@ -34,12 +34,12 @@ func testWatch(f *fixture) {
 	const wait = 300 * time.Millisecond
 	got := <-f.watch(f.ctx(), b, cluster.Watch{Index: table.Index, Wait: wait})
 	if got.err != nil || got.table.Index != table.Index || got.table.IndexReset || len(got.table.Locks) != 1 || got.took < wait {
-		f.Errorf("without news: %+v after %v", got, got.took)
+		f.Errorf("a watch on an unchanged table returned %+v after %v, want the same table after the full wait", got, got.took)
 	}
 	// With a zero Wait, the watch returns immediately.
 	got = <-f.watch(f.ctx(), b, cluster.Watch{Index: table.Index})
 	if got.err != nil || len(got.table.Locks) != 1 || got.took > suiteTimeout/2 {
-		f.Errorf("without a wait: %+v", got)
+		f.Errorf("a watch with a zero Wait returned %+v, want the table immediately", got)
 	}
 	// A change ends the wait, whether the change happens before or during the watch.
 	waiting := f.watch(f.ctx(), b, cluster.Watch{Index: table.Index, Wait: cluster.MaxWait})
@@ -47,31 +47,31 @@ func testWatch(f *fixture) {
 	got = <-waiting
 	lock, _ := got.table.Lock(1)
 	if got.err != nil || lock.Holder != a.session || got.table.Index <= table.Index || got.table.IndexReset {
-		f.Errorf("with news: %+v", got)
+		f.Errorf("the watch returned %+v after a acquired lock 1, want a higher index and the lock held by a", got)
 	}
 	// The end of a session counts as a change.
 	waiting = f.watch(f.ctx(), b, cluster.Watch{Index: got.table.Index, Wait: cluster.MaxWait})
 	f.server.EndSession(f, a.session)
 	got = <-waiting
 	if lock, _ := got.table.Lock(1); got.err != nil || lock.Holder != "" || lock.Value.Epoch != 1001 {
-		f.Errorf("after the session's end: %+v", got)
+		f.Errorf("the watch returned %+v after the session ended, want lock 1 free with epoch 1001", got)
 	}
 	// A watch returns when its context is done.
 	ctx, cancel := context.WithCancel(f.Context())
 	waiting = f.watch(ctx, b, cluster.Watch{Index: got.table.Index, Wait: cluster.MaxWait})
 	cancel()
-	f.wantErr("given up", (<-waiting).err, context.Canceled)
+	f.wantErr("a canceled watch", (<-waiting).err, context.Canceled)
 	short, cancel := context.WithTimeout(f.Context(), wait)
 	defer cancel()
 	end := <-f.watch(short, b, cluster.Watch{Index: got.table.Index, Wait: cluster.MaxWait})
-	f.wantErr("in time", end.err, context.DeadlineExceeded)
-	f.wantErr("in time", end.err, cluster.ErrUnreachable)
+	f.wantErr("a watch whose deadline expires", end.err, context.DeadlineExceeded)
+	f.wantErr("a watch whose deadline expires", end.err, cluster.ErrUnreachable)
 }
 
 func testWatchMembers(f *fixture) {
 	a := f.join("a")
 	var members cluster.Members
-	f.eventually("it is a member", func() bool {
+	f.eventually("the member's health check passes", func() bool {
 		var err error
 		if members, err = a.Members(f.ctx(), cluster.Watch{}); err != nil {
 			f.Fatal(err)
@@ -85,7 +85,7 @@ func testWatchMembers(f *fixture) {
 		for range 100 {
 			got, err := a.Members(ctx, cluster.Watch{Index: last, Wait: cluster.MaxWait})
 			if err != nil || got.IndexReset {
-				f.Errorf("members: %+v, %v", got, err)
+				f.Errorf("Members = %+v, %v; want no error and no index reset", got, err)
 				return
 			}
 			last = got.Index
@@ -97,7 +97,7 @@ func testWatchMembers(f *fixture) {
 	}()
 	f.join("b")
 	if got := <-changes; len(got) != 2 {
-		f.Errorf("after another has joined: %v", got)
+		f.Errorf("the watch reported the passing members %v after a second node joined, want two", got)
 	}
 }
 
@@ -115,7 +115,7 @@ func testRestoreBringsBack(f *fixture) {
 	b.acquire(cluster.Done, 2)
 	after := f.table(b)
 	if after.Index <= before.Index {
-		f.Fatalf("the index was %d and is %d", before.Index, after.Index)
+		f.Fatalf("the table's index went from %d to %d, want it to increase", before.Index, after.Index)
 	}
 	// A watch that reaches the server after the restore blocks for its full duration, and then
 	// reports that the index was reset.
@@ -124,11 +124,11 @@ func testRestoreBringsBack(f *fixture) {
 	restore(f)
 	got := <-waiting
 	if got.err != nil || !got.table.IndexReset || got.table.Index != before.Index {
-		f.Errorf("the watch tells %+v, the index before was %d", got, before.Index)
+		f.Errorf("the watch returned %+v after the restore, want IndexReset and the snapshot's index %d", got, before.Index)
 	}
 	for i, lock := range got.table.Locks {
 		if lock != before.Locks[i] {
-			f.Errorf("lock %+v, before %+v", lock, before.Locks[i])
+			f.Errorf("a lock is %+v after the restore, want %+v", lock, before.Locks[i])
 		}
 	}
 	a.checkHeld(cluster.Done, 1)
@@ -171,12 +171,12 @@ func testEmptied(f *fixture) {
 	restore(f)
 	table, err := a.Table(f.ctx(), cluster.Watch{Index: before.Index, Wait: pollEvery})
 	if err != nil || table.Record != nil || len(table.Locks) != 0 || !table.IndexReset {
-		f.Fatalf("emptied: %+v, %v", table, err)
+		f.Fatalf("Table = %+v, %v after the authority was wiped; want an empty table with IndexReset", table, err)
 	}
 	a.checkHeld(cluster.Gone, 1)
 	second, err := a.Establish(f.ctx(), cluster.Record{ClusterID: first.ClusterID, Base: 500})
 	if err != nil || second.Base != 500 || second.ClusterID != first.ClusterID {
-		f.Errorf("established %+v, %v", second, err)
+		f.Errorf("Establish = %+v, %v after the authority was wiped; want base 500 and the same cluster ID", second, err)
 	}
 	a.create(1)
 	_, err = a.Acquire(f.ctx(), a.session, a.writes(1))
