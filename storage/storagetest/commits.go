@@ -59,19 +59,19 @@ func testCommitFenced(f *fixture) {
 	// A shard whose epoch was never raised accepts no commits.
 	for _, epoch := range []uint64{0, 1} {
 		if v := f.tryCommit(storage.Batch{Shard: 5, Epoch: epoch, Records: []storage.Record{set("k", "0")}}); v.Status != storage.Fenced || v.Err == nil {
-			f.Errorf("epoch %d on a fresh shard: %+v", epoch, v)
+			f.Errorf("a commit with epoch %d to a shard that was never raised returned %+v, want Fenced with an error", epoch, v)
 		}
 	}
 	f.raise(5, 10)
 	f.commit(5, 10, set("k", "1"))
 	for _, epoch := range []uint64{0, 9, 11} {
 		if v := f.tryCommit(storage.Batch{Shard: 5, Epoch: epoch, Records: []storage.Record{set("k", "2"), set("l", "2")}}); v.Status != storage.Fenced || v.Err == nil {
-			f.Errorf("epoch %d on a shard with 10: %+v", epoch, v)
+			f.Errorf("a commit with epoch %d to a shard at epoch 10 returned %+v, want Fenced with an error", epoch, v)
 		}
 	}
 	f.raise(5, 12)
 	if v := f.tryCommit(storage.Batch{Shard: 5, Epoch: 10, Records: []storage.Record{set("k", "3")}}); v.Status != storage.Fenced {
-		f.Errorf("the epoch before the last: %+v", v)
+		f.Errorf("a commit with epoch 10 after a raise to 12 returned %+v, want Fenced", v)
 	}
 	f.want("scan", f.scan(5, "", ""), map[string]string{"k": "1"})
 	f.commit(5, 12, set("k", "4"))
@@ -104,14 +104,14 @@ func testVerdictsAreIndependent(f *fixture) {
 
 func testCommitEmpty(f *fixture) {
 	if v := f.store.Commit(f.ctx, nil); len(v) != 0 {
-		f.Errorf("verdicts for no batch: %+v", v)
+		f.Errorf("Commit with no batches returned %+v, want no verdicts", v)
 	}
 	f.raise(1, 1)
 	if v := f.tryCommit(storage.Batch{Shard: 1, Epoch: 1, Time: 77}); v.Status != storage.Done {
-		f.Errorf("a batch without records: %+v", v)
+		f.Errorf("a commit without records returned %+v, want Done", v)
 	}
 	if r := f.tryRaise(storage.Raise{Shard: 1, Epoch: 2, Incarnation: self}); r.Time != 77 {
-		f.Errorf("its time is not kept: %+v", r)
+		f.Errorf("Raise returned %+v after a commit without records, want that commit's time, 77", r)
 	}
 }
 
@@ -135,7 +135,7 @@ func testCommitLarge(f *fixture) {
 	}), storage.Done, storage.Done)
 	f.want("scan", f.scan(1, "", ""), want)
 	if n := len(f.scan(2, "", "")); n != 5000 {
-		f.Errorf("%d records, want 5000", n)
+		f.Errorf("the scan returned %d records, want 5000", n)
 	}
 }
 
@@ -166,11 +166,11 @@ func testContext(f *fixture) {
 	ctx, cancel := context.WithCancel(f.ctx)
 	cancel()
 	if err := f.store.Read(ctx, 1, [][]byte{[]byte("k")}, func(int, []byte) {}); !errors.Is(err, context.Canceled) {
-		f.Errorf("read with a cancelled context: %v", err)
+		f.Errorf("Read with a canceled context returned %v, want context.Canceled", err)
 	}
 	for _, d := range f.directions() {
 		if err := d.scan(ctx, 1, nil, nil, func(_, _ []byte) bool { return true }); !errors.Is(err, context.Canceled) {
-			f.Errorf("%s: scan with a cancelled context: %v", d.name, err)
+			f.Errorf("%s with a canceled context returned %v, want context.Canceled", d.name, err)
 		}
 	}
 	// The commit may succeed or fail, but its verdict must match what happened.
@@ -181,7 +181,7 @@ func testContext(f *fixture) {
 		f.want("scan", f.scan(1, "", ""), nil)
 	case storage.Unclear:
 	default:
-		f.Errorf("commit with a cancelled context: %+v", v)
+		f.Errorf("Commit with a canceled context returned %+v, want Done, Refused or Unclear", v)
 	}
 }
 
@@ -195,18 +195,18 @@ func testClose(f *fixture) {
 		}
 	}
 	if _, err := f.store.Raise(ctx, []storage.Raise{{Shard: 1, Epoch: 2}}); err == nil {
-		f.Error("raise after close")
+		f.Error("Raise succeeded after Close, want an error")
 	}
 	if err := f.store.Read(ctx, 1, [][]byte{[]byte("k")}, func(int, []byte) {}); err == nil {
-		f.Error("read after close")
+		f.Error("Read succeeded after Close, want an error")
 	}
 	for _, d := range f.directions() {
 		if err := d.scan(ctx, 1, nil, nil, func(_, _ []byte) bool { return true }); err == nil {
-			f.Errorf("%s: scan after close", d.name)
+			f.Errorf("%s succeeded after Close, want an error", d.name)
 		}
 	}
 	if v := f.tryCommit(storage.Batch{Shard: 1, Epoch: 1, Records: []storage.Record{set("k", "w")}}); v.Status != storage.Refused || v.Err == nil {
-		f.Errorf("commit after close: %+v", v)
+		f.Errorf("Commit returned %+v after Close, want Refused with an error", v)
 	}
 }
 
@@ -228,14 +228,14 @@ func testReopen(f *fixture) {
 		}
 		f.reopen()
 		if f.store.Info() != info {
-			f.Errorf("info was %+v, is %+v", info, f.store.Info())
+			f.Errorf("Info changed from %+v to %+v when the store was reopened, want no change", info, f.store.Info())
 		}
 		f.want("scan", f.scan(1, "", ""), want)
 		if r := f.tryRaise(storage.Raise{Shard: 1, Epoch: epoch, Incarnation: self}); r.OK || r.Epoch != epoch || r.Time != int64(epoch) {
-			f.Errorf("the row after reopening: %+v, want epoch and time %d", r, epoch)
+			f.Errorf("repeating the last raise after reopening returned %+v, want a refusal with epoch and time %d", r, epoch)
 		}
 		if r := f.tryRaise(storage.Raise{Shard: 1, From: 1, Epoch: epoch, Incarnation: self}); !r.OK {
-			f.Errorf("the incarnation is lost: %+v", r)
+			f.Errorf("a compare-and-set by the same incarnation returned %+v after reopening, want OK because the incarnation is durable", r)
 		}
 	}
 }
@@ -256,13 +256,13 @@ func testConcurrent(f *fixture) {
 				value := fmt.Sprintf("%04d", i)
 				v := f.store.Commit(f.ctx, []storage.Batch{{Shard: shard, Epoch: 1, Records: []storage.Record{set("a", value), set("b", value)}}})[0]
 				if v.Status != storage.Done {
-					f.Errorf("commit: %+v", v)
+					f.Errorf("Commit returned %+v, want Done", v)
 					return
 				}
 				seen := make([]byte, 0, 4)
 				err := f.store.Read(f.ctx, shard, [][]byte{[]byte("b")}, func(_ int, value []byte) { seen = append(seen, value...) })
 				if err != nil || string(seen) != value {
-					f.Errorf("read %q after commit of %q: %v", seen, value, err)
+					f.Errorf("Read returned %q after a commit of %q (error %v), want the committed value", seen, value, err)
 				}
 			}
 		})
@@ -276,7 +276,7 @@ func testConcurrent(f *fixture) {
 				}
 				err := f.store.Read(f.ctx, shard, [][]byte{[]byte("a")}, func(_ int, value []byte) {
 					if bytes.Compare(value, last) < 0 {
-						f.Errorf("shard %d went from %q back to %q", shard, last, value)
+						f.Errorf("the value in shard %d went from %q back to %q, want it never to decrease", shard, last, value)
 					}
 					last = append(last[:0], value...)
 				})

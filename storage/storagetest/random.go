@@ -77,7 +77,7 @@ func testRandom(f *fixture) {
 		p.step()
 	}
 	for shard := range uint32(Shards) {
-		p.want("at the end", p.scan(shard, "", ""), p.model.records[shard])
+		p.want("final scan", p.scan(shard, "", ""), p.model.records[shard])
 	}
 }
 
@@ -117,7 +117,7 @@ func (p *player) raiseSome() {
 	}
 	for i := range want {
 		if got[i] != want[i] {
-			p.Fatalf("raise %+v: %+v, want %+v", requests[i], got[i], want[i])
+			p.Fatalf("Raise(%+v) = %+v, want %+v", requests[i], got[i], want[i])
 		}
 	}
 }

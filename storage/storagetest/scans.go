@@ -84,7 +84,7 @@ func testScanStops(f *fixture) {
 			return n < 5
 		})
 		if err != nil || n != 5 {
-			f.Errorf("%s: %d yields, %v; want 5", d.name, n, err)
+			f.Errorf("%s called yield %d times and returned %v, want 5 calls and no error", d.name, n, err)
 		}
 	}
 }
@@ -100,7 +100,7 @@ func testScanEndsAtEmptyKey(f *fixture) {
 	f.commit(2, 1, records...)
 	for i := range 70 {
 		if got := f.scan(2, "", name(i)); len(got) != i+1 {
-			f.Errorf("%d records below %s, want %d", len(got), name(i), i+1)
+			f.Errorf("the scan returned %d records below %s, want %d", len(got), name(i), i+1)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func testScanDuringCommit(f *fixture) {
 		seen := 0
 		err := d.scan(f.ctx, 2, nil, nil, func(_, value []byte) bool {
 			if v := string(value); v != "old" && v != "new" {
-				f.Errorf("%s: value %q", d.name, v)
+				f.Errorf("%s yielded the value %q, want \"old\" or \"new\"", d.name, v)
 			}
 			if seen%10 == 0 {
 				f.commit(2, 1, set(name(seen), "new"), set(name(keys-1-seen), "new"))
@@ -126,11 +126,11 @@ func testScanDuringCommit(f *fixture) {
 			return true
 		})
 		if err != nil || seen != keys {
-			f.Errorf("%s: %d records, %v; want %d", d.name, seen, err, keys)
+			f.Errorf("%s yielded %d records and returned %v, want %d records and no error", d.name, seen, err, keys)
 		}
 	}
 	v := f.tryCommit(storage.Batch{Shard: 2, Epoch: 1, Records: []storage.Record{set("after", "x")}})
 	if v.Status != storage.Done {
-		f.Errorf("commit after the scan: %+v", v)
+		f.Errorf("Commit returned %+v after the scans, want Done", v)
 	}
 }

@@ -110,7 +110,7 @@ var self = [16]byte{1, 2, 3}
 func (f *fixture) raise(shard uint32, epoch uint64) {
 	f.Helper()
 	if r := f.tryRaise(storage.Raise{Shard: shard, Epoch: epoch, Incarnation: self}); !r.OK || r.Epoch != epoch {
-		f.Fatalf("raise shard %d to %d: %+v", shard, epoch, r)
+		f.Fatalf("the raise of shard %d to epoch %d returned %+v, want OK with that epoch", shard, epoch, r)
 	}
 }
 
@@ -118,7 +118,7 @@ func (f *fixture) tryRaise(r storage.Raise) storage.Raised {
 	f.Helper()
 	raised, err := f.store.Raise(f.ctx, []storage.Raise{r})
 	if err != nil || len(raised) != 1 {
-		f.Fatalf("raise %+v: %+v, %v", r, raised, err)
+		f.Fatalf("Raise(%+v) = %+v, %v; want one result", r, raised, err)
 	}
 	return raised[0]
 }
@@ -127,7 +127,7 @@ func (f *fixture) tryRaise(r storage.Raise) storage.Raised {
 func (f *fixture) commit(shard uint32, epoch uint64, records ...storage.Record) {
 	f.Helper()
 	if v := f.tryCommit(storage.Batch{Shard: shard, Epoch: epoch, Records: records}); v.Status != storage.Done || v.Err != nil {
-		f.Fatalf("commit: %+v", v)
+		f.Fatalf("Commit returned %+v, want Done", v)
 	}
 }
 
@@ -135,7 +135,7 @@ func (f *fixture) tryCommit(b storage.Batch) storage.Verdict {
 	f.Helper()
 	verdicts := f.store.Commit(f.ctx, []storage.Batch{b})
 	if len(verdicts) != 1 {
-		f.Fatalf("%d verdicts for one batch", len(verdicts))
+		f.Fatalf("Commit returned %d verdicts for one batch, want 1", len(verdicts))
 	}
 	return verdicts[0]
 }
@@ -143,11 +143,11 @@ func (f *fixture) tryCommit(b storage.Batch) storage.Verdict {
 func (f *fixture) wantVerdicts(got []storage.Verdict, want ...storage.Status) {
 	f.Helper()
 	if len(got) != len(want) {
-		f.Fatalf("%d verdicts, want %d", len(got), len(want))
+		f.Fatalf("Commit returned %d verdicts, want %d", len(got), len(want))
 	}
 	for i := range got {
 		if got[i].Status != want[i] || (got[i].Err == nil) != (want[i] == storage.Done) {
-			f.Errorf("verdict %d is %+v, want status %d", i, got[i], want[i])
+			f.Errorf("verdict %d is %+v, want status %d, with an error unless that status is Done", i, got[i], want[i])
 		}
 	}
 }
@@ -162,7 +162,7 @@ func (f *fixture) read(shard uint32, keys ...string) map[string]string {
 	found := make(map[string]string)
 	err := f.store.Read(f.ctx, shard, asked, func(i int, value []byte) {
 		if _, twice := found[keys[i]]; twice {
-			f.Errorf("key %q was found twice", keys[i])
+			f.Errorf("Read reported key %q twice, want once", keys[i])
 		}
 		found[keys[i]] = string(value)
 	})
@@ -200,11 +200,11 @@ func (f *fixture) scanIn(d direction, shard uint32, from, to string) map[string]
 	var last []byte
 	err := d.scan(f.ctx, shard, []byte(from), []byte(to), func(key, value []byte) bool {
 		if len(found) > 0 && bytes.Compare(last, key) != d.order {
-			f.Errorf("%s yields %q after %q", d.name, key, last)
+			f.Errorf("%s yielded keys out of order: %q after %q", d.name, key, last)
 			return false
 		}
 		if string(key) < from || to != "" && string(key) >= to {
-			f.Errorf("%s of [%q, %q) yields %q", d.name, from, to, key)
+			f.Errorf("%s of [%q, %q) yielded the key %q, which is outside that range", d.name, from, to, key)
 		}
 		last = bytes.Clone(key)
 		found[string(key)] = string(value)
@@ -228,7 +228,7 @@ func (f *fixture) want(what string, got, want map[string]string) {
 	}
 	for _, key := range slices.Sorted(maps.Keys(got)) {
 		if _, ok := want[key]; !ok {
-			f.Errorf("%s: key %q is there with %q, want none", what, key, got[key])
+			f.Errorf("%s: key %q has the value %q, want no record", what, key, got[key])
 		}
 	}
 	f.FailNow()
