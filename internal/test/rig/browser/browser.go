@@ -18,7 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// This is the timeout for events that take only seconds on an idle machine.
+// patience is the timeout for events that take only seconds on an idle machine.
 const patience = 2 * time.Minute
 
 type object = map[string]any
@@ -65,7 +65,7 @@ func New(t *testing.T) *Browser {
 		_, _ = b.to.WriteString(`{"id":0,"method":"Browser.close"}` + "\x00")
 		_, _ = io.Copy(io.Discard, b.from)
 		if code, err := p.Wait(ctx); code != 0 || err != nil {
-			t.Logf("the browser has ended with %d, %v: %s", code, err, p.Stderr())
+			t.Logf("the browser exited with code %d and error %v; stderr: %s", code, err, p.Stderr())
 		}
 		must(t, errors.Join(b.to.Close(), b.from.Close()))
 	})
@@ -115,12 +115,12 @@ func (b *Browser) Call(method string, params object) Result {
 		must(b.T, json.Unmarshal(text[:len(text)-1], &m))
 		switch logged := m.Params.Entry; {
 		case m.Error != nil || m.Result.ExceptionDetails != nil:
-			b.Fatalf("%.300s: %s", request, text)
+			b.Fatalf("the DevTools request %.300s failed: %s", request, text)
 		case m.ID == b.calls:
 			return m.Result
 		case logged.Source == "network" && b.Refusals:
 		case logged.Level == "error" || m.Method == "Runtime.exceptionThrown" || m.Method == "Runtime.consoleAPICalled":
-			b.Errorf("the page reports %s", text)
+			b.Errorf("the page logged a message or threw an exception: %s", text)
 		}
 	}
 }
@@ -149,7 +149,7 @@ func (b *Browser) Shows(selector, pattern string) {
 	want := regexp.MustCompile("(?s)" + pattern)
 	for began := time.Now(); !want.MatchString(b.Run(`(s) => document.querySelector(s)?.innerText ?? ""`, selector)); <-again.C {
 		if time.Since(began) > patience {
-			b.Fatalf("%s does not show %s:\n%s", selector, pattern, b.Run(`() => document.body.innerText`))
+			b.Fatalf("the text of %s does not match %s; the page's text is:\n%s", selector, pattern, b.Run(`() => document.body.innerText`))
 		}
 	}
 }
@@ -214,7 +214,7 @@ func (b *Browser) Worked() time.Duration {
 			return time.Duration(m.Value * float64(time.Second))
 		}
 	}
-	b.Fatal("the browser tells no time")
+	b.Fatal("Performance.getMetrics returned no TaskDuration metric")
 	return 0
 }
 

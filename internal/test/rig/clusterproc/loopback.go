@@ -64,7 +64,7 @@ func (n *loopback) Listen(side int) string { return n.sides[side-1].own }
 
 func (n *loopback) Advertise(side int) string { return n.sides[side-1].advertise }
 
-// This method returns the gates between the side that opened conn and the given destination side.
+// between returns the gates between the side that opened conn and the given destination side.
 func (n *loopback) between(conn net.Conn, to int) []*gate {
 	gates := []*gate{n.sides[to-1].gates[Peers]}
 	for i, s := range n.sides {

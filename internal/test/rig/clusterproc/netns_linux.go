@@ -84,8 +84,8 @@ func Begin() error {
 	return nil
 }
 
-// This variable counts the networks in this process, so that each network gets unique interface
-// names and addresses.
+// networks counts the networks in this process, so that each network gets unique interface names
+// and addresses.
 var networks atomic.Int32
 
 // namespaces is a Network of network namespaces. The bridge, the relays and the far end of each

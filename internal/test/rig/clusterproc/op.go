@@ -33,8 +33,8 @@ const (
 type Op struct {
 	Kind    Kind
 	Outcome Outcome
-	// Side is the client's side of the network. The next field is true if the client knows just
-	// the node on that side, and false if the client knows all nodes.
+	// Side is the client's side of the network. Only is true if the client knows just the node on
+	// that side, and false if the client knows all nodes.
 	Side uint8
 	Only bool
 	// Node is the number of the node that replied, or 0 if the node is unknown.
@@ -45,8 +45,8 @@ type Op struct {
 	// Epoch is 0 if the epoch is unknown.
 	Epoch uint64
 	Value int64
-	// These times are when the operation was scheduled to start, when it actually started, and
-	// when it returned.
+	// Due is when the operation was scheduled to start, Sent is when it actually started, and End
+	// is when it returned.
 	Due, Sent, End int64
 }
 

@@ -49,10 +49,10 @@ type Verdict struct {
 	// Ops is the number of counter and lock operations that were started. The other three fields
 	// count those operations by outcome.
 	Ops, Acked, Refused, Unknown int
-	// The first field counts the acknowledged adds that are missing. The second counts the excess
-	// adds, which no acknowledged or unknown operation accounts for.
+	// Lost counts the acknowledged adds that are missing. Doubled counts the excess adds, which no
+	// acknowledged or unknown operation accounts for.
 	Lost, Doubled int64
-	// Descriptions of the first few violations of each kind.
+	// Wrong describes the first few violations of each kind.
 	Wrong []string
 	wrong map[string]int
 }
@@ -73,7 +73,7 @@ func (v *Verdict) add(kind, format string, args ...any) {
 // "two holders", "lost" or "doubled".
 func (v *Verdict) Broken(kind string) int { return v.wrong[kind] }
 
-// Judge checks the operations of one window, which may be in any order. The map argument holds the
+// Judge checks the operations of one window, which may be in any order. The after map holds the
 // counters' values at the end of the window.
 func (w *Witness) Judge(ops []Op, after map[uint32]int64) Verdict {
 	if w.owners == nil {
@@ -261,12 +261,12 @@ func (w *Witness) counted(ops []Op, after map[uint32]int64, v *Verdict) {
 		low := w.values[key] + acked[key]
 		if w.Durable && value < low {
 			v.Lost += low - value
-			v.add("lost", "key %d is %d, was %d, and %d adds were acknowledged", key, value, w.values[key], acked[key])
+			v.add("lost", "key %d is %d, want at least its previous value %d plus %d acknowledged adds", key, value, w.values[key], acked[key])
 		}
 		open := w.open[key] + unknown[key]
 		if value > low+open {
 			v.Doubled += value - low - open
-			v.add("doubled", "key %d is %d, was %d, %d adds were acknowledged and %d have an unknown outcome", key, value, w.values[key], acked[key], open)
+			v.add("doubled", "key %d is %d, want at most its previous value %d plus %d acknowledged adds and %d adds with an unknown outcome", key, value, w.values[key], acked[key], open)
 		}
 		if w.Durable {
 			// Only a durable store shows how many of the unknown adds have been applied.
@@ -286,7 +286,7 @@ type Pause struct {
 
 // LongestPause returns the longest interval between the time at which an operation was due and the
 // next successful reply for the same key. LongestPause considers only the counter operations that
-// the given filter accepts. No interval starts earlier than the time given as the second argument.
+// the given filter accepts. Intervals are clipped so that none starts before the from parameter.
 func LongestPause(ops []Op, from int64, of func(*Op) bool) Pause {
 	type times struct{ due, answered []int64 }
 	keys := make(map[uint32]*times)

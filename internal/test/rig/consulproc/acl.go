@@ -9,7 +9,7 @@ import (
 	"net/http"
 )
 
-// This token has all permissions if Options.ACL is set.
+// management is the token that has all permissions if Options.ACL is set.
 const management = "5f1c4f80-6c1d-4f3b-9d0a-1b1d2f6f0c11"
 
 // Token is an ACL token. Clients authenticate with the token's Secret field.

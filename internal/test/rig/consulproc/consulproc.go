@@ -55,7 +55,7 @@ type Options struct {
 // TLS names the files of an agent's HTTPS interface.
 type TLS struct {
 	CA, Cert, Key string
-	// If this field is true, clients must present a certificate signed by CA.
+	// If Clients is true, clients must present a certificate signed by CA.
 	Clients bool
 }
 

@@ -34,7 +34,7 @@ const (
 	notDone                 // rejected; only the client may retry the operation
 )
 
-// This many recent frames can be replayed.
+// kept is the number of recent frames that can be replayed.
 const kept = 64
 
 func newRecord() *record {
@@ -132,8 +132,8 @@ func (r *record) broke() {
 	r.broken = true
 }
 
-// This method returns the frames to replay, starting at a random frame. The result begins with an
-// extra frame, which holds the declarations that the replayed frames refer to.
+// again returns the frames to replay, starting at a random frame. The result begins with an extra
+// frame, which holds the declarations that the replayed frames refer to.
 func (r *record) again(chance *rand.Rand) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 
 const (
 	host = "127.0.0.1"
-	// This is the lowest port to choose. Well-known services use lower ports.
+	// lowest is the lowest port to choose. Well-known services use lower ports.
 	lowest = 10_000
 	// maxFailures is the number of ports that may turn out to be in use before Ports gives up.
 	maxFailures = 100

@@ -60,8 +60,8 @@ func (n *Network) change(f func()) {
 }
 
 // Cut holds back everything that one machine sends to another until the returned function is
-// called. New connections hang in both directions. If the bool argument is true, existing
-// connections between the two machines break after [KeepAlive].
+// called. New connections hang in both directions. If breaks is true, existing connections between
+// the two machines break after [KeepAlive].
 func (n *Network) Cut(from, to string, breaks bool) (heal func()) {
 	l := link{from, to}
 	n.change(func() { n.cuts[l]++ })

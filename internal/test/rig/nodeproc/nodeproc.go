@@ -19,7 +19,7 @@ import (
 // maxPause is the longest interval between two readiness checks.
 const maxPause = 20 * time.Millisecond
 
-// This is the path of a prebuilt binary that several test packages share. The binary was built
+// built is the path of a prebuilt binary that several test packages share. The binary was built
 // with the same flags as the tests. If the path is empty, each package builds its own binary.
 var built = os.Getenv("QUERN_TEST_BINARY")
 

@@ -205,8 +205,8 @@ func (s *Server) CPU() time.Duration {
 	return time.Duration(ticks) * time.Second / ticksPerSecond
 }
 
-// cpuTicks returns a process's CPU time in clock ticks. If the bool argument is true, the result
-// includes the time of child processes that have exited.
+// cpuTicks returns a process's CPU time in clock ticks. If children is true, the result includes
+// the time of child processes that have exited.
 func cpuTicks(pid int, children bool) int64 {
 	text, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {

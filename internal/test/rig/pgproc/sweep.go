@@ -14,8 +14,7 @@ import (
 // ownerFile holds the pid of the process that started a server.
 const ownerFile = "owner"
 
-// This method records this process as the owner, which is responsible for removing the server's
-// directory.
+// own records this process as the owner, which is responsible for removing the server's directory.
 func (s *Server) own() error {
 	return os.WriteFile(filepath.Join(s.home, ownerFile), []byte(strconv.Itoa(os.Getpid())), 0o600)
 }

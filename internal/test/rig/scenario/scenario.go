@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what the scenarios in testdata print into them")
+var rewrite = flag.Bool("rewrite", false, "update the scenario files in testdata with the actual output")
 
 // Machine is the state machine under test.
 type Machine interface {
@@ -30,7 +30,7 @@ func Test(t *testing.T, pattern string, start func(*testing.T) Machine) {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no scenarios: %v", err)
+		t.Fatalf("found no scenario files (error %v)", err)
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {

@@ -23,7 +23,7 @@ func Postgres(tb testing.TB, settings ...string) *pgproc.Server {
 	}
 	Used(tb, "postgresql", server.Version())
 	log := filepath.Join(os.TempDir(), "quern-postgres-"+rand.Text()[:8]+".log")
-	tb.Logf("log of PostgreSQL, written if the test fails: %s", log)
+	tb.Logf("if the test fails, PostgreSQL's log is written to %s", log)
 	tb.Cleanup(func() {
 		if tb.Failed() {
 			if err := os.WriteFile(log, []byte(server.Log()), 0o600); err != nil {

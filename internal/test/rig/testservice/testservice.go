@@ -56,14 +56,14 @@ func note(tb testing.TB, verb, name, detail string) {
 	}
 	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY|os.O_CREATE, 0o600) //nolint:gosec // the person who runs the tests chose the path
 	if err != nil {
-		tb.Logf("cannot report on services: %v", err)
+		tb.Logf("cannot write the services report: %v", err)
 		return
 	}
 	line := fmt.Sprintf("%-7s %s: %s\n", verb, name, strings.ReplaceAll(detail, "\n", " "))
 	if _, err := f.WriteString(line); err != nil {
-		tb.Logf("cannot report on services: %v", err)
+		tb.Logf("cannot write the services report: %v", err)
 	}
 	if err := f.Close(); err != nil {
-		tb.Logf("cannot report on services: %v", err)
+		tb.Logf("cannot write the services report: %v", err)
 	}
 }
