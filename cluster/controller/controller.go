@@ -239,7 +239,7 @@ func (ctl *Controller) noteCall(call string, err error) {
 	}
 }
 
-// This method returns the Member that this node announces to the cluster.
+// self returns the Member that this node announces to the cluster.
 func (ctl *Controller) self() cluster.Member {
 	m := ctl.cfg.Member
 	m.State, _ = ctl.state.Load().(cluster.State)

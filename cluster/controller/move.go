@@ -111,7 +111,7 @@ func (m *moves) due() time.Duration {
 	return due
 }
 
-// This method makes sure that the field "pending" is set no later than the given time.
+// again arranges for m.pending to be set no later than the given time.
 func (m *moves) again(at time.Duration) {
 	if m.againAt == 0 || at < m.againAt {
 		m.againAt = at

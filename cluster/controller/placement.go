@@ -176,7 +176,7 @@ func (c *core) lead(ctx context.Context) {
 	}
 }
 
-// later returns its first argument if that time is later than the current time, and 0 otherwise.
+// later returns the given time if it is in the future, and 0 otherwise.
 func later(at, now time.Duration) time.Duration {
 	if at > now {
 		return at

@@ -20,7 +20,7 @@ type rivals struct {
 
 type rival struct {
 	ended bool
-	// This field is how long the rival's health check has been seen passing, and seenAt is when the
+	// passed is how long the rival's health check has been seen passing, and seenAt is when the
 	// rival was last seen. Time during which the authority did not respond does not count.
 	passed time.Duration
 	seenAt time.Time

@@ -169,8 +169,8 @@ func (m *Machine) Cluster(at time.Duration, id string, base uint64) []Decision {
 	})
 }
 
-// This method handles an event for one shard. It ignores shard numbers that are out of range, which
-// a node of another cluster might send.
+// on handles an event for one shard. It ignores shard numbers that are out of range, which a node
+// of another cluster might send.
 func (m *Machine) on(at time.Duration, shard uint32, event func(*state)) []Decision {
 	if shard >= m.cfg.Shards {
 		return m.Clock(at)
@@ -184,7 +184,7 @@ func (m *Machine) on(at time.Duration, shard uint32, event func(*state)) []Decis
 	return m.out
 }
 
-// This method handles an event that concerns all shards.
+// each handles an event that concerns all shards.
 func (m *Machine) each(at time.Duration, event func(*state)) []Decision {
 	m.now, m.out = max(m.now, at), nil
 	for i := range m.states {

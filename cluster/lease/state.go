@@ -30,7 +30,7 @@ type state struct {
 	// "offered" is the time at which the offer arrived.
 	offer   Offer
 	offered time.Duration
-	// This field is the last epoch that was raised before the lock was held.
+	// ahead is the last epoch that was raised before the lock was held.
 	ahead ahead
 	// pending is the serial number of the request in progress, or 0 if there is none. The next
 	// request may start at retryAt.

@@ -31,8 +31,8 @@ func newRing(names []string, members []int32) ring {
 	return r
 }
 
-// This method returns the index of the first point at or after the given position, wrapping around
-// to the start of the ring.
+// from returns the index of the first point at or after the given position, wrapping around to the
+// start of the ring.
 func (r ring) from(at uint64) int {
 	i, _ := slices.BinarySearchFunc(r, at, func(p point, at uint64) int { return cmp.Compare(p.at, at) })
 	return i % len(r)

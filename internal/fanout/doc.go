@@ -10,7 +10,7 @@
 //
 //	FEED.subscribers  a table with one Subscription per subscriber
 //	FEED.progress     a table with one SubscriptionProgress
-//	FEED.ended        a feed of the subscriptions that a refusal, their lag or an unsendable entry ended
+//	FEED.ended        a feed of the subscriptions ended by a refusal, by lag or by an unsendable entry
 //
 // The position of a subscriber is the last entry that it has been sent. Subscribers that keep up
 // share the position in FEED.progress, so sending them an entry does not change their records.

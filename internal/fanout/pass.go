@@ -54,8 +54,8 @@ type requestKey struct {
 	seq uint64
 }
 
-// batch identifies the subscribers that can share an envelope. They are sent the entries after the
-// number in the field "from", up to the number in the field "to".
+// batch identifies the subscribers that can share an envelope. They are sent the entries with
+// sequence numbers in the range (from, to].
 type batch struct {
 	form
 
@@ -78,7 +78,7 @@ const errMissing = UnsendableError("the entry is missing from the imported feed"
 // to send. If work remains, Publish marks the feed as due.
 func (p *Publisher) Publish(convert Converter) ([]kind.Message, error) {
 	if p.subscribers.Len() == 0 {
-		return nil, p.feed.Need(0) // an imported feed may keep entries for nobody
+		return nil, p.feed.Need(0) // an imported feed may retain entries although it has no subscribers
 	}
 	pass, err := p.readProgress()
 	if err != nil {

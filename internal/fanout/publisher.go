@@ -258,8 +258,8 @@ func position(s *storev1.Subscription, shared uint64) uint64 {
 // waiting reports whether a subscriber gets no entries until it has confirmed its last checkpoint.
 func waiting(s *storev1.Subscription) bool { return s.GetBehind() && s.GetConfirmed() < s.GetSent() }
 
-// openGap returns the gap that a grain is in if it has unsubscribed but has entries to receive.
-// Otherwise it returns nil. The argument may be nil.
+// openGap returns the open gap of a grain that has unsubscribed but still has entries to receive,
+// or nil if there is no such gap. The argument may be nil.
 func openGap(s *storev1.Subscription) *storev1.SubscriptionGap {
 	if gaps := s.GetGaps(); len(gaps) > 0 && gaps[len(gaps)-1].GetThrough() == 0 {
 		return gaps[len(gaps)-1]

@@ -69,7 +69,7 @@ func newValue(collection string) proto.Message {
 // Subscriber identifies a subscription to a feed.
 type Subscriber struct{ Kind, Key, Method string }
 
-// String returns the subscriber's name for messages to people.
+// String returns the subscriber's name in human-readable form.
 func (s Subscriber) String() string { return fmt.Sprintf("%s of %s/%s", s.Method, s.Kind, s.Key) }
 
 // bucket returns the first field of a subscriber's key. A key's shard is given by the lowest bits

@@ -205,7 +205,7 @@ func (s *Set) forget(v *value) {
 		delete(s.grains, v.grain)
 	}
 	if s.closing--; s.size.Add(-1) == 0 {
-		s.grains, s.unused = nil, nil // neither a map nor a slice shrinks by itself
+		s.grains, s.unused = nil, nil // free the memory, because maps and slices never shrink
 	}
 	close(v.gone)
 	if s.changed != nil {

@@ -36,7 +36,7 @@ func portableZone(zone *time.Location) (*time.Location, error) {
 	switch zone {
 	case nil:
 		return nil, errNilZone
-	case time.Local: // its name may be that of a real zone, taken from the variable TZ
+	case time.Local: // it may have the name of a real zone, taken from $TZ
 		return nil, errLocalZone
 	}
 	loaded, err := loadZone(zone.String())

@@ -61,7 +61,7 @@ var (
 	ErrFenced = errors.New("embedded: shard has a different epoch")
 )
 
-// This function wraps a checkpoint error in ErrBehind.
+// behind wraps a checkpoint error in ErrBehind.
 func behind(err error) error {
 	if errors.Is(err, states.ErrBehind) {
 		return fmt.Errorf("%w: %w", ErrBehind, err)

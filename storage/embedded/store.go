@@ -182,8 +182,7 @@ func (s *Store) closeRetired(g *generation) {
 	g.Fence().Raise()
 }
 
-// The method named "why" returns the error to report when ctx is done while a caller waits for the
-// store.
+// why returns the error to report when ctx is done while a caller waits for the store.
 func (s *Store) why(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

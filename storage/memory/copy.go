@@ -13,9 +13,9 @@ type Copy struct {
 	sh   *shard
 	part Part // the move and the number of the next part
 
-	// These fields are guarded by sh.mu. The field "last" is the last key that the pass through the
-	// keys in order has copied, and the field "walked" is set when that pass is complete. The field
-	// "changed" holds the keys that were written after the pass had gone past those keys.
+	// These fields are guarded by sh.mu. The copy first walks the keys in order: last is the last
+	// key copied, walked is set when the walk is complete, and changed holds the keys that were
+	// written after the walk had passed them.
 	last    string
 	begun   bool
 	walked  bool
@@ -97,7 +97,7 @@ func (c *Copy) walk(p *Part, size int) {
 	c.walked = true
 }
 
-// The method named "again" copies the records that have changed since the method walk copied them.
+// again copies the records that have changed since Copy.walk copied them.
 func (c *Copy) again(p *Part, size int) {
 	for key := range c.changed {
 		if size <= 0 {

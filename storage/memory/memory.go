@@ -42,9 +42,9 @@ type shard struct {
 	// records maps keys to values. A value is replaced rather than modified, so a reader may use
 	// the value after releasing mu.
 	records map[string]*[]byte
-	// This field is a sorted index of the keys for scans, and is nil until a scan needs the index.
-	// Many shards are rarely scanned, so a shard with up to maxUnordered records drops the index
-	// when more than half of the keys were added since the last scan.
+	// order is a sorted index of the keys for scans, and is nil until a scan needs the index. Many
+	// shards are rarely scanned, so a shard with up to maxUnordered records drops the index when
+	// more than half of the keys were added since the last scan.
 	order     *btreemap.BTreeMap[string, struct{}]
 	unscanned int // new keys since the last scan
 	// copy is the copy being made for the shard's next owner. The field is usually nil.

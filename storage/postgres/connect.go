@@ -141,7 +141,7 @@ func (s *Store) afterConnect(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// The method named "where" returns the hosts in the URL, for use in messages.
+// where returns the hosts in the URL, for use in messages.
 func (s *Store) where() string {
 	cfg := s.pool.Config().ConnConfig
 	hosts := []string{cfg.Host}

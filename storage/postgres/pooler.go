@@ -17,10 +17,10 @@ type pooler struct {
 
 const keepSessions = "use session pooling (PgBouncer: pool_mode=session), or connect directly to the server"
 
-// The method named "keeps" rejects a pooler that gives a session's server connection to other
-// clients between transactions, because the store's locks belong to sessions. A pooler is detected
-// by a server process id that differs from the id that was announced when connecting. The pooler's
-// mode is tested only once.
+// keeps rejects a pooler that gives a session's server connection to other clients between
+// transactions, because the store's locks belong to sessions. A pooler is detected by a server
+// process id that differs from the id that was announced when connecting. The pooler's mode is
+// tested only once.
 func (s *Store) keeps(ctx context.Context, conn *pgx.Conn) error {
 	if pooled, _ := conn.PgConn().CustomData()[pooledKey].(bool); !pooled {
 		return nil

@@ -189,7 +189,7 @@ func (s *Store) writeRows(ctx context.Context, conn *pgx.Conn, rows map[uint32]*
 	return conn.SendBatch(ctx, &b).Close()
 }
 
-// This function checks the server's reply to COMMIT.
+// committed checks the server's reply to COMMIT.
 func committed(tag pgconn.CommandTag) error {
 	if tag.String() != "COMMIT" {
 		return fmt.Errorf("postgres: the server replied %s to a commit", tag)

@@ -96,8 +96,8 @@ func (s *Store) start(ctx context.Context) error {
 // Info describes the store.
 func (s *Store) Info() storage.Info { return s.info }
 
-// The method named "do" runs f on a connection. After a transient error, the method retries on
-// another connection for up to Options.Patience, so f must be safe to run more than once.
+// do runs f on a connection. After a transient error, the method retries on another connection for
+// up to Options.Patience, so f must be safe to run more than once.
 func (s *Store) do(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
 	if err := s.begin(ctx); err != nil {
 		return err

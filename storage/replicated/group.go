@@ -371,8 +371,8 @@ func ask[T any](g *group, call func(*core) T) (result T, ok bool) {
 	}
 }
 
-// This method passes a function to the goroutine that owns the core. The result is false if the
-// group has stopped.
+// do passes a function to the goroutine that owns the core. The result is false if the group has
+// stopped.
 func (g *group) do(call func(*core)) bool { return hand(g, g.calls, call) }
 
 // hand sends v to one of the group's goroutines. The result is false if the group stops first.

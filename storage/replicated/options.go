@@ -39,7 +39,7 @@ type Options struct {
 	// held, so a simulation may block in the hook to model a slow machine.
 	Before func(Step)
 
-	// This function returns the time of day. Tests replace this function.
+	// now returns the time of day. Tests replace it.
 	now func() time.Time
 }
 

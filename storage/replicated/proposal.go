@@ -148,8 +148,8 @@ func (ps *proposals) untake(taken []*proposal) {
 	ps.waiting = append(ps.unsend(taken), ps.waiting...)
 }
 
-// unsend takes proposals that were lost, and returns the proposals whose callers are still
-// waiting, so that those proposals can be sent again.
+// unsend returns the lost proposals whose callers are still waiting, so that they can be sent
+// again.
 func (ps *proposals) unsend(lost []*proposal) []*proposal {
 	var again []*proposal
 	for _, p := range lost {

@@ -35,7 +35,7 @@ type transport struct {
 	dial  func(ctx context.Context, member uint64) (net.Conn, error)
 	log   *slog.Logger
 	group *group
-	// This function returns the time of day.
+	// now returns the time of day.
 	now func() time.Time
 
 	mu     sync.Mutex

@@ -233,8 +233,7 @@ func (w *writer) findFiles() (found []entry, err error) {
 
 func (w *writer) at(dir, name string) string { return pathAt(w.FS, dir, name) }
 
-// The method keep starts the manifest with the files that can be reused, and returns the remaining
-// files.
+// keep starts the manifest with the files that can be reused, and returns the remaining files.
 func (w *writer) keep(found []entry) (rest []entry, err error) {
 	temp := w.FS.PathJoin(w.dir, listTemp)
 	file, err := w.FS.Create(temp, vfs.WriteCategoryUnspecified)
@@ -260,8 +259,8 @@ func (w *writer) keep(found []entry) (rest []entry, err error) {
 	return rest, nil
 }
 
-// The method keeps hard-links a file of an earlier backup into the new backup if necessary, and
-// reports whether the file is now present.
+// keeps reports whether the new backup contains a file of an earlier backup, after hard-linking the
+// file into place if necessary.
 func (w *writer) keeps(p storedFile) bool {
 	path := w.at(w.dir, p.Name)
 	if p.dir != w.dir && w.FS.Link(w.at(p.dir, p.Name), path) != nil {

@@ -46,7 +46,7 @@ func (f *Fence) Drain() {
 	f.mu.Unlock()
 }
 
-// The method named "do" runs op unless the fence is raised.
+// do runs op unless the fence is raised.
 func (f *Fence) do(op func() error) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()

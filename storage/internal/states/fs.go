@@ -29,8 +29,8 @@ type pebbleFS struct {
 	fence *files.Fence
 	// dir is Pebble's directory, and snapshots is the directory for snapshots.
 	dir, snapshots string
-	// This field is a callback that raises the fence. The callback receives each error before the
-	// error is hidden from Pebble.
+	// failed is a callback that raises the fence. The callback receives each error before the error
+	// is hidden from Pebble.
 	failed func(error)
 	// The callback spare returns an error while the disk is too full for new tables.
 	spare func() error

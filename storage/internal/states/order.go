@@ -68,8 +68,8 @@ func (o *order) walk(r Range, yield func(key []byte) bool) {
 	o.sought = nil
 }
 
-// The method first appends the first records of r to items, until len(items) reaches the given
-// maximum. The records all come from one moment between two batches.
+// first appends the leading records of r to items, until len(items) reaches the given maximum. The
+// records all come from one moment between two batches.
 func (t *Tail) first(items []Item, r Range, most int) []Item {
 	s := &t.shards[r.Shard]
 	s.order.mu.Lock()

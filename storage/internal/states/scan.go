@@ -143,7 +143,7 @@ func (r *run) take() {
 	}
 }
 
-// The method named "is" reports whether the next record has the given key.
+// is reports whether the next record has the given key.
 func (r *run) is(key []byte) bool { return len(r.items) > 0 && bytes.Equal(r.items[0].Key, key) }
 
 // next returns the next record and advances past it.

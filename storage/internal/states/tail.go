@@ -36,9 +36,9 @@ type Tail struct {
 
 	// chunkBytes is the size of a new chunk. Writer only.
 	chunkBytes int
-	// This field is the number of accepted bytes in the last chunk. Writer only.
+	// used is the number of accepted bytes in the last chunk. Writer only.
 	used int
-	// This field is the total number of accepted bytes. Writer only.
+	// bytes is the total number of accepted bytes. Writer only.
 	bytes int64
 	// applier is reused by Apply to avoid an allocation. Writer only.
 	applier applier
@@ -110,8 +110,7 @@ func (t *Tail) Adopt(file []byte) uint64 {
 // Bytes returns the total number of accepted bytes. Only the writer may call Bytes.
 func (t *Tail) Bytes() int64 { return t.bytes }
 
-// The function named "at" returns the bytes from the location ref to the end of that location's
-// chunk.
+// at returns the bytes from the location ref to the end of that location's chunk.
 func at(chunks [][]byte, ref uint64) []byte {
 	return chunks[ref>>chunkShift][ref&(1<<chunkShift-1):]
 }
