@@ -18,7 +18,7 @@ const streamReply = 16 << 10
 
 // credit is the reader's current allowance. The unused part is returned at the end of each frame.
 // The field "entered" is the number of calls that the limiter has admitted in advance. The field
-// "replies" is the number of large replies for which streamReply bytes each have been reserved.
+// "replies" counts the large replies that have space reserved, which is streamReply bytes for each.
 type credit struct{ operations, bytes, entered, replies int }
 
 // errOverWindow ends the stream of a client that ignores its window.

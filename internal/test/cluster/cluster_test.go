@@ -390,8 +390,8 @@ func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
 	}
 }
 
-// history describes the operations on a key around a pause, and lists the shards whose
-// operations took about as long as the pause.
+// history describes a key's operations shortly before and after a pause, and lists the shards
+// whose operations took about as long as the pause.
 func history(ops []clusterproc.Op, p clusterproc.Pause) string {
 	var b strings.Builder
 	first, others := begin(ops), make(map[uint32]int)

@@ -20,7 +20,7 @@ const root = "../../../.."
 
 // This map lists, for each top-level directory, the parts of this module that the directory's
 // non-test code may import. A directory may always import its own packages, and the packages
-// listed in the variable named everywhere.
+// listed in the variable "everywhere".
 var layers = map[string][]string{
 	"docs":     {},
 	"failure":  {},
