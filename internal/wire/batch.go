@@ -4,8 +4,6 @@ import (
 	"errors"
 
 	"google.golang.org/protobuf/encoding/protowire"
-
-	"github.com/quern-io/quern/failure"
 )
 
 // The fields of StreamBatch.
@@ -20,6 +18,9 @@ const (
 	batchRequests = 8
 	batchSession  = 9
 	batchHops     = 10
+	batchCommands = 11
+	batchOthers   = 12
+	batchInfo     = 13
 )
 
 // MaxBatch is the maximum number of requests in a batch.
@@ -39,6 +40,11 @@ type Batch struct {
 	Requests [][]byte
 	// Session and Hops have the same meaning as in Operation.
 	Session, Hops uint32
+	// Commands has one entry per request if the batch is wide, and is empty otherwise. Of the
+	// other fields, a wide batch uses only ID, TimeoutMS, Hops, Info and Requests.
+	Commands []Command
+	// Info is the encoded CallInfo of all commands of a wide batch, or empty. It aliases the frame.
+	Info []byte
 }
 
 // BeginBatchRequest starts a request within a batch. Call [End] to finish the request.
@@ -53,7 +59,7 @@ func End(b []byte, start int) []byte { return end(b, start) }
 // first avoids shifting those bytes.
 func EndAhead(b []byte, start, more int) []byte { return endAhead(b, start, more) }
 
-// AppendBatch appends the header of a batch. The caller then appends each request between
+// AppendBatch appends the header of a batch for one shard. The caller then appends each request between
 // BeginBatchRequest and End, and finishes the batch with another End.
 func AppendBatch(b []byte, in *Batch) (_ []byte, start int) {
 	b, start = begin(b, requestBatches)
@@ -76,7 +82,17 @@ func AppendBatch(b []byte, in *Batch) (_ []byte, start int) {
 
 // ReadBatch decodes b into a batch, reusing the batch's slices. The result aliases b.
 func ReadBatch(b []byte, into *Batch) error {
-	*into = Batch{Methods: into.Methods[:0], Requests: into.Requests[:0]}
+	*into = Batch{Methods: into.Methods[:0], Requests: into.Requests[:0], Commands: into.Commands[:0]}
+	var (
+		commands []byte
+		others   []uint64
+	)
+	other := func(n uint64) error {
+		if others = append(others, n); len(others) > 2*MaxBatch {
+			return malformed("batch", errBatch)
+		}
+		return nil
+	}
 	c := cursor{rest: into.readCommon(b)}
 	for c.next() {
 		switch c.tag {
@@ -111,12 +127,31 @@ func ReadBatch(b []byte, into *Batch) error {
 			if err != nil {
 				return err
 			}
+		case batchCommands<<3 | message:
+			commands = c.value
+		case batchInfo<<3 | message:
+			into.Info = c.value
+		case batchOthers<<3 | varint:
+			if err := other(c.number); err != nil {
+				return err
+			}
+		case batchOthers<<3 | message:
+			if err := eachVarint(c.value, "list of settled numbers", other); err != nil {
+				return err
+			}
 		}
 	}
-	if n := len(into.Methods); c.err == nil && (into.ID == 0 || len(into.Requests) == 0 || n != 1 && n != len(into.Requests)) {
+	switch n := len(into.Methods); {
+	case c.err != nil:
+		return c.err
+	case into.ID == 0 || len(into.Requests) == 0:
+		return malformed("batch", errBatch)
+	case len(commands) > 0:
+		return into.readCommands(commands, others)
+	case n != 1 && n != len(into.Requests):
 		return malformed("batch", errBatch)
 	}
-	return c.err
+	return nil
 }
 
 // readCommon is the fast path of ReadBatch. readCommon decodes b for as long as the fields are in
@@ -134,91 +169,4 @@ func (in *Batch) readCommon(b []byte) []byte {
 		in.Methods, b = append(in.Methods, uint32(b[2])), b[3:]
 	}
 	return b
-}
-
-// The fields of StreamBatchReply.
-const (
-	batchReplyID      = 1
-	batchReplyReplies = 2
-	batchReplyErrors  = 3
-	batchReplyLater   = 4
-)
-
-// BeginBatchReply starts the reply to a batch. The caller then appends each reply between
-// BeginReply and End, then the errors and the indexes of deferred operations, and finishes with
-// another End.
-func BeginBatchReply(b []byte, id uint64) (_ []byte, start int) {
-	b, start = begin(b, responseBatches)
-	return appendUint(b, batchReplyID, id), start
-}
-
-// BeginReply starts the reply to the next operation of a batch.
-func BeginReply(b []byte) (_ []byte, start int) { return begin(b, batchReplyReplies) }
-
-// AppendBatchError appends the error of the operation at the given index.
-func AppendBatchError(b []byte, index int, e *failure.Error) []byte {
-	b, start := begin(b, batchReplyErrors)
-	b = appendUint(b, partErrorPart, uint64(index)) //nolint:gosec // not negative
-	return end(appendError(b, partErrorError, e), start)
-}
-
-// AppendLater marks the operation at the given index as deferred: its reply is sent separately.
-func AppendLater(b []byte, index uint32) []byte {
-	return protowire.AppendVarint(appendTag(b, batchReplyLater, protowire.VarintType), uint64(index))
-}
-
-// BatchReply is a decoded StreamBatchReply. The reply to operation i is Replies[i], unless i
-// appears in the field Errors or the field Later.
-type BatchReply struct {
-	ID      uint64
-	Replies [][]byte
-	Errors  []PartError
-	Later   []uint32
-}
-
-// ReadBatchReply decodes b into a batch reply, reusing the reply's slices. The result aliases b.
-func ReadBatchReply(b []byte, into *BatchReply) error {
-	*into = BatchReply{Replies: into.Replies[:0], Errors: into.Errors[:0], Later: into.Later[:0]}
-	later := func(index uint64) error {
-		into.Later = append(into.Later, uint32(index)) //nolint:gosec // converts as proto.Unmarshal does
-		return nil
-	}
-	c := cursor{rest: b}
-	for c.next() {
-		var err error
-		switch c.tag {
-		case batchReplyReplies<<3 | message:
-			if len(into.Replies) == MaxBatch {
-				return malformed("batch reply", errBatch)
-			}
-			into.Replies = append(into.Replies, c.value)
-		case batchReplyID<<3 | varint:
-			into.ID = c.number
-		case batchReplyErrors<<3 | message:
-			var e PartError
-			e, err = readPartError(c.value)
-			into.Errors = append(into.Errors, e)
-		case batchReplyLater<<3 | varint:
-			err = later(c.number)
-		case batchReplyLater<<3 | message:
-			err = eachVarint(c.value, "batch index list", later)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	if c.err != nil {
-		return c.err
-	}
-	for _, e := range into.Errors {
-		if e.Part >= len(into.Replies) {
-			return malformed("batch reply", errBatch)
-		}
-	}
-	for _, index := range into.Later {
-		if int(index) >= len(into.Replies) {
-			return malformed("batch reply", errBatch)
-		}
-	}
-	return nil
 }

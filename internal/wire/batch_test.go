@@ -143,6 +143,7 @@ func FuzzReadBatch(f *testing.F) {
 			return
 		}
 		want.ProtoReflect().SetUnknown(nil)
+		want.Commands, want.SettledOthers, want.Info, want.Session, want.Hops = nil, nil, nil, 0, 0 // messageOf omits them
 		if !proto.Equal(messageOf(&got), &want) {
 			t.Fatalf("got %v, want %v", messageOf(&got), &want)
 		}
@@ -163,7 +164,7 @@ func FuzzReadBatchReply(f *testing.F) {
 			return
 		}
 		for _, place := range r.Later {
-			if int(place) >= len(r.Replies) {
+			if int(place) >= len(r.Replies) && !slices.Contains(r.Places, place) {
 				t.Fatalf("place %d of %d", place, len(r.Replies))
 			}
 		}

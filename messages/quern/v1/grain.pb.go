@@ -1286,8 +1286,12 @@ func (x *StreamOperation) GetKeptFor() string {
 	return ""
 }
 
-// StreamBatch is a set of independent operations on keys of one shard. It must not contain
-// blocking operations. Each operation counts towards `hello.window`.
+// StreamBatch is a set of independent operations. It must not contain blocking operations. Each
+// operation counts towards `hello.window`.
+//
+// A batch that has `commands` is a wide batch, whose operations may belong to any shards. In a
+// wide batch, the fields `shard`, `number`, `settled`, `settled_other`, `methods` and `session`
+// are ignored. In any other batch, all keys belong to `shard`.
 type StreamBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Batch ids and operation ids share one namespace; see StreamOperation.id.
@@ -1308,7 +1312,22 @@ type StreamBatch struct {
 	// As in StreamOperation.
 	Session uint32 `protobuf:"varint,9,opt,name=session,proto3" json:"session,omitempty"`
 	// The number of nodes that have forwarded the batch, at most 1.
-	Hops          uint32 `protobuf:"varint,10,opt,name=hops,proto3" json:"hops,omitempty"`
+	Hops uint32 `protobuf:"varint,10,opt,name=hops,proto3" json:"hops,omitempty"`
+	// Allowed only if the node's hello has `wide_batches` set. It holds 16 bytes for each request.
+	// They are five little-endian integers, with these offsets and sizes:
+	//
+	//	0  2  the low 16 bits of the hash from which the key's shard is computed; the bits that
+	//	      the shard does not depend on are only a hint, and may be 0
+	//	2  2  `method`, as in StreamOperation
+	//	4  2  `session`, as in StreamOperation
+	//	6  2  `number` minus `settled`, which must not exceed `number`
+	//	8  8  `number`, as in StreamOperation
+	Commands []byte `protobuf:"bytes,11,opt,name=commands,proto3" json:"commands,omitempty"`
+	// For a wide batch, pairs of an operation's index and its `settled_other`, as in
+	// StreamOperation. The value is 0 for the operations that are not listed.
+	SettledOthers []uint64 `protobuf:"varint,12,rep,packed,name=settled_others,json=settledOthers,proto3" json:"settled_others,omitempty"`
+	// As in StreamOperation. It applies to all operations of a wide batch.
+	Info          []byte `protobuf:"bytes,13,opt,name=info,proto3" json:"info,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1411,6 +1430,27 @@ func (x *StreamBatch) GetHops() uint32 {
 		return x.Hops
 	}
 	return 0
+}
+
+func (x *StreamBatch) GetCommands() []byte {
+	if x != nil {
+		return x.Commands
+	}
+	return nil
+}
+
+func (x *StreamBatch) GetSettledOthers() []uint64 {
+	if x != nil {
+		return x.SettledOthers
+	}
+	return nil
+}
+
+func (x *StreamBatch) GetInfo() []byte {
+	if x != nil {
+		return x.Info
+	}
+	return nil
 }
 
 // StreamColumn is a bulk operation that is split by shard into parts. Each part is an operation
@@ -1734,7 +1774,9 @@ type StreamHello struct {
 	// Whether the node accepts batches.
 	Batches bool `protobuf:"varint,8,opt,name=batches,proto3" json:"batches,omitempty"`
 	// Whether the node has GrainService.Poll.
-	Polls         bool `protobuf:"varint,9,opt,name=polls,proto3" json:"polls,omitempty"`
+	Polls bool `protobuf:"varint,9,opt,name=polls,proto3" json:"polls,omitempty"`
+	// Whether batches may be wide; see StreamBatch.
+	WideBatches   bool `protobuf:"varint,10,opt,name=wide_batches,json=wideBatches,proto3" json:"wide_batches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1828,6 +1870,13 @@ func (x *StreamHello) GetBatches() bool {
 func (x *StreamHello) GetPolls() bool {
 	if x != nil {
 		return x.Polls
+	}
+	return false
+}
+
+func (x *StreamHello) GetWideBatches() bool {
+	if x != nil {
+		return x.WideBatches
 	}
 	return false
 }
@@ -1967,6 +2016,10 @@ func (x *StreamReply) GetPlace() uint32 {
 
 // StreamBatchReply holds the replies to the operations of a batch that did not have to wait.
 // Each of the remaining operations gets its own StreamReply.
+//
+// A wide batch may also get partial replies, which have `places`, so that a slow shard does not
+// delay the replies of other shards. Each operation is answered exactly once, and the batch's id
+// is free again when all of its operations have been answered.
 type StreamBatchReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1977,7 +2030,10 @@ type StreamBatchReply struct {
 	// The indexes of the operations that get a separate reply. If another node forwarded the
 	// batch, these operations were not started, and that node must resend them as single
 	// operations.
-	Later         []uint32 `protobuf:"varint,4,rep,packed,name=later,proto3" json:"later,omitempty"`
+	Later []uint32 `protobuf:"varint,4,rep,packed,name=later,proto3" json:"later,omitempty"`
+	// In a partial reply, the index in the batch of each entry of `replies`. The indexes in
+	// `errors` and `later` are indexes in the batch too, and must be listed here.
+	Places        []uint32 `protobuf:"varint,5,rep,packed,name=places,proto3" json:"places,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2036,6 +2092,13 @@ func (x *StreamBatchReply) GetErrors() []*StreamPartError {
 func (x *StreamBatchReply) GetLater() []uint32 {
 	if x != nil {
 		return x.Later
+	}
+	return nil
+}
+
+func (x *StreamBatchReply) GetPlaces() []uint32 {
+	if x != nil {
+		return x.Places
 	}
 	return nil
 }
@@ -2435,7 +2498,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\asession\x18\b \x01(\rR\asession\x12\x12\n" +
 	"\x04hops\x18\t \x01(\rR\x04hops\x12\x19\n" +
 	"\bkept_for\x18\n" +
-	" \x01(\tR\akeptFor\"\x8d\x02\n" +
+	" \x01(\tR\akeptFor\"\xe4\x02\n" +
 	"\vStreamBatch\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x16\n" +
@@ -2448,7 +2511,10 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\brequests\x18\b \x03(\fR\brequests\x12\x18\n" +
 	"\asession\x18\t \x01(\rR\asession\x12\x12\n" +
 	"\x04hops\x18\n" +
-	" \x01(\rR\x04hops\"\xa2\x02\n" +
+	" \x01(\rR\x04hops\x12\x1a\n" +
+	"\bcommands\x18\v \x01(\fR\bcommands\x12%\n" +
+	"\x0esettled_others\x18\f \x03(\x04R\rsettledOthers\x12\x12\n" +
+	"\x04info\x18\r \x01(\fR\x04info\"\xa2\x02\n" +
 	"\fStreamColumn\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\rR\x06method\x12\x16\n" +
@@ -2475,7 +2541,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\areplies\x18\x04 \x03(\v2\x15.quern.v1.StreamReplyR\areplies\x12\x12\n" +
 	"\x04pong\x18\x05 \x01(\x04R\x04pong\x125\n" +
 	"\acolumns\x18\x06 \x03(\v2\x1b.quern.v1.StreamColumnReplyR\acolumns\x124\n" +
-	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\"\x83\x02\n" +
+	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\"\xa6\x02\n" +
 	"\vStreamHello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x16\n" +
@@ -2487,7 +2553,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\vcolumn_puts\x18\a \x01(\bR\n" +
 	"columnPuts\x12\x18\n" +
 	"\abatches\x18\b \x01(\bR\abatches\x12\x14\n" +
-	"\x05polls\x18\t \x01(\bR\x05polls\"N\n" +
+	"\x05polls\x18\t \x01(\bR\x05polls\x12!\n" +
+	"\fwide_batches\x18\n" +
+	" \x01(\bR\vwideBatches\"N\n" +
 	"\fStreamOrigin\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -2496,12 +2564,13 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05reply\x18\x02 \x01(\fR\x05reply\x12+\n" +
 	"\x05error\x18\x03 \x01(\v2\x15.quern.v1.StreamErrorR\x05error\x12\x14\n" +
-	"\x05place\x18\x04 \x01(\rR\x05place\"\x85\x01\n" +
+	"\x05place\x18\x04 \x01(\rR\x05place\"\x9d\x01\n" +
 	"\x10StreamBatchReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\areplies\x18\x02 \x03(\fR\areplies\x121\n" +
 	"\x06errors\x18\x03 \x03(\v2\x19.quern.v1.StreamPartErrorR\x06errors\x12\x14\n" +
-	"\x05later\x18\x04 \x03(\rR\x05later\"p\n" +
+	"\x05later\x18\x04 \x03(\rR\x05later\x12\x16\n" +
+	"\x06places\x18\x05 \x03(\rR\x06places\"p\n" +
 	"\x11StreamColumnReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\areplies\x18\x02 \x03(\fR\areplies\x121\n" +

@@ -1,0 +1,131 @@
+package wire
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+// CommandBytes is the size of an encoded [Command].
+const CommandBytes = 16
+
+// Command describes one operation of a wide batch, except for the operation's request.
+type Command struct {
+	// Number, Settled and SettledOther have the same meaning as in Operation. A SettledOther of 0
+	// settles nothing.
+	Number, Settled, SettledOther uint64
+	// Hash is keyspace.Shard(key, keyspace.MaxShards), according to the sender. The bits that the
+	// shard does not depend on are only a hint, and may have any value.
+	Hash uint16
+	// Method and Session are reference numbers, as in Operation.
+	Method, Session uint16
+}
+
+// Shard returns the command's shard, given the number of shards.
+func (c *Command) Shard(shards uint32) uint32 { return uint32(c.Hash) & (shards - 1) }
+
+// Encodable reports whether a wide batch can carry the command's numbers. It is true of all numbers
+// that a shard can accept.
+func (c *Command) Encodable() bool {
+	return c.Number == 0 || c.Settled <= c.Number && c.Number-c.Settled <= math.MaxUint16
+}
+
+// Wide reports whether the batch has an entry in Commands for each request.
+func (in *Batch) Wide() bool { return len(in.Commands) > 0 }
+
+// Widen converts a batch for one shard into a wide batch. The function isWrite reports whether the
+// method with the given reference number is a write. A reference number that does not fit in a
+// Command becomes the highest number that fits, which is never assigned. The caller must have
+// checked that the shard exists.
+func (in *Batch) Widen(isWrite func(ref uint32) bool) {
+	in.Commands = in.Commands[:0]
+	number := in.Number
+	for i := range in.Requests {
+		ref := in.Methods[min(i, len(in.Methods)-1)]
+		c := Command{Hash: narrow(in.Shard), Method: narrow(ref)}
+		if in.Number != 0 && isWrite(ref) {
+			c.Number, c.Settled, c.SettledOther, c.Session = number, in.Settled, in.SettledOther, narrow(in.Session)
+			number++
+		}
+		in.Commands = append(in.Commands, c)
+	}
+}
+
+func narrow(n uint32) uint16 { return uint16(min(n, math.MaxUint16)) } //nolint:gosec // limited to 16 bits
+
+var errSettled = errors.New("a command's settled number is negative")
+
+// readCommands decodes the fields commands and settled_others of a batch whose requests have been
+// decoded.
+func (in *Batch) readCommands(b []byte, others []uint64) error {
+	n := len(in.Requests)
+	if len(b) != n*CommandBytes || len(others)%2 != 0 {
+		return malformed("batch", errBatch)
+	}
+	in.Commands = slices.Grow(in.Commands, n)[:n]
+	for i := range in.Commands {
+		head, number := binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])
+		if head>>48 > number {
+			return malformed("batch", errSettled)
+		}
+		c := &in.Commands[i]
+		c.Number, c.Settled, c.SettledOther = number, number-head>>48, 0
+		c.Hash, c.Method, c.Session = uint16(head), uint16(head>>16), uint16(head>>32) //nolint:gosec // 16 bits each
+		b = b[CommandBytes:]
+	}
+	for ; len(others) > 0; others = others[2:] {
+		if others[0] >= uint64(n) {
+			return malformed("batch", errBatch)
+		}
+		in.Commands[others[0]].SettledOther = others[1]
+	}
+	return nil
+}
+
+// A WideBatch collects the commands of a wide batch that is being written. The zero value is an
+// empty batch.
+type WideBatch struct{ commands, others []byte }
+
+// Reset empties the batch, and keeps its memory for reuse.
+func (w *WideBatch) Reset() { w.commands, w.others = w.commands[:0], w.others[:0] }
+
+// Len returns the number of commands.
+func (w *WideBatch) Len() int { return len(w.commands) / CommandBytes }
+
+// Add adds a command, which must be encodable.
+func (w *WideBatch) Add(c *Command) {
+	head := uint64(c.Hash) | uint64(c.Method)<<16 | uint64(c.Session)<<32
+	if c.Number != 0 {
+		head |= (c.Number - c.Settled) << 48
+	}
+	if c.SettledOther != 0 {
+		w.others = protowire.AppendVarint(protowire.AppendVarint(w.others, uint64(w.Len())), c.SettledOther) //nolint:gosec // not negative
+	}
+	w.commands = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(w.commands, head), c.Number)
+}
+
+// Append appends the batch to a frame, except for its requests. Of the header, it uses the fields
+// ID, TimeoutMS, Hops and Info. The caller must then append one request per command, each enclosed
+// by [BeginBatchRequest] and [End]. The argument requestBytes is the exact total size of those
+// requests, including their enclosures.
+func (w *WideBatch) Append(b []byte, header *Batch, requestBytes int) []byte {
+	b, start := begin(b, requestBatches)
+	b = appendUint(b, batchID, header.ID)
+	b = appendUint(b, batchTimeout, uint64(header.TimeoutMS))
+	b = appendUint(b, batchHops, uint64(header.Hops))
+	b = appendBytes(b, batchInfo, header.Info)
+	b = appendBytes(b, batchOthers, w.others)
+	b = endAhead(b, start, 1+protowire.SizeBytes(len(w.commands))+requestBytes)
+	return appendBytes(b, batchCommands, w.commands)
+}
+
+// AppendBatchRequest appends an encoded request with its enclosure.
+func AppendBatchRequest(b, request []byte) []byte {
+	return protowire.AppendBytes(appendTag(b, batchRequests, protowire.BytesType), request)
+}
+
+// BatchRequestBytes returns the size of a request of n bytes with its enclosure.
+func BatchRequestBytes(n int) int { return 1 + protowire.SizeBytes(n) }
