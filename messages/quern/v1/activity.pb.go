@@ -78,8 +78,11 @@ type MaintenanceServiceActivityResponse struct {
 	Written []*KeyActivity `protobuf:"bytes,8,rep,name=written,proto3" json:"written,omitempty"`
 	// The number of grains whose messages failed or were refused, including those not in `troubles`.
 	TroubledGrains uint64 `protobuf:"varint,9,opt,name=troubled_grains,json=troubledGrains,proto3" json:"troubled_grains,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The methods and tasks of user-defined kinds that have run, summed over the nodes that
+	// responded. The list is sorted by kind, method and source.
+	Methods       []*MethodActivity `protobuf:"bytes,10,rep,name=methods,proto3" json:"methods,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MaintenanceServiceActivityResponse) Reset() {
@@ -173,6 +176,13 @@ func (x *MaintenanceServiceActivityResponse) GetTroubledGrains() uint64 {
 		return x.TroubledGrains
 	}
 	return 0
+}
+
+func (x *MaintenanceServiceActivityResponse) GetMethods() []*MethodActivity {
+	if x != nil {
+		return x.Methods
+	}
+	return nil
 }
 
 // Finding is a problem that needs an operator's attention.
@@ -290,7 +300,8 @@ type NodeActivity struct {
 	RefusedGrains uint64 `protobuf:"varint,17,opt,name=refused_grains,json=refusedGrains,proto3" json:"refused_grains,omitempty"`
 	FailingGrains uint64 `protobuf:"varint,18,opt,name=failing_grains,json=failingGrains,proto3" json:"failing_grains,omitempty"`
 	// The number of shards whose stored messages are not yet included in these counts.
-	UncountedShards uint32 `protobuf:"varint,19,opt,name=uncounted_shards,json=uncountedShards,proto3" json:"uncounted_shards,omitempty"`
+	UncountedShards uint32            `protobuf:"varint,19,opt,name=uncounted_shards,json=uncountedShards,proto3" json:"uncounted_shards,omitempty"`
+	Methods         []*MethodActivity `protobuf:"bytes,20,rep,name=methods,proto3" json:"methods,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -458,6 +469,238 @@ func (x *NodeActivity) GetUncountedShards() uint32 {
 	return 0
 }
 
+func (x *NodeActivity) GetMethods() []*MethodActivity {
+	if x != nil {
+		return x.Methods
+	}
+	return nil
+}
+
+// MethodActivity describes the runs of one method or task that have the same source. Rates and
+// times cover the last 30 to 60 seconds. Counts and rates are exact, and times are sampled.
+type MethodActivity struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Kind   string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Method string                 `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`
+	// What ran the handler: "call", "message", "reminder", "refusal" (an OnRefusal handler), "task"
+	// (an attempt of a task) or "result" (the handler that receives a task's result).
+	Source string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
+	// Runs per second, and how many of those runs were refused or failed. An invalid request counts
+	// as refused.
+	Rate        float64 `protobuf:"fixed64,4,opt,name=rate,proto3" json:"rate,omitempty"`
+	RefusedRate float64 `protobuf:"fixed64,5,opt,name=refused_rate,json=refusedRate,proto3" json:"refused_rate,omitempty"`
+	FailedRate  float64 `protobuf:"fixed64,6,opt,name=failed_rate,json=failedRate,proto3" json:"failed_rate,omitempty"`
+	// The same as counts, since the nodes started.
+	Runs    uint64 `protobuf:"varint,7,opt,name=runs,proto3" json:"runs,omitempty"`
+	Refused uint64 `protobuf:"varint,8,opt,name=refused,proto3" json:"refused,omitempty"`
+	Failed  uint64 `protobuf:"varint,9,opt,name=failed,proto3" json:"failed,omitempty"`
+	// The time in the handler.
+	Handler *Latency `protobuf:"bytes,10,opt,name=handler,proto3" json:"handler,omitempty"`
+	// The time that a call spent in its shard, including the waits for its grain and for the commit.
+	// It is set only if the source is "call".
+	Reply *Latency `protobuf:"bytes,11,opt,name=reply,proto3" json:"reply,omitempty"`
+	// The mean size of the kind's states that were recently written to the store, in bytes. It is
+	// the same for all methods of a kind.
+	StateBytes float64 `protobuf:"fixed64,12,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
+	// Whether the handler may block, because it is a slow handler or an attempt of a task.
+	Slow          bool `protobuf:"varint,13,opt,name=slow,proto3" json:"slow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MethodActivity) Reset() {
+	*x = MethodActivity{}
+	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MethodActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MethodActivity) ProtoMessage() {}
+
+func (x *MethodActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MethodActivity.ProtoReflect.Descriptor instead.
+func (*MethodActivity) Descriptor() ([]byte, []int) {
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *MethodActivity) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MethodActivity) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *MethodActivity) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *MethodActivity) GetRate() float64 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+func (x *MethodActivity) GetRefusedRate() float64 {
+	if x != nil {
+		return x.RefusedRate
+	}
+	return 0
+}
+
+func (x *MethodActivity) GetFailedRate() float64 {
+	if x != nil {
+		return x.FailedRate
+	}
+	return 0
+}
+
+func (x *MethodActivity) GetRuns() uint64 {
+	if x != nil {
+		return x.Runs
+	}
+	return 0
+}
+
+func (x *MethodActivity) GetRefused() uint64 {
+	if x != nil {
+		return x.Refused
+	}
+	return 0
+}
+
+func (x *MethodActivity) GetFailed() uint64 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *MethodActivity) GetHandler() *Latency {
+	if x != nil {
+		return x.Handler
+	}
+	return nil
+}
+
+func (x *MethodActivity) GetReply() *Latency {
+	if x != nil {
+		return x.Reply
+	}
+	return nil
+}
+
+func (x *MethodActivity) GetStateBytes() float64 {
+	if x != nil {
+		return x.StateBytes
+	}
+	return 0
+}
+
+func (x *MethodActivity) GetSlow() bool {
+	if x != nil {
+		return x.Slow
+	}
+	return false
+}
+
+// Latency summarizes sampled durations, in seconds. It is unset if there are no recent samples.
+type Latency struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The median (p50), the p99 and the mean.
+	Median  float64 `protobuf:"fixed64,1,opt,name=median,proto3" json:"median,omitempty"`
+	Slowest float64 `protobuf:"fixed64,2,opt,name=slowest,proto3" json:"slowest,omitempty"`
+	Mean    float64 `protobuf:"fixed64,3,opt,name=mean,proto3" json:"mean,omitempty"`
+	// The histogram from which the quantiles are computed, as in ActivityPoint.took. It is set only
+	// between nodes.
+	Counts        []uint64 `protobuf:"varint,4,rep,packed,name=counts,proto3" json:"counts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Latency) Reset() {
+	*x = Latency{}
+	mi := &file_quern_v1_activity_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Latency) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Latency) ProtoMessage() {}
+
+func (x *Latency) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_activity_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Latency.ProtoReflect.Descriptor instead.
+func (*Latency) Descriptor() ([]byte, []int) {
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Latency) GetMedian() float64 {
+	if x != nil {
+		return x.Median
+	}
+	return 0
+}
+
+func (x *Latency) GetSlowest() float64 {
+	if x != nil {
+		return x.Slowest
+	}
+	return 0
+}
+
+func (x *Latency) GetMean() float64 {
+	if x != nil {
+		return x.Mean
+	}
+	return 0
+}
+
+func (x *Latency) GetCounts() []uint64 {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
 // KeyActivity describes a key that has recently received many calls.
 type KeyActivity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -472,7 +715,7 @@ type KeyActivity struct {
 
 func (x *KeyActivity) Reset() {
 	*x = KeyActivity{}
-	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	mi := &file_quern_v1_activity_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -484,7 +727,7 @@ func (x *KeyActivity) String() string {
 func (*KeyActivity) ProtoMessage() {}
 
 func (x *KeyActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	mi := &file_quern_v1_activity_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -497,7 +740,7 @@ func (x *KeyActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyActivity.ProtoReflect.Descriptor instead.
 func (*KeyActivity) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KeyActivity) GetKind() string {
@@ -547,7 +790,7 @@ type KeyWaits struct {
 
 func (x *KeyWaits) Reset() {
 	*x = KeyWaits{}
-	mi := &file_quern_v1_activity_proto_msgTypes[5]
+	mi := &file_quern_v1_activity_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -559,7 +802,7 @@ func (x *KeyWaits) String() string {
 func (*KeyWaits) ProtoMessage() {}
 
 func (x *KeyWaits) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[5]
+	mi := &file_quern_v1_activity_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -572,7 +815,7 @@ func (x *KeyWaits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyWaits.ProtoReflect.Descriptor instead.
 func (*KeyWaits) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *KeyWaits) GetKind() string {
@@ -643,7 +886,7 @@ type MessageTrouble struct {
 
 func (x *MessageTrouble) Reset() {
 	*x = MessageTrouble{}
-	mi := &file_quern_v1_activity_proto_msgTypes[6]
+	mi := &file_quern_v1_activity_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -655,7 +898,7 @@ func (x *MessageTrouble) String() string {
 func (*MessageTrouble) ProtoMessage() {}
 
 func (x *MessageTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[6]
+	mi := &file_quern_v1_activity_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -668,7 +911,7 @@ func (x *MessageTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageTrouble.ProtoReflect.Descriptor instead.
 func (*MessageTrouble) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MessageTrouble) GetKind() string {
@@ -741,7 +984,7 @@ type ActivityPoint struct {
 
 func (x *ActivityPoint) Reset() {
 	*x = ActivityPoint{}
-	mi := &file_quern_v1_activity_proto_msgTypes[7]
+	mi := &file_quern_v1_activity_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -753,7 +996,7 @@ func (x *ActivityPoint) String() string {
 func (*ActivityPoint) ProtoMessage() {}
 
 func (x *ActivityPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[7]
+	mi := &file_quern_v1_activity_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -766,7 +1009,7 @@ func (x *ActivityPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityPoint.ProtoReflect.Descriptor instead.
 func (*ActivityPoint) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ActivityPoint) GetAtMs() int64 {
@@ -844,7 +1087,7 @@ var File_quern_v1_activity_proto protoreflect.FileDescriptor
 const file_quern_v1_activity_proto_rawDesc = "" +
 	"\n" +
 	"\x17quern/v1/activity.proto\x12\bquern.v1\x1a\x16quern/v1/cluster.proto\x1a\x13quern/v1/lock.proto\"#\n" +
-	"!MaintenanceServiceActivityRequest\"\xd5\x03\n" +
+	"!MaintenanceServiceActivityRequest\"\x89\x04\n" +
 	"\"MaintenanceServiceActivityResponse\x12-\n" +
 	"\bfindings\x18\x01 \x03(\v2\x11.quern.v1.FindingR\bfindings\x12>\n" +
 	"\x06status\x18\x02 \x01(\v2&.quern.v1.ClusterServiceStatusResponseR\x06status\x12,\n" +
@@ -854,13 +1097,15 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\btroubles\x18\x06 \x03(\v2\x18.quern.v1.MessageTroubleR\btroubles\x12/\n" +
 	"\x06points\x18\a \x03(\v2\x17.quern.v1.ActivityPointR\x06points\x12/\n" +
 	"\awritten\x18\b \x03(\v2\x15.quern.v1.KeyActivityR\awritten\x12'\n" +
-	"\x0ftroubled_grains\x18\t \x01(\x04R\x0etroubledGrains\"y\n" +
+	"\x0ftroubled_grains\x18\t \x01(\x04R\x0etroubledGrains\x122\n" +
+	"\amethods\x18\n" +
+	" \x03(\v2\x18.quern.v1.MethodActivityR\amethods\"y\n" +
 	"\aFinding\x12\x14\n" +
 	"\x05alert\x18\x01 \x01(\tR\x05alert\x12\x16\n" +
 	"\x06urgent\x18\x02 \x01(\bR\x06urgent\x12\x14\n" +
 	"\x05nodes\x18\x03 \x03(\tR\x05nodes\x12\x12\n" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xaa\x05\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xde\x05\n" +
 	"\fNodeActivity\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\n" +
@@ -883,7 +1128,30 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x0ftroubled_grains\x18\x10 \x01(\x04R\x0etroubledGrains\x12%\n" +
 	"\x0erefused_grains\x18\x11 \x01(\x04R\rrefusedGrains\x12%\n" +
 	"\x0efailing_grains\x18\x12 \x01(\x04R\rfailingGrains\x12)\n" +
-	"\x10uncounted_shards\x18\x13 \x01(\rR\x0funcountedShards\"g\n" +
+	"\x10uncounted_shards\x18\x13 \x01(\rR\x0funcountedShards\x122\n" +
+	"\amethods\x18\x14 \x03(\v2\x18.quern.v1.MethodActivityR\amethods\"\xfd\x02\n" +
+	"\x0eMethodActivity\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
+	"\x06method\x18\x02 \x01(\tR\x06method\x12\x16\n" +
+	"\x06source\x18\x03 \x01(\tR\x06source\x12\x12\n" +
+	"\x04rate\x18\x04 \x01(\x01R\x04rate\x12!\n" +
+	"\frefused_rate\x18\x05 \x01(\x01R\vrefusedRate\x12\x1f\n" +
+	"\vfailed_rate\x18\x06 \x01(\x01R\n" +
+	"failedRate\x12\x12\n" +
+	"\x04runs\x18\a \x01(\x04R\x04runs\x12\x18\n" +
+	"\arefused\x18\b \x01(\x04R\arefused\x12\x16\n" +
+	"\x06failed\x18\t \x01(\x04R\x06failed\x12+\n" +
+	"\ahandler\x18\n" +
+	" \x01(\v2\x11.quern.v1.LatencyR\ahandler\x12'\n" +
+	"\x05reply\x18\v \x01(\v2\x11.quern.v1.LatencyR\x05reply\x12\x1f\n" +
+	"\vstate_bytes\x18\f \x01(\x01R\n" +
+	"stateBytes\x12\x12\n" +
+	"\x04slow\x18\r \x01(\bR\x04slow\"g\n" +
+	"\aLatency\x12\x16\n" +
+	"\x06median\x18\x01 \x01(\x01R\x06median\x12\x18\n" +
+	"\aslowest\x18\x02 \x01(\x01R\aslowest\x12\x12\n" +
+	"\x04mean\x18\x03 \x01(\x01R\x04mean\x12\x16\n" +
+	"\x06counts\x18\x04 \x03(\x04R\x06counts\"g\n" +
 	"\vKeyActivity\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1e\n" +
@@ -936,42 +1204,48 @@ func file_quern_v1_activity_proto_rawDescGZIP() []byte {
 	return file_quern_v1_activity_proto_rawDescData
 }
 
-var file_quern_v1_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_quern_v1_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_quern_v1_activity_proto_goTypes = []any{
 	(*MaintenanceServiceActivityRequest)(nil),  // 0: quern.v1.MaintenanceServiceActivityRequest
 	(*MaintenanceServiceActivityResponse)(nil), // 1: quern.v1.MaintenanceServiceActivityResponse
 	(*Finding)(nil),                      // 2: quern.v1.Finding
 	(*NodeActivity)(nil),                 // 3: quern.v1.NodeActivity
-	(*KeyActivity)(nil),                  // 4: quern.v1.KeyActivity
-	(*KeyWaits)(nil),                     // 5: quern.v1.KeyWaits
-	(*MessageTrouble)(nil),               // 6: quern.v1.MessageTrouble
-	(*ActivityPoint)(nil),                // 7: quern.v1.ActivityPoint
-	nil,                                  // 8: quern.v1.ActivityPoint.FailedEntry
-	(*ClusterServiceStatusResponse)(nil), // 9: quern.v1.ClusterServiceStatusResponse
-	(*LockServiceGetResponse)(nil),       // 10: quern.v1.LockServiceGetResponse
+	(*MethodActivity)(nil),               // 4: quern.v1.MethodActivity
+	(*Latency)(nil),                      // 5: quern.v1.Latency
+	(*KeyActivity)(nil),                  // 6: quern.v1.KeyActivity
+	(*KeyWaits)(nil),                     // 7: quern.v1.KeyWaits
+	(*MessageTrouble)(nil),               // 8: quern.v1.MessageTrouble
+	(*ActivityPoint)(nil),                // 9: quern.v1.ActivityPoint
+	nil,                                  // 10: quern.v1.ActivityPoint.FailedEntry
+	(*ClusterServiceStatusResponse)(nil), // 11: quern.v1.ClusterServiceStatusResponse
+	(*LockServiceGetResponse)(nil),       // 12: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_activity_proto_depIdxs = []int32{
 	2,  // 0: quern.v1.MaintenanceServiceActivityResponse.findings:type_name -> quern.v1.Finding
-	9,  // 1: quern.v1.MaintenanceServiceActivityResponse.status:type_name -> quern.v1.ClusterServiceStatusResponse
+	11, // 1: quern.v1.MaintenanceServiceActivityResponse.status:type_name -> quern.v1.ClusterServiceStatusResponse
 	3,  // 2: quern.v1.MaintenanceServiceActivityResponse.nodes:type_name -> quern.v1.NodeActivity
-	4,  // 3: quern.v1.MaintenanceServiceActivityResponse.hot:type_name -> quern.v1.KeyActivity
-	5,  // 4: quern.v1.MaintenanceServiceActivityResponse.waits:type_name -> quern.v1.KeyWaits
-	6,  // 5: quern.v1.MaintenanceServiceActivityResponse.troubles:type_name -> quern.v1.MessageTrouble
-	7,  // 6: quern.v1.MaintenanceServiceActivityResponse.points:type_name -> quern.v1.ActivityPoint
-	4,  // 7: quern.v1.MaintenanceServiceActivityResponse.written:type_name -> quern.v1.KeyActivity
-	2,  // 8: quern.v1.NodeActivity.findings:type_name -> quern.v1.Finding
-	4,  // 9: quern.v1.NodeActivity.hot:type_name -> quern.v1.KeyActivity
-	5,  // 10: quern.v1.NodeActivity.waits:type_name -> quern.v1.KeyWaits
-	6,  // 11: quern.v1.NodeActivity.troubles:type_name -> quern.v1.MessageTrouble
-	7,  // 12: quern.v1.NodeActivity.points:type_name -> quern.v1.ActivityPoint
-	4,  // 13: quern.v1.NodeActivity.written:type_name -> quern.v1.KeyActivity
-	10, // 14: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
-	8,  // 15: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	6,  // 3: quern.v1.MaintenanceServiceActivityResponse.hot:type_name -> quern.v1.KeyActivity
+	7,  // 4: quern.v1.MaintenanceServiceActivityResponse.waits:type_name -> quern.v1.KeyWaits
+	8,  // 5: quern.v1.MaintenanceServiceActivityResponse.troubles:type_name -> quern.v1.MessageTrouble
+	9,  // 6: quern.v1.MaintenanceServiceActivityResponse.points:type_name -> quern.v1.ActivityPoint
+	6,  // 7: quern.v1.MaintenanceServiceActivityResponse.written:type_name -> quern.v1.KeyActivity
+	4,  // 8: quern.v1.MaintenanceServiceActivityResponse.methods:type_name -> quern.v1.MethodActivity
+	2,  // 9: quern.v1.NodeActivity.findings:type_name -> quern.v1.Finding
+	6,  // 10: quern.v1.NodeActivity.hot:type_name -> quern.v1.KeyActivity
+	7,  // 11: quern.v1.NodeActivity.waits:type_name -> quern.v1.KeyWaits
+	8,  // 12: quern.v1.NodeActivity.troubles:type_name -> quern.v1.MessageTrouble
+	9,  // 13: quern.v1.NodeActivity.points:type_name -> quern.v1.ActivityPoint
+	6,  // 14: quern.v1.NodeActivity.written:type_name -> quern.v1.KeyActivity
+	4,  // 15: quern.v1.NodeActivity.methods:type_name -> quern.v1.MethodActivity
+	5,  // 16: quern.v1.MethodActivity.handler:type_name -> quern.v1.Latency
+	5,  // 17: quern.v1.MethodActivity.reply:type_name -> quern.v1.Latency
+	12, // 18: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
+	10, // 19: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_activity_proto_init() }
@@ -987,7 +1261,7 @@ func file_quern_v1_activity_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_activity_proto_rawDesc), len(file_quern_v1_activity_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
