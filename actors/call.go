@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
 )
@@ -66,6 +67,7 @@ type call struct {
 
 	key, method    string
 	command, reply proto.Message
+	info           *callinfo.Info // the caller and the metadata; may be nil
 	err            error
 	epoch          uint64 // the epoch of the call's turn; 0 if the call had no turn
 
@@ -161,7 +163,7 @@ func (c *call) recycle() {
 	c.hosts, c.began = false, 0
 	c.plain, c.userCode, c.task, c.admitted, c.wrote, c.finished, c.numbered, c.reruns = false, false, taskOperation, false, false, false, false, 0
 	c.next, c.done, c.kindIndex, c.grain, c.event, c.deadline = nil, nil, 0, nil, nil, 0
-	c.key, c.method, c.command, c.reply, c.err, c.epoch = "", "", nil, nil, nil, 0
+	c.key, c.method, c.command, c.reply, c.info, c.err, c.epoch = "", "", nil, nil, nil, nil, 0
 	c.pool.free.Put(c)
 }
 

@@ -175,7 +175,7 @@ func (s *shard) commandsTurn(c *call, cache *methodCache) grainFlags {
 	if c.began != 0 {
 		r.measured = rand.IntN(len(b.Requests)) //nolint:gosec // no secret
 	}
-	s.turnArg.Identity, s.turnArg.Ended = kind.Identity{}, nil
+	s.turnArg.Identity, s.turnArg.Ended, s.turnArg.Info = kind.Identity{}, nil, b.Info
 	if c.client != nil {
 		s.turnArg.Identity.Of = c.session.ID
 		r.window = &c.client.session().Default

@@ -66,6 +66,6 @@ func (s *shard) identifyByKey(r *batchRun, g *grain, id string) bool {
 
 // keepCommand keeps the result of the running command under its idempotency key.
 func (s *shard) keepCommand(r *batchRun, g *grain, result *record.Result) error {
-	result.Hash = r.call.hashes[r.next]
+	result.Hash, result.User = r.call.hashes[r.next], r.commands.Info.UserName()
 	return s.dedup.keepNew(g, r.id, result)
 }

@@ -177,8 +177,12 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 }
 
 // replay copies a kept reply into the call, or returns a kept refusal. It fails with ID_REUSED if
-// the call has a different request.
+// the call has a different request, or if the result and the call have different users. The absence
+// of a user matches any user, because earlier releases neither store nor forward users.
 func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
+	if user := c.info.UserName(); user != r.User && user != "" && r.User != "" {
+		return failure.New(failure.IDReused, "idempotency key %q was already used by another user; use a new key", c.idempotencyKey)
+	}
 	if !r.Hash.Matches(c.hash) {
 		return failure.New(failure.IDReused, "idempotency key %q was already used for a different request; use a new key", c.idempotencyKey)
 	}
@@ -201,7 +205,7 @@ func (d *dedup) keepAnswer(g *grain, c *call, err error) error {
 	if isNoAnswer(err) {
 		return err
 	}
-	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, Hash: c.hash}
+	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: c.info.UserName(), Hash: c.hash}
 	if err != nil {
 		r.Refusal, _ = err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
 	} else if r.Reply, err = codec.Append(nil, c.reply); err != nil {

@@ -27,9 +27,10 @@ type kindInfo struct {
 
 	// Each of these fields holds the kind itself if the kind implements the field's interface, and
 	// is nil otherwise.
-	composer Composer
-	hasher   kind.Hasher
-	replayer kind.Replayer
+	composer   Composer
+	hasher     kind.Hasher
+	replayer   kind.Replayer
+	restricter kind.Restricter
 }
 
 func newKindInfo(k Kind) kindInfo {
@@ -37,6 +38,7 @@ func newKindInfo(k Kind) kindInfo {
 	info.composer, _ = k.(Composer)
 	info.hasher, _ = k.(kind.Hasher)
 	info.replayer, _ = k.(kind.Replayer)
+	info.restricter, _ = k.(kind.Restricter)
 	_, info.parks = state.(Canceler)
 	_, info.userCode = state.(kind.Detacher)
 	if keeper, ok := k.(kind.Keeper); ok {
@@ -98,6 +100,18 @@ func (r *Runtime) namesOf(name string) (names []string) {
 		}
 	}
 	return names
+}
+
+// currentName returns the name that the program declares for the kind with the given stored name.
+// It returns its argument if the runtime does not serve that kind.
+func (r *Runtime) currentName(stored string) string {
+	index := r.kindOf(stored)
+	for _, k := range slices.Backward(r.kindNames) { // an alias follows the stored name
+		if k.index == index {
+			return k.name
+		}
+	}
+	return stored
 }
 
 // keepsCollections reports whether any kind declares collections.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -160,7 +161,7 @@ func (ml *mail) overfills(g *grain, ib *inbox, waiting int, of *message) bool {
 		// full inbox could never shrink.
 		if one := &sent[i]; !one.Cancel && (!own || one.Due != 0 || one.Key == g.key) {
 			added++
-			addedBytes += messageBytes(len(one.Request)+one.Size, one.Key, g.key)
+			addedBytes += messageBytes(len(one.Request)+one.Size+ml.shard.turnArg.Info.Inherited().Size(), one.Key, g.key)
 		}
 	}
 	tooMany, tooLarge := waiting-freed >= mailLimit, ib.ownBytes-freedBytes >= mailBytes
@@ -180,7 +181,7 @@ func (ml *mail) awaitInbox(g *grain, c *call) {
 // joined a local queue that is backed up, send returns that queue.
 func (ml *mail) send(g *grain) (behind *localQueue) {
 	s := ml.shard
-	ib := g.extra.inbox
+	ib, inherited := g.extra.inbox, s.turnArg.Info.Inherited()
 	for i := range s.turnArg.Sent {
 		sent := &s.turnArg.Sent[i]
 		if sent.Cancel || sent.Name != "" {
@@ -194,6 +195,9 @@ func (ml *mail) send(g *grain) (behind *localQueue) {
 		}
 		msg := s.rt.messagePool.get()
 		msg.value = sent.Value
+		if inherited != nil && !fanout.IsMethod(sent.Method) { // a subscription's message may carry the entries of many turns
+			msg.info = inherited
+		}
 		msg.Kind, msg.Key, msg.Method, msg.Request, msg.Name = sent.Kind, sent.Key, sent.Method, sent.Request, sent.Name
 		msg.FromKind, msg.FromKey, msg.OriginShard, msg.OriginNumber = g.kind.kind.Name(), g.key, s.id, s.numbers.next()
 		msg.SentAtMs, msg.DueAtMs = s.now(), sent.Due

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
@@ -66,13 +67,16 @@ func (ml *mail) admitImport(c *call) (err error) {
 	return nil
 }
 
-// checkImport returns an error if an imported task or periodic reminder is invalid.
+// checkImport returns an error if an imported task or periodic reminder is invalid, or if the user or
+// the metadata of any imported message is invalid.
 func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 	rt := ml.shard.rt
 	index := rt.kindOf(g.kind.kind.Name())
 	for _, m := range messages {
 		task, repeat, problem := m.GetTask(), m.GetRepeat(), ""
-		switch {
+		switch _, invalid := callinfo.Decode(m.GetInfo()); {
+		case invalid != nil:
+			problem = invalid.Message
 		case task == nil && repeat == nil:
 			continue
 		case m.GetKey() != g.key || m.GetFromKey() != g.key || rt.kindOf(m.GetKind()) != index || rt.kindOf(m.GetFromKind()) != index:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
@@ -18,7 +19,10 @@ import (
 type message struct {
 	storev1.MessageRecord
 	// value is the request, if it has not been encoded yet.
-	value  kind.Value
+	value kind.Value
+	// info is the decoded form of the record's field Info. Each of the two is derived from the other
+	// when it is first needed; see callInfo and encode.
+	info   *callinfo.Info
 	bytes  int    // approximate size in memory
 	number uint64 // orders the messages of an inbox or of the outbox
 	stored bool   // the message has a record under its number, or the commit in flight writes that record
@@ -73,6 +77,24 @@ func (msg *message) identity() kind.Identity {
 	return kind.Identity{Of: originOf(msg.GetOriginShard()) + msg.tick(), Number: msg.GetOriginNumber()}
 }
 
+// callInfo returns the user, the metadata and the trace context that the message carries, or nil.
+func (msg *message) callInfo() *callinfo.Info {
+	if msg.info == nil && len(msg.GetInfo()) > 0 {
+		decoded, _ := callinfo.Decode(msg.GetInfo()) // the sender or the import has validated the field
+		msg.info = decoded.Inherited()
+	}
+	return msg.info
+}
+
+// from returns the grain that the message comes from. A refused message comes from the grain that
+// refused it.
+func (msg *message) from() kind.Address {
+	if msg.GetRefusal() != nil {
+		return kind.Address{Kind: msg.GetKind(), Key: msg.GetKey()}
+	}
+	return kind.Address{Kind: msg.GetFromKind(), Key: msg.GetFromKey()}
+}
+
 // kept reports whether the message is waiting for an operator, with no further attempt scheduled.
 func (msg *message) kept() bool { return msg.GetNextAtMs() == 0 }
 
@@ -103,7 +125,7 @@ func (msg *message) delayAfter(failures uint32, first time.Duration) int64 {
 }
 
 func (msg *message) measure() int {
-	size := len(msg.GetRequest()) + msg.replyBytes()
+	size := len(msg.GetRequest()) + msg.replyBytes() + max(len(msg.GetInfo()), msg.info.Size())
 	if msg.isEnvelope() {
 		size += fanout.Weight(msg.GetRequest())
 	}
@@ -122,6 +144,7 @@ func (msg *message) copyTo(to *message) {
 	to.FromKind, to.FromKey, to.OriginShard, to.OriginNumber = msg.GetFromKind(), msg.GetFromKey(), msg.GetOriginShard(), msg.GetOriginNumber()
 	to.SentAtMs, to.DueAtMs, to.Name, to.Refusal = msg.GetSentAtMs(), msg.GetDueAtMs(), msg.GetName(), msg.GetRefusal()
 	to.value, to.bytes, to.chain = msg.value, msg.bytes, msg.chain
+	to.Info, to.info = msg.GetInfo(), msg.info
 }
 
 // forward returns a copy of the message that can be forwarded from an inbox.
@@ -137,6 +160,9 @@ func (msg *message) encode(b []byte) (_ []byte, err error) {
 		if msg.Request, err = msg.value.Encode(); err != nil {
 			return b, err
 		}
+	}
+	if msg.info != nil && msg.Info == nil {
+		msg.Info = msg.info.Append(nil)
 	}
 	return codec.Append(b, &msg.MessageRecord)
 }

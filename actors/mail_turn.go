@@ -104,7 +104,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		}
 	}
 	before := g.size()
-	t.Message, t.Result = true, msg.taskResult()
+	t.Message, t.From, t.Result = true, msg.from(), msg.taskResult()
 	changed, err := s.apply(g, c, c.command)
 	ml.endTurn()
 	if waits, ok := err.(kind.Slow); ok { //nolint:errorlint // handlers return it bare
@@ -113,7 +113,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		if c.task == taskDeliver { // c has more messages to deliver, so the handler needs its own call
 			own := ml.newCall(c.kindIndex, c.key)
 			own.epoch, own.command, own.reply = c.epoch, c.command, c.reply
-			own.message, own.identity, own.opened = msg, c.identity, c.opened
+			own.message, own.identity, own.info, own.opened = msg, c.identity, c.info, c.opened
 			c = own
 		}
 		s.waits.beginSlow(g, c, waits)
@@ -151,7 +151,7 @@ func (ml *mail) beginAttempt(msg *message, c *call) {
 	s := ml.shard
 	msg.Failures++
 	msg.NextAtMs = s.now() + msg.retryDelay(s.rt.cfg.Mail.FirstRetry)
-	c.message, c.identity = msg, msg.identity()
+	c.message, c.identity, c.info = msg, msg.identity(), msg.callInfo()
 	method := msg.GetMethod()
 	switch {
 	case msg.GetRefusal() != nil:

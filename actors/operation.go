@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/keyspace"
@@ -33,6 +34,8 @@ type Operation struct {
 	// KeptFor names a message. The result is kept for as long as that message waits; see
 	// dedup_keptfor.go.
 	KeptFor string
+	// Info holds the caller and the metadata. It may be nil.
+	Info *callinfo.Info
 	// Session numbers the operation within a session at the shard. A retry with the same number
 	// gets the first result. Session cannot be combined with IdempotencyKey.
 	Session handles.Session
@@ -139,7 +142,7 @@ func (r *Runtime) fillCall(op *Operation) (*call, error) {
 	if op.Session.ID == "" && op.IdempotencyKey == "" && op.Guard == nil && !op.Short && r.kinds[index].plain {
 		c := r.calls.get()
 		c.plain, c.userCode, c.kindIndex, c.readOnly = true, r.kinds[index].userCode, index, op.ReadOnly
-		c.key, c.method, c.command, c.reply = op.Key, op.Method, op.Command, op.Reply
+		c.key, c.method, c.command, c.reply, c.info = op.Key, op.Method, op.Command, op.Reply, op.Info
 		c.draw(&r.activity)
 		return c, nil
 	}
@@ -163,7 +166,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	if op.Session.ID != "" {
 		c.session, c.memo = op.Session, op.Memo
 	}
-	c.key, c.method, c.command, c.reply = op.Key, op.Method, op.Command, op.Reply
+	c.key, c.method, c.command, c.reply, c.info = op.Key, op.Method, op.Command, op.Reply, op.Info
 	c.idempotencyKey, c.keptFor, c.guard, c.short = op.IdempotencyKey, op.KeptFor, op.Guard, op.Short
 	c.draw(&r.activity)
 	return c, nil
@@ -182,6 +185,12 @@ func (r *Runtime) inspect(op *Operation, index int) (hash kind.Hash, steps []Ste
 		}
 	}()
 	if op.IdempotencyKey != "" {
+		// A stored result is returned without a turn, in which the kind would refuse the caller.
+		if k := r.kinds[index].restricter; k != nil && !op.Info.FromGrain() {
+			if err = k.RefuseClient(op.Command); err != nil {
+				return hash, nil, err
+			}
+		}
 		if hash, err = r.hash(op, index); err != nil {
 			return hash, nil, err
 		}

@@ -86,7 +86,8 @@ func newShard(rt *Runtime, id uint32) *shard {
 	s.turnArg = kind.NewTurn(kind.Shard{
 		Now: s.now, Seen: s.clock.seen, Next: s.numbers.next, Log: rt.log,
 		Cluster: rt.store.Info().ClusterID, Unnamed: s.numbers.newIdentity, Invoker: rt.cfg.Invoker, Fanout: rt.fanout,
-		Wake: func(waiter string) { s.woken = append(s.woken, waiter) },
+		KindName: rt.currentName,
+		Wake:     func(waiter string) { s.woken = append(s.woken, waiter) },
 	})
 	s.turnArg.Outside = &kind.Outside{Long: s.watchdog.handlerWasLong}
 	s.ownership.init(s)

@@ -148,8 +148,8 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 	a.inbox.attempts++
 	a.name, a.timeout = msg.handler(), time.Duration(msg.GetTask().GetTimeoutMs())*time.Millisecond
 	run := &a.run
-	run.Identity, run.Message = msg.identity(), messageName(g, msg)
-	run.Request, run.Attempt = msg.GetRequest(), msg.GetTask().GetAttempt()
+	run.Identity, run.Message, run.Info = msg.identity(), messageName(g, msg), msg.callInfo()
+	run.Kind, run.Request, run.Attempt = s.rt.currentName(msg.GetKind()), msg.GetRequest(), msg.GetTask().GetAttempt()
 	run.Cluster, run.Log, run.Invoker = msg.homeStore(), s.rt.log, s.rt.cfg.Invoker
 	ts.note(taskStep{a, g, stepClaim})
 }

@@ -193,7 +193,7 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 		}
 	}()
 	s.turnArg.Enter(g.key)
-	s.turnArg.ReadOnly = c.readOnly
+	s.turnArg.ReadOnly, s.turnArg.Info = c.readOnly, c.info
 	if !c.plain || s.turnArg.Identity.Of != "" || s.turnArg.Ended != nil {
 		if s.introduce(c); c.finished && c.slow.broken != nil {
 			returned = true
@@ -249,6 +249,9 @@ func (s *shard) undo(g *grain) {
 // call.
 func (s *shard) handlerFailed(g *grain, c *call, reason any) error {
 	s.undo(g)
+	if reason == nil {
+		s.mail.endTurn() // otherwise the next call would pass for a message from the same sender
+	}
 	return s.panicked(g, c, reason, debug.Stack())
 }
 
@@ -299,7 +302,7 @@ func isNoAnswer(err error) bool {
 	}
 	switch e.Reason {
 	case failure.HandlerFailed, failure.OutcomeUnknown, failure.Overloaded, failure.NotOwner, failure.Moving,
-		failure.Stopping, failure.UnknownMethod, failure.StoreUnavailable, failure.StateTooNew, failure.Deadlock, failure.Slow:
+		failure.Stopping, failure.UnknownMethod, failure.StoreUnavailable, failure.StateTooNew, failure.Deadlock, failure.Slow, failure.Denied:
 		return true
 	default:
 		return e.Cause == kind.ErrUnreadable //nolint:errorlint // kinds set it bare

@@ -196,7 +196,7 @@ func (r *slowCall) start() {
 	r.index = len(s.waits.slow.running)
 	s.waits.slow.running = append(s.waits.slow.running, r)
 	s.waits.slow.n.Store(int32(len(s.waits.slow.running)))
-	r.inner.Identity, r.inner.Message = c.identify(), c.keptFor
+	r.inner.Identity, r.inner.Message, r.inner.Info = c.identify(), c.keptFor, c.info
 	if c.task == taskMail {
 		r.inner.Message = messageName(r.grain, c.message)
 	}

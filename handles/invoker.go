@@ -6,6 +6,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/quern-io/quern/internal/callinfo"
 )
 
 // Invoker runs operations on grains. Nodes and clients implement it, and tests can provide a fake.
@@ -91,6 +93,9 @@ type Operation struct {
 	// KeptFor is for the engine; programs do not need it. It identifies the message whose handler
 	// is making the write. The result is retained for as long as that message is pending.
 	KeptFor string
+	// Info is for the engine; programs do not need it. It holds the operation's caller and metadata.
+	// If it is nil, nodes and clients take both from the context that is passed to Invoke.
+	Info *callinfo.Info
 }
 
 // Passage is for the engine; programs do not need it. It holds the encoded form and the forwarding

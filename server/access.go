@@ -149,6 +149,8 @@ func (s *stream) beginAccess() {
 	if s.grains.access != nil {
 		s.who = new(access.Caller)
 		s.who.Show(credentialOf(s.frames.Context()))
+	} else {
+		s.certified = connInfoOf(s.frames.Context()).certifiedUser()
 	}
 }
 

@@ -158,6 +158,7 @@ func (s *stream) columnOperation(in *quernv1.StreamColumn, part, from, to int, p
 	if refused := s.check(need, op.Request); refused != nil {
 		return refused
 	}
+	op.Info = s.user()
 	op.Key, op.Placed, op.Passage, op.Origin = in.GetKeys()[from], true, &p.passage, handles.Origin{Shard: shard}
 	if in.GetTimeoutMs() != 0 {
 		p.deadline = s.now.Add(time.Duration(in.GetTimeoutMs()) * time.Millisecond)

@@ -62,6 +62,7 @@ type stream struct {
 	shardStates perShard[shardState] // pages are allocated under mu
 	peer        forwardingPeer
 	streamAccess
+	streamInfo
 	fromNode bool          // the client may act as a node
 	now      time.Time     // when the current frame was read
 	steps    int           // operations since the reader last yielded

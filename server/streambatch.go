@@ -55,6 +55,11 @@ func (s *stream) Batch(encoded []byte) error {
 		b.refuse(s.grains.errNotNode())
 		return nil
 	}
+	var invalid *failure.Error
+	if b.Info, invalid = s.infoOf(in.Info); invalid != nil {
+		b.refuse(invalid)
+		return nil
+	}
 	if refused := s.admit(false); refused != nil {
 		b.refuse(refused)
 		return nil
@@ -381,7 +386,7 @@ func (b *streamBatch) operation(index int) (*streamOp, *failure.Error) {
 		return o, refused
 	}
 	op := &o.sub.Op
-	op.Origin, op.Placed = handles.Origin{Shard: shard}, true
+	op.Origin, op.Placed, op.Info = handles.Origin{Shard: shard}, true, b.Info
 	o.sub.Deadline = b.Deadline
 	if number := b.numberOf(index); number != 0 {
 		if b.Session.ID == "" {

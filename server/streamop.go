@@ -234,9 +234,12 @@ func (o *streamOp) prepare(in *wire.Operation, of *streamBatch) (shard uint32, r
 		return 0, refused
 	}
 	if of != nil {
-		if refused = o.fits(shard, of.Origin.Shard); refused != nil {
-			return 0, refused
-		}
+		o.sub.Op.Info, refused = of.Info, o.fits(shard, of.Origin.Shard)
+	} else {
+		o.sub.Op.Info, refused = o.stream.infoOf(in.Info)
+	}
+	if refused != nil {
+		return 0, refused
 	}
 	o.sub.Op.Origin.Shard, o.sub.Op.Placed = shard, true
 	_ = o.stream.shardState(shard) // allocates the shard's state
@@ -357,7 +360,7 @@ func (s *stream) sealedBytes() (n int) {
 func (o *streamOp) recycle() {
 	o.reset.Reset()
 	op := &o.sub.Op
-	op.Key, op.IdempotencyKey, op.KeptFor, op.Origin, op.Session, op.Memo = "", "", "", handles.Origin{}, handles.Session{}, nil
+	op.Key, op.IdempotencyKey, op.KeptFor, op.Origin, op.Session, op.Memo, op.Info = "", "", "", handles.Origin{}, handles.Session{}, nil, nil
 	o.stream, o.index, o.batched, o.waits, o.passage, o.revocable = nil, 0, false, false, handles.Passage{}, nil
 	o.spec.calls.Put(o)
 }

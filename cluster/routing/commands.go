@@ -17,7 +17,7 @@ import (
 // forwarded as a batch, forwardCommands does nothing and returns false.
 func (r *Router) forwardCommands(c *op.Commands) bool {
 	to := r.table.at(c.Origin.Shard)
-	if to.peer == nil || c.Hops > 0 || c.Numbered() && c.Session.ID == "" {
+	if to.peer == nil || c.Hops > 0 || c.Info != nil || c.Numbered() && c.Session.ID == "" {
 		return false
 	}
 	l := to.peer.link.Load()

@@ -74,6 +74,7 @@ type link struct {
 	origins    []handles.Origin // by shard
 	cancels    []cancelled
 
+	info  []byte    // scratch space for encoding the caller and the metadata of an operation
 	clock time.Time // the time that the now method has cached; zero if the clock has not been read
 	// batch and batchReply are scratch space for encoding a batch and decoding its reply.
 	batch      wire.Batch
@@ -209,6 +210,10 @@ func listOf[K comparable](lists map[K]*taskList, key K) *taskList {
 func (l *link) encodeOperation(t *task) *failure.Error {
 	op := t.op
 	o := wire.Operation{Method: l.methodNumber(op.Method), Hops: t.hops + 1, KeptFor: op.KeptFor}
+	if op.Info != nil {
+		l.info = op.Info.Append(l.info[:0])
+		o.Info = l.info
+	}
 	if s := &op.Session; s.ID != "" {
 		o.Session = l.sessionNumber(t.shard, s.ID)
 		o.Number, o.Settled, o.SettledOther = s.Number, s.Settled, s.SettledOther

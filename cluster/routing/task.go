@@ -345,7 +345,7 @@ func (t *task) size() int {
 	if t.kind != taskOperation {
 		return 64
 	}
-	return 256 + proto.Size(t.op.Request)
+	return 256 + proto.Size(t.op.Request) + t.op.Info.Size()
 }
 
 // expired reports whether the deadline has passed.

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/textfile"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -260,6 +261,10 @@ func (c *Control) Check(who *Caller, n *Need, request proto.Message) *failure.Er
 	}
 	return c.decide(c.identify(who), n, request)
 }
+
+// User returns an Info that holds only the name of the caller's user. It returns nil if the caller is
+// anonymous or its credential is invalid.
+func (c *Control) User(who *Caller) *callinfo.Info { return c.identify(who).user.info }
 
 // identify returns the caller's identity. The identity is cached until the policy or the caller's
 // credential changes.

@@ -6,6 +6,8 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"time"
+
+	"github.com/quern-io/quern/internal/callinfo"
 )
 
 // anonymous is the user for callers that present neither a token nor a known user's certificate.
@@ -36,6 +38,7 @@ type secret struct {
 // user is one user's entry in the file.
 type user struct {
 	name         string
+	info         *callinfo.Info // holds only the name; nil for the anonymous user and for an expired user
 	secrets      []digest
 	certificates []string
 	until        time.Time // the first instant at which the user has expired; zero means never

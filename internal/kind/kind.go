@@ -151,6 +151,14 @@ type Aliased interface {
 	Aliases() []string
 }
 
+// Restricter is a Kind that may have internal methods, which only grains may call.
+type Restricter interface {
+	Kind
+	// RefuseClient returns a DENIED error if the command's method is internal, and nil otherwise.
+	// RefuseClient may be called concurrently.
+	RefuseClient(command proto.Message) error
+}
+
 // Replayer is a Kind that can convert a stored reply, because a retry may ask for a different
 // encoding than the first attempt did.
 type Replayer interface {

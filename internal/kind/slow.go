@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/locals"
 )
 
@@ -37,6 +38,9 @@ type SlowRun struct {
 	// Message identifies the message that caused the run, directly or through other handlers. The
 	// field is empty if no message caused the run.
 	Message string
+	// Info holds the caller and the metadata of the call or the message, and may be nil. The run's
+	// calls to other grains inherit it.
+	Info *callinfo.Info
 	// Entries holds the collections of the grain, as in [Turn]. Entries reads the store if
 	// necessary.
 	Entries Entries

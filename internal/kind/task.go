@@ -47,10 +47,10 @@ type TaskRun struct {
 	// SlowRun has the identity of the task, and records the attempt's calls to grains.
 	SlowRun
 
-	// Key is the key of the task's grain. Request is encoded as in a GrainCommand, and must not be
-	// changed.
-	Key     string
-	Request []byte
+	// Kind is the current name of the task's kind, and Key is the key of its grain. Request is encoded
+	// as in a GrainCommand, and must not be changed.
+	Kind, Key string
+	Request   []byte
 	// Ticket and Attempt identify the attempt to the task's grain; see GrainCaller.
 	Ticket  uint64
 	Attempt uint32

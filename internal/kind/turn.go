@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 )
 
 // Turn gives a handler access to the grain's shard and to the details of the call. A Turn is valid
@@ -31,6 +32,11 @@ type Turn struct {
 	// Message is true if the command is a message, which an earlier version of the program may
 	// have sent.
 	Message bool
+	// Info holds the caller and the metadata of the call or the message, and may be nil. The messages
+	// that the turn sends inherit it.
+	Info *callinfo.Info
+	// From is the grain that the message comes from. The field is valid only if Message is true.
+	From Address
 	// Seq is the sequence number of the feed entry that the message carries, or 0. The kind sets the
 	// field, and the runtime clears it after the turn.
 	Seq uint64
@@ -59,6 +65,9 @@ type Turn struct {
 	parked  Parked
 }
 
+// Address identifies a grain by the stored name of its kind, and by its key.
+type Address struct{ Kind, Key string }
+
 // Shard holds the services that a shard provides to its turns.
 type Shard struct {
 	// Now returns the shard's clock in Unix milliseconds.
@@ -80,6 +89,9 @@ type Shard struct {
 	Invoker handles.Invoker
 	// Fanout holds the settings for subscriptions.
 	Fanout *Fanout
+	// KindName returns the current name of the kind that has the given stored name. It may be called
+	// from any goroutine. If KindName is nil, the names are equal.
+	KindName func(stored string) string
 }
 
 // NewTurn returns a Turn that the shard reuses for all its turns by calling [Turn.Enter].
@@ -93,7 +105,24 @@ func TurnAt(key string, now int64) *Turn {
 // Detached returns a copy of the turn for a handler that runs off the shard. Such a handler may use
 // only the methods that a program's handlers can reach.
 func (t *Turn) Detached() Turn {
-	return Turn{ReadOnly: t.ReadOnly, Identity: t.Identity, Due: t.Due, Message: t.Message, Seq: t.Seq, shard: t.shard, key: t.key}
+	return Turn{
+		ReadOnly: t.ReadOnly, Identity: t.Identity, Due: t.Due, Message: t.Message, Info: t.Info, From: t.From, Seq: t.Seq,
+		shard: t.shard, key: t.key,
+	}
+}
+
+// FromGrain reports whether a grain has sent the turn's message or made its call.
+func (t *Turn) FromGrain() bool {
+	t.Info.Observe()
+	return t.Message && t.From.Kind != "" || t.Info.FromGrain()
+}
+
+// KindName returns the current name of the kind that has the given stored name.
+func (t *Turn) KindName(stored string) string {
+	if t.shard.KindName == nil {
+		return stored
+	}
+	return t.shard.KindName(stored)
 }
 
 // Enter starts a turn of the grain with the given key.

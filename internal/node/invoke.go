@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -16,6 +18,27 @@ import (
 // Invoke implements handles.Invoker. It runs an operation on the key's shard, whether the shard is
 // on this node or on another. Programs call Invoke indirectly, through handles and grain methods.
 func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
+	if op.Info != nil || callinfo.From(ctx) != nil {
+		return n.invokeWithInfo(ctx, op)
+	}
+	return n.route(ctx, op)
+}
+
+// invokeWithInfo is Invoke for an operation that has a caller or metadata.
+func (n *Node) invokeWithInfo(ctx context.Context, op *handles.Operation) error {
+	own := op.Info
+	defer func() { op.Info = own }() // the caller may reuse op with another context
+	if own == nil {
+		op.Info = callinfo.From(ctx)
+	}
+	if err := op.Info.Err(); err != nil {
+		return err
+	}
+	return n.route(ctx, op)
+}
+
+// route runs an operation on this node, or forwards it to the owner of its shard.
+func (n *Node) route(ctx context.Context, op *handles.Operation) error {
 	if n.member != nil {
 		return n.member.router.Invoke(ctx, op)
 	}
@@ -85,7 +108,7 @@ func operation(op *handles.Operation) actors.Operation {
 	}
 	return actors.Operation{
 		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure, ReadOnly: !op.Method.Write,
-		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Session: op.Session, Memo: op.Memo, Guard: op.Guard(),
+		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Info: op.Info, Session: op.Session, Memo: op.Memo, Guard: op.Guard(),
 		Command: op.Request, Reply: op.Reply, Short: op.Passage != nil && op.Method == handles.GrainWrite,
 	}
 }
@@ -211,11 +234,33 @@ func (r *runner) Run(c *op.Commands) (done bool, err error) {
 
 // InvokeAll implements handles.Batcher.
 func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	if info := callinfo.From(ctx); info != nil {
+		if err := info.Err(); err != nil {
+			for _, op := range ops {
+				op.Err = err
+			}
+			return
+		}
+		for _, op := range ops {
+			op.Info = cmp.Or(op.Info, info)
+		}
+		defer forgetInfo(ops, info)
+	}
 	if n.member != nil {
 		handles.InvokeAll(ctx, n.member.router, ops)
 		return
 	}
 	n.submitAll(ctx, ops)
+}
+
+// forgetInfo takes a context's Info out of the operations again, because their caller may reuse them
+// with another context.
+func forgetInfo(ops []*handles.Operation, info *callinfo.Info) {
+	for _, op := range ops {
+		if op.Info == info {
+			op.Info = nil
+		}
+	}
 }
 
 // submitAll runs operations concurrently on the shards of this node, and waits for them.

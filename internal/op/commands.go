@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 )
 
 // Commands is a batch of independent operations on keys of one shard.
@@ -26,6 +27,8 @@ type Commands struct {
 	Requests [][]byte
 	// Hops is the number of nodes that have forwarded the batch.
 	Hops uint32
+	// Info holds the caller and the metadata of all commands. It may be nil.
+	Info *callinfo.Info
 
 	// Replies receives one entry per request, enclosed by wire.BeginReply and wire.End. An entry
 	// is either the encoded reply or empty.

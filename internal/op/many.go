@@ -51,7 +51,7 @@ func SubmitEach(op *handles.Operation, submit func(*handles.Operation, time.Time
 		if len(in.GetDeltas()) > 0 {
 			a.request.Delta = &in.GetDeltas()[i]
 		}
-		a.op = handles.Operation{Method: handles.CounterAdd, Key: key, IdempotencyKey: in.GetIdempotencyKey(), KeptFor: op.KeptFor, Request: &a.request, Reply: &a.reply}
+		a.op = handles.Operation{Method: handles.CounterAdd, Key: key, IdempotencyKey: in.GetIdempotencyKey(), KeptFor: op.KeptFor, Info: op.Info, Request: &a.request, Reply: &a.reply}
 		submit(&a.op, deadline, a)
 	}
 }

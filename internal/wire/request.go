@@ -36,6 +36,7 @@ type Operation struct {
 	Session         uint32 // session reference; 0 selects the stream's own session
 	Hops            uint32
 	KeptFor         string
+	Info            []byte // an encoded CallInfo, or empty
 }
 
 // The fields of StreamOperation.
@@ -50,6 +51,7 @@ const (
 	operationSession = 8
 	operationHops    = 9
 	operationKeptFor = 10
+	operationInfo    = 11
 )
 
 // AppendOperation appends an operation with the given request message, ignoring o.Request. If the
@@ -74,6 +76,9 @@ func (o *Operation) appendTrailer(b []byte) []byte {
 	b = appendUint(b, operationSession, uint64(o.Session))
 	if o.KeptFor != "" {
 		b = appendBytes(b, operationKeptFor, o.KeptFor)
+	}
+	if len(o.Info) > 0 {
+		b = appendBytes(b, operationInfo, o.Info)
 	}
 	return appendUint(b, operationHops, uint64(o.Hops))
 }
@@ -371,6 +376,8 @@ func readOperation(b []byte, o *Operation) error {
 				return errKeptFor
 			}
 			o.KeptFor = string(c.value)
+		case operationInfo<<3 | message:
+			o.Info = c.value
 		}
 	}
 	return c.err

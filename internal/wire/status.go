@@ -41,6 +41,14 @@ const (
 	// HeaderIdempotencyKey is the idempotency key in a call made through the stubs of a
 	// user-defined service.
 	HeaderIdempotencyKey = "idempotency-key"
+	// HeaderMetaPrefix is followed by the name of an entry of a call's metadata.
+	HeaderMetaPrefix = "quern-meta-"
+	// HeaderTraceParent and HeaderTraceState hold a call's W3C trace context.
+	HeaderTraceParent = "traceparent"
+	HeaderTraceState  = "tracestate"
+	// HeaderInfo holds an encoded CallInfo. The Go client uses it instead of the three headers above,
+	// because the values of those headers must be ASCII in gRPC.
+	HeaderInfo = "quern-info-bin"
 )
 
 // metadataOutcome is the key of the outcome in the metadata of ErrorInfo.

@@ -19,6 +19,8 @@ type Result struct {
 	// KeptFor names the message whose handler made the call, or is empty. The result is kept
 	// for as long as that message is waiting.
 	KeptFor string
+	// User is the user who made the call, or empty.
+	User string
 	// Reply is the encoded reply. Reply is used only if Refusal is nil.
 	Reply   []byte
 	Refusal *failure.Error
@@ -31,6 +33,7 @@ const (
 	resultReply   = 3
 	resultExact   = 5
 	resultKeptFor = 6
+	resultUser    = 7
 )
 
 // Encode returns the result's record.
@@ -38,7 +41,7 @@ func (r *Result) Encode() ([]byte, error) {
 	if r.Refusal == nil && r.KeptFor == "" {
 		return r.encodeReply(), nil
 	}
-	m := &storev1.OnceRecord{AtMs: r.At, KeptFor: r.KeptFor, RequestHash: r.Hash.Released, ExactHash: r.Hash.Exact}
+	m := &storev1.OnceRecord{AtMs: r.At, KeptFor: r.KeptFor, User: r.User, RequestHash: r.Hash.Released, ExactHash: r.Hash.Exact}
 	if r.Refusal != nil {
 		m.Answer = &storev1.OnceRecord_Refusal{Refusal: &storev1.Refusal{
 			Reason: r.Refusal.Reason.String(), Message: r.Refusal.Message,
@@ -52,11 +55,14 @@ func (r *Result) Encode() ([]byte, error) {
 
 // encodeReply is the fast path of Encode for the most common result.
 func (r *Result) encodeReply() []byte {
-	const fixedBytes = 32 // the size of everything but the reply, for a time of this era
-	b := appendUint(make([]byte, 0, fixedBytes+len(r.Reply)), resultAt, uint64(r.At))
+	const fixedBytes = 32 // the size of everything but the reply and the user, for a time of this era
+	b := appendUint(make([]byte, 0, fixedBytes+len(r.Reply)+len(r.User)), resultAt, uint64(r.At))
 	b = protowire.AppendFixed64(protowire.AppendTag(b, resultHash, protowire.Fixed64Type), r.Hash.Released)
 	if r.Hash.Exact != 0 {
 		b = protowire.AppendFixed64(protowire.AppendTag(b, resultExact, protowire.Fixed64Type), r.Hash.Exact)
+	}
+	if r.User != "" {
+		b = appendString(b, resultUser, r.User)
 	}
 	return protowire.AppendBytes(protowire.AppendTag(b, resultReply, protowire.BytesType), r.Reply)
 }
@@ -86,7 +92,7 @@ func DecodeResult(b []byte) (Result, error) {
 	if err := proto.Unmarshal(b, &m); err != nil {
 		return Result{}, err
 	}
-	r := Result{At: m.GetAtMs(), KeptFor: m.GetKeptFor(), Reply: m.GetReply()}
+	r := Result{At: m.GetAtMs(), KeptFor: m.GetKeptFor(), User: m.GetUser(), Reply: m.GetReply()}
 	r.Hash = kind.Hash{Released: m.GetRequestHash(), Exact: m.GetExactHash()}
 	if refusal := m.GetRefusal(); refusal != nil {
 		r.Refusal = RefusalOf(refusal)

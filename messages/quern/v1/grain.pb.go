@@ -1181,7 +1181,9 @@ type StreamOperation struct {
 	Hops uint32 `protobuf:"varint,9,opt,name=hops,proto3" json:"hops,omitempty"`
 	// Identifies the message whose handler is making this write. The result is retained for as
 	// long as that message is pending. Ignored if `hops` is 0.
-	KeptFor       string `protobuf:"bytes,10,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
+	KeptFor string `protobuf:"bytes,10,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
+	// An encoded CallInfo, or empty.
+	Info          []byte `protobuf:"bytes,11,opt,name=info,proto3" json:"info,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1286,6 +1288,105 @@ func (x *StreamOperation) GetKeptFor() string {
 	return ""
 }
 
+func (x *StreamOperation) GetInfo() []byte {
+	if x != nil {
+		return x.Info
+	}
+	return nil
+}
+
+// CallInfo accompanies an operation. It is not part of the request, so a retry may carry a
+// different one.
+type CallInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The authenticated user, and the grain that makes the call. A node ignores these three fields
+	// unless the sender is another node of its cluster.
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key  string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// The caller's metadata: up to 64 entries, whose names and values have at most 8 KiB in total.
+	// A name consists of ASCII letters, digits, "-", "_" and ".", and is not case-sensitive.
+	Meta map[string]string `protobuf:"bytes,4,rep,name=meta,proto3" json:"meta,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The W3C trace context, as in the HTTP headers with these names. A node ignores a value that
+	// is longer than 512 bytes.
+	Traceparent   string `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	Tracestate    string `protobuf:"bytes,6,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallInfo) Reset() {
+	*x = CallInfo{}
+	mi := &file_quern_v1_grain_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallInfo) ProtoMessage() {}
+
+func (x *CallInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_grain_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallInfo.ProtoReflect.Descriptor instead.
+func (*CallInfo) Descriptor() ([]byte, []int) {
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *CallInfo) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *CallInfo) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *CallInfo) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *CallInfo) GetMeta() map[string]string {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *CallInfo) GetTraceparent() string {
+	if x != nil {
+		return x.Traceparent
+	}
+	return ""
+}
+
+func (x *CallInfo) GetTracestate() string {
+	if x != nil {
+		return x.Tracestate
+	}
+	return ""
+}
+
 // StreamBatch is a set of independent operations. It must not contain blocking operations. Each
 // operation counts towards `hello.window`.
 //
@@ -1334,7 +1435,7 @@ type StreamBatch struct {
 
 func (x *StreamBatch) Reset() {
 	*x = StreamBatch{}
-	mi := &file_quern_v1_grain_proto_msgTypes[14]
+	mi := &file_quern_v1_grain_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1346,7 +1447,7 @@ func (x *StreamBatch) String() string {
 func (*StreamBatch) ProtoMessage() {}
 
 func (x *StreamBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[14]
+	mi := &file_quern_v1_grain_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1359,7 +1460,7 @@ func (x *StreamBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamBatch.ProtoReflect.Descriptor instead.
 func (*StreamBatch) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StreamBatch) GetId() uint64 {
@@ -1490,7 +1591,7 @@ type StreamColumn struct {
 
 func (x *StreamColumn) Reset() {
 	*x = StreamColumn{}
-	mi := &file_quern_v1_grain_proto_msgTypes[15]
+	mi := &file_quern_v1_grain_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +1603,7 @@ func (x *StreamColumn) String() string {
 func (*StreamColumn) ProtoMessage() {}
 
 func (x *StreamColumn) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[15]
+	mi := &file_quern_v1_grain_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +1616,7 @@ func (x *StreamColumn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamColumn.ProtoReflect.Descriptor instead.
 func (*StreamColumn) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StreamColumn) GetId() uint64 {
@@ -1609,7 +1710,7 @@ type StreamPuts struct {
 
 func (x *StreamPuts) Reset() {
 	*x = StreamPuts{}
-	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	mi := &file_quern_v1_grain_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1621,7 +1722,7 @@ func (x *StreamPuts) String() string {
 func (*StreamPuts) ProtoMessage() {}
 
 func (x *StreamPuts) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[16]
+	mi := &file_quern_v1_grain_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1634,7 +1735,7 @@ func (x *StreamPuts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamPuts.ProtoReflect.Descriptor instead.
 func (*StreamPuts) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StreamPuts) GetVersions() []uint64 {
@@ -1678,7 +1779,7 @@ type GrainServiceStreamResponse struct {
 
 func (x *GrainServiceStreamResponse) Reset() {
 	*x = GrainServiceStreamResponse{}
-	mi := &file_quern_v1_grain_proto_msgTypes[17]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1690,7 +1791,7 @@ func (x *GrainServiceStreamResponse) String() string {
 func (*GrainServiceStreamResponse) ProtoMessage() {}
 
 func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[17]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1703,7 +1804,7 @@ func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrainServiceStreamResponse.ProtoReflect.Descriptor instead.
 func (*GrainServiceStreamResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GrainServiceStreamResponse) GetHello() *StreamHello {
@@ -1783,7 +1884,7 @@ type StreamHello struct {
 
 func (x *StreamHello) Reset() {
 	*x = StreamHello{}
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1795,7 +1896,7 @@ func (x *StreamHello) String() string {
 func (*StreamHello) ProtoMessage() {}
 
 func (x *StreamHello) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1808,7 +1909,7 @@ func (x *StreamHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamHello.ProtoReflect.Descriptor instead.
 func (*StreamHello) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StreamHello) GetNode() string {
@@ -1894,7 +1995,7 @@ type StreamOrigin struct {
 
 func (x *StreamOrigin) Reset() {
 	*x = StreamOrigin{}
-	mi := &file_quern_v1_grain_proto_msgTypes[19]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +2007,7 @@ func (x *StreamOrigin) String() string {
 func (*StreamOrigin) ProtoMessage() {}
 
 func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[19]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +2020,7 @@ func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOrigin.ProtoReflect.Descriptor instead.
 func (*StreamOrigin) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StreamOrigin) GetShard() uint32 {
@@ -1958,7 +2059,7 @@ type StreamReply struct {
 
 func (x *StreamReply) Reset() {
 	*x = StreamReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[20]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1970,7 +2071,7 @@ func (x *StreamReply) String() string {
 func (*StreamReply) ProtoMessage() {}
 
 func (x *StreamReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[20]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1983,7 +2084,7 @@ func (x *StreamReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamReply.ProtoReflect.Descriptor instead.
 func (*StreamReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StreamReply) GetId() uint64 {
@@ -2040,7 +2141,7 @@ type StreamBatchReply struct {
 
 func (x *StreamBatchReply) Reset() {
 	*x = StreamBatchReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[21]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2052,7 +2153,7 @@ func (x *StreamBatchReply) String() string {
 func (*StreamBatchReply) ProtoMessage() {}
 
 func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[21]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2065,7 +2166,7 @@ func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamBatchReply.ProtoReflect.Descriptor instead.
 func (*StreamBatchReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{21}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StreamBatchReply) GetId() uint64 {
@@ -2117,7 +2218,7 @@ type StreamColumnReply struct {
 
 func (x *StreamColumnReply) Reset() {
 	*x = StreamColumnReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[22]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2129,7 +2230,7 @@ func (x *StreamColumnReply) String() string {
 func (*StreamColumnReply) ProtoMessage() {}
 
 func (x *StreamColumnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[22]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2142,7 +2243,7 @@ func (x *StreamColumnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamColumnReply.ProtoReflect.Descriptor instead.
 func (*StreamColumnReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{22}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StreamColumnReply) GetId() uint64 {
@@ -2178,7 +2279,7 @@ type StreamPartError struct {
 
 func (x *StreamPartError) Reset() {
 	*x = StreamPartError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[23]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2190,7 +2291,7 @@ func (x *StreamPartError) String() string {
 func (*StreamPartError) ProtoMessage() {}
 
 func (x *StreamPartError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[23]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2203,7 +2304,7 @@ func (x *StreamPartError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamPartError.ProtoReflect.Descriptor instead.
 func (*StreamPartError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{23}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StreamPartError) GetPart() uint32 {
@@ -2244,7 +2345,7 @@ type StreamError struct {
 
 func (x *StreamError) Reset() {
 	*x = StreamError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[24]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2357,7 @@ func (x *StreamError) String() string {
 func (*StreamError) ProtoMessage() {}
 
 func (x *StreamError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[24]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2370,7 @@ func (x *StreamError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamError.ProtoReflect.Descriptor instead.
 func (*StreamError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{24}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StreamError) GetReason() string {
@@ -2342,7 +2443,7 @@ type StreamOwner struct {
 
 func (x *StreamOwner) Reset() {
 	*x = StreamOwner{}
-	mi := &file_quern_v1_grain_proto_msgTypes[25]
+	mi := &file_quern_v1_grain_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2354,7 +2455,7 @@ func (x *StreamOwner) String() string {
 func (*StreamOwner) ProtoMessage() {}
 
 func (x *StreamOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[25]
+	mi := &file_quern_v1_grain_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2367,7 +2468,7 @@ func (x *StreamOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOwner.ProtoReflect.Descriptor instead.
 func (*StreamOwner) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{25}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StreamOwner) GetShard() uint32 {
@@ -2485,7 +2586,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x14\n" +
 	"\x05close\x18\x03 \x01(\bR\x05close\x12+\n" +
 	"\x05error\x18\x04 \x01(\v2\x15.quern.v1.StreamErrorR\x05error\x12\x10\n" +
-	"\x03ref\x18\x05 \x01(\rR\x03ref\"\x92\x02\n" +
+	"\x03ref\x18\x05 \x01(\rR\x03ref\"\xa6\x02\n" +
 	"\x0fStreamOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\rR\x06method\x12\x18\n" +
@@ -2498,7 +2599,20 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\asession\x18\b \x01(\rR\asession\x12\x12\n" +
 	"\x04hops\x18\t \x01(\rR\x04hops\x12\x19\n" +
 	"\bkept_for\x18\n" +
-	" \x01(\tR\akeptFor\"\xe4\x02\n" +
+	" \x01(\tR\akeptFor\x12\x12\n" +
+	"\x04info\x18\v \x01(\fR\x04info\"\xf1\x01\n" +
+	"\bCallInfo\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x120\n" +
+	"\x04meta\x18\x04 \x03(\v2\x1c.quern.v1.CallInfo.MetaEntryR\x04meta\x12 \n" +
+	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\x12\x1e\n" +
+	"\n" +
+	"tracestate\x18\x06 \x01(\tR\n" +
+	"tracestate\x1a7\n" +
+	"\tMetaEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe4\x02\n" +
 	"\vStreamBatch\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x16\n" +
@@ -2621,7 +2735,7 @@ func file_quern_v1_grain_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_grain_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_quern_v1_grain_proto_goTypes = []any{
 	(Encoding)(0),                      // 0: quern.v1.Encoding
 	(*GrainCommand)(nil),               // 1: quern.v1.GrainCommand
@@ -2638,71 +2752,74 @@ var file_quern_v1_grain_proto_goTypes = []any{
 	(*StreamMethod)(nil),               // 12: quern.v1.StreamMethod
 	(*StreamSession)(nil),              // 13: quern.v1.StreamSession
 	(*StreamOperation)(nil),            // 14: quern.v1.StreamOperation
-	(*StreamBatch)(nil),                // 15: quern.v1.StreamBatch
-	(*StreamColumn)(nil),               // 16: quern.v1.StreamColumn
-	(*StreamPuts)(nil),                 // 17: quern.v1.StreamPuts
-	(*GrainServiceStreamResponse)(nil), // 18: quern.v1.GrainServiceStreamResponse
-	(*StreamHello)(nil),                // 19: quern.v1.StreamHello
-	(*StreamOrigin)(nil),               // 20: quern.v1.StreamOrigin
-	(*StreamReply)(nil),                // 21: quern.v1.StreamReply
-	(*StreamBatchReply)(nil),           // 22: quern.v1.StreamBatchReply
-	(*StreamColumnReply)(nil),          // 23: quern.v1.StreamColumnReply
-	(*StreamPartError)(nil),            // 24: quern.v1.StreamPartError
-	(*StreamError)(nil),                // 25: quern.v1.StreamError
-	(*StreamOwner)(nil),                // 26: quern.v1.StreamOwner
-	nil,                                // 27: quern.v1.StreamError.DetailsEntry
-	(*Guard)(nil),                      // 28: quern.v1.Guard
-	(*timestamppb.Timestamp)(nil),      // 29: google.protobuf.Timestamp
-	(*AddManyFailure)(nil),             // 30: quern.v1.AddManyFailure
+	(*CallInfo)(nil),                   // 15: quern.v1.CallInfo
+	(*StreamBatch)(nil),                // 16: quern.v1.StreamBatch
+	(*StreamColumn)(nil),               // 17: quern.v1.StreamColumn
+	(*StreamPuts)(nil),                 // 18: quern.v1.StreamPuts
+	(*GrainServiceStreamResponse)(nil), // 19: quern.v1.GrainServiceStreamResponse
+	(*StreamHello)(nil),                // 20: quern.v1.StreamHello
+	(*StreamOrigin)(nil),               // 21: quern.v1.StreamOrigin
+	(*StreamReply)(nil),                // 22: quern.v1.StreamReply
+	(*StreamBatchReply)(nil),           // 23: quern.v1.StreamBatchReply
+	(*StreamColumnReply)(nil),          // 24: quern.v1.StreamColumnReply
+	(*StreamPartError)(nil),            // 25: quern.v1.StreamPartError
+	(*StreamError)(nil),                // 26: quern.v1.StreamError
+	(*StreamOwner)(nil),                // 27: quern.v1.StreamOwner
+	nil,                                // 28: quern.v1.CallInfo.MetaEntry
+	nil,                                // 29: quern.v1.StreamError.DetailsEntry
+	(*Guard)(nil),                      // 30: quern.v1.Guard
+	(*timestamppb.Timestamp)(nil),      // 31: google.protobuf.Timestamp
+	(*AddManyFailure)(nil),             // 32: quern.v1.AddManyFailure
 }
 var file_quern_v1_grain_proto_depIdxs = []int32{
 	0,  // 0: quern.v1.GrainCommand.encoding:type_name -> quern.v1.Encoding
-	28, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
+	30, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
 	2,  // 2: quern.v1.GrainCommand.callers:type_name -> quern.v1.GrainCaller
 	0,  // 3: quern.v1.GrainReply.encoding:type_name -> quern.v1.Encoding
 	0,  // 4: quern.v1.GrainServiceWatchRequest.encoding:type_name -> quern.v1.Encoding
 	0,  // 5: quern.v1.GrainServiceFollowRequest.encoding:type_name -> quern.v1.Encoding
 	8,  // 6: quern.v1.GrainServiceFollowResponse.entries:type_name -> quern.v1.FeedEntry
-	29, // 7: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
+	31, // 7: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
 	0,  // 8: quern.v1.GrainServicePollRequest.encoding:type_name -> quern.v1.Encoding
 	12, // 9: quern.v1.GrainServiceStreamRequest.methods:type_name -> quern.v1.StreamMethod
 	13, // 10: quern.v1.GrainServiceStreamRequest.sessions:type_name -> quern.v1.StreamSession
 	14, // 11: quern.v1.GrainServiceStreamRequest.operations:type_name -> quern.v1.StreamOperation
-	16, // 12: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
-	15, // 13: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
-	25, // 14: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
-	30, // 15: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
-	19, // 16: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
-	20, // 17: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
-	13, // 18: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
-	21, // 19: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
-	23, // 20: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
-	22, // 21: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
-	25, // 22: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
-	24, // 23: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
-	24, // 24: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
-	25, // 25: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
-	26, // 26: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
-	27, // 27: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
-	1,  // 28: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
-	1,  // 29: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
-	1,  // 30: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
-	4,  // 31: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
-	6,  // 32: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
-	9,  // 33: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
-	11, // 34: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
-	3,  // 35: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
-	3,  // 36: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
-	3,  // 37: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
-	5,  // 38: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
-	7,  // 39: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
-	10, // 40: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
-	18, // 41: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
-	35, // [35:42] is the sub-list for method output_type
-	28, // [28:35] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	17, // 12: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
+	16, // 13: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
+	26, // 14: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
+	28, // 15: quern.v1.CallInfo.meta:type_name -> quern.v1.CallInfo.MetaEntry
+	32, // 16: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
+	20, // 17: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
+	21, // 18: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
+	13, // 19: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
+	22, // 20: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
+	24, // 21: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
+	23, // 22: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
+	26, // 23: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
+	25, // 24: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
+	25, // 25: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
+	26, // 26: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
+	27, // 27: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
+	29, // 28: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
+	1,  // 29: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
+	1,  // 30: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
+	1,  // 31: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
+	4,  // 32: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
+	6,  // 33: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
+	9,  // 34: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
+	11, // 35: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
+	3,  // 36: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
+	3,  // 37: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
+	3,  // 38: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
+	5,  // 39: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
+	7,  // 40: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
+	10, // 41: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
+	19, // 42: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
+	36, // [36:43] is the sub-list for method output_type
+	29, // [29:36] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_grain_proto_init() }
@@ -2718,7 +2835,7 @@ func file_quern_v1_grain_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_grain_proto_rawDesc), len(file_quern_v1_grain_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   27,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -97,7 +97,10 @@ type OnceRecord struct {
 	ExactHash uint64 `protobuf:"fixed64,5,opt,name=exact_hash,json=exactHash,proto3" json:"exact_hash,omitempty"`
 	// The message whose handler made the write, as kind/id/key, or empty if there is none. The
 	// result is retained for as long as that message is pending.
-	KeptFor       string `protobuf:"bytes,6,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
+	KeptFor string `protobuf:"bytes,6,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
+	// The user who made the write, or empty if there was none. The result is not returned to any
+	// other user.
+	User          string `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -181,6 +184,13 @@ func (x *OnceRecord) GetExactHash() uint64 {
 func (x *OnceRecord) GetKeptFor() string {
 	if x != nil {
 		return x.KeptFor
+	}
+	return ""
+}
+
+func (x *OnceRecord) GetUser() string {
+	if x != nil {
+		return x.User
 	}
 	return ""
 }
@@ -948,8 +958,11 @@ type MessageRecord struct {
 	// At most one of these fields is set, and only if a grain has addressed the message to itself.
 	// The method then starts with "task:" or "tick:". No handler has such a name, so an earlier
 	// release keeps the record and does not run it.
-	Task          *TaskRecord   `protobuf:"bytes,17,opt,name=task,proto3" json:"task,omitempty"`
-	Repeat        *RepeatRecord `protobuf:"bytes,18,opt,name=repeat,proto3" json:"repeat,omitempty"`
+	Task   *TaskRecord   `protobuf:"bytes,17,opt,name=task,proto3" json:"task,omitempty"`
+	Repeat *RepeatRecord `protobuf:"bytes,18,opt,name=repeat,proto3" json:"repeat,omitempty"`
+	// An encoded quern.v1.CallInfo with the user, the metadata and the trace context of the turn
+	// that sent the message, or empty. The sending grain is in `from_kind` and `from_key` instead.
+	Info          []byte `protobuf:"bytes,19,opt,name=info,proto3" json:"info,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1106,6 +1119,13 @@ func (x *MessageRecord) GetTask() *TaskRecord {
 func (x *MessageRecord) GetRepeat() *RepeatRecord {
 	if x != nil {
 		return x.Repeat
+	}
+	return nil
+}
+
+func (x *MessageRecord) GetInfo() []byte {
+	if x != nil {
+		return x.Info
 	}
 	return nil
 }
@@ -1301,7 +1321,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x1cquern/store/v1/records.proto\x12\x0equern.store.v1\"H\n" +
 	"\fCounterState\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\x12R\x05value\x12\"\n" +
-	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\xd5\x01\n" +
+	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\xe9\x01\n" +
 	"\n" +
 	"OnceRecord\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12!\n" +
@@ -1310,7 +1330,8 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\arefusal\x18\x04 \x01(\v2\x17.quern.store.v1.RefusalH\x00R\arefusal\x12\x1d\n" +
 	"\n" +
 	"exact_hash\x18\x05 \x01(\x06R\texactHash\x12\x19\n" +
-	"\bkept_for\x18\x06 \x01(\tR\akeptForB\b\n" +
+	"\bkept_for\x18\x06 \x01(\tR\akeptFor\x12\x12\n" +
+	"\x04user\x18\a \x01(\tR\x04userB\b\n" +
 	"\x06answer\"\xcb\x01\n" +
 	"\aRefusal\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
@@ -1363,7 +1384,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"GrainState\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\aR\x04type\x12\x14\n" +
-	"\x05state\x18\x03 \x01(\fR\x05state\"\xbe\x04\n" +
+	"\x05state\x18\x03 \x01(\fR\x05state\"\xd2\x04\n" +
 	"\rMessageRecord\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
@@ -1385,7 +1406,8 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"next_at_ms\x18\x0f \x01(\x03R\bnextAtMs\x121\n" +
 	"\arefusal\x18\x10 \x01(\v2\x17.quern.store.v1.RefusalR\arefusal\x12.\n" +
 	"\x04task\x18\x11 \x01(\v2\x1a.quern.store.v1.TaskRecordR\x04task\x124\n" +
-	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\"\xaa\x02\n" +
+	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\x12\x12\n" +
+	"\x04info\x18\x13 \x01(\fR\x04info\"\xaa\x02\n" +
 	"\n" +
 	"TaskRecord\x12\x1d\n" +
 	"\n" +

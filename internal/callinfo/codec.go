@@ -1,0 +1,117 @@
+package callinfo
+
+import (
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/quern-io/quern/failure"
+)
+
+// The fields of quern.v1.CallInfo, and of an entry of its map.
+const (
+	fieldUser        = 1
+	fieldKind        = 2
+	fieldKey         = 3
+	fieldMeta        = 4
+	fieldTraceParent = 5
+	fieldTraceState  = 6
+
+	fieldName  = 1
+	fieldValue = 2
+)
+
+// Append appends i, encoded as a quern.v1.CallInfo. It appends nothing if i is nil.
+func (i *Info) Append(b []byte) []byte {
+	if i == nil {
+		return b
+	}
+	b = appendText(appendText(appendText(b, fieldUser, i.User), fieldKind, i.Kind), fieldKey, i.Key)
+	for name, value := range i.Meta.All() {
+		b = protowire.AppendTag(b, fieldMeta, protowire.BytesType)
+		b = protowire.AppendVarint(b, uint64(textSize(name)+textSize(value)))
+		b = appendText(appendText(b, fieldName, name), fieldValue, value)
+	}
+	return appendText(appendText(b, fieldTraceParent, i.TraceParent), fieldTraceState, i.TraceState)
+}
+
+func appendText(b []byte, field protowire.Number, text string) []byte {
+	if text == "" {
+		return b
+	}
+	return protowire.AppendString(protowire.AppendTag(b, field, protowire.BytesType), text)
+}
+
+// textSize returns the number of bytes that appendText appends.
+func textSize(text string) int {
+	if text == "" {
+		return 0
+	}
+	return 1 + protowire.SizeBytes(len(text))
+}
+
+// Decode decodes a quern.v1.CallInfo, and checks its limits. The result does not share memory with
+// b, and is nil if the message is empty or invalid.
+func Decode(b []byte) (*Info, *failure.Error) {
+	if len(b) == 0 {
+		return nil, nil
+	}
+	var (
+		i             = new(Info)
+		parent, state []byte
+		entries       int
+	)
+	i.eachText(b, func(field protowire.Number, text []byte) {
+		switch field {
+		case fieldUser:
+			i.SetUser(string(text))
+		case fieldKind:
+			i.Kind = string(text)
+		case fieldKey:
+			i.Key = string(text)
+		case fieldMeta:
+			if entries++; entries > MaxMetaEntries { // repeated names count too, which bounds the work
+				i.Fail(errManyEntries)
+			} else {
+				i.decodeEntry(text)
+			}
+		case fieldTraceParent:
+			parent = text
+		case fieldTraceState:
+			state = text
+		}
+	})
+	if i.invalid != nil {
+		return nil, i.invalid
+	}
+	i.SetTrace(string(parent), string(state))
+	return i.OrNil(), nil
+}
+
+func (i *Info) decodeEntry(b []byte) {
+	var name, value []byte
+	i.eachText(b, func(field protowire.Number, text []byte) {
+		switch field {
+		case fieldName:
+			name = text
+		case fieldValue:
+			value = text
+		}
+	})
+	i.SetMeta(string(name), string(value))
+}
+
+// eachText calls visit for each length-delimited field of a message, until i has an error.
+func (i *Info) eachText(b []byte, visit func(protowire.Number, []byte)) {
+	for len(b) > 0 && i.invalid == nil {
+		field, form, n := protowire.ConsumeField(b)
+		if n < 0 {
+			i.Fail(failure.New(failure.InvalidField, "cannot decode the caller and metadata of the call: %v", protowire.ParseError(n)))
+			return
+		}
+		if form == protowire.BytesType {
+			_, _, tag := protowire.ConsumeTag(b)
+			text, _ := protowire.ConsumeBytes(b[tag:])
+			visit(field, text)
+		}
+		b = b[n:]
+	}
+}

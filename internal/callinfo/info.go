@@ -1,0 +1,214 @@
+// Package callinfo holds the information that accompanies a call: its caller, its metadata and its
+// trace context. It is part of Quern's engine; programs use it through package grains.
+//
+// Each operation, turn and message has one *[Info], which is nil if there is nothing to carry. The
+// fields User, Kind and Key are trusted. Only the node's own process sets them, and a node accepts
+// them from the network only if another node has sent them. The other fields are the caller's own
+// claims.
+package callinfo
+
+import (
+	"context"
+	"sync/atomic"
+	"unicode/utf8"
+
+	"github.com/quern-io/quern/failure"
+)
+
+const (
+	// MaxUserBytes is the maximum length of a user's name.
+	MaxUserBytes = 256
+	// MaxTraceBytes is the maximum length of each part of a trace context.
+	MaxTraceBytes = 512
+)
+
+// Info describes a call. An Info is immutable once it has been shared; use [Info.Copy] to derive
+// another. All methods accept a nil receiver, which stands for the zero Info.
+type Info struct {
+	// User is the authenticated user, or empty.
+	User string
+	// Kind and Key name the grain whose slow handler or task makes the call. They are empty in the
+	// Info of a message, which names its sender itself.
+	Kind, Key string
+	Meta      Meta
+	// TraceParent and TraceState are the W3C trace context. This package does not parse them.
+	TraceParent, TraceState string
+
+	// invalid is the error with which a call that carries this Info must fail.
+	invalid *failure.Error
+	// observed, if not nil, is set by Observe.
+	observed *atomic.Bool
+}
+
+// Copy returns a copy that may be changed.
+func (i *Info) Copy() Info {
+	if i == nil {
+		return Info{}
+	}
+	return *i
+}
+
+// OrNil returns i, or nil if i carries nothing.
+func (i *Info) OrNil() *Info {
+	if i == nil || *i == (Info{}) {
+		return nil
+	}
+	return i
+}
+
+// Err returns the error of an invalid user or invalid metadata. A call whose Info has an error must
+// fail with that error before it is started.
+func (i *Info) Err() *failure.Error {
+	if i == nil {
+		return nil
+	}
+	return i.invalid
+}
+
+// Fail makes Err return e, unless i already has an error. i must not have been shared.
+func (i *Info) Fail(e *failure.Error) {
+	if i.invalid == nil {
+		i.invalid = e
+	}
+}
+
+// SetUser sets the user. If the name is invalid, SetUser makes Err return the reason instead. i must
+// not have been shared.
+func (i *Info) SetUser(name string) {
+	switch {
+	case len(name) > MaxUserBytes:
+		i.Fail(failure.New(failure.Limit, "the user's name is too long: %d bytes, limit %d", len(name), MaxUserBytes))
+	case !utf8.ValidString(name):
+		i.Fail(failure.New(failure.InvalidField, "the user's name %q is not valid UTF-8", name))
+	default:
+		i.User = name
+	}
+}
+
+// SetMeta is like SetUser for an entry of the metadata.
+func (i *Info) SetMeta(name, value string) {
+	if meta, err := i.Meta.with(name, value); err != nil {
+		i.Fail(err)
+	} else {
+		i.Meta = meta
+	}
+}
+
+// SetTrace sets the trace context. It drops a part that is too long or not valid UTF-8, because a
+// bad trace context must not fail a call. i must not have been shared.
+func (i *Info) SetTrace(parent, state string) {
+	i.TraceParent, i.TraceState = "", ""
+	if parent == "" || len(parent) > MaxTraceBytes || !utf8.ValidString(parent) {
+		return
+	}
+	if i.TraceParent = parent; len(state) <= MaxTraceBytes && utf8.ValidString(state) {
+		i.TraceState = state
+	}
+}
+
+// Overlay replaces the user, the entries of the metadata and the trace context with those of top,
+// as far as top has them. i must not have been shared.
+func (i *Info) Overlay(top *Info) {
+	if top == nil {
+		return
+	}
+	if top.User != "" {
+		i.User = top.User
+	}
+	if top.TraceParent != "" {
+		i.TraceParent, i.TraceState = top.TraceParent, top.TraceState
+	}
+	if i.Fail(top.invalid); i.Meta == "" || i.Meta == top.Meta {
+		i.Meta = top.Meta
+		return
+	}
+	for name, value := range top.Meta.All() {
+		i.SetMeta(name, value)
+	}
+}
+
+// UserName returns the field User.
+func (i *Info) UserName() string {
+	if i == nil {
+		return ""
+	}
+	return i.User
+}
+
+// FromGrain reports whether a grain makes the call.
+func (i *Info) FromGrain() bool { return i != nil && i.Kind != "" }
+
+// Claims returns the part of i that a client may choose, or nil if that part is empty.
+func (i *Info) Claims() *Info {
+	if i == nil || i.User == "" && i.Kind == "" && i.Key == "" {
+		return i
+	}
+	return i.without("")
+}
+
+// Inherited returns the part of i that travels on with the messages and tasks of a turn, or nil if
+// that part is empty.
+func (i *Info) Inherited() *Info {
+	if i == nil || i.Kind == "" && i.Key == "" {
+		return i
+	}
+	return i.without(i.User)
+}
+
+// without returns a copy of i that has the given user and no calling grain.
+func (i *Info) without(user string) *Info {
+	if user == "" && i.Meta == "" && i.TraceParent == "" && i.invalid == nil {
+		return nil
+	}
+	return &Info{User: user, Meta: i.Meta, TraceParent: i.TraceParent, TraceState: i.TraceState, invalid: i.invalid}
+}
+
+// Size returns the approximate size of i's encoding in bytes.
+func (i *Info) Size() int {
+	if i == nil {
+		return 0
+	}
+	return len(i.User) + len(i.Kind) + len(i.Key) + len(i.Meta) + len(i.TraceParent) + len(i.TraceState)
+}
+
+// Observing returns a copy of i whose Observe method sets the given flag.
+func (i *Info) Observing(flag *atomic.Bool) *Info {
+	c := i.Copy()
+	c.observed = flag
+	return &c
+}
+
+// Observe records that a handler has read the caller or the metadata, so the handler's reply may
+// not suit other callers.
+func (i *Info) Observe() {
+	if i != nil && i.observed != nil {
+		i.observed.Store(true)
+	}
+}
+
+type contextKey struct{}
+
+// inContexts is set once any context holds an Info. Until then, From need not search a context,
+// which takes a noticeable share of the time of an embedded call.
+var inContexts atomic.Bool
+
+// With returns a context that holds i.
+func With(ctx context.Context, i *Info) context.Context {
+	if !inContexts.Load() {
+		inContexts.Store(true)
+	}
+	return context.WithValue(ctx, contextKey{}, i)
+}
+
+// From returns the Info that a context holds, or nil.
+func From(ctx context.Context) *Info {
+	if !inContexts.Load() {
+		return nil
+	}
+	return search(ctx)
+}
+
+func search(ctx context.Context) *Info {
+	i, _ := ctx.Value(contextKey{}).(*Info)
+	return i
+}

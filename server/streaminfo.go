@@ -1,0 +1,58 @@
+package server
+
+import (
+	"bytes"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
+)
+
+// streamInfo determines the callers of a stream's operations. Only the stream's reader goroutine
+// uses it.
+type streamInfo struct {
+	certified *callinfo.Info // the user that the client's certificate names, or nil
+	// lastDecoded is the decoded form of lastEncoded. Consecutive operations usually carry the same
+	// CallInfo.
+	lastEncoded []byte
+	lastDecoded *callinfo.Info
+}
+
+// infoOf returns the caller and the metadata of an operation or a batch. The argument is the encoded
+// CallInfo that the client has sent, which may be empty.
+func (s *stream) infoOf(encoded []byte) (*callinfo.Info, *failure.Error) {
+	if len(encoded) == 0 {
+		return s.user(), nil
+	}
+	if !bytes.Equal(encoded, s.lastEncoded) {
+		decoded, refused := callinfo.Decode(encoded)
+		if refused != nil {
+			return nil, refused
+		}
+		if s.lastEncoded, s.lastDecoded = nil, decoded; len(encoded) <= 2*callinfo.MaxMetaBytes { // only unknown fields can make it larger
+			s.lastEncoded = bytes.Clone(encoded)
+		}
+	}
+	if s.forwards() {
+		return s.lastDecoded, nil
+	}
+	return withUser(s.lastDecoded.Claims(), s.user()), nil
+}
+
+// user returns an Info that holds only the client's user, or nil if the client is anonymous or
+// forwards the operations of other users.
+func (s *stream) user() *callinfo.Info {
+	switch {
+	case s.forwards():
+		return nil
+	case s.who != nil:
+		return s.grains.access.User(s.who)
+	default:
+		return s.certified
+	}
+}
+
+// forwards reports whether the client is a node of this cluster, which has identified the callers of
+// its operations.
+func (s *stream) forwards() bool {
+	return s.fromPeer || s.who == nil && s.peer.node != "" && s.grains.peers != nil
+}
