@@ -53,6 +53,7 @@ func BenchmarkBesideClient(b *testing.B) {
 			}
 			plain, checked := newPlainLoad(&load), newGenerator(&load)
 			checked.addWorkers()
+			checked.plan(load.Duration)
 			runs := [2]func() int64{plain.run, func() int64 {
 				before := checked.series.latency.TotalCount()
 				checked.run(b.Context())

@@ -50,6 +50,10 @@ var ErrConfig = errors.New("bench: bad configuration")
 type Config struct {
 	// Target receives the operations. This field is required.
 	Target handles.Invoker
+	// Clients, if not empty, carry the load instead of Target, which then only prepares and checks
+	// the keys. Worker i uses Clients[i%len(Clients)]. The callers of one client share its frames
+	// and sessions, so separate clients are needed to measure the load of separate programs.
+	Clients []handles.Invoker
 	// TargetName, Store and Connections describe the target, and are copied into the result.
 	TargetName, Store string
 	Connections       int
@@ -57,6 +61,9 @@ type Config struct {
 	Workload string
 	// Duration is how long the load runs. The default is [DefaultDuration].
 	Duration time.Duration
+	// Warmup is how long the same load runs before the measurement starts. The default is no
+	// warm-up. The operations of the warm-up are checked, but are not counted or timed.
+	Warmup time.Duration
 	// Concurrency is the number of workers, at most 16,384. The default is [DefaultConcurrency].
 	Concurrency int
 	// Pipeline is the number of operations in a round. A worker sends all operations of a round
@@ -94,7 +101,7 @@ type Config struct {
 
 // Progress describes how far a run has come.
 type Progress struct {
-	// Phase is "prepare", "load", "check" or "expire".
+	// Phase is "prepare", "warm-up", "load", "check" or "expire".
 	Phase string
 	// Done is the completed fraction of the phase, from 0 to 1.
 	Done float64
@@ -112,10 +119,13 @@ func (c *Config) complete() error {
 		return fmt.Errorf("%w: unknown workload %q, want one of %v", ErrConfig, c.Workload, Workloads())
 	}
 	c.workload = w
+	if len(c.Clients) == 0 {
+		c.Clients = []handles.Invoker{c.Target}
+	}
 	setDefault(&c.Duration, DefaultDuration)
 	setDefault(&c.Concurrency, DefaultConcurrency)
 	setDefault(&c.Keys, w.keys)
-	setDefault(&c.Connections, 1)
+	setDefault(&c.Connections, len(c.Clients))
 	setDefault(&c.Pipeline, max(1, w.pipeline))
 	setDefault(&c.Dist, Uniform)
 	if w.entries != noEntries {
@@ -165,8 +175,10 @@ func (c *Config) validateRounds() error {
 	case c.workload.locks && c.Pipeline > 1:
 		return fmt.Errorf("%w: pipeline is %d, but workload %s sends one operation at a time", ErrConfig, c.Pipeline, c.Workload)
 	}
-	if _, ok := c.Target.(handles.Batcher); !ok && c.Pipeline > 1 && !c.workload.columns {
-		return fmt.Errorf("%w: pipeline is %d, but the target does not support batches", ErrConfig, c.Pipeline)
+	for _, client := range c.Clients {
+		if _, ok := client.(handles.Batcher); !ok && c.Pipeline > 1 && !c.workload.columns {
+			return fmt.Errorf("%w: pipeline is %d, but the target does not support batches", ErrConfig, c.Pipeline)
+		}
 	}
 	return nil
 }
@@ -175,8 +187,14 @@ func (c *Config) validate() error {
 	switch {
 	case c.Duration < 0:
 		return fmt.Errorf("%w: duration %v is negative", ErrConfig, c.Duration)
+	case c.Warmup < 0:
+		return fmt.Errorf("%w: warm-up %v is negative", ErrConfig, c.Warmup)
+	case c.Warmup > 0 && c.workload.fresh:
+		return fmt.Errorf("%w: the warm-up is %v, but workload %s measures only the first use of each key", ErrConfig, c.Warmup, c.Workload)
 	case c.Concurrency < 1 || c.Concurrency > maxConcurrency:
 		return fmt.Errorf("%w: concurrency %d must be between 1 and %d", ErrConfig, c.Concurrency, maxConcurrency)
+	case c.Concurrency < len(c.Clients):
+		return fmt.Errorf("%w: concurrency %d is less than the number of clients, %d", ErrConfig, c.Concurrency, len(c.Clients))
 	case c.Keys < 1 || c.Keys > maxKeys:
 		return fmt.Errorf("%w: keys %d must be between 1 and %d", ErrConfig, c.Keys, maxKeys)
 	case c.workload.oneKey && c.Keys != 1:

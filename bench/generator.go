@@ -30,18 +30,20 @@ type generator struct {
 	payloads payloads
 	locks    *lockLedger // nil unless the keys are locks
 	broken   *violations
-	series   *series
 	workers  []*worker
-	// There is one recorder per processor. Worker i uses recorder i % len(recorders).
-	recorders []*recorder
-
 	picker   *picker
-	schedule *schedule    // nil in a closed loop
-	fresh    atomic.Int64 // the next unused key
-	started  time.Time
+	fresh    atomic.Int64  // the next unused key
 	stopped  atomic.Bool   // the caller ended the load early
 	stop     chan struct{} // closed when stopped is set
-	elapsed  time.Duration // the duration of the load, set at its end
+
+	// The following fields describe one load. The warm-up is a separate load.
+	duration time.Duration
+	series   *series
+	// There is one recorder per processor. Worker i uses recorder i % len(recorders).
+	recorders []*recorder
+	schedule  *schedule // nil in a closed loop
+	started   time.Time
+	elapsed   time.Duration // how long the load took, set at its end
 
 	// checkedAll is true if all replies in the counter-hot workload were checked for duplicates.
 	checkedAll bool
@@ -52,7 +54,6 @@ func newGenerator(cfg *Config) *generator {
 		cfg:    cfg,
 		ledger: newLedger(cfg.Keys, cfg.workload.fresh),
 		broken: new(violations),
-		series: newSeries(cfg.Duration),
 		stop:   make(chan struct{}),
 		keys:   keyNames{prefix: cfg.Prefix},
 	}
@@ -66,9 +67,6 @@ func newGenerator(cfg *Config) *generator {
 	if cfg.workload.locks {
 		g.locks = newLockLedger(cfg.Keys)
 	}
-	if cfg.Rate > 0 {
-		g.schedule = newSchedule(cfg.Rate/float64(cfg.Pipeline), cfg.Duration, cfg.pace, g.stop)
-	}
 	return g
 }
 
@@ -78,20 +76,16 @@ func (g *generator) addWorkers() {
 	if g.ledger.before != nil {
 		first = g.ledger.before[0]
 	}
-	for range min(cfg.Concurrency, runtime.GOMAXPROCS(0)) {
-		g.recorders = append(g.recorders, newRecorder(g.series))
-	}
 	for i := range cfg.Concurrency {
 		w := &worker{
-			id:       i,
-			target:   cfg.Target,
-			keys:     g.keys,
-			ledger:   g.ledger,
-			broken:   g.broken,
-			random:   rand.NewPCG(cfg.Seed, uint64(i)),
-			locks:    g.locks,
-			recorder: g.recorders[i%len(g.recorders)],
-			replies:  &replies{limit: maxReplyBytes / cfg.Concurrency, last: first},
+			id:      i,
+			target:  cfg.Clients[i%len(cfg.Clients)],
+			keys:    g.keys,
+			ledger:  g.ledger,
+			broken:  g.broken,
+			random:  rand.NewPCG(cfg.Seed, uint64(i)),
+			locks:   g.locks,
+			replies: &replies{limit: maxReplyBytes / cfg.Concurrency, last: first},
 		}
 		if cfg.workload.columns {
 			w.different = newKeySet(cfg.Pipeline)
@@ -111,21 +105,36 @@ func (g *generator) addWorkers() {
 	}
 }
 
-// load runs the load and reports its progress.
-func (g *generator) load(ctx context.Context) {
-	g.addWorkers()
-	defer g.report(g.loadProgress(time.Now()))()
+// plan prepares a load of the given duration, and discards the measurements of any earlier load.
+func (g *generator) plan(d time.Duration) {
+	g.duration, g.series, g.recorders = d, newSeries(d), nil
+	for range min(len(g.workers), runtime.GOMAXPROCS(0)) {
+		g.recorders = append(g.recorders, newRecorder(g.series))
+	}
+	for i, w := range g.workers {
+		w.recorder = g.recorders[i%len(g.recorders)]
+	}
+	if g.cfg.Rate > 0 {
+		g.schedule = newSchedule(g.cfg.Rate/float64(g.cfg.Pipeline), d, g.cfg.pace, g.stop)
+	}
+}
+
+// load runs a load of the given duration, and reports its progress as the given phase.
+func (g *generator) load(ctx context.Context, phase string, d time.Duration) {
+	g.plan(d)
+	defer g.report(g.loadProgress(phase, time.Now()))()
 	g.run(ctx)
 }
 
 // run sends the load and returns when the last operation has finished. Canceling ctx ends the load
 // early.
 func (g *generator) run(ctx context.Context) {
-	ops, cancel := context.WithTimeout(context.WithoutCancel(ctx), g.cfg.Duration+g.cfg.Grace)
+	ops, cancel := context.WithTimeout(context.WithoutCancel(ctx), g.duration+g.cfg.Grace)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
-		g.stopped.Store(true)
-		close(g.stop)
+		if !g.stopped.Swap(true) {
+			close(g.stop)
+		}
 		grace := time.AfterFunc(g.cfg.Grace, cancel)
 		context.AfterFunc(ops, func() { grace.Stop() })
 	})()
@@ -149,7 +158,7 @@ func (g *generator) run(ctx context.Context) {
 	}
 	g.elapsed = time.Since(g.started)
 	if g.schedule != nil && !g.stopped.Load() && !g.exhausted() {
-		g.elapsed = max(g.elapsed, g.cfg.Duration)
+		g.elapsed = max(g.elapsed, g.duration)
 	}
 }
 
@@ -170,7 +179,7 @@ func (g *generator) round() func(context.Context, *worker) (done int64, ok bool)
 // complete, so that one clock reading ends a round and starts the next round. The method always
 // sends at least one round.
 func (g *generator) closed(ctx context.Context, w *worker) {
-	send, start, end := g.round(), g.now(), int64(g.cfg.Duration)
+	send, start, end := g.round(), g.now(), int64(g.duration)
 	for {
 		done, ok := send(ctx, w)
 		if !ok {

@@ -38,6 +38,7 @@ func benchmarkGenerator(b *testing.B, name string, dist Dist, pipeline int) {
 	}
 	g := newGenerator(&cfg)
 	g.addWorkers()
+	g.plan(cfg.Duration)
 	g.started = time.Now()
 	w, send := g.workers[0], g.round()
 	send(b.Context(), w) // allocate the reusable buffers first

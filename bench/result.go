@@ -12,11 +12,16 @@ type Result struct {
 	Workload string `json:"workload"`
 	Store    string `json:"store"`
 	// DurationS is how long the load took, in seconds.
-	DurationS   float64 `json:"duration_s"`
+	DurationS float64 `json:"duration_s"`
+	// WarmupS is how long the load ran before it was measured, in seconds.
+	WarmupS     float64 `json:"warmup_s"`
 	Concurrency int     `json:"concurrency"`
 	// Pipeline is the number of operations that a worker sends together or, for the
 	// counter-columns workload, the number of keys per call.
-	Pipeline    int `json:"pipeline"`
+	Pipeline int `json:"pipeline"`
+	// Clients is the number of separate clients, and Connections counts the connections of all of
+	// them.
+	Clients     int `json:"clients"`
 	Connections int `json:"connections"`
 	// Processes is always 1 and Died is always 0, because one process generates the load.
 	Processes int `json:"processes"`
@@ -35,7 +40,7 @@ type Result struct {
 	LatencyUS Latency `json:"latency_us"`
 	// Acked is the number of acknowledged adds, and Applied is the total change of the keys. For
 	// the map-put workload, both fields count puts, and the last put of a key stands for all
-	// earlier puts.
+	// earlier puts. Both fields include the warm-up.
 	Acked   int64 `json:"acked"`
 	Applied int64 `json:"applied"`
 	Lost    int64 `json:"lost"`
@@ -101,7 +106,7 @@ func (g *generator) result(started time.Time) *Result {
 	r := &Result{
 		Target: c.TargetName, Workload: c.Workload, Store: c.Store,
 		DurationS: g.elapsed.Seconds(), Concurrency: c.Concurrency, Pipeline: c.Pipeline, Keys: g.used(), Payload: c.Payload,
-		Connections: c.Connections, Processes: 1, ErrorsByReason: map[string]int64{},
+		WarmupS: c.Warmup.Seconds(), Clients: len(c.Clients), Connections: c.Connections, Processes: 1, ErrorsByReason: map[string]int64{},
 		Run: c.Run, Prefix: c.Prefix, Dist: c.Dist, Seed: c.Seed, Rate: c.Rate,
 		Examples:    []string{},
 		Notes:       []string{},

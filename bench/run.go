@@ -22,8 +22,12 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 	if err := g.prepare(ctx); err != nil {
 		return nil, err
 	}
+	g.addWorkers()
+	if cfg.Warmup > 0 {
+		g.load(ctx, "warm-up", cfg.Warmup)
+	}
 	before, started, cpu := cfg.targetUsage(ctx), time.Now(), machine.CPUTime()
-	g.load(ctx)
+	g.load(ctx, "load", cfg.Duration)
 	cpu, memory := machine.CPUTime()-cpu, machine.ResidentBytes()
 	ctx = context.WithoutCancel(ctx)
 	after := cfg.targetUsage(ctx)
@@ -48,12 +52,12 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 // loadProgress returns a function that reports the progress of the load. The rate comes from the
 // second most recent complete interval, because workers may still be recording operations in the
 // most recent interval.
-func (g *generator) loadProgress(started time.Time) func() Progress {
+func (g *generator) loadProgress(phase string, started time.Time) func() Progress {
 	return func() Progress {
 		elapsed := time.Since(started)
 		return Progress{
-			Phase:     "load",
-			Done:      min(1, elapsed.Seconds()/g.cfg.Duration.Seconds()),
+			Phase:     phase,
+			Done:      min(1, elapsed.Seconds()/g.duration.Seconds()),
 			OpsPerSec: g.series.rate(int(elapsed/g.series.interval) - 2),
 		}
 	}

@@ -290,6 +290,46 @@ func TestReadsKeepValuesFromBeforeTheRun(t *testing.T) {
 	}
 }
 
+// counted is a client that counts the operations that pass through it.
+type counted struct {
+	handles.Invoker
+	ops atomic.Int64
+}
+
+func (c *counted) Invoke(ctx context.Context, op *handles.Operation) error {
+	c.ops.Add(1)
+	return c.Invoker.Invoke(ctx, op)
+}
+
+func TestWorkersAreSpreadOverClients(t *testing.T) {
+	f := newFake()
+	a, b := &counted{Invoker: slow{f, time.Millisecond}}, &counted{Invoker: slow{f, time.Millisecond}}
+	r := runInSynctest(t, f, time.Millisecond, Config{
+		Workload: "counter-add", Keys: 3, Duration: 100 * time.Millisecond, Concurrency: 3, Clients: []handles.Invoker{a, b},
+	})
+	if !r.OK() || r.Ops != 300 || r.Clients != 2 || a.ops.Load() != 200 || b.ops.Load() != 100 {
+		t.Errorf("the clients sent %d and %d operations, want 200 and 100: %+v", a.ops.Load(), b.ops.Load(), r)
+	}
+}
+
+func TestWarmupIsCheckedButNotMeasured(t *testing.T) {
+	for rate, want := range map[float64]int64{0: 100, 500: 50} {
+		f := newFake()
+		f.after = func(n int, op *handles.Operation) error {
+			if n == 1 && op.Method == handles.CounterAdd {
+				f.change(op.Key, 1) // the first add of the warm-up is applied twice
+			}
+			return nil
+		}
+		r := runInSynctest(t, f, time.Millisecond, Config{
+			Workload: "counter-add", Keys: 3, Concurrency: 1, Rate: rate, Warmup: 200 * time.Millisecond, Duration: 100 * time.Millisecond,
+		})
+		if r.Ops != want || r.Histogram.TotalCount() != want || r.DurationS != 0.1 || r.Acked != 3*want || r.Doubled != 1 {
+			t.Errorf("rate %v: want %d operations, %d acknowledged and 1 doubled: %+v", rate, want, 3*want, r)
+		}
+	}
+}
+
 func TestSpawnWantsNewKeys(t *testing.T) {
 	f := newFake()
 	f.values["mine0"] = 1
@@ -440,6 +480,9 @@ func TestConfigIsRefusedByName(t *testing.T) {
 	for want, cfg := range map[string]Config{
 		`unknown workload "x"`:                {Workload: "x"},
 		"duration -1s":                        {Workload: "spawn", Duration: -time.Second},
+		"warm-up -1s":                         {Workload: "counter-add", Warmup: -time.Second},
+		"is 1s, but workload spawn":           {Workload: "spawn", Warmup: time.Second},
+		"number of clients, 2":                {Workload: "spawn", Concurrency: 1, Clients: []handles.Invoker{newFake(), newFake()}},
 		"concurrency -1":                      {Workload: "spawn", Concurrency: -1},
 		"keys 10000001":                       {Workload: "spawn", Keys: 10_000_001},
 		"keys is 2, but workload counter-hot": {Workload: "counter-hot", Keys: 2},

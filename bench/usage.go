@@ -97,7 +97,10 @@ func (r *Result) Spread() string {
 	if r.Pipeline > 1 {
 		out += fmt.Sprintf(" with %d operations each", r.Pipeline)
 	}
-	if r.Connections > 1 {
+	if r.Clients > 1 {
+		out += fmt.Sprintf(" in %d clients", r.Clients)
+	}
+	if r.Connections > max(1, r.Clients) {
 		out += fmt.Sprintf(" on %d connections", r.Connections)
 	}
 	return out

@@ -2,9 +2,7 @@ package peers
 
 import (
 	"context"
-	"errors"
 	"os"
-	"path/filepath"
 	"strconv"
 	"testing"
 	"time"
@@ -13,7 +11,6 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
-	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
 const (
@@ -61,80 +58,6 @@ func TestCompareInProcess(t *testing.T) {
 		})
 	}
 	figures.publish(t)
-}
-
-// TestCompareRedis measures increments of 1,000 keys over loopback, with each server in its own
-// process. The load on Redis comes from redis-benchmark, a C program with one connection per
-// caller. The load on Quern comes from Quern's Go client, with either one shared connection or one
-// connection per caller, depending on the case.
-func TestCompareRedis(t *testing.T) {
-	rounds, d := comparison(t)
-	var figures table
-	scratch := t.TempDir()
-	binary, err := nodeproc.Build(t.Context(), scratch, false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, store := range []struct {
-		name  string
-		cases []redisCase
-	}{
-		{quern.StoreMemory, []redisCase{
-			{"64 callers", 64, 1, 1, LoadBatches},
-			{"50 connections, pipelined 16", 50, 50, 16, LoadBatches},
-			{"50 callers, one connection, pipelined 16", 50, 1, 16, LoadBatches},
-			{"50 connections, pipelined 128", 50, 50, 128, LoadBatches},
-			{"50 callers, one connection, pipelined 128", 50, 1, 128, LoadBatches},
-			{"8 connections, bulk adds of 1,000", 8, 8, 1000, LoadColumns},
-			{"8 callers, one connection, bulk adds of 1,000", 8, 1, 1000, LoadColumns},
-		}},
-		{quern.StoreEmbedded, []redisCase{
-			{"64 callers", 64, 1, 1, LoadBatches},
-			{"50 connections, pipelined 128", 50, 50, 128, LoadBatches},
-		}},
-	} {
-		t.Run(store.name, func(t *testing.T) {
-			to := startQuern(t, binary, filepath.Join(scratch, store.name), store.name)
-			for _, c := range store.cases {
-				t.Run(c.name, func(t *testing.T) {
-					figures.compare(c.name, ratioColumn, c.compare(t, to, store.name, rounds, d), 0, 1)
-				})
-			}
-		})
-	}
-	figures.publish(t)
-}
-
-// redisCase is a load that is applied to both Quern and Redis.
-type redisCase struct {
-	name                        string
-	callers, connections, batch int
-	load                        func(to []handles.Batcher, callers, batch int, keys []string, d time.Duration) (float64, error)
-}
-
-func (c redisCase) compare(t *testing.T, addr, store string, rounds int, d time.Duration) Result {
-	t.Helper()
-	fsync, setting := NoFile, "no append-only file"
-	if store == quern.StoreEmbedded {
-		fsync, setting = Always, "appendfsync always"
-	}
-	redis, err := StartRedis(t.Context(), fsync)
-	if errors.Is(err, ErrNoRedis) {
-		testservice.Lacking(t, "redis", err.Error())
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer redis.Close()
-	to := []handles.Batcher{connect(t, addr, client.Options{Connections: c.connections})}
-	keys := Keys("counter:", 1000)
-	result, err := Compare(t.Context(), rounds, d,
-		Contender{"quern, " + store + " store", func(_ context.Context, d time.Duration) (float64, error) {
-			return c.load(to, c.callers, c.batch, keys, d)
-		}},
-		Contender{"Redis " + redis.Version + ", " + setting, redis.For(c.callers, len(keys), c.batch)})
-	report(t, result, err)
-	return result
 }
 
 // startQuern starts a node with default settings as a process, and returns the node's address.
@@ -190,7 +113,7 @@ func comparison(t *testing.T) (rounds int, d time.Duration) {
 	if raced {
 		t.Skip("the race detector spoils every figure")
 	}
-	rounds, d = 7, 2*time.Second
+	rounds, d = 5, time.Second
 	if s := os.Getenv(roundsEnv); s != "" {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < 1 {

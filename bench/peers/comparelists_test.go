@@ -113,7 +113,7 @@ func redisList(t *testing.T, keys []string) (name string, list func() int) {
 // remaining keys for every page.
 func etcdList(t *testing.T, keys []string) (name string, list func() int) {
 	t.Helper()
-	etcd, err := StartEtcd(t.Context())
+	etcd, err := StartEtcd(t.Context(), 1)
 	if errors.Is(err, ErrNoEtcd) {
 		testservice.Lacking(t, "etcd", err.Error())
 	}

@@ -95,7 +95,7 @@ func addRedisLocks(t *testing.T, callers int, add func(name, how string, locks L
 
 func addEtcdLocks(t *testing.T, callers int, add func(name, how string, locks Locks)) {
 	t.Helper()
-	etcd, err := StartEtcd(t.Context())
+	etcd, err := StartEtcd(t.Context(), 1)
 	if errors.Is(err, ErrNoEtcd) {
 		t.Logf("left out: %v", err)
 		return

@@ -10,7 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/bench"
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	quernserve "github.com/quern-io/quern/serve"
@@ -23,7 +25,7 @@ const serveArgument = "serve"
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == serveArgument {
 		os.Args = slices.Delete(os.Args, 1, 2)
-		quernserve.Main(append(workloadKinds(), shelfKind())...)
+		quernserve.Main(slices.Concat(workloadKinds(), bench.Kinds(), []*grains.Kind{shelfKind()})...)
 	}
 	os.Exit(m.Run())
 }

@@ -2,6 +2,8 @@ package peers
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -25,14 +27,8 @@ func TestCompareStores(t *testing.T) {
 		t.Fatal(err)
 	}
 	consul := testservice.Consul(t, consulproc.Options{}).Addr()
-	three := func(name, store string) *client.Client {
-		var nodes []*nodeproc.Process
-		for _, node := range []string{"n1", "n2", "n3"} {
-			nodes = append(nodes, serve(t, binary, t.TempDir(), "--store", store, "--consul", consul, "--cluster", name, "--node", node))
-		}
-		return settled(t, connect(t, addrOf(t, nodes[0])+","+addrOf(t, nodes[1])+","+addrOf(t, nodes[2]), client.Options{}))
-	}
-	replicated, shared := three("a", quern.StoreReplicated), three("b", testservice.Postgres(t).URL())
+	replicated, _ := threeNodes(t, binary, consul, "a", quern.StoreReplicated)
+	shared, _ := threeNodes(t, binary, consul, "b", testservice.Postgres(t).URL())
 	single := connect(t, startQuern(t, binary, t.TempDir(), quern.StoreEmbedded), client.Options{})
 	keys := Keys("counter:", 1000)
 	var figures table
@@ -50,6 +46,62 @@ func TestCompareStores(t *testing.T) {
 		figures.compare(c.name, "three nodes, three replicas", result, 0, 1, 2)
 	}
 	figures.publish(t)
+}
+
+// TestCompareEtcd measures durable writes of 64 callers on three nodes with the replicated store,
+// and on an etcd cluster of three members. Both clients run in this process. etcd cannot increment
+// a value in one request, so Quern's adds are compared with puts of eight bytes.
+func TestCompareEtcd(t *testing.T) {
+	rounds, d := comparison(t)
+	const callers = 64
+	etcd, err := StartEtcd(t.Context(), 3)
+	if errors.Is(err, ErrNoEtcd) {
+		testservice.Lacking(t, "etcd", err.Error())
+	}
+	must(t, err)
+	t.Cleanup(etcd.Close)
+	binary, err := nodeproc.Build(t.Context(), t.TempDir(), false)
+	must(t, err)
+	to, nodes := threeNodes(t, binary, testservice.Consul(t, consulproc.Options{}).Addr(), "a", quern.StoreReplicated)
+	keys, value := Keys("key:", 1000), make([]byte, 100)
+	load := func(name string, servers []*nodeproc.Process, write func(key string) error) *measured {
+		return meter(name, servers, func(_ context.Context, d time.Duration) (float64, error) {
+			return Load(callers, keys, d, func(key string, _ int64) (int64, error) { return 0, write(key) })
+		})
+	}
+	var figures table
+	for _, c := range []struct {
+		name, load string
+		size       int
+		write      func(key string) error
+	}{
+		{"adds", "adds, 64 callers", 8, func(key string) error {
+			_, err := to.Counter(key).Add(t.Context(), 1)
+			return err
+		}},
+		{"puts", "puts of 100 bytes, 64 callers", len(value), func(key string) error {
+			_, err := to.Map(key).Put(t.Context(), value, handles.PutOptions{})
+			return err
+		}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			ours := load("quern, three replicas", nodes, c.write)
+			theirs := load(fmt.Sprintf("etcd %s, three members, puts of %d bytes", etcd.Version, c.size), etcd.members, func(key string) error {
+				return etcd.Put(t.Context(), key, value[:c.size])
+			})
+			figures.compareCosts(c.load, compareMeasured(t, rounds, d, ours, theirs), ours, theirs)
+		})
+	}
+	figures.publish(t)
+}
+
+// threeNodes starts a cluster of three nodes, and returns a client and the nodes' processes.
+func threeNodes(t *testing.T, binary, consul, cluster, store string) (to *client.Client, nodes []*nodeproc.Process) {
+	t.Helper()
+	for _, node := range []string{"n1", "n2", "n3"} {
+		nodes = append(nodes, serve(t, binary, t.TempDir(), "--store", store, "--consul", consul, "--cluster", cluster, "--node", node))
+	}
+	return settled(t, connect(t, addrOf(t, nodes[0])+","+addrOf(t, nodes[1])+","+addrOf(t, nodes[2]), client.Options{})), nodes
 }
 
 // This helper waits until the shards are spread evenly over three nodes.

@@ -6,10 +6,11 @@
 // In process, Quern is compared with a map protected by sharded mutexes, which is the upper bound
 // for a single node. Quern is also compared with two ways of using Proto.Actor: an actor that
 // replies through a Future, and a grain of Proto.Actor's cluster package. User-defined kinds are
-// compared with that grain too. Over loopback, Quern is compared with Redis, whose load comes from
-// redis-benchmark. Quern's locks are compared with locks in Redis, etcd and Consul, for which this
-// package has small clients.
+// compared with that grain too. Over loopback, Quern under the load of "quern bench run" is compared
+// with Redis under the load of redis-benchmark. A replicated cluster is compared with a cluster of
+// etcd, and Quern's locks are compared with locks in Redis, etcd and Consul. This package has small
+// clients for those systems.
 //
-// Each comparison produces one table of docs/benchmarks.md. "make bench-peers" writes a copy of
+// Each comparison produces tables of docs/benchmarks.md. "make bench-peers" writes a copy of
 // that page with all new tables to bench/results.
 package peers

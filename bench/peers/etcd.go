@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -19,21 +20,22 @@ import (
 // ErrNoEtcd means that etcd was not found on PATH or in .tools.
 var ErrNoEtcd = errors.New("peers: no etcd on PATH or in .tools/etcd; `make etcd` fetches it")
 
-// etcdStart is the timeout for starting a server.
+// etcdStart is the timeout for starting a cluster.
 const etcdStart = 30 * time.Second
 
-// Etcd is a private single-member etcd server on loopback. The server uses etcd's default
-// settings, so it syncs its log before replying. The caller must call Close.
+// Etcd is a private etcd cluster on loopback, with one gRPC connection to its leader. The members
+// use etcd's default settings, so a majority syncs its log before a write is acknowledged. The
+// caller must call Close.
 type Etcd struct {
 	Version string
 	folder  string
-	server  *nodeproc.Process
+	members []*nodeproc.Process
 	conn    *grpc.ClientConn
 }
 
-// StartEtcd starts a private server on free ports, with its files in a temporary directory.
-// StartEtcd returns ErrNoEtcd if etcd is not installed.
-func StartEtcd(ctx context.Context) (*Etcd, error) {
+// StartEtcd starts a private cluster with the given number of members on free ports, with its files
+// in a temporary directory. StartEtcd returns ErrNoEtcd if etcd is not installed.
+func StartEtcd(ctx context.Context, members int) (*Etcd, error) {
 	binary, err := nodeproc.Find("etcd", "etcd")
 	if err != nil {
 		return nil, ErrNoEtcd
@@ -47,43 +49,83 @@ func StartEtcd(ctx context.Context) (*Etcd, error) {
 	if e.folder, err = os.MkdirTemp("", "quern-etcd"); err != nil {
 		return nil, err
 	}
-	if err := e.start(ctx, binary); err != nil {
+	if err := e.start(ctx, binary, members); err != nil {
 		e.Close()
 		return nil, err
 	}
 	return e, nil
 }
 
-func (e *Etcd) start(ctx context.Context, binary string) error {
-	at, err := freeport.Addrs(2) // one for clients and one for peers
+func (e *Etcd) start(ctx context.Context, binary string, members int) error {
+	at, err := freeport.Addrs(2 * members)
 	if err != nil {
 		return err
 	}
-	e.server, err = nodeproc.Start(binary, "--data-dir", e.folder, "--name", "peer", "--log-level", "error", "--logger", "zap",
-		"--listen-client-urls", "http://"+at[0], "--advertise-client-urls", "http://"+at[0],
-		"--listen-peer-urls", "http://"+at[1], "--initial-advertise-peer-urls", "http://"+at[1],
-		"--initial-cluster", "peer=http://"+at[1])
-	if err != nil {
-		return err
+	forClients, forPeers := at[:members], at[members:]
+	cluster := make([]string, members)
+	for i, addr := range forPeers {
+		cluster[i] = fmt.Sprintf("m%d=http://%s", i, addr)
 	}
-	if e.conn, err = grpc.NewClient(at[0], grpc.WithTransportCredentials(insecure.NewCredentials())); err != nil {
-		return fmt.Errorf("peers: etcd: %w", err)
+	for i := range members {
+		name, client, peer := fmt.Sprintf("m%d", i), "http://"+forClients[i], "http://"+forPeers[i]
+		member, err := nodeproc.Start(binary, "--data-dir", filepath.Join(e.folder, name), "--name", name, "--log-level", "error", "--logger", "zap",
+			"--listen-client-urls", client, "--advertise-client-urls", client,
+			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+			"--initial-cluster", strings.Join(cluster, ","))
+		if err != nil {
+			return err
+		}
+		e.members = append(e.members, member)
 	}
 	ctx, cancel := context.WithTimeout(ctx, etcdStart)
 	defer cancel()
-	if _, err := e.lease(ctx); err != nil {
-		return fmt.Errorf("%w\n%s", err, e.server.Stderr())
+	for i, addr := range forClients {
+		leads, err := e.connect(ctx, addr)
+		if err != nil {
+			return fmt.Errorf("%w\n%s", err, e.members[i].Stderr())
+		}
+		if leads {
+			return nil
+		}
+		_ = e.conn.Close() // no calls are in flight
 	}
-	return nil
+	return errors.New("peers: etcd: no member is the leader")
 }
 
-// Close kills the server and removes its files.
+// connect connects to a member, waits until the cluster accepts writes, and reports whether that
+// member is the leader. Calls to the leader are the fastest, because they need no forwarding.
+func (e *Etcd) connect(ctx context.Context, addr string) (leads bool, err error) {
+	if e.conn, err = grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials())); err != nil {
+		return false, fmt.Errorf("peers: etcd: %w", err)
+	}
+	if _, err := e.lease(ctx); err != nil {
+		return false, err
+	}
+	status, err := e.call(ctx, "/etcdserverpb.Maintenance/Status", []byte{})
+	if err != nil {
+		return false, err
+	}
+	header, leader, err := etcdField(status, 1, 4)
+	if err != nil {
+		return false, err
+	}
+	_, member, err := etcdField(header, 0, 2)
+	return member == leader, err
+}
+
+// Put sets the value of a key.
+func (e *Etcd) Put(ctx context.Context, key string, value []byte) error {
+	_, err := e.call(ctx, "/etcdserverpb.KV/Put", appendMessage(appendText(nil, 1, key), 2, value))
+	return err
+}
+
+// Close kills the members and removes their files.
 func (e *Etcd) Close() {
 	if e.conn != nil {
 		_ = e.conn.Close() // no calls are in flight
 	}
-	if e.server != nil {
-		e.server.Kill() // the server's data is not needed
+	for _, member := range e.members {
+		member.Kill() // the member's data is not needed
 	}
 	_ = os.RemoveAll(e.folder) // a leftover temporary directory is harmless
 }

@@ -165,7 +165,7 @@ func redisLocks(t *testing.T, callers int) Locks {
 
 func etcdLocks(t *testing.T, callers int) Locks {
 	t.Helper()
-	etcd, err := StartEtcd(t.Context())
+	etcd, err := StartEtcd(t.Context(), 1)
 	if errors.Is(err, ErrNoEtcd) {
 		testservice.Impossible(t, "etcd", "not installed; a peer to measure only, `make etcd` fetches it")
 	}

@@ -81,6 +81,9 @@ func TestRedis(t *testing.T) {
 		if rate, err = redis.Set(t.Context(), 2000, 10, 100, 16, 100); err != nil || rate <= 0 {
 			t.Errorf("appendfsync %q: %v puts a second, %v", fsync, rate, err)
 		}
+		if rate, err = redis.GetFor(10, 100, 16, 100)(t.Context(), 20*time.Millisecond); err != nil || rate <= 0 {
+			t.Errorf("appendfsync %q: %v reads a second, %v", fsync, rate, err)
+		}
 		testservice.Used(t, "redis", redis.Version)
 	}
 }
@@ -104,6 +107,23 @@ func TestParseRedisRate(t *testing.T) {
 		if got != c.want || (err != nil) != c.bad {
 			t.Errorf("%q: got %v and %v", c.out, got, err)
 		}
+	}
+}
+
+func TestShortRunsOfRedisAreRepeated(t *testing.T) {
+	t.Parallel()
+	var sizes []int
+	run := sized(1, func(_ context.Context, n int) (float64, error) {
+		sizes = append(sizes, n)
+		return 1e6, nil
+	})
+	for range 2 {
+		if _, err := run(t.Context(), time.Second); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if want := []int{20_000, 1_000_000, 1_000_000}; !slices.Equal(sizes, want) {
+		t.Errorf("the runs had %v requests, want %v", sizes, want)
 	}
 }
 
@@ -143,5 +163,18 @@ func TestLoadStopsAtAnError(t *testing.T) {
 	_, err := Load(4, Keys("k", 3), time.Hour, func(string, int64) (int64, error) { return 0, broken })
 	if !errors.Is(err, broken) {
 		t.Errorf("got %v", err)
+	}
+}
+
+// This helper runs a load briefly. If the machine is so busy that no operation completes in that
+// time, the helper retries with longer durations.
+func loads(t *testing.T, load func(round time.Duration) (rate float64, err error)) {
+	t.Helper()
+	for round := 20 * time.Millisecond; ; round *= 2 {
+		if rate, err := load(round); err != nil {
+			t.Fatal(err)
+		} else if rate > 0 {
+			return
+		}
 	}
 }

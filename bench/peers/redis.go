@@ -164,6 +164,21 @@ func (r *Redis) SetFor(connections, keys, pipeline, size int) func(context.Conte
 	})
 }
 
+// GetFor is like For, but sends GET. Before its first run, it gives the keys values of the given
+// size in bytes. It draws those keys at random, so about one in 20,000 stays missing.
+func (r *Redis) GetFor(connections, keys, pipeline, size int) func(context.Context, time.Duration) (float64, error) {
+	filled := false
+	return sized(connections*pipeline, func(ctx context.Context, n int) (float64, error) {
+		if !filled {
+			if _, err := r.Set(ctx, 10*keys, 1, keys, 100, size); err != nil {
+				return 0, err
+			}
+			filled = true
+		}
+		return r.benchmark(ctx, n, connections, keys, pipeline, "-t", "get")
+	})
+}
+
 // HashIncrFor is like For, but sends HINCRBY for one field of a random hash, without pipelining.
 func (r *Redis) HashIncrFor(connections, keys int) func(context.Context, time.Duration) (float64, error) {
 	return sized(connections, func(ctx context.Context, n int) (float64, error) {
@@ -198,15 +213,21 @@ func (r *Redis) FillScores(ctx context.Context, members int) error {
 
 // sized takes a function that runs n operations, and returns a function that runs for about a
 // given duration. The returned function estimates n from the previous run's rate. The argument
-// named "least" is the minimum for n.
+// named "least" is the minimum for n. A run that takes less than half of the duration is repeated
+// with a better estimate, because the start of a short run would lower its rate.
 func sized(least int, run func(ctx context.Context, n int) (float64, error)) func(context.Context, time.Duration) (float64, error) {
 	rate := 20_000.0
 	return func(ctx context.Context, d time.Duration) (float64, error) {
-		got, err := run(ctx, max(least, int(rate*d.Seconds())))
-		if err == nil {
-			rate = got
+		for {
+			n := max(least, int(rate*d.Seconds()))
+			got, err := run(ctx, n)
+			if err != nil {
+				return 0, err
+			}
+			if rate = got; float64(n)/got >= d.Seconds()/2 {
+				return got, nil
+			}
 		}
-		return got, err
 	}
 }
 

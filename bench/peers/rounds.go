@@ -143,35 +143,6 @@ func LoadBatches(to []handles.Batcher, callers, batch int, keys []string, d time
 	})
 }
 
-// LoadPuts is like LoadBatches, but puts the given value into map entries.
-func LoadPuts(to []handles.Batcher, callers, batch int, keys []string, value []byte, d time.Duration) (float64, error) {
-	return loop(callers, d, func(chance *rand.Rand, caller int) func() (int, error) {
-		b := handles.NewBatch(to[caller%len(to)])
-		return func() (int, error) {
-			b.Reset()
-			for range batch {
-				b.MapPut(keys[chance.IntN(len(keys))], value)
-			}
-			return batch, b.Do(context.Background())
-		}
-	})
-}
-
-// LoadColumns is like Load, but each call is one bulk add. The argument batch is the number of
-// keys per call.
-func LoadColumns(to []handles.Batcher, callers, batch int, keys []string, d time.Duration) (float64, error) {
-	return loop(callers, d, func(chance *rand.Rand, caller int) func() (int, error) {
-		names := make([]string, batch)
-		return func() (int, error) {
-			for i := range names {
-				names[i] = keys[chance.IntN(len(keys))]
-			}
-			_, err := handles.AddMany(context.Background(), to[caller%len(to)], names, nil)
-			return batch, err
-		}
-	})
-}
-
 // loop runs each caller's step function repeatedly until d has passed. A step returns the number
 // of operations that it performed.
 func loop(callers int, d time.Duration, caller func(chance *rand.Rand, caller int) func() (int, error)) (float64, error) {

@@ -29,10 +29,14 @@ type table struct {
 func (f *table) compare(load, setting string, r Result, i int, peers ...int) {
 	rate := ", " + perSecond(r.Rate(i).Median)
 	for _, peer := range peers {
-		ratio := r.Ratio(i, peer)
-		f.set(load, r.Names[peer], setting, fmt.Sprintf("**%s** (%s to %s)%s", short(ratio.Median), short(ratio.Min), short(ratio.Max), rate))
+		f.set(load, r.Names[peer], setting, r.Ratio(i, peer).cell()+rate)
 		rate = ""
 	}
+}
+
+// cell formats a spread for a table.
+func (s Spread) cell() string {
+	return fmt.Sprintf("**%s** (%s to %s)", short(s.Median), short(s.Min), short(s.Max))
 }
 
 func (f *table) set(load, peer, setting, text string) {
@@ -72,6 +76,13 @@ func (f *table) String() string {
 // names.
 func (f *table) publish(t *testing.T) {
 	t.Helper()
+	f.publishAs(t, t.Name())
+}
+
+// publishAs is like publish, for a test with several tables. The argument place is the name in the
+// table's marker.
+func (f *table) publishAs(t *testing.T, place string) {
+	t.Helper()
 	if t.Failed() || len(f.rows) == 0 {
 		return
 	}
@@ -84,9 +95,9 @@ func (f *table) publish(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	filled, ok := fill(string(page), t.Name(), f.String())
+	filled, ok := fill(string(page), place, f.String())
 	if !ok {
-		t.Fatalf("%s has no place for the table of %s", name, t.Name())
+		t.Fatalf("%s has no place for the table of %s", name, place)
 	}
 	if err := os.WriteFile(name, []byte(filled), 0o600); err != nil {
 		t.Fatal(err)

@@ -8,6 +8,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"runtime/pprof"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -32,9 +33,11 @@ type benchRunCommand struct {
 	Store       string        `placeholder:"STORE" help:"Store to use with --target embedded: 'memory', or 'embedded' for a store in a temporary directory (default memory)."`
 	Workload    string        `default:"counter-add" placeholder:"NAME" help:"Workload to run: counter-add, counter-get, counter-mixed, counter-hot, counter-columns, grain, lock-cycle, lock-contended, map-put, map-get or spawn."`
 	Duration    time.Duration `default:"10s" placeholder:"D" help:"How long to generate load."`
+	Warmup      time.Duration `placeholder:"D" help:"How long to generate load before the measurement starts (default: no warm-up)."`
 	Concurrency int           `default:"64" placeholder:"N" help:"Number of workers. Each one waits for its replies before it sends again."`
 	Pipeline    *int          `placeholder:"N" help:"Number of operations that a worker sends at once. For the workload counter-columns, it is the number of keys per call. The default is 1, or 1000 for counter-columns."`
-	Connections int           `default:"1" placeholder:"N" help:"Number of connections to the target."`
+	Clients     int           `default:"1" placeholder:"N" help:"Number of separate clients over which the workers are spread. Like separate programs, clients share no connections, frames or sessions."`
+	Connections int           `default:"1" placeholder:"N" help:"Number of connections from each client to the target."`
 	Processes   int           `default:"1" placeholder:"N" help:"Open N times as many connections as --connections specifies. Despite its name, this flag starts no processes."`
 	Keys        *int          `placeholder:"N" help:"Number of keys (default 10000; 1 for counter-hot; 1000000 for spawn)."`
 	Payload     *int          `placeholder:"BYTES" help:"Size of each value in bytes, for the workloads map-put and map-get (default 100)."`
@@ -42,6 +45,7 @@ type benchRunCommand struct {
 	Rate        *float64      `placeholder:"OPS" help:"Target rate in operations per second. Latency is measured from each operation's scheduled time. By default, operations are sent as fast as replies arrive."`
 	Prefix      string        `type:"name" placeholder:"P" help:"Prefix of the generated keys (default bench:RUN:, where RUN identifies the run). Each key is the prefix followed by a number."`
 	Out         string        `placeholder:"DIR" local:"" help:"Directory in which to write result.json, the latency histogram, the time series and report.html."`
+	CPUProfile  string        `name:"cpu-profile" placeholder:"FILE" local:"" help:"Write a CPU profile of this process to FILE, for 'go tool pprof'."`
 	Timeout     time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
 	JSON        bool          `name:"json" help:"Print the result as one line of JSON."`
 	identity
@@ -58,21 +62,28 @@ func (k *benchRunCommand) Help() string {
 }
 
 // Run runs the benchmark and reports its result.
-func (k *benchRunCommand) Run(ctx context.Context, a *app) error {
+func (k *benchRunCommand) Run(ctx context.Context, a *app) (err error) {
 	if err := k.check(); err != nil {
 		return err
 	}
 	ctx, release := untilSignal(ctx) // a signal ends the load early
 	defer release()
 	defer spareNode(k.Target)()
-	target, store, stop, err := k.open(ctx, a)
+	if k.CPUProfile != "" {
+		finish, failed := profileCPU(k.CPUProfile)
+		if failed != nil {
+			return fmt.Errorf("--cpu-profile %s: %w", k.CPUProfile, failed)
+		}
+		defer func() { err = errors.Join(err, finish()) }()
+	}
+	clients, store, stop, err := k.open(ctx, a)
 	if err != nil {
 		return err
 	}
 	bar := newProgress(a.stderr)
 	cfg := bench.Config{
-		Target: target, TargetName: k.Target, Store: store, Connections: k.Processes * k.Connections,
-		Workload: k.Workload, Duration: k.Duration, Concurrency: k.Concurrency,
+		Target: clients[0], Clients: clients, TargetName: k.Target, Store: store, Connections: k.allConnections(),
+		Workload: k.Workload, Duration: k.Duration, Warmup: k.Warmup, Concurrency: k.Concurrency,
 		Dist: bench.Dist(k.Dist), Prefix: k.Prefix, Progress: bar.show,
 	}
 	if k.Pipeline != nil {
@@ -95,6 +106,21 @@ func (k *benchRunCommand) Run(ctx context.Context, a *app) error {
 	return errors.Join(err, k.report(a, r))
 }
 
+// profileCPU starts to write a CPU profile of this process. The caller must call finish.
+func profileCPU(path string) (finish func() error, err error) {
+	f, err := os.Create(path) //nolint:gosec // the user chose the path
+	if err != nil {
+		return nil, err
+	}
+	if err := pprof.StartCPUProfile(f); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return func() error {
+		pprof.StopCPUProfile()
+		return f.Close()
+	}, nil
+}
+
 func (k *benchRunCommand) check() error {
 	switch {
 	case k.Store != "" && k.Target != embeddedTarget:
@@ -105,6 +131,8 @@ func (k *benchRunCommand) check() error {
 		return cli.Usagef("--workload %q: must be one of %s", k.Workload, strings.Join(bench.Workloads(), ", "))
 	case k.Duration <= 0:
 		return cli.Usagef("--duration %v: must be greater than 0", k.Duration)
+	case k.Warmup < 0:
+		return cli.Usagef("--warmup %v: must not be negative", k.Warmup)
 	case k.Concurrency <= 0:
 		return cli.Usagef("--concurrency %d: must be greater than 0", k.Concurrency)
 	case k.Pipeline != nil && (*k.Pipeline <= 0 || *k.Pipeline > bench.MaxPipeline):
@@ -121,15 +149,22 @@ func (k *benchRunCommand) check() error {
 	return k.checkSpread()
 }
 
-// Limits for --connections and --processes.
+// Limits for --clients, --connections and --processes.
 const (
+	maxClients     = 1024
 	maxConnections = 1024
 	maxProcesses   = 64
 )
 
-// checkSpread validates the flags that spread the workers over connections.
+func (k *benchRunCommand) allConnections() int { return k.Clients * k.Processes * k.Connections }
+
+// checkSpread validates the flags that spread the workers over clients and connections.
 func (k *benchRunCommand) checkSpread() error {
 	switch {
+	case k.Clients < 1 || k.Clients > maxClients:
+		return cli.Usagef("--clients %d: must be between 1 and %d", k.Clients, maxClients)
+	case k.Clients > 1 && k.Target == embeddedTarget:
+		return cli.Usagef("--clients %d: an embedded target does not use clients", k.Clients)
 	case k.Connections < 1 || k.Connections > maxConnections:
 		return cli.Usagef("--connections %d: must be between 1 and %d", k.Connections, maxConnections)
 	case k.Processes < 1 || k.Processes > maxProcesses:
@@ -138,32 +173,42 @@ func (k *benchRunCommand) checkSpread() error {
 		return cli.Usagef("--connections %d: an embedded target does not use connections", k.Connections)
 	case k.Processes > 1 && k.Target == embeddedTarget:
 		return cli.Usagef("--processes %d: an embedded target runs in one process", k.Processes)
-	case k.Processes*k.Connections > k.Concurrency:
-		return cli.Usagef("--concurrency %d: too few workers for %d connections", k.Concurrency, k.Processes*k.Connections)
+	case k.allConnections() > k.Concurrency:
+		return cli.Usagef("--concurrency %d: too few workers for %d connections", k.Concurrency, k.allConnections())
 	}
 	return nil
 }
 
-// open connects to the target, or starts an embedded node. The caller must call the returned
-// function stop afterwards.
-func (k *benchRunCommand) open(ctx context.Context, a *app) (to handles.Invoker, store string, stop func() error, err error) {
+// open connects all clients to the target, or starts an embedded node. The caller must call the
+// returned function stop afterwards.
+func (k *benchRunCommand) open(ctx context.Context, a *app) (to []handles.Invoker, store string, stop func() error, err error) {
 	if k.Target == embeddedTarget {
 		return k.openEmbedded(ctx, a)
 	}
 	ctx, cancel := context.WithTimeout(ctx, k.Timeout)
 	defer cancel()
-	c, err := a.connect(ctx, "--target", k.Target, &k.identity, client.Options{Connections: k.Processes * k.Connections})
-	if err != nil {
-		return nil, "", nil, err
+	var clients []connection
+	stop = func() (err error) {
+		for _, c := range clients {
+			err = errors.Join(err, c.Close())
+		}
+		return err
 	}
-	s, err := c.Status(ctx)
+	for range k.Clients {
+		c, err := a.connect(ctx, "--target", k.Target, &k.identity, client.Options{Connections: k.Processes * k.Connections})
+		if err != nil {
+			return nil, "", nil, errors.Join(err, stop())
+		}
+		clients, to = append(clients, c), append(to, c)
+	}
+	s, err := clients[0].Status(ctx)
 	if err != nil && !errors.Is(err, failure.Denied) { // ignore Denied, so that a user with rights to only some keys can still benchmark those keys
-		return nil, "", nil, errors.Join(err, c.Close())
+		return nil, "", nil, errors.Join(err, stop())
 	}
-	return c, cmp.Or(s.GetStore(), "unknown"), c.Close, nil
+	return to, cmp.Or(s.GetStore(), "unknown"), stop, nil
 }
 
-func (k *benchRunCommand) openEmbedded(ctx context.Context, a *app) (to handles.Invoker, store string, stop func() error, err error) {
+func (k *benchRunCommand) openEmbedded(ctx context.Context, a *app) (to []handles.Invoker, store string, stop func() error, err error) {
 	cfg := quern.Config{Store: quern.StoreMemory, Kinds: bench.Kinds()}
 	clean := func() error { return nil }
 	if k.Store == quern.StoreEmbedded {
@@ -178,7 +223,7 @@ func (k *benchRunCommand) openEmbedded(ctx context.Context, a *app) (to handles.
 	if err != nil {
 		return nil, "", nil, errors.Join(err, clean())
 	}
-	return n, cfg.Store, func() error {
+	return []handles.Invoker{n}, cfg.Store, func() error {
 		return errors.Join(n.Close(context.WithoutCancel(ctx)), clean())
 	}, nil
 }
@@ -217,6 +262,12 @@ func (k *benchRunCommand) command() []string {
 	}
 	if k.Pipeline != nil {
 		out = append(out, "--pipeline", fmt.Sprint(*k.Pipeline))
+	}
+	if k.Warmup != 0 {
+		out = append(out, "--warmup", k.Warmup.String())
+	}
+	if k.Clients != 1 {
+		out = append(out, "--clients", fmt.Sprint(k.Clients))
 	}
 	if k.Connections != 1 {
 		out = append(out, "--connections", fmt.Sprint(k.Connections))

@@ -50,7 +50,7 @@ func await(t *testing.T, addr, key string) {
 func TestSignalEndsTheLoad(t *testing.T) {
 	clearEnv(t)
 	_, file := startNode(t, "--store", "memory")
-	args := "bench run --duration 1h --keys 10 --concurrency 4 --connections 2 --processes 2 --prefix s --json --target " + file.GRPC
+	args := "bench run --duration 1h --keys 10 --concurrency 8 --clients 2 --connections 2 --processes 2 --prefix s --json --target " + file.GRPC
 	p := program(t, strings.Fields(args)...)
 	if err := p.Start(); err != nil {
 		t.Fatal(err)
@@ -66,7 +66,7 @@ func TestSignalEndsTheLoad(t *testing.T) {
 	if err := json.Unmarshal(p.stdout.Bytes(), &r); err != nil {
 		t.Fatal(err)
 	}
-	if !r.OK() || !r.Interrupted || r.Processes != 1 || r.Connections != 4 || r.Acked == 0 || r.Unknown != 0 || r.TargetCPUSeconds == 0 || r.TargetRSSBytes == 0 {
+	if !r.OK() || !r.Interrupted || r.Processes != 1 || r.Clients != 2 || r.Connections != 8 || r.Acked == 0 || r.Unknown != 0 || r.TargetCPUSeconds == 0 || r.TargetRSSBytes == 0 {
 		t.Errorf("%s", &p.stdout)
 	}
 }
