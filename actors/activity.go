@@ -3,7 +3,6 @@ package actors
 import (
 	"context"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -21,11 +20,6 @@ import (
 
 const (
 	samplesPerSecond = 1000
-	// If burstSamples samples are taken within one tick, the sampling rate is lowered immediately
-	// instead of at the next tick.
-	burstSamples = 200
-	// rarest is the lowest probability with which a call is sampled.
-	rarest = 1e-6
 	// maxCountedSteps is the maximum number of a transaction's steps whose keys are counted.
 	maxCountedSteps = 64
 	// golden is 2^64 divided by the golden ratio. Its multiples are spread evenly (Knuth, The Art
@@ -35,21 +29,14 @@ const (
 
 // activity holds a runtime's measurements of its load.
 type activity struct {
-	// passed is the sampling threshold. A call is sampled if the call's pseudorandom number is at
-	// least this high.
-	passed atomic.Uint64
-	_      [56]byte // padding, so that the field passed, which every call reads, has its own cache line
+	sampler stats.Sampler // mu serializes its methods
 	// failed counts, by reason, the calls that failed through no fault of their callers. Calls
 	// that a shard rejects as OVERLOADED are counted in shardCounts instead.
 	failed [64]atomic.Uint64
 	kinds  []kindInfo
 
-	mu sync.Mutex // guards the fields below
-	// The field "taken" is the number of samples in the current tick. The field "represented" is
-	// the number of calls that those samples stand for.
-	taken       int
-	represented float64
-	ticked      time.Duration
+	mu     sync.Mutex // guards the fields below
+	ticked time.Duration
 
 	hot     stats.TopKeys // ranked by operations
 	written stats.TopKeys // ranked by writes
@@ -71,30 +58,21 @@ type period struct {
 // contains it.
 type sample struct {
 	random     uint64        // the number that was drawn last
-	began      time.Duration // start time, since clockOrigin; 0 if the call is not sampled
-	represents float64       // the number of calls that this sample represents
+	began      time.Duration // start time, since clockOrigin; 0 if the call is not timed
+	represents float64       // the number of calls that this sample represents; 0 if the call is timed only for its method
 }
 
 // draw draws the call's pseudorandom number, and starts measuring the call if that number selects
 // the call as a sample.
 func (s *sample) draw(a *activity) {
 	s.random += golden
-	if passed := a.passed.Load(); s.random >= passed {
-		s.begin(passed)
+	if a.sampler.Selects(s.random) {
+		s.begin(a)
 	}
 }
 
-func (s *sample) begin(passed uint64) {
-	s.began, s.represents = time.Since(clockOrigin), 1/(1-float64(passed)/math.Exp2(64))
-}
-
-// setChance sets the probability with which a call is sampled.
-func (a *activity) setChance(chance float64) {
-	passed := uint64(0)
-	if chance < 1 {
-		passed = uint64((1 - max(chance, rarest)) * math.Exp2(64))
-	}
-	a.passed.Store(passed)
+func (s *sample) begin(a *activity) {
+	s.began, s.represents = time.Since(clockOrigin), a.sampler.Weight()
 }
 
 // measured records the sample of a call that has completed.
@@ -102,19 +80,16 @@ func (a *activity) measured(c *call) {
 	now, represents := time.Since(clockOrigin), c.represents
 	took := now - c.began
 	c.began = 0
-	if c.task != taskOperation {
+	if c.replied(took); c.task != taskOperation || represents == 0 {
 		return
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.taken++; a.taken%burstSamples == 0 {
-		a.setChance(1 / represents / 4)
-	}
+	a.sampler.Took(represents)
 	operations := max(1, len(c.steps))
 	if c.commands != nil {
 		operations = len(c.commands.Requests) - len(c.commands.Left)
 	}
-	a.represented += represents
 	a.now.operations += represents * float64(operations)
 	if c.parkingSlot.call == nil {
 		a.now.took.Add(took, represents*float64(operations))
@@ -178,10 +153,8 @@ func (a *activity) commit(took time.Duration) {
 func (a *activity) tick(now time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if passed := (now - a.ticked).Seconds(); passed > 0 {
-		a.setChance(samplesPerSecond * passed / max(a.represented, 1))
-	}
-	a.ticked, a.taken, a.represented = now, 0, 0
+	a.sampler.Adapt(now-a.ticked, samplesPerSecond)
+	a.ticked = now
 }
 
 // Activity returns the node's current activity. It leaves the node name and the findings in the
@@ -193,6 +166,7 @@ func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 		out.Grains += uint64(max(0, s.counts.resident.Load()))
 		out.Messages += uint64(max(0, s.counts.outgoing.Load()))
 	}
+	out.Methods = r.methods.activity(r.shards)
 	r.reportFailures(ctx, out)
 	waits := r.waitsNow(ctx)
 	a := &r.activity

@@ -72,8 +72,9 @@ type call struct {
 	epoch          uint64 // the epoch of the call's turn; 0 if the call had no turn
 
 	rare
-	parkingSlot parking  // backing storage for parking
-	pins        []*grain // grains that are kept resident while the call waits
+	timed       []timedReply // the timed runs of handlers that wait for this reply
+	parkingSlot parking      // backing storage for parking
+	pins        []*grain     // grains that are kept resident while the call waits
 	// results are the entries of the idempotency keys that the call has looked up.
 	results []*dedupEntry
 	// commands is the batch that the call runs, or nil. The field items holds the batch's changes

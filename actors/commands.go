@@ -292,6 +292,7 @@ func (s *shard) commandsFrom(r *batchRun) {
 		g.begin()
 		if g.kind.detaches {
 			s.collections.begin(g, r.call)
+			s.meter.begin(g, r.call)
 			last = s.turnArg.Outside.Last()
 			r.call.command, r.call.running = m.request.Message, commandItem{g, r.next, number}
 		}
@@ -301,6 +302,7 @@ func (s *shard) commandsFrom(r *batchRun) {
 		if err == nil && len(s.turnArg.Sent) > 0 {
 			err = s.mail.refuseSend(g, nil)
 		}
+		s.meter.end(err)
 		if err != nil {
 			s.undo(g)
 			changed = false

@@ -234,6 +234,11 @@
 // (subscriptions.go). In the subscribers' shards, the runtime unpacks the entries into inboxes and
 // sends back receipts (subscriptions_receive.go).
 //
+// # Measurements
+//
+// A shard's meter counts each run of a user-defined handler, and times a sample of those runs; see
+// meter.go. The meter is a field of the shard's core, because every such turn uses it.
+//
 // # Leases
 //
 // With Config.Leased, a component outside this package, the lease owner, decides which shards this

@@ -2,7 +2,6 @@ package actors
 
 import (
 	"context"
-	"math"
 	"runtime"
 	"time"
 
@@ -283,7 +282,7 @@ func (r *Runtime) LocalQueuesFull(bytes int) (before, after bool) {
 }
 
 // TakeNoSamples turns sampling off until the next sweep.
-func (r *Runtime) TakeNoSamples() { r.activity.passed.Store(math.MaxUint64) }
+func (r *Runtime) TakeNoSamples() { r.activity.sampler.SetChance(0) }
 
 // Schedule runs f on one of the runtime's workers.
 func (r *Runtime) Schedule(f func()) { r.workers.Schedule(f) }

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"errors"
+	"io"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -24,7 +25,7 @@ func (c *commitCounts) observe(took time.Duration, shards int) {
 	}
 }
 
-// metricPrefix is the prefix of all metrics that this package registers.
+// metricPrefix is the prefix of the metrics that this package registers by name.
 const metricPrefix = "quern_shard_"
 
 // register adds the runtime's metrics to set. Sums over the shards are computed when the metrics
@@ -84,6 +85,7 @@ func (r *Runtime) register(set *metrics.Set) error {
 	r.committer.counts.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")
 	r.committer.counts.shards = histogram.Shards(set, metricPrefix+"commit_shards")
 	r.registerGauges(set)
+	r.registerMethods(set)
 	return nil
 }
 
@@ -108,10 +110,24 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 	set.NewGauge(metricPrefix+"commits_not_done_total", func() float64 { return float64(r.committer.counts.failed.Load()) })
 }
 
+// registerMethods adds the metrics of handlers. A set cannot remove a writer, so the writer refers to
+// the runtime only until the runtime stops.
+func (r *Runtime) registerMethods(set *metrics.Set) {
+	running := new(atomic.Pointer[Runtime])
+	running.Store(r)
+	r.stopWriting = func() { running.Store(nil) }
+	set.RegisterMetricsWriter(func(w io.Writer) {
+		if r := running.Load(); r != nil {
+			r.methods.writeMetrics(w, r.shards)
+		}
+	})
+}
+
 func (r *Runtime) unregister(set *metrics.Set) {
 	if set == nil {
 		return
 	}
+	r.stopWriting()
 	for _, name := range set.ListMetricNames() {
 		if strings.HasPrefix(name, metricPrefix) {
 			set.UnregisterMetric(name)

@@ -40,7 +40,9 @@ type kindGrains struct {
 	topics   map[string]*topic // by key; topics outlive the eviction of their grains
 	kind     Kind
 
-	_ [8]byte // pads the struct to a cache line
+	// These fields locate the kind's measurements; see [measuredKind]. With them, the struct fills one
+	// cache line.
+	firstSeries, firstSize int32
 }
 
 func (r *residents) init(s *shard) {
@@ -53,6 +55,7 @@ func (r *residents) init(s *shard) {
 		_, of.undoes = undo.(Undoer)
 		_, of.pins = undo.(Pinner)
 		_, of.detaches = undo.(kind.Detacher)
+		s.rt.methods.locate(i, &of)
 		r.kinds[i] = of
 	}
 }
@@ -265,6 +268,7 @@ func (r *residents) encode(f *pendingCommit, g *grain) error {
 		f.arena = f.arena[:start]
 		return err
 	}
+	r.shard.meter.stateWritten(g, len(encoded)-len(f.arena))
 	f.arena = encoded
 	f.add(start, middle, middle == len(f.arena))
 	r.shard.timers.encode(f, g, record.TableState, &g.timer, g.state.Due())

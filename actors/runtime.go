@@ -224,6 +224,7 @@ type Runtime struct {
 	entryCache      entries.Cache
 	entryReads      chan struct{} // see entries.Config.Reads
 	activity        activity
+	methods         methods
 	methodCaches    sync.Pool // holds *methodCache
 	loads           sync.Pool // holds *loadList
 	extras          sync.Pool // holds *extra, for grains that become busy
@@ -249,6 +250,7 @@ type Runtime struct {
 	localCounts     locals.Counts
 	taskSlots       taskSlots
 	startsPaused    atomic.Bool                  // Config.Paused, until the grains are resumed
+	stopWriting     func()                       // ends the metrics of methods; nil without metrics
 	mailDelay       *metrics.PrometheusHistogram // nil without metrics
 
 	life     sync.Mutex // guards Start and Stop
@@ -276,6 +278,7 @@ func New(cfg Config) (*Runtime, error) {
 		r.kinds = append(r.kinds, newKindInfo(k))
 	}
 	r.kinds = append(r.kinds, kindInfo{kind: session.Kind{}}) // the session kind is last and has no entry in kindNames, so no operation can reach it
+	r.methods.init(r.kinds)
 	shards := int(info.Shards)
 	r.process, r.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.budget.init(&cfg, shards)
@@ -418,6 +421,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		r.workers.trim()
 		r.limitEntryCache()
 		r.activity.tick(now.Sub(clockOrigin))
+		r.methods.tick(r.shards, now.Sub(clockOrigin))
 		r.note(now)
 		for _, s := range r.shards {
 			s.tick(now)

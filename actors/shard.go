@@ -33,6 +33,7 @@ type shard struct {
 	woken      []string // names of the waiters that the running turn has woken
 	ownership  ownership
 	turnArg    Turn
+	meter      meter
 	clock      shardClock
 	counts     shardCounts
 
@@ -90,6 +91,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 		Wake:     func(waiter string) { s.woken = append(s.woken, waiter) },
 	})
 	s.turnArg.Outside = &kind.Outside{Long: s.watchdog.handlerWasLong}
+	s.meter.init(s)
 	s.ownership.init(s)
 	s.numbers.init(s)
 	s.watchdog.init(s)
@@ -332,10 +334,12 @@ func (s *shard) dispatch(g *grain, c *call) {
 	}
 	looksUp := c.idempotencyKey != "" && s.dedup.needsLookup(g, c, c.idempotencyKey)
 	if s.residents.needsLoad(g, c.guard != nil, c.needsInbox()) || looksUp {
+		c.noteWait()
 		s.wait(&g.extras().loadWaiters, c)
 		return
 	}
 	if g.is(busy) && c.task == taskOperation && !c.readOnly && !c.finished {
+		c.noteWait()
 		s.waits.awaitSlow(g, c)
 		return
 	}

@@ -39,6 +39,7 @@ type attempt struct {
 	// offset from clockOrigin.
 	deadline int64
 	since    time.Duration
+	launched time.Duration // when the attempt started, as an offset from clockOrigin
 	// trustedAt is when the earlier crashes of the task are forgotten, by the shard's clock, or 0.
 	trustedAt int64
 	reply     []byte
@@ -127,6 +128,7 @@ func (ts *tasks) turn(g *grain, c *call) {
 	case a.stage == attemptReporting:
 		a.stage = attemptFinished
 		ts.note(taskStep{a, g, stepFinish})
+		s.meter.attemptEnded(a)
 		s.mail.endTaskAttempt(g, msg, a.reply, a.err)
 	case ts.mayStart():
 		ts.claim(a, g, msg)
@@ -158,7 +160,7 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 func (ts *tasks) launch(a *attempt) {
 	s := ts.shard
 	a.stage, a.since, a.deadline = attemptRunning, time.Since(clockOrigin), s.now()+a.timeout.Milliseconds()
-	a.context.until = a.since + a.timeout
+	a.launched, a.context.until = a.since, a.since+a.timeout
 	ts.sweepAt(a.deadline)
 	if a.message.GetTask().GetCrashes() > 0 {
 		a.trustedAt = s.now() + crashesForgotten

@@ -180,6 +180,7 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 	returned, last := false, uint64(0)
 	if g.kind.detaches {
 		s.collections.begin(g, c)
+		s.meter.begin(g, c)
 		last = s.turnArg.Outside.Last()
 	}
 	defer func() {
@@ -212,6 +213,7 @@ func (s *shard) apply(g *grain, c *call, command proto.Message) (changed bool, e
 	if err != nil && c.finished {
 		err = c.outcome(err) // must happen before the error is kept for retries
 	}
+	s.meter.end(err)
 	if err != nil && !s.waits.mayPark(g, c, command, err) {
 		s.undo(g)
 		changed = false
@@ -363,6 +365,7 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 		slog.String("kind", g.kind.kind.Name()), slog.String("method", method),
 		slog.Any("shard", s.id), slog.Any("panic", reason), slog.String("stack", string(stack)))
 	err := failure.New(failure.HandlerFailed, "the handler of %s failed; its change was undone", method)
+	s.meter.end(err)
 	switch {
 	case reason != nil:
 	case c.running.grain == g && (c.client != nil || len(c.hashes) > 0):

@@ -58,6 +58,7 @@ type slowCall struct { //nolint:errname // it stands in for an error, but is not
 	grain      *grain
 	handler    kind.Slow
 	inner      kind.SlowRun
+	measured   handlerRun
 	entries    *entries.Tx // nil if the grain cannot have collections
 	activation *activation
 	index      int           // index in slowCalls.running, or -1
@@ -153,6 +154,7 @@ func (wt *waits) beginSlow(g *grain, c *call, handler kind.Slow) {
 	}
 	r := &slowCall{shard: s, call: c, grain: g, handler: handler, activation: s.activation, index: -1, rerun: rerun}
 	c.plain, c.wrote, c.slow = false, false, r
+	s.meter.handOver(r)
 	if g.extra == nil {
 		g.extra, _ = s.rt.extras.Get().(*extra)
 	}
@@ -187,7 +189,8 @@ func (r *slowCall) start() {
 		c.identity = s.numbers.newIdentity()
 	}
 	c.err, c.grain = nil, nil
-	r.until = time.Since(clockOrigin) + kind.SlowLimit
+	now := time.Since(clockOrigin)
+	r.until = now + kind.SlowLimit
 	if c.deadline != 0 {
 		r.until = min(r.until, time.Duration(c.deadline))
 	}
@@ -203,6 +206,7 @@ func (r *slowCall) start() {
 	if !r.rerun {
 		s.locals.begin(&r.inner.Locals, r.grain)
 	}
+	s.meter.startSlow(r, now)
 	s.rt.workers.run(r)
 }
 
@@ -404,6 +408,7 @@ func (wt *waits) giveUpSlow(r *slowCall) {
 	s.rt.log.Error(method+" is still running 5s after its context ended; "+c.key+" continues without it, and its result is dropped", //nolint:sloglint // says what to look for
 		slog.String("method", method), slog.String("key", c.key), slog.Any("shard", s.id))
 	err := failure.New(failure.HandlerFailed, "%s did not return in time; its result was dropped", method)
+	s.meter.failSlow(r, err)
 	if c.task == taskMail && s.ownership.is(serving) {
 		s.mail.endSlowAttempt(r.grain, c, err)
 	}

@@ -107,6 +107,7 @@ func (wd *watchdog) loseHandler() {
 			wd.detach(g, method)
 		}
 		why := failure.New(failure.OutcomeUnknown, "%s is still running after %v; %s continues without it", method, lostAfter, key)
+		s.meter.end(why)
 		if c.commands != nil {
 			c.complete(s.loseCommand(c, why))
 		} else {

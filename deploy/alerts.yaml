@@ -98,6 +98,28 @@ groups:
           summary: "p99 commit latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: The disk or PostgreSQL is slow. Every reply waits for its commit.
 
+      - alert: QuernMethodFails
+        expr: >-
+          sum by (job, namespace, kind, method, source) (rate(quern_method_runs_total{outcome="failed"}[5m])) > 0.1
+          > 0.05 * sum by (job, namespace, kind, method, source) (rate(quern_method_runs_total[5m]))
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.kind }}/{{ $labels.method }} ({{ $labels.source }}) fails {{ $value | humanize }} times per second"
+          description: >-
+            More than 5% of its runs fail. Callers get the handler's error, and the log has the errors of messages and
+            tasks. If the handler means to decline a request, return a failure.Refusal.
+
+      - alert: QuernHandlerSlow
+        expr: >-
+          histogram_quantile(0.99, sum by (job, namespace, kind, method, source, le)
+          (rate(quern_method_handler_seconds_bucket{slow="false"}[5m]))) > 0.1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "p99 time in the handler of {{ $labels.kind }}/{{ $labels.method }} ({{ $labels.source }}) is {{ $value | humanizeDuration }}"
+          description: The other grains of a shard wait while a handler runs. Move long work to a slow handler or a task.
+
       - alert: QuernMemoryTight
         expr: rate(quern_shard_evicted_grains_total[5m]) > 1000
         for: 10m

@@ -21,6 +21,7 @@ var (
 	_ kind.Keeper    = (*machine[struct{}])(nil)
 	_ kind.Tasker    = (*machine[struct{}])(nil)
 	_ kind.Warner    = (*machine[struct{}])(nil)
+	_ kind.Measured  = (*machine[struct{}])(nil)
 	_ kind.Opener    = (*state[struct{}])(nil)
 	_ kind.Detacher  = (*state[struct{}])(nil)
 	_ kind.Sizer     = (*state[struct{}])(nil)
@@ -83,6 +84,32 @@ func (m *machine[S]) Aliases() []string {
 
 // New implements kind.Kind.
 func (m *machine[S]) New() kind.State { return &state[S]{sharedState: &m.shared} }
+
+// Handlers implements kind.Measured. It lists the methods, the OnRefusal handlers and the tasks, in
+// that order.
+func (m *machine[S]) Handlers() (all []kind.Handler) {
+	name := string(m.name)
+	for _, h := range m.handlers {
+		all = append(all, kind.Handler{Kind: name, Name: h.name, Role: kind.RoleMethod, Slow: h.slow != nil})
+	}
+	for _, r := range m.refusals {
+		all = append(all, kind.Handler{Kind: name, Name: string(r.kind) + "/" + r.name, Role: kind.RoleRefusal})
+	}
+	for _, task := range m.tasks {
+		all = append(all, kind.Handler{Kind: name, Name: task.name, Role: kind.RoleTask})
+	}
+	return all
+}
+
+// refusalIndex returns the index of an OnRefusal handler in the result of Handlers.
+func (m *machine[S]) refusalIndex(r *refusal[S]) int {
+	return len(m.handlers) + slices.Index(m.refusals, r)
+}
+
+// taskIndex returns the index of a task in the result of Handlers.
+func (m *machine[S]) taskIndex(task *boundTask[S]) int {
+	return len(m.handlers) + len(m.refusals) + slices.Index(m.tasks, task)
+}
 
 // Warnings implements kind.Warner. It lists the fields of the kind's types that JSON does not store.
 func (m *machine[S]) Warnings() []string {

@@ -94,6 +94,7 @@ func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[
 type handler[S any] struct {
 	*declaration
 
+	index    int      // in machine.handlers
 	messages bool     // requests and replies are protobuf messages
 	problems []string // validation errors for the handler's types and function
 	losses   []string // the fields of the handler's types that JSON omits
@@ -178,7 +179,9 @@ func (m *machine[S]) addHandler(h *handler[S], site string, report func(site, fo
 		report(site, "%s has two handlers for %s; its methods are declared at %s and %s", m.name, h.name, other.site, h.site)
 	}
 	m.checkHandler(h, site, report)
-	m.handlers = append(m.handlers, h)
+	own := *h // the Part may be used for several nodes at once
+	own.index = len(m.handlers)
+	m.handlers = append(m.handlers, &own)
 }
 
 // checkHandler reports the problems with the declaration of a method or a task.

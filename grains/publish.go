@@ -118,6 +118,7 @@ func (s *state[S]) entryRefused(t *kind.Turn, q *command) (changed bool, err err
 	r, declared := h.refusalOf(inner, back.Kinds), &undeclared
 	if r != nil {
 		declared = r.declaration
+		t.Starting(h.refusalIndex(r))
 	}
 	return s.react(t, inner, declared, func(value *S, t *Turn, inner *command, _ *answer) error {
 		_, p, err := h.openFeed(t, entry.GetFeed())

@@ -161,6 +161,9 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 			return false, err
 		}
 	}
+	if m != h.pages {
+		t.Starting(m.index)
+	}
 	if err := s.Open(t); err != nil {
 		return false, err
 	}
@@ -255,6 +258,7 @@ func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, 
 	if r == nil {
 		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal handler for %s/%s", h.name, q.GetKind(), q.GetMethod())
 	}
+	t.Starting(h.refusalIndex(r))
 	back := t.Returned
 	return s.react(t, q, r.declaration, func(s *S, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
 }

@@ -260,5 +260,6 @@ func (s *state[S]) taskEnded(t *kind.Turn, q *command) (changed bool, err error)
 	if task == nil {
 		return false, failure.New(failure.UnknownMethod, "%s has no task %s", h.name, name)
 	}
+	t.Starting(h.taskIndex(task))
 	return s.react(t, q, task.declaration, func(s *S, t *Turn, q *command, _ *answer) error { return task.done(s, t, q, result) })
 }

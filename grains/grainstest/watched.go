@@ -27,6 +27,7 @@ type engine interface {
 	kind.Warner
 	kind.Keeper
 	kind.Tasker
+	kind.Measured
 }
 
 // watched wraps a kind and checks each of its turns.

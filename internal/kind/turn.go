@@ -21,6 +21,8 @@ type Turn struct {
 	// Outside tracks calls into handlers that might never return. The field is nil in tests that
 	// run a kind without a runtime.
 	Outside *Outside
+	// Observer measures the handlers of a [Measured] kind. The field may be nil.
+	Observer Observer
 	// Decoded, if not nil, is called before a handler runs, with the request that was decoded for
 	// that run alone. Tests use this hook to overwrite the request after the turn, which exposes
 	// handlers that retain their request.

@@ -67,6 +67,7 @@ func (n *Node) Activity(ctx context.Context, _ *quernv1.MaintenanceServiceActivi
 		a.take(node)
 	}
 	a.answer.Points = a.hour(time.Now())
+	a.answer.Methods = sumMethods(nodes)
 	sumTroubles(a.answer)
 	sortLists(a.answer)
 	n.showLocks(ctx, a.answer.GetWaits())

@@ -148,7 +148,7 @@ func findingsOf(now *quernv1.NodeActivity) (found []*quernv1.Finding) {
 		add(true, "QuernDefect", "The stack trace is in the log. Fix the handler, or report a bug if the kind is built into Quern.",
 			"a handler or task panicked, most recently at %s; that call or attempt failed", time.UnixMilli(last).UTC().Format("15:04 UTC"))
 	}
-	return append(found, troubleFindings(now)...)
+	return slices.Concat(found, methodFindings(now.GetMethods()), troubleFindings(now))
 }
 
 func addCounts(sum, more []uint64) []uint64 {

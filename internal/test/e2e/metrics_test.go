@@ -90,7 +90,7 @@ func TestMetricsAreInTheManual(t *testing.T) {
 	testcert.New(t, "test").Issue(t, "localhost").Write(t, dir, "node")
 	users := testcert.Replace(t, filepath.Join(dir, "access.yaml"), []byte("users: {ann: {certificate: ann, until: 2999-12-31, rights: [operate]}}"))
 	lone, err := quern.Open(t.Context(), quern.Config{
-		DataDir: t.TempDir(), Shards: 8, Listen: "127.0.0.1:0", Access: users,
+		DataDir: t.TempDir(), Shards: 8, Listen: "127.0.0.1:0", Access: users, Kinds: []*grains.Kind{purses()},
 		TLSCert: filepath.Join(dir, "node.crt"), TLSKey: filepath.Join(dir, "node.key"), AllowPlaintext: true,
 	})
 	if err != nil {
@@ -115,6 +115,14 @@ func TestMetricsAreInTheManual(t *testing.T) {
 		name, _, _ = strings.Cut(name, "{")
 		found[name] = true
 	}
+	if _, err := purseDeposit.Call(t.Context(), lone, "k", 1); err != nil {
+		t.Fatal(err)
+	}
+	var page strings.Builder
+	lone.Metrics().WritePrometheus(&page)
+	for _, m := range unlisted.FindAllStringSubmatch(page.String(), -1) {
+		found[m[1]] = true
+	}
 	for _, m := range manual.Metrics {
 		if !found[m.Name] {
 			t.Errorf("nobody has the metric %s", m.Name)
@@ -125,6 +133,9 @@ func TestMetricsAreInTheManual(t *testing.T) {
 		t.Errorf("internal/test/repo/manual does not tell of %s", name)
 	}
 }
+
+// unlisted matches the metrics of handlers, which a set writes but does not list.
+var unlisted = regexp.MustCompile(`(?m)^(quern_(?:method|kind)_\w+?)(?:_bucket|_sum|_count)?\{`)
 
 // metricsPage maps each series, with its labels, to its value.
 type metricsPage map[string]float64

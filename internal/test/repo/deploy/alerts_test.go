@@ -54,14 +54,20 @@ var (
 	breaks  = grains.Write[int, int]("Fault", "Break")
 	refuses = grains.Write[int, int]("Fault", "Refuse")
 	sends   = grains.Write[int, int]("Fault", "Send")
+	dawdles = grains.Write[int, int]("Fault", "Dawdle")
 )
 
-// faults returns a kind whose handlers panic or refuse messages.
+// faults returns a kind whose handlers panic, refuse messages or block their shard.
 func faults() *grains.Kind {
 	return grains.New("Fault",
 		grains.OnWrite(breaks, func(*int, *grains.Turn, int) (int, error) { panic("a defect") }),
 		grains.OnWrite(refuses, func(*int, *grains.Turn, int) (int, error) { return 0, failure.Refusal("NO") }),
 		grains.OnWrite(sends, func(_ *int, t *grains.Turn, _ int) (int, error) { refuses.Send(t, "other", 0); return 0, nil }),
+		grains.OnWrite(dawdles, func(n *int, _ *grains.Turn, _ int) (int, error) {
+			time.Sleep(150 * time.Millisecond)
+			*n++
+			return 0, nil
+		}),
 	)
 }
 
@@ -178,7 +184,14 @@ func TestAlertsFire(t *testing.T) {
 	// alerts persist by themselves.
 	keys := 0
 	causes := map[string]func(context.Context) error{
-		"QuernDefect":       func(ctx context.Context) error { _, err := breaks.Call(ctx, lone, "k", 0); return err },
+		"QuernDefect":      func(ctx context.Context) error { _, err := breaks.Call(ctx, lone, "k", 0); return err },
+		"QuernHandlerSlow": func(ctx context.Context) error { _, err := dawdles.Call(ctx, lone, "k", 0); return err },
+		"QuernMethodFails": func(ctx context.Context) (err error) {
+			for range 10 {
+				_, err = breaks.Call(ctx, lone, "k", 0)
+			}
+			return err
+		},
 		"QuernMessagesKept": func(ctx context.Context) error { _, err := sends.Call(ctx, lone, "k", 0); return err },
 		"QuernCommitsSlow":  func(ctx context.Context) error { _, err := m.node.Counter("k").Add(ctx, 1); return err },
 		"QuernCallsFail":    func(ctx context.Context) error { return post(ctx, full.HTTPAddr()) },

@@ -12,6 +12,11 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_server_connections", "transport", "open connections"},
 	{"quern_server_watches", "", "open watches"},
 
+	{"quern_method_runs_total", "kind, method, source, outcome", "runs of the handlers and tasks of your own kinds; `outcome` is `ok`, `refused` or `failed`"},
+	{"quern_method_handler_seconds", "kind, method, source, slow", "sampled histogram of the time in the handler; `slow` is `true` for slow handlers and attempts of tasks"},
+	{"quern_method_reply_seconds", "kind, method", "sampled histogram of the time that a call spends in its shard, including the wait for the commit"},
+	{"quern_kind_state_bytes", "kind", "histogram of the size of each state that is written to the store, without its tables and feeds"},
+
 	{"quern_access_refusals_total", "user, reason, enforced", "requests that lacked a permission; those with `enforced=\"false\"` were executed anyway"},
 	{"quern_access_remaining_seconds", "user", "time until a user's entry in the access file expires"},
 	{"quern_access_file_refused", "", "1 while the access file is invalid and its previous version stays in effect"},
