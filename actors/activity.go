@@ -85,18 +85,7 @@ func (a *activity) measured(c *call) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.sampler.Took(represents)
-	operations := max(1, len(c.steps))
-	if c.commands != nil {
-		operations = len(c.commands.Requests) - len(c.commands.Left)
-	}
-	a.now.operations += represents * float64(operations)
-	if c.parkingSlot.call == nil {
-		a.now.took.Add(took, represents*float64(operations))
-	}
-	if c.commands != nil {
-		return // activity.ran has already counted a key for the batch
-	}
+	a.note(represents, max(1, len(c.steps)), took, c.parkingSlot.call == nil)
 	kind := a.kinds[c.kindIndex].kind.Name()
 	if c.parkingSlot.call != nil {
 		a.waits.Add(kind, c.key, represents*took.Seconds(), now)
@@ -109,12 +98,32 @@ func (a *activity) measured(c *call) {
 	}
 }
 
-// ran attributes all operations of a sampled batch to the key of the grain g, which stands for all
-// keys in the batch.
-func (a *activity) ran(g *grain, c *call, write bool) {
+// measuredBatch records the sample of a batch in which the given number of commands have run. The
+// method ran has already counted a key for the batch.
+func (a *activity) measuredBatch(s *sample, commands int) {
+	took := time.Since(clockOrigin) - s.began
+	s.began = 0
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.count(keyID{g.kind.kind.Name(), g.key}, write, c.represents*float64(len(c.commands.Requests)), time.Since(clockOrigin))
+	a.note(s.represents, commands, took, true)
+}
+
+// note counts a sample with the given number of operations. The duration counts only if the last
+// argument is true. a.mu must be held.
+func (a *activity) note(represents float64, operations int, took time.Duration, timed bool) {
+	a.sampler.Took(represents)
+	a.now.operations += represents * float64(operations)
+	if timed {
+		a.now.took.Add(took, represents*float64(operations))
+	}
+}
+
+// ran attributes all operations that a sampled batch represents to the key of the grain g, which
+// stands for all keys in the batch.
+func (a *activity) ran(g *grain, operations float64, write bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.count(keyID{g.kind.kind.Name(), g.key}, write, operations, time.Since(clockOrigin))
 }
 
 // count adds operations to the counts of a key. a.mu must be held.

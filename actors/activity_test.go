@@ -34,16 +34,13 @@ var adders = []adder{
 		}
 	}},
 	{"batches", batchAdder(false)},
-	{"inline batches", batchAdder(true)},
+	{"queued batches", batchAdder(true)},
 }
 
-func batchAdder(inline bool) func(t *testing.T, r *rig) func(keys []string) error {
+func batchAdder(queued bool) func(t *testing.T, r *rig) func(keys []string) error {
 	return func(t *testing.T, r *rig) func(keys []string) error {
 		t.Helper()
-		b := &batcher{rig: r, memo: new(handles.Memo)}
-		if inline {
-			b.inline = r.Inline()
-		}
+		b := &batcher{rig: r, queued: queued}
 		return func(keys []string) error {
 			all := make([]*command, len(keys))
 			for i, key := range keys {

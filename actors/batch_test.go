@@ -1,9 +1,11 @@
 package actors_test
 
 import (
-	"errors"
+	"fmt"
 	"runtime"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,7 +16,6 @@ import (
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -61,71 +62,101 @@ func valuesOf(all []*command) (values []int64) {
 // batcher runs batches on one node, as a server does.
 type batcher struct {
 	*rig
-	inline *actors.Inline // nil if batches are submitted rather than run inline
-	memo   *handles.Memo  // caches the lookup of the only session that the batcher uses
+	queued   bool                   // a batch finds the shard of its last command busy
+	sessions map[string]*op.Session // by ID
 }
 
-// batch encodes commands as a batch.
+// session returns the session with the given ID, or nil if the ID is empty.
+func (b *batcher) session(id string) *op.Session {
+	if id != "" && b.sessions[id] == nil {
+		if b.sessions == nil {
+			b.sessions = make(map[string]*op.Session)
+		}
+		b.sessions[id] = &op.Session{ID: id}
+	}
+	return b.sessions[id]
+}
+
+// finishes receives the places of a batch as their commands finish.
+type finishes chan uint32
+
+// Finished implements op.Finisher.
+func (f finishes) Finished(places []uint32) {
+	for _, place := range places {
+		f <- place
+	}
+}
+
+// next waits for n commands to finish, and returns their places in ascending order.
+func (f finishes) next(n int) (places []uint32) {
+	for range n {
+		places = append(places, <-f)
+	}
+	slices.Sort(places)
+	return places
+}
+
+// batch encodes commands as a batch. If there is a session, the writes are numbered consecutively
+// from in.Number.
 func (b *batcher) batch(in handles.Session, all []*command) *op.Commands {
-	c := &op.Commands{Session: in, Memo: b.memo, Origin: handles.Origin{Shard: b.shardOf(all[len(all)-1].key)}, Done: make(end, 1)}
+	c := &op.Commands{Done: make(finishes, len(all))}
 	for _, one := range all {
 		request, err := proto.Marshal(one.request)
 		if err != nil {
 			panic(err)
 		}
-		c.Methods, c.Requests = append(c.Methods, one.method), append(c.Requests, request)
+		cmd := op.Command{Method: one.method, Request: request, Shard: b.shardOf(one.key)}
+		if one.method.Write && in.ID != "" {
+			cmd.Session, cmd.Number, cmd.Settled = b.session(in.ID), in.Number, in.Settled
+			in.Number++
+		}
+		c.List = append(c.List, cmd)
 	}
 	return c
 }
 
-// This method runs a batch, inline if possible, and collects its results.
-func (b *batcher) together(c *op.Commands, all []*command) error {
-	done, err := false, error(nil)
-	if b.inline != nil {
-		b.inline.Begin()
-		done, err = b.inline.Run(c)
+func placesOf(c *op.Commands) []uint32 {
+	places := make([]uint32, len(c.List))
+	for i := range places {
+		places[i] = uint32(i)
 	}
-	if !done {
-		ended, _ := c.Done.(end)
-		b.SubmitCommands(c)
-		err = <-ended
-	}
-	return take(c, all, err)
+	return places
 }
 
-// take copies the results of a completed batch into its commands.
-func take(c *op.Commands, all []*command, err error) error {
-	for _, place := range c.Left {
-		all[place].left = true
+// submit starts all commands of a batch.
+func (b *batcher) submit(c *op.Commands) finishes {
+	if b.queued {
+		b.WhileBusy(c.List[len(c.List)-1].Shard, func() { b.SubmitCommands(c, placesOf(c)) })
+	} else {
+		b.SubmitCommands(c, placesOf(c))
 	}
-	if err != nil {
-		elsewhere := reasonOf(err) == failure.NotOwner || reasonOf(err) == failure.Moving
-		for _, one := range all {
-			one.err = err
-			one.left = one.left || elsewhere || !one.method.Write
-		}
-		return err
+	done, _ := c.Done.(finishes)
+	return done
+}
+
+// This method runs a batch and collects its results.
+func (b *batcher) together(c *op.Commands, all []*command) error {
+	if got := b.submit(c).next(len(all)); !slices.Equal(got, placesOf(c)) {
+		return fmt.Errorf("the finished places are %v", got)
 	}
-	for i, f := range c.Failed {
-		if all[f.Place].err = f.Err; i > 0 && f.Place <= c.Failed[i-1].Place {
-			return errOrder
-		}
-	}
-	var replies wire.BatchReply
-	if err := wire.ReadBatchReply(c.Replies, &replies); err != nil {
-		return err
-	}
-	for i, reply := range replies.Replies {
-		if all[i].err == nil && !all[i].left {
-			all[i].err = proto.Unmarshal(reply, all[i].reply)
-		}
-	}
+	take(c, all)
 	return nil
 }
 
-// run runs a batch. Any command that the batch did not run is then run as a single operation. The
-// writes are numbered consecutively from in.Number. The returned error is the error of the batch
-// as a whole.
+// take copies the results of a finished batch into its commands.
+func take(c *op.Commands, all []*command) {
+	for i, cmd := range c.List {
+		switch all[i].left = cmd.Left; {
+		case cmd.Left:
+		case cmd.Err != nil:
+			all[i].err = cmd.Err
+		default:
+			all[i].err = proto.Unmarshal(cmd.Reply, all[i].reply)
+		}
+	}
+}
+
+// run runs a batch. Any command that the batch did not run is then run as a single operation.
 func (b *batcher) run(in handles.Session, all ...*command) error {
 	for _, one := range all {
 		proto.Reset(one.reply)
@@ -147,8 +178,8 @@ func (b *batcher) run(in handles.Session, all ...*command) error {
 func (b *batcher) single(in handles.Session, one *command) error {
 	proto.Reset(one.reply)
 	op := &actors.Operation{Kind: one.method.Kind, Key: one.key, Method: one.method.Procedure, ReadOnly: !one.method.Write, Command: one.request, Reply: one.reply}
-	if one.method.Write {
-		op.Session, op.Memo = in, b.memo
+	if one.method.Write && in.ID != "" {
+		op.Session, op.Memo = in, &b.session(in.ID).Memo
 	}
 	if keyed, ok := one.request.(interface{ GetIdempotencyKey() string }); ok && in.ID == "" {
 		op.IdempotencyKey = keyed.GetIdempotencyKey()
@@ -171,26 +202,26 @@ func (b *batcher) singles(in handles.Session, all ...*command) {
 // A starter starts a node and returns a batcher for it.
 type starter func(change ...func(*actors.Config)) *batcher
 
+// ways maps the name of each path by which a batch can reach its shard to a store for that path.
+var ways = map[string]func() storage.Store{
+	"in memory": newMemory, "in memory, queued": newMemory,
+	"durable": func() storage.Store { return newFaultStore() }, "durable, queued": func() storage.Store { return newFaultStore() },
+}
+
+func isQueued(way string) bool { return strings.HasSuffix(way, "queued") }
+
 // eachWay runs a test once for each path by which a batch can reach its shard.
 func eachWay(t *testing.T, run func(t *testing.T, start starter)) {
 	t.Helper()
-	for name, store := range map[string]func() storage.Store{
-		"at once": newMemory, "in memory": newMemory, "durable": func() storage.Store { return newFaultStore() },
-	} {
+	for name, store := range ways {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			run(t, func(change ...func(*actors.Config)) *batcher {
-				b := &batcher{rig: newRig(t, store(), change...), memo: new(handles.Memo)}
-				if name == "at once" {
-					b.inline = b.Inline()
-				}
-				return b
+				return &batcher{rig: newRig(t, store(), change...), queued: isQueued(name)}
 			})
 		})
 	}
 }
-
-var errOrder = errors.New("the failures are not in the order of their places, one for each")
 
 func reasonOf(err error) failure.Reason {
 	if e, ok := err.(*failure.Error); ok { //nolint:errorlint // the runtime returns it bare

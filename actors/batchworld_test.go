@@ -255,10 +255,8 @@ func (w *batchWorld) disturb() {
 // Meanwhile the shard moves, reloads, evicts grains and fails to commit.
 func TestBatchesAgainstAModel(t *testing.T) {
 	t.Parallel()
-	for name, open := range map[string]func() storage.Store{
-		"at once": newMemory, "in memory": newMemory, "durable": func() storage.Store { return newFaultStore() },
-	} {
-		for seed := range uint64(8) {
+	for name, open := range ways {
+		for seed := range uint64(6) {
 			t.Run(fmt.Sprintf("%s/%d", name, seed), func(t *testing.T) {
 				t.Parallel()
 				w := &batchWorld{
@@ -267,10 +265,7 @@ func TestBatchesAgainstAModel(t *testing.T) {
 				}
 				for i := range w.nodes {
 					r := newLeased(t, w.store, withMap, func(c *actors.Config) { c.ResidentLimit = 64 * 50 })
-					w.nodes[i] = &batcher{rig: r.rig, memo: new(handles.Memo)}
-					if name == "at once" {
-						w.nodes[i].inline = r.Inline()
-					}
+					w.nodes[i] = &batcher{rig: r.rig, queued: isQueued(name)}
 				}
 				w.move()
 				w.session.ID = w.nodes[w.at].mustOpen(t, "{x}")
@@ -314,7 +309,7 @@ func TestRecordOfBatches(t *testing.T) {
 		t.Error("an earlier release refuses a record with other bounds")
 	}
 	store := newFaultStore()
-	b := &batcher{rig: newRig(t, store, withMap), memo: new(handles.Memo)}
+	b := &batcher{rig: newRig(t, store, withMap)}
 	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandAdd("{x}a", 5), commandPut("{x}a", "v"), commandGet("{x}a")); err != nil {
 		t.Fatal(err)

@@ -2,12 +2,14 @@ package actors_test
 
 import (
 	"math"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -114,32 +116,54 @@ func BenchmarkLeasedAdd(b *testing.B) {
 	}
 }
 
-// BenchmarkCommands measures the time that a shard spends on one write in a batch of 16.
+// finishGroup counts the commands that have not finished.
+type finishGroup struct{ sync.WaitGroup }
+
+func (g *finishGroup) Finished(places []uint32) { g.Add(-len(places)) }
+
+// BenchmarkCommands measures the time that the runtime spends on one write in a batch of 128, whose
+// keys are spread over 256 shards.
 func BenchmarkCommands(b *testing.B) {
-	const size = 16
+	const size, keys = 128, 1024
 	for name, of := range map[string]func(key string) *command{
 		"add": func(key string) *command { return commandAdd(key, 1) },
 		"put": func(key string) *command { return commandPut(key, string(make([]byte, 100))) },
 	} {
 		b.Run(name, func(b *testing.B) {
-			r := newRig(b, memory.New(256), withMap)
-			to := &batcher{rig: r, inline: r.Inline(), memo: new(handles.Memo)}
-			in := handles.Session{ID: r.mustOpen(b, "{x}"), Number: 1}
-			all := make([]*command, size)
-			for i := range all {
-				all[i] = of("{x}" + strconv.Itoa(i))
-			}
-			if err := to.run(in, all...); err != nil { // loads the grains
-				b.Fatal(err)
-			}
-			c := to.batch(in, all)
-			b.ReportAllocs()
-			for range b.N/size + 1 {
-				c.Session.Settled, c.Session.Number = c.Session.Number+size-1, c.Session.Number+size
-				c.Replies, c.Failed, c.Left = c.Replies[:0], c.Failed[:0], c.Left[:0]
-				if done, err := to.inline.Run(c); !done || err != nil || len(c.Left)+len(c.Failed) > 0 {
-					b.Fatal(done, err, c.Left, c.Failed)
+			to := &batcher{rig: newRig(b, memory.New(256), withMap)}
+			sessions := make(map[uint32]*handles.Session)
+			var all []op.Command
+			for i := range keys {
+				one := of(strconv.Itoa(i))
+				shard := to.shardOf(one.key)
+				if sessions[shard] == nil {
+					sessions[shard] = &handles.Session{ID: to.mustOpen(b, one.key)}
 				}
+				sessions[shard].Number++
+				if err := to.single(*sessions[shard], one); err != nil { // loads the grain
+					b.Fatal(err)
+				}
+				all = append(all, to.batch(*sessions[shard], []*command{one}).List...)
+			}
+			numbers := slices.Repeat([]uint64{keys}, 256)
+			done := new(finishGroup)
+			c := &op.Commands{List: all[:size], Done: done}
+			places := placesOf(c)
+			b.ResetTimer()
+			b.ReportAllocs()
+			for round := range b.N/size + 1 {
+				c.List = all[round*size%keys:][:size]
+				for i := range c.List {
+					cmd := &c.List[i]
+					numbers[cmd.Shard]++
+					cmd.Number, cmd.Settled, cmd.Reply = numbers[cmd.Shard], numbers[cmd.Shard]-1, cmd.Reply[:0]
+				}
+				done.Add(size)
+				to.SubmitCommands(c, places)
+				done.Wait()
+			}
+			if i := slices.IndexFunc(all, func(cmd op.Command) bool { return cmd.Left || cmd.Err != nil }); i >= 0 {
+				b.Fatalf("command %d did not run in its batch: %v", i, all[i].Err)
 			}
 		})
 	}

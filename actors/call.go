@@ -77,14 +77,10 @@ type call struct {
 	pins        []*grain     // grains that are kept resident while the call waits
 	// results are the entries of the idempotency keys that the call has looked up.
 	results []*dedupEntry
-	// commands is the batch that the call runs, or nil. The field items holds the batch's changes
-	// that are not durable yet.
-	commands *op.Commands
-	items    []commandItem
-	hashes   []kind.Hash // see Runtime.hashCommands
-	running  commandItem // the running command, if its handler is user code
-	// weight and bytes are the weight and the size that the session had before the batch ran.
-	weight, bytes int
+	// parts are the parts of batches that the call stands for. Until its turn, such a call has one
+	// part. At the gate, further parts may join it. The field runner is set during the turn.
+	parts  []*commandPart
+	runner *commandRunner
 }
 
 // rare holds the fields that few calls use. The struct is cleared as a whole.
@@ -158,8 +154,8 @@ func (c *call) recycle() {
 		if cap(c.pins) > keptPins {
 			c.pins = nil
 		}
-		clear(c.items)
-		c.commands, c.items, c.hashes, c.running = nil, c.items[:0], c.hashes[:0], commandItem{}
+		clear(c.parts)
+		c.parts, c.runner = c.parts[:0], nil
 	}
 	c.hosts, c.began = false, 0
 	c.plain, c.userCode, c.task, c.admitted, c.wrote, c.finished, c.numbered, c.reruns = false, false, taskOperation, false, false, false, false, 0
@@ -174,6 +170,10 @@ const keptPins = 1024
 // complete delivers the call's result to its caller, which may reuse the call immediately.
 func (c *call) complete(err error) {
 	if !c.plain {
+		if len(c.parts) > 0 {
+			c.completeParts(err)
+			return
+		}
 		if len(c.pins) > 0 {
 			c.unpin()
 		}

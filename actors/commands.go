@@ -1,467 +1,216 @@
 package actors
 
 import (
-	"cmp"
 	"math/rand/v2"
-	"runtime/debug"
-	"strings"
+	"slices"
+	"sync/atomic"
 
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/reflect/protoregistry"
-
-	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/wire"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This file runs batches of commands. The shard decodes, runs and encodes the commands of a batch
-// in one turn, without allocating a call or protobuf messages for each command. Batches cover the
-// common case: the shard is serving, the grain and the session are resident, and the operation's
-// number or idempotency key is known to be new. All other commands are left to the caller, which
-// submits them as single operations. Only the code for single operations handles loads, retries,
-// guards and waits. Batches and single operations store the same results.
+// commandBatch is a batch of commands on its way through the runtime. It is divided into parts, one
+// for each shard. A pass (commands_pass.go) takes the parts to their shards, where they have their
+// turns (commands_turn.go). Each part then finishes by itself, so that no shard waits for another.
+//
+// Unless a comment says otherwise, the fields do not change once the pass has begun. The entries of
+// the slices that are indexed by place belong to whoever has the command's part.
+type commandBatch struct {
+	rt       *Runtime
+	list     []op.Command
+	done     op.Finisher
+	info     *callinfo.Info
+	deadline int64    // see moment; 0 means no deadline
+	places   []uint32 // the submitted places, grouped by shard
+	parts    []commandPart
+	hashes   []kind.Hash     // by place; empty if no command can have an idempotency key
+	changes  []commandChange // by place; used only if replies wait for commits
+	// partOf holds, by shard, the index in parts plus one. It is all zeros outside of divide.
+	partOf []uint16
 
-// methodMessages holds the request and reply messages of a method, which are reused for each
-// command.
-type methodMessages struct {
-	method  *handles.Method
-	kind    int                           // index of the kind; -1 if its commands cannot run in a batch
-	named   interface{ GetKind() string } // the request, if it names the kind
-	request *codec.Request
-	reply   proto.Message
-	blank   codec.Blank // resets reply
+	sample
+	measured int          // the position in places of the command whose key is sampled, or -1
+	left     atomic.Int32 // the number of commands that were left to the caller; counted only for a sample
+
+	// open counts the commands that have not finished, plus the goroutines of the pass. The batch
+	// is recycled when the count reaches zero.
+	open atomic.Int32
+	pass commandPass
 }
 
-// keptReply is the capacity of the largest reply buffer that is reused for the next command.
-const keptReply = 4 << 10
+// commandPart holds the commands of a batch that belong to one shard. A part has one owner at a
+// time: the pass, or the shard once the part is in a call.
+type commandPart struct {
+	batch    *commandBatch
+	shard    *shard
+	from, to uint32 // the part's range in commandBatch.places
+	retried  bool   // the pass has found the shard busy once
+	// If the part has had its turn under a lease and need not wait for a commit, these fields are
+	// the lease term and the activation of that turn. Otherwise they are nil.
+	term       *leaseTerm
+	activation *activation
+}
 
-// reset clears the reply.
-func (m *methodMessages) reset() {
-	of, ok := m.reply.(*quernv1.GrainReply)
-	if !ok || cap(of.GetReply()) > keptReply {
-		m.blank.Reset()
+// SubmitCommands implements [op.CommandSubmitter]. The shards of the commands must exist.
+func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
+	if r.stopping.Load() {
+		c.Leave(places) // the single operations fail with STOPPING
 		return
 	}
-	buffer := of.GetReply()[:0]
-	m.blank.Reset()
-	of.Reply = buffer
+	b, ok := r.commandBatches.Get().(*commandBatch)
+	if !ok {
+		b = &commandBatch{rt: r, partOf: make([]uint16, len(r.shards)), sample: sample{random: rand.Uint64()}} //nolint:gosec // no secret
+	}
+	b.list, b.done, b.info, b.deadline, b.measured = c.List, c.Done, c.Info, moment(c.Deadline), -1
+	if b.draw(&r.activity); b.began != 0 {
+		b.measured = rand.IntN(len(places)) //nolint:gosec // no secret
+	}
+	userCode, unnumbered := b.divide(places)
+	if b.hashes = b.hashes[:0]; unnumbered {
+		b.hashCommands()
+	}
+	if r.gated {
+		b.changes = slices.Grow(b.changes[:0], len(b.list))[:len(b.list)]
+		clear(b.changes)
+	}
+	b.open.Store(int32(len(places)) + 1)
+	b.pass.begin(b, userCode)
 }
 
-// methodCache holds a reusable request and reply for each method that has been looked up. A
-// methodCache is not safe for concurrent use.
-type methodCache struct{ methods []*methodMessages }
-
-// This method returns the messages of a method.
-func (w *methodCache) of(r *Runtime, m *handles.Method) *methodMessages {
-	for _, known := range w.methods {
-		if known.method == m {
-			return known
+// divide groups the places by shard, and keeps their order within each shard. It reports whether
+// any command runs user code, and whether any write has no number, and so may have an idempotency
+// key.
+func (b *commandBatch) divide(places []uint32) (userCode, unnumbered bool) {
+	parts := b.parts[:0]
+	var method *handles.Method
+	for _, place := range places {
+		cmd := &b.list[place]
+		if cmd.Method != method {
+			method = cmd.Method
+			userCode = userCode || runsUserCode(method)
 		}
-	}
-	made := &methodMessages{method: m, kind: r.kindOf(m.Kind)}
-	if made.kind >= 0 && (m.Many || r.kinds[made.kind].userCode || !r.runsTogether(made.kind)) {
-		made.kind = -1
-	}
-	if request, reply := messagesOf(m.Procedure); reply == nil {
-		made.kind = -1
-	} else {
-		made.request, made.reply, made.blank = codec.NewRequest(request), reply, codec.NewBlank(reply)
-		if m.Kind == handles.KindGrain {
-			made.named, _ = request.(interface{ GetKind() string })
+		unnumbered = unnumbered || cmd.Session == nil && method.Write
+		if b.partOf[cmd.Shard] == 0 {
+			parts = append(parts, commandPart{batch: b, shard: b.rt.shards[cmd.Shard]})
+			b.partOf[cmd.Shard] = uint16(len(parts))
 		}
+		parts[b.partOf[cmd.Shard]-1].to++
 	}
-	w.methods = append(w.methods, made)
-	return made
+	end := uint32(0)
+	for i := range parts {
+		p := &parts[i]
+		p.from, p.to, end = end, end, end+p.to
+	}
+	b.parts, b.places = parts, slices.Grow(b.places[:0], len(places))[:len(places)]
+	for _, place := range places {
+		p := &parts[b.partOf[b.list[place].Shard]-1]
+		b.places[p.to] = place
+		p.to++
+	}
+	for _, place := range places {
+		b.partOf[b.list[place].Shard] = 0
+	}
+	return userCode, unnumbered
 }
 
-// takeMethodCache returns a cache, which the caller must put back into r.methodCaches.
-func (r *Runtime) takeMethodCache() *methodCache {
-	if cache, ok := r.methodCaches.Get().(*methodCache); ok {
-		return cache
+// runsUserCode reports whether the commands of a method run the handlers of user-defined kinds.
+func runsUserCode(m *handles.Method) bool { return m.Kind == handles.KindGrain }
+
+// leave leaves a command to the caller.
+func (b *commandBatch) leave(place uint32) {
+	cmd := &b.list[place]
+	cmd.Left, cmd.Err, cmd.Reply = true, nil, cmd.Reply[:0]
+	if b.measured >= 0 {
+		b.left.Add(1)
 	}
-	return new(methodCache)
 }
 
-// runsTogether reports whether commands of a kind can run in a batch.
-func (r *Runtime) runsTogether(kind int) bool { return r.kinds[kind].plain }
-
-// messagesOf returns an empty request and reply for a procedure, or nils if the procedure is
-// unknown.
-func messagesOf(procedure string) (request, reply proto.Message) {
-	service, method, _ := strings.Cut(strings.TrimPrefix(procedure, "/"), "/")
-	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(service))
-	of, ok := d.(protoreflect.ServiceDescriptor)
-	if err != nil || !ok {
-		return nil, nil
+// finish reports the commands in a range of b.places to the batch's owner.
+func (b *commandBatch) finish(from, to uint32) {
+	if from < to {
+		b.done.Finished(b.places[from:to])
+		b.release(int32(to - from))
 	}
-	m := of.Methods().ByName(protoreflect.Name(method))
-	if m == nil {
-		return nil, nil
-	}
-	in, broken := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
-	out, err := protoregistry.GlobalTypes.FindMessageByName(m.Output().FullName())
-	if broken != nil || err != nil {
-		return nil, nil
-	}
-	return in.New().Interface(), out.New().Interface()
 }
 
-// SubmitCommands submits a batch of commands to one shard; see
-// [op.CommandSubmitter].
-func (r *Runtime) SubmitCommands(b *op.Commands) {
-	if err := r.checkShard(b.Origin.Shard); err != nil {
-		b.Done.Completed(0, err)
+// release subtracts n from b.open. The caller must not use the batch afterwards, unless the caller
+// is still counted there.
+func (b *commandBatch) release(n int32) {
+	if b.open.Add(-n) > 0 {
 		return
 	}
-	c := r.calls.get()
-	c.commands, c.deadline, c.userCode = b, moment(b.Deadline), runsHandlers(b)
-	c.draw(&r.activity)
-	if mayHaveKeys(b) {
-		cache := r.takeMethodCache()
-		r.hashCommands(c, cache)
-		r.methodCaches.Put(cache)
+	if b.began != 0 {
+		b.rt.activity.measuredBatch(&b.sample, len(b.places)-int(b.left.Swap(0)))
 	}
-	r.shards[b.Origin.Shard].submit(c, b.Done)
+	b.list, b.done, b.info = nil, nil, nil
+	b.rt.commandBatches.Put(b)
 }
 
-// runsHandlers reports whether some of the commands run user code.
-func runsHandlers(b *op.Commands) bool {
-	for _, m := range b.Methods {
-		if m == handles.GrainWrite || m == handles.GrainRead {
-			return true
-		}
+func (p *commandPart) places() []uint32 { return p.batch.places[p.from:p.to] }
+
+// leaveFrom leaves the part's commands to the caller, from the given position in
+// commandBatch.places to the end of the part.
+func (p *commandPart) leaveFrom(position int) {
+	for _, place := range p.batch.places[position:p.to] {
+		p.batch.leave(place)
 	}
-	return false
 }
 
-// handleCommands runs the batch of a call.
-func (s *shard) handleCommands(c *call) {
-	if !s.runsCommands(c) {
-		c.complete(nil)
-		return
-	}
-	cache := s.rt.takeMethodCache()
-	flags := s.commandsTurn(c, cache)
-	s.rt.methodCaches.Put(cache)
-	s.gate.answer(nil, flags, c, nil)
+// newCall returns a call that stands for the part.
+func (p *commandPart) newCall() *call {
+	c := p.batch.rt.calls.get()
+	c.parts, c.wrote = append(c.parts, p), true // a part never runs again; see commandPart.fail
+	return c
 }
 
-// runsCommands reports whether a batch can run now, and looks up the batch's session. If the batch
-// cannot run, all its commands are left to the caller.
-func (s *shard) runsCommands(c *call) bool {
-	b := c.commands
-	c.session, c.memo, c.client = b.Session, b.Memo, nil
-	if !s.deadlinePassed(c) && s.free() && !s.gate.stalls() && (!b.Numbered() || s.sessions.findSession(c)) {
-		return true
+// enqueue sends a part that has not had its turn through its shard's mailbox.
+func (p *commandPart) enqueue() {
+	s, b, c := p.shard, p.batch, p.newCall()
+	c.deadline = b.deadline
+	c.userCode = slices.ContainsFunc(p.places(), func(place uint32) bool { return runsUserCode(b.list[place].Method) })
+	if !s.box.submit(c) {
+		s.counts.overloaded.Add(1)
+		c.complete(errShardFull)
 	}
-	b.LeaveAll()
-	return false
 }
 
-// commandsTurn runs the commands of a batch that do not have to wait. It returns the combined flags
-// of all grains that those commands read or changed.
-func (s *shard) commandsTurn(c *call, cache *methodCache) grainFlags {
-	c.epoch, c.wrote = s.ownership.epoch(), true
-	b := c.commands
-	b.Origin.Epoch = c.epoch
-	r := batchRun{call: c, commands: b, messages: cache, number: b.Session.Number, start: len(b.Replies), measured: -1}
-	if c.began != 0 {
-		r.measured = rand.IntN(len(b.Requests)) //nolint:gosec // no secret
+// prove sends a part back to its shard, because the part's lease was not valid after its turn. The
+// shard treats the part like any other reply: it withholds the reply, or has the store confirm it.
+func (p *commandPart) prove() {
+	if s, c := p.shard, p.newCall(); !s.box.submit(c) {
+		c.complete(errLeaseExpired)
 	}
-	s.turnArg.Identity, s.turnArg.Ended, s.turnArg.Info = kind.Identity{}, nil, b.Info
-	if c.client != nil {
-		s.turnArg.Identity.Of = c.session.ID
-		r.window = &c.client.session().Default
-		c.weight, c.bytes = c.client.weight(), c.client.session().Bytes()
-	}
-	for r.next < len(b.Requests) {
-		s.commandsFrom(&r)
-	}
-	if r.kept {
-		s.sessions.resultKept(c, c.weight, c.bytes)
-		r.flags |= c.client.flags
-	}
-	s.counts.turns.Add(uint64(len(b.Requests) - len(b.Left)))
-	return r.flags
 }
 
-// batchRun tracks the progress of a batch.
-type batchRun struct {
-	call     *call
-	commands *op.Commands
-	messages *methodCache
-	window   *session.Window // the session's window; nil if the writes are not numbered
-	number   uint64
-	next     int // index of the next command
-	start    int // length of the replies before the batch
-	flags    grainFlags
-	kept     bool   // the batch has added results to the session
-	id       string // the idempotency key of the running command, or empty
-	measured int    // index of the command whose key is sampled, or -1
-}
-
-func (r *batchRun) deferToCaller(index int) {
-	r.commands.Replies = append(r.commands.Replies, noReply...)
-	r.commands.Left = append(r.commands.Left, uint32(index))
-}
-
-func (r *batchRun) fail(index int, err error) {
-	r.commands.Replies = append(r.commands.Replies, noReply...)
-	failed := asFailure(err)
-	r.call.pool.activity.fail(failed)
-	r.commands.Failed = append(r.commands.Failed, op.CommandFailure{Place: index, Err: failed})
-}
-
-// batchReplies limits the total size of a batch's replies; the last reply may exceed the limit.
-// Once the limit is reached, the remaining commands are left to the caller to submit as single
-// operations, whose replies have their own limits.
-const batchReplies = 256 << 10
-
-// noReply is the encoding of an empty reply.
-var noReply = func() []byte {
-	b, at := wire.BeginReply(nil)
-	return wire.End(b, at)
-}()
-
-// asFailure converts a handler's error to a *failure.Error, unless it already is one.
-func asFailure(err error) *failure.Error {
-	if e, ok := err.(*failure.Error); ok { //nolint:errorlint // handlers return it bare
-		return e
-	}
-	return failure.Wrap(err, failure.HandlerFailed, "the handler failed: %v", err)
-}
-
-// commandsFrom runs commands until the batch ends or a handler panics. A panic fails only the
-// command whose handler panicked. If a handler ends the goroutine, commandsFrom completes the call
-// and does not return.
-func (s *shard) commandsFrom(r *batchRun) {
-	var (
-		g    *grain // the grain whose handler is running
-		last uint64 // see apply
-	)
-	defer func() {
-		if g == nil {
-			return
-		}
-		if g.kind.detaches && !s.turnArg.Outside.Ended(last) {
-			_ = recover()
-			panic(kind.Lost{}) //nolint:forbidigo // as in apply
-		}
-		reason := recover()
-		s.undo(g)
-		if err := s.panicked(g, r.call, reason, debug.Stack()); reason != nil {
-			r.messages.of(s.rt, r.commands.Method(r.next)).reset() // the next command reuses the reply
-			r.fail(r.next, err)
-			r.next++
-		}
-	}()
-	b := r.commands
-	m := r.messages.of(s.rt, b.Methods[0])
-	for ; r.next < len(b.Requests); r.next++ {
-		if r.next > 0 && len(b.Methods) > 1 && b.Methods[r.next] != m.method {
-			m = r.messages.of(s.rt, b.Methods[r.next])
-		}
-		number := uint64(0)
-		if m.method.Write && r.window != nil {
-			number = r.number
-			r.number++
-		}
-		found := s.residentGrain(m, b.Requests[r.next])
-		if found == nil || number != 0 && !r.window.Accepts(number) || len(b.Replies)-r.start > batchReplies {
-			r.deferToCaller(r.next)
-			continue
-		}
-		if id := m.request.IdempotencyKey(); id == "" {
-			s.identifyByNumber(r, number)
-		} else if !s.identifyByKey(r, found, id) {
-			r.deferToCaller(r.next)
-			continue
-		}
-		if r.next == r.measured {
-			s.rt.activity.ran(found, r.call, m.method.Write)
-		}
-		before := found.size()
-		g, r.call.method = found, m.method.Procedure
-		g.begin()
-		if g.kind.detaches {
-			s.collections.begin(g, r.call)
-			s.meter.begin(g, r.call)
-			last = s.turnArg.Outside.Last()
-			r.call.command, r.call.running = m.request.Message, commandItem{g, r.next, number}
-		}
-		s.turnArg.Enter(g.key)
-		s.turnArg.ReadOnly = !m.method.Write
-		changed, err := g.state.Apply(&s.turnArg, m.request.Message, m.reply)
-		if err == nil && len(s.turnArg.Sent) > 0 {
-			err = s.mail.refuseSend(g, nil)
-		}
-		s.meter.end(err)
+// completeParts is call.complete for a call that stands for parts of batches.
+func (c *call) completeParts(err error) {
+	for _, p := range c.parts {
 		if err != nil {
-			s.undo(g)
-			changed = false
-			_, missed := err.(kind.Rerun)                    //nolint:errorlint // handlers return it bare
-			if _, slow := err.(kind.Slow); slow && !missed { //nolint:errorlint // as above
-				err = errSlow
-			} else if missed || err == errInboxUnread || err == kind.ErrMail { //nolint:errorlint // as above
-				g = nil
-				m.reset()
-				r.deferToCaller(r.next)
-				continue
-			}
+			p.fail(asFailure(err))
 		}
-		g = nil
-		s.commandRan(r, m, found, number, changed, err, before)
+		p.batch.finish(p.from, p.to)
 	}
+	c.recycle()
 }
 
-// commandRan encodes the result of a command, stores the result in the session, and finishes the
-// command's turn.
-func (s *shard) commandRan(r *batchRun, m *methodMessages, g *grain, number uint64, changed bool, err error, before int) {
-	b := r.commands
-	if err == nil {
-		replies, at := wire.BeginReply(b.Replies)
-		start := len(replies)
-		if replies, err = codec.Append(replies, m.reply); err == nil {
-			if number != 0 {
-				r.window.KeepReply(number, replies[start:])
-				r.kept = true
-			} else if r.id != "" {
-				_ = s.keepCommand(r, g, &record.Result{Reply: replies[start:]}) // only a refusal can fail to encode
-			}
-			b.Replies = wire.End(replies, at)
-		} else {
-			s.undo(g)
-			changed, err = false, failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply; the change was undone")
-		}
+// fail replaces the results of a part with an error that concerns the whole part. The writes fail,
+// and the reads are left to the caller, which runs them again. If another node owns the shard,
+// nothing was applied, so the writes are left to the caller too.
+func (p *commandPart) fail(e *failure.Error) {
+	if p.term != nil { // the writes were applied, and no commit has failed
+		e = errLeaseExpired
 	}
-	if err != nil {
-		if number != 0 && !isNoAnswer(err) {
-			r.window.KeepRefusal(number, asFailure(err))
-			r.kept = true
-		} else if r.id != "" && !isNoAnswer(err) {
-			err = cmp.Or(s.keepCommand(r, g, &record.Result{Refusal: asFailure(err)}), err)
-		}
-		r.fail(r.next, err)
-	}
-	m.reset()
-	s.finishTurn(g, changed, before)
-	r.flags |= g.flags
-	if s.rt.gated && g.is(dirty) {
-		r.call.items = append(r.call.items, commandItem{g, r.next, number})
-	}
-}
-
-// free reports whether the shard can run a turn now.
-func (s *shard) free() bool {
-	return s.ownership.is(serving) && !s.gate.full() && s.waiting < s.rt.cfg.WaitLimit && !s.ownership.leaseExpired()
-}
-
-// isDue reports whether the state's due time has passed, in which case the state must expire before
-// a command uses it.
-func (g *grain) isDue(s *shard) bool {
-	due := g.state.Due()
-	return due != 0 && due <= s.now()
-}
-
-// decode decodes a request, and returns the index of the request's kind, and the request's key. The
-// index is -1 if the command must run as an operation.
-func (m *methodMessages) decode(r *Runtime, request []byte) (kindIndex int, key string) {
-	if m.kind < 0 && m.named == nil {
-		return -1, ""
-	}
-	key, plain := m.request.Decode(request)
-	if !plain {
-		return -1, ""
-	}
-	if m.named == nil {
-		return m.kind, key
-	}
-	if index := r.kindOf(m.named.GetKind()); index >= 0 && r.runsTogether(index) {
-		return index, key
-	}
-	return -1, ""
-}
-
-// residentGrain decodes a request and returns its grain. It returns nil if the grain is
-// not resident, or if the command must run as an operation.
-func (s *shard) residentGrain(m *methodMessages, request []byte) *grain {
-	index, key := m.decode(s.rt, request)
-	if index < 0 {
-		return nil
-	}
-	g := s.residents.lookup(index, key)
-	if g == nil || g.is(loading|quarantined) || g.is(busy) && m.method.Write || g.isDue(s) {
-		return nil
-	}
-	if g.is(keeps) && s.gate.full() { // each command can add megabytes to the commit
-		return nil
-	}
-	if !g.is(touched) { // avoid a needless write, which would invalidate the cache line on other processors
-		g.set(touched)
-	}
-	return g
-}
-
-// commandItem is a command's change that is not durable yet.
-type commandItem struct {
-	grain  *grain
-	index  int
-	number uint64
-}
-
-// loseCommand fails the running command, whose outcome is unknown, and leaves the commands that
-// have not run to the caller. Writes that have already run also fail with an unknown outcome, so
-// the client retries them and gets their kept results. If those writes were left to the caller
-// instead, the caller could get an error that wrongly says that the writes were not applied.
-func (s *shard) loseCommand(c *call, why *failure.Error) error {
-	b, lost := c.commands, c.running
-	switch {
-	case c.client != nil:
-		s.sessions.resultKept(c, c.weight, c.bytes)
-	case len(c.hashes) == 0:
-		return why
-	}
-	deferred := make(map[uint32]bool, len(b.Left))
-	for _, at := range b.Left {
-		deferred[at] = true
-	}
-	b.Left, b.Failed, b.Replies = b.Left[:0], b.Failed[:0], b.Replies[:0]
-	for index := range b.Requests {
-		switch at := uint32(index); {
-		case index == lost.index:
-			b.Fail(index, why)
-		case index < lost.index && b.Method(index).Write && !deferred[at]:
-			b.Fail(index, errReplyLost)
+	b, elsewhere := p.batch, e.Reason == failure.NotOwner || e.Reason == failure.Moving
+	for _, place := range p.places() {
+		switch cmd := &b.list[place]; {
+		case cmd.Left:
+		case elsewhere || !cmd.Method.Write:
+			b.leave(place)
 		default:
-			b.Left = append(b.Left, at)
+			b.fail(cmd, e)
 		}
-	}
-	return nil
-}
-
-var errReplyLost = failure.New(failure.OutcomeUnknown, "the reply was lost when the handler of another call failed; retry the call to get the reply")
-
-// takeBackCommands fails the commands that changed a grain whose change is rolled back. It removes
-// those commands' results from the session, and adds the keys of the results to the given map.
-func (s *shard) takeBackCommands(g *grain, c *call, err error, changed map[resultKey]bool) {
-	for _, item := range c.items {
-		if item.grain != g {
-			continue
-		}
-		c.commands.Fail(item.index, asFailure(err))
-		if item.number == 0 || c.client == nil || !c.client.session().IsOpen() {
-			continue
-		}
-		weight := c.client.weight()
-		c.client.session().Default.Forget(item.number)
-		s.residents.charge(c.client.weight() - weight)
-		changed[resultKey{c.client, false, item.number}] = true
 	}
 }

@@ -4,25 +4,22 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/op"
 )
 
-// mayHaveKeys reports whether a batch may contain writes with idempotency keys. A session does not
-// number such writes.
-func mayHaveKeys(b *op.Commands) bool {
-	return !b.Numbered() && slices.ContainsFunc(b.Methods, func(m *handles.Method) bool { return m.Write })
-}
-
-// hashCommands sets c.hashes to the hash of each request in the call's batch. The hash is zero
-// unless the command is a valid write with an idempotency key. Hashing may run the user's code, so
-// it is done before the batch is submitted to the shard, as it is for a single operation.
-func (r *Runtime) hashCommands(c *call, cache *methodCache) {
-	for i, request := range c.commands.Requests {
-		c.hashes = append(c.hashes, r.hashCommand(cache.of(r, c.commands.Method(i)), request))
+// hashCommands sets b.hashes to the hash of each request, by place. The hash is zero unless the
+// command is a valid write with an idempotency key. Hashing may run the user's code, so it is done
+// outside the shards, as it is for a single operation.
+func (b *commandBatch) hashCommands() {
+	r := b.rt.takeRunner()
+	b.hashes = slices.Grow(b.hashes, len(b.list))[:len(b.list)]
+	clear(b.hashes)
+	for _, place := range b.places {
+		if cmd := &b.list[place]; cmd.Method.Write && cmd.Session == nil {
+			b.hashes[place] = b.rt.hashCommand(r.messages.of(b.rt, cmd.Method), cmd.Request)
+		}
 	}
+	b.rt.commandRunners.Put(r)
 }
 
 // hashCommand returns the hash of a request, or zero if hashing fails or panics. The command then
@@ -43,29 +40,14 @@ func (r *Runtime) hashCommand(m *methodMessages, request []byte) kind.Hash {
 	return hash
 }
 
-// identifyByNumber tells the turn that its command is identified by a write number, not by an
-// idempotency key.
-func (s *shard) identifyByNumber(r *batchRun, number uint64) {
-	if r.id != "" {
-		r.id, s.turnArg.Identity = "", kind.Identity{}
+// identifyByKey tells the turn that its command is identified by the idempotency key id, which
+// aliases the request, and returns a copy of id. It returns "" if the command must run as a single
+// operation, for example because it may be a retry.
+func (s *shard) identifyByKey(b *commandBatch, place uint32, g *grain, id string) string {
+	if len(b.hashes) == 0 || b.hashes[place] == (kind.Hash{}) || !s.dedup.acceptsCommand(g, id) {
+		return ""
 	}
-	s.turnArg.Identity.Number = number << 1
-}
-
-// identifyByKey tells the turn that its command is identified by the idempotency key id. It
-// returns false if the command must run as a separate operation, for example because it may be a
-// retry.
-func (s *shard) identifyByKey(r *batchRun, g *grain, id string) bool {
-	if hashes := r.call.hashes; len(hashes) == 0 || hashes[r.next] == (kind.Hash{}) || !s.dedup.acceptsCommand(g, id) {
-		return false
-	}
-	r.id = strings.Clone(id) // id aliases the request
-	s.turnArg.Identity = kind.Identity{Of: r.id, Grain: true}
-	return true
-}
-
-// keepCommand keeps the result of the running command under its idempotency key.
-func (s *shard) keepCommand(r *batchRun, g *grain, result *record.Result) error {
-	result.Hash, result.User = r.call.hashes[r.next], r.commands.Info.UserName()
-	return s.dedup.keepNew(g, r.id, result)
+	id = strings.Clone(id)
+	s.turnArg.Identity, s.needsFlush = kind.Identity{Of: id, Grain: true}, true
+	return id
 }

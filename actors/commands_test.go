@@ -66,7 +66,7 @@ func TestCommandThatFails(t *testing.T) {
 // again, and that the other commands succeed.
 func TestStateOfACommandThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
-	b := &batcher{rig: newRig(t, newFaultStore(), withRogue), memo: new(handles.Memo)}
+	b := &batcher{rig: newRig(t, newFaultStore(), withRogue)}
 	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandRogue("{x}a", 5), commandRogue("{x}b", 5)); err != nil {
 		t.Fatal(err)
@@ -93,23 +93,6 @@ func TestStateOfACommandThatDoesNotEncode(t *testing.T) {
 			}
 		}
 	}
-}
-
-// TestCommandsOfNoSession checks that a batch does not run numbered commands without a session,
-// because a retry would apply those commands again.
-func TestCommandsOfNoSession(t *testing.T) {
-	t.Parallel()
-	eachWay(t, func(t *testing.T, start starter) {
-		t.Helper()
-		b := start()
-		if err := b.run(handles.Session{}, commandAdd("a", 1)); err != nil {
-			t.Fatal(err)
-		}
-		all := []*command{commandAdd("a", 1), commandGet("a")}
-		if err := b.together(b.batch(handles.Session{Number: 1}, all), all); err != nil || !all[0].left {
-			t.Errorf("it was run: %v, %v", all[0].err, err)
-		}
-	})
 }
 
 // TestCommandsThatAreLeft checks that a batch skips the commands that have to wait or need further
@@ -173,7 +156,6 @@ func TestCommandsThatAreLeft(t *testing.T) {
 			if row.in.ID != in.ID {
 				known.Number = 1
 			}
-			b.memo = new(handles.Memo)
 			_ = b.single(known, commandAdd("{x}a", 0)) // stores the session in the memo
 			all := []*command{row.odd, commandGet("{x}a")}
 			if err := b.together(b.batch(row.in, all), all); err != nil || !all[0].left || all[1].left != row.all {
@@ -181,13 +163,13 @@ func TestCommandsThatAreLeft(t *testing.T) {
 			}
 		}
 		for name, change := range map[string]func(c *op.Commands){
-			"a request that does not decode": func(c *op.Commands) { c.Requests[0] = []byte{0xff} },
+			"a request that does not decode": func(c *op.Commands) { c.List[0].Request = []byte{0xff} },
 			"too late":                       func(c *op.Commands) { c.Deadline = time.Unix(1, 0) },
 		} {
 			all := []*command{commandAdd("{x}a", 1)}
 			c := b.batch(handles.Session{}, all)
 			change(c)
-			if err := b.together(c, all); err != nil || all[0].left == (b.inline != nil && !c.Deadline.IsZero()) {
+			if err := b.together(c, all); err != nil || !all[0].left {
 				t.Errorf("%s: %v, left %t", name, err, all[0].left)
 			}
 		}
@@ -195,8 +177,8 @@ func TestCommandsThatAreLeft(t *testing.T) {
 }
 
 // TestGoexitInACommand calls runtime.Goexit in the handler of a batched command. It checks that
-// the outcome of the batch is unknown, that a retry applies each command once, and that the node
-// keeps running.
+// only that command fails, that the later commands of its shard are left to the caller, that other
+// shards run their commands, and that a retry applies each command once.
 func TestGoexitInACommand(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, start starter) {
@@ -206,25 +188,20 @@ func TestGoexitInACommand(t *testing.T) {
 		if err := b.run(in, commandRogue("{x}a", 5), commandAdd("{x}a", 5)); err != nil {
 			t.Fatal(err)
 		}
-		b.awaitDurable("{x}") // an in-memory node loses uncommitted changes when the shard reloads
+		if err := b.run(handles.Session{}, commandAdd("{y}a", 5)); err != nil {
+			t.Fatal(err)
+		}
 		in.Number, in.Settled = 3, 2
 		all := []*command{commandRogue("{x}a", 1), commandAdd("{x}a", 1), commandRogue("{x}a", deltaEnds), commandRogue("{x}a", 1)}
-		c, runner := b.batch(in, all), sync.WaitGroup{}
-		done, _ := c.Done.(end)
-		runner.Go(func() {
-			if b.inline == nil {
-				b.SubmitCommands(c)
-				return
-			}
-			b.inline.Begin()
-			_, _ = b.inline.Run(c) // does not return
-			t.Error("the goroutine outlived Goexit")
-		})
+		other := commandGet("{y}a")
+		c, runner := b.batch(in, append(all, other)), sync.WaitGroup{}
+		runner.Go(func() { b.submit(c) })
 		runner.Wait()
-		if b.inline == nil {
-			if err := <-done; reasonOf(err) != failure.OutcomeUnknown {
-				t.Errorf("got %v", err)
-			}
+		done, _ := c.Done.(finishes)
+		done.next(len(c.List))
+		take(c, append(all, other))
+		if got := valuesOf(all[:2]); !slices.Equal(got, []int64{6, 6}) || reasonOf(all[2].err) != failure.HandlerFailed || !all[3].left || other.value() != 5 {
+			t.Errorf("got %v, %v, left %t, and %d from the other shard", got, all[2].err, all[3].left, other.value())
 		}
 		all[2] = commandRogue("{x}a", 1)
 		for range 2 {
@@ -252,7 +229,7 @@ func TestCommandsWaitForTheirCommit(t *testing.T) {
 		"unclear, landed": {storage.Unclear, true, failure.OutcomeUnknown, 7},
 	} {
 		store := newFaultStore()
-		b := &batcher{rig: newRig(t, store), memo: new(handles.Memo)}
+		b := &batcher{rig: newRig(t, store)}
 		in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 		if err := b.run(in, commandAdd("{x}a", 5)); err != nil {
 			t.Fatal(err)
@@ -272,7 +249,7 @@ func TestCommandsWaitForTheirCommit(t *testing.T) {
 		unanswered(t, name, ended)
 		store.set(func(f *faultStore) { f.hold, f.verdict = nil, nil })
 		close(hold)
-		if got := <-ended; reasonOf(got.err) != row.want || reasonOf(all[1].err) != row.want || reasonOf(all[2].err) != row.want {
+		if got := <-ended; got.err != nil || reasonOf(all[1].err) != row.want || reasonOf(all[2].err) != row.want {
 			t.Errorf("%s: %v, %v, %v", name, got.err, all[1].err, all[2].err)
 		}
 		if all[0].err != nil || all[3].err != nil || all[3].value() != row.sum {
@@ -290,7 +267,7 @@ func TestCommandsAndExpiry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, newMemory())
-		b := &batcher{rig: r, inline: r.Inline(), memo: new(handles.Memo)}
+		b := &batcher{rig: r}
 		expire := &command{
 			method: handles.CounterExpire, key: "{x}a", reply: &quernv1.CounterServiceExpireResponse{},
 			request: &quernv1.CounterServiceExpireRequest{Key: "{x}a", Ttl: durationpb.New(time.Second)},
@@ -340,10 +317,7 @@ func TestCommandsOfManyClients(t *testing.T) {
 		var together atomic.Int64
 		for client := range clients {
 			all.Go(func() {
-				b := &batcher{rig: first.rig, memo: new(handles.Memo)}
-				if first.inline != nil {
-					b.inline = b.Inline()
-				}
+				b := &batcher{rig: first.rig, queued: first.queued}
 				in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 				for round := range rounds {
 					var adds []*command
@@ -388,62 +362,6 @@ func TestCommandsOfManyClients(t *testing.T) {
 	})
 }
 
-// TestCommandsUnderALease checks when the replies of an inline batch may be sent. Either the lease
-// must still be valid when the clock is read after the batch, or the shard must have been drained
-// and handed over since the batch.
-func TestCommandsUnderALease(t *testing.T) {
-	t.Parallel()
-	r := newLeased(t, newMemory())
-	shard, epoch, end := r.shardOf("a"), uint64(0), 10*time.Second
-	b := &batcher{rig: r.rig, inline: r.Inline(), memo: new(handles.Memo)}
-	serve := func() {
-		epoch++
-		r.serve(t, "a", epoch, end)
-		if _, err := r.counter("a").Get(t.Context()); err != nil { // makes the grain resident
-			t.Fatal(err)
-		}
-	}
-	add := func() (ran bool) {
-		all := []*command{commandAdd("a", 1)}
-		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || all[0].err != nil {
-			t.Error(err, all[0].err)
-		}
-		return !all[0].left
-	}
-	for _, c := range []struct {
-		name      string
-		meanwhile func()
-		proven    bool
-	}{
-		{"under the lease", func() {}, true},
-		{"past its end", func() { r.clock.set(end) }, false},
-		{"extended", func() { end *= 2; r.Extend([]uint32{shard}, end) }, true},
-		{"given away", func() {
-			if err := r.Drain(t.Context(), shard, epoch); err != nil {
-				t.Error(err)
-			}
-			r.Revoke(shard, epoch)
-		}, true},
-		{"revoked", func() { r.Revoke(shard, epoch) }, false},
-	} {
-		if c.name != "extended" {
-			serve()
-		}
-		if ran := add(); ran == (c.name == "extended") {
-			t.Errorf("%s: run at once: %t", c.name, ran)
-		}
-		if c.meanwhile(); c.name == "extended" && !add() {
-			t.Error("not run at once though the lease was extended")
-		}
-		if got := b.inline.Proven(); got != c.proven {
-			t.Errorf("%s: it may leave: %t", c.name, got)
-		}
-		if !b.inline.Proven() {
-			t.Errorf("%s: it is asked about the same ones again", c.name)
-		}
-	}
-}
-
 // TestCommandsPastALease lets the lease end while replies are waiting for their commit. The
 // replies must be withheld, and the writes must report an unknown outcome.
 func TestCommandsPastALease(t *testing.T) {
@@ -451,7 +369,7 @@ func TestCommandsPastALease(t *testing.T) {
 	store := newFaultStore()
 	r := newLeased(t, store)
 	r.serve(t, "a", 1, time.Second)
-	b := &batcher{rig: r.rig, memo: new(handles.Memo)}
+	b := &batcher{rig: r.rig}
 	if err := b.run(handles.Session{}, commandAdd("a", 1)); err != nil {
 		t.Fatal(err)
 	}
@@ -464,7 +382,7 @@ func TestCommandsPastALease(t *testing.T) {
 	r.clock.set(time.Second)
 	store.set(func(f *faultStore) { f.hold = nil })
 	close(hold)
-	if got := <-ended; reasonOf(got.err) != failure.OutcomeUnknown || reasonOf(all[1].err) != failure.NotOwner {
-		t.Errorf("the write got %v, the read %v", got.err, all[1].err)
+	if got := <-ended; got.err != nil || reasonOf(all[0].err) != failure.OutcomeUnknown || reasonOf(all[1].err) != failure.NotOwner {
+		t.Errorf("the write got %v, the read %v", all[0].err, all[1].err)
 	}
 }

@@ -153,12 +153,18 @@
 //
 // # Batches
 //
-// A batch holds commands for many grains of a shard, each with its own result, which is kept under
-// a number or an idempotency key. All commands that can run immediately do so in one turn. The
-// caller then submits each remaining command as a separate operation. The reply passes the gate
-// when everything that the batch saw or changed is durable. A refusal, or a state that cannot be
-// encoded, fails only its own command; a failed commit fails all writes. See commands.go. If
-// replies do not wait for commits, the caller runs batches itself; see inline.go.
+// A batch holds commands for grains of any shards, each with its own result, which is kept under a
+// number or an idempotency key. The runtime divides the batch into one part per shard (commands.go),
+// and one goroutine takes the parts through their shards (commands_pass.go). Such a part is not one
+// of the parts of a shard that are listed above. All commands of a part that can run immediately do
+// so in one turn (commands_turn.go). The caller submits each remaining command as a separate
+// operation.
+//
+// A part passes the gate when everything that it saw or changed is durable. The parts that need not
+// wait share one reading of the clock for their lease checks. A refusal, a panic or a state that
+// cannot be encoded fails only its own command, and a failed commit fails the writes of its shard.
+// A part is put into a call only if it has to wait: in the mailbox, at the gate, or for the store
+// to confirm the epoch. From there on, it follows the rules of all calls.
 //
 // Clients of earlier releases use a single session number for a request that adds to or puts many
 // grains. Such a request is one call with independent steps ([Gatherer]) and one result.

@@ -20,6 +20,16 @@ func (r *Runtime) Barrier(shard uint32) {
 	<-done
 }
 
+// WhileBusy calls f while the shard is busy. The shard then runs the calls that f has submitted.
+func (r *Runtime) WhileBusy(shard uint32, f func()) {
+	done := make(chan struct{})
+	r.shards[shard].box.post(func() {
+		defer close(done)
+		f()
+	})
+	<-done
+}
+
 // WaitingAt returns how many calls wait in a shard.
 func (r *Runtime) WaitingAt(shard uint32) int {
 	n := make(chan int, 1)

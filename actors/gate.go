@@ -268,12 +268,15 @@ func refusal(err error) error {
 	return e
 }
 
-// markDirty adds a grain to the next commit.
+// markDirty adds a grain to the next commit. Only the first dirty grain has to be announced to the
+// committer.
 func (gt *gate) markDirty(g *grain) {
 	g.clear(mailOnly)
 	if !g.is(dirty) {
 		g.set(dirty)
-		gt.shard.needsFlush = true
+		if len(gt.dirtyGrains) == 0 {
+			gt.shard.needsFlush = true
+		}
 		gt.dirtyGrains = append(gt.dirtyGrains, g)
 		gt.weight += recordOverhead + 2*len(g.key) + g.size()
 	}
@@ -322,6 +325,29 @@ func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 		s.wait(&gt.committingCalls, c)
 	}
 	c.err, c.grain = err, g
+}
+
+// sharedParts is the maximum number of parts of batches that wait at the gate as one call.
+const sharedParts = 64
+
+// holdPart is like answer for a part of a batch that has no call. It returns false if the part need
+// not wait for a commit. Consecutive parts that wait for the same commit share a call, because they
+// have the same fate.
+func (gt *gate) holdPart(p *commandPart, flags grainFlags) bool {
+	s := gt.shard
+	if !s.rt.gated || flags&(dirty|committing) == 0 {
+		return false
+	}
+	l, closed := &gt.dirtyCalls, 0
+	if flags&dirty == 0 {
+		l, closed = &gt.committingCalls, gt.carried // the commit proves nothing about a later turn; see answerCarried
+	}
+	if c := l.last; l.n > closed && len(c.parts) > 0 && len(c.parts) < sharedParts {
+		c.parts = append(c.parts, p)
+	} else {
+		s.wait(l, p.newCall())
+	}
+	return true
 }
 
 // answerCarried sends the replies of the turns that ran before the completed commit started. The

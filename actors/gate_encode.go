@@ -89,7 +89,7 @@ func (gt *gate) failEncode(g *grain, err error) {
 	changed := make(map[resultKey]bool)
 	for c := gt.dirtyCalls.first; c != nil; c = c.next {
 		switch {
-		case c.commands != nil:
+		case len(c.parts) > 0:
 			s.takeBackCommands(g, c, err, changed)
 		case c.grain == g && c.numbered:
 			s.sessions.forgetResult(c)

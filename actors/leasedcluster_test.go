@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -17,6 +18,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -144,8 +146,8 @@ type leasedCluster struct {
 	values  map[string]map[int64]bool // the values that adds have returned, by key
 	loose   map[string]*looseCount    // outcomes of the adds that have no idempotency key
 	problem error
-	// runAtOnce is the number of operations that ran inline.
-	runAtOnce int
+	// batched is the number of operations that ran in batches.
+	batched int
 
 	landing sync.WaitGroup
 }
@@ -361,64 +363,65 @@ func (w *leasedCluster) op(key, once string) (value int64, err error) {
 	return value, nil
 }
 
-// atOnce runs reads and adds inline, as a stream does. It reads the clock once for all the
-// commands, and sends their replies together some time later. It skips the commands that cannot run
-// inline.
-func (w *leasedCluster) atOnce(all []*batcher) {
+// clusterFinish checks the replies of a batch at the moment when they leave the runtime.
+type clusterFinish struct {
+	finishes
+
+	w     *leasedCluster
+	node  int
+	list  []op.Command
+	begun []uint64
+}
+
+// Finished implements op.Finisher.
+func (f clusterFinish) Finished(places []uint32) {
+	for _, place := range places {
+		if cmd := &f.list[place]; !cmd.Left && cmd.Err == nil {
+			f.w.replied(f.node, cmd.Shard, cmd.Epoch, f.begun[place])
+		}
+	}
+	f.finishes.Finished(places)
+}
+
+// together runs reads and adds on several shards in one batch, as a stream does. It skips the
+// commands that the batch leaves.
+func (w *leasedCluster) together() {
 	node := w.n(len(w.nodes))
-	b := all[node]
-	if b.inline == nil {
-		return
-	}
-	type said struct {
-		read, add *command
-		seen      int64
-		held      bool
-	}
-	var batches []said
-	b.inline.Begin()
+	b := &batcher{rig: w.nodes[node]}
+	var (
+		all   []*command
+		begun []uint64
+	)
 	for range 1 + w.n(3) {
 		key := "key-" + strconv.Itoa(w.n(8))
-		w.mu.Lock()
-		seen := w.seen[key]
-		w.mu.Unlock()
-		commands := []*command{commandGet(key), commandAdd("{"+key+"}loose", 1)}
-		c := b.batch(handles.Session{}, commands)
-		if done, err := b.inline.Run(c); !done {
-			continue
-		} else if err = take(c, commands, err); err != nil {
-			w.fail("at once: %v", err)
-		}
-		for _, left := range c.Left {
-			_, _ = w.op(commands[left].key, "") // makes the grain resident for next time
-		}
-		batches = append(batches, said{commands[0], commands[1], seen, w.granted(b.shardOf(key), node, c.Origin.Epoch)})
-	}
-	w.dawdle(100 * time.Millisecond)
-	proven := b.inline.Proven()
-	w.dawdle(100 * time.Millisecond)
-	for _, said := range batches {
-		switch read := said.read; {
-		case !proven || w.rules.lenient || read.left && said.add.left:
-		case !said.held:
-			w.fail("node %d has answered for %s at once without a lease", node, read.key)
-		case !read.left && read.value() < said.seen:
-			w.fail("%s was read at once as %d after %d", read.key, read.value(), said.seen)
-		}
+		all = append(all, commandGet(key), commandAdd("{"+key+"}loose", 1))
+		begun = append(begun, w.heard(b.shardOf(key)), w.heard(b.shardOf(key)))
 	}
 	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, said := range batches {
-		if !said.read.left {
-			w.runAtOnce++
+	seen := maps.Clone(w.seen)
+	w.mu.Unlock()
+	c, done := b.batch(handles.Session{}, all), make(finishes, len(all))
+	c.Done = clusterFinish{done, w, node, c.List, begun}
+	b.SubmitCommands(c, placesOf(c))
+	done.next(len(all))
+	take(c, all)
+	for _, one := range all {
+		if one.left {
+			_, _ = w.op(one.key, "") // makes the grain resident for next time
+			continue
 		}
-		switch {
-		case said.add.left:
-		case proven:
-			w.count(said.add.key).acked++
-		default:
-			w.count(said.add.key).perhaps++
+		if !one.method.Write && one.value() < seen[one.key] && !w.rules.lenient && !w.rules.uncounted {
+			w.fail("%s was read in a batch as %d after %d", one.key, one.value(), seen[one.key])
 		}
+		w.mu.Lock()
+		switch w.batched++; {
+		case !one.method.Write:
+		case one.err == nil:
+			w.count(one.key).acked++
+		case reasonOf(one.err) == failure.OutcomeUnknown:
+			w.count(one.key).perhaps++
+		}
+		w.mu.Unlock()
 	}
 }
 
@@ -432,12 +435,8 @@ func (w *leasedCluster) count(key string) *looseCount {
 // client simulates a client that adds to random keys, and retries each add until it is
 // acknowledged.
 func (w *leasedCluster) client(id, adds int) {
-	batchers := make([]*batcher, len(w.nodes))
-	for i, r := range w.nodes {
-		batchers[i] = &batcher{rig: r, inline: r.Inline(), memo: new(handles.Memo)}
-	}
 	for i := range adds {
-		w.atOnce(batchers)
+		w.together()
 		key := "key-" + strconv.Itoa(w.n(8))
 		once := strconv.Itoa(id) + "/" + strconv.Itoa(i)
 		for {
@@ -513,9 +512,7 @@ func runLeasedCluster(t *testing.T, seed uint64, rules rules) (problem error) {
 			r.stopInBubble(t)
 		}
 		problem = w.problem
-		if n := w.runAtOnce; !rules.durable {
-			t.Logf("%d operations were run at once", n)
-		}
+		t.Logf("%d operations ran in batches", w.batched)
 		if problem == nil && !rules.uncounted {
 			problem = w.total(t, shared, callers*adds)
 		}

@@ -79,7 +79,7 @@ func (m *mailbox) submit(c *call) bool {
 					m.drive(1, nil)
 				case c.finished, c.hosts:
 					m.drive(inlineCalls, &m.busy)
-				case c.done != nil:
+				case c.done != nil, len(c.parts) > 0:
 					m.drive(inlineCalls, nil)
 				default:
 					m.drive(inlineCalls, c)
@@ -103,6 +103,19 @@ func (m *mailbox) submit(c *call) bool {
 		if m.head.CompareAndSwap(top, c) {
 			return true
 		}
+	}
+}
+
+// enter makes the caller the runner of an idle shard, or returns false if the shard is busy. If
+// enter returns true, the caller must call mailbox.leave.
+func (m *mailbox) enter() bool {
+	return m.head.Load() == nil && m.head.CompareAndSwap(nil, &m.busy)
+}
+
+// leave runs the calls that have arrived since mailbox.enter, and ends the caller's run.
+func (m *mailbox) leave() {
+	if m.ready.first != nil || m.yielded.first != nil || !m.release() {
+		m.drive(inlineCalls, nil)
 	}
 }
 

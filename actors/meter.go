@@ -83,7 +83,7 @@ func (m *meter) Starting(handler int) {
 
 func (m *meter) startClock() {
 	m.run.weight, m.run.began = m.run.series.sampler.Weight(), time.Since(clockOrigin)
-	if m.run.series.source == sourceCall {
+	if m.run.series.source == sourceCall && len(m.call.parts) == 0 {
 		m.call.timeFrom(m.run.began)
 	}
 }
@@ -109,7 +109,7 @@ func (m *meter) endRun(err error) {
 		return
 	}
 	run.series.ran(time.Since(clockOrigin)-run.began, run.weight)
-	if run.series.source == sourceCall {
+	if run.series.source == sourceCall && len(m.call.parts) == 0 {
 		m.call.timed = append(m.call.timed, timedReply{run.series, run.weight})
 	}
 }

@@ -68,6 +68,12 @@ func (r *Runtime) leaseValid(t *leaseTerm) bool {
 	return int64(r.cfg.Clock()) < t.until.Load()
 }
 
+// leaseCovers reports whether the replies of turns that ran under the term t may be sent. The last
+// argument is a reading of Config.Clock from after those turns.
+func (r *Runtime) leaseCovers(t *leaseTerm, now time.Duration) bool {
+	return int64(now) < t.until.Load() && !r.cfg.ConfirmAll || t.validToEnd.Load() || r.ignoreLeaseEnd
+}
+
 // onLeaseExpired withholds the replies of the batch, and blocks turns until the lease is extended.
 // The term continues, because the renewal may merely be late. The watches end, because their
 // topics may now have missed an event.

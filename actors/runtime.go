@@ -225,7 +225,8 @@ type Runtime struct {
 	entryReads      chan struct{} // see entries.Config.Reads
 	activity        activity
 	methods         methods
-	methodCaches    sync.Pool // holds *methodCache
+	commandBatches  sync.Pool // holds *commandBatch
+	commandRunners  sync.Pool // holds *commandRunner
 	loads           sync.Pool // holds *loadList
 	extras          sync.Pool // holds *extra, for grains that become busy
 	shards          []*shard

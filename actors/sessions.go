@@ -8,8 +8,8 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/op"
 )
 
 // sessionLimit is the maximum number of sessions per shard.
@@ -240,7 +240,11 @@ func (ss *sessions) admit(c *call) (handled bool) {
 		s.gate.answer(g, 0, c, errNoSession)
 		return true
 	}
-	ss.use(g, &c.session)
+	if in := &c.session; in.Waits {
+		ss.use(g, in.SettledOther, in.Settled)
+	} else {
+		ss.use(g, in.Settled, in.SettledOther)
+	}
 	n, window := c.session.Number, ses.Window(&c.session)
 	switch kept := window.Find(n); {
 	case n <= window.Settled():
@@ -285,15 +289,12 @@ func (ss *sessions) sessionOf(c *call) *grain {
 	return g
 }
 
-// use renews a session and removes the results that its client has settled.
-func (ss *sessions) use(g *grain, in *handles.Session) {
+// use renews a session and removes the results that its client has settled. The arguments are the
+// settled numbers of the session's two windows.
+func (ss *sessions) use(g *grain, nonBlocking, waits uint64) {
 	s := ss.shard
 	ses := g.session()
 	ses.Used = s.now()
-	nonBlocking, waits := in.Settled, in.SettledOther
-	if in.Waits {
-		nonBlocking, waits = waits, nonBlocking
-	}
 	if nonBlocking > ses.Default.Settled() || waits > ses.Waits.Settled() {
 		before := g.weight()
 		ses.Default.Settle(nonBlocking)
@@ -375,24 +376,42 @@ type resultKey struct {
 
 func (c *call) resultKey() resultKey { return resultKey{c.client, c.session.Waits, c.session.Number} }
 
-// findSession reports whether the session of a batch is open and resident. If so, findSession
-// renews the session and sets c.client.
-func (ss *sessions) findSession(c *call) bool {
+// findForCommand renews the session of a batch's command, and returns the session's grain. It
+// returns nil unless the session is open and resident.
+func (ss *sessions) findForCommand(cmd *op.Command) *grain {
 	s := ss.shard
-	if c.memo == nil || c.session.Waits {
-		return false
-	}
-	g, _ := c.memo.Found.(*grain)
+	g, _ := cmd.Session.Memo.Found.(*grain)
 	if g == nil || g.kind != s.residents.sessions() || g.is(dropped|loading) {
-		return false
+		return nil
 	}
-	if ses := g.session(); !ses.IsOpen() || ses.Expires <= s.now() {
-		return false
+	ses := g.session()
+	if ses.Expires <= s.now() { // also true of a closed session
+		return nil
 	}
 	g.set(touched)
-	ss.use(g, &c.session)
-	c.client = g
-	return true
+	ss.use(g, cmd.Settled, cmd.SettledOther)
+	return g
+}
+
+// keepCommand stores the reply or the refusal of a command in its session, whose window must accept it.
+func (ss *sessions) keepCommand(g *grain, cmd *op.Command) {
+	s, ses := ss.shard, g.session()
+	weight, bytes := ses.Weight(), ses.Bytes()
+	if cmd.Err != nil {
+		ses.Default.KeepRefusal(cmd.Number, cmd.Err)
+	} else {
+		ses.Default.KeepReply(cmd.Number, cmd.Reply)
+	}
+	s.residents.charge(ses.Weight() - weight)
+	s.gate.charge(ses.Bytes() - bytes)
+	s.gate.markDirty(g)
+}
+
+// forgetCommand removes the result of a command whose turn is undone.
+func (ss *sessions) forgetCommand(g *grain, cmd *op.Command) {
+	weight := g.weight()
+	g.session().Default.Forget(cmd.Number)
+	ss.shard.residents.charge(g.weight() - weight)
 }
 
 // giveUpNumber fails a canceled call with err. If the cancellation is final, err is kept as the

@@ -225,7 +225,7 @@ func (s *shard) handle(c *call) {
 		}
 	}
 	s.needsFlush = true
-	if c.commands != nil {
+	if len(c.parts) > 0 {
 		s.handleCommands(c)
 		s.current = nil
 		return

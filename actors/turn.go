@@ -367,11 +367,8 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 	err := failure.New(failure.HandlerFailed, "the handler of %s failed; its change was undone", method)
 	s.meter.end(err)
 	switch {
-	case reason != nil:
-	case c.running.grain == g && (c.client != nil || len(c.hashes) > 0):
-		s.current = nil
-		c.complete(s.loseCommand(c, err))
-	case c.commands != nil || c.steps != nil && s.rt.gathers(c.kindIndex):
+	case reason != nil, c.runner != nil: // see commandRunner.handlerFailed
+	case c.steps != nil && s.rt.gathers(c.kindIndex):
 		s.current = nil
 		broken := failure.New(failure.OutcomeUnknown, "the handler of %s failed partway through a batch; some operations may have been applied", method)
 		c.complete(broken)

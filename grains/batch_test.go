@@ -15,16 +15,15 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/memory"
 )
 
 // batched is one session on a rig.
 type batched struct {
 	*rig
-	memo handles.Memo
-	id   string
+	session op.Session
 }
 
 // command returns a command for the kind Waiting.
@@ -34,36 +33,74 @@ func command(key, method, request string) *quernv1.GrainCommand {
 
 // This method runs a single command with the given sequence number.
 func (b *batched) one(number uint64, c *quernv1.GrainCommand) (string, error) {
-	return b.numbered(handles.Session{ID: b.id, Number: number}, c)
+	return b.numbered(handles.Session{ID: b.session.ID, Number: number}, c)
 }
 
 // waiting runs a single command that may block, with the given sequence number.
 func (b *batched) waiting(number uint64, c *quernv1.GrainCommand) (string, error) {
-	return b.numbered(handles.Session{ID: b.id, Number: number, Waits: true}, c)
+	return b.numbered(handles.Session{ID: b.session.ID, Number: number, Waits: true}, c)
 }
 
 func (b *batched) numbered(as handles.Session, c *quernv1.GrainCommand) (string, error) {
 	var a quernv1.GrainReply
 	_, err := b.rt.Invoke(b.t.Context(), 0, &actors.Operation{
 		Kind: c.GetKind(), Key: c.GetKey(), Method: handles.GrainWrite.Procedure, Command: c, Reply: &a,
-		Session: as, Memo: &b.memo,
+		Session: as, Memo: &b.session.Memo,
 	})
 	return string(a.GetReply()), err
 }
 
-// This method runs commands in one batch, with sequence numbers starting at the given number.
-func (b *batched) together(number uint64, all ...*quernv1.GrainCommand) (*op.Commands, error) {
-	ended := make(submitted, 1)
-	c := &op.Commands{Session: handles.Session{ID: b.id, Number: number}, Memo: &b.memo, Methods: []*handles.Method{handles.GrainWrite}, Done: ended}
-	for _, one := range all {
+// finishes receives the places of a batch as their commands finish.
+type finishes chan uint32
+
+// Finished implements op.Finisher.
+func (f finishes) Finished(places []uint32) {
+	for _, place := range places {
+		f <- place
+	}
+}
+
+// submitBatch starts a batch of writes. The function prepare completes each command.
+func (r *rig) submitBatch(prepare func(int, *op.Command), all ...*quernv1.GrainCommand) ([]op.Command, finishes) {
+	done := make(finishes, len(all))
+	c, places := &op.Commands{Done: done}, []uint32(nil)
+	for i, one := range all {
 		request, err := proto.Marshal(one)
 		if err != nil {
-			b.t.Fatal(err)
+			r.t.Fatal(err)
 		}
-		c.Requests = append(c.Requests, request)
+		c.List, places = append(c.List, op.Command{Method: handles.GrainWrite, Request: request}), append(places, uint32(i))
+		prepare(i, &c.List[i])
 	}
-	b.rt.SubmitCommands(c)
-	return c, <-ended
+	r.rt.SubmitCommands(c, places)
+	return c.List, done
+}
+
+// outcomes describes the result of each command: its reply, its error's reason, or "left".
+func outcomes(list []op.Command) (all []string) {
+	for _, cmd := range list {
+		var reply quernv1.GrainReply
+		switch err := proto.Unmarshal(cmd.Reply, &reply); {
+		case err != nil:
+			all = append(all, err.Error())
+		case cmd.Left:
+			all = append(all, "left")
+		case cmd.Err != nil:
+			all = append(all, cmd.Err.Reason.String())
+		default:
+			all = append(all, string(reply.GetReply()))
+		}
+	}
+	return all
+}
+
+// This method runs commands in one batch, with sequence numbers starting at the given number.
+func (b *batched) together(number uint64, all ...*quernv1.GrainCommand) []string {
+	list, done := b.submitBatch(func(i int, cmd *op.Command) { cmd.Session, cmd.Number = &b.session, number+uint64(i) }, all...)
+	for range all {
+		<-done
+	}
+	return outcomes(list)
 }
 
 // TestBatch runs several handlers in one batch. A handler that misbehaves fails only its own
@@ -74,12 +111,12 @@ func TestBatch(t *testing.T) {
 	for name, row := range map[string]struct {
 		bad  *quernv1.GrainCommand
 		want failure.Reason
-		left []uint32 // commands that must be run separately
+		last string // the outcome of the command after the bad one
 	}{
-		"lost":   {command("bob", "Hang", `""`), failure.OutcomeUnknown, []uint32{2}},
-		"ended":  {command("bob", "Quit", `""`), failure.HandlerFailed, []uint32{2}},
-		"panic":  {command("bob", "Quit", `"panic"`), failure.HandlerFailed, nil},
-		"method": {command("bob", "None", `""`), failure.UnknownMethod, nil},
+		"lost":   {command("bob", "Hang", `""`), failure.OutcomeUnknown, "left"},
+		"ended":  {command("bob", "Quit", `""`), failure.HandlerFailed, "left"},
+		"panic":  {command("bob", "Quit", `"panic"`), failure.HandlerFailed, "4"},
+		"method": {command("bob", "None", `""`), failure.UnknownMethod, "4"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -97,21 +134,15 @@ func TestBatch(t *testing.T) {
 				b := &batched{rig: newLoggedRig(t, new(bytes.Buffer), kind)}
 				opened := make(chan string, 1)
 				b.rt.OpenSession(0, func(id string, _ uint64, _ error) { opened <- id })
-				b.id = <-opened
+				b.session.ID = <-opened
 				for i, key := range []string{"alice", "bob", "carol"} {
 					if got, err := b.one(uint64(i+1), command(key, "Give", "1")); got != "1" || err != nil {
 						t.Fatal(got, err)
 					}
 				}
-				c, err := b.together(4, command("alice", "Give", "2"), row.bad, command("carol", "Give", "3"))
-				if err == nil && row.left != nil { // a write that has already run must not be left for the caller to run again
-					if first := c.Failed[0]; first.Place != 0 || first.Err.Outcome() != failure.Unknown {
-						t.Fatalf("failed %v", c.Failed)
-					}
-					c.Failed = c.Failed[1:]
-				}
-				if err != nil || len(c.Failed) != 1 || c.Failed[0].Place != 1 || c.Failed[0].Err.Reason != row.want || !slices.Equal(c.Left, row.left) {
-					t.Fatalf("%v, failed %v, left %v", err, c.Failed, c.Left)
+				got := b.together(4, command("alice", "Give", "2"), row.bad, command("carol", "Give", "3"))
+				if want := []string{"3", row.want.String(), row.last}; !slices.Equal(got, want) {
+					t.Fatalf("got %v, want %v", got, want)
 				}
 				for range 2 { // the second round is always a retry, even if the batch left no command to the caller
 					for number, want := range map[uint64]string{4: "3", 6: "4"} {
@@ -136,29 +167,13 @@ func TestBatchReplies(t *testing.T) {
 	b := &batched{rig: newRig(t, newStore(), waits(nil))}
 	opened := make(chan string, 1)
 	b.rt.OpenSession(0, func(id string, _ uint64, _ error) { opened <- id })
-	b.id = <-opened
+	b.session.ID = <-opened
 	if _, err := b.one(1, command("alice", "Give", "1")); err != nil {
 		t.Fatal(err)
 	}
-	c, err := b.together(2, command("alice", "Give", "1"), command("new", "Give", "1"), command("alice", "Give", "1"))
-	if err != nil || len(c.Failed) > 0 || !slices.Equal(c.Left, []uint32{1}) {
-		t.Fatal(err, c.Failed, c.Left)
-	}
-	var want []byte
-	for _, reply := range []string{"2", "", "3"} {
-		var at int
-		want, at = wire.BeginReply(want)
-		if reply != "" {
-			encoded, err := proto.Marshal(&quernv1.GrainReply{Reply: []byte(reply)})
-			if err != nil {
-				t.Fatal(err)
-			}
-			want = append(want, encoded...)
-		}
-		want = wire.End(want, at)
-	}
-	if !bytes.Equal(c.Replies, want) {
-		t.Errorf("%x, want %x", c.Replies, want)
+	got := b.together(2, command("alice", "Give", "1"), command("new", "Give", "1"), command("alice", "Give", "1"))
+	if want := []string{"2", "left", "3"}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 	if got, err := b.one(3, command("new", "Give", "1")); got != "1" || err != nil {
 		t.Error(got, err)
@@ -184,17 +199,17 @@ func TestBatchIsKept(t *testing.T) {
 		b := &batched{rig: newRig(t, store, waits(hold))}
 		opened := make(chan string, 1)
 		b.rt.OpenSession(0, func(id string, _ uint64, _ error) { opened <- id })
-		b.id = <-opened
+		b.session.ID = <-opened
 		for i, key := range []string{"alice", "bob"} {
 			if _, err := b.one(uint64(i+1), command(key, "Give", "1")); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if _, err := b.together(3, command("alice", "Give", "2"), command("bob", "Hang", `""`)); err != nil {
-			t.Fatal(err)
+		if got := b.together(3, command("alice", "Give", "2"), command("bob", "Hang", `""`)); got[0] != "3" {
+			t.Fatal(got)
 		}
 		b.stop()
-		next := &batched{rig: newRig(t, store, waits(hold)), id: b.id}
+		next := &batched{rig: newRig(t, store, waits(hold)), session: op.Session{ID: b.session.ID}}
 		if got, err := next.one(3, command("alice", "Give", "2")); got != "3" || err != nil {
 			t.Errorf("a repeat: %s, %v", got, err)
 		}
@@ -202,4 +217,45 @@ func TestBatchIsKept(t *testing.T) {
 			t.Errorf("the next call: %s, %v", got, err)
 		}
 	})
+}
+
+// TestStuckHandlerInABatch checks that a handler that does not return delays neither the caller
+// that submitted its batch, nor the commands before and after it that belong to other shards.
+func TestStuckHandlerInABatch(t *testing.T) {
+	t.Parallel()
+	for name, store := range map[string]storage.Store{"in memory": memory.New(4), "durable": durable{memory.New(4)}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				hold := make(chan struct{})
+				defer close(hold)
+				r := newRig(t, store, waits(hold))
+				if err := r.rt.Activate(t.Context(), []actors.Claim{{Shard: 1, Epoch: 1}, {Shard: 2, Epoch: 1}}); err != nil {
+					t.Fatal(err)
+				}
+				give := command("alice", "Give", "1")
+				for shard := range uint32(3) { // each shard gets its own grain with this key
+					load := &actors.Operation{Kind: "Waiting", Key: "alice", Command: give, Reply: new(quernv1.GrainReply)}
+					if _, err := r.rt.Invoke(t.Context(), shard, load); err != nil {
+						t.Fatal(err)
+					}
+				}
+				synctest.Wait()
+				began := time.Now()
+				list, done := r.submitBatch(func(i int, cmd *op.Command) { cmd.Shard = uint32(i % 3) }, give, command("alice", "Hang", `""`), give, give, give)
+				if took := time.Since(began); took > 0 {
+					t.Errorf("submitting the batch took %v", took)
+				}
+				others := []uint32{<-done, <-done, <-done}
+				if slices.Sort(others); !slices.Equal(others, []uint32{0, 2, 3}) || time.Since(began) > 10*time.Millisecond {
+					t.Errorf("the commands %v finished first, after %v", others, time.Since(began))
+				}
+				<-done
+				<-done
+				if got, want := outcomes(list), []string{"2", "OUTCOME_UNKNOWN", "2", "3", "left"}; !slices.Equal(got, want) {
+					t.Errorf("got %v, want %v", got, want)
+				}
+			})
+		})
+	}
 }

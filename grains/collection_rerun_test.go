@@ -42,7 +42,7 @@ func TestNumberIsSettledWhileHandlerRuns(t *testing.T) {
 				k.restart()
 				b, opened := &batched{rig: k.rig}, make(chan string, 1)
 				b.rt.OpenSession(0, func(id string, _ uint64, _ error) { opened <- id })
-				b.id = <-opened
+				b.session.ID = <-opened
 				release := k.blockScans()
 				go func() {
 					_, _ = b.one(1, k.command(row.method, "main", func(t grains.AnyTurn) string { books.Put(t, "new", "new"); return "late" }))
@@ -50,7 +50,7 @@ func TestNumberIsSettledWhileHandlerRuns(t *testing.T) {
 				synctest.Wait()
 				lend := k.command("Write", "other", func(t grains.AnyTurn) string { return fmt.Sprint(loans.Append(t, "")) })
 				for n := uint64(2); n < 20; n++ {
-					got, err := b.numbered(handles.Session{ID: b.id, Number: n, Settled: n - 1}, lend)
+					got, err := b.numbered(handles.Session{ID: b.session.ID, Number: n, Settled: n - 1}, lend)
 					if want := fmt.Sprintf(`"%d"`, n-1); got != want || err != nil {
 						t.Fatalf("number %d got %s, %v; want %s", n, got, err, want)
 					}
@@ -264,7 +264,7 @@ func TestDrainLoadsSessionOfResult(t *testing.T) {
 		k := newLeasedKeeper(t)
 		b, opened := &batched{rig: k.rig}, make(chan string, 1)
 		b.rt.OpenSession(0, func(id string, _ uint64, _ error) { opened <- id })
-		b.id = <-opened
+		b.session.ID = <-opened
 		var calls sync.WaitGroup
 		ended := make(chan struct{})
 		calls.Go(func() {

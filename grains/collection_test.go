@@ -396,7 +396,7 @@ func TestBatchLeavesMissToCaller(t *testing.T) {
 	k.restart()
 	b, opened := &batched{rig: k.rig}, make(chan string, 1)
 	b.rt.OpenSession(0, func(id string, _ uint64, _ error) { opened <- id })
-	b.id = <-opened
+	b.session.ID = <-opened
 	lend := func(misses bool) *quernv1.GrainCommand {
 		return &quernv1.GrainCommand{Kind: "Library", Key: "main", Method: "Write", Request: fmt.Append(nil, k.task(func(_ *library, t grains.AnyTurn) (string, error) {
 			seq := loans.Append(t, "new")
@@ -410,13 +410,13 @@ func TestBatchLeavesMissToCaller(t *testing.T) {
 		t.Fatal(err)
 	}
 	missing := lend(true)
-	if c, err := b.together(2, lend(false), missing, lend(false)); err != nil || len(c.Failed) > 0 || fmt.Sprint(c.Left) != "[1]" {
-		t.Fatalf("failed %v, left %v, %v; want only the second command left", c.Failed, c.Left, err)
+	if got := b.together(2, lend(false), missing, lend(false)); got[0][0] != '"' || got[1] != "left" || got[2][0] != '"' {
+		t.Fatalf("got %v; want two replies, and only the second command left", got)
 	}
 	for range 2 {
 		var a quernv1.GrainReply
 		_, err := b.rt.Invoke(t.Context(), 0, &actors.Operation{
-			Kind: "Library", Key: "main", Command: missing, Reply: &a, Session: handles.Session{ID: b.id, Number: 3}, Short: true,
+			Kind: "Library", Key: "main", Command: missing, Reply: &a, Session: handles.Session{ID: b.session.ID, Number: 3}, Short: true,
 		})
 		if string(a.GetReply()) != `"5"` || err != nil {
 			t.Errorf("got %s, %v; want entry 5", a.GetReply(), err)

@@ -255,7 +255,7 @@ func TestSlowHandlerRunsOnce(t *testing.T) {
 			b := &batched{rig: newRig(t, store, kind)}
 			opened := make(chan string, 1)
 			b.rt.OpenSession(0, func(id string, _ uint64, _ error) { opened <- id })
-			b.id = <-opened
+			b.session.ID = <-opened
 			call := func(b *batched) (string, error) {
 				if way == "key" {
 					return b.raw("Waiting", "Slowly", "alice", "order-17", 0, `"tea"`)

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -139,7 +140,7 @@ type streamAccess struct {
 	// opened after the frame has been read, because the client's token may come later in the
 	// frame.
 	opening []uint32
-	// The fields spec and request cache the decoder that checkBatch used last.
+	// The fields spec and request cache the decoder that mayRun used last.
 	spec    *streamMethod
 	request *codec.Request
 }
@@ -194,27 +195,30 @@ func (s *stream) openLate() {
 	s.opening = s.opening[:0]
 }
 
-// checkBatch reports whether the client may run all commands of a batch. If the result is false,
-// each command must be checked separately.
-func (s *stream) checkBatch(b *streamBatch) bool {
-	if s.who == nil || s.fromPeer {
-		return true
+// checkCommand authorizes a command of a batch. A command that is denied gets its error. If only the
+// decoder of single operations accepts the command, the command is left to run as such an operation.
+func (s *stream) checkCommand(spec *streamMethod, cmd *op.Command) {
+	if s.fromPeer || s.mayRun(spec, cmd.Request) {
+		return
 	}
-	for index, encoded := range b.Requests {
-		spec := b.spec(index)
-		if refused, checked := s.grains.access.CheckEncoded(s.who, spec.need, encoded); refused != nil {
-			return false
-		} else if checked {
-			continue
-		}
-		if spec != s.spec {
-			s.spec, s.request = spec, codec.NewRequest(spec.newRequest())
-		}
-		if s.request.Read(encoded) != nil || s.grains.access.Check(s.who, s.spec.need, s.request.Message) != nil {
-			return false
-		}
+	request := spec.newRequest()
+	if err := proto.Unmarshal(cmd.Request, request); err != nil {
+		cmd.Err = errUndecodable(err)
+		return
 	}
-	return true
+	cmd.Err = s.check(spec.need, request)
+	cmd.Left = cmd.Err == nil
+}
+
+// mayRun reports whether the client may run an encoded request, as a batch would decode it.
+func (s *stream) mayRun(spec *streamMethod, encoded []byte) bool {
+	if refused, checked := s.grains.access.CheckEncoded(s.who, spec.need, encoded); refused != nil || checked {
+		return refused == nil
+	}
+	if spec != s.spec {
+		s.spec, s.request = spec, codec.NewRequest(spec.newRequest())
+	}
+	return s.request.Read(encoded) == nil && s.grains.access.Check(s.who, spec.need, s.request.Message) == nil
 }
 
 // isRevocable reports whether the waiting calls of a method end if their caller loses the permission.

@@ -139,13 +139,11 @@ func (*reached) Routes(context.Context, uint64) (*quernv1.ClusterServiceRoutesRe
 	return nil, errReached
 }
 
-func (*reached) Runner() op.CommandRunner { return nil }
-
-func (*reached) SubmitCommands(c *op.Commands) {
-	for place := range c.Requests {
-		c.Fail(place, errReached)
+func (*reached) SubmitCommands(c *op.Commands, places []uint32) {
+	for _, place := range places {
+		c.List[place].Err = errReached
 	}
-	c.Done.Completed(0, nil)
+	c.Done.Finished(places)
 }
 
 // rightsOf lists the rights that each method needs for the request built by requestOf. The list
@@ -421,16 +419,14 @@ func each[D any](all interface {
 func TestRefusedCommandsFailAlone(t *testing.T) {
 	t.Parallel()
 	_, control := controlled(t, map[string][]string{"shop": {"write counter {k}a*"}})
-	for _, atOnce := range []bool{true, false} {
-		s := start(t, &together{atOnce: atOnce}, control)
-		k := openStream(t, overFrames(t, s))
-		frame := batches(batch(1, "{k}a", "{k}b", "{k}ab"), batch(2, "{k}a"), batch(3, "{k}b"))
-		frame.Token = "shop"
-		k.send(frame)
-		got := receiveAll(t, k.receive, 5)
-		if got[1][0].reason != "" || got[1][1].reason != "DENIED" || got[1][2].reason != "" || got[2][0].value != 2 || got[3][0].reason != "DENIED" {
-			t.Errorf("at once %t: %v", atOnce, got)
-		}
+	s := start(t, new(together), control)
+	k := openStream(t, overFrames(t, s))
+	frame := batches(batch(1, "{k}a", "{k}b", "{k}ab"), batch(2, "{k}a"), batch(3, "{k}b"))
+	frame.Token = "shop"
+	k.send(frame)
+	got := receiveAll(t, k.receive, 5)
+	if got[1][0].reason != "" || got[1][1].reason != "DENIED" || got[1][2].reason != "" || got[2][0].value != 2 || got[3][0].reason != "DENIED" {
+		t.Errorf("got %v", got)
 	}
 }
 

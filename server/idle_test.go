@@ -280,7 +280,7 @@ func idleServer(t *testing.T, n int, transport string, maxBytes int, maxGoroutin
 	if raced {
 		t.Skip("measures memory; make test runs it")
 	}
-	s := start(t, &together{atOnce: true}, func(c *server.Config) { c.KeepAlive = 3 * time.Second }, change)
+	s := start(t, new(together), func(c *server.Config) { c.KeepAlive = 3 * time.Second }, change)
 	c := dial(t, s)
 	if _, err := c.Counter("k").Add(t.Context(), 1); err != nil {
 		t.Fatal(err)
@@ -391,7 +391,7 @@ func BenchmarkReturn(b *testing.B) {
 	cpu := machine.CPUTime()
 	defer func() { b.ReportMetric(float64(machine.CPUTime()-cpu)/float64(b.N*clients), "node-cpu-ns/client") }()
 	for b.Loop() {
-		s := start(b, &together{atOnce: true}, func(c *server.Config) { c.TLS = source(b, node) })
+		s := start(b, new(together), func(c *server.Config) { c.TLS = source(b, node) })
 		holdIdle(b, s.GRPCAddr(), clients, idleCA+"="+node.CA, idleFrame+"=1", idleHaste+"=1")
 	}
 }

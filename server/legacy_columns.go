@@ -170,7 +170,7 @@ func (s *stream) columnOperation(in *quernv1.StreamColumn, part, from, to int, p
 	if session == nil {
 		return errNoSession(shard)
 	}
-	op.Session, op.Memo = handles.Session{ID: session.id, Number: in.GetNumbers()[part]}, &session.memo
+	op.Session, op.Memo = handles.Session{ID: session.ID, Number: in.GetNumbers()[part]}, &session.Memo
 	if len(in.GetSettled()) > 0 {
 		op.Session.Settled = in.GetSettled()[part]
 	}

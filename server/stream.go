@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -34,7 +33,7 @@ const (
 	// streamCork limits how long replies are held back while a frame is processed. A client that
 	// receives nothing for a second or more assumes that the node is dead.
 	streamCork = 50 * time.Millisecond
-	// batchCork replaces streamCork while batches are run inline. batchCork is shorter, so that a
+	// batchCork replaces streamCork while batches are run. batchCork is shorter, so that a
 	// caller gets its replies early and can prepare its next batch while the node runs the batches
 	// of other callers.
 	batchCork = 200 * time.Microsecond
@@ -85,11 +84,8 @@ type stream struct {
 	held     int  // number of gathered operations, weighted as described at streamGather
 	large    bool // a gathered operation may have a large reply
 	credit   credit
-	incoming *incomingBatch // nil while the stream is idle
-	early    earlyReplies
-	runner   op.CommandRunner // set while a frame is processed; may be nil
-	// leaseLost is true if replies were discarded; see checkLeases.
-	leaseLost bool
+	incoming *wire.Batch // the batch that is being decoded; nil while the stream is idle
+	batched  int         // commands of batches since the reader last checked whether to send replies
 	// This field is set from the moment that the limiter counts a call until an operation becomes
 	// responsible for releasing the call from the limiter. If the reader panics during that time,
 	// cutOff releases the call.
@@ -226,7 +222,8 @@ func (s *stream) hello() error {
 	s.out.origins, err = wire.AppendHello(s.out.origins, &quernv1.StreamHello{
 		Node: s.grains.backend.Name(), Shards: s.grains.backend.Shards(),
 		Window: streamWindow, MaxFrameBytes: uint32(s.grains.maxFrame),
-		Columns: true, ColumnPuts: s.grains.takesPuts(), ClusterId: cluster, Batches: s.grains.commands != nil, Polls: true,
+		Columns: true, ColumnPuts: s.grains.takesPuts(), ClusterId: cluster, Polls: true,
+		Batches: s.grains.commands != nil, WideBatches: s.grains.commands != nil,
 	})
 	s.wakeWriter()
 	return err
@@ -300,10 +297,6 @@ func (s *stream) readFrames() error {
 		s.openLate()
 		s.submit()
 		s.cork(false)
-		s.leaveRunner()
-		if s.leaseLost {
-			return s.refuse(errLeaseLost)
-		}
 		if err == errOverWindow { //nolint:errorlint // begin returns it unwrapped
 			s.wait(overWindowPause)
 		}
@@ -360,17 +353,12 @@ func (s *stream) waitForRoomBeside(own int) bool {
 // stall lets the writer send, and waits until the writer has sent something or the stream has
 // ended. s.mu must be held, and is released while waiting.
 func (s *stream) stall() {
-	s.addEarly()
-	if s.checkLeases(); s.ended {
-		return // nothing more will be sent, so no room will become free
-	}
 	s.stalled = true
 	corked := s.corked
 	s.corked = false
 	s.mu.Unlock()
 	s.wakeWriter()
 	<-s.room
-	s.resumeRunner()
 	s.mu.Lock()
 	s.corked = corked
 }

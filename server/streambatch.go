@@ -2,45 +2,72 @@ package server
 
 import (
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// streamBatch is a batch in progress on a stream. Its commands run together, except for deferred
-// commands, which continue as single operations. streamBatch implements op.Completer.
+// streamBatch is a batch in progress on a stream. The backend runs the commands and reports them as
+// they finish. The batch is answered with one reply when its last command has finished. If that
+// takes long, the commands that have finished get a partial reply, so that a slow shard does not
+// hold back the others. Commands that the backend leaves continue as single operations.
 type streamBatch struct {
 	op.Commands
 
-	stream *stream
-	in     wire.Operation    // the fields that all operations of the batch share
-	specs  []*streamMethod   // either one method for all commands or one per command; an unknown method is nil
-	known  []*handles.Method // backing array for Methods
-	bytes  int
-	own    []byte // a copy of the requests, made if the requests must outlive the frame that carried them
+	stream   *stream
+	id       uint64
+	wide     bool            // the client accepts partial replies
+	admitted bool            // the limiter counts the batch, as one call
+	bytes    int             // the size that is charged to the stream
+	encoded  []byte          // a copy of the batch, because the requests may outlive their frame
+	specs    []*streamMethod // by place; nil for an unknown method
+	// The remaining fields above mu belong to the goroutine that holds the batch.
+	answered int // the commands in finished before this index have been answered
+	timer    *time.Timer
+	armed    bool     // the timer has been set, and has not taken hold of the batch since
+	places   []uint32 // scratch space
+
+	mu       sync.Mutex // guards the fields below
+	finished []uint32   // the places of the commands that have finished, in that order
+	// held is true while a goroutine works on the batch: the reader, the timer, or the goroutine
+	// that has finished the last command.
+	held bool
 }
 
-// incomingBatch is the batch that the reader is processing.
-type incomingBatch struct {
-	wire.Batch
+const (
+	// batchPatience is how long the finished commands of a batch wait for the others.
+	batchPatience = 25 * time.Millisecond
+	// flushAfter is the number of commands that the reader starts before it checks whether to send
+	// replies.
+	flushAfter = 256
+	// keptBatch is the largest total capacity of the buffers of a batch that is kept for reuse.
+	keptBatch = 512 << 10
+	// smallReply is the capacity of the reply buffer with which each command starts.
+	smallReply = 32
+)
 
-	begun streamBatch
-}
+// allPlaces lists the places of the largest batch. It is read-only.
+var allPlaces = func() (all [wire.MaxBatch]uint32) {
+	for i := range all {
+		all[i] = uint32(i)
+	}
+	return all
+}()
 
 // Batch implements wire.RequestVisitor.
 func (s *stream) Batch(encoded []byte) error {
-	if s.incoming == nil {
-		s.incoming = new(incomingBatch)
+	b, ok := s.grains.batches.Get().(*streamBatch)
+	if !ok {
+		b = new(streamBatch)
+		b.Done = b
 	}
-	in := &s.incoming.Batch
-	if err := wire.ReadBatch(encoded, in); err != nil {
+	b.encoded = append(b.encoded[:0], encoded...)
+	in, err := s.readBatch(b)
+	if err != nil {
 		return err
-	}
-	if in.Shard >= s.grains.backend.Shards() {
-		return failure.New(failure.InvalidField, "shard %d does not exist", in.Shard)
 	}
 	n := len(in.Requests)
 	if refused := s.beginSome(n, len(encoded)); refused != nil {
@@ -49,81 +76,35 @@ func (s *stream) Batch(encoded []byte) error {
 	if len(s.shards) > 0 {
 		s.submit() // submit earlier operations first
 	}
-	b := &s.incoming.begun
-	b.fill(s, in, len(encoded))
-	if in.Hops > 0 && !s.fromNode {
-		b.refuse(s.grains.errNotNode())
-		return nil
+	s.startBatch(b, in)
+	if s.batched += n; s.batched >= flushAfter {
+		s.batched = 0
+		s.flushEarly(time.Now(), batchCork)
 	}
-	var invalid *failure.Error
-	if b.Info, invalid = s.infoOf(in.Info); invalid != nil {
-		b.refuse(invalid)
-		return nil
-	}
-	if refused := s.admit(false); refused != nil {
-		b.refuse(refused)
-		return nil
-	}
-	serves := s.grains.peers == nil || s.grains.peers.Serving(in.Shard)
-	switch {
-	case slices.Contains(b.specs, nil) || s.grains.commands == nil || in.Hops > 0 && !serves || !s.checkBatch(b):
-		b.LeaveAll()
-		if in.Hops > 0 {
-			s.grains.limiter.leave()
-			b.answerUnrun()
-			return nil
-		}
-		s.early.batches++
-		return s.startDeferred(b)
-	case s.grains.runners != nil && serves && !s.late(in):
-		if done, err := s.runBatch(b); done || err != nil {
-			return err
-		}
-	}
-	if !s.expectBatch(b) {
-		s.grains.limiter.leave()
-		b.refuse(errCutOff)
-		return errEnded
-	}
-	s.submitBatch(b)
 	return nil
 }
 
-// late reports whether a batch's timeout has expired before the batch was started.
-func (s *stream) late(in *wire.Batch) bool {
-	return in.TimeoutMS != 0 && !time.Now().Before(s.now.Add(time.Duration(in.TimeoutMS)*time.Millisecond))
-}
-
-// fill initializes b from a decoded batch.
-func (b *streamBatch) fill(s *stream, in *wire.Batch, bytes int) {
-	b.stream, b.bytes = s, bytes
-	b.in = wire.Operation{ID: in.ID, Settled: in.Settled, SettledOther: in.SettledOther, TimeoutMS: in.TimeoutMS}
-	b.Hops, b.MaybeApplied = in.Hops, false
-	if len(in.Methods) != 1 || len(b.specs) != 1 || b.specs[0] != s.methodOf(in.Methods[0]) { // the methods differ from those of the previous batch, so look them up
-		b.specs, b.known = b.specs[:0], b.known[:0]
-		for _, ref := range in.Methods {
-			spec := s.methodOf(ref)
-			b.specs = append(b.specs, spec)
-			if spec != nil {
-				b.known = append(b.known, spec.method)
-			}
-		}
+// readBatch decodes b.encoded. It converts a batch for one shard, which clients of earlier releases
+// send, to a wide batch. The result is valid until the next call.
+func (s *stream) readBatch(b *streamBatch) (*wire.Batch, error) {
+	if s.incoming == nil {
+		s.incoming = new(wire.Batch)
 	}
-	b.Methods, b.Requests, b.Failed, b.Left = b.known, in.Requests, b.Failed[:0], b.Left[:0]
-	b.Origin, b.Deadline = handles.Origin{Shard: in.Shard}, time.Time{}
-	b.Session, b.Memo = handles.Session{}, nil
-	if in.TimeoutMS != 0 {
-		b.Deadline = s.now.Add(time.Duration(in.TimeoutMS) * time.Millisecond)
+	in := s.incoming
+	if err := wire.ReadBatch(b.encoded, in); err != nil {
+		return nil, err
 	}
-	_ = s.shardState(in.Shard) // allocates the shard's state
-	if in.Number == 0 {
-		return
+	if b.wide = in.Wide(); b.wide {
+		return in, nil
 	}
-	b.Session.Number = in.Number
-	if session := s.session(in.Shard, in.Session); session != nil { // without a session, each write is rejected
-		b.Session.ID, b.Session.Settled, b.Session.SettledOther = session.id, in.Settled, in.SettledOther
-		b.Memo = &session.memo
+	if in.Shard >= s.grains.backend.Shards() {
+		return nil, failure.New(failure.InvalidField, "shard %d does not exist", in.Shard)
 	}
+	in.Widen(func(ref uint32) bool {
+		spec := s.methodOf(ref)
+		return spec != nil && spec.method.Write
+	})
+	return in, nil
 }
 
 // methodOf returns the method with the given reference number, or nil if there is none.
@@ -134,309 +115,164 @@ func (s *stream) methodOf(ref uint32) *streamMethod {
 	return nil
 }
 
-// spec returns the method of the command at the given index, or nil if the method is unknown.
-func (b *streamBatch) spec(index int) *streamMethod {
-	if len(b.specs) == 1 {
-		return b.specs[0]
+// startBatch submits the commands of a batch that may run, and answers the batch if they all finish
+// immediately.
+func (s *stream) startBatch(b *streamBatch, in *wire.Batch) {
+	places := b.fill(s, in)
+	var refused *failure.Error
+	if in.Hops > 0 && !s.fromNode {
+		refused = s.grains.errNotNode()
+	} else if b.Info, refused = s.infoOf(in.Info); refused == nil {
+		refused = s.admit(false)
 	}
-	return b.specs[index]
+	defer b.releaseFromReader() // also if the backend panics
+	switch b.admitted = refused == nil; {
+	case refused != nil:
+		for i := range b.List {
+			b.List[i].Err, b.List[i].Left = refused, false
+		}
+		b.Finished(places)
+	case len(places) == 0:
+	case s.grains.commands == nil:
+		b.Leave(places)
+	default:
+		s.grains.commands.SubmitCommands(&b.Commands, places)
+	}
 }
 
-// numberOf returns a command's sequence number in the session, or 0 if the command has no sequence
-// number.
-func (b *streamBatch) numberOf(index int) uint64 {
-	number := b.Session.Number
-	if spec := b.spec(index); number == 0 || spec == nil || !spec.method.Write {
-		return 0
-	}
-	if len(b.specs) == 1 {
-		return number + uint64(index)
-	}
-	for _, before := range b.specs[:index] {
-		if before != nil && before.method.Write {
-			number++
-		}
-	}
-	return number
-}
-
-// appendOutcome appends the errors and the indexes of deferred commands after the batch's replies.
-// The argument named "first" is the offset at which the replies start.
-func (b *streamBatch) appendOutcome(out []byte, first int) []byte {
-	if len(out) == first { // all replies are empty
-		for range b.Requests {
-			var at int
-			out, at = wire.BeginReply(out)
-			out = wire.End(out, at)
-		}
-	}
-	for _, f := range b.Failed {
-		out = wire.AppendBatchError(out, f.Place, f.Err)
-	}
-	for _, index := range b.Left {
-		out = wire.AppendLater(out, index)
-	}
-	return out
-}
-
-// counted records the batch's results in the metrics, except for the successful commands that use
-// the batch's first method. It returns the number of those commands, and the caller must record
-// those commands.
-func (b *streamBatch) counted() (first int) {
-	for _, f := range b.Failed {
-		b.spec(f.Place).metrics.fail(f.Err.Reason)
-	}
-	first = len(b.Requests) - len(b.Left) - len(b.Failed)
-	if len(b.specs) == 1 {
-		return first
-	}
-	failed, deferred := b.Failed, b.Left
-	for index, spec := range b.specs {
-		switch {
-		case len(failed) > 0 && failed[0].Place == index:
-			failed = failed[1:]
-		case len(deferred) > 0 && int(deferred[0]) == index:
-			deferred = deferred[1:]
-		case spec != b.specs[0]:
-			spec.metrics.ok.Inc()
-			first--
-		}
-	}
-	return first
-}
-
-// begins returns the number of deferred commands that this node must start as single operations.
-// For a forwarded batch, the forwarding node starts the deferred commands instead.
-func (b *streamBatch) begins() int {
-	if b.Hops > 0 {
-		return 0
-	}
-	return len(b.Left)
-}
-
-// startDeferred starts the deferred commands as single operations. The batch's bytes are charged
-// to the last of those operations.
-func (s *stream) startDeferred(b *streamBatch) error {
-	s.grains.limiter.inFlight.Add(int64(len(b.Left))) // skip the limit check, because these commands were admitted with their batch
-	begun := 0
-	defer func() { // fails the remaining commands if the stream ends or the backend panics
-		for _, index := range b.Left[begun:] {
-			s.dismiss(b, index, 0, errCutOff)
-		}
-	}()
-	unknown := false
-	for i, index := range b.Left {
-		in, bytes := b.in, 0
-		in.Request, in.Number = b.Requests[index], b.numberOf(int(index))
-		if begun++; i == len(b.Left)-1 {
-			bytes = b.bytes
-		}
-		spec := b.spec(int(index))
-		if in.Number != 0 && unknown {
-			s.dismiss(b, index, bytes, errUnnumbered)
-			continue
-		}
+// fill initializes b from a decoded batch, and returns the places of the commands that the backend
+// may run. The other commands have finished.
+func (b *streamBatch) fill(s *stream, in *wire.Batch) (places []uint32) {
+	n, shards := len(in.Requests), s.grains.backend.Shards()
+	b.stream, b.id, b.bytes, b.answered, b.finished, b.held = s, in.ID, len(b.encoded), 0, b.finished[:0], true
+	b.Hops, b.Deadline = in.Hops, s.deadline(in.TimeoutMS)
+	b.resize(n)
+	numbered := true
+	for i := range b.List {
+		from, cmd := &in.Commands[i], &b.List[i]
+		spec := s.methodOf(uint32(from.Method))
+		b.specs[i] = spec
+		*cmd = op.Command{Request: in.Requests[i], Shard: from.Shard(shards), Hash: from.Hash, Reply: cmd.Reply[:0]}
+		_ = s.shardState(cmd.Shard) // allocates the shard's state
 		if spec == nil {
-			unknown = true
-			s.dismiss(b, index, bytes, errNoMethod(s.incoming.Methods[min(int(index), len(b.specs)-1)]))
-			continue
+			cmd.Err, numbered = errNoMethod(uint32(from.Method)), b.wide
+		} else if cmd.Method = spec.method; s.who != nil {
+			s.checkCommand(spec, cmd)
 		}
-		s.admitted = admittedNormal
-		if err := s.start(&in, spec, b, index, bytes); err != nil {
-			return err
+		if cmd.Err == nil && from.Number != 0 && spec.method.Write {
+			switch session := s.session(cmd.Shard, uint32(from.Session)); {
+			case !numbered:
+				cmd.Err, cmd.Left = errUnnumbered, false
+			case session == nil:
+				cmd.Err, cmd.Left = errNoSession(cmd.Shard), false
+			default:
+				cmd.Session, cmd.Number, cmd.Settled, cmd.SettledOther = &session.Session, from.Number, from.Settled, from.SettledOther
+			}
+		}
+		if cmd.Err != nil || cmd.Left {
+			b.finished = append(b.finished, uint32(i))
 		}
 	}
-	return nil
+	if len(b.finished) == 0 {
+		return allPlaces[:n]
+	}
+	b.places = slices.DeleteFunc(append(b.places[:0], allPlaces[:n]...), func(place uint32) bool {
+		return b.List[place].Err != nil || b.List[place].Left
+	})
+	return b.places
 }
 
-// errUnnumbered rejects a write that follows a command with an unknown method. The node cannot
-// tell whether the unknown command is a write, so the node cannot compute the later sequence
-// numbers.
+// errUnnumbered rejects a write that follows a command with an unknown method in a batch for one
+// shard. The node cannot tell whether the unknown command is a write, so the node cannot compute
+// the later sequence numbers.
 var errUnnumbered = failure.New(failure.Overloaded, "the batch contains a method that this node does not know; retry without that method")
 
-// dismiss fails a command without starting it.
-func (s *stream) dismiss(b *streamBatch, index uint32, bytes int, e *failure.Error) {
-	s.mu.Lock()
-	s.countFinished(nil, false)
-	s.mu.Unlock()
-	s.reply(b.in.ID, index, bytes, e)
-}
-
-// submitBatch copies a batch and submits it to the backend, which calls Completed with the result.
-func (s *stream) submitBatch(from *streamBatch) {
-	b, ok := s.grains.batches.Get().(*streamBatch)
-	if !ok {
-		b = new(streamBatch)
-		b.Done = b
-	}
-	done, own, requests, specs, known, failed, deferred, replies := b.Done, b.own[:0], b.Requests[:0], b.specs[:0], b.known[:0], b.Failed[:0], b.Left[:0], b.Replies[:0]
-	*b = *from
-	b.specs, b.known = append(specs, from.specs...), append(known, from.known...)
-	b.Done, b.Methods, b.Failed, b.Left, b.Replies = done, b.known, failed, deferred, replies
-	size := 0
-	for _, request := range from.Requests {
-		size += len(request)
-	}
-	own = slices.Grow(own, size)
-	for _, request := range from.Requests {
-		at := len(own)
-		own = append(own, request...)
-		requests = append(requests, own[at:len(own):len(own)])
-	}
-	b.own, b.Requests = own, requests
-	s.grains.commands.SubmitCommands(&b.Commands)
-}
-
-// Completed implements op.Completer.
-func (b *streamBatch) Completed(epoch uint64, err error) {
-	s := b.stream
-	if epoch != 0 {
-		b.Origin.Epoch = epoch
-	}
-	if err != nil {
-		b.Replies = b.Replies[:0]
-		b.spread(err)
-	}
-	begins := b.begins()
-	answered := len(b.Requests) - begins
-	s.grains.limiter.inFlight.Add(int64(begins)) // skip the limit check, because these commands were admitted with their batch
-	if answered > 0 {
-		b.specs[0].metrics.ok.Add(b.counted())
-		s.mu.Lock()
-		s.countFinished(nil, false)
-		s.origin(&b.Origin)
-		s.seal()
-		out, start := wire.BeginBatchReply(s.out.replies, b.in.ID)
-		s.out.replies = wire.End(b.appendOutcome(append(out, b.Replies...), len(out)), start)
-		s.pending -= answered - 1
-		s.unsent += answered - 1
-		bytes := b.bytes
-		if begins > 0 {
-			bytes = 0
-		}
-		s.answered(bytes)
-	}
-	if answered == 0 {
-		s.grains.limiter.leave()
-	}
-	if begins > 0 {
-		b.submitDeferred()
-	}
-	b.recycle()
-}
-
-// spread handles an error that concerns a whole batch. It fails each write with that error, and
-// defers the reads so that they are retried individually. If another node owns the shard, spread
-// defers all commands.
-func (b *streamBatch) spread(err error) {
-	e := b.stream.grains.failure(b.stream.frames.Context(), err)
-	elsewhere := e.Reason == failure.NotOwner || e.Reason == failure.Moving
-	before := slices.Clone(b.Left)
-	b.Failed, b.Left = b.Failed[:0], b.Left[:0]
-	for index := range b.Requests {
-		at := uint32(index)
-		if elsewhere || !b.Method(index).Write || slices.Contains(before, at) {
-			b.Left = append(b.Left, at)
-		} else {
-			b.Failed = append(b.Failed, op.CommandFailure{Place: index, Err: e})
+// resize gives the batch n commands, each with a reply buffer.
+func (b *streamBatch) resize(n int) {
+	if n > cap(b.List) {
+		size := min(max(n, 2*cap(b.List)), wire.MaxBatch)
+		b.List, b.specs = make([]op.Command, size), make([]*streamMethod, size)
+		replies := make([]byte, size*smallReply)
+		for i := range b.List {
+			b.List[i].Reply = replies[i*smallReply : i*smallReply : (i+1)*smallReply]
 		}
 	}
+	b.List, b.specs = b.List[:n], b.specs[:n]
 }
 
-// submitDeferred is like startDeferred for a batch that went through submitBatch. submitDeferred
-// may run on a goroutine other than the reader.
-func (b *streamBatch) submitDeferred() {
-	var first, last *op.Submission
-	for i, index := range b.Left {
-		o, refused := b.operation(int(index))
-		if o.spec.large {
-			o.bytes = streamReply
-		}
-		if i == len(b.Left)-1 {
-			o.bytes = b.bytes
-		}
-		b.bytes -= o.bytes
-		if refused != nil {
-			o.Completed(0, refused)
-			continue
-		}
-		if first == nil {
-			first = &o.sub
-		} else {
-			last.Next = &o.sub
-		}
-		last = &o.sub
+// Finished implements op.Finisher.
+func (b *streamBatch) Finished(places []uint32) {
+	b.mu.Lock()
+	b.finished = append(b.finished, places...)
+	last := len(b.finished) == len(b.List) && !b.held
+	if last {
+		b.held = true
 	}
-	if first != nil {
-		b.stream.submitList(first)
+	b.mu.Unlock()
+	if last {
+		b.complete()
 	}
 }
 
-// operation converts the command at the given index to a single operation.
-func (b *streamBatch) operation(index int) (*streamOp, *failure.Error) {
-	o, _ := b.spec(index).calls.Get().(*streamOp)
-	o.stream, o.id, o.index, o.bytes, o.batched = b.stream, b.in.ID, uint32(index), 0, true
-	in := wire.Operation{Request: b.Requests[index]}
-	o.passage.MaybeApplied = b.MaybeApplied
-	shard, refused := o.decode(&in)
-	if refused == nil {
-		refused = o.fits(shard, b.Origin.Shard)
-	}
-	if refused != nil {
-		return o, refused
-	}
-	op := &o.sub.Op
-	op.Origin, op.Placed, op.Info = handles.Origin{Shard: shard}, true, b.Info
-	o.sub.Deadline = b.Deadline
-	if number := b.numberOf(index); number != 0 {
-		if b.Session.ID == "" {
-			return o, errNoSession(shard)
-		}
-		op.Session, op.Memo = b.Session, b.Memo
-		op.Session.Number = number
-	}
-	return o, nil
-}
-
-// fits returns an error if the operation cannot be part of a batch for the given shard.
-func (o *streamOp) fits(shard, batch uint32) *failure.Error {
-	switch {
-	case shard != batch:
-		return failure.New(failure.InvalidField, "key belongs to shard %d, but its batch is for shard %d", shard, batch)
-	case o.sub.Op.MayWait():
-		return failure.New(failure.InvalidField, "an operation that may wait cannot be part of a batch")
-	default:
-		return nil
-	}
-}
-
-// refuse fails all commands of a batch with e.
-func (b *streamBatch) refuse(e *failure.Error) {
-	b.Left = b.Left[:0]
-	for index := range b.Requests {
-		b.Failed = append(b.Failed, op.CommandFailure{Place: index, Err: e})
-	}
-	b.answerUnrun()
-}
-
-// answerUnrun sends the reply to a batch in which no command was run.
-func (b *streamBatch) answerUnrun() {
-	s := b.stream
-	s.mu.Lock()
-	out, start := wire.BeginBatchReply(s.out.replies, b.in.ID)
-	s.out.replies = wire.End(b.appendOutcome(out, len(out)), start)
-	s.pending -= len(b.Requests) - 1
-	s.unsent += len(b.Requests) - 1
-	s.answered(b.bytes)
-}
-
-// recycle returns the batch to the pool, unless its buffers are too large to keep.
-func (b *streamBatch) recycle() {
-	pool := &b.stream.grains.batches
-	if cap(b.own) > keptBuffer || cap(b.Replies) > keptBuffer {
+// releaseFromReader is like release for the reader. If the batch stays in progress, it first
+// reserves room for the replies that may be large. The reader then starts nothing more until the
+// stream has room again.
+func (b *streamBatch) releaseFromReader() {
+	b.mu.Lock()
+	done := len(b.finished) == len(b.List)
+	b.mu.Unlock()
+	if done {
+		b.complete()
 		return
 	}
-	clear(b.Failed)
-	b.stream, b.Memo, b.Session = nil, nil, handles.Session{}
-	pool.Put(b)
+	b.stream.expectBatch(b)
+	b.release()
+}
+
+// release ends the caller's hold on the batch, or completes the batch if all commands have finished.
+func (b *streamBatch) release() {
+	b.mu.Lock()
+	if len(b.finished) == len(b.List) {
+		b.mu.Unlock()
+		b.complete()
+		return
+	}
+	if b.held, b.armed = false, b.wide && len(b.List) > 1; b.armed {
+		if b.timer == nil {
+			b.timer = time.AfterFunc(batchPatience, b.answerSome)
+		} else {
+			b.timer.Reset(batchPatience)
+		}
+	}
+	b.mu.Unlock()
+}
+
+// answerSome runs on the timer's goroutine, and answers the commands that have finished so far.
+func (b *streamBatch) answerSome() {
+	b.mu.Lock()
+	if b.held { // the batch is complete
+		b.mu.Unlock()
+		return
+	}
+	b.held, b.armed = true, false
+	places := b.finished[b.answered:]
+	b.mu.Unlock()
+	defer b.release()
+	b.answer(places, false)
+}
+
+// complete answers the remaining commands of a batch whose commands have all finished, and recycles
+// the batch.
+func (b *streamBatch) complete() {
+	reusable := !b.armed || b.timer.Stop() // if the timer has fired, its goroutine may still look at the batch
+	b.answer(b.finished[b.answered:], true)
+	size := cap(b.encoded)
+	for i := range b.List {
+		size += cap(b.List[i].Reply)
+	}
+	if reusable && size <= keptBatch {
+		pool := &b.stream.grains.batches
+		b.stream, b.armed = nil, false
+		pool.Put(b)
+	}
 }

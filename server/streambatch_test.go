@@ -6,20 +6,16 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/VictoriaMetrics/metrics"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
@@ -30,96 +26,60 @@ import (
 type together struct {
 	fake
 
-	atOnce bool // run batches inline
-	// If this channel is not nil, submitted batches are sent to it, and the test completes them.
-	held chan *op.Commands
-	// If this error is not nil, every batch completes with it.
-	whole error
-	// If this function is not nil, it is called for each command.
-	each func(key string)
-	// This flag is true if another node has taken the shards.
-	lost atomic.Bool
-	// If this function is not nil, it is called when a stream detects that the shards were taken.
-	found  func()
-	begins atomic.Int64
+	// If this channel is not nil, submitted batches are sent to it, and the test finishes them.
+	held chan heldBatch
+	// If this error is not nil, every command fails with it.
+	whole *failure.Error
 	// This channel receives the key and sequence number of each command that arrives as a single
 	// operation.
 	numbers chan string
 }
 
-func (b *together) Runner() op.CommandRunner {
-	if b.atOnce {
-		return b
-	}
-	return nil
-}
-
-// Begin implements op.CommandRunner.
-func (b *together) Begin() { b.begins.Add(1) }
-
-// Proven implements op.CommandRunner.
-func (b *together) Proven() bool {
-	if b.lost.Load() && b.found != nil {
-		b.found()
-	}
-	return !b.lost.Load()
-}
-
-// Run implements op.CommandRunner.
-func (b *together) Run(c *op.Commands) (bool, error) {
-	if b.held != nil {
-		return false, nil // the batch's shard is busy
-	}
-	b.run(c)
-	return true, b.whole
+// heldBatch holds the arguments of a call of SubmitCommands.
+type heldBatch struct {
+	*op.Commands
+	places []uint32
 }
 
 // SubmitCommands implements op.CommandSubmitter.
-func (b *together) SubmitCommands(c *op.Commands) {
+func (b *together) SubmitCommands(c *op.Commands, places []uint32) {
 	if b.held != nil {
-		b.held <- c
+		b.held <- heldBatch{c, slices.Clone(places)}
 		return
 	}
-	b.answer(c)
+	b.answer(heldBatch{c, places})
 }
 
-func (b *together) answer(c *op.Commands) {
-	b.run(c)
-	c.Done.Completed(origin.Epoch, b.whole)
+func (b *together) answer(c heldBatch) {
+	for _, place := range c.places {
+		b.run(&c.List[place])
+	}
+	c.Done.Finished(c.places)
 }
 
-func (b *together) run(c *op.Commands) {
-	c.Origin.Node, c.Origin.Epoch = origin.Node, origin.Epoch
-	for place, request := range c.Requests {
-		if b.whole != nil {
-			break
-		}
-		op := &handles.Operation{Method: c.Method(place)}
-		switch op.Method {
-		case handles.CounterGet:
-			op.Request, op.Reply = new(quernv1.CounterServiceGetRequest), new(quernv1.CounterServiceGetResponse)
-		case handles.MapGet:
-			op.Request, op.Reply = new(quernv1.MapServiceGetRequest), new(quernv1.MapServiceGetResponse)
-		default:
-			op.Request, op.Reply = new(quernv1.CounterServiceAddRequest), new(quernv1.CounterServiceAddResponse)
-		}
-		err := proto.Unmarshal(request, op.Request)
-		op.Key = op.Request.(interface{ GetKey() string }).GetKey() //nolint:errcheck // it has one
-		if b.each != nil {
-			b.each(op.Key)
-		}
-		var at int
-		c.Replies, at = wire.BeginReply(c.Replies)
-		switch {
-		case err != nil || op.Method == handles.LockAcquire || strings.HasSuffix(op.Key, "later") || keyspace.Shard(op.Key, b.Shards()) != c.Origin.Shard || c.Session.Number != 0 && c.Session.ID == "":
-			c.Left = append(c.Left, uint32(place))
-		case strings.HasSuffix(op.Key, "busy"):
-			c.Fail(place, failure.New(failure.Overloaded, "busy"))
-		default:
-			_ = b.Invoke(context.Background(), op)
-			c.Replies, _ = proto.MarshalOptions{}.MarshalAppend(c.Replies, op.Reply)
-		}
-		c.Replies = wire.End(c.Replies, at)
+func (b *together) run(cmd *op.Command) {
+	cmd.Node, cmd.Epoch = origin.Node, origin.Epoch
+	op := &handles.Operation{Method: cmd.Method}
+	switch op.Method {
+	case handles.CounterGet:
+		op.Request, op.Reply = new(quernv1.CounterServiceGetRequest), new(quernv1.CounterServiceGetResponse)
+	case handles.MapGet:
+		op.Request, op.Reply = new(quernv1.MapServiceGetRequest), new(quernv1.MapServiceGetResponse)
+	default:
+		op.Request, op.Reply = new(quernv1.CounterServiceAddRequest), new(quernv1.CounterServiceAddResponse)
+	}
+	err := proto.Unmarshal(cmd.Request, op.Request)
+	op.Key = op.Request.(interface{ GetKey() string }).GetKey() //nolint:errcheck // it has one
+	switch {
+	case b.whole != nil:
+		cmd.Err = b.whole
+	case err != nil || op.Method == handles.LockAcquire || strings.HasSuffix(op.Key, "later") || keyspace.Shard(op.Key, b.Shards()) != cmd.Shard:
+		cmd.Left = true
+	case strings.HasSuffix(op.Key, "busy"):
+		cmd.Err = failure.New(failure.Overloaded, "busy")
+	default:
+		_ = b.Invoke(context.Background(), op)
+		cmd.Reply, _ = proto.MarshalOptions{}.MarshalAppend(cmd.Reply, op.Reply)
 	}
 }
 
@@ -198,6 +158,9 @@ func receiveAll(t *testing.T, receive func() *quernv1.GrainServiceStreamResponse
 				take(b.GetId(), e.GetPart(), nil, e.GetError())
 			}
 			for place, reply := range b.GetReplies() {
+				if len(b.GetPlaces()) > 0 {
+					place = int(b.GetPlaces()[place])
+				}
 				if !skip[place] {
 					take(b.GetId(), uint32(place), reply, nil)
 				}
@@ -262,7 +225,7 @@ func TestBatches(t *testing.T) {
 	}
 	for name, row := range map[string]struct {
 		change func(*quernv1.StreamBatch)
-		whole  error
+		whole  *failure.Error
 		want   []outcome
 		single string // the commands that arrive as single operations, with their sequence numbers
 	}{
@@ -272,18 +235,17 @@ func TestBatches(t *testing.T) {
 		"another's key": {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "other").Requests[0] }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
 		"no request":    {change: func(b *quernv1.StreamBatch) { b.Requests[1] = []byte{0xff} }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
 		"no method":     {change: func(b *quernv1.StreamBatch) { b.Methods = []uint32{refNone} }, want: refused(failure.UnknownMethod, 4)},
-		"one has none":  {change: func(b *quernv1.StreamBatch) { b.Methods = []uint32{1, refNone, refGet, 1} }, want: []outcome{{value: 1}, {reason: "UNKNOWN_METHOD"}, {value: 0}, {reason: "OVERLOADED"}}, single: "{k}a 3,{k}b 0"},
+		"one has none":  {change: func(b *quernv1.StreamBatch) { b.Methods = []uint32{1, refNone, refGet, 1} }, want: []outcome{{value: 1}, {reason: "UNKNOWN_METHOD"}, {value: 0}, {reason: "OVERLOADED"}}},
 		"one may wait":  {change: func(b *quernv1.StreamBatch) { b.Methods, b.Requests[3] = []uint32{1, 1, 1, refAcquire}, wait }, want: []outcome{{value: 1}, {value: 2}, {value: 1}, {reason: "INVALID_FIELD"}}},
 		"no session": {change: func(b *quernv1.StreamBatch) {
 			b.Shard, b.Requests = keyspace.Shard("z", 256), batch(1, "z", "z").Requests
 		}, want: refused(failure.SessionExpired, 2)},
 		"they all failed": {whole: failure.New(failure.OutcomeUnknown, "cut off"), want: refused(failure.OutcomeUnknown, 4)},
-		"the shard moves": {whole: failure.New(failure.Moving, "it moves"), want: ok(1, 2, 1, 2), single: "{k}a 3,{k}a 4,{k}b 5,{k}b 6"},
+		"all left":        {change: func(b *quernv1.StreamBatch) { b.Requests = batch(1, "{k}later", "{k}later").Requests }, want: ok(1, 2), single: "{k}later 3,{k}later 4"},
 	} {
 		for way, to := range map[string]func() *together{
-			"at once":        func() *together { return &together{atOnce: true} },
-			"submitted":      func() *together { return &together{} },
-			"its shard busy": func() *together { return &together{atOnce: true, held: make(chan *op.Commands, 1)} },
+			"at once": func() *together { return new(together) },
+			"later":   func() *together { return &together{held: make(chan heldBatch, 1)} },
 		} {
 			t.Run(name+", "+way, func(t *testing.T) {
 				t.Parallel()
@@ -351,94 +313,13 @@ func (f *frames) recv() ([]byte, error) {
 func (f *frames) closeSend() error                       { close(f.up); return nil }
 func (f *frames) ended(err error) (*failure.Error, bool) { return errors.AsType[*failure.Error](err) }
 
-// TestUnprovenBatchesStay checks that no reply is sent if another node may already have owned the
-// shard, even if this node detects the loss in the middle of a frame. The client is told that the
-// outcome of all its commands is unknown.
-func TestUnprovenBatchesStay(t *testing.T) {
-	overBoth(t, func(t *testing.T, openStream streamOpener) {
-		t.Helper()
-		for name, row := range map[string]struct {
-			n    int
-			size int // size of each reply
-		}{"one": {n: 1}, "many": {n: 4000}, "more than there is room for": {n: 200, size: 64 << 10}} {
-			b := &together{atOnce: true, fake: fake{answer: answerLarge(make([]byte, row.size))}}
-			set := metrics.NewSet()
-			k := openStream(t, start(t, b, func(c *server.Config) { c.Metrics = set }))
-			k.send(batchMethods)
-			read := func(id uint64) *quernv1.StreamBatch {
-				in := batch(id, "{k}a")
-				in.Methods = []uint32{refMapGet}
-				return in
-			}
-			k.send(batches(read(1)))
-			for len(k.receive().GetBatches()) == 0 { //nolint:revive // the origin may come first
-			}
-			b.lost.Store(true)
-			m := new(quernv1.GrainServiceStreamRequest)
-			for id := range uint64(row.n) {
-				m.Batches = append(m.Batches, read(id+2))
-			}
-			k.send(m)
-			heard, err := k.link.recv()
-			if err == nil {
-				t.Fatalf("%s: some answers left: %d bytes", name, len(heard))
-			}
-			if e, ok := k.link.ended(err); !ok || e.Reason != failure.OutcomeUnknown {
-				t.Errorf("%s: the stream ended with %v", name, err)
-			}
-			if got := inFlight(t, set); got != "0" {
-				t.Errorf("%s: %s calls are counted after the stream's end", name, got)
-			}
-		}
-	})
-}
-
-// TestUnprovenAndSubmitted checks that a submitted batch also gets no reply if the batch completes
-// after the stream has detected that the node has lost its shards.
-func TestUnprovenAndSubmitted(t *testing.T) {
-	overBoth(t, func(t *testing.T, openStream streamOpener) {
-		t.Helper()
-		for range 100 { // repeat, because the batch may complete before or after the stream ends
-			b := &halfBusy{together: together{atOnce: true}, held: make(chan *op.Commands, 1)}
-			var ending sync.WaitGroup
-			b.found = sync.OnceFunc(func() { ending.Go(func() { b.answer(<-b.held) }) })
-			k := openStream(t, start(t, b))
-			b.lost.Store(true)
-			k.send(batches(batch(1, "{k}a"), batch(2, "{k}held")))
-			if heard, err := k.link.recv(); err == nil {
-				t.Fatalf("some answers left: %d bytes", len(heard))
-			}
-			ending.Wait()
-		}
-	})
-}
-
-// halfBusy runs batches inline, except for batches with a key that ends in "held".
-type halfBusy struct {
-	together
-
-	held chan *op.Commands
-}
-
-func (b *halfBusy) Runner() op.CommandRunner { return b }
-
-// Run implements op.CommandRunner.
-func (b *halfBusy) Run(c *op.Commands) (bool, error) {
-	if has(c, "held") {
-		return false, nil
-	}
-	return b.together.Run(c)
-}
-
-func (b *halfBusy) SubmitCommands(c *op.Commands) { b.held <- c }
-
 // TestBatchesAreBounded checks that a batch counts as one call in the limiter, and that each of
 // the batch's commands counts against the window.
 func TestBatchesAreBounded(t *testing.T) { overBoth(t, batchesAreBounded) }
 
 func batchesAreBounded(t *testing.T, openStream streamOpener) {
 	t.Helper()
-	b := &together{held: make(chan *op.Commands, 64)}
+	b := &together{held: make(chan heldBatch, 64)}
 	k := openStream(t, start(t, b, func(c *server.Config) { c.MaxInFlight = 2 }))
 	k.send(batches(batch(1, "{k}a", "{k}b"), batch(2, "{k}c"), batch(3, "{k}d", "{k}e")))
 	if got := receiveAll(t, k.receive, 2)[3]; got[0].reason != "OVERLOADED" || got[1].reason != "OVERLOADED" {
@@ -476,7 +357,7 @@ func TestLargeBatches(t *testing.T) { overBoth(t, largeBatches) }
 func largeBatches(t *testing.T, openStream streamOpener) {
 	t.Helper()
 	const asked, most = 2000, 256 // each reply has 64 KiB, so 256 replies take 16 MiB
-	b := &together{held: make(chan *op.Commands, asked)}
+	b := &together{held: make(chan heldBatch, asked)}
 	k := openStream(t, start(t, b))
 	k.send(batchMethods)
 	m := batches(&quernv1.StreamBatch{Id: asked + 1, Methods: []uint32{refNone}, Requests: [][]byte{nil}})
@@ -494,28 +375,4 @@ func largeBatches(t *testing.T, openStream streamOpener) {
 		b.answer(<-b.held)
 	}
 	_ = receiveAll(t, k.receive, asked)
-}
-
-// TestClockIsLookedAtAgain checks that the runner reads the clock again if the reader flushes
-// replies or yields in the middle of a frame.
-func TestClockIsLookedAtAgain(t *testing.T) {
-	t.Parallel()
-	const n = 1000
-	b := &together{atOnce: true}
-	b.each = func(string) {
-		for began := time.Now(); time.Since(began) < 10*time.Microsecond; { //nolint:revive // it works
-		}
-	}
-	s := start(t, b)
-	k := openStream(t, overFrames(t, s))
-	_ = openStream(t, overFrames(t, s)) // a second stream makes the first one yield
-	m := new(quernv1.GrainServiceStreamRequest)
-	for id := range uint64(n) {
-		m.Batches = append(m.Batches, batch(id+1, "{k}a"))
-	}
-	k.send(m)
-	_ = receiveAll(t, k.receive, n)
-	if got := b.begins.Load(); got < 3 {
-		t.Errorf("%d batches had %d beginnings", n, got)
-	}
 }

@@ -75,7 +75,6 @@ func (s *stream) grant() {
 
 // returnCredit returns the unused part of the reader's credit. s.mu must be held.
 func (s *stream) returnCredit() {
-	s.addEarly()
 	s.pending -= s.credit.operations
 	s.bytes -= s.credit.bytes + s.credit.replies*streamReply
 	s.tally.finished += int64(s.credit.entered)
@@ -104,23 +103,22 @@ func (s *stream) expect(o *streamOp) bool {
 	return free || s.waitForRoomBeside(1)
 }
 
-// expectBatch is like expect for a batch.
-func (s *stream) expectBatch(b *streamBatch) bool {
-	large := 0
-	for index := range b.Requests {
-		if b.spec(index).large {
-			large++
+// expectBatch reserves room for the potentially large replies of a batch that is in progress.
+func (s *stream) expectBatch(b *streamBatch) {
+	reserved := 0
+	for _, spec := range b.specs {
+		if spec != nil && spec.large {
+			reserved += streamReply
 		}
 	}
-	if large == 0 {
-		return true
+	if reserved == 0 {
+		return
 	}
-	b.bytes += large * streamReply
+	b.bytes += reserved
 	s.mu.Lock()
-	s.returnCredit()
-	s.bytes += large * streamReply
+	s.returnCredit() // so that the next operation checks for room
+	s.bytes += reserved
 	s.mu.Unlock()
-	return s.waitForRoomBeside(len(b.Requests))
 }
 
 // admit admits a call through the node's limiter, or returns the reason for rejecting it.
@@ -156,15 +154,20 @@ func (s *stream) countFinished(of *methodMetrics, waits bool) {
 	t := &s.tally
 	t.finished++
 	if of != nil {
-		if t.of != of {
-			s.flushTally()
-			t.of = of
-		}
-		t.ok++
+		s.countSucceeded(of)
 	}
 	if !s.corked || t.finished >= tallyLimit {
 		s.flushTally()
 	}
+}
+
+// countSucceeded adds a successful call of a method to the tally. s.mu must be held.
+func (s *stream) countSucceeded(of *methodMetrics) {
+	if s.tally.of != of {
+		s.flushTally()
+		s.tally.of = of
+	}
+	s.tally.ok++
 }
 
 // flushTally applies the tally to the limiter and the metrics. s.mu must be held.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
@@ -26,15 +25,11 @@ func grainStream(s *grainService, cut func(net.Addr)) grpc.StreamDesc {
 func (s *Server) newGrains(f transport) *grainService {
 	lists, _ := s.cfg.Backend.(op.ListSubmitter)
 	commands, _ := s.cfg.Backend.(op.CommandSubmitter)
-	g := &grainService{
+	return &grainService{
 		core: s.core, transport: f, lists: lists, commands: commands, methods: streamMethodsOf(s.callers("stream", f)),
 		maxFrame: s.cfg.MaxMessageBytes, slowReader: s.cfg.WriteTimeout, stopping: s.stopping, readers: &s.handlers,
 		bursts: spacing{pause: burstPause, most: burstPauseMax},
 	}
-	if commands != nil && commands.Runner() != nil {
-		g.runners = &sync.Pool{New: func() any { return commands.Runner() }}
-	}
-	return g
 }
 
 // ServeStream serves a stream over any transport until the stream ends, in addition to the streams

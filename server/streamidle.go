@@ -85,7 +85,7 @@ func (s *stream) writeWhileAwake() {
 // writer. The reader calls releaseBuffers when the client is idle.
 func (s *stream) releaseBuffers() {
 	s.gathered, s.shards = perShard[gathered]{}, nil
-	s.incoming, s.early.replies = nil, nil // addEarly has already taken the replies
+	s.incoming = nil
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending > 0 || s.sending || s.out.len() > 0 {

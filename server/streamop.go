@@ -36,9 +36,6 @@ type grainService struct {
 	readers *sync.WaitGroup
 	// lists is the backend if the backend accepts lists of operations, and nil otherwise.
 	lists op.ListSubmitter
-	// runners is a pool of op.CommandRunner. The field is nil if the backend cannot run batches
-	// inline.
-	runners *sync.Pool
 	// commands is the backend if it accepts batches. Otherwise the field is nil, and the server
 	// does not offer batches to clients.
 	commands op.CommandSubmitter
@@ -175,22 +172,20 @@ func (s *stream) Operation(in *wire.Operation) error {
 	if s.admitted = admittedNormal; spec.method.Waits {
 		s.admitted = admittedWaits
 	}
-	return s.start(in, spec, nil, 0, len(in.Request))
+	return s.start(in, spec)
 }
 
-// start submits or gathers an operation that has been admitted. If the operation is part of a
-// batch, the arguments include that batch and the operation's index in the batch. The argument
-// bytes is the size that has been charged to the stream for the operation.
-func (s *stream) start(in *wire.Operation, spec *streamMethod, of *streamBatch, index uint32, bytes int) error {
+// start submits or gathers an operation that has been admitted.
+func (s *stream) start(in *wire.Operation, spec *streamMethod) error {
 	o, _ := spec.calls.Get().(*streamOp)
-	o.stream, o.id, o.index, o.bytes, o.batched = s, in.ID, index, bytes, of != nil
-	shard, refused := o.prepare(in, of)
+	o.stream, o.id, o.bytes = s, in.ID, len(in.Request)
+	shard, refused := o.prepare(in)
 	if refused != nil {
 		s.admitted = admittedNone
 		o.Completed(0, refused)
 		return nil
 	}
-	o.sub.Deadline = s.deadline(in)
+	o.sub.Deadline = s.deadline(in.TimeoutMS)
 	if o.sub.Op.MayWait() {
 		s.submit() // submit earlier operations first
 		s.admitted = admittedNone
@@ -211,34 +206,28 @@ func (s *stream) start(in *wire.Operation, spec *streamMethod, of *streamBatch, 
 
 // deadline returns the time by which the operation must have had its turn, or zero if the
 // operation has no timeout.
-func (s *stream) deadline(in *wire.Operation) time.Time {
-	if in.TimeoutMS == 0 {
+func (s *stream) deadline(timeoutMS uint32) time.Time {
+	if timeoutMS == 0 {
 		return time.Time{}
 	}
-	return s.now.Add(time.Duration(in.TimeoutMS) * time.Millisecond)
+	return s.now.Add(time.Duration(timeoutMS) * time.Millisecond)
 }
 
-// prepare decodes, authorizes and validates the operation, and returns the operation's shard. The
-// second argument is the batch that contains the operation, or nil.
-func (o *streamOp) prepare(in *wire.Operation, of *streamBatch) (shard uint32, refused *failure.Error) {
+// prepare decodes, authorizes and validates the operation, and returns the operation's shard.
+func (o *streamOp) prepare(in *wire.Operation) (shard uint32, refused *failure.Error) {
 	if o.passage.Hops = in.Hops; in.Hops > 0 && !o.stream.fromNode {
 		return 0, o.stream.grains.errNotNode()
 	}
 	if in.Hops > 0 {
 		o.sub.Op.KeptFor = in.KeptFor
 	}
-	if shard, refused = o.decode(in); refused != nil {
+	if shard, refused = o.decode(in.Request); refused != nil {
 		return 0, refused
 	}
 	if refused = o.stream.check(o.spec.need, o.sub.Op.Request); refused != nil {
 		return 0, refused
 	}
-	if of != nil {
-		o.sub.Op.Info, refused = of.Info, o.fits(shard, of.Origin.Shard)
-	} else {
-		o.sub.Op.Info, refused = o.stream.infoOf(in.Info)
-	}
-	if refused != nil {
+	if o.sub.Op.Info, refused = o.stream.infoOf(in.Info); refused != nil {
 		return 0, refused
 	}
 	o.sub.Op.Origin.Shard, o.sub.Op.Placed = shard, true
@@ -251,18 +240,18 @@ func (o *streamOp) prepare(in *wire.Operation, of *streamBatch) (shard uint32, r
 		return 0, errNoSession(shard)
 	}
 	o.sub.Op.Session = handles.Session{
-		ID: session.id, Number: in.Number, Settled: in.Settled, Waits: o.sub.Op.MayWait(), SettledOther: in.SettledOther,
+		ID: session.ID, Number: in.Number, Settled: in.Settled, Waits: o.sub.Op.MayWait(), SettledOther: in.SettledOther,
 	}
-	o.sub.Op.Memo = &session.memo
+	o.sub.Op.Memo = &session.Memo
 	return shard, nil
 }
 
 // decode decodes the request and returns the operation's shard.
-func (o *streamOp) decode(in *wire.Operation) (shard uint32, refused *failure.Error) {
-	if err := proto.Unmarshal(in.Request, o.sub.Op.Request); err != nil {
-		return 0, failure.New(failure.InvalidField, "cannot decode request: %v", err)
+func (o *streamOp) decode(request []byte) (shard uint32, refused *failure.Error) {
+	if err := proto.Unmarshal(request, o.sub.Op.Request); err != nil {
+		return 0, errUndecodable(err)
 	}
-	o.passage.Request = in.Request
+	o.passage.Request = request
 	if o.spec.method.Waits {
 		o.sub.Op.Request.ProtoReflect().SetUnknown(nil) // drop unknown fields, because the request may be retained for a long time
 	}
@@ -368,6 +357,10 @@ func (o *streamOp) recycle() {
 // errCutOff is the error for operations that were never started because the reader panicked or the
 // stream ended.
 var errCutOff = failure.New(failure.Internal, "internal error; the operation was aborted before it started")
+
+func errUndecodable(err error) *failure.Error {
+	return failure.New(failure.InvalidField, "cannot decode request: %v", err)
+}
 
 func errNoSession(shard uint32) *failure.Error {
 	return failure.New(failure.SessionExpired, "the stream has no session for shard %d", shard)

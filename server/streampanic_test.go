@@ -52,31 +52,16 @@ func (b *fragile) SubmitWait(op *handles.Operation, deadline time.Time, done op.
 
 // This helper reports whether a batch contains a command for the key.
 func has(c *op.Commands, key string) bool {
-	return slices.ContainsFunc(c.Requests, func(b []byte) bool { return strings.HasSuffix(string(b), key) })
+	return slices.ContainsFunc(c.List, func(cmd op.Command) bool { return strings.HasSuffix(string(cmd.Request), key) })
 }
 
-func (b *fragile) SubmitCommands(c *op.Commands) {
+func (b *fragile) SubmitCommands(c *op.Commands, places []uint32) {
 	bad := has(c, b.at)
-	b.together.SubmitCommands(c)
+	b.armed.Store(has(c, "later"))
+	b.together.SubmitCommands(c, places)
 	if bad {
 		b.grief()
 	}
-}
-
-func (b *fragile) Runner() op.CommandRunner {
-	if b.atOnce {
-		return b
-	}
-	return nil
-}
-
-// Run implements op.CommandRunner.
-func (b *fragile) Run(c *op.Commands) (bool, error) {
-	if has(c, b.at) {
-		b.grief()
-	}
-	b.armed.Store(has(c, "later"))
-	return b.together.Run(c)
 }
 
 // TestPanicBeneathAStream checks that a panic in the backend ends the stream with a reason, and
@@ -97,22 +82,18 @@ func panicBeneathAStream(t *testing.T, openStream streamOpener) {
 		},
 		"end of the goroutine": runtime.Goexit,
 	} {
-		for where, test := range map[string]struct {
-			atOnce bool
-			send   *quernv1.GrainServiceStreamRequest
-		}{
-			"submitted":      {false, operations(addOf(t, 1, "a"), addOf(t, 2, "bad"), addOf(t, 3, "bad"), addOf(t, 4, "c"))},
-			"to make room":   {false, reads},
-			"column":         {false, columns(column(1, "a", "bad", "c"))},
-			"batch":          {false, batches(batch(1, "{k}a", "{k}bad"), batch(2, "{k}c"))},
-			"batch at once":  {true, batches(batch(1, "{k}a", "{k}bad"), batch(2, "{k}c"))},
-			"what it leaves": {true, batches(batch(1, "{k}a", "{k}later", "{k}later"), batch(2, "{k}c"))},
+		for where, frame := range map[string]*quernv1.GrainServiceStreamRequest{
+			"submitted":      operations(addOf(t, 1, "a"), addOf(t, 2, "bad"), addOf(t, 3, "bad"), addOf(t, 4, "c")),
+			"to make room":   reads,
+			"column":         columns(column(1, "a", "bad", "c")),
+			"batch":          batches(batch(1, "{k}a", "{k}bad"), batch(2, "{k}c")),
+			"what it leaves": batches(batch(1, "{k}a", "{k}later", "{k}later"), batch(2, "{k}c")),
 		} {
 			set := metrics.NewSet()
-			b := &fragile{together: &together{atOnce: test.atOnce}, grief: grief, at: "bad"}
+			b := &fragile{together: new(together), grief: grief, at: "bad"}
 			k := openStream(t, start(t, b, func(c *server.Config) { c.Metrics = set }))
 			k.send(addMany)
-			k.send(test.send)
+			k.send(frame)
 			if got := k.reason(); got != failure.Internal {
 				t.Errorf("%s, %s: the stream ended with %v", where, name, got)
 			}

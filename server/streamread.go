@@ -48,7 +48,7 @@ func (s *stream) Session(shard, ref uint32, id []byte, closing bool) error {
 		return nil
 	}
 	if name == "" && *present != nil {
-		name = (*present).id
+		name = (*present).ID
 	}
 	if ref == 0 {
 		s.grains.sessions.release(*present)
@@ -199,7 +199,6 @@ func (s *stream) yield(steps int) {
 	}
 	s.flushEarly(now, streamCork)
 	runtime.Gosched()
-	s.resumeRunner()
 	s.turn = time.Now()
 }
 
@@ -240,9 +239,12 @@ func (s *stream) Ping(n uint64) error {
 
 // answered accounts for a reply that was added to the buffers, and wakes the writer if necessary.
 // s.mu must be held, and this method unlocks it.
-func (s *stream) answered(bytes int) {
-	s.pending--
-	s.unsent++
+func (s *stream) answered(bytes int) { s.answeredSome(1, bytes) }
+
+// answeredSome is like answered for the replies to n operations.
+func (s *stream) answeredSome(n, bytes int) {
+	s.pending -= n
+	s.unsent += n
 	s.bytes -= bytes
 	if s.ended {
 		s.out, s.sealed = outgoing{}, nil

@@ -4,17 +4,17 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/op"
 )
 
 // sessionRef is a session for one shard, shared by the streams that use it. The streams of one
 // client usually use the same sessions. Sharing lets those streams use one handles.Memo per
 // session, which then tends to stay in the CPU caches.
 type sessionRef struct {
-	memo    handles.Memo
+	op.Session
+
 	shard   uint32
 	streams int // reference count; guarded by sessionRefs.mu
-	id      string
 }
 
 // sessionRefs is the set of sessions that streams are using. The zero value is ready to use.
@@ -35,7 +35,7 @@ func (n *sessionRefs) take(shard uint32, id string) *sessionRef {
 	defer n.mu.Unlock()
 	session := n.all[key]
 	if session == nil {
-		session = &sessionRef{id: id, shard: shard}
+		session = &sessionRef{Session: op.Session{ID: id}, shard: shard}
 		if n.all == nil {
 			n.all = make(map[sessionKey]*sessionRef)
 		}
@@ -54,7 +54,7 @@ func (n *sessionRefs) release(session *sessionRef) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if session.streams--; session.streams == 0 {
-		delete(n.all, sessionKey{session.shard, session.id})
+		delete(n.all, sessionKey{session.shard, session.ID})
 	}
 }
 

@@ -33,9 +33,6 @@ func (o *outgoing) take(b []byte) []byte {
 func (s *stream) cork(on bool) {
 	s.mu.Lock()
 	s.returnCredit()
-	if !on {
-		s.checkLeases() // covers all replies produced while the stream was corked
-	}
 	s.corked = on
 	s.mu.Unlock()
 }
@@ -47,8 +44,7 @@ func (s *stream) flushEarly(now time.Time, after time.Duration) {
 		return
 	}
 	s.cork(false)
-	_ = s.flush()    // if this flush fails, so does the flush at the end of the frame
-	s.resumeRunner() // flush may have blocked
+	_ = s.flush() // if this flush fails, so does the flush at the end of the frame
 	s.cork(true)
 	s.flushed = time.Now()
 }

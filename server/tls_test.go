@@ -160,7 +160,7 @@ func TestTLS(t *testing.T) {
 	ca := newAuthority(t)
 	node, ops := ca.node(t, ""), ca.client(t, "ops.example")
 	for _, mixed := range []bool{false, true} {
-		s := start(t, &together{atOnce: true}, func(c *server.Config) { c.TLS, c.AllowPlaintext = source(t, node), mixed })
+		s := start(t, new(together), func(c *server.Config) { c.TLS, c.AllowPlaintext = source(t, node), mixed })
 		for name, o := range ways {
 			for _, files := range []certs.Files{{CA: node.CA}, ops} {
 				o.TLS = config(t, files)
@@ -399,7 +399,7 @@ func TestHandshakesThatFail(t *testing.T) {
 func TestSilentTLSClients(t *testing.T) {
 	t.Parallel()
 	node := newAuthority(t).node(t, "")
-	s := start(t, &together{atOnce: true}, func(c *server.Config) { c.TLS = source(t, node) })
+	s := start(t, new(together), func(c *server.Config) { c.TLS = source(t, node) })
 	for _, addr := range []string{s.GRPCAddr(), s.HTTPAddr()} {
 		for _, says := range []string{"", "\x16\x03\x01"} {
 			c, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", addr)

@@ -33,14 +33,17 @@ func (e echo) SubmitList(first *op.Submission) {
 	}
 }
 
-func (e echo) SubmitCommands(c *op.Commands) {
-	c.Origin.Node = e.node.name
-	c.Done.Completed(1, nil)
+func (e echo) SubmitCommands(c *op.Commands, places []uint32) {
+	for _, place := range places {
+		c.List[place].Node, c.List[place].Epoch = e.node.name, 1
+	}
+	c.Done.Finished(places)
 }
 
 type nothing struct{}
 
 func (nothing) Completed(uint64, error) {}
+func (nothing) Finished([]uint32)       {}
 
 // TestLocalCallsCostNothing checks that the router adds no allocations to local calls.
 func TestLocalCallsCostNothing(t *testing.T) {
@@ -54,11 +57,11 @@ func TestLocalCallsCostNothing(t *testing.T) {
 	o := addOf(keyOf(1, 0))
 	o.Placed, o.Origin.Shard = true, 1
 	sub := &op.Submission{Op: *o, Done: nothing{}}
-	commands := &op.Commands{Origin: handles.Origin{Shard: 1}, Done: nothing{}}
+	commands, places := &op.Commands{List: []op.Command{{Shard: 1}}, Done: nothing{}}, []uint32{0}
 	for name, call := range map[string]func(){
 		"Submit":     func() { r.Submit(o, time.Time{}, nothing{}) },
 		"SubmitList": func() { r.SubmitList(sub) },
-		"commands":   func() { r.SubmitCommands(commands) },
+		"commands":   func() { r.SubmitCommands(commands, places) },
 		"Invoke":     func() { _ = r.Invoke(t.Context(), o) },
 	} {
 		want := 0.0

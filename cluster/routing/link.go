@@ -76,9 +76,6 @@ type link struct {
 
 	info  []byte    // scratch space for encoding the caller and the metadata of an operation
 	clock time.Time // the time that the now method has cached; zero if the clock has not been read
-	// batch and batchReply are scratch space for encoding a batch and decoding its reply.
-	batch      wire.Batch
-	batchReply wire.BatchReply
 
 	head, operations, last   []byte
 	ready                    [][]byte // sealed frames waiting to be sent
@@ -343,7 +340,7 @@ func (l *link) assignID(t *task) uint64 {
 		t.id = uint64(len(l.tasks))
 	}
 	if t.inWindow = !t.outsideWindow(); t.inWindow {
-		l.inFlight += t.operations()
+		l.inFlight++
 	}
 	if t.canceler != nil {
 		l.cancelable[t] = t.id
@@ -355,7 +352,7 @@ func (l *link) assignID(t *task) uint64 {
 // cancel the next task that gets this ID.
 func (l *link) releaseID(t *task) {
 	if t.inWindow {
-		l.inFlight -= t.operations()
+		l.inFlight--
 	}
 	delete(l.cancelable, t)
 	l.tasks[t.id-1] = nil

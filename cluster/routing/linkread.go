@@ -117,7 +117,7 @@ var noReply = []byte{}
 // Reply implements wire.ResponseVisitor.
 func (l *link) Reply(id uint64, _ uint32, reply []byte, err *failure.Error) error {
 	t := l.taskOf(id)
-	if t == nil || t.kind == taskCommands {
+	if t == nil {
 		return fmt.Errorf("unexpected reply to operation %d", id)
 	}
 	l.releaseID(t)
@@ -187,8 +187,6 @@ func (l *link) returnTasks() {
 func (r *Router) handleLost(t *task) {
 	switch {
 	case t.abandoned:
-	case t.kind == taskCommands:
-		t.commandsLost()
 	case t.maybeApplied && !t.repeatable():
 		t.finish(0, t.errLost())
 	case t.hops > 0:

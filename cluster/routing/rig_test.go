@@ -417,58 +417,36 @@ func (l *local) SubmitList(first *op.Submission) {
 	}
 }
 
-// SubmitCommands implements op.CommandSubmitter.
-func (l *local) SubmitCommands(c *op.Commands) {
-	_, _ = l.Run(c)
-	c.Done.Completed(c.Origin.Epoch, nil)
-}
-
-// Runner implements op.CommandSubmitter. Only node a runs batches inline, so that both paths are
-// tested.
-func (l *local) Runner() op.CommandRunner {
-	if l.node.name == "a" {
-		return l
+// SubmitCommands implements op.CommandSubmitter. It applies each add once per sequence number or
+// idempotency key. It defers all other commands.
+func (l *local) SubmitCommands(c *op.Commands, places []uint32) {
+	for _, place := range places {
+		c.List[place].Left = !l.runCommand(&c.List[place])
 	}
-	return nil
+	c.Done.Finished(places)
 }
 
-// Begin implements op.CommandRunner.
-func (*local) Begin() {}
-
-// Proven implements op.CommandRunner.
-func (*local) Proven() bool { return true }
-
-// Run implements op.CommandRunner. It applies each add once per sequence number or idempotency
-// key. It defers all other commands.
-func (l *local) Run(c *op.Commands) (bool, error) {
-	w, shard, number := l.node.testCluster, c.Origin.Shard, c.Session.Number
+func (l *local) runCommand(cmd *op.Command) bool {
+	w := l.node.testCluster
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	c.Origin = handles.Origin{Node: l.node.name, Shard: shard, Epoch: l.epochs[shard].Load()}
-	if c.Origin.Epoch == 0 || l.moving.Load() || l.denied.Load() == shard+1 || l.hang.Load() != nil || c.Numbered() && w.sessions[c.Session.ID] == nil {
-		c.LeaveAll()
-		return true, nil
+	epoch := l.epochs[cmd.Shard].Load()
+	if epoch == 0 || l.moving.Load() || l.denied.Load() == cmd.Shard+1 || l.hang.Load() != nil || cmd.Session != nil && w.sessions[cmd.Session.ID] == nil {
+		return false
 	}
-	for place, request := range c.Requests {
-		add := new(quernv1.CounterServiceAddRequest)
-		op := &handles.Operation{Method: c.Method(place), Request: add, Reply: &quernv1.CounterServiceAddResponse{}}
-		if op.Method.Write && c.Numbered() {
-			op.Session = handles.Session{ID: c.Session.ID, Number: number}
-			number++
-		}
-		var at int
-		c.Replies, at = wire.BeginReply(c.Replies)
-		err := proto.Unmarshal(request, add)
-		op.IdempotencyKey = add.GetIdempotencyKey()
-		if op.Method != handles.CounterAdd || err != nil || w.apply(l.node, op) != nil {
-			c.Left = append(c.Left, uint32(place))
-		} else {
-			c.Replies, _ = proto.MarshalOptions{}.MarshalAppend(c.Replies, op.Reply)
-			l.added.Add(1)
-		}
-		c.Replies = wire.End(c.Replies, at)
+	add := new(quernv1.CounterServiceAddRequest)
+	op := &handles.Operation{Method: cmd.Method, Request: add, Reply: &quernv1.CounterServiceAddResponse{}}
+	if cmd.Session != nil {
+		op.Session = handles.Session{ID: cmd.Session.ID, Number: cmd.Number}
 	}
-	return true, nil
+	err := proto.Unmarshal(cmd.Request, add)
+	if op.IdempotencyKey = add.GetIdempotencyKey(); op.Method != handles.CounterAdd || err != nil || w.apply(l.node, op) != nil {
+		return false
+	}
+	cmd.Reply, _ = proto.MarshalOptions{}.MarshalAppend(cmd.Reply, op.Reply)
+	cmd.Node, cmd.Epoch = l.node.name, epoch
+	l.added.Add(1)
+	return true
 }
 
 func (l *local) EndWaits() {}

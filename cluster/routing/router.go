@@ -75,6 +75,7 @@ type Router struct {
 	table      *table
 	retryQueue retryQueue
 	tasks      sync.Pool
+	splits     sync.Pool
 	counts     *counts
 	log        *slog.Logger
 	dialer     *nodeDialer
@@ -361,20 +362,6 @@ func (r *Router) SubmitList(first *op.Submission) {
 	}
 	r.forwardList(first, shard)
 }
-
-// SubmitCommands implements op.CommandSubmitter.
-func (r *Router) SubmitCommands(c *op.Commands) {
-	switch {
-	case r.Serving(c.Origin.Shard):
-		r.local.SubmitCommands(c)
-	case !r.forwardCommands(c):
-		c.LeaveAll()
-		c.Done.Completed(0, nil)
-	}
-}
-
-// Runner implements op.CommandSubmitter.
-func (r *Router) Runner() op.CommandRunner { return r.local.Runner() }
 
 func (r *Router) submitEach(first *op.Submission) {
 	for s := first; s != nil; {

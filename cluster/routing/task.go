@@ -23,7 +23,6 @@ const (
 	taskOperation taskKind = iota
 	taskOpen
 	taskClose
-	taskCommands
 )
 
 // task is a request that is being forwarded to another node or retried. A task has one holder at a
@@ -37,7 +36,6 @@ type task struct {
 	hops   uint32
 
 	op        *handles.Operation // set for taskOperation
-	commands  *op.Commands       // set for taskCommands
 	done      op.Completer
 	deadline  time.Time // zero if there is none
 	canceler  *canceler // nil unless the operation can be canceled
@@ -127,7 +125,7 @@ func (t *task) finish(epoch uint64, err error) {
 	case taskClose:
 		t.closed(epoch, err)
 		return
-	case taskOperation, taskCommands:
+	case taskOperation:
 	}
 	r, done := t.router, t.done
 	if !t.unpooled && t.canceler == nil {
@@ -290,9 +288,6 @@ func (t *task) handleAnswer() {
 	r := t.router
 	switch {
 	case t.abandoned:
-		return
-	case t.kind == taskCommands:
-		t.commandsAnswered()
 		return
 	case t.err != nil:
 		r.handleRefusal(t)

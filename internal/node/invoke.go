@@ -206,31 +206,7 @@ func cutOff(list *actors.Bundle, at, next *op.Submission) {
 }
 
 // SubmitCommands implements op.CommandSubmitter.
-func (n *Node) SubmitCommands(c *op.Commands) {
-	c.Origin.Node = n.cfg.Node
-	n.runtime.SubmitCommands(c)
-}
-
-// Runner implements op.CommandSubmitter.
-func (n *Node) Runner() op.CommandRunner {
-	if to := n.runtime.Inline(); to != nil {
-		return &runner{to, n.cfg.Node}
-	}
-	return nil
-}
-
-// runner wraps actors.Inline to set the node's name in each batch's Origin.
-type runner struct {
-	*actors.Inline
-
-	node string
-}
-
-// Run implements op.CommandRunner.
-func (r *runner) Run(c *op.Commands) (done bool, err error) {
-	c.Origin.Node = r.node
-	return r.Inline.Run(c)
-}
+func (n *Node) SubmitCommands(c *op.Commands, places []uint32) { n.runtime.SubmitCommands(c, places) }
 
 // InvokeAll implements handles.Batcher.
 func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) {

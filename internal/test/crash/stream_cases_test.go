@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -48,32 +49,32 @@ func (w withholding) Submit(op *handles.Operation, deadline time.Time, done op.C
 }
 
 // SubmitCommands implements op.CommandSubmitter.
-func (w withholding) SubmitCommands(c *op.Commands) {
-	takeEnd(c, w.keeper.pass)
-	batches{Backend: w.Backend}.SubmitCommands(c)
+func (w withholding) SubmitCommands(c *op.Commands, places []uint32) {
+	batches{Backend: w.Backend}.SubmitCommands(intercept(c, func(places []uint32) {
+		places = slices.Clone(places)
+		w.keeper.pass(func() { c.Done.Finished(places) })
+	}), places)
 }
-
-// Runner implements op.CommandSubmitter. It disables inline batches, because their replies cannot
-// be held back.
-func (withholding) Runner() op.CommandRunner { return nil }
 
 type withheld struct {
 	keeper *keeper
 	done   op.Completer
 }
 
-func (w withheld) Completed(epoch uint64, err error) { w.keeper.pass(epoch, err, w.done) }
+func (w withheld) Completed(epoch uint64, err error) {
+	w.keeper.pass(func() { w.done.Completed(epoch, err) })
+}
 
 // pass delivers a reply, or queues the reply while replies are being held back.
-func (k *keeper) pass(epoch uint64, err error, done op.Completer) {
+func (k *keeper) pass(deliver func()) {
 	k.mu.Lock()
 	hold := k.hold
 	if hold {
-		k.kept = append(k.kept, func() { done.Completed(epoch, err) })
+		k.kept = append(k.kept, deliver)
 	}
 	k.mu.Unlock()
 	if !hold {
-		done.Completed(epoch, err)
+		deliver()
 	}
 }
 

@@ -20,6 +20,9 @@
 // plans, the clients stop before the faults do, because traffic can hide a bug by repairing the
 // bug's effects.
 //
+// One worker speaks the stream's protocol itself. It sends wide batches, and the batches that
+// clients of release 0.2.0 send, to any node, and repeats them.
+//
 // Other grains start and cancel tasks and periodic reminders. Some of the tasks ignore their context,
 // and keep writing to their grain after a cancellation or a move.
 //

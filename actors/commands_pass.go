@@ -1,0 +1,202 @@
+package actors
+
+import (
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// commandPass takes the parts of a batch to their shards. One goroutine enters each shard in turn
+// and runs the part there, so it holds only one shard at a time. If a shard is busy, the pass tries
+// that shard once more at the end, and then puts the part into the shard's mailbox.
+//
+// The submitting goroutine runs the pass, unless the batch has commands for user-defined kinds.
+// Their handlers may never return, so a worker runs such a pass. If the worker has not finished
+// after scatterAfter, a timer scatters the remaining parts to the mailboxes of their shards, and
+// reports the parts that have run.
+type commandPass struct {
+	batch *commandBatch
+	timed bool // the timer is used, so mu must be held for the fields below it
+	timer *time.Timer
+
+	mu   sync.Mutex
+	todo []*commandPart
+	next int // the parts in todo before this index have been taken
+	// ran holds the parts that have had their turns and do not wait for a commit. Those before the
+	// index in the field reported have been reported.
+	ran      []*commandPart
+	reported int
+}
+
+// scatterAfter is how long a slow handler can delay the other shards' parts of its batch.
+const scatterAfter = 5 * time.Millisecond
+
+// begin starts the pass over a batch that has been divided.
+func (ps *commandPass) begin(b *commandBatch, userCode bool) {
+	ps.batch, ps.timed = b, userCode && len(b.parts) > 1
+	ps.todo, ps.next, ps.ran, ps.reported = ps.todo[:0], 0, ps.ran[:0], 0
+	for i := range b.parts {
+		ps.todo = append(ps.todo, &b.parts[i])
+	}
+	if userCode {
+		b.rt.workers.run(ps)
+	} else {
+		ps.run()
+	}
+}
+
+// run implements job.
+func (ps *commandPass) run() {
+	b := ps.batch
+	if ps.timed {
+		ps.startTimer()
+	}
+	var (
+		entered   *shard
+		ran, busy *commandPart // the outcome of the latest part, which take has not recorded yet
+	)
+	defer func() { // also runs if a turn ends the goroutine
+		if entered != nil {
+			reason := recover()
+			if _, lost := reason.(kind.Lost); !lost { // as in mailbox.drive
+				entered.box.recover(reason)
+			}
+		}
+		holds := int32(1)
+		if ps.timed && ps.timer.Stop() {
+			holds++
+		}
+		ps.scatter(ran)
+		b.release(holds)
+	}()
+	r, now := b.rt.takeRunner(), time.Since(clockOrigin)
+	late := b.deadline != 0 && b.deadline <= int64(now)
+	for {
+		p := ps.take(ran, busy)
+		if ran, busy = nil, nil; p == nil {
+			break
+		}
+		switch s := p.shard; {
+		case late:
+			p.leaveFrom(int(p.from))
+			ran = p
+		case s.box.enter():
+			entered = s
+			if waits := s.runPart(r, p, now); !waits {
+				ran = p
+			}
+			if s.needsFlush || s.gate.mustCommit() {
+				s.endBatch()
+			}
+			entered = nil
+			s.box.leave()
+		case p.retried:
+			p.enqueue()
+		default:
+			p.retried, busy = true, p
+		}
+	}
+	b.parts[0].shard.putRunner(r)
+}
+
+// runPart runs a part in a shard that the pass has entered, and reports whether the part waits at the
+// gate. The argument now is the time since clockOrigin at which the pass began.
+func (s *shard) runPart(r *commandRunner, p *commandPart, now time.Duration) (waits bool) {
+	s.clock.beginAt(now)
+	if !s.free() {
+		p.leaveFrom(int(p.from))
+		return false
+	}
+	s.current, r.call.parts[0] = r.call, p
+	flags := r.turn(s, p)
+	waits = s.gate.holdPart(p, flags)
+	s.current = nil
+	if t := s.ownership.leaseTerm(); t != nil && !waits {
+		p.term, p.activation = t, s.activation
+	}
+	return waits
+}
+
+func (ps *commandPass) startTimer() {
+	b := ps.batch
+	b.open.Add(1)
+	if ps.timer != nil {
+		ps.timer.Reset(scatterAfter)
+		return
+	}
+	ps.timer = time.AfterFunc(scatterAfter, func() {
+		ps.scatter(nil)
+		b.release(1)
+	})
+}
+
+// take records a part that has run, or a part whose shard was busy. Both may be nil. It returns the
+// next part, or nil if no part remains.
+func (ps *commandPass) take(ran, busy *commandPart) (p *commandPart) {
+	if ps.timed {
+		ps.mu.Lock()
+	}
+	if ran != nil {
+		ps.ran = append(ps.ran, ran)
+	}
+	if busy != nil {
+		ps.todo = append(ps.todo, busy)
+	}
+	if ps.next < len(ps.todo) {
+		p = ps.todo[ps.next]
+		ps.next++
+	}
+	if ps.timed {
+		ps.mu.Unlock()
+	}
+	return p
+}
+
+// scatter puts the parts that have not been taken into the mailboxes of their shards, and reports the
+// parts that have run. The argument is a further part that has run, or nil.
+func (ps *commandPass) scatter(last *commandPart) {
+	ps.mu.Lock()
+	if last != nil {
+		ps.ran = append(ps.ran, last)
+	}
+	todo, ran := ps.todo[ps.next:], ps.ran[ps.reported:]
+	ps.next, ps.reported = len(ps.todo), len(ps.ran)
+	ps.mu.Unlock()
+	ps.report(ran)
+	for _, p := range todo {
+		p.enqueue()
+	}
+}
+
+// report finishes parts that have had their turns, if their leases are still valid. It reads the
+// clock once for all of them, because each reading takes a system call.
+func (ps *commandPass) report(parts []*commandPart) {
+	b := ps.batch
+	var (
+		from, to uint32 // adjacent parts are reported together
+		now      time.Duration
+		read     bool
+		unproven []*commandPart
+	)
+	for _, p := range parts {
+		if p.term != nil {
+			if !read {
+				now, read = b.rt.cfg.Clock(), true
+			}
+			if !b.rt.leaseCovers(p.term, now) {
+				unproven = append(unproven, p)
+				continue
+			}
+		}
+		if p.from != to {
+			b.finish(from, to)
+			from = p.from
+		}
+		to = p.to
+	}
+	b.finish(from, to)
+	for _, p := range unproven { // last, because this may run a shard while the reading of the clock grows old
+		p.prove()
+	}
+}

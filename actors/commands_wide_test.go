@@ -1,0 +1,211 @@
+package actors_test
+
+import (
+	"slices"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// The keys "{x}a" and "{y}a" belong to different shards in all of these tests.
+
+// TestBatchAcrossShards checks that one batch runs the commands of many shards, and that the
+// commands on each key run in order.
+func TestBatchAcrossShards(t *testing.T) {
+	t.Parallel()
+	eachWay(t, func(t *testing.T, start starter) {
+		t.Helper()
+		const keys = 100
+		b := start()
+		var all []*command
+		for i := range 3 * keys {
+			all = append(all, commandAdd(strconv.Itoa(i%keys), 1))
+		}
+		if err := b.run(handles.Session{}, all[:keys]...); err != nil { // loads the grains
+			t.Fatal(err)
+		}
+		c := b.batch(handles.Session{}, all)
+		if err := b.together(c, all); err != nil {
+			t.Fatal(err)
+		}
+		for i, one := range all {
+			if want := int64(2 + i/keys); one.left || one.value() != want || c.List[i].Epoch != b.epoch(one.key) {
+				t.Fatalf("command %d: got %d, %v, left %t, epoch %d; want %d", i, one.value(), one.err, one.left, c.List[i].Epoch, want)
+			}
+		}
+	})
+}
+
+// TestLocksInABatch checks that the operations of a lock run in a batch, and that a release there
+// wakes a waiter. An Acquire that has to wait is left to the caller, and leaves no trace in the lock.
+func TestLocksInABatch(t *testing.T) {
+	t.Parallel()
+	acquire := func(owner string, wait time.Duration) *command {
+		return &command{method: handles.LockAcquire, key: "l", reply: new(quernv1.LockServiceAcquireResponse), request: &quernv1.LockServiceAcquireRequest{
+			Key: "l", Owner: owner, Ttl: durationpb.New(time.Minute), Wait: durationpb.New(wait),
+		}}
+	}
+	eachWay(t, func(t *testing.T, start starter) {
+		t.Helper()
+		b := start(withLock)
+		token := b.hold(t, "l", "first", time.Minute)
+		waiter := b.beginWait(t.Context(), "l", "second")
+		b.awaitParked("l", 1)
+		release := &command{
+			method: handles.LockRelease, key: "l", reply: new(quernv1.LockServiceReleaseResponse),
+			request: &quernv1.LockServiceReleaseRequest{Key: "l", Token: token},
+		}
+		all := []*command{acquire("third", time.Hour), acquire("fourth", 0), release}
+		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || !all[0].left || all[1].left || release.left || release.err != nil {
+			t.Fatalf("got %v, %v; left to the caller: %t, %t, %t", err, release.err, all[0].left, all[1].left, release.left)
+		}
+		if got, _ := all[1].reply.(*quernv1.LockServiceAcquireResponse); got.GetHeld() || got.GetWaiters() != 1 {
+			t.Errorf("the attempt on the held lock got %v, want 1 waiter", got)
+		}
+		if got := <-waiter; !got.Held || got.err != nil {
+			t.Errorf("the waiter got %+v", got)
+		}
+	})
+}
+
+// TestBusyShardInABatch checks that the other shards' commands finish while one shard is busy.
+func TestBusyShardInABatch(t *testing.T) {
+	t.Parallel()
+	eachWay(t, func(t *testing.T, start starter) {
+		t.Helper()
+		b := start()
+		all := []*command{commandAdd("{x}a", 1), commandAdd("{y}a", 1), commandAdd("{x}a", 1)}
+		if err := b.run(handles.Session{}, all[:2]...); err != nil {
+			t.Fatal(err)
+		}
+		c := b.batch(handles.Session{}, all)
+		done, _ := c.Done.(finishes)
+		busy, free := make(chan struct{}), make(chan struct{})
+		go b.WhileBusy(b.shardOf("{x}"), func() {
+			close(busy)
+			<-free
+		})
+		<-busy
+		b.SubmitCommands(c, placesOf(c))
+		if got := <-done; got != 1 {
+			t.Errorf("command %d finished while its shard was busy", got)
+		}
+		close(free)
+		done.next(2)
+		if take(c, all); !slices.Equal(valuesOf(all), []int64{2, 2, 3}) {
+			t.Errorf("got %v", valuesOf(all))
+		}
+	})
+}
+
+// TestCommitOfOneShardFails checks that a failed commit affects only the commands of its own shard,
+// in all batches that wait for that commit.
+func TestCommitOfOneShardFails(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		status storage.Status
+		want   failure.Reason // 0 if the write is left to the caller
+	}{
+		"refused": {storage.Refused, failure.Overloaded},
+		"unclear": {storage.Unclear, failure.OutcomeUnknown},
+		"fenced":  {storage.Fenced, 0},
+	} {
+		store := newFaultStore()
+		b := &batcher{rig: newRig(t, store)}
+		if err := b.run(handles.Session{}, commandAdd("{x}a", 1), commandAdd("{y}a", 1)); err != nil {
+			t.Fatal(err)
+		}
+		hold := make(chan struct{})
+		store.set(func(f *faultStore) {
+			f.hold = hold
+			f.verdict = func(of storage.Batch) storage.Status {
+				if of.Shard == b.shardOf("{x}") {
+					return row.status
+				}
+				return storage.Done
+			}
+		})
+		var checks []func()
+		for round := range int64(3) {
+			all := []*command{commandAdd("{x}a", 1), commandAdd("{y}a", 1), commandGet("{x}a")}
+			c := b.batch(handles.Session{}, all)
+			done := b.submit(c)
+			b.Barrier(b.shardOf("{x}"))
+			b.Barrier(b.shardOf("{y}"))
+			if len(done) > 0 {
+				t.Errorf("%s: a command finished before its commit", name)
+			}
+			checks = append(checks, func() {
+				done.next(len(all))
+				take(c, all)
+				if reasonOf(all[0].err) != row.want || all[0].left != (row.want == 0) || all[1].value() != 2+round || !all[2].left {
+					t.Errorf("%s, batch %d: got %v (left %t), %d and left %t", name, round, all[0].err, all[0].left, all[1].value(), all[2].left)
+				}
+			})
+		}
+		close(hold)
+		for _, check := range checks {
+			check()
+		}
+	}
+}
+
+// TestLeasesOfABatch ends the lease of one shard before the batch's replies are checked. That shard's
+// write has an unknown outcome, its read is left to the caller, and the other shard is not affected.
+func TestLeasesOfABatch(t *testing.T) {
+	t.Parallel()
+	for _, queued := range []bool{false, true} {
+		r := newLeased(t, newMemory())
+		r.serve(t, "{x}", 1, time.Second)
+		r.serve(t, "{y}", 1, time.Hour)
+		b := &batcher{rig: r.rig, queued: queued}
+		all := []*command{commandAdd("{y}a", 1), commandAdd("{x}a", 1), commandGet("{x}a")}
+		if err := b.run(handles.Session{}, all...); err != nil {
+			t.Fatal(err)
+		}
+		r.clock.set(time.Second)
+		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || all[0].value() != 2 || reasonOf(all[1].err) != failure.OutcomeUnknown || !all[2].left {
+			t.Errorf("queued %t: got %v, %d, %v, left %t", queued, err, all[0].value(), all[1].err, all[2].left)
+		}
+		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || !all[1].left {
+			t.Errorf("queued %t: a write ran although the lease was known to have ended: %v", queued, err)
+		}
+	}
+}
+
+// TestBatchInConfirmedMode checks that a read in a batch is answered without a lease only if the
+// store confirms the shard's epoch.
+func TestBatchInConfirmedMode(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r, store := newConfirmed(t, actors.SweepSeldom)
+		r.serve(t, "{x}", 1, time.Second)
+		b := &batcher{rig: r.rig}
+		if err := b.run(handles.Session{}, commandAdd("{x}a", 1)); err != nil {
+			t.Fatal(err)
+		}
+		r.clock.set(time.Second)
+		read := []*command{commandGet("{x}a")}
+		synctest.Wait()
+		if err := b.together(b.batch(handles.Session{}, read), read); err != nil || read[0].left || read[0].value() != 1 {
+			t.Errorf("the confirmed read got %v, %d, left %t", err, read[0].value(), read[0].left)
+		}
+		if _, err := store.Raise(t.Context(), []storage.Raise{{Shard: r.shardOf("{x}"), Epoch: 2, Incarnation: [16]byte{1}}}); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		if err := b.together(b.batch(handles.Session{}, read), read); err != nil || !read[0].left {
+			t.Errorf("the read was answered although another node owns the shard: %v", err)
+		}
+		r.stopInBubble(t)
+	})
+}

@@ -1,0 +1,131 @@
+package server_test
+
+import (
+	"context"
+	"maps"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server"
+)
+
+// wideBatch returns a frame with a wide batch that calls one method on the given keys. The function
+// change, if it is not nil, adjusts each command.
+func wideBatch(method uint16, change func(place int, c *wire.Command), keys ...string) []byte {
+	var (
+		w        wire.WideBatch
+		requests []byte
+	)
+	for place, key := range keys {
+		c := wire.Command{Hash: uint16(keyspace.Shard(key, keyspace.MaxShards)), Method: method}
+		if change != nil {
+			change(place, &c)
+		}
+		w.Add(&c)
+		request, _ := proto.Marshal(&quernv1.CounterServiceAddRequest{Key: key})
+		requests = wire.AppendBatchRequest(requests, request)
+	}
+	return append(w.Append(nil, &wire.Batch{ID: 1}, len(requests)), requests...)
+}
+
+// withStream runs a test on a stream in a bubble. Afterwards, nothing may be counted as in flight.
+func withStream(t *testing.T, b *together, test func(k *testStream)) {
+	t.Helper()
+	f := &frames{up: make(chan []byte), down: make(chan []byte)}
+	f.ctx, f.end = context.WithCancel(t.Context())
+	k := &testStream{t: t, link: f}
+	serve, counts := server.New(server.Config{Backend: b}).Open(f)
+	over := make(chan error, 1)
+	go func() { over <- serve() }()
+	if !k.receive().GetHello().GetWideBatches() {
+		t.Error("the hello does not offer wide batches")
+	}
+	k.send(&quernv1.GrainServiceStreamRequest{
+		Methods: append([]*quernv1.StreamMethod{{Ref: 1, Procedure: handles.CounterAdd.Procedure}}, batchMethods.GetMethods()...),
+	})
+	test(k)
+	synctest.Wait()
+	if pending, unsent, bytes, calls := counts(); pending != 0 || unsent != 0 || bytes != 0 || calls != 0 {
+		t.Errorf("%d operations, %d answers, %d bytes and %d calls are in flight", pending, unsent, bytes, calls)
+	}
+	close(f.up)
+	<-over
+}
+
+// TestBadCommandsOfAWideBatch checks that an invalid command fails alone.
+func TestBadCommandsOfAWideBatch(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		withStream(t, new(together), func(k *testStream) {
+			_ = k.link.send(wideBatch(1, func(place int, c *wire.Command) {
+				switch place {
+				case 1:
+					c.Method = refNone
+				case 2:
+					c.Number = 1
+				case 3:
+					c.Hash++
+				}
+			}, "a", "b", "c", "d", "a", "later"))
+			want := map[uint32]outcome{0: {value: 1}, 1: {reason: "UNKNOWN_METHOD"}, 2: {reason: "SESSION_EXPIRED"}, 3: {reason: "INVALID_FIELD"}, 4: {value: 2}, 5: {value: 1}}
+			if got := receiveAll(t, k.receive, len(want))[1]; !maps.Equal(got, want) {
+				t.Errorf("got %v, want %v", got, want)
+			}
+		})
+	})
+}
+
+// TestPartialReplies checks that the finished commands of a wide batch are answered while another
+// command is still in progress.
+func TestPartialReplies(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := &together{held: make(chan heldBatch, 1)}
+		withStream(t, b, func(k *testStream) {
+			_ = k.link.send(wideBatch(1, nil, "a", "b", "busy", "later", "a", "c"))
+			c := <-b.held
+			for _, step := range []struct {
+				places []uint32
+				want   map[uint32]outcome
+			}{
+				{[]uint32{0, 4, 3, 2}, map[uint32]outcome{0: {value: 1}, 2: {reason: "OVERLOADED"}, 3: {value: 1}, 4: {value: 2}}},
+				{[]uint32{5}, map[uint32]outcome{5: {value: 1}}},
+				{[]uint32{1}, map[uint32]outcome{1: {value: 1}}},
+			} {
+				time.Sleep(time.Second)
+				began := time.Now()
+				b.answer(heldBatch{c.Commands, step.places})
+				if got := receiveAll(t, k.receive, len(step.want))[1]; !maps.Equal(got, step.want) || time.Since(began) > 50*time.Millisecond {
+					t.Errorf("got %v after %v, want %v", got, time.Since(began), step.want)
+				}
+			}
+		})
+	})
+}
+
+// TestLargeRepliesOfAWideBatch checks that the replies of one batch are spread over several frames
+// if they are large, because clients limit the size of a frame.
+func TestLargeRepliesOfAWideBatch(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		withStream(t, &together{fake: fake{answer: answerLarge(make([]byte, 600<<10))}}, func(k *testStream) {
+			_ = k.link.send(wideBatch(refMapGet, nil, "a", "b", "c", "d", "e"))
+			for answered := 0; answered < 5; {
+				m := k.receive()
+				if size := proto.Size(m); size > 2<<20 {
+					t.Errorf("a frame has %d bytes", size)
+				}
+				for _, reply := range m.GetBatches() {
+					answered += len(reply.GetReplies())
+				}
+			}
+		})
+	})
+}
