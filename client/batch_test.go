@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -91,10 +92,33 @@ func together(t *testing.T, ctxs ...context.Context) (*fakeNode, *client.Client,
 	s.answer(s.batch(sessionOne), 2)
 	<-busy
 	b := s.batch(sessionOne)
-	if b.GetNumber() != 3 || len(b.GetRequests()) != len(ctxs) {
-		t.Fatalf("%d requests under the number %d", len(b.GetRequests()), b.GetNumber())
+	if numbersOf(t, b)[0] != 3 || len(b.GetRequests()) != len(ctxs) {
+		t.Fatalf("%d requests under the number %d", len(b.GetRequests()), numbersOf(t, b)[0])
 	}
 	return g, c, s, b, got
+}
+
+// commandsOf returns the commands of a wide batch.
+func commandsOf(t *testing.T, b *quernv1.StreamBatch) []wire.Command {
+	t.Helper()
+	encoded, err := proto.Marshal(b)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var in wire.Batch
+	if err := wire.ReadBatch(encoded, &in); err != nil || !in.Wide() {
+		t.Fatalf("%v is not a wide batch: %v", b, err)
+	}
+	return in.Commands
+}
+
+// numbersOf returns the sequence numbers of a wide batch.
+func numbersOf(t *testing.T, b *quernv1.StreamBatch) (numbers []uint64) {
+	t.Helper()
+	for _, c := range commandsOf(t, b) {
+		numbers = append(numbers, c.Number)
+	}
+	return numbers
 }
 
 // keysOf returns the keys of a batch of additions.
@@ -123,8 +147,8 @@ func TestCallersShareABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		_, c, s, b, got := together(t, t.Context(), t.Context(), t.Context())
-		if keys := keysOf(t, b); !slices.Equal(keys, []string{"a", "b", "c"}) || len(b.GetMethods()) != 1 {
-			t.Errorf("keys %v, methods %v", keys, b.GetMethods())
+		if keys := keysOf(t, b); !slices.Equal(keys, []string{"a", "b", "c"}) {
+			t.Errorf("keys %v", keys)
 		}
 		s.answer(b, 11, 12, 13)
 		hasValues(t, got, 11, 12, 13)
@@ -132,8 +156,8 @@ func TestCallersShareABatch(t *testing.T) {
 			t.Errorf("%+v", st)
 		}
 		last := addTo(t.Context(), c, "z", 1)
-		if b = s.batch(sessionOne); b.GetNumber() != 6 || b.GetSettled() != 5 {
-			t.Errorf("the next number is %d, settled are %d", b.GetNumber(), b.GetSettled())
+		if b = s.batch(sessionOne); numbersOf(t, b)[0] != 6 || commandsOf(t, b)[0].Settled != 5 {
+			t.Errorf("the next number is %d, settled are %d", numbersOf(t, b)[0], commandsOf(t, b)[0].Settled)
 		}
 		s.answer(b, 1)
 		<-last
@@ -141,8 +165,8 @@ func TestCallersShareABatch(t *testing.T) {
 	})
 }
 
-// TestKeyedWritesShareABatch checks that writes with idempotency keys travel in a batch of their
-// own, which has no sequence numbers. It also checks that such a write is sent again if its
+// TestKeyedWritesShareABatch checks that writes with idempotency keys share a batch with other
+// writes, but have no sequence numbers. It also checks that such a write is sent again if its
 // outcome is unknown.
 func TestKeyedWritesShareABatch(t *testing.T) {
 	t.Parallel()
@@ -154,13 +178,12 @@ func TestKeyedWritesShareABatch(t *testing.T) {
 		x, y, z := batch.CounterAdd("x", 1).IdempotencyKey("i"), batch.CounterAdd("y", 1), batch.CounterAdd("z", 1).IdempotencyKey("j")
 		done := make(chan error, 1)
 		go func() { done <- batch.Do(t.Context()) }()
-		sent := s.next().GetBatches()
-		if len(sent) != 2 || !slices.Equal(keysOf(t, sent[0]), []string{"x", "z"}) || sent[0].GetNumber() != 0 || sent[1].GetNumber() != 4 {
-			t.Fatalf("the client sent %v", sent)
+		b = s.batch(sessionOne)
+		if !slices.Equal(keysOf(t, b), []string{"x", "y", "z"}) || !slices.Equal(numbersOf(t, b), []uint64{0, 4, 0}) {
+			t.Fatalf("the client sent %v with the numbers %v", keysOf(t, b), numbersOf(t, b))
 		}
-		s.answer(sent[0], 11, failure.OutcomeUnknown)
-		s.answer(sent[1], 12)
-		if b = s.batch(sessionOne); !slices.Equal(keysOf(t, b), []string{"z"}) || b.GetNumber() != 0 {
+		s.answer(b, 11, 12, failure.OutcomeUnknown)
+		if b = s.batch(sessionOne); !slices.Equal(keysOf(t, b), []string{"z"}) || numbersOf(t, b)[0] != 0 {
 			t.Errorf("the retry is %v", b)
 		}
 		s.answer(b, 13)
@@ -202,19 +225,11 @@ func TestLostAnswerOfABatch(t *testing.T) {
 		}
 		s.cancel()
 		s = <-g.streams
-		numbers := make(map[string]uint64)
-		for len(numbers) < 2 {
-			m := s.next()
-			for _, b := range m.GetBatches() {
-				for i, key := range keysOf(t, b) {
-					numbers[key] = b.GetNumber() + uint64(i)
-				}
-				s.answer(b, int(b.GetNumber()))
-			}
+		b := s.batch(sessionOne)
+		if !slices.Equal(keysOf(t, b), []string{"a", "c"}) || !slices.Equal(numbersOf(t, b), []uint64{3, 5}) {
+			t.Errorf("the client resent %v with the numbers %v", keysOf(t, b), numbersOf(t, b))
 		}
-		if numbers["a"] != 3 || numbers["c"] != 5 {
-			t.Errorf("numbers %v", numbers)
-		}
+		s.answer(b, 3, 5)
 		hasValues(t, []<-chan result{got[0], got[2]}, 3, 5)
 		_ = c.Close()
 	})
@@ -231,8 +246,8 @@ func TestOneOfABatchFails(t *testing.T) {
 		if r := <-got[1]; !errors.Is(r.err, failure.Overflow) {
 			t.Errorf("%v", r.err)
 		}
-		if b = s.batch(sessionOne); b.GetNumber() != 5 || b.GetSettled() != 4 {
-			t.Errorf("again under the number %d, settled are %d", b.GetNumber(), b.GetSettled())
+		if b = s.batch(sessionOne); numbersOf(t, b)[0] != 5 || commandsOf(t, b)[0].Settled != 4 {
+			t.Errorf("again under the number %d, settled are %d", numbersOf(t, b)[0], commandsOf(t, b)[0].Settled)
 		}
 		s.answer(b, 13)
 		hasValues(t, got[2:], 13)
@@ -250,8 +265,8 @@ func TestSessionOfABatchExpired(t *testing.T) {
 		done := 0
 		for done < 2 {
 			b = s.batch(sessionTwo)
-			if b.GetNumber() != uint64(done+1) {
-				t.Errorf("the number %d of the new session", b.GetNumber())
+			if numbersOf(t, b)[0] != uint64(done+1) {
+				t.Errorf("the number %d of the new session", numbersOf(t, b)[0])
 			}
 			answers := []any{}
 			for range b.GetRequests() {
@@ -273,8 +288,8 @@ func TestShortAnswerToABatch(t *testing.T) {
 		g, c, s, b, got := together(t, t.Context(), t.Context())
 		s.answer(b, 11)
 		s = <-g.streams
-		if b = s.batch(sessionOne); b.GetNumber() != 3 {
-			t.Errorf("again under the number %d", b.GetNumber())
+		if b = s.batch(sessionOne); numbersOf(t, b)[0] != 3 {
+			t.Errorf("again under the number %d", numbersOf(t, b)[0])
 		}
 		s.answer(b, 11, 12)
 		hasValues(t, got, 11, 12)
@@ -317,16 +332,16 @@ func TestCallerLeavesBeforeItsAddIsSent(t *testing.T) {
 			<-one
 			if others > 0 {
 				b := s.batch(sessionOne)
-				if keys := keysOf(t, b); !slices.Equal(keys, []string{"b", "b"}) || b.GetNumber() != 3 || b.GetTimeoutMs() != 0 {
-					t.Errorf("keys %v under %d, within %d ms", keys, b.GetNumber(), b.GetTimeoutMs())
+				if keys := keysOf(t, b); !slices.Equal(keys, []string{"b", "b"}) || numbersOf(t, b)[0] != 3 || b.GetTimeoutMs() != 0 {
+					t.Errorf("keys %v under %d, within %d ms", keys, numbersOf(t, b)[0], b.GetTimeoutMs())
 				}
 				s.answer(b, 1, 2)
 			}
 			hasValues(t, got, 1, 2)
 			last := addTo(t.Context(), c, "z", 1)
 			b := s.batch(sessionOne)
-			if want := uint64(3 + others); b.GetNumber() != want || b.GetSettled() != want-1 {
-				t.Errorf("the next number is %d, settled are %d", b.GetNumber(), b.GetSettled())
+			if want := uint64(3 + others); numbersOf(t, b)[0] != want || commandsOf(t, b)[0].Settled != want-1 {
+				t.Errorf("the next number is %d, settled are %d", numbersOf(t, b)[0], commandsOf(t, b)[0].Settled)
 			}
 			s.answer(b, 1)
 			<-last
@@ -353,7 +368,7 @@ func TestMethodsOfABatch(t *testing.T) {
 			m := s.next()
 			s.grant(m, sessionOne)
 			for _, b := range m.GetBatches() {
-				numbers = append(numbers, b.GetNumber())
+				numbers = append(numbers, numbersOf(t, b)...)
 				answers := make([]any, len(b.GetRequests()))
 				for i := range answers {
 					seen++
@@ -373,7 +388,7 @@ func TestMethodsOfABatch(t *testing.T) {
 		if v, err := put.Version(); v == 0 || err != nil {
 			t.Errorf("version %d, %v", v, err)
 		}
-		if !slices.Contains(numbers, 1) {
+		if !slices.Equal(numbers, []uint64{0, 1, 2, 3}) {
 			t.Errorf("numbers %v", numbers)
 		}
 		_ = c.Close()

@@ -156,7 +156,6 @@ func (c *Client) stream(ctx context.Context, open func(index int) opener) error 
 	c.engine.tokens = c.tokens
 	c.engine.shards, c.engine.cluster = first.hello.GetShards(), first.hello.GetClusterId()
 	c.engine.sessions = make([]*session, c.engine.shards)
-	c.engine.openBatches = make([]openBatches, c.engine.shards)
 	c.engine.owners.last = make([]*handles.Origin, c.engine.shards)
 	c.engine.streams, c.engine.ownStreams = make([]*stream, c.options.Connections), c.options.Connections
 	c.register()

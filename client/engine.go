@@ -6,35 +6,40 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// engine sends operations to nodes over streams. Callers add their operations to a stream's next
-// frame, and the stream's writer sends whatever has accumulated, so concurrent callers share
-// frames. The stream's reader delivers the replies.
+// engine sends operations to nodes over streams. A caller encodes its operations as a round, and
+// adds the round to a stream in one piece, or in several pieces if the shards have different
+// owners. The stream's writer numbers the writes, and sends whatever has accumulated as one wide
+// batch, so concurrent callers share frames. The stream's reader stores the replies in the round,
+// and wakes the caller after the last one.
+//
+// A command leaves that path if it blocks, if it has to wait for a stream or a sequence number, or
+// if it fails. It then gets a call, which the engine queues and retries individually. Whenever a
+// call is ready to be sent, it joins a stream as a piece of its own.
 type engine struct {
 	options Options
 	tokens  *tokens
 	shards  uint32 // set before the first operation
 	cluster []byte // the cluster's id, empty for a standalone node; set before the first operation
-	groups  groupPool
+	rounds  roundPool
 
 	mu sync.Mutex // guards the fields below
 	// streams holds nil for a stream that is down. The slice starts with the client's own streams,
 	// which lead to the addresses passed to Dial; the field ownStreams is their number. The
 	// remaining streams lead to shard owners. The field "turn" selects one of the client's own
 	// streams; see nextTurn.
-	streams    []*stream
-	ownStreams int
-	turn       uint
-	routes     routes
-	owners     owners
-	queue      callList
-	sessions   []*session // by shard; nil until a write needs a session
-	// openBatches is indexed by shard.
-	openBatches  []openBatches
+	streams      []*stream
+	ownStreams   int
+	turn         uint
+	routes       routes
+	owners       owners
+	queue        callList
+	sessions     []*session // by shard; nil until a write needs a session
+	draft        draft
+	reply        wire.BatchReply // the reply that a reader is handling
 	spareBatches []*batch
 	spare        [][]byte // reusable frame buffers
 	closed       bool
@@ -78,142 +83,155 @@ const (
 // run executes ops and returns when all of them have completed or ctx is done. It stores each
 // operation's error in its Err field.
 func (e *engine) run(ctx context.Context, ops []*handles.Operation) {
-	g := e.groups.get(len(ops))
+	r := e.rounds.get(len(ops))
 	for i, op := range ops {
-		if err := g.add(i, op, e.shards); err != nil {
-			g.refuse(i, err)
+		if err := r.add(i, op); err != nil {
+			r.refuse(i, err)
 		}
 	}
-	if g.remaining > 0 {
-		e.runGroup(ctx, g)
+	if r.remaining > 0 {
+		e.runRound(ctx, r)
 	}
 	for i, op := range ops {
-		g.calls[i].deliver(op)
+		r.deliver(i, op)
 	}
-	e.groups.put(g)
+	e.rounds.put(r)
 }
 
-// refuse fails call i without sending it.
-func (g *group) refuse(i int, err error) {
-	g.calls[i].state, g.calls[i].err = callAnswered, err
-	g.remaining--
-}
-
-// runGroup sends the calls of g and returns when all of them have completed or ctx is done.
-func (e *engine) runGroup(ctx context.Context, g *group) {
+// runRound sends the commands of r and returns when all of them have completed or ctx is done.
+func (e *engine) runRound(ctx context.Context, r *round) {
 	d, bounded := ctx.Deadline()
 	if bounded {
-		g.deadline, g.retryUntil = d, d
+		r.deadline, r.retryUntil = d, d
 	}
 	if !bounded || e.options.Patience < 0 {
-		g.retryUntil = time.Now().Add(e.options.Patience)
+		r.retryUntil = time.Now().Add(e.options.Patience)
 	}
 	e.mu.Lock()
-	g.turn = e.nextTurn()
-	for i := range g.calls {
-		if c := &g.calls[i]; c.state != callAnswered {
-			e.begin(c)
-		}
-	}
-	e.wakeWriters()
+	e.submit(r)
 	e.mu.Unlock()
 	if ctx.Done() == nil { // avoid a select, which would add a tenth to the cost of a call
-		<-g.wake
+		<-r.wake
 		return
 	}
 	select {
-	case <-g.wake:
+	case <-r.wake:
 	case <-ctx.Done():
-		e.abandonGroup(ctx, g)
+		e.abandonRound(r, contextEnded(ctx.Err()))
+		<-r.wake // all commands have completed
 	}
 }
 
-// wakeWriters wakes the writer of each stream that has something to send.
-func (e *engine) wakeWriters() {
-	for _, st := range e.streams {
-		if st != nil && (len(st.ready) > 0 || st.out.len() > 0 || len(st.cancels) > 0 || len(st.pending) > 0) {
-			st.wakeWriter()
-		}
-	}
-}
-
-// abandonGroup fails the outstanding calls of a group whose context is done.
-func (e *engine) abandonGroup(ctx context.Context, g *group) {
+// abandonRound fails the outstanding commands of a round with err.
+func (e *engine) abandonRound(r *round, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.removeWaiting(g)
-	for i := range g.calls {
-		c := &g.calls[i]
-		if c.listed { // abandoning an earlier call of the same batch has requeued c
-			e.removeWaiting(g)
-		}
-		if c.state != callAnswered {
-			e.abandon(c, contextEnded(ctx.Err()))
+	// The commands in flight come first, because settling the numbers of the others could renumber
+	// and queue one of them.
+	for i := range r.commands {
+		if r.commands[i].state == commandSent {
+			e.abandon(r.call(i), err)
 		}
 	}
-	e.wakeWriters() // settling sequence numbers may have unblocked other calls
-	<-g.wake        // does not block, because all calls have completed
+	e.removeWaiting(r)
+	for i := range r.commands {
+		if state := r.commands[i].state; state != commandAnswered && state != commandAbandoned {
+			e.abandon(r.call(i), err)
+		}
+	}
+}
+
+// shard returns the shard of a command.
+func (e *engine) shard(c *command) uint32 { return uint32(c.hash) & (e.shards - 1) }
+
+// submit divides a new round into pieces, and adds each piece to its stream. The caller of submit,
+// and of the methods below, must hold mu.
+func (e *engine) submit(r *round) {
+	r.turn = e.nextTurn()
+	for i := 0; i < len(r.commands); {
+		var st *stream
+		if !r.hasCall(i) && !e.closed && e.queue.first == nil {
+			st = e.streamFor(r, i)
+		}
+		if st == nil {
+			if c := r.call(i); c.state != commandAnswered {
+				e.begin(c)
+			}
+			i++
+			continue
+		}
+		end := min(len(r.commands), i+st.room())
+		if len(r.calls) > 0 || len(e.routes.shards) > 0 {
+			for next := i + 1; next < end; next++ {
+				if r.hasCall(next) || e.streamFor(r, next) != st {
+					end = next
+				}
+			}
+		}
+		st.push(piece{of: r, from: i, to: end})
+		i = end
+	}
 }
 
 // abandon fails a call without waiting for the node's reply. If the call was already sent, the
-// call's sequence number is settled only when the node's reply arrives, and the call's group must
-// not be reused.
+// call's sequence number is settled only when the node's reply arrives. If the call is pending, the
+// stream's writer skips it.
 func (e *engine) abandon(c *call, err error) {
-	before := c.state
-	switch {
-	case before == callInBatch && c.batch.id == 0: // not sent yet
-		e.removeUnsent(c)
-	case before == callInBatch || before == callDelayed:
+	if c.state == commandPending || c.state == commandSent || c.state == commandDelayed {
 		c.of.reusable = false
 	}
-	e.answer(c, err)
-	if c.batch != nil {
-		c.state = callAbandoned
-		if c.waits {
-			c.batch.stream.cancel(c.batch.id)
-		}
+	if c.state != commandSent {
+		e.answer(c, err)
+		return
 	}
+	if c.state = commandAbandoned; c.waits {
+		c.batch.stream.cancel(c.batch.id)
+	}
+	e.report(c, err)
 }
 
-// removeWaiting removes the calls of a group from the lists in which they wait.
-func (e *engine) removeWaiting(g *group) {
-	own := func(c *call) bool { return c.of == g }
+// removeWaiting removes the calls of a round from the lists in which they wait.
+func (e *engine) removeWaiting(r *round) {
+	if len(r.calls) == 0 {
+		return
+	}
+	own := func(c *call) bool { return c.of == r }
 	e.queue.remove(own)
 	seen := make(map[*session]struct{})
-	for i := range g.calls {
-		c := &g.calls[i]
-		if _, done := seen[c.session]; c.state == callNeedsNumber && !done {
-			c.session.remove(own)
-			seen[c.session] = struct{}{}
+	for i := range r.commands {
+		c := &r.commands[i]
+		s := e.sessions[e.shard(c)]
+		if _, done := seen[s]; c.state == commandNeedsNumber && !done {
+			s.remove(own)
+			seen[s] = struct{}{}
 		}
 	}
 }
 
-// begin sends a call, or queues the call if it cannot be sent yet. The caller of begin, and of the
-// methods below, must hold mu.
+// begin sends a call, or queues the call if it cannot be sent yet.
 func (e *engine) begin(c *call) {
 	switch {
 	case e.closed:
 		e.answer(c, errClosed)
 	case e.dialErr != nil && e.options.Patience < 0:
 		e.answer(c, unreached(c, e.dialErr))
-	case c.method.Write && !c.idempotent && !e.ensureNumber(c):
+	case c.numbered && !e.ensureNumber(c):
 	default:
 		e.dispatch(c)
 	}
 }
 
-// ensureNumber checks that a call can get a sequence number in the session on its shard. It
-// returns false if the call has to wait for a number or has failed. A blocking call gets its
-// number here; other calls get their numbers when their batch is sent.
+// ensureNumber gives a call a sequence number in the session on its shard, unless the call has one.
+// It returns false if the call has to wait for a number or has failed.
 func (e *engine) ensureNumber(c *call) bool {
-	s := e.sessions[c.shard]
+	shard := e.shard(c.command)
+	s := e.sessions[shard]
 	if s == nil {
-		s = &session{shard: c.shard}
+		s = &session{shard: shard}
 		s.waits.reserved = 1
-		e.sessions[c.shard] = s
+		e.sessions[shard] = s
 	}
-	c.session = s
+	s.waited = s.waited || c.waits
 	if c.number != 0 && c.generation == s.generation {
 		return true
 	}
@@ -222,14 +240,12 @@ func (e *engine) ensureNumber(c *call) bool {
 		return false
 	}
 	c.number = 0
-	all := s.sequence(c)
+	all := s.sequence(c.waits)
 	if s.state == sessionOpen && all.waiting.first == nil && all.room() {
-		if c.waits {
-			c.number, c.generation = all.take(1), s.generation
-		}
+		c.number, c.generation = all.take(), s.generation
 		return true
 	}
-	c.state = callNeedsNumber
+	c.state = commandNeedsNumber
 	all.waiting.push(c)
 	e.open(s)
 	e.renumber(s)
@@ -249,19 +265,30 @@ func (e *engine) open(s *session) {
 	}
 }
 
-// dispatch adds a call to a batch, or queues it until a stream has room.
+// dispatch adds a call to a stream, or queues it until a stream has room.
 func (e *engine) dispatch(c *call) {
 	if e.queue.first != nil || !e.enqueue(c) {
-		c.state = callQueued
+		c.state = commandQueued
 		e.queue.push(c)
 	}
+}
+
+// enqueue adds a call to a stream. It returns false if no stream has room.
+func (e *engine) enqueue(c *call) bool {
+	st := e.streamFor(c.of, c.index)
+	if st == nil {
+		return false
+	}
+	c.state = commandPending
+	st.push(piece{of: c.of, from: c.index, to: c.index + 1, call: c})
+	return true
 }
 
 // sharedFrame is the size up to which callers keep adding to one stream's next frame. Once the
 // frame is larger, callers use another stream.
 const sharedFrame = 16 << 10
 
-// nextTurn selects the stream for a group. It keeps selecting the same stream as long as that
+// nextTurn selects the stream for a round. It keeps selecting the same stream as long as that
 // stream's next frame is partly filled and still small. Otherwise nextTurn selects the next stream
 // in round-robin order. For both the client and the node, handling a frame costs more than
 // handling a typical operation, so using several streams pays off only under load.
@@ -276,15 +303,18 @@ func (e *engine) nextTurn() uint {
 	return e.turn
 }
 
-// pickStream returns a stream with room for c, preferring the stream that nextTurn selected for
-// c's group. pickStream returns a stream to a stopping node only if there is no alternative.
-func (e *engine) pickStream(c *call) *stream {
+// streamFor returns a stream with room for command i of a round, or nil if there is none. It
+// prefers the stream to the shard's owner, and then the stream that nextTurn selected for the
+// round. It returns a stream to a stopping node only if there is no alternative.
+func (e *engine) streamFor(r *round, i int) *stream {
+	if st := e.owner(e.shard(&r.commands[i])); st != nil {
+		return st
+	}
 	var last *stream
 	n := uint(e.ownStreams)
-	for i := range uint(len(e.streams)) {
-		at := i
-		if i < n {
-			at = (c.of.turn + i) % n
+	for at := range uint(len(e.streams)) {
+		if at < n {
+			at = (r.turn + at) % n
 		}
 		switch st := e.streams[at]; {
 		case st == nil || st.full():
@@ -319,13 +349,8 @@ func (e *engine) anyStream() *stream {
 
 // drainQueue sends as many queued calls as the streams have room for.
 func (e *engine) drainQueue() {
-	for c := e.queue.pop(); c != nil; c = e.queue.pop() { // pop first, because enqueue may put c in another list
-		if s := c.session; s != nil && c.number != 0 && c.generation != s.generation {
-			e.begin(c) // the call's session was replaced while the call was queued
-		} else if !e.enqueue(c) {
-			e.queue.pushFront(c)
-			return
-		}
+	for e.queue.first != nil && e.enqueue(e.queue.first) {
+		e.queue.pop()
 	}
 }
 
@@ -338,97 +363,39 @@ func (e *engine) resumeWaiting(s *session) {
 				break
 			}
 			c := all.waiting.pop()
-			if c.waits {
-				c.number, c.generation = all.take(1), s.generation
-			}
+			c.number, c.generation = all.take(), s.generation
 			e.dispatch(c)
 		}
 	}
 }
 
-// onReply handles the node's reply to a call.
-func (e *engine) onReply(c *call, st *stream, reply []byte, err *failure.Error) {
-	c.leaveBatch()
-	if c.state == callAbandoned {
-		e.settle(c)
-		return
-	}
-	c.origin = e.owners.of(&st.owners, c.shard)
-	if err == nil {
-		g := c.of
-		c.reply.from = uint32(len(g.replies))
-		g.replies = append(g.replies, reply...)
-		c.reply.to = uint32(len(g.replies))
-		e.answer(c, nil)
-		return
-	}
-	if c.method == handles.GrainPoll && !st.hello.GetPolls() {
-		err = wire.NoPolls(st.hello.GetNode())
-	}
-	e.updateOwner(err.Owner)
-	st.stopping = st.stopping || err.Reason == failure.Stopping
-	e.onError(c, err)
-}
-
-// onBatchReply is the fast path of onReply for a batch in which every call succeeded.
-func (e *engine) onBatchReply(b *batch, st *stream, replies [][]byte) {
-	origin := e.owners.of(&st.owners, b.shard)
-	e.stats.Operations += uint64(len(b.calls))
-	if !b.calls[0].waits {
-		st.outstanding -= len(b.calls)
-	}
-	// The calls are no longer in the CPU cache. This loop is kept short so that the CPU can fetch
-	// many calls from memory in parallel.
-	for _, c := range b.calls {
-		if c.state != callInBatch { // the call was abandoned, and was counted as completed then
-			e.stats.Operations--
-		}
-	}
-	for i, c := range b.calls {
-		if c.state != callInBatch {
-			continue
-		}
-		g := c.of
-		c.origin, c.state = origin, callAnswered
-		c.reply.from = uint32(len(g.replies))
-		g.replies = append(g.replies, replies[i]...)
-		c.reply.to = uint32(len(g.replies))
-		if g.remaining--; g.remaining == 0 {
-			g.wake <- struct{}{}
-		}
-	}
-	if s := e.sessions[b.shard]; b.writes > 0 && b.generation == s.generation && s.nonBlocking.settleRange(b.first, b.writes) {
-		e.resumeWaiting(s)
-	}
-}
-
-// answer completes a call with err, which is nil for success.
+// answer fails a call that is not in flight.
 func (e *engine) answer(c *call, err error) {
-	c.state, c.err = callAnswered, err
+	c.state = commandAnswered
+	e.settle(c.command, c.waits)
+	e.report(c, err)
+}
+
+// report stores the error of a call, and wakes the caller if the call was the last of its round.
+func (e *engine) report(c *call, err error) {
+	c.err = err
 	e.stats.Operations++
-	if err != nil {
-		e.stats.Failed++
-	}
-	if c.batch == nil {
-		e.settle(c)
-	}
-	if g := c.of; g.remaining > 0 {
-		if g.remaining--; g.remaining == 0 {
-			g.wake <- struct{}{}
-		}
+	e.stats.Failed++
+	r := c.of
+	if r.remaining--; r.remaining == 0 {
+		r.wake <- struct{}{}
 	}
 }
 
-// settle marks a call's sequence number as settled, which means that no caller needs the call's
-// result any more.
-func (e *engine) settle(c *call) {
-	s := c.session
-	if s == nil || c.number == 0 || c.generation != s.generation {
+// settle marks a command's sequence number as settled, which means that no caller needs the
+// command's result any more. The argument "waits" selects the sequence.
+func (e *engine) settle(c *command, waits bool) {
+	if c.number == 0 {
 		return
 	}
-	n := c.number
+	s, n := e.sessions[e.shard(c)], c.number
 	c.number = 0
-	if s.sequence(c).settle(n) {
+	if c.generation == s.generation && s.sequence(waits).settle(n) && (s.nonBlocking.waiting.first != nil || s.waited) {
 		e.resumeWaiting(s)
 	}
 }

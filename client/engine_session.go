@@ -86,16 +86,19 @@ func (e *engine) renumber(s *session) {
 			continue
 		}
 		for _, b := range st.inFlight {
-			if b == nil || !b.single {
+			if b == nil || !b.waits || b.remaining == 0 {
 				continue
 			}
-			c := b.calls[0]
-			if c == nil || !c.waits || c.method == handles.GrainWriteSlow || c.session != s || c.number != low || c.generation != s.generation || c.state != callInBatch {
+			en := b.entries[0]
+			old := *en.command()
+			if old.state != commandSent || old.method == handles.GrainWriteSlow || e.shard(&old) != s.shard || old.number != low || old.generation != s.generation {
 				continue
 			}
-			b.calls[0] = &call{state: callAbandoned, session: s, number: c.number, generation: c.generation, waits: true, batch: b}
+			old.state = commandAbandoned
+			b.entries[0] = entry{of: &round{commands: []command{old}}}
 			st.cancel(b.id)
-			c.batch, c.number = nil, all.take(1)
+			c := en.of.call(en.index)
+			c.number = all.take()
 			e.dispatch(c)
 			return
 		}
@@ -131,25 +134,22 @@ func (e *engine) close() {
 
 // endCalls fails every outstanding call. The caller must hold mu.
 func (e *engine) endCalls() {
+	e.giveUpAll(errClosed) // first, so that no call is resumed when the other calls settle their numbers
 	for t, c := range e.timers {
 		t.Stop()
-		if c != nil && c.state == callDelayed {
+		if c != nil && c.state == commandDelayed {
 			e.abandon(c, c.verdict(errClosed))
 		}
 	}
-	e.giveUpAll(errClosed)
 	for _, st := range e.streams {
 		if st == nil {
 			continue
 		}
-		st.each(func(c *call) {
-			if c.state == callInBatch {
-				c.maybeApplied = true
-				e.abandon(c, c.verdict(errClosed))
-			}
+		st.eachCall(func(c *call) {
+			c.maybeApplied = c.maybeApplied || c.state == commandSent
+			e.abandon(c, c.verdict(errClosed))
 		})
 	}
-	e.giveUpAll(errClosed) // removing calls from batches may have requeued other calls
 }
 
 // closeSessions asks the node to close all sessions, and reports whether any session was open. The
@@ -162,6 +162,6 @@ func (e *engine) closeSessions(st *stream) bool {
 			st.out.head = wire.AppendSession(st.out.head, s.shard, s.id, true)
 		}
 	}
-	e.wakeWriters()
+	st.wakeWriter()
 	return e.closing > 0
 }

@@ -15,22 +15,19 @@ func (e *engine) onDisconnect(st *stream, err error) {
 	if e.anyStream() == nil {
 		e.dialErr = err
 	}
-	for _, b := range st.pending {
-		e.openBatches[b.shard].close(b)
-	}
-	st.each(func(c *call) {
-		c.maybeApplied = c.maybeApplied || c.batch.id != 0
-		c.leaveBatch()
-		if c.state == callAbandoned {
-			e.settle(c)
-			return
-		}
+	var lost callList
+	st.eachCall(func(c *call) {
+		c.maybeApplied = c.maybeApplied || c.state == commandSent
+		lost.push(c)
+	})
+	st.settleAbandoned()
+	for c := lost.pop(); c != nil; c = lost.pop() {
 		if now.After(c.of.retryUntil) {
 			e.answer(c, unreached(c, err))
-			return
+		} else {
+			e.begin(c)
 		}
-		e.begin(c)
-	})
+	}
 	for _, s := range e.sessions {
 		if s != nil && s.state == sessionOpening && s.opener == st {
 			s.state = sessionNone
@@ -39,7 +36,6 @@ func (e *engine) onDisconnect(st *stream, err error) {
 			}
 		}
 	}
-	e.wakeWriters()
 }
 
 // onConnect adds a new stream.
@@ -52,7 +48,6 @@ func (e *engine) onConnect(st *stream) {
 		}
 	}
 	e.drainQueue()
-	e.wakeWriters()
 }
 
 // giveUp fails the waiting calls whose retry deadline has passed.
@@ -80,13 +75,14 @@ func (e *engine) failWaiting(why func(*call) error) {
 		}
 		return err != nil
 	}
-	e.queue.remove(late)
+	// A queued call has a number, and settling that number can move a call from its session's list
+	// to the queue or to a stream. So the sessions come first.
 	for _, s := range e.sessions {
 		if s != nil {
 			s.remove(late)
 		}
 	}
-	e.wakeWriters()
+	e.queue.remove(late)
 }
 
 // unreached returns the error for a call that could not reach any node.

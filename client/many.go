@@ -25,7 +25,7 @@ func (c *Client) many(ctx context.Context, bulk *handles.Operation) error {
 	add := quernv1.CounterServiceAddRequest{IdempotencyKey: in.GetIdempotencyKey(), Guard: in.GetGuard()}
 	one.Request = &add
 	e := c.engine
-	g := e.groups.get(len(keys))
+	r := e.rounds.get(len(keys))
 	for i, key := range keys {
 		add.Key, one.Key = key, key
 		if len(deltas) > 0 {
@@ -33,23 +33,22 @@ func (c *Client) many(ctx context.Context, bulk *handles.Operation) error {
 		}
 		err := keyspace.Check(key)
 		if err == nil {
-			err = g.add(i, &one, e.shards)
+			err = r.add(i, &one)
 		}
 		if err != nil {
-			g.refuse(i, err)
+			r.refuse(i, err)
 		}
 	}
-	if g.remaining > 0 {
-		e.runGroup(ctx, g)
+	if r.remaining > 0 {
+		e.runRound(ctx, r)
 	}
 	out.Values = make([]int64, len(keys))
 	var reply quernv1.CounterServiceAddResponse
-	for i := range g.calls {
-		call := &g.calls[i]
-		err := call.err
+	for i := range r.commands {
+		err := r.err(i)
 		if err == nil {
 			reply.Value = 0
-			err = reply.UnmarshalVT(call.reply.of(g.replies))
+			err = reply.UnmarshalVT(r.commands[i].reply.of(r.replies))
 		}
 		if err != nil {
 			out.Failures = append(out.Failures, handles.AddFailure(i, err))
@@ -58,6 +57,6 @@ func (c *Client) many(ctx context.Context, bulk *handles.Operation) error {
 		out.Values[i] = reply.GetValue()
 	}
 	bulk.Origin = handles.Origin{}
-	e.groups.put(g)
+	e.rounds.put(r)
 	return nil
 }

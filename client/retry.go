@@ -12,7 +12,7 @@ import (
 // onError handles a failed attempt by either retrying or failing the call.
 func (e *engine) onError(c *call, err *failure.Error) {
 	switch {
-	case err.Reason == failure.SessionExpired && c.session != nil:
+	case err.Reason == failure.SessionExpired && c.numbered:
 		e.onSessionExpired(c, err)
 		return
 	case err.Reason == failure.Slow && c.method == handles.GrainWrite:
@@ -38,7 +38,7 @@ func (e *engine) onError(c *call, err *failure.Error) {
 // WriteSlow, with a number from the sequence for blocking calls. The call's old number can be
 // settled, because the shard did not start the call.
 func (e *engine) sendSlow(c *call) {
-	e.settle(c)
+	e.settle(c.command, false)
 	c.method, c.waits, c.maybeApplied = handles.GrainWriteSlow, true, false
 	e.begin(c)
 }
@@ -54,7 +54,7 @@ func (e *engine) pause(err *failure.Error, attempts int) time.Duration {
 
 // repeatable reports whether the call can be retried without being applied twice.
 func (c *call) repeatable() bool {
-	return c.number != 0 || c.idempotent || !c.method.Write
+	return c.number != 0 || !c.numbered
 }
 
 // verdict returns the error to report to the caller. If an earlier attempt may have been applied,
@@ -70,7 +70,7 @@ func (c *call) verdict(err *failure.Error) *failure.Error {
 // onSessionExpired handles a session that the shard does not know. The shard did not apply this
 // attempt, so the call is resent in a new session unless an earlier attempt may have been applied.
 func (e *engine) onSessionExpired(c *call, err *failure.Error) {
-	if s := c.session; s.generation == c.generation && s.state == sessionOpen {
+	if s := e.sessions[e.shard(c.command)]; s.generation == c.generation && s.state == sessionOpen {
 		s.forget()
 	}
 	c.number = 0
@@ -87,10 +87,10 @@ func (e *engine) onSessionExpired(c *call, err *failure.Error) {
 
 // retry resends a call after a pause.
 func (e *engine) retry(c *call, pause time.Duration, err error) {
-	c.state, c.of.reusable = callDelayed, false
+	c.state, c.of.reusable = commandDelayed, false
 	e.retried(c, err)
 	e.after(pause, c, func() {
-		if c.state == callDelayed {
+		if c.state == commandDelayed {
 			e.begin(c)
 		}
 	})
@@ -114,7 +114,6 @@ func (e *engine) after(pause time.Duration, c *call, f func()) {
 		delete(e.timers, t)
 		if !e.closed {
 			f()
-			e.wakeWriters()
 		}
 	})
 	e.timers[t] = c

@@ -3,16 +3,19 @@ package client
 // sessionWindow is how many unsettled sequence numbers a shard allows in a session.
 const sessionWindow = 1024
 
-// session is this client's session on one shard. It is guarded by engine.mu.
+// session is this client's session on one shard. It is guarded by engine.mu. The fields that every
+// write uses come first, so that they share a cache line.
 type session struct {
 	shard uint32
-	state sessionState
-	id    string
 	// generation changes each time the session is opened or lost.
 	generation uint32
+	state      sessionState
+	// waited is true if the session has ever been asked to number a blocking call.
+	waited bool
 	// nonBlocking is the sequence for most operations. The field "waits" is the sequence for
 	// blocking operations.
 	nonBlocking, waits sequence
+	id                 string
 	// opener is the stream on which the session was requested.
 	opener *stream
 	// failures is the number of consecutive failed attempts to open the session.
@@ -36,9 +39,28 @@ type sequence struct {
 	marks [sessionWindow / 64]uint64
 }
 
-// sequence returns the sequence that c is numbered in.
-func (s *session) sequence(c *call) *sequence {
-	if c.waits {
+// number makes sure that a command has a valid sequence number, and reports whether it succeeded.
+// It never lets a command overtake the calls that are waiting for a number. A blocking command must
+// already have a number. s may be nil.
+func (s *session) number(c *command) bool {
+	if s == nil || s.state != sessionOpen {
+		return false
+	}
+	if c.number != 0 {
+		return c.generation == s.generation
+	}
+	all := &s.nonBlocking
+	if all.waiting.first != nil || !all.room() {
+		return false
+	}
+	c.number, c.generation = all.take(), s.generation
+	return true
+}
+
+// sequence returns the sequence for blocking commands if waits is true, and otherwise the sequence
+// for the other commands.
+func (s *session) sequence(waits bool) *sequence {
+	if waits {
 		return &s.waits
 	}
 	return &s.nonBlocking
@@ -67,31 +89,11 @@ const (
 // room reports whether there is a free number.
 func (s *sequence) room() bool { return s.last-s.settled < sessionWindow-s.reserved }
 
-// remaining returns how many numbers are free.
-func (s *sequence) remaining() uint32 {
-	return uint32(sessionWindow - s.reserved - min(s.last-s.settled, sessionWindow-s.reserved))
-}
-
-// take allocates n consecutive numbers and returns the first. The numbers may occupy reserved
-// slots of the window.
-func (s *sequence) take(n uint32) uint64 {
-	first := s.last + 1
-	s.last += uint64(n)
-	s.open += int(n)
-	return first
-}
-
-// settleRange settles n consecutive numbers.
-func (s *sequence) settleRange(first uint64, n uint32) (room bool) {
-	if first != s.settled+1 || n == 0 {
-		for i := range uint64(n) {
-			room = s.settle(first+i) || room
-		}
-		return room
-	}
-	s.settled += uint64(n) - 1
-	s.open -= int(n) - 1
-	return s.settle(s.settled + 1)
+// take allocates the next number. The number may occupy a reserved slot of the window.
+func (s *sequence) take() uint64 {
+	s.last++
+	s.open++
+	return s.last
 }
 
 // settle marks a number as settled, and reports whether settling the number made room in the
@@ -99,6 +101,10 @@ func (s *sequence) settleRange(first uint64, n uint32) (room bool) {
 func (s *sequence) settle(n uint64) bool {
 	if n <= s.settled || n > s.last {
 		return false
+	}
+	if n == s.settled+1 && uint64(s.open) == s.last-s.settled { // no number was settled out of order
+		s.settled, s.open = n, s.open-1
+		return true
 	}
 	s.mark(n, true)
 	s.open--
@@ -133,12 +139,3 @@ func (s *session) forget() {
 }
 
 func (s *sequence) forget() { *s = sequence{waiting: s.waiting, reserved: s.reserved} }
-
-// settledFor returns the numbers up to which the session's two sequences are settled. The first
-// result is for the sequence that c uses, and the second is for the other sequence.
-func (s *session) settledFor(c *call) (own, other uint64) {
-	if c.waits {
-		return s.waits.settled, s.nonBlocking.settled
-	}
-	return s.nonBlocking.settled, s.waits.settled
-}

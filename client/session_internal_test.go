@@ -15,10 +15,10 @@ func TestSessionAgainstATwin(t *testing.T) {
 	for range 200_000 {
 		if random.IntN(100) < 52 {
 			fits := len(open) == 0 || s.last-lowest(open)+1 < sessionWindow
-			ok := s.remaining() > 0
+			ok := s.room()
 			n := uint64(0)
 			if ok {
-				n = s.take(1)
+				n = s.take()
 			}
 			if ok != fits {
 				t.Fatalf("number %d given: %v, with %d open", n, ok, len(open))
@@ -28,12 +28,10 @@ func TestSessionAgainstATwin(t *testing.T) {
 			}
 		} else {
 			for n := range open { // pick any unsettled number, and the numbers that follow it
-				count := uint32(0)
-				for open[n+uint64(count)] && count < 5 {
-					delete(open, n+uint64(count))
-					count++
+				for end := n + 5; open[n] && n < end; n++ {
+					delete(open, n)
+					s.settle(n)
 				}
-				s.settleRange(n, count)
 				break
 			}
 		}
@@ -61,8 +59,11 @@ func lowest(open map[uint64]bool) uint64 {
 func TestSessionWindow(t *testing.T) {
 	t.Parallel()
 	var s sequence
-	if first := s.take(sessionWindow); first != 1 || s.remaining() != 0 || s.room() {
-		t.Errorf("the first number is %d; %d are left", first, s.remaining())
+	for s.room() {
+		s.take()
+	}
+	if s.last != sessionWindow {
+		t.Errorf("the window is full after %d numbers, want %d", s.last, sessionWindow)
 	}
 	for n := uint64(sessionWindow); n > 1; n-- {
 		if s.settle(n) {
@@ -72,7 +73,7 @@ func TestSessionWindow(t *testing.T) {
 	if !s.settle(1) || s.settled != sessionWindow {
 		t.Errorf("settled up to %d", s.settled)
 	}
-	if n := s.take(1); n != sessionWindow+1 {
+	if n := s.take(); n != sessionWindow+1 {
 		t.Errorf("got %d", n)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -41,17 +42,19 @@ type stream struct {
 	sessionIDs []string // the session ids sent to the node, by shard
 	announced  shardSet // shards whose entry in sessionIDs is the current session
 	owners     streamOwners
-	refs       map[*handles.Method]uint32
+	refs       map[*handles.Method]uint16
+	lastMethod *handles.Method // the method that was last looked up in refs
+	lastRef    uint16
 	inFlight   []*batch // indexed by id - 1
 	free       []uint64
 	cancels    []uint64 // ids of the batches to cancel with the next frame
-	// outstanding is the number of non-blocking calls without a reply.
+	// outstanding is the number of non-blocking commands that are pending or in flight.
 	outstanding int
-	// The field "pending" holds the batches for the next frame, and the field "bytes" is their
+	// The field "pending" holds the commands for the next frame, and the field "bytes" is their
 	// approximate encoded size.
-	pending, sparePending []*batch
+	pending, sparePending []piece
 	bytes                 int
-	head                  wire.Batch // header of the batch that is being encoded
+	awake                 bool // the writer will look for more to send without being woken
 
 	out      outgoing
 	ready    [][]byte // finished frames
@@ -61,8 +64,9 @@ type stream struct {
 	// done is closed when the stream has ended.
 	done chan struct{}
 
-	// reply is owned by the reader goroutine.
-	reply wire.BatchReply
+	// completed holds the rounds that the current frame has completed. It is owned by the reader
+	// goroutine.
+	completed []*round
 }
 
 // outgoing holds the parts of the next frame.
@@ -95,7 +99,7 @@ func greet(f wire.Stream) (*quernv1.StreamHello, error) {
 	if err := proto.Unmarshal(b, &r); err != nil {
 		return nil, fmt.Errorf("%w: %w", errHello, err)
 	}
-	if h := r.GetHello(); h.GetShards() > 0 && h.GetWindow() > 0 && h.GetMaxFrameBytes() > 0 {
+	if h := r.GetHello(); keyspace.ValidShards(h.GetShards()) && h.GetWindow() > 0 && h.GetMaxFrameBytes() > 0 {
 		return h, nil
 	}
 	return nil, errHello
@@ -104,7 +108,7 @@ func greet(f wire.Stream) (*quernv1.StreamHello, error) {
 func newStream(e *engine, index int, f wire.Stream, hello *quernv1.StreamHello) *stream {
 	st := &stream{
 		engine: e, frames: f, hello: hello, wake: make(chan struct{}, 1), done: make(chan struct{}),
-		index: index, sessionIDs: make([]string, e.shards), refs: make(map[*handles.Method]uint32),
+		index: index, sessionIDs: make([]string, e.shards), refs: make(map[*handles.Method]uint16),
 		announced: newShardSet(e.shards), owners: streamOwners{common: newShardSet(e.shards)},
 	}
 	st.lastFrame.Store(time.Now().UnixNano())
@@ -138,15 +142,23 @@ func (st *stream) run(ctx context.Context) error {
 	return err
 }
 
+// wakeWriter tells the writer that there is something to send. The caller must hold engine.mu.
 func (st *stream) wakeWriter() {
+	if st.awake {
+		return
+	}
+	st.awake = true
 	select {
 	case st.wake <- struct{}{}:
 	default:
 	}
 }
 
+// room returns the number of free slots in the stream's window.
+func (st *stream) room() int { return int(st.hello.GetWindow()) - st.outstanding }
+
 // full reports whether the stream's window is full.
-func (st *stream) full() bool { return st.outstanding >= int(st.hello.GetWindow()) }
+func (st *stream) full() bool { return st.room() <= 0 }
 
 // hasRoom reports whether the next frame already has operations and has room for more.
 func (st *stream) hasRoom() bool {
@@ -156,46 +168,16 @@ func (st *stream) hasRoom() bool {
 
 // cancel cancels a blocking call. The cancellation is sent in the next frame, after the call. The
 // cancellation is dropped if the reply arrives first, because the id may then be reused.
-func (st *stream) cancel(id uint64) { st.cancels = append(st.cancels, id) }
-
-// ref returns the number of a method on this stream. It announces the method to the node on first
-// use.
-func (st *stream) ref(m *handles.Method) uint32 {
-	n, ok := st.refs[m]
-	if !ok {
-		n = uint32(len(st.refs)) + 1
-		st.refs[m] = n
-		st.headRoom()
-		st.out.head = wire.AppendMethod(st.out.head, n, m.Procedure)
-	}
-	return n
-}
-
-// announceSession sends the node the id of a session before the first operation that uses the
-// session.
-func (st *stream) announceSession(s *session) {
-	if st.announced.has(s.shard) {
-		return
-	}
-	st.announced.add(s.shard)
-	former := st.sessionIDs[s.shard]
-	if former == s.id {
-		return
-	}
-	if former != "" && len(st.out.operations) > 0 {
-		// The operations in this frame were numbered in the previous session. The node applies a
-		// frame's sessions before its operations, so start a new frame.
-		st.finishFrame()
-	}
-	st.sessionIDs[s.shard] = s.id
-	st.headRoom()
-	st.out.head = wire.AppendSession(st.out.head, s.shard, s.id, false)
+func (st *stream) cancel(id uint64) {
+	st.cancels = append(st.cancels, id)
+	st.wakeWriter()
 }
 
 // open asks the node to open a session on a shard.
 func (st *stream) open(shard uint32) {
 	st.headRoom()
 	st.out.head = wire.AppendOpen(st.out.head, shard)
+	st.wakeWriter()
 }
 
 // write sends frames as soon as there are operations.
@@ -225,21 +207,17 @@ func (st *stream) next() []byte {
 	defer e.mu.Unlock()
 	st.putBuffer(st.buffer) // the previous frame has been sent
 	st.buffer = nil
-	st.encodeBatches()
-	if e.queue.first != nil {
-		e.drainQueue()
-		st.encodeBatches()
-	}
-	if len(st.ready) == 0 && st.out.len() == 0 && len(st.cancels) == 0 {
-		e.wakeWriters() // settling sequence numbers may have unblocked calls on other streams
-		return nil
-	}
 	if len(st.ready) == 0 {
+		st.encodePending()
 		for _, id := range st.cancels {
 			st.out.last = wire.AppendCancel(st.out.last, id)
 		}
 		st.cancels = st.cancels[:0]
 		st.finishFrame()
+	}
+	if len(st.ready) == 0 {
+		st.awake = false
+		return nil
 	}
 	e.stats.Frames++
 	st.buffer = st.ready[0]
@@ -247,17 +225,20 @@ func (st *stream) next() []byte {
 	return st.buffer
 }
 
-// seal encodes the pending batches and finishes the frame.
+// seal finishes the batch that is being encoded, and its frame.
 func (st *stream) seal() {
-	st.encodeBatches()
+	st.finishBatch()
 	st.finishFrame()
 }
 
 // finishFrame moves the encoded parts to st.ready. The parts form one frame, or several frames if
 // their total size exceeds the node's frame limit. No single part exceeds that limit.
 func (st *stream) finishFrame() {
+	if st.out.len() == 0 {
+		return
+	}
 	limit := int(st.hello.GetMaxFrameBytes())
-	if n := len(st.out.operations); n > 0 && n == st.out.len() && n <= limit {
+	if n := len(st.out.operations); n == st.out.len() && n <= limit {
 		st.ready = append(st.ready, st.out.operations)
 		st.out.operations = st.getBuffer()
 		return
@@ -382,14 +363,24 @@ func (st *stream) read(context.Context) error {
 	}
 }
 
-// handle handles one frame from the node.
+// handle handles one frame from the node. It wakes the callers after it has released engine.mu,
+// because most of them need that mutex for their next operation.
 func (st *stream) handle(b []byte) error {
+	err := st.visit(b)
+	for _, r := range st.completed {
+		r.wake <- struct{}{}
+	}
+	clear(st.completed)
+	st.completed = st.completed[:0]
+	return err
+}
+
+func (st *stream) visit(b []byte) error {
 	e := st.engine
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	err := wire.ReadResponse(b, st)
 	e.drainQueue()
-	e.wakeWriters()
 	return err
 }
 

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"context"
 	"strconv"
 	"strings"
 	"testing"
@@ -99,24 +98,17 @@ func TestFramesFitTheNode(t *testing.T) {
 	const shards = 256
 	id := strings.Repeat("i", 16)
 	begin := func(limit int) *stream {
-		e := &engine{shards: shards, owners: owners{last: make([]*handles.Origin, shards)}, openBatches: make([]openBatches, shards), sessions: make([]*session, shards)}
+		e := &engine{shards: shards, owners: owners{last: make([]*handles.Origin, shards)}, sessions: make([]*session, shards)}
 		for shard := range uint32(shards) {
 			e.sessions[shard] = &session{shard: shard, id: id, state: sessionOpen, generation: 1}
 		}
-		st := newStream(e, 0, nil, &quernv1.StreamHello{Window: 4096, MaxFrameBytes: uint32(limit), Batches: limit%2 == 0})
+		st := newStream(e, 0, nil, &quernv1.StreamHello{Window: 4096, MaxFrameBytes: uint32(limit), WideBatches: limit%2 == 0})
 		e.streams, e.ownStreams = []*stream{st}, 1
 		return st
 	}
 	put := func(t *testing.T, st *stream, op *handles.Operation) {
 		t.Helper()
-		g := st.engine.groups.get(1)
-		if err := g.add(0, op, shards); err != nil {
-			t.Fatal(err)
-		}
-		st.engine.begin(&g.calls[0])
-		if err := g.calls[0].err; err != nil {
-			t.Fatal(err)
-		}
+		submitted(t, st.engine, op)
 	}
 	of := func(value int) *handles.Operation {
 		return &handles.Operation{Method: handles.MapPut, Key: "k", Request: &quernv1.MapServicePutRequest{Key: "k", Value: make([]byte, value)}}
@@ -127,6 +119,9 @@ func TestFramesFitTheNode(t *testing.T) {
 			if len(b) > limit {
 				t.Errorf("a frame of %d bytes, the node takes %d", len(b), limit)
 			}
+		}
+		if failed := st.engine.stats.Failed; failed > 0 {
+			t.Errorf("%d operations failed", failed)
 		}
 	}
 	for name, more := range map[string]func(*stream){
@@ -171,31 +166,4 @@ func TestFramesFitTheNode(t *testing.T) {
 		}
 		check(t, st, 300)
 	})
-}
-
-// TestAbandonedCallsAreNotQueued checks that none of a caller's retries are sent after the caller
-// gives up. The risk is that removing the first retry from its batch requeues the other retries.
-func TestAbandonedCallsAreNotQueued(t *testing.T) {
-	t.Parallel()
-	e := newEngine(Options{})
-	e.shards, e.ownStreams, e.openBatches, e.sessions = 1, 1, make([]openBatches, 1), []*session{{state: sessionOpen}}
-	e.streams = []*stream{newStream(e, 0, nil, &quernv1.StreamHello{Window: 2, MaxFrameBytes: 4096, Batches: true})}
-	begin := func(repeats int) *group {
-		g := e.groups.get(repeats)
-		for i := range g.calls {
-			if err := g.add(i, &handles.Operation{Method: handles.CounterAdd, Key: "k", Request: new(quernv1.CounterServiceAddRequest)}, 1); err != nil {
-				t.Fatal(err)
-			}
-			g.calls[i].number = e.sessions[0].nonBlocking.take(1)
-			e.begin(&g.calls[i])
-		}
-		return g
-	}
-	leaving, queued := begin(2), begin(1)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	e.abandonGroup(ctx, leaving)
-	if e.queue.first != &queued.calls[0] || e.queue.last != e.queue.first {
-		t.Error("an answered call waits to be sent")
-	}
 }

@@ -1,8 +1,9 @@
 package faultstream
 
 import (
-	"slices"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/wire"
@@ -13,14 +14,18 @@ import (
 // individually.
 func (r *record) operations(b *quernv1.StreamBatch) []*quernv1.StreamOperation {
 	all := make([]*quernv1.StreamOperation, len(b.GetRequests()))
-	number := b.GetNumber()
-	for i, request := range b.GetRequests() {
-		o := &quernv1.StreamOperation{Id: b.GetId(), Method: b.GetMethods()[min(i, len(b.GetMethods())-1)], Request: request, TimeoutMs: b.GetTimeoutMs()}
-		if b.GetNumber() != 0 && r.writes[o.GetMethod()] {
-			o.Number, o.Settled, o.SettledOther = number, b.GetSettled(), b.GetSettledOther()
-			number++
+	var in wire.Batch
+	if encoded, err := proto.Marshal(b); err != nil || wire.ReadBatch(encoded, &in) != nil {
+		return nil
+	}
+	if !in.Wide() {
+		in.Widen(func(ref uint32) bool { return r.writes[ref] })
+	}
+	for i, c := range in.Commands {
+		all[i] = &quernv1.StreamOperation{
+			Id: in.ID, Method: uint32(c.Method), Request: in.Requests[i], TimeoutMs: in.TimeoutMS,
+			Number: c.Number, Settled: c.Settled, SettledOther: c.SettledOther,
 		}
-		all[i] = o
 	}
 	return all
 }
@@ -36,14 +41,10 @@ func (v *answers) Batch(encoded []byte) error {
 	if err := wire.ReadBatchReply(encoded, &reply); err != nil {
 		return err
 	}
-	errs := make(map[int]*failure.Error)
-	for _, e := range reply.Errors {
-		errs[e.Part] = e.Err
-	}
-	for place := range reply.Replies {
-		if !slices.Contains(reply.Later, uint32(place)) {
-			v.record.ended(reply.ID, place, errs[place])
+	return reply.Each(func(place int, _ []byte, e *failure.Error, later bool) error {
+		if !later {
+			v.record.ended(reply.ID, place, e)
 		}
-	}
-	return nil
+		return nil
+	})
 }
