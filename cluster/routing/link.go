@@ -58,7 +58,7 @@ type link struct {
 	ended bool
 	tasks []*task  // indexed by ID - 1
 	free  []uint64 // unused IDs
-	// inFlight counts the tasks in the owner's window.
+	// inFlight counts the tasks and commands in the owner's window.
 	inFlight   int
 	cancelable map[*task]uint64 // IDs of the tasks that can be canceled
 	queue      taskList         // tasks waiting for room in the window
@@ -73,6 +73,7 @@ type link struct {
 	lastRefs   []sessionRef
 	origins    []handles.Origin // by shard
 	cancels    []cancelled
+	batches    linkBatches
 
 	info  []byte    // scratch space for encoding the caller and the metadata of an operation
 	clock time.Time // the time that the now method has cached; zero if the clock has not been read
@@ -215,7 +216,7 @@ func (l *link) encodeOperation(t *task) *failure.Error {
 		o.Session = l.sessionNumber(t.shard, s.ID)
 		o.Number, o.Settled, o.SettledOther = s.Number, s.Settled, s.SettledOther
 	}
-	o.TimeoutMS = l.timeout(t)
+	o.TimeoutMS = l.timeout(t.deadline)
 	o.ID = l.assignID(t)
 	before := len(l.operations)
 	if p := op.Passage; p != nil && p.Request != nil {
@@ -233,13 +234,13 @@ func (l *link) encodeOperation(t *task) *failure.Error {
 	return l.limitFrame(t, before)
 }
 
-// timeout returns the time until the task's deadline in milliseconds, or 0 if the task has no
-// deadline. l.mu must be held.
-func (l *link) timeout(t *task) uint32 {
-	if t.deadline.IsZero() {
+// timeout returns the time until a deadline in milliseconds, or 0 if the deadline is zero. l.mu
+// must be held.
+func (l *link) timeout(deadline time.Time) uint32 {
+	if deadline.IsZero() {
 		return 0
 	}
-	return uint32(min(max(t.deadline.Sub(l.now()).Milliseconds(), 1), 1<<31))
+	return uint32(min(max(deadline.Sub(l.now()).Milliseconds(), 1), 1<<31))
 }
 
 // appendOperation is like wire.AppendOperation, but turns a panic into an error, so that only this

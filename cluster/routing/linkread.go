@@ -29,6 +29,7 @@ func (l *link) read() error {
 		for t := l.answers.pop(); t != nil; t = l.answers.pop() {
 			t.handleAnswer()
 		}
+		l.finishCommands()
 		if err != nil {
 			return fmt.Errorf("routing: invalid frame from node: %w", err)
 		}
@@ -145,7 +146,8 @@ func (l *link) taskOf(id uint64) *task {
 // alive.
 func (*link) Pong(uint64) error { return nil }
 
-// returnTasks retries or fails the link's remaining tasks. The link's goroutines must have exited.
+// returnTasks retries or fails the link's remaining tasks and commands. The link's goroutines must
+// have exited.
 func (l *link) returnTasks() {
 	l.mu.Lock()
 	l.ended = true
@@ -175,8 +177,12 @@ func (l *link) returnTasks() {
 	for t := l.queue.pop(); t != nil; t = l.queue.pop() {
 		all = append(all, t)
 	}
-	l.tasks, l.free, l.cancelable = nil, nil, nil
+	batches, sent := l.batches.all, l.framesSent
+	l.tasks, l.free, l.cancelable, l.batches = nil, nil, nil, linkBatches{}
 	l.mu.Unlock()
+	for _, b := range batches {
+		b.lose(b.frame < sent)
+	}
 	for _, t := range all {
 		l.router.handleLost(t)
 	}
@@ -188,7 +194,7 @@ func (r *Router) handleLost(t *task) {
 	switch {
 	case t.abandoned:
 	case t.maybeApplied && !t.repeatable():
-		t.finish(0, t.errLost())
+		t.finish(0, errLost(t.shard))
 	case t.hops > 0:
 		r.requeueOrReject(t)
 	default:
