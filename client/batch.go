@@ -64,7 +64,8 @@ func (st *stream) encodePending() {
 // continues as a call.
 func (st *stream) encodePiece(p piece) {
 	e, r := st.engine, p.of
-	single := !st.hello.GetWideBatches() || !p.inWindow() // a blocking call needs its own id, so that it can be canceled
+	// A blocking call needs its own id, so that it can be canceled.
+	single := !st.hello.GetWideBatches() || !p.inWindow() || len(r.info) > 0
 	limit := min(fullFrame, int(st.hello.GetMaxFrameBytes())/2)
 	for i := p.from; i < p.to; i++ {
 		c := &r.commands[i]
@@ -170,7 +171,7 @@ func (st *stream) encodeSingle(en entry, s *session, waits bool) {
 	r, c := en.of, en.command()
 	b := st.newBatch()
 	b.entries, b.remaining, b.waits = append(b.entries, en), 1, waits
-	o := wire.Operation{ID: b.id, Method: uint32(st.ref(c.method)), Request: r.message(c), TimeoutMS: timeout(r.deadline)}
+	o := wire.Operation{ID: b.id, Method: uint32(st.ref(c.method)), Request: r.message(c), TimeoutMS: timeout(r.deadline), Info: r.info}
 	if c.numbered {
 		o.Number, o.Settled, o.SettledOther = c.number, s.sequence(waits).settled, s.sequence(!waits).settled
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -428,5 +429,36 @@ func TestQueueBeyondTheNumbersOfASession(t *testing.T) {
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
+	})
+}
+
+// TestMetadataTravelsWithSingleOperations checks that a call with metadata is sent by itself, also
+// when it is retried, and that neither its user nor its metadata reaches the node with a later call.
+// A call with invalid metadata is not sent at all.
+func TestMetadataTravelsWithSingleOperations(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		_, c, s, b, got := together(t, t.Context())
+		s.answer(b, 1)
+		hasValues(t, got, 1)
+		info := callinfo.Info{User: "ann"}
+		info.SetMeta("tenant", "blue")
+		got[0] = addTo(callinfo.With(t.Context(), &info), c, "a", 1)
+		s.refuse(s.operation(sessionOne), overloaded)
+		o := s.operation(sessionOne)
+		if sent, err := callinfo.Decode(o.GetInfo()); err != nil || sent == nil || sent.Meta != info.Meta || sent.User != "" {
+			t.Errorf("the retry carries %+v, error %v", sent, err)
+		}
+		s.value(o, 2)
+		hasValues(t, got, 2)
+		var invalid callinfo.Info
+		invalid.Fail(failure.New(failure.Limit, "too much metadata"))
+		if r := <-addTo(callinfo.With(t.Context(), &invalid), c, "a", 1); !errors.Is(r.err, failure.Limit) {
+			t.Errorf("a call with invalid metadata ended with %v", r.err)
+		}
+		got[0] = addTo(t.Context(), c, "a", 1)
+		s.answer(s.batch(sessionOne), 3)
+		hasValues(t, got, 3)
+		_ = c.Close()
 	})
 }

@@ -39,9 +39,13 @@
 //
 // # Batching
 //
-// The client combines the operations of concurrent callers into shared messages, but never delays
-// an operation to wait for other operations. A single caller can send many operations together
-// with handles.Batch or handles.AddMany.
+// The client combines the operations of concurrent callers into one batch for each node, whatever
+// their keys, kinds and methods, but never delays an operation to wait for other operations. A
+// single caller can send many operations together with handles.Batch or handles.AddMany.
+//
+// An operation that may wait, such as acquiring a lock with a wait time, and an operation that
+// carries metadata or a trace, share the connection but not the batch, and therefore cost more. The
+// same holds for all operations that are sent to a node of release 0.2.0 or earlier.
 //
 // # Watches
 //

@@ -100,6 +100,9 @@ func (e *engine) run(ctx context.Context, ops []*handles.Operation) {
 
 // runRound sends the commands of r and returns when all of them have completed or ctx is done.
 func (e *engine) runRound(ctx context.Context, r *round) {
+	if !r.setInfo(ctx) {
+		return
+	}
 	d, bounded := ctx.Deadline()
 	if bounded {
 		r.deadline, r.retryUntil = d, d

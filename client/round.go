@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
@@ -25,8 +27,11 @@ type round struct {
 	// requests holds the encoded requests in the order of the commands, each enclosed as in a
 	// batch. The field "replies" holds the encoded replies.
 	requests, replies []byte
-	remaining         int // commands that have not completed
-	wake              chan struct{}
+	// info is the encoded metadata and trace context of all commands. If it is not empty, the
+	// commands are sent as single operations.
+	info      []byte
+	remaining int // commands that have not completed
+	wake      chan struct{}
 	// deadline is the caller's deadline, or zero if the caller has none. retryUntil is the retry
 	// deadline, after which no attempt starts.
 	deadline, retryUntil time.Time
@@ -111,6 +116,26 @@ func (r *round) refuse(i int, err error) {
 	r.remaining--
 }
 
+// setInfo stores the metadata and the trace context of ctx. If they are invalid, setInfo fails all
+// commands and returns false.
+func (r *round) setInfo(ctx context.Context) bool {
+	info := callinfo.From(ctx).Claims()
+	if info == nil {
+		return true
+	}
+	err := info.Err()
+	if err == nil {
+		r.info = info.Append(r.info)
+		return true
+	}
+	for i := range r.commands {
+		if r.err(i) == nil {
+			r.refuse(i, err)
+		}
+	}
+	return false
+}
+
 // hasCall reports whether command i has a call.
 func (r *round) hasCall(i int) bool { return len(r.calls) > 0 && r.calls[i].command != nil }
 
@@ -193,7 +218,7 @@ func (p *roundPool) put(r *round) {
 	}
 	clear(r.commands)
 	clear(r.calls)
-	r.calls, r.requests, r.replies = r.calls[:0], r.requests[:0], r.replies[:0]
+	r.calls, r.requests, r.replies, r.info = r.calls[:0], r.requests[:0], r.replies[:0], r.info[:0]
 	r.deadline, r.retryUntil = time.Time{}, time.Time{}
 	p.free.Put(r)
 }

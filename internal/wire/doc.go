@@ -13,6 +13,16 @@
 // visitor alias the frame, so the visitor must copy anything that has to outlive the frame's
 // buffer.
 //
+// # Batches
+//
+// Most operations travel in wide batches, which may mix shards, methods and sessions. [WideBatch]
+// writes such a batch, and [ReadBatch] reads it. Each operation is described by a [Command] of a
+// fixed size, so that neither end has to encode or decode a header for each operation. Clients of
+// release 0.2.0 send one batch for each shard instead, which [Batch.Widen] converts.
+//
+// A node answers a batch with one [BatchReply] or with several partial ones. The node may also
+// answer an operation of a batch with a reply of its own, which names the operation's index.
+//
 // # Connections
 //
 // [Conn] carries frames over a plain TCP connection. The frames are the same as on the gRPC
