@@ -7,6 +7,10 @@
 // from all callers share the stream's frames, and keep their sequence numbers, deadlines and
 // encoded requests.
 //
+// The commands of a batch are forwarded as one batch per owner, and finish as the owner answers
+// them. A command that cannot be forwarded in that way, or that the owner hands back, is left to
+// the caller. The caller submits it as a single operation, to which the rest of this page applies.
+//
 // # The routing table
 //
 // The table holds the owner, address and epoch of each shard. The table's entries come from the
