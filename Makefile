@@ -183,6 +183,10 @@ redis: ## Find or fetch Redis, for the benchmarks
 etcd: ## Find or fetch etcd, for the benchmarks
 	@scripts/etcd.sh
 
+.PHONY: shells
+shells: ## Fetch zsh, fish and bash-completion, for the test of shell completion
+	@scripts/shells.sh
+
 .PHONY: postgres
 postgres: ## Find or fetch a PostgreSQL server, for the tests
 	@scripts/postgres.sh

@@ -41,7 +41,7 @@ type Command struct {
 	HTTP          string        `name:"http" default:"127.0.0.1:7412" env:"QUERN_HTTP" placeholder:"HOST:PORT" help:"Address to listen on for HTTP: the JSON API, metrics and health checks."`
 	Advertise     string        `env:"QUERN_ADVERTISE" placeholder:"HOST:PORT" help:"Address at which clients and other nodes can reach this node's gRPC listener (default: the listener's address)."`
 	Data          string        `env:"QUERN_DATA" placeholder:"DIR" local:"" help:"Data directory on a local disk. It must be empty or have been created by Quern. The default is ./quern-data, except that --store memory needs no directory."`
-	Store         string        `env:"QUERN_STORE" placeholder:"STORE" help:"Where to store the grains' states: embedded (in the data directory), replicated (in the data directories of all nodes), a postgres://… URL, or memory (default embedded; replicated with --consul)."`
+	Store         string        `env:"QUERN_STORE" placeholder:"STORE" suggest:"embedded,replicated,memory" help:"Where to store the grains' states: embedded (in the data directory), replicated (in the data directories of all nodes), a postgres://… URL, or memory (default embedded; replicated with --consul)."`
 	Reads         string        `default:"leased" enum:"leased,confirmed" env:"QUERN_READS" placeholder:"HOW" help:"How a node verifies that it owns a shard before it replies: 'leased' relies on the shard's lease, and 'confirmed' asks the store each time. Use 'confirmed' on machines that may be suspended or restored from a snapshot."`
 	Consul        string        `env:"QUERN_CONSUL" placeholder:"HOST:PORT" help:"Address of one Consul agent, preferably the local one. Do not use a load balancer in front of several agents."`
 	Cluster       string        `env:"QUERN_CLUSTER" placeholder:"NAME" help:"Name of the cluster to join."`
@@ -63,7 +63,7 @@ type Command struct {
 	Paused        bool          `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
 	LogFormat     string        `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json."`
-	LogLevel      slog.Level    `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" help:"Minimum level to log: debug, info, warn or error."`
+	LogLevel      slog.Level    `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" suggest:"debug,info,warn,error" help:"Minimum level to log: debug, info, warn or error."`
 	Config        settingsFile  `env:"QUERN_CONFIG" placeholder:"FILE" help:"YAML configuration file whose keys are the names of these flags."`
 
 	opened func(ctx context.Context, cfg quern.Config) (node, error) // set by tests; nil means quern.Open

@@ -4,7 +4,9 @@
 //
 // The program accepts the same flags, environment variables and settings file as "quern serve";
 // --help lists the flags. By default the node listens on 127.0.0.1:7411 for gRPC and on
-// 127.0.0.1:7412 for HTTP, and keeps its data in ./quern-data.
+// 127.0.0.1:7412 for HTTP, and keeps its data in ./quern-data. With the arguments
+// "completion bash", "completion zsh" or "completion fish", the program prints a script that makes
+// that shell complete its flags.
 package serve
 
 import (
@@ -42,12 +44,18 @@ func run(ctx context.Context, command *Command, args []string, stdout, stderr io
 	program, helped := filepath.Base(args[0]), false
 	err := func() error {
 		parser, err := kong.New(command, append(cli.Options(stdout, stderr),
-			kong.Name(program), kong.Description(describe(command.Kinds)),
+			kong.Name(program), kong.Description(describe(command.Kinds)+"\n\nRun \""+program+" completion SHELL\" to print a completion script for bash, zsh or fish."),
 			kong.Exit(func(int) { helped = true }), // kong calls this function after it has printed help
 			kong.BindTo(ctx, (*context.Context)(nil)),
 		)...)
 		if err != nil {
 			return fmt.Errorf("serve: invalid flag definitions: %w", err)
+		}
+		switch {
+		case cli.IsCompletionRequest(args[1:]):
+			return cli.Complete(stdout, parser.Model, args[1:])
+		case len(args) > 1 && args[1] == "completion":
+			return cli.WriteCompletionScript(stdout, program, strings.Join(args[2:], " "))
 		}
 		restore := cli.TidyVariables("QUERN_")
 		parsed, err := parser.Parse(args[1:])

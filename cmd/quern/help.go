@@ -48,7 +48,7 @@ func printHelp(options kong.HelpOptions, parsed *kong.Context) error {
 }
 
 type helpCommand struct {
-	Topic []string `arg:"" optional:"" help:"A page of the manual, such as 'operations', or a command, such as 'lock run'. If omitted, all pages and commands are listed."`
+	Topic []string `arg:"" optional:"" suggest:"${topics}" help:"A page of the manual, such as 'operations', or a command, such as 'lock run'. If omitted, all pages and commands are listed."`
 }
 
 // Run prints a page of the manual, or the --help output of a command.

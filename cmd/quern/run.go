@@ -20,26 +20,27 @@ import (
 
 // commands defines the command line.
 type commands struct {
-	Serve   serve.Command   `cmd:"" help:"Run a node."`
-	Counter counterCommands `cmd:"" help:"Read and change counters."`
-	Lock    lockCommands    `cmd:"" help:"Acquire locks, and run programs while holding them."`
-	Map     mapCommands     `cmd:"" help:"Read, write and delete map entries."`
-	Txn     txnCommand      `cmd:"" help:"Apply several counter and map commands atomically."`
-	Export  exportCommand   `cmd:"" help:"Export keys and their data as lines of JSON."`
-	Import  importCommand   `cmd:"" help:"Import the keys of an export into this cluster."`
-	Grain   grainCommands   `cmd:"" help:"Call and inspect grains of your own kinds."`
-	Cluster clusterCommands `cmd:"" help:"Inspect and manage the nodes of a cluster."`
-	Top     topCommand      `cmd:"" help:"Show the cluster's health, problems and current load."`
-	Backup  backupCommand   `cmd:"" help:"Back up the embedded or replicated store."`
-	Restore restoreCommand  `cmd:"" help:"Restore a data directory from a backup, or prepare a restored PostgreSQL store."`
-	Debug   debugCommand    `cmd:"" help:"Collect the settings, metrics, profiles and logs of all nodes for troubleshooting."`
-	Token   tokenCommands   `cmd:"" help:"Create access tokens, which identify callers."`
-	Cert    certCommands    `cmd:"" help:"Create TLS certificates and a certificate authority."`
-	Access  accessCommands  `cmd:"" help:"Check access files, which define each user's rights."`
-	Bench   benchCommands   `cmd:"" help:"Generate load on a node, and verify the writes that it acknowledged."`
-	Version versionCommand  `cmd:"" help:"Print the version."`
-	Explain helpCommand     `cmd:"" name:"help" help:"Print a page of the manual, or the help for a command."`
-	ShowVer versionFlag     `name:"version" help:"Print the version."`
+	Serve   serve.Command     `cmd:"" help:"Run a node."`
+	Counter counterCommands   `cmd:"" help:"Read and change counters."`
+	Lock    lockCommands      `cmd:"" help:"Acquire locks, and run programs while holding them."`
+	Map     mapCommands       `cmd:"" help:"Read, write and delete map entries."`
+	Txn     txnCommand        `cmd:"" help:"Apply several counter and map commands atomically."`
+	Export  exportCommand     `cmd:"" help:"Export keys and their data as lines of JSON."`
+	Import  importCommand     `cmd:"" help:"Import the keys of an export into this cluster."`
+	Grain   grainCommands     `cmd:"" help:"Call and inspect grains of your own kinds."`
+	Cluster clusterCommands   `cmd:"" help:"Inspect and manage the nodes of a cluster."`
+	Top     topCommand        `cmd:"" help:"Show the cluster's health, problems and current load."`
+	Backup  backupCommand     `cmd:"" help:"Back up the embedded or replicated store."`
+	Restore restoreCommand    `cmd:"" help:"Restore a data directory from a backup, or prepare a restored PostgreSQL store."`
+	Debug   debugCommand      `cmd:"" help:"Collect the settings, metrics, profiles and logs of all nodes for troubleshooting."`
+	Token   tokenCommands     `cmd:"" help:"Create access tokens, which identify callers."`
+	Cert    certCommands      `cmd:"" help:"Create TLS certificates and a certificate authority."`
+	Access  accessCommands    `cmd:"" help:"Check access files, which define each user's rights."`
+	Bench   benchCommands     `cmd:"" help:"Generate load on a node, and verify the writes that it acknowledged."`
+	Shell   completionCommand `cmd:"" name:"completion" help:"Print a script that makes bash, zsh or fish complete commands and flags."`
+	Version versionCommand    `cmd:"" help:"Print the version."`
+	Explain helpCommand       `cmd:"" name:"help" help:"Print a page of the manual, or the help for a command."`
+	ShowVer versionFlag       `name:"version" help:"Print the version."`
 }
 
 // app holds the commands' connections to the outside world, which tests replace with fakes.
@@ -128,6 +129,9 @@ func (a *app) execute(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	if cli.IsCompletionRequest(args) {
+		return cli.Complete(a.stdout, p.kong.Model, args)
+	}
 	return p.execute(args)
 }
 
@@ -147,6 +151,7 @@ func (a *app) newParser(ctx context.Context, grammar any) (_ *parser, err error)
 		kong.Exit(func(int) { p.helped = true }), // kong calls this function after it has printed help
 		kong.BindTo(ctx, (*context.Context)(nil)),
 		kong.Bind(a),
+		suggestions(),
 	)...)
 	if err != nil {
 		return nil, fmt.Errorf("quern: invalid command definitions: %w", err)
