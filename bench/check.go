@@ -87,6 +87,8 @@ func (g *generator) report(state func() Progress) (stop func()) {
 // prepare reads every key, and initializes the keys that need a value.
 func (g *generator) prepare(ctx context.Context) error {
 	switch {
+	case g.cfg.call != nil:
+		return g.tryCall(ctx)
 	case g.entries != nil:
 		return g.prepareEntries(ctx)
 	case g.locks != nil:
@@ -115,18 +117,17 @@ func (g *generator) prepare(ctx context.Context) error {
 	})
 }
 
-// fill sets key k to a value that no other key has.
+// fill sets key k to a value that no other key has, unless another client has just given it a value.
 func (g *generator) fill(ctx context.Context, k int) error {
-	value := int64(k) + 1
-	err := retry(ctx, retryTimeoutBefore, func(ctx context.Context) error {
-		_, err := handles.NewCounter(g.cfg.Target, g.keys.name(k)).Set(ctx, value)
+	var value int64
+	err := retry(ctx, retryTimeoutBefore, func(ctx context.Context) (err error) {
+		value, g.ledger.filled[k], err = handles.NewCounter(g.cfg.Target, g.keys.name(k)).CompareAndSet(ctx, 0, int64(k)+1)
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("bench: setting %s: %w", g.keys.name(k), err)
 	}
 	g.ledger.open(k, value)
-	g.ledger.filled[k] = true
 	return nil
 }
 
@@ -148,6 +149,7 @@ func (g *generator) verify(ctx context.Context) (t tally, unread int, err error)
 		after[k], read[k] = v, true
 		return nil
 	})
+	g.own = make([]int64, n)
 	for k := range n {
 		before, acked, unknown := g.ledger.key(k)
 		if !read[k] {
@@ -156,31 +158,14 @@ func (g *generator) verify(ctx context.Context) (t tally, unread int, err error)
 			continue
 		}
 		t.compare(before, acked, unknown, after[k])
+		if g.ledger.owns(k, after[k]) {
+			g.own[k] = after[k]
+		}
 	}
 	if g.cfg.workload.oneKey && err == nil {
 		g.checkedAll = findRepeats(g.ledger.before[0], g.workers, g.broken)
 	}
 	return t, unread, err
-}
-
-// expire cleans up the keys that this run created. Counters and map entries expire after an hour,
-// and grains are deleted immediately.
-func (g *generator) expire(ctx context.Context) error {
-	return g.sweep(ctx, g.used(), "expire", func(ctx context.Context, k int) error {
-		if !g.made(k) {
-			return nil
-		}
-		if g.entries != nil {
-			return g.expireEntry(ctx, k)
-		}
-		if g.cfg.workload.grains {
-			return g.dropGrain(ctx, k)
-		}
-		return retry(ctx, retryTimeoutBefore, func(ctx context.Context) error {
-			_, err := handles.NewCounter(g.cfg.Target, g.keys.name(k)).Expire(ctx, keyLifetime)
-			return err
-		})
-	})
 }
 
 // read returns the value of key k, and retries temporary failures until timeout.

@@ -29,7 +29,6 @@ const (
 	maxKeys        = 10_000_000
 	maxRate        = 100_000_000
 	maxPrefix      = 480 // leaves room for the key's number, since a key is at most 512 bytes
-	keyLifetime    = time.Hour
 )
 
 // Dist is the distribution from which keys are chosen.
@@ -57,8 +56,14 @@ type Config struct {
 	// TargetName, Store and Connections describe the target, and are copied into the result.
 	TargetName, Store string
 	Connections       int
-	// Workload is one of [Workloads]. This field is required.
+	// Workload is one of [Workloads]. Either this field or Call is required.
 	Workload string
+	// Call is a method of a user-defined kind, as KIND/METHOD. The load calls that method on the
+	// grains with the run's keys.
+	Call string
+	// Request is the request of Call as JSON, and may contain [Placeholders]. A request has at most
+	// 1 MiB. The default is an empty request.
+	Request string
 	// Duration is how long the load runs. The default is [DefaultDuration].
 	Duration time.Duration
 	// Warmup is how long the same load runs before the measurement starts. The default is no
@@ -96,12 +101,13 @@ type Config struct {
 	Progress func(Progress)
 
 	workload *workload
+	call     *methodCall // nil unless Call is set
 	pace     func(d time.Duration, stop <-chan struct{})
 }
 
 // Progress describes how far a run has come.
 type Progress struct {
-	// Phase is "prepare", "warm-up", "load", "check" or "expire".
+	// Phase is "prepare", "warm-up", "load", "check" or "remove".
 	Phase string
 	// Done is the completed fraction of the phase, from 0 to 1.
 	Done float64
@@ -115,7 +121,12 @@ func (c *Config) complete() error {
 		return fmt.Errorf("%w: no target", ErrConfig)
 	}
 	w, ok := workloads[c.Workload]
-	if !ok {
+	switch {
+	case c.Call != "" && c.Workload != "":
+		return fmt.Errorf("%w: workload %s and call %s cannot be combined", ErrConfig, c.Workload, c.Call)
+	case c.Call != "":
+		c.Workload, w = callWorkload, &workload{keys: defaultKeys, flight: callMethod}
+	case !ok:
 		return fmt.Errorf("%w: unknown workload %q, want one of %v", ErrConfig, c.Workload, Workloads())
 	}
 	c.workload = w
@@ -147,7 +158,10 @@ func (c *Config) complete() error {
 	if err := c.validatePayload(); err != nil {
 		return err
 	}
-	return c.validateRounds()
+	if err := c.validateRounds(); err != nil {
+		return err
+	}
+	return c.completeCall()
 }
 
 func (c *Config) validatePayload() error {

@@ -55,6 +55,16 @@
 // The grain workload uses a kind that is declared like any user-defined kind; see [Kinds]. That
 // workload's keys are checked in the same way as counters.
 //
-// Keys that had no value before the run expire an hour after the run. Grains do not expire, so
-// they are deleted after the check, except for the grains that failed the check.
+// # Removal
+//
+// After the check, the run removes the keys that it created. A key stays if it had a value before
+// the run, if it failed the check, or if another client has changed it since the check.
+//
+// # Calls to a user's method
+//
+// If Config.Call is set, each operation calls that method with a new request, in which the
+// [Placeholders] have been replaced. Requests are sent as JSON, also to protobuf kinds. One call
+// before the load shows whether the node accepts the request. A call that the handler refuses is
+// counted and timed like a successful call. The package cannot know what the method does, so it
+// checks nothing and removes no grains.
 package bench

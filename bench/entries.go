@@ -4,13 +4,11 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"hash/fnv"
 	"time"
 
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -186,30 +184,18 @@ func (g *generator) verifyEntries(ctx context.Context) (t tally, unread int, err
 		found[k], read[k] = g.payloads.found(v), true
 		return nil
 	})
+	g.own = make([]int64, g.cfg.Keys)
 	for k := range found {
 		if !read[k] {
 			t.acked += g.entries.accounts[k].puts
 			unread++
 			continue
 		}
+		wrong := t.lost + t.doubled
 		g.entries.compare(&t, k, found[k])
+		if g.entries.accounts[k].made && found[k].stamp != 0 && t.lost+t.doubled == wrong {
+			g.own[k] = int64(found[k].version)
+		}
 	}
 	return t, unread, err
-}
-
-// expireEntry makes an entry that this run created expire after an hour. The entry is left alone
-// if another client changes it in the meantime.
-func (g *generator) expireEntry(ctx context.Context, k int) error {
-	v, err := g.readEntry(ctx, k, retryTimeoutBefore)
-	if err != nil || !v.Found() {
-		return err
-	}
-	err = retry(ctx, retryTimeoutBefore, func(ctx context.Context) error {
-		_, err := handles.NewMapEntry(g.cfg.Target, g.keys.name(k)).Put(ctx, v.Value, handles.PutOptions{IfVersion: v.Version, TTL: keyLifetime})
-		return err
-	})
-	if refused, ok := errors.AsType[*failure.Error](err); ok && refused.Reason == failure.ConditionFailed {
-		return nil // the entry was changed, possibly by this run's own put, if the put was retried after a lost reply
-	}
-	return err
 }

@@ -138,7 +138,7 @@ func TestPutsOfUnknownOutcome(t *testing.T) {
 	}
 }
 
-// Entries that existed before the run pass the check and are not given an expiry time. The map-get
+// Entries that existed before the run pass the check and are not removed. The map-get
 // workload does not change those entries.
 func TestEntriesFromBeforeTheRun(t *testing.T) {
 	t.Parallel()
@@ -152,8 +152,8 @@ func TestEntriesFromBeforeTheRun(t *testing.T) {
 				Workload: name, Prefix: "mine", Keys: 4, Concurrency: 4, Pipeline: m.pipeline,
 				Duration: time.Second, Payload: 16,
 			})
-			if !r.OK() || r.Ops < 3000 || f.expired["mine0"] || !f.expired["mine3"] || r.Payload != 16 || len(r.Notes) != 0 {
-				t.Errorf("%s, %s: expired %v, %+v", name, m.name, f.expired, r)
+			if !r.OK() || r.Ops < 3000 || f.removed["mine0"] || !f.removed["mine3"] || r.Payload != 16 || len(r.Notes) != 0 {
+				t.Errorf("%s, %s: removed %v, %+v", name, m.name, f.removed, r)
 			}
 			if e := f.entries["mine0"]; name == "map-get" && string(e.Value) != "short" {
 				t.Errorf("%s: %q", name, e.Value)

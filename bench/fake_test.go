@@ -24,7 +24,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type fake struct {
 	mu      sync.Mutex
 	values  map[string]int64
-	expired map[string]bool
+	removed map[string]bool
 	entries map[string]handles.MapValue
 	version uint64 // the latest version of any entry
 	adds    int    // the number of adds and puts
@@ -34,7 +34,7 @@ type fake struct {
 }
 
 func newFake() *fake {
-	return &fake{values: map[string]int64{}, expired: map[string]bool{}, entries: map[string]handles.MapValue{}}
+	return &fake{values: map[string]int64{}, removed: map[string]bool{}, entries: map[string]handles.MapValue{}}
 }
 
 func (f *fake) Invoke(ctx context.Context, op *handles.Operation) error {
@@ -78,15 +78,21 @@ func (f *fake) apply(op *handles.Operation) error {
 		reply[*quernv1.CounterServiceAddResponse](op).Value = f.values[op.Key]
 	case *quernv1.CounterServiceGetRequest:
 		reply[*quernv1.CounterServiceGetResponse](op).Value = f.values[op.Key]
-	case *quernv1.CounterServiceSetRequest:
-		f.values[op.Key] = q.GetValue()
-	case *quernv1.CounterServiceExpireRequest:
-		f.expired[op.Key] = true
+	case *quernv1.CounterServiceCompareAndSetRequest:
+		out := reply[*quernv1.CounterServiceCompareAndSetResponse](op)
+		if out.Swapped = f.values[op.Key] == q.GetExpected(); out.GetSwapped() {
+			f.values[op.Key], f.removed[op.Key] = q.GetValue(), q.GetValue() == 0
+		}
+		out.Value = f.values[op.Key]
+	case *quernv1.MapServiceDeleteRequest:
+		if q.GetIfVersion() != f.entries[op.Key].Version {
+			return failure.New(failure.ConditionFailed, "another version")
+		}
+		f.removed[op.Key] = true
 	case *quernv1.MapServicePutRequest:
 		if q.IfVersion != nil && q.GetIfVersion() != f.entries[op.Key].Version {
 			return failure.New(failure.ConditionFailed, "another version")
 		}
-		f.expired[op.Key] = q.GetTtl() != nil
 		reply[*quernv1.MapServicePutResponse](op).Version = f.set(op.Key, q.GetValue())
 	case *quernv1.MapServiceGetRequest:
 		e, out := f.entries[op.Key], reply[*quernv1.MapServiceGetResponse](op)
@@ -112,7 +118,7 @@ func (f *fake) applyGrain(op *handles.Operation) error {
 	case "Add":
 		f.values[op.Key] += in.GetValue()
 	case "Drop":
-		f.expired[op.Key] = sum == in.GetValue()
+		f.removed[op.Key] = sum == in.GetValue()
 	}
 	var err error
 	a.Reply, err = proto.Marshal(wrapperspb.Int64(f.values[op.Key]))

@@ -24,6 +24,9 @@ type flight struct {
 	// operations.
 	value []byte
 	stamp stamp
+	// The field request points to the request of a call to a user's method. It is nil for other
+	// operations.
+	request *[]byte
 	// check validates and records the reply. It sets op.Err if the reply cannot be decoded.
 	check func(w *worker, f *flight)
 	// The field "other", if not nil, is sent instead of this flight in some rounds.
@@ -53,6 +56,9 @@ func (g *generator) send(ctx context.Context, w *worker) (done int64, ok bool) {
 			f.stamp = w.entries.next()
 			f.stamp.put(f.value)
 		}
+		if f.request != nil {
+			w.calls.fill(f)
+		}
 	}
 	if w.rounds%checkedRounds == 1 {
 		w.lookUp(w.flights[:n])
@@ -70,7 +76,7 @@ func (g *generator) send(ctx context.Context, w *worker) (done int64, ok bool) {
 			f.check(w, f)
 		}
 		err := f.op.Err
-		if err == nil {
+		if err == nil || w.calls.refused(err) {
 			done++
 			continue
 		}

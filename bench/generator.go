@@ -45,6 +45,9 @@ type generator struct {
 	started   time.Time
 	elapsed   time.Duration // how long the load took, set at its end
 
+	// The check sets own[k] if the run created key k and no other client has written it. The element
+	// is the value of a counter or a grain, or the version of a map entry.
+	own []int64
 	// checkedAll is true if all replies in the counter-hot workload were checked for duplicates.
 	checkedAll bool
 }
@@ -93,6 +96,9 @@ func (g *generator) addWorkers() {
 		if cfg.workload.entries != noEntries {
 			w.entries = g.newEntries(i)
 		}
+		if cfg.call != nil {
+			w.calls = g.newCalls(w)
+		}
 		if cfg.workload.locks {
 			w.ownerPrefix = g.ownerPrefix() + strconv.Itoa(i) + ":"
 		} else {
@@ -113,6 +119,9 @@ func (g *generator) plan(d time.Duration) {
 	}
 	for i, w := range g.workers {
 		w.recorder = g.recorders[i%len(g.recorders)]
+		if w.calls != nil {
+			w.calls.refusals, w.calls.refusal = 0, nil
+		}
 	}
 	if g.cfg.Rate > 0 {
 		g.schedule = newSchedule(g.cfg.Rate/float64(g.cfg.Pipeline), d, g.cfg.pace, g.stop)
@@ -245,18 +254,4 @@ func retryAfter(err error) time.Duration {
 		return min(max(f.RetryAfter, minPause), maxPause)
 	}
 	return minPause
-}
-
-// The method made reports whether this run created key k.
-func (g *generator) made(k int) bool {
-	if g.locks != nil {
-		return false // a free lock has no stored state
-	}
-	if g.entries != nil {
-		return g.entries.accounts[k].made
-	}
-	if g.ledger.before == nil || g.cfg.workload.prefill && g.ledger.filled[k] {
-		return true
-	}
-	return g.ledger.before[k] == 0
 }

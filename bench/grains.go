@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"context"
 	"errors"
 
 	"google.golang.org/protobuf/proto"
@@ -72,18 +71,4 @@ func lacksKind(err error) error {
 	}
 	return failure.Wrap(err, f.Reason, "the target lacks the kind %s, which the grain workload needs and `quern serve` does not include: "+
 		"use --target embedded, or a program that calls serve.Main(bench.Kinds()...). The target replied: %s", benchKind, f.Message)
-}
-
-// dropGrain deletes a grain that this run created, because user-defined grains do not expire. The
-// grain is kept if the run's adds do not account for the grain's sum.
-func (g *generator) dropGrain(ctx context.Context, k int) error {
-	_, acked, unknown := g.ledger.key(k)
-	sum, err := g.read(ctx, k, retryTimeoutBefore)
-	if err != nil || sum == 0 || sum < acked || sum-acked > unknown {
-		return err
-	}
-	return retry(ctx, retryTimeoutBefore, func(ctx context.Context) error {
-		_, err := grainDrop.Call(ctx, g.cfg.Target, g.keys.name(k), wrapperspb.Int64(sum))
-		return err
-	})
 }

@@ -112,7 +112,7 @@ func (r *Result) charts() []chart {
 
 // latencyAxis is logarithmic. newChart lowers the start of the axis from one second to the power
 // of ten just below the lowest latency.
-var latencyAxis = axis{Name: "latency (µs)", low: 6, step: 1, label: func(power float64) string { return short(math.Pow(10, power)) }}
+var latencyAxis = axis{Name: "latency", low: 6, step: 1, label: func(power float64) string { return formatMicros(math.Pow(10, power)) }}
 
 // percentileChart plots latency by percentile, on an axis on which 90 %, 99 %, 99.9 % and so on
 // are evenly spaced.

@@ -107,26 +107,22 @@ func (r *Result) writeReport(w io.Writer, about About) error {
 type reportRow struct{ Name, Value, Note string }
 
 func (r *Result) rows() []reportRow {
-	us := func(v float64) string { return strconv.FormatFloat(v, 'f', 1, 64) + " µs" }
-	loop := "closed loop"
-	if r.Rate > 0 {
-		loop = fmt.Sprintf("open loop, %v scheduled per second", r.Rate)
-	}
 	l := r.LatencyUS
 	rows := []reportRow{
-		{"Workload", r.Workload, Describe(r.Workload)},
+		{"Rate", formatCount(r.OpsPerSec), "operations per second"},
+		{"p99", formatMicros(l.P99), ""},
+		{"Workload", r.Workload, r.describe()},
 		{"Target", r.Target, "store " + r.Store},
-		{"Load", fmt.Sprintf("%s, %d keys", r.Spread(), r.Keys), string(r.Dist) + ", " + loop},
-		{"Duration", fmt.Sprintf("%.2f s", r.DurationS), r.Started.Format(time.RFC3339)},
-		{"Done", strconv.FormatInt(r.Ops, 10), fmt.Sprintf("%.0f per second", r.OpsPerSec)},
+		{"Load", r.load(), ""},
+		{"Duration", formatMicros(r.DurationS * 1e6), r.Started.Format(time.RFC3339)},
+		{"Done", formatCount(float64(r.Ops)), ""},
 		{"Errors", strconv.FormatInt(r.Errors, 10), "refused and not applied"},
 		{"Unknown", strconv.FormatInt(r.Unknown, 10), "may have been applied"},
 		{"Backlog", strconv.FormatInt(r.Backlog, 10), "scheduled but never sent"},
-		{"p50", us(l.P50), ""},
-		{"p90", us(l.P90), ""},
-		{"p99", us(l.P99), ""},
-		{"p99.9", us(l.P999), ""},
-		{"max", us(l.Max), ""},
+		{"p50", formatMicros(l.P50), ""},
+		{"p90", formatMicros(l.P90), ""},
+		{"p99.9", formatMicros(l.P999), ""},
+		{"max", formatMicros(l.Max), ""},
 	}
 	for _, s := range r.Sides() {
 		rows = append(rows, reportRow{"CPU and memory of the " + s.Name, s.String(), ""})

@@ -11,6 +11,12 @@ type Result struct {
 	Target   string `json:"target"`
 	Workload string `json:"workload"`
 	Store    string `json:"store"`
+	// Call and Request are set if the load called a user's method. Workload is then "call", and the
+	// fields that describe the check are 0. Refused is the number of calls that the method's handler
+	// refused. Those calls are included in Ops.
+	Call    string `json:"call,omitempty"`
+	Request string `json:"request,omitempty"`
+	Refused int64  `json:"refused,omitempty"`
 	// DurationS is how long the load took, in seconds.
 	DurationS float64 `json:"duration_s"`
 	// WarmupS is how long the load ran before it was measured, in seconds.

@@ -10,7 +10,7 @@ import (
 
 // Run generates load on cfg.Target and checks the results. It returns an error only if the load
 // could not start: an error that wraps [ErrConfig] or [ErrKeysUsed], or the target's error if the
-// keys could not be read. Later problems are reported in the result; see [Result.OK].
+// keys could not be read or the first call of Config.Call failed. Later problems are reported in the result; see [Result.OK].
 //
 // Canceling ctx ends the load early. The operations in flight and the check still run to
 // completion.
@@ -34,14 +34,18 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 	r := g.result(started)
 	r.CPUSeconds, r.RSSBytes = cpu.Seconds(), int64(memory)
 	r.target(before, after)
+	if cfg.call != nil {
+		g.describeCalls(r)
+		return r, nil
+	}
 
 	t, unread, err := g.verify(ctx)
 	r.Acked, r.Applied, r.Lost, r.Doubled, r.Unread = t.acked, t.applied, t.lost, t.doubled, unread
 	r.Violations, r.Examples = g.broken.count, append(r.Examples, g.broken.examples...)
 	if err != nil {
-		r.Notes = append(r.Notes, fmt.Sprintf("%d keys could not be read back: %v", unread, err))
-	} else if err := g.expire(ctx); err != nil {
-		r.Notes = append(r.Notes, fmt.Sprintf("cannot set all of the run's keys to expire: %v", err))
+		r.Notes = append(r.Notes, fmt.Sprintf("%d keys could not be read back, so no keys were removed: %v", unread, err))
+	} else if err := g.remove(ctx); err != nil {
+		r.Notes = append(r.Notes, fmt.Sprintf("some keys that start with %q were not removed: %v", cfg.Prefix, err))
 	}
 	if cfg.workload.oneKey && !g.checkedAll {
 		r.Notes = append(r.Notes, "there were too many replies to check all of them for duplicates")

@@ -106,13 +106,13 @@ func TestEveryWorkloadIsCleanOnAHonestTarget(t *testing.T) {
 						t.Errorf("duration_s = %v, want 2", r.DurationS)
 					}
 					for key := range f.values {
-						if !strings.HasPrefix(key, "bench:"+r.Run+":") || !f.expired[key] && f.values[key] != 0 {
-							t.Fatalf("key %s: expired %v", key, f.expired[key])
+						if !strings.HasPrefix(key, "bench:"+r.Run+":") || !f.removed[key] && f.values[key] != 0 {
+							t.Fatalf("key %s: removed %v", key, f.removed[key])
 						}
 					}
 					for key, e := range f.entries {
-						if !strings.HasPrefix(key, "bench:"+r.Run+":") || !f.expired[key] || len(e.Value) != DefaultPayload {
-							t.Fatalf("entry %s: %d bytes, expired %v", key, len(e.Value), f.expired[key])
+						if !strings.HasPrefix(key, "bench:"+r.Run+":") || !f.removed[key] || len(e.Value) != DefaultPayload {
+							t.Fatalf("entry %s: %d bytes, removed %v", key, len(e.Value), f.removed[key])
 						}
 					}
 				})
@@ -273,8 +273,8 @@ func TestValuesFromBeforeTheRunCount(t *testing.T) {
 	if !r.OK() || r.Acked != r.Applied || r.Acked != 2000 {
 		t.Errorf("%+v", r)
 	}
-	if f.expired["mine0"] || f.expired["mine1"] || !f.expired["mine2"] {
-		t.Errorf("expired %v: only keys that the run made should expire", f.expired)
+	if f.removed["mine0"] || f.removed["mine1"] || !f.removed["mine2"] {
+		t.Errorf("removed %v: only keys that the run made should be removed", f.removed)
 	}
 }
 
@@ -282,11 +282,11 @@ func TestReadsKeepValuesFromBeforeTheRun(t *testing.T) {
 	f := newFake()
 	f.values["mine0"] = 42
 	r := runInSynctest(t, f, time.Millisecond, Config{Workload: "counter-get", Prefix: "mine", Keys: 3, Duration: time.Second, Concurrency: 2})
-	if !r.OK() || f.values["mine0"] != 42 || f.values["mine2"] != 3 {
+	if !r.OK() || f.values["mine0"] != 42 || f.values["mine2"] != 0 {
 		t.Errorf("values %v, %+v", f.values, r)
 	}
-	if f.expired["mine0"] || !f.expired["mine1"] {
-		t.Errorf("expired %v", f.expired)
+	if f.removed["mine0"] || !f.removed["mine1"] {
+		t.Errorf("removed %v", f.removed)
 	}
 }
 
@@ -442,10 +442,10 @@ func TestInterruptEndsTheLoadAndStillChecks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !r.Interrupted || !r.OK() || r.Unknown != 0 || r.Applied != r.Acked || r.Acked < 2900 || !f.expired[r.Prefix+"0"] {
+		if !r.Interrupted || !r.OK() || r.Unknown != 0 || r.Applied != r.Acked || r.Acked < 2900 || !f.removed[r.Prefix+"0"] {
 			t.Errorf("%+v", r)
 		}
-		if got := strings.Join(phases, " "); got != "prepare load load check expire" {
+		if got := strings.Join(phases, " "); got != "prepare load load check remove" {
 			t.Errorf("phases %s", got)
 		}
 	})
@@ -480,6 +480,11 @@ func TestConfigIsRefusedByName(t *testing.T) {
 	for want, cfg := range map[string]Config{
 		`unknown workload "x"`:                {Workload: "x"},
 		"duration -1s":                        {Workload: "spawn", Duration: -time.Second},
+		"must have the form KIND/METHOD":      {Call: "Cart"},
+		"cannot be combined":                  {Call: "Cart/Add", Workload: "spawn"},
+		"no method to call":                   {Workload: "spawn", Request: "{}"},
+		"request: `{` is not JSON":            {Call: "Cart/Add", Request: "{"},
+		"requests of 100002 bytes each":       {Call: "Cart/Add", Request: `"{{text 100000}}"`, Pipeline: 1000},
 		"warm-up -1s":                         {Workload: "counter-add", Warmup: -time.Second},
 		"is 1s, but workload spawn":           {Workload: "spawn", Warmup: time.Second},
 		"number of clients, 2":                {Workload: "spawn", Concurrency: 1, Clients: []handles.Invoker{newFake(), newFake()}},

@@ -74,7 +74,7 @@ func (s Side) String() string {
 	if s.Note != "" {
 		return s.Note
 	}
-	return fmt.Sprintf("%.2f s of CPU, %.2f µs per operation, %d MiB", s.CPUSeconds, s.PerOp, s.RSSBytes>>20)
+	return fmt.Sprintf("%s of CPU, %s per operation, %d MiB", formatMicros(s.CPUSeconds*1e6), formatMicros(s.PerOp), s.RSSBytes>>20)
 }
 
 // Sides returns the resource usage of the generator and the target.

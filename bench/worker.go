@@ -26,6 +26,7 @@ type worker struct {
 	different *keySet              // set if the keys of a round must be distinct
 	entries   *entries
 	locks     *lockLedger
+	calls     *calls
 	// This field counts the lock owner names that the worker has used.
 	owner       int64
 	ownerPrefix string

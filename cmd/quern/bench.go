@@ -5,13 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"maps"
 	"os"
+	"regexp"
 	"runtime/pprof"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/quern-io/quern"
@@ -23,15 +21,18 @@ import (
 )
 
 type benchCommands struct {
-	Run benchRunCommand `cmd:"" help:"Generate load on a node, then check every key against the acknowledged writes."`
+	Run     benchRunCommand     `cmd:"" help:"Generate load on a node, then check every key against the acknowledged writes."`
+	Compare benchCompareCommand `cmd:"" help:"Compare the results of two runs."`
 }
 
 const embeddedTarget = bench.Embedded
 
 type benchRunCommand struct {
 	Target      string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"ADDR|embedded" help:"Address of the node to measure. The special value 'embedded' runs a node in this process."`
-	Store       string        `placeholder:"STORE" help:"Store to use with --target embedded: 'memory', or 'embedded' for a store in a temporary directory (default memory)."`
-	Workload    string        `default:"counter-add" placeholder:"NAME" help:"Workload to run: counter-add, counter-get, counter-mixed, counter-hot, counter-columns, grain, lock-cycle, lock-contended, map-put, map-get or spawn."`
+	Store       string        `placeholder:"STORE" suggest:"memory,embedded" help:"Store to use with --target embedded: 'memory', or 'embedded' for a store in a temporary directory (default memory)."`
+	Workload    string        `placeholder:"NAME" suggest:"${workloads}" help:"Workload to run: counter-add, counter-get, counter-mixed, counter-hot, counter-columns, grain, lock-cycle, lock-contended, map-put, map-get or spawn (default counter-add)."`
+	Call        string        `type:"name" placeholder:"KIND/METHOD" help:"Call this method of one of your own kinds, instead of running a workload."`
+	Request     string        `placeholder:"JSON" help:"Request for --call. It may contain placeholders for random values (default: an empty request)."`
 	Duration    time.Duration `default:"10s" placeholder:"D" help:"How long to generate load."`
 	Warmup      time.Duration `placeholder:"D" help:"How long to generate load before the measurement starts (default: no warm-up)."`
 	Concurrency int           `default:"64" placeholder:"N" help:"Number of workers. Each one waits for its replies before it sends again."`
@@ -58,11 +59,18 @@ func (k *benchRunCommand) Help() string {
 	for _, name := range bench.Workloads() {
 		fmt.Fprintf(&b, "    %-16s %s\n", name, bench.Describe(name))
 	}
+	b.WriteString("\nPlaceholders for --request:\n\n")
+	for line := range strings.Lines(bench.Placeholders) {
+		b.WriteString("    " + line)
+	}
 	return b.String()
 }
 
 // Run runs the benchmark and reports its result.
 func (k *benchRunCommand) Run(ctx context.Context, a *app) (err error) {
+	if k.Call == "" {
+		k.Workload = cmp.Or(k.Workload, "counter-add")
+	}
 	if err := k.check(); err != nil {
 		return err
 	}
@@ -83,7 +91,7 @@ func (k *benchRunCommand) Run(ctx context.Context, a *app) (err error) {
 	bar := newProgress(a.stderr)
 	cfg := bench.Config{
 		Target: clients[0], Clients: clients, TargetName: k.Target, Store: store, Connections: k.allConnections(),
-		Workload: k.Workload, Duration: k.Duration, Warmup: k.Warmup, Concurrency: k.Concurrency,
+		Workload: k.Workload, Call: k.Call, Request: k.Request, Duration: k.Duration, Warmup: k.Warmup, Concurrency: k.Concurrency,
 		Dist: bench.Dist(k.Dist), Prefix: k.Prefix, Progress: bar.show,
 	}
 	if k.Pipeline != nil {
@@ -127,7 +135,11 @@ func (k *benchRunCommand) check() error {
 		return cli.Usagef("--store %s: requires --target embedded", k.Store)
 	case k.Store != "" && k.Store != quern.StoreMemory && k.Store != quern.StoreEmbedded:
 		return cli.Usagef("--store %q: must be memory or embedded", k.Store)
-	case !slices.Contains(bench.Workloads(), k.Workload):
+	case k.Call != "" && k.Workload != "":
+		return cli.Usagef("--workload %s: cannot be combined with --call", k.Workload)
+	case k.Call == "" && k.Request != "":
+		return cli.Usagef("--request: requires --call")
+	case k.Call == "" && !slices.Contains(bench.Workloads(), k.Workload):
 		return cli.Usagef("--workload %q: must be one of %s", k.Workload, strings.Join(bench.Workloads(), ", "))
 	case k.Duration <= 0:
 		return cli.Usagef("--duration %v: must be greater than 0", k.Duration)
@@ -243,7 +255,11 @@ func (k *benchRunCommand) report(a *app, r *bench.Result) error {
 	if k.JSON {
 		a.printJSON(r)
 	} else {
-		k.summary(a.stdout, r)
+		_ = r.WriteSummary(a.stdout) // a.out records the error
+		if k.Out != "" {
+			fmt.Fprintf(a.stdout, "report     %s/report.html\n", k.Out)
+		}
+		fmt.Fprintln(a.stdout, r.Verdict())
 	}
 	if !r.OK() || r.Ops == 0 {
 		return errReported
@@ -254,11 +270,13 @@ func (k *benchRunCommand) report(a *app, r *bench.Result) error {
 // command returns a command line that repeats this run.
 func (k *benchRunCommand) command() []string {
 	out := []string{
-		"bench", "run", "--target", k.Target, "--workload", k.Workload, "--duration", k.Duration.String(),
+		"bench", "run", "--target", k.Target, "--duration", k.Duration.String(),
 		"--concurrency", fmt.Sprint(k.Concurrency), "--dist", k.Dist,
 	}
-	if k.Store != "" {
-		out = append(out, "--store", k.Store)
+	for _, flag := range [][2]string{{"--workload", k.Workload}, {"--call", k.Call}, {"--request", k.Request}, {"--store", k.Store}, {"--prefix", k.Prefix}} {
+		if flag[1] != "" {
+			out = append(out, flag[0], shellWord(flag[1]))
+		}
 	}
 	if k.Pipeline != nil {
 		out = append(out, "--pipeline", fmt.Sprint(*k.Pipeline))
@@ -284,63 +302,39 @@ func (k *benchRunCommand) command() []string {
 	if k.Rate != nil {
 		out = append(out, "--rate", fmt.Sprint(*k.Rate))
 	}
-	if k.Prefix != "" {
-		out = append(out, "--prefix", k.Prefix)
-	}
 	return out
 }
 
-// summary prints the result in human-readable form. Scripts parse the last line, so that line's
-// format must not change.
-func (k *benchRunCommand) summary(w io.Writer, r *bench.Result) {
-	loop := "closed loop"
-	if r.Rate > 0 {
-		loop = fmt.Sprintf("%v scheduled per second", r.Rate)
+var plainWord = regexp.MustCompile(`^[\w./:-]+$`)
+
+// shellWord quotes text for a POSIX shell, if it needs quotes.
+func shellWord(text string) string {
+	if plainWord.MatchString(text) {
+		return text
 	}
-	l := r.LatencyUS
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(t, "workload\t%s: %s\n", r.Workload, bench.Describe(r.Workload))
-	fmt.Fprintf(t, "target\t%s, store %s\n", r.Target, r.Store)
-	fmt.Fprintf(t, "load\t%s, %d keys, %s, %s, %.1f s\n", r.Spread(), r.Keys, r.Dist, loop, r.DurationS)
-	fmt.Fprintf(t, "done\t%d operations, %.0f per second\n", r.Ops, r.OpsPerSec)
-	fmt.Fprintf(t, "latency\tp50 %v  p90 %v  p99 %v  p99.9 %v  max %v\n", micros(l.P50), micros(l.P90), micros(l.P99), micros(l.P999), micros(l.Max))
-	for _, side := range r.Sides() {
-		fmt.Fprintf(t, "%s\t%s\n", side.Name, side)
-	}
-	fmt.Fprintf(t, "not done\t%d errors, %d unknown\n", r.Errors, r.Unknown)
-	for _, reason := range slices.Sorted(maps.Keys(r.ErrorsByReason)) {
-		fmt.Fprintf(t, "\t%s %d\n", reason, r.ErrorsByReason[reason])
-	}
-	if r.Backlog > 0 {
-		fmt.Fprintf(t, "backlog\t%d operations were scheduled but never sent, because the target cannot keep up with the rate\n", r.Backlog)
-	}
-	if r.Interrupted {
-		fmt.Fprintf(t, "ended\tearly, by a signal\n")
-	}
-	for _, note := range r.Notes {
-		fmt.Fprintf(t, "note\t%s\n", note)
-	}
-	if r.Violations > 0 {
-		fmt.Fprintf(t, "wrong\t%d replies were incorrect, for example:\n", r.Violations)
-	}
-	for _, example := range r.Examples {
-		fmt.Fprintf(t, "\t%s\n", example)
-	}
-	_ = t.Flush() // a.out records the error
-	if k.Out != "" {
-		fmt.Fprintf(w, "report    %s/report.html\n", k.Out)
-	}
-	fmt.Fprintf(w, "acked %d applied %d lost %d doubled %d\n", r.Acked, r.Applied, r.Lost, r.Doubled)
+	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 }
 
-func micros(us float64) time.Duration {
-	d := time.Duration(us * 1e3)
-	switch {
-	case d >= time.Second:
-		return d.Round(time.Millisecond)
-	case d >= time.Millisecond:
-		return d.Round(time.Microsecond)
-	default:
-		return d.Round(10 * time.Nanosecond)
+type benchCompareCommand struct {
+	Before string `arg:"" local:"" help:"The first run: a directory from 'bench run --out', or a file with the output of 'bench run --json'."`
+	After  string `arg:"" local:"" help:"The second run."`
+	JSON   bool   `name:"json" help:"Print the result as one line of JSON."`
+}
+
+// Run prints the figures of both runs side by side.
+func (k *benchCompareCommand) Run(a *app) error {
+	before, err := bench.ReadResult(k.Before)
+	if err != nil {
+		return err
 	}
+	after, err := bench.ReadResult(k.After)
+	if err != nil {
+		return err
+	}
+	if c := bench.Compare(before, after); k.JSON {
+		a.printJSON(c)
+	} else {
+		_ = c.Write(a.stdout) // a.out records the error
+	}
+	return nil
 }

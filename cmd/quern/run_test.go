@@ -131,6 +131,11 @@ func TestCommands(t *testing.T) {
 		{"bench run --connections 1025", 2, "", "--connections 1025: must be between 1 and 1024"},
 		{"bench run --connections 3 --concurrency 2", 2, "", "--concurrency 2: too few workers for 3 connections"},
 		{"bench run --connections 2 --target embedded", 2, "", "--connections 2: an embedded target does not use connections"},
+		{"bench run --request {}", 2, "", "--request: requires --call"},
+		{"bench run --call Cart/Add --workload spawn", 2, "", "--workload spawn: cannot be combined with --call"},
+		{"bench run --call Cart/Add --request {{dice}}", 2, "", `request: placeholder "{{dice}}": the name must be`},
+		{"bench compare missing missing", 1, "", "missing: no such file"},
+		{"completion tcsh", 2, "", `shell "tcsh" must be bash, zsh or fish`},
 		{"bench run --clients 0", 2, "", "--clients 0: must be between 1 and 1024"},
 		{"bench run --clients 3 --connections 2 --concurrency 5", 2, "", "--concurrency 5: too few workers for 6 connections"},
 		{"bench run --clients 2 --target embedded", 2, "", "--clients 2: an embedded target does not use clients"},
@@ -309,6 +314,9 @@ func TestBenchRun(t *testing.T) {
 		if _, err := os.Stat(dir + "/" + name); err != nil {
 			t.Error(err)
 		}
+	}
+	if got = newFake().try(t, "bench", "compare", dir, dir+"/result.json", "--json"); got.code != 0 || !strings.HasPrefix(got.stdout, `{"changes":[{"name":"ops_per_sec","before":`) {
+		t.Errorf("bench compare: %v", got)
 	}
 	got = newFake().try(t, strings.Fields("bench run --duration 50ms --json --target embedded --workload spawn --keys 3")...)
 	var result map[string]any
