@@ -34,6 +34,7 @@ type commandBatch struct {
 	sample
 	measured int          // the position in places of the command whose key is sampled, or -1
 	left     atomic.Int32 // the number of commands that were left to the caller; counted only for a sample
+	timed    timedCommands
 
 	// open counts the commands that have not finished, plus the goroutines of the pass. The batch
 	// is recycled when the count reaches zero.
@@ -69,6 +70,9 @@ func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
 		b.measured = rand.IntN(len(places)) //nolint:gosec // no secret
 	}
 	userCode, unnumbered := b.divide(places)
+	if userCode {
+		b.timed.begin()
+	}
 	if b.hashes = b.hashes[:0]; unnumbered {
 		b.hashCommands()
 	}
@@ -131,6 +135,7 @@ func (b *commandBatch) leave(place uint32) {
 // finish reports the commands in a range of b.places to the batch's owner.
 func (b *commandBatch) finish(from, to uint32) {
 	if from < to {
+		b.timed.replied(from, to)
 		b.done.Finished(b.places[from:to])
 		b.release(int32(to - from))
 	}

@@ -37,12 +37,6 @@ type handlerRun struct {
 	began  time.Duration // since clockOrigin; valid only if the run is timed
 }
 
-// timedReply is a timed run whose call has not been answered yet.
-type timedReply struct {
-	series *series
-	weight float64
-}
-
 func (m *meter) init(s *shard) {
 	m.shard, m.random = s, rand.Uint64() //nolint:gosec // no secret
 	s.turnArg.Observer = m
@@ -83,7 +77,7 @@ func (m *meter) Starting(handler int) {
 
 func (m *meter) startClock() {
 	m.run.weight, m.run.began = m.run.series.sampler.Weight(), time.Since(clockOrigin)
-	if m.run.series.source == sourceCall && len(m.call.parts) == 0 {
+	if m.run.series.source == sourceCall {
 		m.call.timeFrom(m.run.began)
 	}
 }
@@ -109,8 +103,8 @@ func (m *meter) endRun(err error) {
 		return
 	}
 	run.series.ran(time.Since(clockOrigin)-run.began, run.weight)
-	if run.series.source == sourceCall && len(m.call.parts) == 0 {
-		m.call.timed = append(m.call.timed, timedReply{run.series, run.weight})
+	if run.series.source == sourceCall {
+		m.call.awaitReply(timedReply{run.series, run.weight})
 	}
 }
 
@@ -189,28 +183,4 @@ func (m *meter) stateWritten(g *grain, bytes int) {
 		m.count(at+sizeBucket(bytes), 1)
 		m.count(at+sizeBuckets, uint64(bytes))
 	}
-}
-
-// timeFrom makes the call's reply time count from the given time, unless the call has an earlier
-// start. The call does not become a sample of the node's activity.
-func (c *call) timeFrom(now time.Duration) {
-	if c.began == 0 {
-		c.began, c.represents = now, 0
-	}
-}
-
-// noteWait starts the reply time of a call that has to wait for its grain. Reading the clock costs
-// little compared with such a wait.
-func (c *call) noteWait() {
-	if c.userCode && c.began == 0 && c.task == taskOperation {
-		c.timeFrom(time.Since(clockOrigin))
-	}
-}
-
-// replied records the reply time of the call's timed runs.
-func (c *call) replied(took time.Duration) {
-	for _, t := range c.timed {
-		t.series.replied(took, t.weight)
-	}
-	c.timed = c.timed[:0]
 }
