@@ -183,8 +183,32 @@ func (r *round) deliver(i int, op *handles.Operation) {
 	if op.Err = r.err(i); op.Err != nil {
 		return
 	}
-	if err := codec.Unmarshal(c.reply.of(r.replies), op.Reply); err != nil {
+	if err := decode(c.reply.of(r.replies), op.Reply); err != nil {
 		op.Err = failure.Wrap(err, failure.OutcomeUnknown, "cannot decode the reply: %v", err)
+	}
+}
+
+// decode is like codec.Unmarshal, but faster for the most frequent replies. A message's own Reset
+// method makes an atomic write, which costs more than decoding such a reply.
+func decode(b []byte, reply proto.Message) error {
+	switch m := reply.(type) {
+	case *quernv1.CounterServiceAddResponse:
+		*m = quernv1.CounterServiceAddResponse{}
+		return m.UnmarshalVT(b)
+	case *quernv1.CounterServiceGetResponse:
+		*m = quernv1.CounterServiceGetResponse{}
+		return m.UnmarshalVT(b)
+	case *quernv1.MapServicePutResponse:
+		*m = quernv1.MapServicePutResponse{}
+		return m.UnmarshalVT(b)
+	case *quernv1.MapServiceGetResponse:
+		*m = quernv1.MapServiceGetResponse{}
+		return m.UnmarshalVT(b)
+	case *quernv1.GrainReply:
+		*m = quernv1.GrainReply{}
+		return m.UnmarshalVT(b)
+	default:
+		return codec.Unmarshal(b, reply)
 	}
 }
 
