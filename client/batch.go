@@ -231,19 +231,11 @@ func (st *stream) lookUp(m *handles.Method) {
 }
 
 // announceSession sends the node the id of a session before the first operation that uses the
-// session.
+// session. The node applies a frame's sessions before its operations, so a frame must not mix two
+// sessions of one shard. It cannot, because the writer numbers all operations of a frame and
+// finishes the frame without releasing engine.mu.
 func (st *stream) announceSession(s *session) {
 	st.announced.add(s.shard)
-	former := st.sessionIDs[s.shard]
-	if former == s.id {
-		return
-	}
-	if former != "" && (len(st.out.operations) > 0 || st.engine.draft.batch != nil) {
-		// The operations in this frame may be numbered in the previous session. The node applies a
-		// frame's sessions before its operations, so start a new frame.
-		st.seal()
-	}
-	st.sessionIDs[s.shard] = s.id
 	st.headRoom()
 	st.out.head = wire.AppendSession(st.out.head, s.shard, s.id, false)
 }

@@ -162,13 +162,16 @@ func TestSessionReplacedWhileCallsGather(t *testing.T) {
 	st, s := e.streams[0], e.sessions[0]
 	submitted(t, e, adds(2)...)
 	sentBatches(t, st)
-	submitted(t, e, adds(3)...)
+	r := submitted(t, e, adds(3)...)
 	s.forget()
 	s.state = sessionOpening
 	e.onSession(0, "new", false, nil)
-	sent := sentBatches(t, st)
-	if st.sessionIDs[0] != "new" || len(sent) != 1 || len(sent[0].Commands) != 3 || sent[0].Commands[0].Number != 1 {
-		t.Errorf("the client sent %+v in the session %q", sent, st.sessionIDs[0])
+	var m quernv1.GrainServiceStreamRequest
+	if err := proto.Unmarshal(st.next(), &m); err != nil || len(m.GetSessions()) != 1 || string(m.GetSessions()[0].GetId()) != "new" {
+		t.Errorf("the frame announces the sessions %v, error %v", m.GetSessions(), err)
+	}
+	if c := r.commands[0]; c.state != commandSent || c.number != 1 || c.generation != s.generation {
+		t.Errorf("the first command is %+v, want number 1 in generation %d", c, s.generation)
 	}
 }
 

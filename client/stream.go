@@ -39,8 +39,7 @@ type stream struct {
 	token      string   // the token last sent to the node
 	index      int      // index in engine.streams
 	stopping   bool     // the node has reported that it is stopping
-	sessionIDs []string // the session ids sent to the node, by shard
-	announced  shardSet // shards whose entry in sessionIDs is the current session
+	announced  shardSet // shards whose current session has been sent to the node
 	owners     streamOwners
 	refs       map[*handles.Method]uint16
 	lastMethod *handles.Method // the method that was last looked up in refs
@@ -108,7 +107,7 @@ func greet(f wire.Stream) (*quernv1.StreamHello, error) {
 func newStream(e *engine, index int, f wire.Stream, hello *quernv1.StreamHello) *stream {
 	st := &stream{
 		engine: e, frames: f, hello: hello, wake: make(chan struct{}, 1), done: make(chan struct{}),
-		index: index, sessionIDs: make([]string, e.shards), refs: make(map[*handles.Method]uint16),
+		index: index, refs: make(map[*handles.Method]uint16),
 		announced: newShardSet(e.shards), owners: streamOwners{common: newShardSet(e.shards)},
 	}
 	st.lastFrame.Store(time.Now().UnixNano())
