@@ -150,6 +150,9 @@ type leasedCluster struct {
 	batched int
 
 	landing sync.WaitGroup
+	// drained holds the shard and the first epoch of each term that was drained. The replies of
+	// batches that ran before the drain may be sent after the end of such a term.
+	drained sync.Map
 }
 
 // looseCount counts the outcomes of adds that cannot be retried.
@@ -221,6 +224,18 @@ func (w *leasedCluster) granted(shard uint32, node int, epoch uint64) bool {
 	return false
 }
 
+// firstEpoch returns the first epoch of the term that an epoch belongs to.
+func (w *leasedCluster) firstEpoch(shard uint32, epoch uint64) uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, t := range slices.Backward(w.terms[shard]) {
+		if t.first <= epoch {
+			return t.first
+		}
+	}
+	return 0
+}
+
 // rule repeatedly leases a shard to a random node, until ctx ends.
 func (w *leasedCluster) rule(ctx context.Context, shard uint32) {
 	epoch, last := uint64(0), -1
@@ -288,7 +303,9 @@ func (w *leasedCluster) end(ctx context.Context, r *rig, shard uint32, epoch uin
 func (w *leasedCluster) drain(ctx context.Context, r *rig, shard uint32, epoch uint64) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(w.n(int(100*time.Millisecond))))
 	defer cancel()
-	_ = r.Drain(ctx, shard, epoch) // after an error, the shard keeps serving
+	if r.Drain(ctx, shard, epoch) == nil { // after an error, the shard keeps serving
+		w.drained.Store([2]uint64{uint64(shard), epoch}, true)
+	}
 }
 
 // replied checks that a node was allowed to send a reply. Its last epoch argument is the
@@ -376,7 +393,8 @@ type clusterFinish struct {
 // Finished implements op.Finisher.
 func (f clusterFinish) Finished(places []uint32) {
 	for _, place := range places {
-		if cmd := &f.list[place]; !cmd.Left && cmd.Err == nil {
+		cmd := &f.list[place]
+		if _, drained := f.w.drained.Load([2]uint64{uint64(cmd.Shard), f.w.firstEpoch(cmd.Shard, cmd.Epoch)}); !drained && !cmd.Left && cmd.Err == nil {
 			f.w.replied(f.node, cmd.Shard, cmd.Epoch, f.begun[place])
 		}
 	}
