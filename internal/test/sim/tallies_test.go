@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/wire"
+	protocol "github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -29,7 +29,7 @@ type tallies struct {
 	keys     []string
 	values   map[string]int64
 	sessions map[uint32]*tallySession // by shard
-	stream   *wire.Conn               // nil if there is no connection
+	stream   *protocol.Conn               // nil if there is no connection
 }
 
 type tallySession struct {
@@ -95,7 +95,7 @@ func (r *tallies) attempt(ctx context.Context, k *worker, all []*tally) error {
 		if err != nil {
 			return err
 		}
-		if r.stream, err = wire.Dial(ctx, c, time.Second, wire.ConnConfig{MaxFrame: 4 << 20}); err != nil {
+		if r.stream, err = protocol.Dial(ctx, c, time.Second, protocol.ConnConfig{MaxFrame: 4 << 20}); err != nil {
 			return err
 		}
 	}
@@ -180,7 +180,7 @@ func (r *tallies) frame(all []*tally, wide bool) (frame []byte, places map[tally
 		m.Sessions = append(m.Sessions, &quernv1.StreamSession{Shard: shard, Id: session.id})
 	}
 	var (
-		commands wire.WideBatch
+		commands protocol.WideBatch
 		requests []byte
 	)
 	places, batches := make(map[tallyPlace]*tally), make(map[uint32]*quernv1.StreamBatch)
@@ -188,8 +188,8 @@ func (r *tallies) frame(all []*tally, wide bool) (frame []byte, places map[tally
 		request, _ := proto.Marshal(&quernv1.CounterServiceAddRequest{Key: one.key})
 		settled := r.sessions[one.shard].settled
 		if wide {
-			commands.Add(&wire.Command{Number: one.number, Settled: settled, Hash: uint16(one.shard), Method: 1})
-			requests, places[tallyPlace{1, uint32(i)}] = wire.AppendBatchRequest(requests, request), one
+			commands.Add(&protocol.Command{Number: one.number, Settled: settled, Hash: uint16(one.shard), Method: 1})
+			requests, places[tallyPlace{1, uint32(i)}] = protocol.AppendBatchRequest(requests, request), one
 			continue
 		}
 		b := batches[one.shard]
@@ -202,7 +202,7 @@ func (r *tallies) frame(all []*tally, wide bool) (frame []byte, places map[tally
 	}
 	frame, _ = proto.Marshal(m)
 	if wide {
-		frame = append(commands.Append(frame, &wire.Batch{ID: 1}, len(requests)), requests...)
+		frame = append(commands.Append(frame, &protocol.Batch{ID: 1}, len(requests)), requests...)
 	}
 	return frame, places
 }
