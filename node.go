@@ -2,9 +2,11 @@ package quern
 
 import (
 	"context"
+	"net/http"
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -74,6 +76,18 @@ func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) { n.engi
 // Watch implements handles.Watcher, which handles.Counter.Watch and similar methods use. A watch
 // ends with STOPPING when the node closes.
 func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.engine.Watch(ctx, w) }
+
+// Handler returns an HTTP handler that serves the calls, watches and feeds of the given kinds, under
+// the same paths as the HTTP listener. It serves nothing else: no other kind, no built-in method such
+// as $state, no console and no maintenance.
+//
+// The handler does not use Config.Access or Config.AllowOrigins. Mount it behind your own login, which
+// names the user by calling [grains.WithUser] on the request's context:
+//
+//	mux.Handle("/api/", http.StripPrefix("/api", login(node.Handler(rooms))))
+//
+// Its requests pass through Config.Interceptors. Its watches and follows end when the node closes.
+func (n *Node) Handler(kinds ...*grains.Kind) http.Handler { return n.engine.Handler(kinds) }
 
 // Shards returns the number of shards in the store.
 func (n *Node) Shards() uint32 { return n.engine.Shards() }

@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -20,21 +21,22 @@ const defaultFollowerLimit = 250_000
 var errPollCanceled = failure.New(failure.Canceled, "the poll was canceled")
 
 // SubmitPoll starts a poll. The completer receives the result, possibly before SubmitPoll returns.
-// Both messages belong to the poll until then. The returned function cancels the poll.
-func (r *Runtime) SubmitPoll(shard uint32, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse, done op.Completer) (cancel func(final bool)) {
+// Both messages belong to the poll until then. The argument info may be nil. The returned function
+// cancels the poll.
+func (r *Runtime) SubmitPoll(shard uint32, info *callinfo.Info, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse, done op.Completer) (cancel func(final bool)) {
 	var p *polls.Poll
 	if kind, err := r.polledKind(in); err != nil {
 		done.Completed(0, err)
 	} else {
-		p = r.polls.Table(shard).Submit(kind, in, out, done)
+		p = r.polls.Table(shard).Submit(kind, info, in, out, done)
 	}
 	return func(bool) { p.Cancel(errPollCanceled) }
 }
 
 // Poll is like SubmitPoll, but waits for the result as [Runtime.Invoke] does.
-func (r *Runtime) Poll(ctx context.Context, shard uint32, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse) (epoch uint64, err error) {
+func (r *Runtime) Poll(ctx context.Context, shard uint32, info *callinfo.Info, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse) (epoch uint64, err error) {
 	w := NewWaiter(1)
-	cancel := r.SubmitPoll(shard, in, out, w.For(0))
+	cancel := r.SubmitPoll(shard, info, in, out, w.For(0))
 	if abandoned := w.Wait(ctx); abandoned {
 		defer cancel(true) // after Answer, which must report why ctx ended
 	}
@@ -66,6 +68,7 @@ func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
 	in := &read.Command
 	c, err := r.fillCall(&Operation{
 		Kind: in.GetKind(), Key: in.GetKey(), Method: handles.GrainRead.Procedure, ReadOnly: true, Command: in, Reply: &read.Reply,
+		Info:  read.Info,
 		Short: true, // keeps the call off the fast path, which ignores its task
 	})
 	if err != nil {

@@ -35,8 +35,8 @@ const (
 	// CrossShard means that the keys of a transaction are in different shards. Give the keys a
 	// common tag, such as {user42}.
 	CrossShard
-	// IDReused means that the idempotency key was already used for a different request. Use a new
-	// idempotency key for each write.
+	// IDReused means that the idempotency key was already used for a different request, or by another
+	// user. Use a new idempotency key for each write.
 	IDReused
 	// SessionExpired means that the shard no longer knows the client's session. Package client
 	// handles this error automatically.
@@ -87,7 +87,7 @@ const (
 	// Unauthenticated means that the node could not identify the caller, or that the node requires
 	// TLS and was called in plain text. The message says what is missing.
 	Unauthenticated
-	// Denied means that the caller lacks a required right. The message names the right.
+	// Denied means that the caller lacks a right, the method is internal, or an interceptor refused.
 	Denied
 	// NotPublic means that the feed cannot be followed, because its kind does not declare the feed
 	// as public.

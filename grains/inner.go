@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -34,6 +35,9 @@ func (t *SlowTurn) ID() string { return t.Turn.ID() }
 // original results. A write whose request differs from the corresponding request in the earlier
 // run fails with ID_REUSED. If a write fails without a definite result, the next identical write
 // is treated as a retry of the failed write.
+//
+// The other grain sees this grain as its [Caller], with the user and the metadata of this turn.
+// [WithUser] and [WithMeta] on ctx override them.
 //
 // A write fails with DEADLOCK if it would have to wait for a handler that is itself waiting for
 // this handler.
@@ -57,6 +61,10 @@ type signer interface {
 type innerCalls struct {
 	callers []*quernv1.GrainCaller // the handlers that are waiting for this run
 	run     *kind.SlowRun
+	// The field "inherited" holds the run's user and metadata, and may be nil. The field "own" adds
+	// the run's grain as the caller.
+	inherited *callinfo.Info
+	own       callinfo.Info
 
 	naming sync.Mutex     // guards the fields below
 	writes map[string]int // number of writes to each grain
@@ -65,7 +73,8 @@ type innerCalls struct {
 
 // invoke implements SlowTurn.Invoke and TaskTurn.Invoke.
 func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer, op *handles.Operation) error {
-	if to != nil && !op.Method.Write {
+	defer func(given *callinfo.Info) { op.Info = given }(op.Info) // the handler may reuse op
+	if op.Info = t.infoFor(ctx, op); to != nil && !op.Method.Write {
 		err := to.Invoke(ctx, op)
 		t.run.NoteError(err)
 		return err

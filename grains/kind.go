@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"reflect"
@@ -28,11 +29,12 @@ type Kind struct {
 // Part is one element of the declaration of a kind with the state type S. Create parts with
 // [OnWrite], [OnRead], [OnRefusal], [OnTask] and [Upgrade].
 type Part[S any] struct {
-	handler *handler[S]
-	refusal *refusal[S]
-	task    *boundTask[S]
-	upgrade func() *upgrade[S]
-	site    string
+	handler  *handler[S]
+	refusal  *refusal[S]
+	task     *boundTask[S]
+	upgrade  func() *upgrade[S]
+	site     string
+	internal bool
 }
 
 // New declares a kind and its handlers. S is the type of a grain's state: either a struct, which
@@ -95,6 +97,7 @@ type handler[S any] struct {
 	*declaration
 
 	index    int      // in machine.handlers
+	internal bool     // only grains may call the method
 	messages bool     // requests and replies are protobuf messages
 	problems []string // validation errors for the handler's types and function
 	losses   []string // the fields of the handler's types that JSON omits
@@ -149,6 +152,12 @@ func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {
 	}
 	for _, p := range parts {
 		switch {
+		case p.internal && p.handler == nil:
+			report(cmp.Or(p.site, k.site), "a Part of %s is marked as Internal, which applies only to OnWrite and OnRead", k.name)
+		case p.internal:
+			marked := *p.handler // another kind may use the same handler without the mark
+			marked.internal = true
+			m.addHandler(&marked, p.site, report)
 		case p.handler != nil:
 			m.addHandler(p.handler, p.site, report)
 		case p.refusal != nil:

@@ -13,8 +13,9 @@ import (
 
 // Watch yields the method's current reply, and then a new reply whenever a durable change to the
 // grain alters it. A slow range loop skips replies, but always gets the latest one. Watchers with
-// equal requests share one run of the handler. The passing of time is not a change, so the handler
-// should not depend on [View.Now].
+// equal requests share one run of the handler. If the handler uses [View.Caller] or [View.Meta], only
+// watchers with equal callers and metadata share a run. The passing of time is not a change, so the
+// handler should not depend on [View.Now].
 //
 // The watch survives restarts, moved shards and broken connections. It ends with a *failure.Error
 // when ctx is done, if the handler refuses or fails, or if the caller loses the right to read the

@@ -55,8 +55,9 @@ func (m WriteMethod[Q, A]) Once(id string) WriteMethod[Q, A] {
 // calls safe to retry. The key is 1 to 128 bytes long and identifies the call; an order number is a
 // typical choice. If the same call is repeated with the same id within the retention period (24
 // hours by default), the handler does not run again and the call returns the original result, even
-// if that result was a refusal. A different call with the same id fails with ID_REUSED. If
-// id is empty, the calls carry no key and are not safe to retry.
+// if that result was a refusal. A different call with the same id fails with ID_REUSED, and so does
+// the same call by another user; see [Caller]. If id is empty, the calls carry no key and are not
+// safe to retry.
 func (m WriteMethod[Q, A]) IdempotencyKey(id string) WriteMethod[Q, A] { return m.Once(id) }
 
 // Guarded returns a copy of m whose calls carry the fencing token of a lock; see [handles.Guard].

@@ -61,7 +61,7 @@ func (r *rig) stop() {
 func (r *rig) Invoke(ctx context.Context, op *handles.Operation) error {
 	if in, ok := op.Request.(*quernv1.GrainServicePollRequest); ok {
 		out, _ := op.Reply.(*quernv1.GrainServicePollResponse)
-		_, err := r.rt.Poll(ctx, 0, in, out)
+		_, err := r.rt.Poll(ctx, 0, nil, in, out)
 		return err
 	}
 	_, err := r.rt.Invoke(ctx, 0, &actors.Operation{

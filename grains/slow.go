@@ -123,7 +123,7 @@ func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
 		ctx, c.turn.sharing.cancel = context.WithCancelCause(ctx)
 		defer c.turn.sharing.cancel(nil)
 	}
-	c.turn.ctx, c.turn.run, c.turn.identity = ctx, run, run.Identity //nolint:fatcontext // Run is called only once
+	c.turn.ctx, c.turn.identity = c.turn.prepare(ctx, run, c.turn.of, c.turn.key), run.Identity //nolint:fatcontext // Run is called only once
 	a := &c.turn.access
 	a.entries, a.cold, a.slow = run.Entries, false, &c.turn.sharing
 	defer func() {

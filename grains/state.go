@@ -154,6 +154,8 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 		return s.applyFanout(t, q, reply)
 	case m == nil:
 		return s.applyBuiltIn(t, request, reply)
+	case m.internal && !t.FromGrain():
+		return false, m.errInternal()
 	case m.write && t.ReadOnly:
 		return false, failure.New(failure.InvalidField, "%s is a write method; declare it with grains.Write (only a read method can be watched)", m)
 	case t.Message && t.Ended == nil:
@@ -335,7 +337,9 @@ func (m *machine[S]) unknownMethod(request proto.Message) error {
 	}
 	names := make([]string, 0, len(m.handlers))
 	for _, h := range m.handlers {
-		names = append(names, h.name)
+		if !h.internal {
+			names = append(names, h.name)
+		}
 	}
 	return failure.New(failure.UnknownMethod, "%s has no method %s; it has %s", m.name, q.GetMethod(), strings.Join(names, ", "))
 }

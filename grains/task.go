@@ -207,8 +207,8 @@ func (c *taskCode[Q, A]) Run(ctx context.Context, run *kind.TaskRun) ([]byte, er
 	if err != nil {
 		return nil, failure.New(failure.HandlerFailed, "%s", excerpt(err))
 	}
-	t := &TaskTurn{Context: ctx, of: m.kind, attempt: run}
-	t.run = &run.SlowRun
+	t := &TaskTurn{of: m.kind, attempt: run}
+	t.Context = t.prepare(ctx, &run.SlowRun, run.Kind, run.Key)
 	out, err := c.run(t, in)
 	if !isNil(err) {
 		if e := refused(m, err); errors.Is(e, failure.Refused) {

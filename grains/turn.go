@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -15,6 +16,8 @@ type View struct {
 	turn    *kind.Turn
 	call    uint64 // see kind.Outside; 0 unless the handler is running on the shard
 	access  access
+	info    *callinfo.Info
+	from    kind.Address // empty unless the turn handles a message
 }
 
 // Key returns the grain's key.
@@ -47,6 +50,8 @@ type AnyTurn interface {
 	Key() string
 	Now() time.Time
 	Log() *slog.Logger
+	Caller() Caller
+	Meta(key string) string
 	ID() string
 	Due() time.Time
 	Seq() uint64
@@ -167,7 +172,12 @@ func (m *machine[S]) face(t *kind.Turn) *Turn {
 
 // enter prepares the Turn seen for a handler of the kind.
 func (m *machine[S]) enter(seen *Turn, t *kind.Turn) {
-	seen.of, seen.key, seen.turn = string(m.name), t.Key(), t
+	seen.of, seen.key, seen.turn, seen.info = string(m.name), t.Key(), t, t.Info
+	if t.Message {
+		seen.from = t.From
+	} else if seen.from.Kind != "" {
+		seen.from = kind.Address{}
+	}
 	seen.effects.begin(t, string(m.stored))
 	a := &seen.access
 	a.entries, a.kept, a.cold, a.failed = t.Entries, m.collections, t.Cold, nil

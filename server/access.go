@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
@@ -55,8 +56,14 @@ func (c *core) forwarded(ctx context.Context) bool {
 
 // check authorizes a short-lived call.
 func (c *core) check(ctx context.Context, n *access.Need, request proto.Message) *failure.Error {
+	_, refused := c.checkUser(ctx, n, request)
+	return refused
+}
+
+// checkUser is like check, and also returns a context that holds the caller's user.
+func (c *core) checkUser(ctx context.Context, n *access.Need, request proto.Message) (context.Context, *failure.Error) {
 	if c.access == nil || c.forwarded(ctx) {
-		return nil
+		return ctx, nil
 	}
 	var who access.Caller
 	who.Show(credentialOf(ctx))
@@ -64,19 +71,27 @@ func (c *core) check(ctx context.Context, n *access.Need, request proto.Message)
 	if refused != nil {
 		c.slowDown(ctx)
 	}
-	return refused
+	return c.withUserOf(ctx, &who), refused
 }
 
-// follow authorizes a long-lived call. If the caller later loses the permission, the returned
-// context is canceled with the denial as the cause. The returned function must be called when the
-// call ends.
+// withUserOf returns a context that holds the user of a caller, unless the caller is anonymous.
+func (c *core) withUserOf(ctx context.Context, who *access.Caller) context.Context {
+	if user := c.access.User(who); user != nil {
+		return callinfo.With(ctx, user)
+	}
+	return ctx
+}
+
+// follow authorizes a long-lived call. The returned context holds the caller's user. If the caller
+// later loses the permission, that context is canceled with the denial as the cause. The returned
+// function must be called when the call ends.
 func (c *core) follow(ctx context.Context, n *access.Need, request proto.Message) (_ context.Context, done func(), refused *failure.Error) {
 	if c.access == nil || c.forwarded(ctx) {
 		return ctx, func() {}, nil
 	}
 	who := new(access.Caller)
 	who.Show(credentialOf(ctx))
-	ctx, cancel := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(c.withUserOf(ctx, who))
 	lasting, refused := c.access.Follow(who, n, request, func(e *failure.Error) { cancel(e) })
 	if refused != nil {
 		c.slowDown(ctx)
@@ -128,7 +143,8 @@ func (c *caller) authorize(ctx context.Context, request proto.Message) (_ contex
 	if isRevocable(c.method) {
 		return c.follow(ctx, c.need, request)
 	}
-	return ctx, func() {}, c.check(ctx, c.need, request)
+	ctx, refused = c.checkUser(ctx, c.need, request)
+	return ctx, func() {}, refused
 }
 
 // streamAccess holds a stream's authorization state. Only the stream's reader goroutine uses it.
@@ -151,7 +167,7 @@ func (s *stream) beginAccess() {
 		s.who = new(access.Caller)
 		s.who.Show(credentialOf(s.frames.Context()))
 	} else {
-		s.certified = connInfoOf(s.frames.Context()).certifiedUser()
+		s.certified = connInfoOf(s.frames.Context()).user
 	}
 }
 

@@ -45,6 +45,9 @@ type core struct {
 	// reads reports whether a method of a user-defined kind is known to be read-only. The function
 	// may be nil.
 	reads func(kind, method string) bool
+	// intercept and isWatch are Config.Intercept and Config.Watches. Both may be nil.
+	intercept Interceptor
+	isWatch   func(kind, name string) bool
 }
 
 // caller runs the calls of one method on one transport.
@@ -89,11 +92,20 @@ func (c *caller) run(ctx context.Context, request proto.Message, origin *handles
 		}
 		ctx = allowed
 	}
-	if refused := c.limiter.enterCall(c.method); refused != nil {
+	ctx, refused := c.withInfo(ctx)
+	if refused == nil {
+		refused = c.limiter.enterCall(c.method)
+	}
+	if refused != nil {
 		c.metrics.fail(refused.Reason)
 		return c.transport.fail(ctx, refused)
 	}
 	defer c.limiter.leaveCall(c.method)
+	if c.intercept != nil {
+		if o, ok := w.(operationWork); ok {
+			w = c.intercepted(TargetOf(o.operation()), w)
+		}
+	}
 	begin := time.Now()
 	err := c.guarded(ctx, w)
 	c.metrics.took(time.Since(begin))

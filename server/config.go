@@ -21,6 +21,7 @@ import (
 // The methods should return a *failure.Error or a context error; any other error is logged and
 // reported to the client as INTERNAL.
 type Backend interface {
+	// Invoke takes the caller and the metadata from its context; see callinfo.From.
 	handles.Invoker
 	op.Submitter
 	// SubmitWait is like Submit for a method that may wait, for example for a lock. The returned
@@ -125,6 +126,13 @@ type Config struct {
 	// Reads reports whether a method of a user-defined kind is known to be read-only. If Reads is
 	// nil, no method is treated as read-only.
 	Reads func(kind, method string) bool
+	// Watches reports whether a name in a request for server-sent events is known to be a read method
+	// of the kind, and not also a feed. Intercept then sees only a watch, without a preceding attempt
+	// to follow. Watches may be nil.
+	Watches func(kind, name string) bool
+	// Intercept, if not nil, wraps the operations and watches of clients after they have been
+	// authorized. It does not see those that another node has forwarded.
+	Intercept Interceptor
 	// Access authorizes requests. If Access is nil, everything is allowed.
 	Access *access.Control
 	// Logger receives state changes at level Info, bugs at Error and bad connections at Debug. If

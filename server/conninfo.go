@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 )
 
 // connInfo describes a connection and the identity that its client has proven. It is immutable.
@@ -20,6 +21,9 @@ type connInfo struct {
 	// names holds the DNS names of the verified client certificate, or the common name if the
 	// certificate has no DNS names. The field is nil if there is no certificate.
 	names []string
+	// user holds only the first of the names, which is the client's user if the node has no access
+	// file. The field is nil if there is no such name.
+	user *callinfo.Info
 }
 
 // AuthType implements credentials.AuthInfo.
@@ -51,6 +55,11 @@ func newConnInfo(transport string, state *tls.ConnectionState) *connInfo {
 	leaf := state.VerifiedChains[0][0]
 	if i.names = slices.Clone(leaf.DNSNames); len(i.names) == 0 && leaf.Subject.CommonName != "" {
 		i.names = []string{leaf.Subject.CommonName}
+	}
+	if user := new(callinfo.Info); len(i.names) > 0 {
+		if user.SetUser(i.names[0]); user.User != "" {
+			i.user = user
+		}
 	}
 	return i
 }

@@ -46,6 +46,16 @@
 // clients, but not requests that another node has forwarded. A long-lived call ends if its caller
 // loses the permission to make the call.
 //
+// # Callers and interceptors
+//
+// The user of a request comes from Config.Access, or from the client's certificate if there is no
+// access file. Clients choose only their metadata and their trace context. The server accepts a user
+// or a calling grain from the network only on the stream of another node. Config.Intercept wraps each
+// operation and watch of a client between admission and the backend.
+//
+// [NewHandler] serves the routes of some user-defined kinds without a listener, for a program that
+// authenticates the requests itself.
+//
 // # Watches
 //
 // A watch is a long-lived call. Watches have their own limits, Config.MaxWatches and

@@ -56,7 +56,7 @@ func (c *caller) sendEvents(w http.ResponseWriter, r *http.Request) {
 	on := *c
 	on.transport = stream
 	err := on.runWatch(r.Context(), r.RemoteAddr, q.grain(), func(ctx context.Context, b Backend) error {
-		return q.serve(ctx, b, c.heartbeat, stream)
+		return q.serve(ctx, b, c.core, stream)
 	})
 	if e, ok := errors.AsType[*failure.Error](err); ok && r.Context().Err() == nil {
 		stream.end(r, e)

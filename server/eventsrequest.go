@@ -115,17 +115,23 @@ func (q *eventsRequest) grain() keyedMessage {
 }
 
 // serve sends the feed's entries, or the read method's replies if the kind has no such feed.
-func (q *eventsRequest) serve(ctx context.Context, b Backend, heartbeat time.Duration, to *eventStream) error {
-	ctx, alive, stop := untilSilent(ctx, heartbeat)
-	defer stop()
+func (q *eventsRequest) serve(ctx context.Context, b Backend, c *core, to *eventStream) error {
 	var noFeed *failure.Error
-	if q.follow != nil {
-		err := handles.FollowFeed(ctx, b, q.follow, heartbeat, alive(to.sendEntries))
+	if q.follow != nil && (q.watch == nil || c.isWatch == nil || !c.isWatch(q.watch.GetKind(), q.watch.GetMethod())) {
+		err := c.around(ctx, watchTarget(eventsMethod, q.follow), func(ctx context.Context) error {
+			ctx, alive, stop := untilSilent(ctx, c.heartbeat)
+			defer stop()
+			return whyEnded(ctx, handles.FollowFeed(ctx, b, q.follow, c.heartbeat, alive(to.sendEntries)))
+		})
 		if noFeed = unknownName(err); noFeed == nil || q.watch == nil || to.begun {
 			return err
 		}
 	}
-	err := handles.WatchRead(ctx, b, q.watch, heartbeat, alive(to.sendReply))
+	err := c.around(ctx, watchTarget(eventsMethod, q.watch), func(ctx context.Context) error {
+		ctx, alive, stop := untilSilent(ctx, c.heartbeat)
+		defer stop()
+		return whyEnded(ctx, handles.WatchRead(ctx, b, q.watch, c.heartbeat, alive(to.sendReply)))
+	})
 	if noMethod := unknownName(err); noMethod != nil && noFeed != nil {
 		return failure.New(failure.UnknownMethod, "%s, and %s", noFeed.Message, noMethod.Message)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -32,7 +33,10 @@ func (s *submitted) Completed(epoch uint64, err error) {
 	close(s.ended)
 }
 
+func (s *submitted) operation() *handles.Operation { return &s.op }
+
 func (s *submitted) run(ctx context.Context, b Backend) error {
+	s.op.Info = callinfo.From(ctx)
 	deadline, _ := ctx.Deadline()
 	b.Submit(&s.op, deadline, s)
 	select {

@@ -58,7 +58,8 @@ func (s *Server) newHTTP(bound string) *http.Server {
 	}
 }
 
-func (s *Server) routes() http.Handler {
+// connectOptions returns the options that all Connect handlers share.
+func (s *Server) connectOptions() []connect.HandlerOption {
 	options := []connect.HandlerOption{
 		boundedGzip(s.cfg.MaxMessageBytes),
 		connect.WithCompressMinBytes(compressFrom),
@@ -66,7 +67,11 @@ func (s *Server) routes() http.Handler {
 	for _, codec := range jsonCodecs() {
 		options = append(options, connect.WithCodec(codec))
 	}
-	on := s.callers("http", connectTransport{})
+	return options
+}
+
+func (s *Server) routes() http.Handler {
+	on, options := s.callers("http", connectTransport{}), s.connectOptions()
 	mux := http.NewServeMux()
 	for _, service := range services {
 		for _, m := range service.methods {
@@ -123,7 +128,7 @@ func (s *Server) counted(next http.Handler) http.Handler {
 		if s.core.access != nil {
 			r = withAuthorization(r)
 		}
-		next.ServeHTTP(w, r)
+		next.ServeHTTP(w, withClaims(r))
 	})
 }
 

@@ -183,6 +183,8 @@ func invoke[Q, R any, PQ message[Q], PR message[R]](ctx context.Context, c *call
 // invocation adapts an operation to the work interface.
 type invocation handles.Operation
 
+func (o *invocation) operation() *handles.Operation { return (*handles.Operation)(o) }
+
 func (o *invocation) run(ctx context.Context, b Backend) error {
 	return b.Invoke(ctx, (*handles.Operation)(o))
 }

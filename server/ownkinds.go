@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -183,6 +184,9 @@ func (c rawCodec) Name() string { return string(c) }
 
 // Marshal implements connect.Codec.
 func (c rawCodec) Marshal(message any) ([]byte, error) {
+	if status, ok := message.(proto.Message); ok && c == "proto" { // gRPC and gRPC-Web encode errors with this codec
+		return proto.Marshal(status)
+	}
 	m, ok := message.(*rawMessage)
 	if !ok {
 		return nil, fmt.Errorf("server: cannot marshal %T: not a raw message", message)

@@ -31,6 +31,8 @@ type Server struct {
 	origins  []string      // the parsed Config.AllowOrigins; set by Start
 	stopping chan struct{} // closed when the first call to Stop begins
 	stopped  chan struct{} // closed when the first call to Stop has finished
+	// intercepting is the backend of the streams, or nil if the server has no interceptor.
+	intercepting *interceptingBackend
 
 	// The field "handlers" tracks running HTTP handlers and stream goroutines. The field "framed"
 	// tracks the connections that carry frames without gRPC, and the field "serving" tracks the
@@ -59,18 +61,27 @@ func New(cfg Config) *Server {
 		stopping: make(chan struct{}),
 		stopped:  make(chan struct{}),
 	}
-	s.core = &core{
-		backend: cfg.Backend, log: cfg.Logger, limiter: newLimiter(cfg.MaxInFlight),
-		watches: newWatchTable(cfg.MaxWatches, cfg.MaxWatchesPerConn), heartbeat: cfg.Heartbeat,
-		access: cfg.Access, refusals: &spacing{pause: refusalPause, most: refusalPauseMax}, reads: cfg.Reads,
-	}
-	s.core.peers, _ = cfg.Backend.(Peer)
-	if cfg.TLS != nil {
-		s.core.nodeName, s.core.plaintext = cfg.NodeName, cfg.AllowPlaintext
+	if s.core = newCore(cfg); cfg.Intercept != nil {
+		s.intercepting = newInterceptingBackend(s.core)
 	}
 	s.grains = s.newGrains(newGRPCTransport())
 	s.health = &health{ready: s.ready, stopping: s.stopping}
 	return s
+}
+
+// newCore returns the core for a configuration that has its defaults applied.
+func newCore(cfg Config) *core {
+	c := &core{
+		backend: cfg.Backend, log: cfg.Logger, limiter: newLimiter(cfg.MaxInFlight),
+		watches: newWatchTable(cfg.MaxWatches, cfg.MaxWatchesPerConn), heartbeat: cfg.Heartbeat,
+		access: cfg.Access, refusals: &spacing{pause: refusalPause, most: refusalPauseMax}, reads: cfg.Reads,
+		intercept: cfg.Intercept, isWatch: cfg.Watches,
+	}
+	c.peers, _ = cfg.Backend.(Peer)
+	if cfg.TLS != nil {
+		c.nodeName, c.plaintext = cfg.NodeName, cfg.AllowPlaintext
+	}
+	return c
 }
 
 // callers returns a function that creates the caller for a method on the given transport.
@@ -251,6 +262,7 @@ func (s *Server) stop(ctx context.Context) error {
 	g, lis, h, httpLis, gauges := s.life.grpc, s.life.grpcLis, s.life.http, s.life.httpLis, s.life.gauges
 	s.mu.Unlock()
 	cut := s.core.limiter.drain(ctx)
+	s.intercepting.stop()
 	s.closeAll(ctx, g, lis, h, httpLis)
 	for _, name := range gauges {
 		s.cfg.Metrics.UnregisterMetric(name)

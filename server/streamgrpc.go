@@ -23,10 +23,14 @@ func grainStream(s *grainService, cut func(net.Addr)) grpc.StreamDesc {
 }
 
 func (s *Server) newGrains(f transport) *grainService {
-	lists, _ := s.cfg.Backend.(op.ListSubmitter)
-	commands, _ := s.cfg.Backend.(op.CommandSubmitter)
+	shared := *s.core
+	if s.intercepting != nil {
+		shared.backend = s.intercepting
+	}
+	lists, _ := shared.backend.(op.ListSubmitter)
+	commands, _ := shared.backend.(op.CommandSubmitter)
 	return &grainService{
-		core: s.core, transport: f, lists: lists, commands: commands, methods: streamMethodsOf(s.callers("stream", f)),
+		core: &shared, transport: f, lists: lists, commands: commands, methods: streamMethodsOf(s.callers("stream", f)),
 		maxFrame: s.cfg.MaxMessageBytes, slowReader: s.cfg.WriteTimeout, stopping: s.stopping, readers: &s.handlers,
 		bursts: spacing{pause: burstPause, most: burstPauseMax},
 	}

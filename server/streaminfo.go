@@ -10,7 +10,7 @@ import (
 // streamInfo determines the callers of a stream's operations. Only the stream's reader goroutine
 // uses it.
 type streamInfo struct {
-	certified *callinfo.Info // the user that the client's certificate names, or nil
+	certified *callinfo.Info // see connInfo.user
 	// lastDecoded is the decoded form of lastEncoded. Consecutive operations usually carry the same
 	// CallInfo.
 	lastEncoded []byte

@@ -122,7 +122,11 @@ type sendError struct{ error }
 // watch sends a key's events until the client disconnects, the backend ends the watch or the
 // server stops. The argument conn is the remote address of the client's connection.
 func (c *watchCaller) watch(ctx context.Context, conn string, in keyedMessage, to sink) error {
-	return c.runWatch(ctx, conn, in, func(ctx context.Context, b Backend) error { return c.serve(ctx, b, c, in, to) })
+	w := workFunc(func(ctx context.Context, b Backend) error { return c.serve(ctx, b, c, in, to) })
+	if c.intercept != nil && (c.method.Kind == handles.KindGrain || c.method == handles.LockHolding || !c.forwarded(ctx)) { // nodes forward only the watches of built-in kinds
+		w = c.intercepted(watchTarget(c.method.Method, in), w)
+	}
+	return c.runWatch(ctx, conn, in, w)
 }
 
 // runWatch is like run for a long-lived call. It ends the work if the caller loses the permission
@@ -134,6 +138,9 @@ func (c *caller) runWatch(ctx context.Context, conn string, in proto.Message, w 
 	}
 	ctx, done, refused := c.follow(ctx, c.need, in)
 	defer done()
+	if refused == nil {
+		ctx, refused = c.withInfo(ctx)
+	}
 	if refused != nil {
 		c.metrics.fail(refused.Reason)
 		return c.transport.fail(ctx, refused)

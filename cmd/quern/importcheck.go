@@ -65,7 +65,7 @@ func (i *importer) compareKeys(ctx context.Context) error {
 	}
 	err := i.each(ctx, "compared", piece, func(kind string, line int, record *quernv1.KeyRecord) error {
 		i.order.add(kind, record.GetKey())
-		compared := comparedOf(kind, record)
+		compared := comparedOf(record)
 		if kind != batch.kind || batch.full() || batch.entriesDiffer || batch.bytes+sizeOf(compared) > batchBytes {
 			if err := flush(kind); err != nil {
 				return err
@@ -112,13 +112,13 @@ func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, p
 
 // comparedOf returns the parts of a record that the node needs for its checks. Those parts are the
 // state, the collections, and the keys of the record's guards and message recipients. The importing
-// user needs rights for those keys too.
-func comparedOf(kind string, record *quernv1.KeyRecord) *quernv1.KeyRecord {
+// user needs rights for those keys too, and the right to operate if the record has any message.
+func comparedOf(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Answers == nil && record.Messages == nil {
 		return record
 	}
 	compared := &quernv1.KeyRecord{Key: record.GetKey(), State: record.GetState(), Guards: record.GetGuards(), Collections: record.GetCollections()}
-	seen := map[kindAndKey]bool{{kind, record.GetKey()}: true}
+	seen := make(map[kindAndKey]bool)
 	for _, m := range record.GetMessages() {
 		if to := (kindAndKey{m.GetKind(), m.GetKey()}); !seen[to] {
 			seen[to] = true

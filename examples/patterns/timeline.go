@@ -24,7 +24,7 @@ var authors = grains.New("Author",
 ).Keeps(Posts)
 
 var timelines = grains.New("Timeline",
-	grains.OnWrite(Deliver, (*Timeline).Deliver),
+	grains.OnWrite(Deliver, (*Timeline).Deliver).Internal(),
 	grains.OnRead(Unread, func(l *Timeline, _ *grains.View, _ struct{}) ([]string, error) { return l.Unread, nil }),
 )
 

@@ -23,6 +23,7 @@ type engine interface {
 	kind.Reader
 	kind.Aliased
 	kind.Replayer
+	kind.Restricter
 	kind.Describer
 	kind.Warner
 	kind.Keeper

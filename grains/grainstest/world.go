@@ -27,6 +27,11 @@
 //   - An ordinary handler that reads or changes a table, or iterates over a feed, is interrupted at
 //     that point and runs again, as if the entries had not been in memory.
 //
+// # Callers
+//
+// [grains.WithUser] and [grains.WithMeta] work as they do on a node. [World.As] calls internal methods,
+// [World.Intercepted] tests interceptors, and [World.Handler] tests a service's HTTP routes.
+//
 // # Time
 //
 // For grains, time stands still until you call [World.Advance]. Advance runs everything that
@@ -67,6 +72,9 @@ import (
 type World struct {
 	tb   testing.TB
 	node *node.Simulated
+	// These fields are set only in the views that As and Intercepted return.
+	caller       grains.Caller
+	interceptors []grains.Interceptor
 }
 
 // New returns a World that runs the given kinds and is closed when the test ends. An invalid
@@ -90,13 +98,13 @@ func New(tb testing.TB, kinds ...*grains.Kind) *World {
 			tb.Errorf("grainstest: %v", err)
 		}
 	})
-	return &World{tb, n}
+	return &World{tb: tb, node: n}
 }
 
 // Invoke implements handles.Invoker, so that a World can be passed to grain methods and to
 // functions such as handles.NewCounter in place of a node.
 func (w *World) Invoke(ctx context.Context, op *handles.Operation) error {
-	return w.node.Invoke(ctx, op)
+	return w.node.InvokeThrough(w.withCaller(ctx), op, w.interceptors)
 }
 
 // Advance moves the clock of all grains forward by d, and runs everything that becomes due in that

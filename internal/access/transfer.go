@@ -31,8 +31,10 @@ func exportPart(request proto.Message, i int) (right, bool) {
 	return r, i == 0
 }
 
-// importPart returns three write rights for each imported key: one for the key itself, one for the
-// recipients of the key's messages and feeds, and one for the locks whose fencing tokens guard the key.
+// importPart returns four rights for each imported key. The first three are write rights: one for the
+// key itself, one for the recipients of the key's messages and feeds, and one for the locks whose
+// fencing tokens guard the key. The fourth is the right to operate, if the key has messages or
+// subscribers. The recipients of such messages trust the sender and the user that the import names.
 func importPart(request proto.Message, i int) (right, bool) {
 	q, ok := request.(interface {
 		GetKind() string
@@ -41,15 +43,15 @@ func importPart(request proto.Message, i int) (right, bool) {
 	if !ok {
 		return right{}, i == 0
 	}
-	if i/3 >= len(q.GetKeys()) {
+	if i/4 >= len(q.GetKeys()) {
 		r := right{verb: known}
 		if raise, ok := request.(*quernv1.TransferServiceImportRequest); ok { // an import that carries no keys only raises the epoch of one key's shard
 			r = right{verb: write, kind: q.GetKind(), key: raise.GetKey()}
 		}
 		return r, i == 0
 	}
-	record, all := q.GetKeys()[i/3], right{verb: anything}
-	switch i % 3 {
+	record, all := q.GetKeys()[i/4], right{verb: anything}
+	switch i % 4 {
 	case 0:
 		all = all.withWrite(q.GetKind(), record.GetKey())
 	case 1:
@@ -61,9 +63,13 @@ func importPart(request proto.Message, i int) (right, bool) {
 				all = all.withWrite(m.GetKind(), m.GetKey())
 			}
 		}
-	default:
+	case 2:
 		for _, mark := range record.GetGuards() {
 			all = all.withWrite(handles.KindLock, mark.GetLock())
+		}
+	default:
+		if len(record.GetMessages()) > 0 || publishes(record) {
+			all = right{verb: operate}
 		}
 	}
 	return all, true

@@ -19,6 +19,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/keyfile"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -98,7 +99,9 @@ func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 		if r.IntN(2) == 0 {
 			a.Answer = &storev1.OnceRecord_Refusal{Refusal: refusal(r)}
 		}
-		k.Answers = append(k.Answers, &quernv1.KeptAnswer{IdempotencyKey: text(r), Record: a})
+		id := text(r) + strconv.Itoa(len(k.GetAnswers())) // unique, because the users are listed by idempotency key
+		a.User = pick(r, "", text(r))
+		k.Answers = append(k.Answers, &quernv1.KeptAnswer{IdempotencyKey: id, Record: a})
 	}
 	for range pick(r, 0, 0, 1, 2) {
 		k.Guards = append(k.Guards, &storev1.GuardMark{Lock: text(r), Token: 1 + long(r)/2, UsedAtMs: timestamp(r)})
@@ -108,6 +111,11 @@ func record(t *testing.T, r *rand.Rand, kind string) *quernv1.KeyRecord {
 			Kind: "Account", Key: text(r), Method: "Deposit", Request: []byte(pick(r, "", `{"a":1}`, "[1]", "\x0a\x0a1234567890", `"x"`)), Encoding: r.Uint32N(3),
 			FromKind: "bank.v1.Account", FromKey: text(r), OriginShard: r.Uint32N(256), OriginNumber: long(r), SentAtMs: 1 + timestamp(r), DueAtMs: timestamp(r),
 			Name: pick(r, "", text(r)), Failures: r.Uint32N(3), Failure: pick(r, "", text(r)), NextAtMs: timestamp(r),
+		}
+		if r.IntN(2) == 0 {
+			info := callinfo.Info{User: pick(r, "", "ann"), TraceParent: "parent", TraceState: pick(r, "", "state")}
+			info.SetMeta("lang", text(r))
+			m.Info = info.Append(nil)
 		}
 		switch r.IntN(6) {
 		case 0, 1:

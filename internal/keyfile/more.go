@@ -5,11 +5,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
 
+	"github.com/quern-io/quern/internal/callinfo"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -26,7 +28,9 @@ type moreLine struct {
 // readers reject unknown members there, but ignore the member "keys" in the line of a key.
 type keysLine struct {
 	// KeptFor maps an idempotency key to the message that its result is kept for.
-	KeptFor map[string]string `json:"kept_for"`
+	KeptFor map[string]string `json:"kept_for,omitempty"`
+	// Users maps an idempotency key to the user who made the write.
+	Users map[string]string `json:"users,omitempty"`
 }
 
 // answerLine is the stored result for an idempotency key; see quern.store.v1.OnceRecord.
@@ -72,6 +76,11 @@ type messageLine struct {
 	Failures number       `json:"failures,omitempty"`
 	Failure  string       `json:"failure,omitempty"`
 	Refusal  *refusalLine `json:"refusal,omitempty"`
+	// These members are the message's quern.v1.CallInfo. Earlier readers ignore them.
+	User        string            `json:"user,omitempty"`
+	Meta        map[string]string `json:"meta,omitempty"`
+	TraceParent string            `json:"traceparent,omitempty"`
+	TraceState  string            `json:"tracestate,omitempty"`
 	// These members need version 2, because a reader of version 1 would ignore them.
 	Task   *taskLine   `json:"task,omitempty"`
 	Repeat *repeatLine `json:"repeat,omitempty"`
@@ -115,12 +124,8 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 	for _, a := range r.GetAnswers() {
 		of := a.GetRecord()
 		line.Answers = append(line.Answers, answerLine{a.GetIdempotencyKey(), timestamp(of.GetAtMs()), long(of.GetRequestHash()), long(of.GetExactHash()), of.GetReply(), lineOf(of.GetRefusal())})
-		if of.GetKeptFor() != "" {
-			if line.Keys.KeptFor == nil {
-				line.Keys.KeptFor = make(map[string]string)
-			}
-			line.Keys.KeptFor[a.GetIdempotencyKey()] = of.GetKeptFor()
-		}
+		line.Keys.KeptFor = withEntry(line.Keys.KeptFor, a.GetIdempotencyKey(), of.GetKeptFor())
+		line.Keys.Users = withEntry(line.Keys.Users, a.GetIdempotencyKey(), of.GetUser())
 	}
 	for _, g := range r.GetGuards() {
 		line.Guards = append(line.Guards, guardLine{g.GetLock(), long(g.GetToken()), timestamp(g.GetUsedAtMs())})
@@ -131,6 +136,11 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			From: m.GetFromKind() + "/" + m.GetFromKey(), To: m.GetKind() + "/" + m.GetKey(), Method: m.GetMethod(),
 			Encoding: number(m.GetEncoding()), Name: m.GetName(), SentAt: timestamp(m.GetSentAtMs()), DueAt: timestamp(m.GetDueAtMs()),
 			NextAt: timestamp(m.GetNextAtMs()), Failures: number(m.GetFailures()), Failure: m.GetFailure(), Refusal: lineOf(m.GetRefusal()),
+		}
+		if info, invalid := callinfo.Decode(m.GetInfo()); invalid != nil {
+			return b, invalid
+		} else if info != nil {
+			one.User, one.Meta, one.TraceParent, one.TraceState = info.User, maps.Collect(info.Meta.All()), info.TraceParent, info.TraceState
 		}
 		if t := m.GetTask(); t != nil {
 			one.Task = &taskLine{number(t.GetTimeoutMs()), t.GetMaxAttempts(), t.GetAttempt(), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId()}
@@ -148,6 +158,18 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 		line.Messages = append(line.Messages, one)
 	}
 	return appendMembers(b, line)
+}
+
+// withEntry adds an entry to a map, which may be nil, unless the value is empty.
+func withEntry(m map[string]string, key, value string) map[string]string {
+	if value == "" {
+		return m
+	}
+	if m == nil {
+		m = make(map[string]string)
+	}
+	m[key] = value
+	return m
 }
 
 func lineOf(r *storev1.Refusal) *refusalLine {
@@ -174,7 +196,8 @@ func appendCompact(b, text []byte) []byte {
 // fill adds the line's records to r.
 func (l *moreLine) fill(r *quernv1.KeyRecord) error {
 	for _, a := range l.Answers {
-		record := &storev1.OnceRecord{AtMs: int64(a.At), RequestHash: uint64(a.RequestHash), ExactHash: uint64(a.ExactHash), KeptFor: l.Keys.KeptFor[a.ID]}
+		record := &storev1.OnceRecord{AtMs: int64(a.At), RequestHash: uint64(a.RequestHash), ExactHash: uint64(a.ExactHash)}
+		record.KeptFor, record.User = l.Keys.KeptFor[a.ID], l.Keys.Users[a.ID]
 		if a.Refusal != nil {
 			record.Answer = &storev1.OnceRecord_Refusal{Refusal: a.Refusal.record()}
 		} else {
@@ -204,6 +227,15 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 	if !from || !to || wrong != nil || err != nil {
 		return nil, fmt.Errorf("message %.40q has an invalid value in one of the fields 'id', 'from' and 'to'", m.ID)
 	}
+	var info callinfo.Info
+	info.SetUser(m.User)
+	info.SetTrace(m.TraceParent, m.TraceState)
+	for name, value := range m.Meta {
+		info.SetMeta(name, value)
+	}
+	if invalid := info.Err(); invalid != nil {
+		return nil, fmt.Errorf("message %.40q: %s", m.ID, invalid.Message)
+	}
 	request := m.RequestBase64
 	if len(m.Request) > 0 {
 		request = appendCompact(nil, m.Request)
@@ -212,7 +244,7 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 		Kind: toKind, Key: toKey, Method: m.Method, Request: request, Encoding: uint32(m.Encoding), FromKind: fromKind, FromKey: fromKey, //nolint:gosec // checked where it is used
 		OriginShard: uint32(shard), OriginNumber: origin, SentAtMs: int64(m.SentAt), DueAtMs: int64(m.DueAt), Name: m.Name,
 		Failures: uint32(m.Failures), Failure: m.Failure, NextAtMs: int64(m.NextAt), Refusal: m.Refusal.record(), //nolint:gosec // checked where it is used
-		Task: m.Task.record(), Repeat: m.Repeat.record(),
+		Task: m.Task.record(), Repeat: m.Repeat.record(), Info: info.Append(nil),
 	}, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -61,6 +62,7 @@ type Config struct {
 	MinFreeBytes            int64
 	BackupDir               string
 	Kinds                   []*grains.Kind
+	Interceptors            []grains.Interceptor
 	Paused                  bool
 	Logger                  *slog.Logger
 	Metrics                 *metrics.Set
@@ -153,6 +155,8 @@ func (c Config) validate() error {
 		return errors.New("in a cluster, an access file requires node certificates: without them any client could act as a node")
 	case c.BackupDir != "" && c.Store != StoreEmbedded && c.Store != StoreReplicated:
 		return errors.New("backups of a running node require the embedded or replicated store; for PostgreSQL, use its own tools")
+	case slices.ContainsFunc(c.Interceptors, func(i grains.Interceptor) bool { return i == nil }):
+		return errors.New("an element of Interceptors is nil")
 	case c.ResidentLimit < 0:
 		return fmt.Errorf("invalid resident limit %d: must not be negative", c.ResidentLimit)
 	case c.TaskLimit < 0:

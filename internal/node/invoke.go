@@ -55,7 +55,7 @@ func (n *Node) invokeHere(ctx context.Context, op *handles.Operation) (err error
 	shard := keyspace.Shard(op.Key, n.info.Shards)
 	var epoch uint64
 	if in, out := pollOf(op); in != nil {
-		epoch, err = n.runtime.Poll(ctx, shard, in, out)
+		epoch, err = n.runtime.Poll(ctx, shard, op.Info, in, out)
 	} else {
 		of := operation(op)
 		epoch, err = n.runtime.Invoke(ctx, shard, &of)
@@ -154,7 +154,7 @@ func (n *Node) setOrigin(op *handles.Operation) (shard uint32) {
 func (n *Node) SubmitWait(op *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool)) {
 	shard := n.setOrigin(op)
 	if in, out := pollOf(op); in != nil {
-		return n.runtime.SubmitPoll(shard, in, out, done)
+		return n.runtime.SubmitPoll(shard, op.Info, in, out, done)
 	}
 	of := operation(op)
 	return n.runtime.Submit(shard, &of, deadline, done).Cancel

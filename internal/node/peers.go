@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -17,6 +18,11 @@ type memberBackend struct {
 	*routing.Router
 
 	member *member
+}
+
+// Invoke implements server.Backend. Unlike the router, it takes the caller and the metadata from ctx.
+func (b memberBackend) Invoke(ctx context.Context, op *handles.Operation) error {
+	return b.member.node.Invoke(ctx, op)
 }
 
 // Status implements server.Backend.

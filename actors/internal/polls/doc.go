@@ -17,6 +17,10 @@
 // The reply goes to each poll that carries the digest of a different reply. Every other poll takes
 // the noted version and waits again, so it is still stale if the grain has changed during the read.
 //
+// Watchers with different callers or metadata also share a query at first, whose reads run on behalf
+// of one of them. If the handler looks at the caller or the metadata, the reply is discarded. For as
+// long as the topic lasts, the method then has a separate query for each caller.
+//
 // A topic outlives its last poll for a moment, so that no read is needed if a client polls again
 // with the version of its last reply.
 //

@@ -2,9 +2,12 @@ package polls
 
 import (
 	"bytes"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -13,6 +16,10 @@ import (
 type Read struct {
 	Command quernv1.GrainCommand
 	Reply   quernv1.GrainReply
+	// Info holds the caller and the metadata of one of the read's polls. It may be nil.
+	Info *callinfo.Info
+	// observed is set if the query is shared and the handler has read the caller or the metadata.
+	observed atomic.Bool
 
 	// The table's mutex guards the fields below.
 	table   *Table
@@ -48,6 +55,11 @@ func (tb *Table) newRead(q *query) *Read {
 	q.refresh()
 	r.polls.init(nil)
 	r.polls.takeAll(&q.stale)
+	if p := r.polls.first(); p != nil {
+		if r.Info = p.info; q.shared {
+			r.Info = p.info.Observing(&r.observed)
+		}
+	}
 	q.link.leave()
 	q.read = r
 	t.load.add(1, 1)
@@ -88,17 +100,24 @@ func (r *Read) Completed(epoch uint64, err error) {
 // turn may be waiting for that mutex.
 const settleBatch = 128
 
-// settle passes the result of the read to its polls.
+// settle passes the result of the read to its polls. If the result suits only one of the callers that
+// share the read, settle instead moves each poll to a query for its own caller.
 func (r *Read) settle(epoch uint64, err error) {
 	tb, q := r.table, r.query
 	reply := r.Reply.GetReply()
 	digest := handles.PollDigest(reply)
 	answered, total := make([]*Poll, 0, settleBatch), 0
+	personal := r.observed.Load()
 	for last := false; !last; answered = answered[:0] {
 		tb.mu.Lock()
+		if t := q.topic; personal && !slices.Contains(t.personal, q.method) {
+			t.personal = append(t.personal, q.method)
+		}
 		for n := 0; n < settleBatch && !r.polls.alone(); n++ {
 			p := r.polls.first()
-			if p.version = r.version; err == nil && !p.expired && bytes.Equal(p.digest, digest) {
+			if personal {
+				tb.join(p, q.queryKey)
+			} else if p.version = r.version; err == nil && !p.expired && bytes.Equal(p.digest, digest) {
 				q.add(p)
 			} else {
 				p.remove()

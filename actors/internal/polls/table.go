@@ -1,11 +1,13 @@
 package polls
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -49,6 +51,8 @@ type topic struct {
 	// lost its last query since that timer started.
 	expiry *time.Timer
 	used   bool
+	// personal lists the methods whose handlers have read the caller or the metadata.
+	personal []string
 }
 
 type queryKey struct {
@@ -56,6 +60,10 @@ type queryKey struct {
 	method, request string
 	encoding        quernv1.Encoding
 	strict          bool
+	// Polls that have a caller or metadata either share a query with all other such polls, or have a
+	// query for their encoded callinfo.Info.
+	shared bool
+	info   string
 }
 
 // query holds the polls of a topic that have equal requests.
@@ -80,6 +88,7 @@ type Poll struct {
 	query   *query // nil once the poll has been removed
 	version uint64
 	digest  []byte
+	info    *callinfo.Info // the caller and the metadata of a watcher, or nil
 	out     *quernv1.GrainServicePollResponse
 	done    op.Completer
 	timeout *time.Timer
@@ -87,16 +96,24 @@ type Poll struct {
 	expired bool // the poll was stale when its time ran out, and ends with its next read
 }
 
-// Submit starts a poll. The argument kind is the name under which the grain's kind is stored. The
-// completer is called once, when out has been filled in or the poll has failed. Submit returns nil
-// if the poll was refused.
-func (tb *Table) Submit(kind string, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse, done op.Completer) *Poll {
-	weight := int32(op.PollWeight(len(in.GetMethod()) + len(in.GetRequest())))
+// Submit starts a poll. The argument kind is the name under which the grain's kind is stored, and info
+// may be nil. The completer is called once, when out has been filled in or the poll has failed. Submit
+// returns nil if the poll was refused.
+func (tb *Table) Submit(kind string, info *callinfo.Info, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse, done op.Completer) *Poll {
+	follower := in.GetMethod() == handles.GrainFollow
+	if follower || info == nil { // a page of a feed is the same for all callers
+		info = nil
+	} else {
+		untraced := info.Copy() // each poll may belong to another trace
+		untraced.SetTrace("", "")
+		info = untraced.OrNil()
+	}
+	weight := int32(op.PollWeight(len(in.GetMethod()) + len(in.GetRequest()) + info.Size()))
 	if err := tb.hub.admit(in, weight); err != nil {
 		done.Completed(0, err)
 		return nil
 	}
-	p := &Poll{table: tb, version: in.GetVersion(), digest: in.GetDigest(), out: out, done: done, weight: weight}
+	p := &Poll{table: tb, version: in.GetVersion(), digest: in.GetDigest(), info: info, out: out, done: done, weight: weight}
 	p.link.init(p)
 	wait := time.Duration(in.GetWaitMs()) * time.Millisecond
 	if wait == 0 || wait > maxWait {
@@ -109,9 +126,8 @@ func (tb *Table) Submit(kind string, in *quernv1.GrainServicePollRequest, out *q
 		return nil
 	}
 	p.timeout = time.AfterFunc(wait, p.expire)
-	q := tb.queryOf(tb.topicOf(topicKey{kind, in.GetKey(), in.GetMethod() == handles.GrainFollow}), in)
-	q.add(p)
-	tb.place(q)
+	t := tb.topicOf(topicKey{kind, in.GetKey(), follower})
+	tb.join(p, queryKey{topic: t, method: in.GetMethod(), request: string(in.GetRequest()), encoding: in.GetEncoding(), strict: in.GetStrict()})
 	tb.startReads()
 	return p
 }
@@ -220,17 +236,27 @@ func (tb *Table) topicOf(key topicKey) *topic {
 	return t
 }
 
-// queryOf returns the query of a request, and creates it if necessary.
-func (tb *Table) queryOf(t *topic, in *quernv1.GrainServicePollRequest) *query {
-	if q := tb.queries[queryKey{t, in.GetMethod(), string(in.GetRequest()), in.GetEncoding(), in.GetStrict()}]; q != nil {
+// join adds a poll to the query for its request and its caller. The key describes the request.
+func (tb *Table) join(p *Poll, key queryKey) {
+	if key.shared = p.info != nil && !slices.Contains(key.topic.personal, key.method); !key.shared {
+		key.info = string(p.info.Append(nil))
+	}
+	q := tb.queryOf(key)
+	q.add(p)
+	tb.place(q)
+}
+
+// queryOf returns the query with the given key, and creates it if necessary.
+func (tb *Table) queryOf(key queryKey) *query {
+	if q := tb.queries[key]; q != nil {
 		return q
 	}
-	q := &query{queryKey: queryKey{t, in.GetMethod(), string(in.GetRequest()), in.GetEncoding(), in.GetStrict()}}
+	q := &query{queryKey: key}
 	q.link.init(q)
 	q.current.init(nil)
 	q.stale.init(nil)
 	tb.queries[q.queryKey] = q
-	t.queries++
+	q.topic.queries++
 	return q
 }
 

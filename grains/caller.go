@@ -1,0 +1,135 @@
+package grains
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// The limits of a call's user and metadata.
+const (
+	// MaxUserBytes is the maximum length of a user's name.
+	MaxUserBytes = callinfo.MaxUserBytes
+	// MaxMetaBytes is the maximum total length of the keys and values in a call's metadata.
+	MaxMetaBytes = callinfo.MaxMetaBytes
+	// MaxMetaEntries is the maximum number of keys in a call's metadata.
+	MaxMetaEntries = callinfo.MaxMetaEntries
+)
+
+// Caller identifies who has made a call or sent a message. A client cannot choose its Caller. In a
+// cluster, that guarantee requires node certificates, because otherwise any client can act as a node.
+type Caller struct {
+	// User comes from the node's access file, from a client certificate, or from [WithUser]. It is
+	// empty for an anonymous caller. The calls, messages and tasks of a handler have the same user as
+	// the handler itself, but the entries of a subscription have none.
+	User string
+	// Kind and Key name the grain that has made the call or sent the message. They are empty if the
+	// caller is not a grain. For a reminder or a task, they name the grain itself. In an [OnRefusal]
+	// handler, they name the grain that refused the message.
+	Kind, Key string
+}
+
+// WithUser returns a context whose calls are made on behalf of the given user. The user applies to
+// calls on a node in the same process, and to the requests that quern.Node.Handler serves. A client
+// does not send the user to its node.
+//
+// The calls fail if the name is longer than [MaxUserBytes] or is not valid UTF-8.
+func WithUser(ctx context.Context, user string) context.Context {
+	info := callinfo.From(ctx).Copy()
+	info.SetUser(user)
+	return callinfo.With(ctx, &info)
+}
+
+// WithMeta returns a context whose calls carry an entry of metadata, such as a request ID or a
+// language, in addition to the entries in ctx. Handlers read it with [View.Meta]. Metadata travels on
+// with a handler's calls, messages and tasks, and is stored with them. It is not part of the request,
+// so a retry may carry different metadata.
+//
+// A key consists of ASCII letters, digits, "-", "_" and ".", and is not case-sensitive. A value must
+// be valid UTF-8. The calls fail with INVALID_FIELD if an entry breaks these rules, and with LIMIT if
+// the metadata exceeds [MaxMetaBytes] or [MaxMetaEntries].
+func WithMeta(ctx context.Context, key, value string) context.Context {
+	info := callinfo.From(ctx).Copy()
+	info.SetMeta(key, value)
+	return callinfo.With(ctx, &info)
+}
+
+// Caller returns who has made the call or sent the message.
+func (v *View) Caller() Caller {
+	v.info.Observe()
+	if v.from.Kind != "" {
+		return Caller{User: v.info.UserName(), Kind: v.turn.KindName(v.from.Kind), Key: v.from.Key}
+	}
+	info := v.info.Copy()
+	return Caller{User: info.User, Kind: info.Kind, Key: info.Key}
+}
+
+// Meta returns the value of an entry in the metadata of the call or the message, or an empty string
+// if there is no such entry; see [WithMeta]. Any client can send any metadata, so do not base
+// permissions on it.
+func (v *View) Meta(key string) string {
+	v.info.Observe()
+	return v.info.Copy().Meta.Get(key)
+}
+
+// Caller returns the task's grain, and the user of the turn that started the task.
+func (t *TaskTurn) Caller() Caller {
+	return Caller{User: t.own.User, Kind: t.own.Kind, Key: t.own.Key}
+}
+
+// Meta is like [View.Meta], for the metadata of the turn that started the task.
+func (t *TaskTurn) Meta(key string) string { return t.own.Meta.Get(key) }
+
+// prepare sets up the calls of a run at the given grain. It returns the context for the run's handler,
+// which holds the run's user and metadata.
+func (t *innerCalls) prepare(ctx context.Context, run *kind.SlowRun, of, key string) context.Context {
+	t.run, t.inherited = run, run.Info.Inherited()
+	t.own = t.inherited.Copy()
+	if t.own.Kind, t.own.Key = of, key; t.inherited == nil {
+		return ctx
+	}
+	return callinfo.With(ctx, t.inherited)
+}
+
+// infoFor returns the caller and the metadata of a call that the run makes with the given context.
+func (t *innerCalls) infoFor(ctx context.Context, op *handles.Operation) *callinfo.Info {
+	info := &t.own
+	if op.Method.Kind != handles.KindGrain { // built-in kinds do not need the calling grain
+		info = t.inherited
+	}
+	if added := callinfo.From(ctx); added != nil && added != t.inherited {
+		merged := info.Copy()
+		merged.Overlay(added)
+		return &merged
+	}
+	return info
+}
+
+// Internal marks the method of an [OnWrite] or [OnRead] part as internal, and returns the marked
+// part. Only grains can call an internal method or send messages to it. Any other caller fails with
+// DENIED, even in the node's own process.
+func (p Part[S]) Internal() Part[S] {
+	p.internal = true
+	return p
+}
+
+// RefuseClient implements kind.Restricter.
+func (m *machine[S]) RefuseClient(request proto.Message) error {
+	if !slices.ContainsFunc(m.handlers, func(h *handler[S]) bool { return h.internal }) {
+		return nil
+	}
+	if h := m.find(plainCommand(request).GetMethod()); h != nil && h.internal {
+		return h.errInternal()
+	}
+	return nil
+}
+
+func (d *declaration) errInternal() error {
+	return failure.New(failure.Denied, "%s is an internal method, which only grains may call", d)
+}

@@ -1,0 +1,46 @@
+package grainstest
+
+import (
+	"context"
+	"net/http"
+	"slices"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/callinfo"
+)
+
+// As returns a view of w whose calls have the given caller. Use it to call a method on behalf of a
+// user, or to call an internal method as if a grain did. If the caller has no user, each call keeps
+// the user of its context; see [grains.WithUser].
+func (w *World) As(caller grains.Caller) *World {
+	view := *w
+	view.caller = caller
+	return &view
+}
+
+// Intercepted returns a view of w whose calls, watches and follows pass through the given
+// interceptors, as those of a client do on a node with quern.Config.Interceptors. The calls and
+// messages of grains are not intercepted.
+func (w *World) Intercepted(interceptors ...grains.Interceptor) *World {
+	view := *w
+	view.interceptors = slices.Concat(w.interceptors, interceptors)
+	return &view
+}
+
+// Handler is like quern.Node.Handler. Its requests pass through the interceptors of
+// [World.Intercepted], but [World.As] does not affect them.
+func (w *World) Handler(kinds ...*grains.Kind) http.Handler {
+	return w.node.HandlerThrough(kinds, w.interceptors)
+}
+
+// withCaller returns a context that holds the caller of the view.
+func (w *World) withCaller(ctx context.Context) context.Context {
+	if w.caller == (grains.Caller{}) {
+		return ctx
+	}
+	info := callinfo.From(ctx).Copy()
+	if info.Kind, info.Key = w.caller.Kind, w.caller.Key; w.caller.User != "" {
+		info.SetUser(w.caller.User)
+	}
+	return callinfo.With(ctx, &info)
+}

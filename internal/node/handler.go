@@ -1,0 +1,47 @@
+package node
+
+import (
+	"net/http"
+	"slices"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/server"
+)
+
+// Handler implements quern.Node.Handler.
+func (n *Node) Handler(kinds []*grains.Kind) http.Handler {
+	return n.HandlerThrough(kinds, n.cfg.Interceptors)
+}
+
+// HandlerThrough is like Handler, but uses the given interceptors instead of the node's own.
+func (n *Node) HandlerThrough(kinds []*grains.Kind, chain []grains.Interceptor) http.Handler {
+	cfg := server.Config{
+		Backend: backend{n}, Intercept: n.interceptor(chain), Watches: n.watches, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		MaxWatches: -1, MaxWatchesPerConn: -1, // Config.MaxFollowers limits them, and the program's server limits its connections
+	}
+	if m := n.member; m != nil {
+		cfg.Backend = memberBackend{m.router, m}
+	}
+	for _, k := range kinds {
+		if k != nil {
+			cfg.Kinds = append(cfg.Kinds, string(k.Name()))
+		}
+	}
+	return server.NewHandler(cfg)
+}
+
+// watches implements server.Config.Watches.
+func (n *Node) watches(kindName, name string) bool {
+	for i, k := range n.kinds {
+		if k.Name() != kindName && string(n.cfg.Kinds[i].Name()) != kindName {
+			continue
+		}
+		keeper, ok := k.(kind.Keeper)
+		if ok && slices.ContainsFunc(keeper.Collections(), func(c kind.Collection) bool { return c.Name == name }) {
+			return false
+		}
+		return n.reads(string(n.cfg.Kinds[i].Name()), name)
+	}
+	return false
+}

@@ -1,0 +1,169 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"runtime/debug"
+	"strings"
+	"sync"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/server"
+)
+
+// interceptor combines a program's interceptors into one. It returns nil if there are none.
+func (n *Node) interceptor(chain []grains.Interceptor) server.Interceptor {
+	if len(chain) == 0 {
+		return nil
+	}
+	return func(ctx context.Context, to server.Target, next func(context.Context) error) error {
+		i := &interception{chain: chain, call: n.describe(to), log: n.cfg.Logger, work: next}
+		return i.verdict(i.from(ctx, 0))
+	}
+}
+
+// InvokeThrough is like Invoke, but passes the operation through the given interceptors, as if a
+// client had sent it.
+func (n *Node) InvokeThrough(ctx context.Context, op *handles.Operation, chain []grains.Interceptor) error {
+	if len(chain) == 0 || callinfo.From(ctx).Err() != nil {
+		return n.Invoke(ctx, op)
+	}
+	return n.interceptor(chain)(ctx, server.TargetOf(op), func(ctx context.Context) error { return n.Invoke(ctx, op) })
+}
+
+// describe returns a target as interceptors see it. All the ways in which a client can name a kind or
+// a feed have the same description, so that an interceptor's rule cannot be bypassed.
+func (n *Node) describe(to server.Target) grains.Call {
+	for i, k := range n.kinds {
+		if k.Name() == to.Kind {
+			to.Kind = string(n.cfg.Kinds[i].Name())
+			break
+		}
+	}
+	call := grains.Call{
+		Kind: grains.Name(to.Kind), Key: to.Key, Method: to.Method, Feed: to.Feed,
+		ReadOnly: to.ReadOnly || n.reads(to.Kind, to.Method), Watch: to.Watch,
+	}
+	if to.Method == handles.GrainFollow {
+		call.Method, call.Watch = "", true
+	}
+	return call
+}
+
+// interception is one call on its way through a chain of interceptors. Whatever the interceptors do,
+// it runs the call at most once, and never reports a write that may have been applied as refused.
+type interception struct {
+	chain []grains.Interceptor
+	call  grains.Call // without the caller and the metadata, which each interceptor may change
+	log   *slog.Logger
+	work  func(context.Context) error
+
+	mu      sync.Mutex // guards the fields below, and is held while the work runs
+	started bool
+	ended   bool // the first interceptor has returned
+	result  error
+}
+
+var (
+	errNextAgain  = failure.New(failure.HandlerFailed, "an interceptor called next twice, or after it had returned")
+	errNoNext     = failure.New(failure.HandlerFailed, "an interceptor returned no error, but did not call next; nothing was done")
+	errUnfinished = failure.New(failure.Internal, "internal error; see the node's log for details")
+)
+
+// from runs the interceptor with the given index, whose next function runs the rest of the chain.
+func (i *interception) from(ctx context.Context, index int) (err error) {
+	if index == len(i.chain) {
+		return i.start(ctx)
+	}
+	defer func() {
+		if reason := recover(); reason != nil {
+			i.log.ErrorContext(ctx, "interceptor panicked", slog.String("kind", string(i.call.Kind)), slog.String("method", i.call.Method),
+				slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
+			err = failure.New(failure.HandlerFailed, "an interceptor panicked; the node's log has the stack")
+		}
+	}()
+	call, info := i.call, callinfo.From(ctx).Copy()
+	if call.Caller = (grains.Caller{User: info.User, Kind: info.Kind, Key: info.Key}); info.Meta != "" {
+		call.Meta = maps.Collect(info.Meta.All())
+	}
+	err = i.chain[index](ctx, call, func(ctx context.Context) error { return i.from(ctx, index+1) })
+	if e, ok := err.(*failure.Error); ok && e == nil { //nolint:errorlint // only a bare nil pointer is a mistake for nil
+		return nil
+	}
+	return err
+}
+
+// start runs the work, unless it has already run or the interceptors have returned.
+func (i *interception) start(ctx context.Context) error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.started || i.ended {
+		return errNextAgain
+	}
+	i.started, i.result = true, errUnfinished // stays if the work panics
+	if invalid := callinfo.From(ctx).Err(); invalid != nil {
+		i.result = invalid
+	} else if err := ctx.Err(); err != nil {
+		i.result = actors.RefusedEarly(err)
+	} else {
+		i.result = i.work(ctx)
+	}
+	return i.result
+}
+
+// verdict returns the error for the client, given the error that the first interceptor has returned.
+func (i *interception) verdict(returned error) error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	switch i.ended = true; {
+	case !i.started && returned == nil:
+		return errNoNext
+	case !i.started:
+		return refusal(returned)
+	case returned == nil, errors.Is(returned, i.result):
+		return i.result
+	case i.call.ReadOnly:
+		return refusal(returned)
+	case i.result == nil:
+		return failure.New(failure.Internal, "the call was applied, but then an interceptor failed: %s", refusal(returned).Message)
+	case failure.OutcomeOf(i.result) == failure.Unknown:
+		return i.result
+	default:
+		return refusal(returned)
+	}
+}
+
+// maxRefusalBytes limits the text of an interceptor's error, as the client gets it.
+const maxRefusalBytes = 512
+
+// refusal converts an interceptor's own error. The result never has a reason that a shard stores for
+// retries, such as REFUSED. A client would take such a reason as proof that no earlier attempt of its
+// call was applied.
+func refusal(err error) *failure.Error {
+	text := err.Error()
+	e, typed := errors.AsType[*failure.Error](err)
+	if typed {
+		text = e.Message
+	}
+	text = strings.ToValidUTF8(text[:min(len(text), maxRefusalBytes)], "")
+	switch {
+	case typed && e.Retryable():
+		return failure.New(failure.Overloaded, "%s", text).After(e.RetryAfter)
+	case errors.Is(err, failure.Unauthenticated):
+		return failure.New(failure.Unauthenticated, "%s", text)
+	case errors.Is(err, failure.HandlerFailed):
+		return failure.New(failure.HandlerFailed, "%s", text)
+	case errors.Is(err, context.DeadlineExceeded):
+		return failure.Wrap(err, failure.DeadlineExceeded, "deadline exceeded in an interceptor")
+	case errors.Is(err, context.Canceled):
+		return failure.Wrap(err, failure.Canceled, "canceled in an interceptor")
+	default:
+		return failure.New(failure.Denied, "%s", text)
+	}
+}

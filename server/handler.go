@@ -1,0 +1,60 @@
+package server
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
+)
+
+// NewHandler returns an HTTP handler that a program mounts in its own server. The handler serves the
+// calls, watches and feeds of the kinds in cfg.Kinds, as the HTTP listener does, and nothing else.
+//
+// The program authenticates the requests, so the handler takes the user from a request's context. It
+// ignores the settings in cfg that concern listeners, TLS, origins and access control.
+func NewHandler(cfg Config) http.Handler {
+	cfg.Access, cfg.TLS = nil, nil
+	s := &Server{cfg: cfg.withDefaults()}
+	s.core = newCore(s.cfg)
+	all := *s.core
+	s.core.intercept = func(ctx context.Context, to Target, next func(context.Context) error) error {
+		switch {
+		case !slices.Contains(cfg.Kinds, to.Kind):
+			return failure.New(failure.UnknownKind, "this handler does not serve the kind %.200q", to.Kind)
+		case strings.HasPrefix(to.Method, "$"):
+			return failure.New(failure.UnknownMethod, "this handler does not serve built-in methods such as %.200q", to.Method)
+		default:
+			return all.around(ctx, to, next)
+		}
+	}
+	on, options := s.callers("http", connectTransport{}), s.connectOptions()
+	mux := http.NewServeMux()
+	for _, m := range liveMethods {
+		mux.Handle(m.method.Procedure, typed(m.http(on, options...)))
+	}
+	routes := s.bounded(newOwnKinds(on).before(orNotFound(mux), on(eventsMethod), options...))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if own := callinfo.From(r.Context()); own.FromGrain() { // a request never comes from a grain
+			r = r.WithContext(callinfo.With(r.Context(), own.Inherited()))
+		}
+		routes.ServeHTTP(w, withClaims(r))
+	})
+}
+
+// orNotFound answers the requests for which mux has no pattern with an error that explains the paths.
+func orNotFound(mux *http.ServeMux) http.Handler {
+	errorWriter := connect.NewErrorWriter()
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, pattern := mux.Handler(r); pattern != "" {
+			mux.ServeHTTP(w, r)
+			return
+		}
+		_ = errorWriter.Write(withStatus{w, http.StatusNotFound}, r, connectFailure(failure.New(failure.UnknownMethod,
+			"this handler serves only paths of the form /Kind/Method, but got %.200q; if the handler is mounted under a prefix, wrap it in http.StripPrefix", r.URL.Path)))
+	})
+}
