@@ -75,7 +75,11 @@ func generateKind(g *protogen.GeneratedFile, k grain) {
 	g.P("func New", name, "Kind(g ", name, "Grain, more ...", part, ") *", grainsPackage.Ident("Kind"), " {")
 	g.P("return ", grainsPackage.Ident("New"), "(", name, "Kind, append([]", part, "{")
 	for _, m := range k.Methods {
-		g.P(grainsPackage.Ident(pick(m, "OnRead", "OnWrite")), "(", name, "Methods.", m.GoName, ", g.", m.GoName, "),")
+		end := "),"
+		if marked(m, internalMark) {
+			end = ").Internal(),"
+		}
+		g.P(grainsPackage.Ident(pick(m, "OnRead", "OnWrite")), "(", name, "Methods.", m.GoName, ", g.", m.GoName, end)
 	}
 	g.P("}, more...)...)")
 	g.P("}")
@@ -174,26 +178,34 @@ func reads(m *protogen.Method) bool {
 	return methodOptions(m).GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS
 }
 
-// slowMark is the comment line that gives an rpc a slow handler.
-const slowMark = "quern:slow"
+// These lines in the comment of an rpc are marks.
+const (
+	slowMark     = "quern:slow"     // the rpc has a slow handler
+	internalMark = "quern:internal" // only grains may call the rpc
+)
 
-// comment returns the comment of an rpc without slowMark, and reports whether the mark was
-// present.
-func comment(m *protogen.Method) (text string, slow bool) {
+// comment returns the comment of an rpc without its marks, and the marks.
+func comment(m *protogen.Method) (text string, marks []string) {
 	var lines []string
 	for line := range strings.Lines(string(m.Comments.Leading)) {
-		if strings.TrimSpace(line) == slowMark {
-			slow = true
+		if word := strings.TrimSpace(line); word == slowMark || word == internalMark {
+			marks = append(marks, word)
 		} else {
 			lines = append(lines, line)
 		}
 	}
-	return strings.TrimSpace(protogen.Comments(strings.Join(lines, "")).String()), slow
+	return strings.TrimSpace(protogen.Comments(strings.Join(lines, "")).String()), marks
+}
+
+// marked reports whether the comment of an rpc has the given mark.
+func marked(m *protogen.Method, mark string) bool {
+	_, marks := comment(m)
+	return slices.Contains(marks, mark)
 }
 
 // turn returns the name of the turn type that the handler of an rpc receives.
 func turn(m *protogen.Method) string {
-	if _, slow := comment(m); slow {
+	if marked(m, slowMark) {
 		return "SlowTurn"
 	}
 	return pick(m, "View", "Turn")

@@ -72,9 +72,13 @@ func checkMethods(service *protogen.Service) []error {
 				"%s.%s is a streaming rpc, but grains support only unary calls: move it to a service that is not a grain",
 				service.Desc.Name(), m.Desc.Name()))
 		}
-		if _, slow := comment(m); slow && reads(m) {
+		if marked(m, slowMark) && reads(m) {
 			wrong = append(wrong, refuse(m.Desc, "%s.%s has %s and NO_SIDE_EFFECTS, but only a write can have a slow handler: remove one of the two",
 				service.Desc.Name(), m.Desc.Name(), slowMark))
+		}
+		if text, _ := comment(m); !marked(m, internalMark) && strings.Contains(text+string(m.Comments.Trailing), internalMark) {
+			wrong = append(wrong, refuse(m.Desc, "%s.%s would be public, because %s is not on a line of its own in the comment above the rpc: move it there",
+				service.Desc.Name(), m.Desc.Name(), internalMark))
 		}
 		name := handleMethod(m)
 		if other, ok := taken[name]; ok {

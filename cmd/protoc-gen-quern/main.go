@@ -11,7 +11,8 @@
 // is the message that is named after the service with the suffix State. An rpc with the option
 // idempotency_level = NO_SIDE_EFFECTS only reads the state; all other rpcs may change the state.
 // An rpc whose comment contains the line "quern:slow" gets a slow handler, which may wait for I/O
-// and for other grains. For a service Account, bank_quern.pb.go declares:
+// and for other grains. An rpc whose comment contains the line "quern:internal" can be called only
+// by grains; see grains.Part.Internal. For a service Account, bank_quern.pb.go declares:
 //
 //	AccountKind     the name of the kind
 //	AccountGrain    the interface that the handlers implement

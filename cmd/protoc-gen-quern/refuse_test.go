@@ -33,6 +33,10 @@ func TestRefusals(t *testing.T) {
 			proto: "service Account {\n  // quern:slow\n  rpc Get(Q) returns (Q) { option idempotency_level = NO_SIDE_EFFECTS; }\n}",
 			want:  "bank.proto:8:3: Account.Get has quern:slow and NO_SIDE_EFFECTS, but only a write can have a slow handler: remove one of the two",
 		},
+		"a misplaced mark for an internal method": {
+			proto: "service Account {\n  rpc Credit(Q) returns (Q); // quern:internal\n}",
+			want:  "bank.proto:7:3: Account.Credit would be public, because quern:internal is not on a line of its own in the comment above the rpc: move it there",
+		},
 		"a message with a name of the kind": {
 			proto: "service Account {}\nmessage AccountKind {}",
 			want:  "bank.proto:6:1: the code for Account declares the Go name AccountKind, which the code for bank.v1.AccountKind also declares: rename one of them",

@@ -173,7 +173,7 @@ func NewStockRoomKind(g StockRoomGrain, more ...grains.Part[StockRoomState]) *gr
 	return grains.New(StockRoomKind, append([]grains.Part[StockRoomState]{
 		grains.OnWrite(StockRoomMethods.Once, g.Once),
 		grains.OnWrite(StockRoomMethods.Guarded, g.Guarded),
-		grains.OnWrite(StockRoomMethods.Type, g.Type),
+		grains.OnWrite(StockRoomMethods.Type, g.Type).Internal(),
 		grains.OnRead(StockRoomMethods.Range, g.Range),
 	}, more...)...)
 }
