@@ -23,6 +23,8 @@
 // One worker speaks the stream's protocol itself. It sends wide batches, and the batches that
 // clients of release 0.2.0 send, to any node, and repeats them.
 //
+// The payments go to internal methods, which check their caller and the metadata of the client's call.
+//
 // Other grains start and cancel tasks and periodic reminders. Some of the tasks ignore their context,
 // and keep writing to their grain after a cancellation or a move.
 //

@@ -3,6 +3,7 @@ package sim_test
 import (
 	"context"
 	"fmt"
+	"strconv"
 	"sync"
 	"time"
 
@@ -47,7 +48,7 @@ func (l *ledger) step(k *worker) {
 	}
 	call := func(method grains.WriteMethod[order, none]) func(context.Context, string) error {
 		return func(ctx context.Context, id string) error {
-			_, err := once(method, id).Call(ctx, k.client, key, o)
+			_, err := once(method, id).Call(grains.WithMeta(ctx, "order", strconv.Itoa(o.ID)), k.client, key, o)
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package sim_test
 
 import (
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -11,6 +12,9 @@ import (
 // This file defines the program that the nodes run. Accounts send payments as messages to each
 // other, to vaults and to tellers. Handlers record any violations in their state, so that only
 // committed turns count.
+//
+// Each client call has its order's ID as metadata, which must reach all handlers that the call causes.
+// Those handlers also check their caller.
 //
 // The newer program adds the kind Vault and the method Account/Bonus.
 
@@ -55,6 +59,7 @@ type payment struct {
 	From   string
 	Number int
 	Cents  int64
+	Order  string // the metadata "order" of the turn that sent the payment
 }
 
 type none = struct{}
@@ -86,10 +91,10 @@ func program(upgraded bool) []*grains.Kind {
 		grains.OnWrite(save, paying(store)),
 		grains.OnWrite(wire, (*account).wire),
 		grains.OnWrite(remind, (*account).remind),
-		grains.OnWrite(credit, (*account).credit),
-		grains.OnWrite(receipt, (*account).receive),
-		grains.OnWrite(deposit, (*account).deposit),
-		grains.OnWrite(ring, (*account).ring),
+		grains.OnWrite(credit, (*account).credit).Internal(),
+		grains.OnWrite(receipt, (*account).receive).Internal(),
+		grains.OnWrite(deposit, (*account).deposit).Internal(),
+		grains.OnWrite(ring, (*account).ring).Internal(),
 		grains.OnRefusal(credit, (*account).creditRefused),
 		grains.OnRefusal(forward, (*account).forwardRefused),
 		grains.OnRead(showMethod['a'], (*account).show),
@@ -113,6 +118,13 @@ func (a *account) wrong(format string, args ...any) {
 	}
 }
 
+// expect checks the metadata of a turn, and the key of its calling grain.
+func (a *account) expect(t grains.AnyTurn, order, from string) {
+	if t.Meta("order") != order || t.Caller().Key != from {
+		a.wrong("a turn has the order %q and the caller %v, want the order %q and the grain %q", t.Meta("order"), t.Caller(), order, from)
+	}
+}
+
 // debit deducts cents and records the order as applied.
 func (a *account) debit(o order, cents int64) error {
 	if a.Cents-cents < -overdraft {
@@ -129,12 +141,13 @@ func (a *account) send(t *grains.Turn, by grains.WriteMethod[payment, none], to 
 		a.Sent = make(map[string]int)
 	}
 	a.Sent[to]++
-	by.Send(t, to, payment{t.Key(), a.Sent[to], cents})
+	by.Send(t, to, payment{t.Key(), a.Sent[to], cents, t.Meta("order")})
 }
 
 // paying returns a handler that sends payments, alternating between the given methods.
 func paying(methods ...grains.WriteMethod[payment, none]) func(*account, *grains.Turn, order) (none, error) {
 	return func(a *account, t *grains.Turn, o order) (none, error) {
+		a.expect(t, strconv.Itoa(o.ID), "")
 		if err := a.debit(o, o.Cents*int64(o.Times)); err != nil {
 			return none{}, err
 		}
@@ -145,7 +158,8 @@ func paying(methods ...grains.WriteMethod[payment, none]) func(*account, *grains
 	}
 }
 
-func (a *account) receive(_ *grains.Turn, p payment) (none, error) {
+func (a *account) receive(t *grains.Turn, p payment) (none, error) {
+	a.expect(t, p.Order, p.From)
 	if a.Seen == nil {
 		a.Seen = make(map[string]int)
 	}
@@ -196,15 +210,16 @@ func (a *account) wire(t *grains.Turn, o order) (none, error) {
 // its backlog has grown too long, which happens if the teller's own calls to other grains keep
 // failing.
 func (a *account) forwardRefused(t *grains.Turn, r grains.Refused[order]) error {
-	_, err := a.deposit(t, r.In)
-	return err
+	a.expect(t, strconv.Itoa(r.In.ID), r.To)
+	a.book(r.In)
+	return nil
 }
 
 // This slow handler calls another grain. Clients also call this handler directly.
 func (a *account) forward(t *grains.SlowTurn, o order) (none, error) {
 	work := time.NewTimer(o.Takes)
 	defer work.Stop()
-	if _, err := deposit.Call(t, t, o.To, o); err != nil {
+	if _, err := deposit.Call(grains.WithUser(t, "clerk"), t, o.To, o); err != nil {
 		return none{}, err
 	}
 	select {
@@ -215,10 +230,17 @@ func (a *account) forward(t *grains.SlowTurn, o order) (none, error) {
 	}
 }
 
-func (a *account) deposit(_ *grains.Turn, o order) (none, error) {
+func (a *account) deposit(t *grains.Turn, o order) (none, error) {
+	if a.expect(t, strconv.Itoa(o.ID), o.Via); t.Caller().User != "clerk" {
+		a.wrong("deposit %d has the user %q", o.ID, t.Caller().User)
+	}
+	a.book(o)
+	return none{}, nil
+}
+
+func (a *account) book(o order) {
 	a.Cents += o.Cents
 	a.Deposits = append(a.Deposits, o.ID)
-	return none{}, nil
 }
 
 func (a *account) remind(t *grains.Turn, o order) (none, error) {
@@ -239,6 +261,7 @@ func (a *account) ring(t *grains.Turn, id int) (none, error) {
 	case t.Now().Before(due) || time.Until(due) > 2*time.Millisecond:
 		a.wrong("reminder %d came %v early, and %v by the grain's clock", id, time.Until(due), due.Sub(t.Now()))
 	}
+	a.expect(t, strconv.Itoa(id), t.Key())
 	delete(a.Reminders, id)
 	return none{}, nil
 }

@@ -1,0 +1,528 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/test/rig/consulproc"
+	"github.com/quern-io/quern/internal/test/rig/testservice"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// The methods of test.Witness reply with what they know about their caller.
+const witnessKind = "test.Witness"
+
+var (
+	witnessLog   = grains.NewFeed[*text](witnessKind, "log").Public()
+	witnessLook  = grains.Read[*text, *text](witnessKind, "Look")
+	witnessPeek  = grains.Read[*text, *text](witnessKind, "Peek") // internal
+	witnessSay   = grains.Write[*text, *text](witnessKind, "Say")
+	witnessNote  = grains.Write[*text, *text](witnessKind, "Note")  // internal; appends to the feed
+	witnessRelay = grains.Write[*text, *text](witnessKind, "Relay") // sends Note to the given key, and calls Peek there
+)
+
+func witnesses() *grains.Kind {
+	type state = quernv1.StreamOrigin
+	look := func(_ *state, v *grains.View, _ *text) (*text, error) {
+		c := v.Caller()
+		return &text{Value: fmt.Sprintf("%s|%s/%s|%s", c.User, c.Kind, c.Key, v.Meta("lang"))}, nil
+	}
+	say := func(_ *state, t *grains.Turn, _ *text) (*text, error) {
+		seen, _ := look(nil, &t.View, nil)
+		witnessLog.Append(t, seen)
+		return seen, nil
+	}
+	return grains.New(witnessKind,
+		grains.OnRead(witnessLook, look), grains.OnRead(witnessPeek, look).Internal(),
+		grains.OnWrite(witnessSay, say), grains.OnWrite(witnessNote, say).Internal(),
+		grains.OnWrite(witnessRelay, func(_ *state, t *grains.SlowTurn, to *text) (*text, error) {
+			witnessNote.Send(t, to.GetValue(), new(text))
+			return witnessPeek.Call(t, t, to.GetValue(), new(text))
+		})).Keeps(witnessLog)
+}
+
+func witnessConfig() quern.Config {
+	return quern.Config{Store: quern.StoreMemory, Shards: 4, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Kinds: []*grains.Kind{witnesses(), accounts()}}
+}
+
+// usersFile writes an access file in which each user's token is the user's name. Only olga may operate.
+func usersFile(tb testing.TB) string {
+	tb.Helper()
+	path, content := filepath.Join(tb.TempDir(), "access.yaml"), "enforce: true\nusers:\n  anonymous: {rights: ['write *']}\n"
+	for name, rights := range map[string]string{"ann": "'write *'", "bob": "'write *'", "olga": "'write *', operate"} {
+		content += fmt.Sprintf("  %s: {secrets: [%q], certificate: %[1]s.example, rights: [%[3]s]}\n", name, access.Digest(name), rights)
+	}
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		tb.Fatal(err)
+	}
+	return path
+}
+
+// certificateHolder returns a client with a certificate for the given name, from the authority in dir.
+func certificateHolder(t *testing.T, dir, cluster, name string) visitor {
+	t.Helper()
+	ca, err := certs.Read(dir, "ca")
+	if err != nil {
+		t.Fatal(err)
+	}
+	pair, err := ca.Client(name, time.Minute)
+	if err = errors.Join(err, pair.Write(dir, name, false)); err != nil {
+		t.Fatal(err)
+	}
+	config, err := client.TLSFiles(filepath.Join(dir, "ca.crt"), filepath.Join(dir, name+".crt"), filepath.Join(dir, name+".key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	config.ServerName = certs.NodeName(cluster)
+	return visitor{tls: config}
+}
+
+// expect makes a call on each way. If reason is nil, the reply must equal want.
+func expect(t *testing.T, ways map[string]way, method, key, lang, want string, reason error) {
+	t.Helper()
+	for name, call := range ways {
+		ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+		if got, err := call(ctx, method, key, lang); got != want || !errors.Is(err, reason) {
+			t.Errorf("%s of %s over %s: got %.100q, %.200v; want %.100q, %v", method, key, name, got, err, want, reason)
+		}
+		cancel()
+	}
+}
+
+// expectCaller checks that no way lets a client choose its caller, reach an internal method or exceed
+// the limit of metadata.
+func expectCaller(t *testing.T, ways map[string]way, key, user string) {
+	t.Helper()
+	largest := strings.Repeat("x", grains.MaxMetaBytes-len("lang")-len("user"+"root"))
+	expect(t, ways, "Look", key, "de", user+"|/|de", nil)
+	expect(t, ways, "Look", key, largest, user+"|/|"+largest, nil)
+	expect(t, ways, "Look", key, strings.Repeat("x", grains.MaxMetaBytes), "", failure.Limit)
+	expect(t, ways, "Peek", key, "de", "", failure.Denied)
+}
+
+func passThrough(ctx context.Context, _ grains.Call, next func(context.Context) error) error {
+	return next(ctx)
+}
+
+func TestCallersCannotBeForged(t *testing.T) {
+	t.Parallel()
+	dir, file := certified(t, ""), usersFile(t)
+	ann, stranger := certificateHolder(t, dir, "", "ann.example"), certificateHolder(t, dir, "", "bob")
+	for name, test := range map[string]struct {
+		visitor
+		access, user string
+		interceptors []grains.Interceptor
+	}{
+		"an open node":                      {},
+		"a token":                           {visitor: visitor{token: "ann"}, access: file, user: "ann"},
+		"a token and an interceptor":        {visitor: visitor{token: "ann"}, access: file, user: "ann", interceptors: []grains.Interceptor{passThrough}},
+		"a certificate":                     {visitor: ann, user: "ann.example"},
+		"a certificate in the access file":  {visitor: ann, access: file, user: "ann"},
+		"a certificate that the file lacks": {visitor: stranger, access: file},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cfg := witnessConfig()
+			if cfg.Access, cfg.Interceptors = test.access, test.interceptors; test.tls != nil {
+				cfg = secure(cfg, dir)
+			}
+			n := openNode(t, cfg)
+			expectCaller(t, test.ways(t, n), "k", test.user)
+
+			// A standalone node has no peers, so it believes nobody who claims to be one.
+			f := test.frame(n, "operation", "Look", "k", "de")
+			f.Node, f.Operations[0].Hops = "n2", 1
+			if got, err := test.exchange(t.Context(), n, f); got != test.user+"|/|de" && !errors.Is(err, failure.Denied) {
+				t.Errorf("a client that poses as a node got %q, %v", got, err)
+			}
+		})
+	}
+}
+
+// checkBatches makes many writes of two users at once, so that the writes travel in batches.
+func checkBatches(t *testing.T, ann, bob *client.Client) {
+	t.Helper()
+	for round := range 3 { // a grain must be in memory, and must know its idempotency keys, to run a write within its batch
+		var calls sync.WaitGroup
+		for i := range 24 {
+			calls.Go(func() {
+				key, say := fmt.Sprint("batched", i%12), witnessSay
+				if i >= 12 {
+					say = say.Once(fmt.Sprint("id", round))
+				}
+				if got, err := say.Call(t.Context(), ann, key, new(text)); got.GetValue() != "ann|/|" || err != nil {
+					t.Errorf("ann's write: got %v, %v", got, err)
+				}
+				if got, err := say.Call(t.Context(), bob, key, new(text)); i < 12 && got.GetValue() != "bob|/|" || i >= 12 && !errors.Is(err, failure.IDReused) {
+					t.Errorf("bob's write %d: got %v, %v", i, got, err)
+				}
+				if _, err := witnessNote.Call(t.Context(), ann, key, new(text)); !errors.Is(err, failure.Denied) {
+					t.Errorf("an internal method: got %v", err)
+				}
+			})
+		}
+		calls.Wait()
+	}
+}
+
+func TestUsersOfBatchesAndTransactions(t *testing.T) {
+	t.Parallel()
+	cfg := witnessConfig()
+	cfg.Access = usersFile(t)
+	n := openNode(t, cfg)
+	ann, bob := visitor{token: "ann"}.dial(t, n, client.Options{}), visitor{token: "bob"}.dial(t, n, client.Options{})
+	checkBatches(t, ann, bob)
+	commit := func(to handles.Invoker) error {
+		return ask(grains.WithUser(t.Context(), "ann"), to, handles.TransactionCommit, &quernv1.TransactionServiceCommitRequest{
+			Key: "c", IdempotencyKey: "id",
+			Operations: []*quernv1.TransactionOperation{{Operation: &quernv1.TransactionOperation_CounterAdd{CounterAdd: &quernv1.CounterServiceAddRequest{Key: "c"}}}},
+		}, new(quernv1.TransactionServiceCommitResponse))
+	}
+	if first, again, other := commit(ann), commit(n), commit(bob); first != nil || again != nil || !errors.Is(other, failure.IDReused) {
+		t.Errorf("ann's transaction got %v, her retry in the node's process %v, and bob's repeat %v", first, again, other)
+	}
+}
+
+func firstNote(t *testing.T, to handles.Invoker, key string) string {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+	defer cancel()
+	for entry, err := range witnessLog.Follow(ctx, to, key, 0) {
+		if err != nil {
+			t.Error(err)
+		}
+		return entry.Value.GetValue()
+	}
+	return ""
+}
+
+func TestImportingMessagesNeedsOperate(t *testing.T) {
+	t.Parallel()
+	cfg := witnessConfig()
+	cfg.Access = usersFile(t)
+	n := openNode(t, cfg)
+	if err := n.PauseGrains(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	load := func(user, from string, info []byte) error {
+		message := &storev1.MessageRecord{Kind: witnessKind, Key: "k", Method: "Note", FromKind: from, FromKey: "vault", OriginNumber: 1, NextAtMs: 1, Info: info}
+		var reply quernv1.TransferServiceImportResponse
+		err := ask(t.Context(), visitor{token: user}.dial(t, n, client.Options{}), handles.ImportKeys, &quernv1.TransferServiceImportRequest{
+			Key: "k", Kind: witnessKind, Keys: []*quernv1.KeyRecord{{Key: "k", Messages: []*storev1.MessageRecord{message}}},
+		}, &reply)
+		if len(reply.GetFailures()) > 0 {
+			return fmt.Errorf("%v", reply.GetFailures())
+		}
+		return err
+	}
+	for _, from := range []string{"Bank", ""} {
+		if err := load("ann", from, forgedInfo("de")); !errors.Is(err, failure.Denied) || !strings.Contains(err.Error(), "operate") {
+			t.Errorf("a user who may only write got %v", err)
+		}
+	}
+	if err := load("olga", "Bank", forgedInfo(strings.Repeat("x", grains.MaxMetaBytes))); err == nil || !strings.Contains(err.Error(), "metadata is too large") {
+		t.Errorf("a message with too much metadata got %v", err)
+	}
+	if err := errors.Join(load("olga", "Till", forgedInfo("de")), n.ResumeGrains(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	if got := firstNote(t, n, "k"); got != "root|Till/vault|de" {
+		t.Errorf("the imported message has the caller %q", got)
+	}
+}
+
+// TestCallersInACluster reaches the keys of both nodes through the first node.
+func TestCallersInACluster(t *testing.T) {
+	t.Parallel()
+	consul := testservice.Consul(t, consulproc.Options{})
+	file := usersFile(t)
+	for _, cluster := range []string{"batches", "intercepted"} {
+		t.Run(cluster, func(t *testing.T) {
+			t.Parallel()
+			dir := certified(t, cluster)
+			ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+			defer cancel()
+			var (
+				nodes [2]*quern.Node
+				seen  [2]atomic.Int64
+			)
+			for i := range nodes {
+				cfg := secure(witnessConfig(), dir)
+				cfg.Consul, cfg.Cluster, cfg.Node, cfg.Access = consul.Addr(), cluster, fmt.Sprint("n", i), file
+				if cluster == "intercepted" {
+					cfg.Interceptors = []grains.Interceptor{func(ctx context.Context, _ grains.Call, next func(context.Context) error) error {
+						seen[i].Add(1)
+						return next(ctx)
+					}}
+				}
+				nodes[i] = openNode(t, cfg)
+			}
+			keys := make(map[string]string) // by owner
+			settle(ctx, t, nodes[0], len(nodes))
+			for i := 0; len(keys) < len(nodes) && ctx.Err() == nil; i++ {
+				if where, err := nodes[0].Where(ctx, fmt.Sprint("k", i)); err == nil {
+					keys[where.GetNode()] = fmt.Sprint("k", i)
+				}
+			}
+			ann, bob := certificateHolder(t, dir, cluster, "ann.example"), certificateHolder(t, dir, cluster, "bob.example")
+			expectCaller(t, ann.ways(t, nodes[0]), keys["n1"], "ann")
+			expectCaller(t, visitor{}.httpWays(t, mount(t, nodes[0], "carol")), keys["n1"], "carol")
+			c := ann.dial(t, nodes[0], client.Options{OneNode: true})
+			checkBatches(t, c, bob.dial(t, nodes[0], client.Options{OneNode: true}))
+
+			want := "ann|" + witnessKind + "/" + keys["n0"] + "|de"
+			if got, err := witnessRelay.Call(grains.WithMeta(ctx, "lang", "de"), c, keys["n0"], &text{Value: keys["n1"]}); got.GetValue() != want || err != nil {
+				t.Errorf("an inner call to the other node has seen %v, %v; want %s", got, err, want)
+			}
+			if got := firstNote(t, c, keys["n1"]); got != want {
+				t.Errorf("a message to the other node has seen %q, want %s", got, want)
+			}
+			if cluster == "intercepted" && (seen[0].Load() == 0 || seen[1].Load() != 0) {
+				t.Errorf("the nodes have intercepted %d and %d calls; only the first node has clients", seen[0].Load(), seen[1].Load())
+			}
+			for _, claim := range []func(*quernv1.GrainServiceStreamRequest){
+				func(f *quernv1.GrainServiceStreamRequest) { f.Node = "n0" },
+				func(f *quernv1.GrainServiceStreamRequest) { f.Operations[0].Hops = 1 },
+			} {
+				f := ann.frame(nodes[1], "operation", "Look", keys["n1"], "de")
+				claim(f)
+				if got, err := ann.exchange(ctx, nodes[1], f); !errors.Is(err, failure.Denied) {
+					t.Errorf("a client that poses as a node got %q, %v", got, err)
+				}
+			}
+		})
+	}
+}
+
+// mount serves test.Witness behind a login that accepts everyone as the given user. It returns the
+// handler's URL.
+func mount(t *testing.T, n *quern.Node, user string) string {
+	t.Helper()
+	handler := http.StripPrefix("/api", n.Handler(witnesses()))
+	site := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx := callinfo.With(r.Context(), &callinfo.Info{Kind: "Bank", Key: "vault"})
+		handler.ServeHTTP(w, r.WithContext(grains.WithUser(ctx, user)))
+	}))
+	t.Cleanup(site.Close)
+	return site.URL + "/api"
+}
+
+func TestHandlerServesOnlyItsKinds(t *testing.T) {
+	t.Parallel()
+	cfg := witnessConfig()
+	cfg.Listen, cfg.HTTP, cfg.Access = "", "", filepath.Join(t.TempDir(), "access.yaml")
+	accessFile(t, cfg.Access, []string{"one"}, "metrics") // the file does not apply to the handler
+	n := openNode(t, cfg)
+	ways := visitor{token: "the service's own token"}.httpWays(t, mount(t, n, "carol"))
+	expectCaller(t, ways, "k", "carol")
+	for _, method := range []string{"$state", "$messages", "$follow", "$retry", "$drop", "$delete", "$waits"} {
+		expect(t, ways, method, "k", "de", "", failure.UnknownMethod)
+	}
+
+	handler := n.Handler(witnesses())
+	request := func(verb, path, body string) *httptest.ResponseRecorder {
+		ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+		defer cancel()
+		r, w := httptest.NewRequestWithContext(ctx, verb, path, strings.NewReader(body)), httptest.NewRecorder()
+		r.Header = http.Header{"Content-Type": {"application/json"}, "Accept": {"text/event-stream"}}
+		handler.ServeHTTP(w, r)
+		return w
+	}
+	other := []string{"/", "/console/", "/metrics", "/healthz", "/Account/Deposit?key=k", "/Account/Balance?key=k", "/counter/Add?key=k", "/test.Witness/../Account/Deposit?key=k"}
+	protoregistry.GlobalFiles.RangeFilesByPackage("quern.v1", func(file protoreflect.FileDescriptor) bool {
+		for i := range file.Services().Len() {
+			for service, j := file.Services().Get(i), 0; j < service.Methods().Len(); j++ {
+				other = append(other, fmt.Sprintf("/%s/%s", service.FullName(), service.Methods().Get(j).Name()))
+			}
+		}
+		return true
+	})
+	for _, path := range other {
+		for verb, body := range map[string]string{http.MethodGet: "", http.MethodPost: `{"kind":"Account","key":"k"}`} {
+			if w := request(verb, path, body); !slices.Contains([]int{http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusNotImplemented, http.StatusBadRequest}, w.Code) &&
+				!strings.Contains(w.Body.String(), "does not serve the kind") {
+				t.Errorf("%s %s: got %d %s", verb, path, w.Code, w.Body)
+			}
+		}
+	}
+
+	ended := make(chan *httptest.ResponseRecorder)
+	go func() { ended <- request(http.MethodGet, "/test.Witness/log?key=k", "") }()
+	if err := n.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if w := <-ended; !strings.Contains(w.Body.String(), `"reason":"STOPPING"`) {
+		t.Errorf("a follower of a closed node got %d %s", w.Code, w.Body)
+	}
+}
+
+func TestInterceptorsOnEveryWay(t *testing.T) {
+	t.Parallel()
+	entered, release := make(chan struct{}), make(chan struct{})
+	cfg := witnessConfig()
+	cfg.Access = usersFile(t)
+	cfg.Interceptors = []grains.Interceptor{func(ctx context.Context, call grains.Call, next func(context.Context) error) error {
+		switch {
+		case call.Key == "panic":
+			panic("secret")
+		case call.Key == "exit":
+			runtime.Goexit()
+		case call.Key == "block":
+			entered <- struct{}{}
+			<-release
+		case call.Kind != witnessKind || call.Method != "Look" || !call.ReadOnly || call.Key == "private":
+			return fmt.Errorf("%s may not use %s/%s%s", call.Caller.User, call.Kind, call.Method, call.Feed)
+		}
+		return next(grains.WithUser(ctx, call.Caller.User+" in "+call.Meta["lang"]))
+	}}
+	n := openNode(t, cfg)
+	ann := visitor{token: "ann"}
+	ways, c := ann.ways(t, n), ann.dial(t, n, client.Options{})
+	for name, w := range ann.httpWays(t, mount(t, n, "ann")) {
+		ways["handler, "+name] = w
+	}
+	blocked := make(chan error)
+	go func() {
+		_, err := witnessLook.Call(t.Context(), c, "block", new(text))
+		blocked <- err
+	}()
+	<-entered
+	expect(t, ways, "Look", "panic", "de", "", failure.HandlerFailed)
+	expect(t, ways, "Look", "private", "de", "", failure.Denied)
+	expect(t, ways, "Look", "k", "de", "ann in de|/|de", nil)
+	if _, err := witnessLook.Call(t.Context(), c, "exit", new(text)); !errors.Is(err, failure.Internal) {
+		t.Errorf("an interceptor that ends its goroutine: got %v", err)
+	}
+
+	for _, to := range []*client.Client{c, ann.dial(t, n, client.Options{Unary: true})} {
+		refused := make(map[string]error)
+		_, refused["counter/Add"] = to.Counter("c").Add(t.Context(), 1)
+		refused["transaction/Commit"] = ask(t.Context(), to, handles.TransactionCommit, &quernv1.TransactionServiceCommitRequest{Key: "c"}, new(quernv1.TransactionServiceCommitResponse))
+		refused["transfer/Import"] = ask(t.Context(), to, handles.ImportKeys, &quernv1.TransferServiceImportRequest{Key: "c", Kind: "counter"}, new(quernv1.TransferServiceImportResponse))
+		for _, err := range witnessLog.Follow(t.Context(), to, "k", 0) {
+			refused[witnessKind+"/log"] = err
+		}
+		for _, err := range to.Counter("c").Watch(t.Context()) {
+			refused["counter/Watch"] = err
+			break
+		}
+		for what, err := range refused {
+			if !errors.Is(err, failure.Denied) || !strings.HasSuffix(err.Error(), "ann may not use "+what) {
+				t.Errorf("%s: got %v", what, err)
+			}
+		}
+	}
+	if _, err := n.Counter("c").Add(t.Context(), 1); err != nil {
+		t.Errorf("a direct call on the node got %v", err)
+	}
+	if close(release); <-blocked != nil {
+		t.Error("the call whose interceptor blocked has failed")
+	}
+}
+
+// TestInterceptedWaitIsCanceled checks that an interceptor does not keep a client from leaving a
+// lock's queue.
+func TestInterceptedWaitIsCanceled(t *testing.T) {
+	t.Parallel()
+	ctx, giveUp := context.WithCancel(t.Context())
+	ended := make(chan error, 1)
+	cfg := witnessConfig()
+	cfg.Interceptors = []grains.Interceptor{func(ctx context.Context, call grains.Call, next func(context.Context) error) error {
+		err := next(ctx)
+		if call.Method == "Acquire" {
+			ended <- err
+		}
+		return err
+	}}
+	n := openNode(t, cfg)
+	acquire := func(ctx context.Context, to handles.Invoker, owner string) error {
+		return ask(ctx, to, handles.LockAcquire, &quernv1.LockServiceAcquireRequest{Key: "l", Owner: owner, Ttl: durationpb.New(time.Hour), Wait: durationpb.New(time.Hour)},
+			new(quernv1.LockServiceAcquireResponse))
+	}
+	if err := acquire(t.Context(), n, "holder"); err != nil {
+		t.Fatal(err)
+	}
+	c := visitor{}.dial(t, n, client.Options{})
+	go func() { _ = acquire(ctx, c, "waiter") }()
+	waited := false
+	for state, err := range n.Lock("l").Watch(t.Context()) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if state.Waiters > 0 {
+			waited = true
+			giveUp()
+		} else if waited {
+			break
+		}
+	}
+	if giveUp(); !errors.Is(<-ended, failure.Canceled) {
+		t.Error("the interceptor did not see the cancellation")
+	}
+}
+
+// BenchmarkCaller measures an embedded call and a call from the Go client, without and with each of a
+// user, metadata and an interceptor.
+func BenchmarkCaller(b *testing.B) {
+	for _, with := range []string{"nothing", "user", "metadata", "interceptor"} {
+		cfg, ctx, o := quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Kinds: []*grains.Kind{accounts()}}, context.Background(), client.Options{}
+		switch with {
+		case "user":
+			ctx, cfg.Access, o.Token = grains.WithUser(ctx, "ann"), usersFile(b), func() (string, error) { return "ann", nil }
+		case "metadata":
+			ctx = grains.WithMeta(ctx, "request-id", "0123456789abcdef")
+		case "interceptor":
+			cfg.Interceptors = []grains.Interceptor{passThrough}
+		}
+		n, err := quern.Open(ctx, cfg)
+		if err != nil {
+			b.Fatal(err)
+		}
+		c, err := client.DialWith(ctx, n.GRPCAddr(), o)
+		if err != nil {
+			b.Fatal(err)
+		}
+		for callers, to := range map[int]handles.Invoker{1: n, 32: c} {
+			b.Run(with+"/"+map[int]string{1: "embedded", 32: "client"}[callers], func(b *testing.B) {
+				var keys atomic.Int64
+				b.ReportAllocs()
+				b.SetParallelism(callers)
+				b.RunParallel(func(pb *testing.PB) {
+					for key := fmt.Sprint("k", keys.Add(1)); pb.Next(); {
+						if _, err := deposit.Call(ctx, to, key, 1); err != nil {
+							b.Error(err)
+						}
+					}
+				})
+			})
+		}
+		if err := errors.Join(c.Close(), n.Close(ctx)); err != nil {
+			b.Error(err)
+		}
+	}
+}
