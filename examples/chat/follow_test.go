@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
 )
@@ -46,7 +47,7 @@ func TestFollowAndWatchInGo(t *testing.T) {
 			return
 		}
 		joined = waiting[:len(joined)+1]
-		_, err := Join.Call(ctx, w, "lobby", joined[len(joined)-1])
+		_, err := Join.Call(grains.WithUser(ctx, joined[len(joined)-1]), w, "lobby", struct{}{})
 		must(t, err)
 	})
 	if !errors.Is(err, failure.Canceled) {

@@ -1,10 +1,11 @@
-// Command chat runs a node with chat rooms, and serves a web page for them. The page calls the node
-// directly, and follows a room's lines as server-sent events.
+// Command chat runs a node with chat rooms, and serves a web page for them. The page calls the rooms
+// through the program's own HTTP server, and follows a room's lines as server-sent events.
 //
 //	go run ./examples/chat
 //
-// Open http://localhost:8080 in two windows. Then kill the program and start it again: no line is
-// lost or repeated. The example has no login, so anyone can write under any name.
+// Open http://localhost:8080 in a normal and in a private window, and log in under two names. Then kill
+// the program and start it again: no line is lost or repeated. Anyone can read the rooms. The first
+// login under a name sets its password, and nobody can write under that name without the password.
 package main
 
 import (
@@ -24,6 +25,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 )
 
 const timeout = 10 * time.Second
@@ -33,11 +35,10 @@ var files embed.FS
 
 func main() {
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	cfg := quern.Config{Kinds: []*grains.Kind{rooms}, Logger: log}
+	cfg := quern.Config{Kinds: []*grains.Kind{rooms, users}, Interceptors: []grains.Interceptor{authorize}, Logger: log}
 	addr := flag.String("page", "127.0.0.1:8080", "loopback address of the web page")
 	flag.StringVar(&cfg.DataDir, "data", "quern-chat", "data directory")
 	flag.StringVar(&cfg.Listen, "listen", "127.0.0.1:7411", "address of the node's gRPC listener")
-	flag.StringVar(&cfg.HTTP, "http", "127.0.0.1:7412", "address of the node's HTTP listener")
 	flag.Parse()
 	if err := run(*addr, cfg); err != nil {
 		fmt.Fprintln(os.Stderr, "chat:", err)
@@ -55,17 +56,14 @@ func run(addr string, cfg quern.Config) error {
 	}
 	defer listener.Close() //nolint:errcheck // the program is about to exit
 
-	// The page and the node have different ports, so the node must allow the page's origin.
-	_, port, _ := net.SplitHostPort(listener.Addr().String())
-	cfg.AllowOrigins = []string{"http://localhost:" + port, "http://" + listener.Addr().String()}
 	node, err := quern.Open(ctx, cfg)
 	if err != nil {
 		return err
 	}
-	web := &http.Server{Handler: page("http://" + node.HTTPAddr()), ReadHeaderTimeout: timeout}
+	web := &http.Server{Handler: routes(node, node.Handler(rooms)), ReadHeaderTimeout: timeout}
 	failed := make(chan error, 1)
 	go func() { failed <- web.Serve(listener) }()
-	cfg.Logger.InfoContext(ctx, "the node is ready; open the page in a browser", slog.String("page", cfg.AllowOrigins[0]))
+	cfg.Logger.InfoContext(ctx, "the node is ready; open the page in a browser", slog.String("page", "http://"+listener.Addr().String()))
 
 	select {
 	case err = <-failed:
@@ -73,21 +71,29 @@ func run(addr string, cfg quern.Config) error {
 	}
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
-	return errors.Join(err, web.Close(), node.Close(closing))
+	return errors.Join(err, node.Close(closing), web.Close())
 }
 
-// page serves the web page's files, plus a script that contains the node's URL.
-func page(node string) http.Handler {
-	static, _ := fs.Sub(files, "page") // fails only for an invalid name
+// routes serves the web page, the login and the rooms. The argument api is the node's handler for the
+// rooms.
+func routes(node handles.Invoker, api http.Handler) http.Handler {
+	login := sessions{node}
 	mux := http.NewServeMux()
-	mux.Handle("GET /", http.FileServerFS(static))
-	mux.HandleFunc("GET /node.js", func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "text/javascript")
-		fmt.Fprintf(w, "export const node = %q;\n", node)
-	})
+	mux.Handle("/api/", http.StripPrefix("/api", login.identify(api)))
+	mux.HandleFunc("POST /login", login.logIn)
+	mux.HandleFunc("POST /logout", login.logOut)
+	mux.HandleFunc("POST /me", login.me)
+	mux.Handle("/", page())
+	return http.NewCrossOriginProtection().Handler(mux) // pages of other sites must not use the cookie
+}
+
+// page serves the web page's files.
+func page() http.Handler {
+	static, _ := fs.Sub(files, "page") // fails only for an invalid name
+	server := http.FileServerFS(static)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// The browser runs only the page's own scripts, and refuses to turn strings into markup.
-		w.Header().Set("Content-Security-Policy", "default-src 'self'; img-src data:; connect-src "+node+"; require-trusted-types-for 'script'")
-		mux.ServeHTTP(w, r)
+		w.Header().Set("Content-Security-Policy", "default-src 'self'; img-src data:; require-trusted-types-for 'script'")
+		server.ServeHTTP(w, r)
 	})
 }

@@ -20,6 +20,7 @@ var picture = flag.String("picture", "", "file for the manual's picture of the p
 const asProgram = "CHAT_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
+	hashRounds = 1
 	if os.Getenv(asProgram) != "" {
 		main()
 		return
@@ -31,12 +32,12 @@ func TestMain(m *testing.M) {
 type program struct {
 	*nodeproc.Process
 
-	page, node, data string
+	page, data string
 }
 
 func (p *program) start(t *testing.T) {
 	t.Helper()
-	cmd := exec.Command(os.Args[0], "-page", p.page, "-http", p.node, "-listen", "127.0.0.1:0", "-data", p.data) //nolint:noctx // the cleanup kills it
+	cmd := exec.Command(os.Args[0], "-page", p.page, "-listen", "127.0.0.1:0", "-data", p.data) //nolint:noctx // the cleanup kills it
 	cmd.Env = append(os.Environ(), asProgram+"=1")
 	process, err := nodeproc.Run(cmd, "")
 	must(t, err)
@@ -56,8 +57,9 @@ func join(t *testing.T, p *program, name string) user {
 	u.Refusals = true // requests fail while the node is down
 	u.Open("http://" + p.page)
 	u.Shows("#status", "Live")
-	u.Shows("#join:not([hidden])", "Join")
+	u.Shows("#login:not([hidden])", "Join")
 	u.Fill("[name=name]", name)
+	u.Fill("[name=password]", name+"'s secret")
 	u.Press(browser.EnterKey)
 	u.Shows("#post:not([hidden])", "Send")
 	return u
@@ -92,9 +94,9 @@ const loseNextReply = `() => {
 // TestTwoBrowsersAcrossACrash lets two users talk while the node is killed and restarted. Both must
 // see each line once, in the same order.
 func TestTwoBrowsersAcrossACrash(t *testing.T) {
-	addrs, err := freeport.Addrs(2)
+	addrs, err := freeport.Addrs(1)
 	must(t, err)
-	p := &program{page: addrs[0], node: addrs[1], data: t.TempDir()}
+	p := &program{page: addrs[0], data: t.TempDir()}
 	p.start(t)
 	alice, bob := join(t, p, "alice"), join(t, p, "bob")
 	want := []string{"alice: joined", "bob: joined"}
@@ -132,7 +134,7 @@ func TestTwoBrowsersAcrossACrash(t *testing.T) {
 		alice.SetScreen(browser.Screen{Width: 900, Height: 560, Scheme: "light"})
 		alice.SavePicture(*picture)
 	}
-	checkEventSource(alice, "http://"+p.node)
+	checkEventSource(alice, "/api")
 }
 
 // checkEventSource checks how the browser treats streams other than the one that the page uses.

@@ -10,7 +10,6 @@ import (
 )
 
 const (
-	maxName       = 32    // characters
 	maxText       = 2_000 // characters
 	maxMembers    = 1_000
 	historyPage   = 50
@@ -36,18 +35,16 @@ var (
 	Members = grains.NewTable[string, struct{}]("Room", "members")
 	Lines   = grains.NewFeed[Line]("Room", "lines").Public()
 
-	Join    = grains.Write[string, struct{}]("Room", "Join")
-	Leave   = grains.Write[string, struct{}]("Room", "Leave")
-	Post    = grains.Write[Line, uint64]("Room", "Post")
+	Join    = grains.Write[struct{}, struct{}]("Room", "Join")
+	Leave   = grains.Write[struct{}, struct{}]("Room", "Leave")
+	Post    = grains.Write[string, uint64]("Room", "Post")
 	Who     = grains.Read[struct{}, []string]("Room", "Who")
 	History = grains.Read[uint64, []grains.Entry[Line]]("Room", "History")
 )
 
-// Join makes a user a member of the room. It does nothing if the user is already a member.
-func (*Room) Join(t *grains.Turn, name string) (none struct{}, _ error) {
-	if err := checkText("name", name, maxName); err != nil {
-		return none, err
-	}
+// Join makes the caller a member of the room. It does nothing if the caller is already a member.
+func (*Room) Join(t *grains.Turn, _ struct{}) (none struct{}, _ error) {
+	name := t.Caller().User
 	if Members.Has(t, name) {
 		return none, nil
 	}
@@ -59,9 +56,9 @@ func (*Room) Join(t *grains.Turn, name string) (none struct{}, _ error) {
 	return none, nil
 }
 
-// Leave removes a member from the room.
-func (*Room) Leave(t *grains.Turn, name string) (none struct{}, _ error) {
-	if Members.Has(t, name) {
+// Leave removes the caller from the room.
+func (*Room) Leave(t *grains.Turn, _ struct{}) (none struct{}, _ error) {
+	if name := t.Caller().User; Members.Has(t, name) {
 		Members.Delete(t, name)
 		add(t, Line{From: name, Event: "left"})
 	}
@@ -69,14 +66,15 @@ func (*Room) Leave(t *grains.Turn, name string) (none struct{}, _ error) {
 }
 
 // Post adds a member's text to the room, and returns the line's sequence number.
-func (*Room) Post(t *grains.Turn, line Line) (uint64, error) {
-	if err := checkText("text", line.Text, maxText); err != nil {
+func (*Room) Post(t *grains.Turn, text string) (uint64, error) {
+	if err := checkText("text", text, maxText); err != nil {
 		return 0, err
 	}
-	if !Members.Has(t, line.From) {
-		return 0, NotAMember.Refuse("%.40q has not joined this room", line.From)
+	name := t.Caller().User
+	if !Members.Has(t, name) {
+		return 0, NotAMember.Refuse("%q has not joined this room", name)
 	}
-	return add(t, Line{From: line.From, Text: line.Text}), nil
+	return add(t, Line{From: name, Text: text}), nil
 }
 
 // Who returns the names of the members in order.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 )
 
@@ -14,19 +15,19 @@ func TestOnlyMembersPost(t *testing.T) {
 	ctx, w := t.Context(), grainstest.New(t, rooms)
 	post := func(line Line, want error) {
 		t.Helper()
-		if _, err := Post.Call(ctx, w, "lobby", line); !errors.Is(err, want) {
+		if _, err := Post.Call(grains.WithUser(ctx, line.From), w, "lobby", line.Text); !errors.Is(err, want) {
 			t.Errorf("posting %.60v: got %v, want %v", line, err, want)
 		}
 	}
 	post(Line{From: "alice", Text: "hello"}, NotAMember)
 	for _, name := range []string{"bob", "alice", "alice"} {
-		_, err := Join.Call(ctx, w, "lobby", name)
+		_, err := Join.Call(grains.WithUser(ctx, name), w, "lobby", struct{}{})
 		must(t, err)
 	}
-	post(Line{From: "alice", Text: "hello", Event: "left"}, nil)
+	post(Line{From: "alice", Text: "hello"}, nil)
 	post(Line{From: "alice", Text: " \n"}, BadText)
 	post(Line{From: "alice", Text: strings.Repeat("é", maxText+1)}, BadText)
-	_, err := Leave.Call(ctx, w, "lobby", "alice")
+	_, err := Leave.Call(grains.WithUser(ctx, "alice"), w, "lobby", struct{}{})
 	must(t, err)
 	post(Line{From: "alice", Text: "hello"}, NotAMember)
 
@@ -48,7 +49,7 @@ func TestHistoryPages(t *testing.T) {
 	ctx, w := t.Context(), grainstest.New(t, rooms)
 	const lines = historyPage + 3
 	for i := range lines {
-		_, err := Join.Call(ctx, w, "lobby", fmt.Sprint("user-", i))
+		_, err := Join.Call(grains.WithUser(ctx, fmt.Sprint("user-", i)), w, "lobby", struct{}{})
 		must(t, err)
 	}
 	for before, want := range map[uint64][2]uint64{0: {4, lines}, 4: {1, 3}} {

@@ -1,22 +1,23 @@
-import { node } from "./node.js";
-
 const $ = (id) => document.getElementById(id);
 const room = new URLSearchParams(location.search).get("room") || "lobby";
 const key = encodeURIComponent(room);
 
-let me = sessionStorage.getItem("name"); // each window has its own user
+let me = ""; // the name under which this browser is logged in
 let first = 0; // the sequence number of the first line on the page
 
 // Talking to the node.
 
-// call calls a method of the room. It retries until it knows the outcome. Every attempt carries the
-// same idempotency key, so a write counts once even if the node crashes before it can reply.
-async function call(method, request) {
+// call calls a method of the room. The browser's cookie tells the node who is calling.
+const call = (method, request) => send(`/api/Room/${method}?key=${key}`, request);
+
+// send posts a request. It retries until it knows the outcome. Every attempt carries the same
+// idempotency key, so a write to a room counts once even if the node crashes before it can reply.
+async function send(path, request) {
   const headers = { "Content-Type": "application/json", "Idempotency-Key": crypto.randomUUID() };
   for (;;) {
     let response, reply;
     try {
-      response = await fetch(`${node}/Room/${method}?key=${key}`, {
+      response = await fetch(path, {
         method: "POST", headers, body: JSON.stringify(request), signal: AbortSignal.timeout(10_000),
       });
       reply = await response.json();
@@ -32,13 +33,14 @@ async function call(method, request) {
 // follow shows the latest lines, and then each new line. If the connection breaks, EventSource
 // reconnects and resumes after the last line that it has received.
 async function follow() {
+  me = await send("/me", {});
   const latest = await call("History", 0);
   $("lines").replaceChildren();
   prepend(latest);
   scrollDown();
   showMembers();
 
-  const events = new EventSource(`${node}/Room/lines?key=${key}&after=${latest.at(-1)?.Seq ?? 0}`);
+  const events = new EventSource(`/api/Room/lines?key=${key}&after=${latest.at(-1)?.Seq ?? 0}`);
   events.onmessage = (event) => append(JSON.parse(event.data));
   events.onopen = () => showStatus("Live");
   events.onerror = () => showStatus(events.readyState === EventSource.CLOSED ? "Disconnected" : "Reconnecting…");
@@ -61,16 +63,18 @@ const showMembers = inTurn(async () => {
   const names = await call("Who", {});
   $("members").replaceChildren(...names.map((name) => element("li", "", avatar(name), element("bdi", "", name))));
   const joined = names.includes(me);
-  const form = $(joined ? "post" : "join");
+  const form = $(joined ? "post" : me ? "join" : "login");
   const appears = form.hidden;
-  $("join").hidden = joined;
-  $("post").hidden = $("leave").hidden = !joined;
+  for (const id of ["login", "join", "post"]) $(id).hidden = $(id) !== form;
+  $("leave").hidden = !joined;
+  $("logout").hidden = !me;
+  $("join").elements[0].textContent = `Join as ${me}`;
   $("post").elements.text.placeholder = `Write as ${me}`;
   if (appears) form.elements[0].focus();
 });
 
 // post sends one line at a time, so that a retry cannot change the order of a user's lines.
-const post = inTurn((line, unsent) => call("Post", line).finally(() => unsent.remove()));
+const post = inTurn((text, unsent) => call("Post", text).finally(() => unsent.remove()));
 
 // inTurn returns a function whose calls of f run one after another.
 function inTurn(f) {
@@ -143,29 +147,39 @@ function showRooms() {
 
 // What the user does.
 
-// onSubmit passes the text of a form's field to handle, and empties the field.
+// onSubmit passes the values of a form's fields to handle, and empties the fields.
 function onSubmit(id, handle) {
-  $(id).onsubmit = (event) => {
+  $(id).onsubmit = async (event) => {
     event.preventDefault();
-    const text = $(id).elements[0].value.trim();
+    const values = Object.fromEntries(new FormData($(id)));
     $(id).reset();
     $("problem").textContent = "";
-    if (text) handle(text);
+    try {
+      await handle(values);
+    } catch (error) {
+      report(error);
+    }
   };
 }
 
-onSubmit("join", (name) => {
-  sessionStorage.setItem("name", (me = name));
-  call("Join", name).then(showMembers, report);
+const join = () => call("Join", {}).then(showMembers);
+
+onSubmit("login", async ({ name, password }) => {
+  me = await send("/login", { Name: name, Password: password });
+  await join();
 });
 
-onSubmit("post", (text) => {
-  const line = { From: me, Text: text };
-  post(line, $("unsent").appendChild(item({ Value: line })));
+onSubmit("join", join);
+
+onSubmit("post", (values) => {
+  const text = values.text.trim();
+  if (!text) return;
+  post(text, $("unsent").appendChild(item({ Value: { From: me, Text: text } })));
   scrollDown();
 });
 
-$("leave").onclick = () => call("Leave", me).catch(report);
+$("leave").onclick = () => call("Leave", {}).catch(report);
+$("logout").onclick = () => send("/logout", {}).then(() => location.reload(), report);
 $("earlier").onclick = inTurn(async () => first > 1 && prepend(await call("History", first)));
 
 showRooms();

@@ -14,6 +14,9 @@ var bounds = []struct {
 }{
 	{"key", "keyspace", "MaxKeyBytes", size, "`INVALID_KEY`"},
 	{"idempotency key", "actors", "MaxIdempotencyKeyBytes", size, "`INVALID_FIELD`"},
+	{"metadata of a call", "internal/callinfo", "MaxMetaBytes", size, "`LIMIT`"},
+	{"entries in the metadata of a call", "internal/callinfo", "MaxMetaEntries", count, "`LIMIT`"},
+	{"name of a user", "internal/callinfo", "MaxUserBytes", size, "`LIMIT`"},
 	{"request", "server", "defaultMaxMessageBytes", size, "`LIMIT`"},
 	{"value of a map entry", "grains", "MaxValueBytes", size, "`LIMIT`"},
 	{"state of a grain of your own kind", "grains", "MaxStateBytes", size, "`LIMIT`"},

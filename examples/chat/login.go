@@ -1,0 +1,201 @@
+package main
+
+import (
+	"context"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/keyspace"
+)
+
+const (
+	maxName     = 32 // characters
+	minPassword = 8  // bytes
+	maxSessions = 10 // per user
+	cookieName  = "chat_session"
+
+	WrongPassword = failure.Refusal("WRONG_PASSWORD") //nolint:errname // a refusal is named after its cause
+)
+
+// hashRounds makes it slow to guess a password from its hash.
+var hashRounds = 600_000
+
+// User is the state of a user's account. The grain's key is the user's name. Only the code in this
+// file calls the grain: the web page cannot reach it, and the interceptor turns other clients away.
+type User struct {
+	Salt     string
+	Password []byte   // a hash of the password
+	Sessions []string // hashes of the tokens in the user's cookies
+}
+
+var (
+	LogIn    = grains.Write[string, string]("User", "LogIn")
+	LogOut   = grains.Write[string, struct{}]("User", "LogOut")
+	LoggedIn = grains.Read[string, bool]("User", "LoggedIn")
+)
+
+// LogIn checks a password and returns the token of a new session. The first login under a name sets
+// the password. The handler is slow, so that hashing does not hold up other grains.
+func (u *User) LogIn(_ *grains.SlowTurn, password string) (token string, _ error) {
+	if u.Salt == "" {
+		if len(password) < minPassword {
+			return "", BadText.Refuse("the password is too short: %d bytes, minimum %d", len(password), minPassword)
+		}
+		u.Salt = rand.Text()
+	}
+	hash, err := pbkdf2.Key(sha256.New, password, []byte(u.Salt), hashRounds, sha256.Size)
+	if err != nil {
+		return "", err
+	}
+	if u.Password != nil && subtle.ConstantTimeCompare(hash, u.Password) != 1 {
+		return "", WrongPassword.Refuse("this name is taken, and has another password")
+	}
+	token = rand.Text()
+	u.Password, u.Sessions = hash, append(u.Sessions[max(0, len(u.Sessions)+1-maxSessions):], digest(token))
+	return token, nil
+}
+
+// LogOut ends a session.
+func (u *User) LogOut(_ *grains.Turn, token string) (struct{}, error) {
+	u.Sessions = slices.DeleteFunc(u.Sessions, func(s string) bool { return s == digest(token) })
+	return struct{}{}, nil
+}
+
+// LoggedIn reports whether a token belongs to one of the user's sessions.
+func (u *User) LoggedIn(_ *grains.View, token string) (bool, error) {
+	return slices.Contains(u.Sessions, digest(token)), nil
+}
+
+func digest(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
+
+var users = grains.New("User",
+	grains.OnWrite(LogIn, (*User).LogIn),
+	grains.OnWrite(LogOut, (*User).LogOut),
+	grains.OnRead(LoggedIn, (*User).LoggedIn),
+)
+
+// authorize lets anyone read the rooms, and lets users who have logged in write to them.
+func authorize(ctx context.Context, call grains.Call, next func(context.Context) error) error {
+	if call.Kind != "Room" {
+		return errors.New("clients may use only rooms")
+	}
+	if !call.ReadOnly && call.Caller.User == "" {
+		return failure.New(failure.Unauthenticated, "log in before you write to a room")
+	}
+	return next(ctx)
+}
+
+// sessions handles the login of browsers. A browser's cookie holds a token and the user's name.
+type sessions struct{ node handles.Invoker }
+
+// identify tells the node which user has sent a request.
+func (s sessions) identify(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		name, err := s.user(r)
+		if err != nil {
+			fail(w, err)
+			return
+		}
+		next.ServeHTTP(w, r.WithContext(grains.WithUser(r.Context(), name)))
+	})
+}
+
+// user returns the name of the user who has sent a request, or an empty string if the request has no
+// valid cookie.
+func (s sessions) user(r *http.Request) (string, error) {
+	token, name := readCookie(r)
+	if name == "" {
+		return "", nil
+	}
+	if valid, err := LoggedIn.Call(r.Context(), s.node, name, token); !valid {
+		return "", err
+	}
+	return name, nil
+}
+
+// me replies with the name of the user.
+func (s sessions) me(w http.ResponseWriter, r *http.Request) {
+	name, err := s.user(r)
+	if err != nil {
+		fail(w, err)
+		return
+	}
+	reply(w, http.StatusOK, name)
+}
+
+// logIn starts a session, and replies with the name of the user.
+func (s sessions) logIn(w http.ResponseWriter, r *http.Request) {
+	var in struct{ Name, Password string }
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 4<<10)).Decode(&in); err != nil {
+		fail(w, BadText.Refuse("the request must be a JSON object with the fields Name and Password: %v", err))
+		return
+	}
+	name := strings.Join(strings.Fields(in.Name), " ") // names that differ only in their spaces would look the same
+	if err := checkText("name", name, maxName); err != nil {
+		fail(w, err)
+		return
+	}
+	token, err := LogIn.Call(r.Context(), s.node, name, in.Password)
+	if err != nil {
+		fail(w, err)
+		return
+	}
+	setCookie(w, r, token+":"+url.QueryEscape(name), 0)
+	reply(w, http.StatusOK, name)
+}
+
+// logOut ends the request's session.
+func (s sessions) logOut(w http.ResponseWriter, r *http.Request) {
+	if token, name := readCookie(r); name != "" {
+		if _, err := LogOut.Call(r.Context(), s.node, name, token); err != nil {
+			fail(w, err)
+			return
+		}
+	}
+	setCookie(w, r, "", -1)
+	reply(w, http.StatusOK, "")
+}
+
+func setCookie(w http.ResponseWriter, r *http.Request, value string, maxAge int) {
+	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: value, Path: "/", MaxAge: maxAge, HttpOnly: true, Secure: r.TLS != nil, SameSite: http.SameSiteStrictMode})
+}
+
+// readCookie returns empty strings if the request has no well-formed cookie.
+func readCookie(r *http.Request) (token, name string) {
+	cookie, err := r.Cookie(cookieName)
+	if err != nil {
+		return "", ""
+	}
+	token, name, _ = strings.Cut(cookie.Value, ":")
+	if name, err = url.QueryUnescape(name); err != nil || keyspace.Check(name) != nil {
+		return "", ""
+	}
+	return token, name
+}
+
+// fail sends an error in the form that the node's handler uses.
+func fail(w http.ResponseWriter, err error) {
+	status, message := http.StatusInternalServerError, err.Error()
+	if e, ok := errors.AsType[*failure.Error](err); ok {
+		status, message = e.Reason.HTTP(), e.Message
+	}
+	reply(w, status, map[string]string{"message": message})
+}
+
+func reply(w http.ResponseWriter, status int, value any) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	_ = json.NewEncoder(w).Encode(value) // fails only if the browser has disconnected
+}
