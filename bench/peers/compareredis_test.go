@@ -194,10 +194,11 @@ func (row redisRow) start(t *testing.T, server, generator, workload string, shar
 		store = quern.StoreEmbedded
 	}
 	addr := addrOf(t, serve(t, server, t.TempDir(), "--store", store, "--shards", strconv.Itoa(shards)))
-	// Each run starts new clients, and each client opens a session in every shard.
+	// Each run starts new clients. Each client opens a session in every shard, which takes about 100
+	// rounds of 16 operations.
 	warmup := 200 * time.Millisecond
 	if row.clients > 1 {
-		warmup = 500 * time.Millisecond
+		warmup = time.Second
 	}
 	return quernLoad{addr, generator, strings.Fields(fmt.Sprintf(
 		"bench run --json --target %s --workload %s --keys %d --concurrency %d --pipeline %d --clients %d --connections %d --warmup %v",
