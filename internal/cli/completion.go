@@ -58,7 +58,7 @@ func Complete(w io.Writer, model *kong.Application, args []string) error {
 // mirror returns a cobra command with the same flags, arguments and subcommands as n.
 func mirror(n *kong.Node) *cobra.Command {
 	c := &cobra.Command{Use: n.Name, Short: firstSentence(n.Help), Hidden: n.Hidden, SilenceUsage: true}
-	c.FParseErrWhitelist.UnknownFlags = true // cobra takes a negative number for a flag
+	c.FParseErrWhitelist.UnknownFlags = true  // cobra takes a negative number for a flag
 	c.Run = func(*cobra.Command, []string) {} // cobra does not offer a command that cannot run
 	c.ValidArgsFunction = func(_ *cobra.Command, before []string, word string) ([]string, cobra.ShellCompDirective) {
 		last := len(n.Positional) - 1
