@@ -204,7 +204,7 @@ func checkConfined(t *testing.T, from, imp string) {
 func checkBarred(t *testing.T, from, imp string) {
 	t.Helper()
 	for _, b := range barred {
-		if !under(from, b.folder) {
+		if !under(from, b.folder) || from == "grains/grainstest" { // that package runs kinds, but is not one
 			continue
 		}
 		if slices.ContainsFunc(b.paths, func(p string) bool { return under(imp, p) }) {
