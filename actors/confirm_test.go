@@ -244,6 +244,29 @@ func TestDrainWithoutALease(t *testing.T) {
 	}
 }
 
+// TestFencedDuringACommit lets a check find another owner while a commit has no verdict yet. The
+// commit may have been written, so its writes must not be reported as not applied.
+func TestFencedDuringACommit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r, store := newConfirmed(t)
+		r.serve(t, "a", 1, time.Second)
+		hold := make(chan struct{})
+		store.set(func(f *faultStore) { f.hold = hold })
+		ended := begin(add(r.rig, "a"))
+		synctest.Wait()
+		r.clock.set(time.Second)
+		if _, err := store.Raise(t.Context(), []storage.Raise{{Shard: r.shardOf("a"), Epoch: 2, Incarnation: [16]byte{1}}}); err != nil {
+			t.Fatal(err)
+		}
+		if got := <-ended; reasonOf(got.err) != failure.OutcomeUnknown {
+			t.Errorf("got %v, want OUTCOME_UNKNOWN", got.err)
+		}
+		close(hold)
+		r.stopInBubble(t)
+	})
+}
+
 // TestFencedTurnLeavesNoReply submits an operation again with the same request and reply messages,
 // as a router does. The first attempt is fenced, and nothing that the first attempt's turn wrote
 // into the reply may remain. In this test, such a leftover would suggest that the lock has a second

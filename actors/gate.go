@@ -197,6 +197,10 @@ func (gt *gate) reset(err error) {
 	if s.ownership.leased() && s.ownership.is(idle) {
 		gt.withhold()
 	}
+	if gt.inFlight && s.ownership.is(fenced) { // the commit may have been written before the other node raised the epoch
+		s.waiting -= gt.committingCalls.n
+		s.replies.withhold(&gt.committingCalls)
+	}
 	s.failAll(&gt.committingCalls, err)
 	s.failAll(&gt.dirtyCalls, err)
 	s.ownership.holdAll(&gt.stalled)
