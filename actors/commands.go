@@ -61,10 +61,7 @@ func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
 		c.Leave(places) // the single operations fail with STOPPING
 		return
 	}
-	b, ok := r.commandBatches.Get().(*commandBatch)
-	if !ok {
-		b = &commandBatch{rt: r, partOf: make([]uint16, len(r.shards)), sample: sample{random: rand.Uint64()}} //nolint:gosec // no secret
-	}
+	b := r.takeBatch()
 	b.list, b.done, b.info, b.deadline, b.measured = c.List, c.Done, c.Info, moment(c.Deadline), -1
 	if b.draw(&r.activity); b.began != 0 {
 		b.measured = rand.IntN(len(places)) //nolint:gosec // no secret
@@ -82,6 +79,14 @@ func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
 	}
 	b.open.Store(int32(len(places)) + 1)
 	b.pass.begin(b, userCode)
+}
+
+// takeBatch returns an unused batch, which recycles itself; see commandBatch.release.
+func (r *Runtime) takeBatch() *commandBatch {
+	if b, ok := r.commandBatches.Get().(*commandBatch); ok {
+		return b
+	}
+	return &commandBatch{rt: r, partOf: make([]uint16, len(r.shards)), sample: sample{random: rand.Uint64()}} //nolint:gosec // no secret
 }
 
 // divide groups the places by shard, and keeps their order within each shard. It reports whether
