@@ -83,6 +83,15 @@ func methodsOf(t *testing.T, n *node.Node) map[string]*quernv1.MethodActivity {
 	return all
 }
 
+// repliesTimed returns the number of calls that the reply times of a method represent.
+func repliesTimed(n *node.Node, method string) (calls float64) {
+	var page strings.Builder
+	n.Metrics().WritePrometheus(&page)
+	_, rest, _ := strings.Cut(page.String(), `quern_method_reply_seconds_count{kind="Chore",method="`+method+`"} `)
+	_, _ = fmt.Sscan(rest, &calls) // a missing series counts as 0
+	return calls
+}
+
 // TestMethodsAreCounted runs handlers from every source and with every outcome, through embedded
 // calls and through a client's batches, on the nodes of a cluster.
 func TestMethodsAreCounted(t *testing.T) {
@@ -126,6 +135,13 @@ func TestMethodsAreCounted(t *testing.T) {
 		}
 		if !maps.Equal(got, want) {
 			w.Errorf("the counts of runs, refusals and failures are\n%v, want\n%v", got, want)
+		}
+		replies := 0.0
+		for _, p := range all {
+			replies += repliesTimed(p.Node, "Do")
+		}
+		if replies != 10*keys {
+			w.Errorf("%v of %d replies were timed", replies, 10*keys)
 		}
 		if m := methods["Chore/Fetch task"]; math.Abs(m.GetHandler().GetMean()-1.5) > 0.01 || !m.GetSlow() || m.GetReply() != nil {
 			w.Errorf("attempts that take 0 s and 3 s are reported as %v", m)
@@ -188,10 +204,8 @@ func TestRareMethodIsTimed(t *testing.T) {
 				t.Errorf("the metrics lack the line %s", line)
 			}
 		}
-		_, rest, _ := strings.Cut(page.String(), `quern_method_reply_seconds_count{kind="Chore",method="Count"} `)
-		var represented float64
-		if _, err := fmt.Sscan(rest, &represented); err != nil || math.Abs(represented/busy-1) > 0.2 {
-			t.Errorf("the samples of %d calls represent %v calls (%v)", busy, represented, err)
+		if represented := repliesTimed(n, "Count"); math.Abs(represented/busy-1) > 0.2 {
+			t.Errorf("the samples of %d calls represent %v calls", busy, represented)
 		}
 
 		time.Sleep(3 * time.Second)
