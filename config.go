@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
+	"go.opentelemetry.io/otel/trace"
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
@@ -150,4 +151,8 @@ type Config struct {
 	// Metrics is the set in which the node registers its metrics. By default the node creates its
 	// own set; see [Node.Metrics].
 	Metrics *metrics.Set
+	// TracerProvider receives the node's OpenTelemetry spans. By default the node records none. Spans
+	// start and end inside turns, so the provider must export them in the background. The node does not
+	// shut the provider down.
+	TracerProvider trace.TracerProvider
 }

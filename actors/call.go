@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/tracing"
 )
 
 // The states of a call's reply slot. The goroutine that completes the call sets the state to
@@ -102,6 +103,7 @@ type rare struct {
 	slow           *slowCall        // set if the handler is slow
 	wroteOthers    bool             // an earlier run of the slow handler may have written to other grains
 	arrival        arrival          // when the call first found its grain busy; for a message, copied from the call that lets the message go first
+	commitSpan     tracing.Span     // set once the reply of a traced call waits at the gate
 	short          bool             // Operation.Short
 	identity       kind.Identity    // identifies a message, or a slow call without a session or idempotency key
 	deliveries     []*delivery      // the delivery batches of a taskDeliver
@@ -186,6 +188,9 @@ func (c *call) complete(err error) {
 				return
 			}
 			c.slow.shard.waits.leaveSlow(c.slow)
+		}
+		if c.commitSpan.Started() {
+			c.endCommitSpan(err)
 		}
 		if len(c.results) > 0 {
 			c.releaseResults()

@@ -243,7 +243,8 @@
 // # Measurements
 //
 // A shard's meter counts each run of a user-defined handler, and times a sample of those runs; see
-// meter.go. The meter is a field of the shard's core, because every such turn uses it.
+// meter.go. It also starts the spans of traced handlers, tasks and commits; see meter_trace.go. The
+// meter is a field of the shard's core, because every such turn uses it.
 //
 // # Leases
 //

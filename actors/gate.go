@@ -329,6 +329,9 @@ func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 		s.wait(&gt.committingCalls, c)
 	}
 	c.err, c.grain = err, g
+	if s.rt.traces(c.info) {
+		s.meter.traceCommit(c, err)
+	}
 }
 
 // sharedParts is the maximum number of parts of batches that wait at the gate as one call.

@@ -7,9 +7,10 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/tracing"
 )
 
-// meter measures the runs of user-defined handlers in one shard. It counts every run in the shard's
+// meter measures and traces the runs of user-defined handlers in one shard. It counts every run in the shard's
 // own counters, and reads the clock only for the runs that the sampler of their series selects; see
 // meter_series.go. The meter outlives activations, because its counters must never decrease.
 //
@@ -35,6 +36,7 @@ type handlerRun struct {
 	// weight is the number of runs that this run represents, or 0 if it is not timed.
 	weight float64
 	began  time.Duration // since clockOrigin; valid only if the run is timed
+	span   tracing.Span
 }
 
 func (m *meter) init(s *shard) {
@@ -59,7 +61,10 @@ func (m *meter) resume(r *slowCall) {
 
 // Starting implements kind.Observer.
 func (m *meter) Starting(handler int) {
-	if m.running {
+	if m.running { // the turn adopts the result of a slow handler
+		if m.call.finished {
+			m.shard.turnArg.Info = m.call.slow.inner.Info // its messages continue the handler's span
+		}
 		return
 	}
 	s, slot := m.shard, slotCall
@@ -72,6 +77,9 @@ func (m *meter) Starting(handler int) {
 	m.running, m.run.series, m.run.weight = true, of, 0
 	if m.random += golden; of.sampler.Selects(m.random) {
 		m.startClock()
+	}
+	if s.rt.traces(m.call.info) {
+		m.traceTurn()
 	}
 }
 
@@ -94,10 +102,12 @@ func (m *meter) endRun(err error) {
 	run, result := &m.run, outcomeOK
 	if err != nil {
 		if continues(err) {
+			run.endSpan(nil)
 			return
 		}
 		result = outcomeOf(err)
 	}
+	run.endSpan(err)
 	m.count(run.series.index*outcomes+result, 1)
 	if run.weight == 0 {
 		return
@@ -156,7 +166,10 @@ func (m *meter) addCounts(sums []uint64) {
 func (m *meter) handOver(r *slowCall) { r.measured = m.run }
 
 // startSlow notes that a slow handler starts now, so that its time excludes its wait at the gate.
-func (*meter) startSlow(r *slowCall, now time.Duration) { r.measured.began = now }
+func (m *meter) startSlow(r *slowCall, now time.Duration) {
+	r.measured.began = now
+	m.traceSlow(r)
+}
 
 // failSlow ends the run of a slow handler that the shard has abandoned.
 func (m *meter) failSlow(r *slowCall, err error) {

@@ -83,12 +83,13 @@ type measuredKind struct {
 
 // series stands for the runs of one handler that have the same source.
 type series struct {
-	index   int // in methods.series
-	source  string
-	sampler stats.Sampler
-	kind    string
-	method  string
-	slow    bool
+	index    int // in methods.series
+	source   string
+	sampler  stats.Sampler
+	kind     string
+	method   string
+	slow     bool
+	spanName string
 
 	mu    sync.Mutex // guards the field times, and serializes the sampler's methods
 	times seriesTimes
@@ -123,6 +124,9 @@ func (ms *methods) init(kinds []kindInfo) {
 		h, of := all[i/slots], &ms.series[i]
 		of.index, of.kind, of.method, of.source = i, h.Kind, h.Name, sources[h.Role][i%slots]
 		of.slow = h.Slow || of.source == sourceTask
+		if of.spanName = "handle " + h.Kind + "/" + h.Name; of.source == sourceTask {
+			of.spanName = "task " + h.Kind + "/" + h.Name
+		}
 	}
 	ms.counters = len(ms.series) * outcomes
 	for i := range ms.kinds {

@@ -26,6 +26,7 @@ import (
 	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/locals"
+	"github.com/quern-io/quern/internal/tracing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -144,6 +145,8 @@ type Config struct {
 	Logger *slog.Logger
 	// Metrics is the set in which the runtime registers its metrics. Metrics may be nil.
 	Metrics *metrics.Set
+	// Tracer starts the spans of handlers, tasks and commits. Tracer may be nil.
+	Tracer *tracing.Tracer
 }
 
 var (

@@ -168,6 +168,7 @@ func (ts *tasks) launch(a *attempt) {
 	}
 	s.counts.attempts.Add(1)
 	s.locals.begin(&a.run.Locals, a.grain)
+	s.meter.traceAttempt(a)
 	s.rt.taskSlots.start(a)
 }
 
@@ -185,6 +186,7 @@ func (a *attempt) work() {
 		if e, ok := errors.AsType[*failure.Error](err); ok && returned && !endsTask(e) && a.overran() {
 			err = a.timedOut(e.Message)
 		}
+		a.context.span.End(err)
 		a.context.end()
 		a.run.Locals.End()
 		a.releaseSlot()

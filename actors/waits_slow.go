@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/tracing"
 )
 
 // Slow handlers ([kind.Slow]) may wait, so each slow handler runs on its own goroutine. The grain
@@ -92,6 +93,7 @@ func (r *slowCall) Error() string { return r.handler.Error() }
 // handler first uses it.
 type slowContext struct {
 	until  time.Duration // the deadline, as the time since clockOrigin
+	span   tracing.Span  // the span of the handler or the attempt, if it is traced
 	mu     sync.Mutex
 	made   context.Context //nolint:containedctx // this is a context
 	cancel context.CancelFunc
@@ -115,7 +117,7 @@ func (c *slowContext) whole() context.Context {
 	defer c.mu.Unlock()
 	if c.made == nil {
 		now := time.Now()
-		c.made, c.cancel = context.WithDeadline(context.Background(), now.Add(c.until-now.Sub(clockOrigin)))
+		c.made, c.cancel = context.WithDeadline(c.span.In(context.Background()), now.Add(c.until-now.Sub(clockOrigin)))
 		if c.ended {
 			c.cancel()
 		}
@@ -326,6 +328,7 @@ func (wt *waits) leaveSlow(r *slowCall) {
 			wt.slow.await(-1)
 		}
 	}
+	s.meter.leaveSlow(r)
 	r.entries.Close()
 	g := r.grain
 	if g.extra == nil || g.extra.slow != r {

@@ -7,12 +7,18 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/tracing"
 )
 
 // Invoke implements handles.Invoker. In addition to the operation's own errors, it can return the
 // errors that the package documentation lists.
 func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
-	err := c.invoke(ctx, op)
+	var err error
+	if tracing.Sampled(ctx) {
+		err = c.invokeTraced(ctx, op)
+	} else {
+		err = c.invoke(ctx, op)
+	}
 	if op.Method == handles.GrainPoll && errors.Is(err, failure.Stopping) { // STOPPING would end the watcher or follower
 		return failure.New(failure.Unreachable, "the node is stopping, and no other node can be reached")
 	}
@@ -39,6 +45,11 @@ func (c *Client) invoke(ctx context.Context, op *handles.Operation) error {
 
 // InvokeAll implements handles.Batcher.
 func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	if tracing.Sampled(ctx) {
+		var span tracing.Span
+		ctx, span = traceBatch(ctx, ops)
+		defer span.EndBatch(ops)
+	}
 	if c.engine == nil || !c.sendable(ctx, ops) {
 		each := func(ctx context.Context, op *handles.Operation) error { return c.Invoke(ctx, op) }
 		handles.InvokeAll(ctx, invoker(each), ops)

@@ -17,14 +17,13 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // unary sends an operation as a separate gRPC call.
 func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
-	if info := callinfo.From(ctx).Claims(); info != nil {
+	if info := unaryClaims(ctx); info != nil {
 		if err := info.Err(); err != nil {
 			return err
 		}

@@ -124,6 +124,7 @@ func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
 		defer c.turn.sharing.cancel(nil)
 	}
 	c.turn.ctx, c.turn.identity = c.turn.prepare(ctx, run, c.turn.of, c.turn.key), run.Identity //nolint:fatcontext // Run is called only once
+	c.turn.info = run.Info                                                                      // holds the span of this run
 	a := &c.turn.access
 	a.entries, a.cold, a.slow = run.Entries, false, &c.turn.sharing
 	defer func() {

@@ -1,12 +1,14 @@
 package grains
 
 import (
+	"context"
 	"log/slog"
 	"sync"
 	"time"
 
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/tracing"
 )
 
 // View is passed to a read handler, along with the state and the request. The View is valid until
@@ -32,6 +34,11 @@ func (v *View) Log() *slog.Logger {
 	return v.turn.Log().With(slog.String("kind", v.of), slog.String("key", v.key))
 }
 
+// TraceContext returns a context under which the handler can start its own OpenTelemetry spans. The
+// context holds only the identity of the handler's span, and is empty if the call is not traced. It is
+// never done.
+func (v *View) TraceContext() context.Context { return tracing.Context(v.info) }
+
 // Turn is passed to a write handler, along with the state and the request. The Turn is valid until
 // the handler returns. Turn is deliberately not a context: the handler must not do I/O or call
 // other grains, because all grains in the same shard have to wait until the handler returns.
@@ -50,6 +57,7 @@ type AnyTurn interface {
 	Key() string
 	Now() time.Time
 	Log() *slog.Logger
+	TraceContext() context.Context
 	Caller() Caller
 	Meta(key string) string
 	ID() string

@@ -17,6 +17,7 @@ import (
 
 	"github.com/alecthomas/kong"
 	"github.com/coreos/go-systemd/v22/daemon"
+	"go.opentelemetry.io/otel/trace"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
@@ -110,7 +111,9 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	again := make(chan struct{})
 	defer job.OnStop(cancel, func() { close(again) })()
 
-	n, err := k.open(ctx, log)
+	provider, flushSpans := startTracing(ctx, log, parsed.Model.Name)
+	defer flushSpans()
+	n, err := k.open(ctx, log, provider)
 	if err != nil {
 		if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 			return nil // the node was told to stop during startup
@@ -161,7 +164,7 @@ func notify(ctx context.Context, log *slog.Logger, state string) {
 }
 
 // open starts the node. If the start fails, open leaves no new directory behind.
-func (k *Command) open(ctx context.Context, log *slog.Logger) (node, error) {
+func (k *Command) open(ctx context.Context, log *slog.Logger, provider trace.TracerProvider) (node, error) {
 	undo := func() {}
 	// The embedded and replicated stores create the directory themselves.
 	if dir := k.dataDir(); dir != "" && k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated {
@@ -174,7 +177,9 @@ func (k *Command) open(ctx context.Context, log *slog.Logger) (node, error) {
 	if open == nil {
 		open = func(ctx context.Context, cfg quern.Config) (node, error) { return quern.Open(ctx, cfg) }
 	}
-	n, err := open(ctx, k.config(log))
+	cfg := k.config(log)
+	cfg.TracerProvider = provider
+	n, err := open(ctx, cfg)
 	if err != nil {
 		undo()
 		return nil, err

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/tracing"
 )
 
 // A transport abstracts the differences between gRPC and HTTP. Implementations are safe for
@@ -45,6 +46,8 @@ type core struct {
 	// reads reports whether a method of a user-defined kind is known to be read-only. The function
 	// may be nil.
 	reads func(kind, method string) bool
+	// tracer is nil if the node records no spans.
+	tracer *tracing.Tracer
 	// intercept and isWatch are Config.Intercept and Config.Watches. Both may be nil.
 	intercept Interceptor
 	isWatch   func(kind, name string) bool
@@ -101,10 +104,14 @@ func (c *caller) run(ctx context.Context, request proto.Message, origin *handles
 		return c.transport.fail(ctx, refused)
 	}
 	defer c.limiter.leaveCall(c.method)
-	if c.intercept != nil {
-		if o, ok := w.(operationWork); ok {
-			w = c.intercepted(TargetOf(o.operation()), w)
-		}
+	o, isOperation := w.(operationWork)
+	if isOperation && c.intercept != nil {
+		w = c.intercepted(TargetOf(o.operation()), w)
+	}
+	if isOperation && c.tracer != nil && c.method != handles.GrainPoll {
+		w = c.traced(request, origin, w)
+	} else {
+		ctx = untraced(ctx)
 	}
 	begin := time.Now()
 	err := c.guarded(ctx, w)

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/tracing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -141,6 +142,8 @@ type Config struct {
 	// Metrics is the set in which the server registers its metrics. /metrics serves this set
 	// together with the process metrics. If Metrics is nil, the server creates its own set.
 	Metrics *metrics.Set
+	// Tracer starts the spans of operations and watches. Tracer may be nil.
+	Tracer *tracing.Tracer
 	// MaxMessageBytes limits the decompressed size of a request message. Larger requests are
 	// rejected with LIMIT. The default is 1 MiB.
 	MaxMessageBytes int

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -98,6 +99,7 @@ type streamOp struct {
 	once    idempotent // nil for reads
 	reset   interface{ Reset() }
 	passage handles.Passage
+	span    tracing.Span
 	// revocable is set only for polls and for operations that wait for a lock, and only if there is
 	// an access file.
 	revocable *revocable
@@ -230,6 +232,9 @@ func (o *streamOp) prepare(in *wire.Operation) (shard uint32, refused *failure.E
 	if o.sub.Op.Info, refused = o.stream.infoOf(in.Info); refused != nil {
 		return 0, refused
 	}
+	if tracing.Carried(o.sub.Op.Info) {
+		o.startSpan()
+	}
 	o.sub.Op.Origin.Shard, o.sub.Op.Placed = shard, true
 	_ = o.stream.shardState(shard) // allocates the shard's state
 	if in.Number == 0 {
@@ -288,6 +293,10 @@ func (o *streamOp) Completed(epoch uint64, err error) {
 // answer appends the operation's reply or error to the stream's buffers.
 func (o *streamOp) answer(err error) {
 	s := o.stream
+	if o.span.Started() {
+		o.span.Answered(o.sub.Op.Origin, err)
+		o.span = tracing.Span{}
+	}
 	var e *failure.Error
 	succeeded := o.spec.metrics
 	if err != nil {

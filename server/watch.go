@@ -153,6 +153,11 @@ func (c *caller) runWatch(ctx context.Context, conn string, in proto.Message, w 
 		return c.transport.fail(ctx, refused)
 	}
 	defer c.watches.leave(open)
+	if c.tracer != nil {
+		w = c.tracedWatch(in, w)
+	} else {
+		ctx = untraced(ctx)
+	}
 	return c.ended(ctx, whyEnded(ctx, c.guarded(ctx, w)))
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"go.opentelemetry.io/otel/trace"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
@@ -29,13 +30,14 @@ import (
 type members struct {
 	*testing.T
 
-	store   string
-	began   time.Time
-	consul  *clustertest.FakeConsul
-	network *memnet.Network
-	disks   [4]vfs.FS // indexed by node number
-	kinds   []*grains.Kind
-	now     func() time.Time // the clock for grains; nil selects the bubble's clock
+	store    string
+	began    time.Time
+	consul   *clustertest.FakeConsul
+	network  *memnet.Network
+	disks    [4]vfs.FS // indexed by node number
+	kinds    []*grains.Kind
+	provider trace.TracerProvider
+	now      func() time.Time // the clock for grains; nil selects the bubble's clock
 }
 
 // A process is one run of a node.
@@ -69,7 +71,7 @@ func (w *members) open(number int, features cluster.Features) (*process, error) 
 	var err error
 	p.Node, err = node.OpenIn(w.Context(), node.Config{
 		Node: fmt.Sprint("n", number), Cluster: "c", Consul: "127.0.0.1:1", Store: w.store, DataDir: "data", Listen: ip + ":7411", Shards: 4, MinFreeBytes: -1,
-		Kinds: w.kinds,
+		Kinds: w.kinds, TracerProvider: w.provider,
 	}, node.Environment{
 		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features, Now: w.now,
 		SinceBoot: func() time.Duration { return time.Since(w.began) },

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
+	"go.opentelemetry.io/otel/trace"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster/consul"
@@ -66,6 +67,7 @@ type Config struct {
 	Paused                  bool
 	Logger                  *slog.Logger
 	Metrics                 *metrics.Set
+	TracerProvider          trace.TracerProvider
 }
 
 // kindNames returns the names of Kinds.

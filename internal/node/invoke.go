@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -18,6 +19,9 @@ import (
 // Invoke implements handles.Invoker. It runs an operation on the key's shard, whether the shard is
 // on this node or on another. Programs call Invoke indirectly, through handles and grain methods.
 func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
+	if n.tracer != nil && (tracing.Sampled(ctx) || tracing.Carried(op.Info)) {
+		return n.invokeTraced(ctx, op)
+	}
 	if op.Info != nil || callinfo.From(ctx) != nil {
 		return n.invokeWithInfo(ctx, op)
 	}
@@ -210,6 +214,11 @@ func (n *Node) SubmitCommands(c *op.Commands, places []uint32) { n.runtime.Submi
 
 // InvokeAll implements handles.Batcher.
 func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	if n.tracer != nil && tracing.Sampled(ctx) {
+		span, info := n.tracer.Batch(ctx, callinfo.From(ctx), len(ops))
+		defer span.EndBatch(ops)
+		ctx = callinfo.With(ctx, info)
+	}
 	if info := callinfo.From(ctx); info != nil {
 		if err := info.Err(); err != nil {
 			for _, op := range ops {

@@ -21,6 +21,7 @@ import (
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/tracing"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
@@ -36,6 +37,7 @@ type Node struct {
 	log     *recentLog
 	kinds   []actors.Kind // the runtime's form of cfg.Kinds, in the same order
 	env     Environment
+	tracer  *tracing.Tracer // nil without a TracerProvider
 	store   storage.Store
 	info    storage.Info
 	runtime *actors.Runtime
@@ -73,6 +75,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 	log := new(recentLog)
 	cfg.Logger = log.remember(cfg.Logger)
 	n := &Node{cfg: cfg, log: log, kinds: kinds, env: env.withDefaults(), store: env.Store, incarnation: cluster.NewIncarnation(), closed: make(chan struct{})}
+	n.tracer = n.newTracer()
 	if n.certs, err = cfg.openCertificates(); err != nil { //nolint:contextcheck // they last until Close
 		return nil, err
 	}
@@ -159,7 +162,7 @@ func (n *Node) start(ctx context.Context) error {
 	}
 	cfg.MemoryBudget, cfg.EntryCacheBytes, cfg.Dedup = n.cfg.MemoryBudget, n.env.EntryCacheBytes, n.env.Dedup
 	cfg.FollowerLimit = n.cfg.MaxFollowers
-	cfg.TaskLimit = n.cfg.TaskLimit
+	cfg.TaskLimit, cfg.Tracer = n.cfg.TaskLimit, n.tracer
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)
 	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
 		cfg.Witness, _ = n.store.(storage.Witness)
@@ -199,7 +202,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend) error {
 	n.server = server.New(server.Config{
 		Store: store, Backend: b, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Access: n.access, Reads: n.reads, TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
-		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind,
+		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer,
 		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches,
 	})
 	return n.server.Start(ctx)

@@ -22,7 +22,7 @@ type memberBackend struct {
 
 // Invoke implements server.Backend. Unlike the router, it takes the caller and the metadata from ctx.
 func (b memberBackend) Invoke(ctx context.Context, op *handles.Operation) error {
-	return b.member.node.Invoke(ctx, op)
+	return backend{b.member.node}.Invoke(ctx, op)
 }
 
 // Status implements server.Backend.

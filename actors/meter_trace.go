@@ -1,0 +1,78 @@
+package actors
+
+import (
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/tracing"
+)
+
+// This file starts the spans of handlers, tasks and commits. Only work whose Info carries a trace
+// gets a span. The call of a batch has no Info, so its commands get none.
+
+// traces reports whether work with the given Info may get a span.
+func (r *Runtime) traces(info *callinfo.Info) bool {
+	return tracing.Carried(info) && r.cfg.Tracer != nil
+}
+
+// startSpan starts the span of a run, and returns the Info that the run passes on. The argument attempt
+// is 0 unless the run is an attempt of a task.
+func (s *shard) startSpan(of *series, info *callinfo.Info, attempt uint32) (tracing.Span, *callinfo.Info) {
+	return s.rt.cfg.Tracer.Handle(info, tracing.Run{
+		Name: of.spanName, Source: of.source, Shard: s.id, Attempt: attempt,
+		Queued: of.source != sourceCall, Reminder: of.source == sourceReminder,
+	})
+}
+
+// traceTurn starts the span of the current run. The span of a slow handler starts with the handler
+// instead.
+func (m *meter) traceTurn() {
+	if t := &m.shard.turnArg; !m.run.series.slow {
+		m.run.span, t.Info = m.shard.startSpan(m.run.series, m.call.info, 0)
+	}
+}
+
+// traceSlow starts the span of a slow handler, and puts the span into the handler's context.
+func (m *meter) traceSlow(r *slowCall) {
+	if run := &r.measured; run.series != nil && m.shard.rt.traces(r.inner.Info) {
+		run.span, r.inner.Info = m.shard.startSpan(run.series, r.inner.Info, 0)
+		r.span = run.span
+	}
+}
+
+// errDiscarded ends the span of a slow handler whose result no turn adopts.
+var errDiscarded = failure.New(failure.Canceled, "the handler's result was discarded")
+
+// leaveSlow ends the span of a slow handler, unless a turn has ended it.
+func (*meter) leaveSlow(r *slowCall) { r.measured.endSpan(errDiscarded) }
+
+func (run *handlerRun) endSpan(err error) {
+	if run.span.Started() {
+		run.span.End(err)
+		run.span = tracing.Span{}
+	}
+}
+
+// traceAttempt starts the span of an attempt, and puts the span into the attempt's context. The
+// attempt's goroutine ends the span.
+func (m *meter) traceAttempt(a *attempt) {
+	if s := m.shard; s.rt.traces(a.run.Info) {
+		if of := s.rt.methods.attempts(a.kindIndex, a.name); of != nil {
+			a.context.span, a.run.Info = s.startSpan(of, a.run.Info, a.run.Attempt)
+		}
+	}
+}
+
+// traceCommit starts the span of a call whose reply waits at the gate. call.complete ends the span.
+func (m *meter) traceCommit(c *call, result error) {
+	if _, slow := result.(*slowCall); !slow && c.task == taskOperation && !c.commitSpan.Started() { //nolint:errorlint // it takes an error's place
+		c.plain, c.commitSpan = false, m.shard.rt.cfg.Tracer.Commit(c.info)
+	}
+}
+
+// endCommitSpan ends the span of the call's commit. The call's own result is no error of the commit.
+func (c *call) endCommitSpan(err error) {
+	if err == c.err { //nolint:errorlint // the gate passes the result on unchanged
+		err = nil
+	}
+	c.commitSpan.End(err)
+}

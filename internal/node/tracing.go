@@ -1,0 +1,48 @@
+package node
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/tracing"
+)
+
+// newTracer returns the node's tracer, or nil if the node has no TracerProvider.
+func (n *Node) newTracer() *tracing.Tracer {
+	var methods []tracing.Method
+	for _, k := range n.kinds {
+		measured, ok := k.(kind.Measured)
+		if !ok {
+			continue
+		}
+		for _, h := range measured.Handlers() {
+			if h.Role == kind.RoleMethod {
+				methods = append(methods, tracing.Method{Kind: h.Kind, Name: h.Name}, tracing.Method{Kind: k.Name(), Name: h.Name})
+			}
+		}
+	}
+	return tracing.New(n.cfg.TracerProvider, n.cfg.Node, methods)
+}
+
+// invokeTraced is Invoke for an operation that may belong to a sampled trace.
+func (n *Node) invokeTraced(ctx context.Context, op *handles.Operation) error {
+	own := op.Info
+	info := cmp.Or(own, callinfo.From(ctx))
+	if err := info.Err(); err != nil {
+		return err
+	}
+	span, info := n.tracer.Call(ctx, info, op)
+	op.Info = info
+	err := n.route(ctx, op)
+	op.Info = own // the caller may reuse op with another context
+	span.Answered(op.Origin, err)
+	return err
+}
+
+// Invoke implements server.Backend. It starts no span, because the server has already started one.
+func (b backend) Invoke(ctx context.Context, op *handles.Operation) error {
+	return b.invokeWithInfo(ctx, op)
+}

@@ -1,0 +1,255 @@
+package serve
+
+import (
+	"bytes"
+	"context"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"go.opentelemetry.io/otel"
+	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/consulproc"
+	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/test/rig/testservice"
+)
+
+var (
+	placeOrder = grains.Write[string, string]("Order", "Place")
+	packOrder  = grains.Write[string, string]("Order", "Pack")
+	shipOrder  = grains.NewTask[string, string]("Order", "Ship")
+)
+
+// orders returns a kind whose call sends a message, whose handler starts a task.
+func orders() *grains.Kind {
+	return grains.New("Order",
+		grains.OnWrite(placeOrder, func(_ *int, t *grains.Turn, in string) (string, error) {
+			packOrder.Send(t, "warehouse", in)
+			return in, nil
+		}),
+		grains.OnWrite(packOrder, func(_ *int, t *grains.Turn, in string) (string, error) {
+			shipOrder.Start(t, in)
+			return in, nil
+		}),
+		grains.OnTask(shipOrder, func(t *grains.TaskTurn, in string) (string, error) {
+			_, span := otel.Tracer("test").Start(t, "call the courier")
+			span.End()
+			return in, nil
+		}, func(*int, *grains.Turn, grains.Result[string, string]) error { return nil }),
+	)
+}
+
+// setTracing replaces all OTEL_* variables with the given ones, for the duration of the test.
+func setTracing(t *testing.T, variables ...string) {
+	t.Helper()
+	for _, entry := range os.Environ() {
+		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "OTEL_") {
+			t.Setenv(name, "")
+		}
+	}
+	for _, entry := range variables {
+		name, value, _ := strings.Cut(entry, "=")
+		t.Setenv(name, value)
+	}
+}
+
+// startProgram runs a program with a real node. The function "stop" ends it and waits for its exit.
+func startProgram(t *testing.T, args ...string) (n *quern.Node, stop func()) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	opened, exited := make(chan *quern.Node, 1), make(chan int, 1)
+	command := &Command{Kinds: []*grains.Kind{orders()}, opened: func(ctx context.Context, cfg quern.Config) (node, error) {
+		n, err := quern.Open(ctx, cfg)
+		opened <- n
+		return n, err
+	}}
+	args = append([]string{"/bin/shop", "--store=memory", "--shards=8", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--log-level=error"}, args...)
+	go func() { exited <- run(ctx, command, args, io.Discard, t.Output()); close(opened) }()
+	stop = sync.OnceFunc(func() {
+		cancel()
+		if code := <-exited; code != 0 {
+			t.Errorf("the program exited with code %d", code)
+		}
+	})
+	t.Cleanup(stop)
+	if n = <-opened; n == nil {
+		t.FailNow()
+	}
+	return n, stop
+}
+
+// postOrder places an order over HTTP.
+func postOrder(t *testing.T, n *quern.Node, key, traceparent string) {
+	t.Helper()
+	q, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+n.HTTPAddr()+"/Order/Place?key="+key, strings.NewReader(`"secret"`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	q.Header.Set("Content-Type", "application/json")
+	q.Header.Set("Traceparent", traceparent)
+	r, err := http.DefaultClient.Do(q)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close()
+	if body, _ := io.ReadAll(r.Body); r.StatusCode != http.StatusOK {
+		t.Fatalf("the call returned %s: %s", r.Status, body)
+	}
+}
+
+// collector receives spans as OTLP over HTTP.
+type collector struct {
+	t     *testing.T
+	mu    sync.Mutex
+	spans []*tracepb.Span
+}
+
+func (c *collector) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
+	body, _ := io.ReadAll(r.Body)
+	var in tracepb.TracesData // has the same encoding as an export request
+	if err := proto.Unmarshal(body, &in); err != nil || r.URL.Path != "/v1/traces" || bytes.Contains(body, []byte("secret")) || !bytes.Contains(body, []byte("shop")) {
+		c.t.Errorf("the collector received %q at %s (%v)", body, r.URL.Path, err)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, resource := range in.GetResourceSpans() {
+		for _, scope := range resource.GetScopeSpans() {
+			c.spans = append(c.spans, scope.GetSpans()...)
+		}
+	}
+}
+
+// paths returns, for each span with the given name, its trace's ID and the path of spans from its
+// oldest known ancestor. The spans of calls include their nodes.
+func (c *collector) paths(name string) (paths []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, leaf := range c.spans {
+		if leaf.GetName() != name {
+			continue
+		}
+		path := ""
+		for s := leaf; s != nil; {
+			step := s.GetName()
+			for _, a := range s.GetAttributes() {
+				if a.GetKey() == "quern.node" && s.GetKind() == tracepb.Span_SPAN_KIND_SERVER {
+					step += " on " + a.GetValue().GetStringValue()
+				}
+			}
+			path = " > " + step + path
+			parent := s.GetParentSpanId()
+			s = nil
+			if at := slices.IndexFunc(c.spans, func(p *tracepb.Span) bool { return bytes.Equal(p.GetSpanId(), parent) }); at >= 0 {
+				s = c.spans[at]
+			}
+		}
+		paths = append(paths, hex.EncodeToString(leaf.GetTraceId())+path)
+	}
+	return paths
+}
+
+// TestOneTraceOverOTLP follows an HTTP request through a forwarded call, a message and a task.
+func TestOneTraceOverOTLP(t *testing.T) {
+	clearEnv(t)
+	spans := &collector{t: t}
+	receiver := httptest.NewServer(spans)
+	t.Cleanup(receiver.Close)
+	setTracing(t, "OTEL_EXPORTER_OTLP_ENDPOINT="+receiver.URL, "OTEL_BSP_SCHEDULE_DELAY=20")
+	consul := testservice.Consul(t, consulproc.Options{})
+	n1, stop1 := startProgram(t, "--consul="+consul.Addr(), "--cluster=shop", "--node=n1")
+	_, stop2 := startProgram(t, "--consul="+consul.Addr(), "--cluster=shop", "--node=n2")
+	var key string
+	poll.Within(t, 2*time.Minute, "the nodes share the shards", func() bool {
+		status, _ := n1.Status(t.Context())
+		nodes := status.GetNodes()
+		return len(nodes) == 2 && nodes[0].GetShards() == 4 && nodes[1].GetShards() == 4
+	})
+	poll.Within(t, 2*time.Minute, "a key of n2 is found", func() bool {
+		key = fmt.Sprint("secret", len(key), key)
+		where, _ := n1.Where(t.Context(), key)
+		return where.GetNode() == "n2"
+	})
+
+	const id = "0af7651916cd43dd8448eb211c80319c"
+	postOrder(t, n1, key, "00-"+id+"-b7ad6b7169203331-00") // not sampled
+	postOrder(t, n1, key, "00-"+id+"-b7ad6b7169203331-01")
+	postOrder(t, n1, key, "00-"+id+"-malformed")
+	poll.Within(t, 2*time.Minute, "the tasks have ended", func() bool { return len(spans.paths("handle Order/Ship")) >= 2 })
+	stop1()
+	stop2()
+	const path = " > Order/Place on n1 > Order/Place on n2 > handle Order/Place > handle Order/Pack > task Order/Ship > call the courier"
+	var continued, started int
+	paths := spans.paths("call the courier")
+	for _, p := range paths {
+		if p == id+path {
+			continued++
+		} else if p[len(id):] == path {
+			started++
+		}
+	}
+	if continued != 1 || started != 1 || len(spans.paths("Order/Place")) != 4 {
+		t.Errorf("want one continued trace and one new trace with the path%s, got\n%s", path, strings.Join(paths, "\n"))
+	}
+}
+
+// TestCollectorThatHangs checks that calls and the shutdown finish although no export ever does.
+func TestCollectorThatHangs(t *testing.T) {
+	clearEnv(t)
+	reached, release := make(chan struct{}), make(chan struct{})
+	arrive := sync.OnceFunc(func() { close(reached) })
+	receiver := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { arrive(); <-release }))
+	defer receiver.Close()
+	defer close(release)
+	setTracing(t, "OTEL_EXPORTER_OTLP_ENDPOINT="+receiver.URL, "OTEL_EXPORTER_OTLP_TIMEOUT=3600000", "OTEL_BSP_EXPORT_TIMEOUT=3600000",
+		"OTEL_BSP_MAX_QUEUE_SIZE=2", "OTEL_BSP_MAX_EXPORT_BATCH_SIZE=1")
+	n, stop := startProgram(t)
+	postOrder(t, n, "k", "")
+	<-reached
+	for range 20 {
+		postOrder(t, n, "k", "")
+	}
+	stop()
+}
+
+func TestTracingVariables(t *testing.T) {
+	receiver := httptest.NewServer(http.NotFoundHandler())
+	defer receiver.Close()
+	endpoint := "OTEL_EXPORTER_OTLP_ENDPOINT=" + receiver.URL
+	for _, test := range []struct {
+		variables []string
+		on        bool
+		logged    string
+	}{
+		{nil, false, ""},
+		{[]string{endpoint}, true, "tracing is on"},
+		{[]string{"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=" + receiver.URL}, true, "tracing is on"},
+		{[]string{endpoint, "OTEL_EXPORTER_OTLP_HEADERS=authorization=secret%zz,secret"}, true, "OpenTelemetry: "},
+		{[]string{endpoint, "OTEL_SDK_DISABLED=TRUE"}, false, ""},
+		{[]string{endpoint, "OTEL_TRACES_EXPORTER=none"}, false, ""},
+		{[]string{endpoint, "OTEL_TRACES_EXPORTER=zipkin"}, false, "must be otlp or none"},
+		{[]string{endpoint, "OTEL_EXPORTER_OTLP_PROTOCOL=grpc"}, false, "must be http/protobuf"},
+		{[]string{"OTEL_EXPORTER_OTLP_ENDPOINT=ann:secret@127.0.0.1:1"}, false, "must be a URL"},
+	} {
+		setTracing(t, test.variables...)
+		var log strings.Builder
+		provider, stop := startTracing(t.Context(), slog.New(slog.NewTextHandler(&log, nil)), "shop")
+		stop()
+		text := log.String()
+		if provider != nil != test.on || !strings.Contains(text, test.logged) || test.logged == "" && text != "" || strings.Contains(text, "secret") {
+			t.Errorf("with %q, the provider is %v and the log says %q", test.variables, provider, text)
+		}
+	}
+}
