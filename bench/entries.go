@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"hash/fnv"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -146,14 +148,19 @@ func (g *generator) prepareEntries(ctx context.Context) error {
 	})
 }
 
-// fillEntry sets key k to a value that no other key has.
+// fillEntry sets key k to a value that no other key has, unless the key has a value already.
 func (g *generator) fillEntry(ctx context.Context, k int) error {
 	value, version := g.payloads.make(), uint64(0)
 	stamp(k + 1).put(value)
 	err := retry(ctx, retryTimeoutBefore, func(ctx context.Context) (err error) {
-		version, err = handles.NewMapEntry(g.cfg.Target, g.keys.name(k)).Put(ctx, value, handles.PutOptions{})
+		version, err = handles.NewMapEntry(g.cfg.Target, g.keys.name(k)).Put(ctx, value, handles.PutOptions{IfAbsent: true})
 		return err
 	})
+	if errors.Is(err, failure.ConditionFailed) { // the entry was created by another client, or by an earlier attempt
+		v, err := g.readEntry(ctx, k, retryTimeoutBefore)
+		g.entries.open(k, v.Version, crc32.Checksum(v.Value, castagnoli), bytes.Equal(v.Value, value))
+		return err
+	}
 	if err != nil {
 		return fmt.Errorf("bench: putting %s: %w", g.keys.name(k), err)
 	}

@@ -39,13 +39,10 @@ func (g *generator) remove(ctx context.Context) error {
 }
 
 // The method owns reports whether counter k had no value before the run, and whether the run's
-// own writes account for the value that it has now.
+// acknowledged writes account for the value that it has now. An add with an unknown outcome does
+// not count, because the difference could also come from another client.
 func (l *ledger) owns(k int, value int64) bool {
-	before, acked, unknown := l.key(k)
-	if l.once != nil {
-		// These keys were not read before the load, so only an acknowledged add shows that one was new.
-		unknown = 0
-	}
+	before, acked, _ := l.key(k)
 	isNew := before == 0 || l.filled != nil && l.filled[k]
-	return isNew && before+acked <= value && value <= before+acked+unknown
+	return isNew && value == before+acked
 }

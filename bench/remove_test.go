@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"sync"
 	"testing"
 	"time"
 
@@ -73,6 +74,22 @@ func TestAKeyThatAnotherClientWroteDuringTheLoadStays(t *testing.T) {
 	r := runInSynctest(t, f, time.Millisecond, Config{Workload: "counter-add", Prefix: "k", Keys: 2, Concurrency: 1, Duration: 50 * time.Millisecond, Seed: 1})
 	if r.Doubled != 5 || f.removed["k0"] || !f.removed["k1"] {
 		t.Errorf("removed %v, want only k1: %+v", f.removed, r)
+	}
+}
+
+func TestAKeyThatOnlyUnacknowledgedAddsExplainStays(t *testing.T) {
+	f := newFake()
+	var once sync.Once
+	f.before = func(_ int, op *handles.Operation) error {
+		if op.Key != "k0" || op.Method != handles.CounterAdd {
+			return nil
+		}
+		once.Do(func() { f.change("k0", 1) }) // another client creates the key
+		return failure.New(failure.OutcomeUnknown, "the request was lost")
+	}
+	runInSynctest(t, f, time.Millisecond, Config{Workload: "counter-add", Prefix: "k", Keys: 2, Concurrency: 1, Duration: 50 * time.Millisecond, Seed: 1})
+	if f.values["k0"] != 1 || !f.removed["k1"] {
+		t.Errorf("the counters are %v, want only k0", f.values)
 	}
 }
 
