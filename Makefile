@@ -106,7 +106,7 @@ test-whole: ## Run at full size the packages that make test shortens, except tho
 test-race: ## Run the short tests with the race detector, except those in test-race-faults
 	$(MAKE) test RACE=1 SKIP='$(LONG)' PKG="$$(go list ./... | grep -v internal/test/cluster | xargs)"
 
-test-faults: services ## Run the fault and scale tests on real processes; needs an idle machine (PKG=… RUN=… TESTFLAGS=…)
+test-faults: services typescript ## Run the fault and scale tests on real processes; needs an idle machine (PKG=… RUN=… TESTFLAGS=…)
 	nice -n -5 go test -vet=off -tags=long -count=1 -timeout=45m -p=1 -v -run='$(RUN)' $(if $(filter ./...,$(PKG)),$(TIMED),$(PKG)) $(TESTFLAGS)
 
 # With the race detector, one cluster under load can use two CPUs, so the tests run one at a time.
@@ -203,6 +203,10 @@ prometheus: ## Find or fetch Prometheus, for the alert tests
 chromium: ## Find or fetch Chromium and axe-core, for the console tests
 	@scripts/chromium.sh
 
+.PHONY: typescript
+typescript: ## Fetch Node.js and a TypeScript generator, for the test of the OpenAPI document
+	@scripts/typescript.sh
+
 .PHONY: grpcurl
 grpcurl: ## Fetch grpcurl, for the tests of the manual's listings
 	@scripts/tool.sh github.com/fullstorydev/grpcurl/cmd/grpcurl 1.9.3
@@ -223,7 +227,7 @@ docs: ## Update the generated tables in the manual
 
 .PHONY: pictures
 pictures: consul chromium ## Take the manual's screenshots of the console and the chat
-	go test ./internal/test/console -count=1 -run='^TestOverview$$' -pictures=$(ROOT)/docs
+	go test ./internal/test/console -count=1 -run='^Test(Overview|KindsPage|StuckMessagesPage)$$' -pictures=$(ROOT)/docs
 	go test ./examples/chat -count=1 -run=TwoBrowsers -picture=$(ROOT)/docs/chat.png
 
 .PHONY: fmt

@@ -78,8 +78,8 @@ func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) { n.engi
 func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.engine.Watch(ctx, w) }
 
 // Handler returns an HTTP handler that serves the calls, watches and feeds of the given kinds, under
-// the same paths as the HTTP listener. It serves nothing else: no other kind, no built-in method such
-// as $state, no console and no maintenance.
+// the same paths as the HTTP listener, and their OpenAPI document at /openapi.json. It serves nothing
+// else: no other kind, no built-in method such as $state, no console and no maintenance.
 //
 // The handler does not use Config.Access or Config.AllowOrigins. Mount it behind your own login, which
 // names the user by calling [grains.WithUser] on the request's context:

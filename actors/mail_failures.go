@@ -85,6 +85,7 @@ type failureTable struct {
 	grains           map[keyID]inboxFailure
 	refused, failing int
 	survey           *survey // nil if none is pending
+	complete         bool    // a survey has finished
 }
 
 // reset empties the table and sets its pending survey, which may be nil.
@@ -94,7 +95,7 @@ func (t *failureTable) reset(next *survey) {
 	if t.survey != nil {
 		close(t.survey.done)
 	}
-	t.grains, t.refused, t.failing, t.survey = nil, 0, 0, next
+	t.grains, t.refused, t.failing, t.survey, t.complete = nil, 0, 0, next, false
 }
 
 // committed applies the changes of a durable commit.
@@ -126,7 +127,14 @@ func (t *failureTable) surveyed(v *survey, found map[keyID]inboxFailure) {
 		}
 	}
 	close(v.done)
-	t.survey = nil
+	t.survey, t.complete = nil, true
+}
+
+// noneStuck reports whether the shard is known to have no stuck messages.
+func (t *failureTable) noneStuck() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.complete && t.refused == 0 && t.failing == 0
 }
 
 // set replaces the entry of a grain. The caller must hold t.mu.

@@ -169,9 +169,8 @@ func (ml *mail) describe(g *grain, msg *message) messageInfo {
 		ID: msg.id(), Status: "waiting", Method: msg.GetKind() + "/" + msg.handler(), From: msg.GetFromKind() + "/" + msg.GetFromKey(),
 		To: msg.GetKind() + "/" + msg.GetKey(), Name: msg.GetName(), SentAt: time.UnixMilli(msg.GetSentAtMs()).UTC(), Failures: msg.GetFailures(), Why: msg.GetFailure(),
 	}
-	method := msg.handler()
 	if one.Schedule = msg.GetRepeat().GetSchedule(); msg.GetTask() != nil {
-		method, one.Task = msg.GetMethod(), &taskInfo{msg.GetTask().GetAttempt(), msg.GetTask().GetMaxAttempts(), msg.GetTask().GetEnded()}
+		one.Task = &taskInfo{msg.GetTask().GetAttempt(), msg.GetTask().GetMaxAttempts(), msg.GetTask().GetEnded()}
 	}
 	switch {
 	case msg.queued() && s.tasks.running(msg.GetTask().GetTicket()):
@@ -189,14 +188,27 @@ func (ml *mail) describe(g *grain, msg *message) messageInfo {
 		due := time.UnixMilli(at).UTC()
 		one.DueAt = &due
 	}
-	if index := s.rt.kindOf(msg.GetKind()); index >= 0 {
-		if d, ok := s.rt.kinds[index].kind.(kind.Describer); ok {
-			one.Request = d.Describe(&quernv1.GrainCommand{
-				Kind: msg.GetKind(), Method: method, Request: msg.GetRequest(), Encoding: quernv1.Encoding(msg.GetEncoding()),
-			})
-		}
-	}
+	one.Request = s.rt.describeRequest(msg)
 	return one
+}
+
+// describeRequest returns the request of a message as JSON, or nil if this node cannot decode it. It
+// may run outside a turn.
+func (r *Runtime) describeRequest(msg *message) []byte {
+	index := r.kindOf(msg.GetKind())
+	if index < 0 {
+		return nil
+	}
+	d, ok := r.kinds[index].kind.(kind.Describer)
+	if !ok {
+		return nil
+	}
+	method := msg.handler()
+	if msg.GetTask() != nil {
+		method = msg.GetMethod()
+	}
+	defer func() { _ = recover() }() // an unmarshaler that panics may be the reason why the message is stuck
+	return d.Describe(&quernv1.GrainCommand{Kind: msg.GetKind(), Method: method, Request: msg.GetRequest(), Encoding: quernv1.Encoding(msg.GetEncoding())})
 }
 
 // selectFromInbox describes the message in g's inbox whose ID is in the request. If the request has

@@ -154,6 +154,33 @@ func (c *Client) ResumeGrains(ctx context.Context) error {
 	return c.ask(ctx, quernv1.MaintenanceService_ResumeGrains_FullMethodName, &quernv1.MaintenanceServiceResumeGrainsRequest{}, new(quernv1.MaintenanceServiceResumeGrainsResponse))
 }
 
+// ListKinds returns the user-defined kinds of the connected node, with their methods; see
+// KindService.
+func (c *Client) ListKinds(ctx context.Context) (*quernv1.KindServiceListResponse, error) {
+	out := new(quernv1.KindServiceListResponse)
+	return out, c.ask(ctx, quernv1.KindService_List_FullMethodName, new(quernv1.KindServiceListRequest), out)
+}
+
+// ListStuck returns a page of the messages that were refused or keep failing; see MessageService.
+func (c *Client) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
+	out := new(quernv1.MessageServiceListResponse)
+	return out, c.ask(ctx, quernv1.MessageService_List_FullMethodName, in, out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+}
+
+// RetryMessages retries up to 1,000 pending messages; see MessageService.
+func (c *Client) RetryMessages(ctx context.Context, messages []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
+	out := new(quernv1.MessageServiceRetryResponse)
+	err := c.ask(ctx, quernv1.MessageService_Retry_FullMethodName, &quernv1.MessageServiceRetryRequest{Messages: messages}, out)
+	return out.GetResults(), err
+}
+
+// DropMessages deletes up to 1,000 pending messages; see MessageService.
+func (c *Client) DropMessages(ctx context.Context, messages []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
+	out := new(quernv1.MessageServiceDropResponse)
+	err := c.ask(ctx, quernv1.MessageService_Drop_FullMethodName, &quernv1.MessageServiceDropRequest{Messages: messages}, out)
+	return out.GetResults(), err
+}
+
 // Backup starts a backup on the node, or polls a backup that is already running, and returns the
 // backup's progress; see MaintenanceService.
 func (c *Client) Backup(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {

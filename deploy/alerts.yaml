@@ -134,8 +134,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has messages that were refused or keep failing"
           description: >-
-            "quern top" lists the grains, and "quern grain show KIND KEY" shows the reason. Then run "quern grain retry"
-            or "quern grain drop".
+            "quern grain list --stuck" lists the messages and their errors. Then run "quern grain retry" or
+            "quern grain drop".
 
       - alert: QuernGrainsPaused
         expr: quern_shard_paused > 0

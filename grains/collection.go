@@ -56,6 +56,8 @@ type collection struct {
 	problems []string // validation errors for its types
 	values   transcoder
 	public   bool // see Feed.Public
+
+	valueType reflect.Type
 }
 
 // transcoder converts the values of a collection for followers, and for export and import; see

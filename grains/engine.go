@@ -18,6 +18,7 @@ var (
 	_ kind.Aliased    = (*machine[struct{}])(nil)
 	_ kind.Replayer   = (*machine[struct{}])(nil)
 	_ kind.Describer  = (*machine[struct{}])(nil)
+	_ kind.Declarer   = (*machine[struct{}])(nil)
 	_ kind.Keeper     = (*machine[struct{}])(nil)
 	_ kind.Tasker     = (*machine[struct{}])(nil)
 	_ kind.Warner     = (*machine[struct{}])(nil)

@@ -87,6 +87,8 @@ type declaration struct {
 	site  string // file and line of the declaration
 	// members describes the request type. The field is nil if the request is a protobuf message.
 	members *plan.Plan
+
+	requestType, replyType reflect.Type
 }
 
 func (d *declaration) String() string { return string(d.kind) + "/" + d.name }
@@ -106,7 +108,8 @@ func newMethod[Q, A any](kind Name, name string, write bool, site string) *metho
 		declaration: declaration{kind: kind, name: name, write: write, site: site},
 		request:     newCoder[Q](), reply: newCoder[A](),
 	}
-	m.problems = append(problemsOf(reflect.TypeFor[Q]()), problemsOf(reflect.TypeFor[A]())...)
+	m.requestType, m.replyType = reflect.TypeFor[Q](), reflect.TypeFor[A]()
+	m.problems = append(problemsOf(m.requestType), problemsOf(m.replyType)...)
 	if (m.request.message == nil) != (m.reply.message == nil) {
 		m.problems = append(m.problems, fmt.Sprintf("the method takes %v and returns %v, but only one of them is a protobuf message; use messages for both or for neither",
 			reflect.TypeFor[Q](), reflect.TypeFor[A]()))

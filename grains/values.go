@@ -87,7 +87,7 @@ type valueForm[V any] struct {
 // V or the upgrades, in the collection c.
 func newValueForm[V any](c *collection, upgrades []ValueUpgrade[V]) *valueForm[V] {
 	f := &valueForm[V]{of: c, coder: newCoder[V](), version: 1}
-	f.typ, c.values = f.coder.valueType(), f
+	f.typ, c.values, c.valueType = f.coder.valueType(), f, reflect.TypeFor[V]()
 	c.problems = append(c.problems, problemsOf(reflect.TypeFor[V]())...)
 	for _, u := range upgrades {
 		c.problems = append(c.problems, u.problems...)

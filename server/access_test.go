@@ -125,6 +125,18 @@ func (*reached) Diagnose(context.Context, *quernv1.MaintenanceServiceDiagnoseReq
 	return nil, errReached
 }
 
+func (*reached) ListStuck(context.Context, *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
+	return nil, errReached
+}
+
+func (*reached) RetryMessages(context.Context, *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error) {
+	return nil, errReached
+}
+
+func (*reached) DropMessages(context.Context, *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error) {
+	return nil, errReached
+}
+
 func (*reached) ResumeGrains(context.Context) error { return errReached }
 
 func (*reached) BackupStep(context.Context, *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
@@ -177,6 +189,10 @@ var rightsOf = map[string][]string{
 	"GrainService/Read":               {"read bank.Account k", "write lock g"},
 	"KeyService/List":                 {"read bank.Account p*"},
 	"KeyService/Get":                  {"read bank.Account k", "read bank.Account l"},
+	"KindService/List":                nil, // the backend is not involved; see TestKindsFollowRights
+	"MessageService/List":             {"read bank.Account p*"},
+	"MessageService/Retry":            {"write bank.Account k", "write bank.Card l"},
+	"MessageService/Drop":             {"write bank.Account k", "write bank.Card l"},
 	"TransferService/Export":          {"read bank.Account p*"},
 	"TransferService/Compare":         {"write bank.Account k", "write map m", "operate"},
 	"TransferService/Import":          {"write bank.Account k", "write map m", "operate"},
@@ -205,6 +221,9 @@ var rightsOf = map[string][]string{
 // These records describe one key with messages to other grains.
 var records = []*quernv1.KeyRecord{{Key: "k", Messages: []*storev1.MessageRecord{{Kind: "bank.Account", Key: "k"}, {Kind: "map", Key: "m"}}}}
 
+// These messages wait at two grains.
+var refs = []*quernv1.MessageRef{{Kind: "bank.Account", Key: "k", Id: "0-1"}, {Kind: "bank.Card", Key: "l", Id: "0-2"}}
+
 // requestOf builds a request of the given type, with its keys and a guard filled in.
 func requestOf(d protoreflect.MessageDescriptor) proto.Message {
 	of, err := protoregistry.GlobalTypes.FindMessageByName(d.FullName())
@@ -227,6 +246,10 @@ func requestOf(d protoreflect.MessageDescriptor) proto.Message {
 		q.Keys = []string{"k", "l"}
 	case *quernv1.CounterServiceAddManyRequest:
 		q.Keys = []string{"k", "l"}
+	case *quernv1.MessageServiceRetryRequest:
+		q.Messages = refs
+	case *quernv1.MessageServiceDropRequest:
+		q.Messages = refs
 	case *quernv1.TransferServiceCompareRequest:
 		q.Keys = records
 	case *quernv1.TransferServiceImportRequest:
@@ -292,7 +315,7 @@ func overHTTP(encoding string, encode func(proto.Message) ([]byte, error)) way {
 func overStream(open func(*testing.T, *server.Server) link, batched bool) way {
 	return func(t *testing.T, s *server.Server, token string, m protoreflect.MethodDescriptor) string {
 		t.Helper()
-		if m.IsStreamingServer() || slices.Contains([]protoreflect.Name{"ClusterService", "KeyService", "MaintenanceService"}, m.Parent().Name()) ||
+		if m.IsStreamingServer() || slices.Contains([]protoreflect.Name{"ClusterService", "KeyService", "MaintenanceService", "MessageService"}, m.Parent().Name()) ||
 			m.Parent().Name() == "TransferService" && m.Name() != "Import" {
 			return ""
 		}

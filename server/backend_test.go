@@ -160,6 +160,18 @@ func (f *fake) Diagnose(context.Context, *quernv1.MaintenanceServiceDiagnoseRequ
 	return new(quernv1.MaintenanceServiceDiagnoseResponse), nil
 }
 
+func (f *fake) ListStuck(context.Context, *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
+	return new(quernv1.MessageServiceListResponse), nil
+}
+
+func (f *fake) RetryMessages(context.Context, *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error) {
+	return new(quernv1.MessageServiceRetryResponse), nil
+}
+
+func (f *fake) DropMessages(context.Context, *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error) {
+	return new(quernv1.MessageServiceDropResponse), nil
+}
+
 func (f *fake) ResumeGrains(context.Context) error { return nil }
 
 func (f *fake) BackupStep(context.Context, *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {

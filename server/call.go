@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/tracing"
 )
 
@@ -48,6 +49,8 @@ type core struct {
 	reads func(kind, method string) bool
 	// tracer is nil if the node records no spans.
 	tracer *tracing.Tracer
+	// apis is Config.APIs.
+	apis []kind.API
 	// intercept and isWatch are Config.Intercept and Config.Watches. Both may be nil.
 	intercept Interceptor
 	isWatch   func(kind, name string) bool

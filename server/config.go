@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/tracing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -66,6 +67,10 @@ type Backend interface {
 	// ResumeGrains resumes the delivery.
 	PauseGrains(ctx context.Context) error
 	ResumeGrains(ctx context.Context) error
+	// ListStuck, RetryMessages and DropMessages implement MessageService.
+	ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error)
+	RetryMessages(ctx context.Context, in *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error)
+	DropMessages(ctx context.Context, in *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error)
 	// BackupStep implements MaintenanceService.Backup.
 	BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error)
 	// Diagnose implements MaintenanceService.Diagnose.
@@ -118,6 +123,8 @@ type Config struct {
 	// Kinds names the user-defined kinds. Their services are listed by reflection and known to the
 	// health service.
 	Kinds []string
+	// APIs describes the user-defined kinds, for KindService and the OpenAPI document.
+	APIs []kind.API
 	// Names lists host names by which clients reach the node, in addition to the names in the
 	// listeners' addresses. A browser request for a host in any other domain is rejected, unless
 	// the request uses TLS or carries a token.

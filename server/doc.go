@@ -10,8 +10,8 @@
 //
 // The HTTP listener is for people, browsers and tools. It serves the same services as JSON,
 // gRPC-Web and Connect, over HTTP/1.1 and unencrypted HTTP/2. The listener also serves the
-// console, /metrics, /healthz and /readyz. It allows cross-origin requests only from the origins in
-// Config.AllowOrigins.
+// console, /openapi.json, /metrics, /healthz and /readyz. It allows cross-origin requests only from
+// the origins in Config.AllowOrigins.
 //
 // # TLS
 //

@@ -10,15 +10,18 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/kind"
 )
 
 // NewHandler returns an HTTP handler that a program mounts in its own server. The handler serves the
-// calls, watches and feeds of the kinds in cfg.Kinds, as the HTTP listener does, and nothing else.
+// calls, watches and feeds of the kinds in cfg.Kinds, as the HTTP listener does. It also serves the
+// OpenAPI document of those kinds, and nothing else.
 //
 // The program authenticates the requests, so the handler takes the user from a request's context. It
 // ignores the settings in cfg that concern listeners, TLS, origins and access control.
 func NewHandler(cfg Config) http.Handler {
 	cfg.Access, cfg.TLS = nil, nil
+	cfg.APIs = slices.DeleteFunc(slices.Clone(cfg.APIs), func(api kind.API) bool { return !slices.Contains(cfg.Kinds, api.Name) })
 	s := &Server{cfg: cfg.withDefaults()}
 	s.core = newCore(s.cfg)
 	all := *s.core
@@ -37,6 +40,7 @@ func NewHandler(cfg Config) http.Handler {
 	for _, m := range liveMethods {
 		mux.Handle(m.method.Procedure, typed(m.http(on, options...)))
 	}
+	mux.HandleFunc("GET "+openAPIPath, s.core.serveOpenAPI)
 	routes := s.bounded(newOwnKinds(on).before(orNotFound(mux), on(eventsMethod), options...))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if own := callinfo.From(r.Context()); own.FromGrain() { // a request never comes from a grain

@@ -89,6 +89,7 @@ func (s *Server) routes() http.Handler {
 		}
 		http.Redirect(w, r, consolePath, http.StatusFound)
 	})
+	mux.HandleFunc("GET "+openAPIPath, s.core.serveOpenAPI)
 	mux.HandleFunc("GET /metrics", s.serveMetrics)
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
 		writeText(w, http.StatusOK, "ok")

@@ -72,6 +72,14 @@ var services = []service{
 		answered("key", "List", quernv1.KeyService_List_FullMethodName, Backend.ListKeys),
 		answered("key", "Get", quernv1.KeyService_Get_FullMethodName, Backend.GetKeys),
 	}},
+	{&quernv1.KindService_ServiceDesc, []endpoint{
+		unary(&handles.Method{Kind: "kind", Name: "List", Procedure: quernv1.KindService_List_FullMethodName}, listKinds),
+	}},
+	{&quernv1.MessageService_ServiceDesc, []endpoint{
+		answered("message", "List", quernv1.MessageService_List_FullMethodName, Backend.ListStuck),
+		answered("message", "Retry", quernv1.MessageService_Retry_FullMethodName, Backend.RetryMessages),
+		answered("message", "Drop", quernv1.MessageService_Drop_FullMethodName, Backend.DropMessages),
+	}},
 	{&quernv1.ClusterService_ServiceDesc, []endpoint{
 		unary(&handles.Method{Kind: "cluster", Name: "Status", Procedure: quernv1.ClusterService_Status_FullMethodName}, clusterStatus),
 		unary(&handles.Method{Kind: "cluster", Name: "Where", Procedure: quernv1.ClusterService_Where_FullMethodName}, clusterWhere),

@@ -74,7 +74,7 @@ func newCore(cfg Config) *core {
 	c := &core{
 		backend: cfg.Backend, log: cfg.Logger, limiter: newLimiter(cfg.MaxInFlight),
 		watches: newWatchTable(cfg.MaxWatches, cfg.MaxWatchesPerConn), heartbeat: cfg.Heartbeat,
-		access: cfg.Access, refusals: &spacing{pause: refusalPause, most: refusalPauseMax}, reads: cfg.Reads, tracer: cfg.Tracer,
+		access: cfg.Access, refusals: &spacing{pause: refusalPause, most: refusalPauseMax}, reads: cfg.Reads, apis: cfg.APIs, tracer: cfg.Tracer,
 		intercept: cfg.Intercept, isWatch: cfg.Watches,
 	}
 	c.peers, _ = cfg.Backend.(Peer)

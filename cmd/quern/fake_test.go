@@ -114,6 +114,22 @@ func (f *fake) Diagnose(context.Context, *quernv1.MaintenanceServiceDiagnoseRequ
 	return new(quernv1.MaintenanceServiceDiagnoseResponse), f.err
 }
 
+func (f *fake) ListKinds(context.Context) (*quernv1.KindServiceListResponse, error) {
+	return new(quernv1.KindServiceListResponse), f.err
+}
+
+func (f *fake) ListStuck(context.Context, *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
+	return new(quernv1.MessageServiceListResponse), f.err
+}
+
+func (f *fake) RetryMessages(context.Context, []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
+	return new(quernv1.MessageResults), f.err
+}
+
+func (f *fake) DropMessages(context.Context, []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
+	return new(quernv1.MessageResults), f.err
+}
+
 func (f *fake) ResumeGrains(context.Context) error { return f.err }
 
 func (f *fake) Backup(context.Context, *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {

@@ -25,13 +25,13 @@ type grainCommands struct {
 	Watch  grainWatchCommand  `cmd:"" help:"Print the reply of a read method and every change to it, until interrupted."`
 	Follow grainFollowCommand `cmd:"" help:"Print the entries of a public feed as they are appended, until interrupted."`
 	Show   grainShowCommand   `cmd:"" help:"Print a grain's state, collections and pending messages, or the entries of one collection."`
-	List   grainListCommand   `cmd:"" help:"List the grains of a kind in key order, with their states and the sizes of their collections."`
-	Retry  grainRetryCommand  `cmd:"" help:"Resend a refused message, or retry a failed message or task immediately."`
-	Drop   grainDropCommand   `cmd:"" help:"Delete a pending message, or cancel a task or a periodic reminder."`
+	List   grainListCommand   `cmd:"" help:"List the grains of a kind in key order, with their states and the sizes of their collections, or list the stuck messages."`
+	Retry  grainRetryCommand  `cmd:"" help:"Resend a refused message, or retry a failed message or task immediately. With --all, retry many stuck messages."`
+	Drop   grainDropCommand   `cmd:"" help:"Delete a pending message, or cancel a task or a periodic reminder. With --all, delete many stuck messages."`
 	Delete grainDeleteCommand `cmd:"" help:"Delete a grain whose state cannot be read."`
 	Pause  grainPauseCommand  `cmd:"" help:"Pause all messages, reminders and tasks. Calls are still served."`
 	Resume grainResumeCommand `cmd:"" help:"Resume messages, reminders and tasks after a pause, a restore or an import."`
-	Kinds  grainKindsCommand  `cmd:"" help:"List your own kinds and the nodes that serve them."`
+	Kinds  grainKindsCommand  `cmd:"" help:"List your own kinds, the nodes that serve them, and their methods."`
 }
 
 // grainMethod is an argument of the form KIND/METHOD.
@@ -205,47 +205,6 @@ func shorten(s string) string {
 	return cmp.Or(s, "-")
 }
 
-// messageArguments identify a message that "quern grain show" has listed.
-type messageArguments struct {
-	Kind    string `arg:"" type:"name" help:"The kind, such as Account."`
-	Key     string `arg:"" type:"name" help:"The grain's key."`
-	Message string `arg:"" type:"name" help:"The message's ID, as printed by 'quern grain show'."`
-}
-
-func (k *messageArguments) run(ctx context.Context, a *app, r *remote, method string) error {
-	return r.call(ctx, a, func(ctx context.Context, c connection) error {
-		id, err := json.Marshal(k.Message)
-		if err != nil {
-			return fmt.Errorf("encoding the message ID: %w", err)
-		}
-		_, err = invokeGrain(ctx, c, handles.GrainWrite, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: method, Request: id})
-		if err == nil && r.JSON {
-			a.printJSON(grainReply{k.Kind, k.Key, []byte("{}")})
-		}
-		return err
-	})
-}
-
-type grainRetryCommand struct {
-	remote
-	messageArguments
-}
-
-// Run sends the message again.
-func (k *grainRetryCommand) Run(ctx context.Context, a *app) error {
-	return k.run(ctx, a, &k.remote, handles.GrainRetry)
-}
-
-type grainDropCommand struct {
-	remote
-	messageArguments
-}
-
-// Run deletes the message.
-func (k *grainDropCommand) Run(ctx context.Context, a *app) error {
-	return k.run(ctx, a, &k.remote, handles.GrainDrop)
-}
-
 type grainDeleteCommand struct {
 	remote
 	Kind string `arg:"" type:"name" help:"The kind, such as Account."`
@@ -316,33 +275,88 @@ func (r *remote) setPause(ctx context.Context, a *app, paused bool, set func(con
 
 type grainKindsCommand struct{ remote }
 
-// Run lists the kinds.
+// Run lists the kinds of all nodes, and the methods that the connected node has for them.
 func (k *grainKindsCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		s, err := c.Status(ctx)
 		if err != nil {
 			return err
 		}
+		declared, err := c.ListKinds(ctx)
+		if err != nil && !errors.Is(err, failure.UnknownMethod) { // the node may not support the call
+			return err
+		}
 		kinds := kindsOf(s.GetNodes())
+		for _, d := range declared.GetKinds() {
+			if at := slices.IndexFunc(kinds, func(k servedKind) bool { return k.Kind == d.GetName() }); at >= 0 {
+				kinds[at].Methods = methodsOf(d)
+			}
+		}
 		if k.JSON {
 			a.printJSON(struct {
 				Kinds []servedKind `json:"kinds"`
 			}{kinds})
-			return nil
+		} else {
+			printKinds(a, kinds)
 		}
-		t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(t, "KIND\tNODES")
-		for _, kind := range kinds {
-			fmt.Fprintf(t, "%s\t%s\n", kind.Kind, strings.Join(kind.Nodes, " "))
-		}
-		_ = t.Flush() // a.out records the error
 		return nil
 	})
 }
 
+func printKinds(a *app, kinds []servedKind) {
+	t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(t, "KIND\tNODES")
+	for _, kind := range kinds {
+		fmt.Fprintf(t, "%s\t%s\n", kind.Kind, strings.Join(kind.Nodes, " "))
+	}
+	header := "\nMETHOD\tTYPE\tREPLY\tSAMPLE REQUEST\n"
+	for _, kind := range kinds {
+		for _, m := range kind.Methods {
+			fmt.Fprintf(t, "%s%s/%s\t%s\t%s\t%s\n", header, kind.Kind, m.Name, m.describe(), a.out.cell(shorten(m.Reply)), a.out.cell(string(m.Sample)))
+			header = ""
+		}
+	}
+	_ = t.Flush() // a.out records the error
+}
+
 type servedKind struct {
-	Kind  string   `json:"kind"`
-	Nodes []string `json:"nodes"`
+	Kind    string         `json:"kind"`
+	Nodes   []string       `json:"nodes"`
+	Methods []servedMethod `json:"methods,omitempty"`
+}
+
+type servedMethod struct {
+	Name     string          `json:"name"`
+	Write    bool            `json:"write"`
+	Slow     bool            `json:"slow,omitempty"`
+	Internal bool            `json:"internal,omitempty"`
+	Request  string          `json:"request_type"`
+	Reply    string          `json:"reply_type"`
+	Sample   json.RawMessage `json:"sample_request"`
+}
+
+func methodsOf(k *quernv1.ListedKind) (methods []servedMethod) {
+	for _, m := range k.GetMethods() {
+		methods = append(methods, servedMethod{
+			m.GetName(), m.GetWrite(), m.GetSlow(), m.GetInternal(), m.GetRequestType(), m.GetReplyType(), json.RawMessage(m.GetSampleRequest()),
+		})
+	}
+	return methods
+}
+
+// describe returns the type of a method, such as "write, slow".
+func (m servedMethod) describe() string {
+	text := "read"
+	if m.Write {
+		text = "write"
+	}
+	if m.Slow {
+		text += ", slow"
+	}
+	if m.Internal {
+		text += ", internal"
+	}
+	return text
 }
 
 // kindsOf returns the kinds sorted by name, each with the nodes that serve that kind.

@@ -5,13 +5,16 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -54,8 +57,16 @@ func TestGrainCommands(t *testing.T) {
 		{`show Account alice`, 0, `{"Balance":101}` + "\n", ""},
 		{`show Account bob --json`, 0, `{"kind":"Account","key":"bob","reply":{"Balance":0},"messages":[]}` + "\n", ""},
 		{`drop Account alice 1-1`, 1, "", `no message "1-1" is waiting at Account/alice`},
-		{`kinds`, 0, "KIND     NODES\nAccount  n1\n", ""},
-		{`kinds --json`, 0, `{"kinds":[{"kind":"Account","nodes":["n1"]}]}` + "\n", ""},
+		{`kinds`, 0, `KIND     NODES
+Account  n1
+
+METHOD           TYPE   REPLY      SAMPLE REQUEST
+Account/Deposit  write  int64      {"Cents":0}
+Account/Pay      write  struct {}  ""
+`, ""},
+		{`kinds --json`, 0, `{"kinds":[{"kind":"Account","nodes":["n1"],"methods":[` +
+			`{"name":"Deposit","write":true,"request_type":"struct { Cents int64 }","reply_type":"int64","sample_request":{"Cents":0}},` +
+			`{"name":"Pay","write":true,"request_type":"string","reply_type":"struct {}","sample_request":""}]}]}` + "\n", ""},
 	} {
 		var stdout, stderr bytes.Buffer
 		args := append([]string{"grain"}, strings.Fields(tt.args)...)
@@ -132,6 +143,79 @@ func TestGrainMessages(t *testing.T) {
 	}
 	grain("resume")
 	find("alice", "refused")
+}
+
+// TestStuckMessages lists, retries and drops many messages. Each command that is rejected must leave
+// the messages alone.
+func TestStuckMessages(t *testing.T) {
+	clearEnv(t)
+	var open atomic.Bool
+	var applied atomic.Int64
+	owe := grains.Write[int64, struct{}]("Account", "Owe")
+	pay := grains.Write[int64, struct{}]("Account", "Pay")
+	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Listen: "127.0.0.1:0", Shards: 4, Kinds: []*grains.Kind{
+		grains.New("Account", grains.OnWrite(owe, func(*account, *grains.Turn, int64) (struct{}, error) {
+			if !open.Load() {
+				return struct{}{}, failure.Refusal("NO_DEBTS").Refuse("a\tb")
+			}
+			applied.Add(1)
+			return struct{}{}, nil
+		}), grains.OnWrite(pay, func(_ *account, t *grains.Turn, times int64) (struct{}, error) {
+			for range times {
+				owe.Send(t, "bank", 5)
+			}
+			return struct{}{}, nil
+		})),
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer node.Close(t.Context())
+	for key, times := range map[string]int64{"al": 1, "alice": 2, "bob": 3, "carol": messagesPerCall + 1} {
+		if _, err := pay.Call(t.Context(), node, key, times); err != nil {
+			t.Fatal(err)
+		}
+	}
+	grain := func(line string) (code int, output string) {
+		var out bytes.Buffer
+		code = run(t.Context(), append([]string{"grain", "--addr", node.GRPCAddr()}, strings.Split(line, " ")...), &out, &out)
+		return code, out.String()
+	}
+	for listed := ""; strings.Count(listed, "\n") < messagesPerCall+7; {
+		var code int
+		if code, listed = grain("list --stuck --json"); code != 0 {
+			t.Fatal(listed)
+		}
+	}
+	open.Store(true)
+	for _, tt := range []struct {
+		line   string
+		code   int
+		output string
+	}{
+		{"list --stuck Account --prefix bo", 0, `^KIND +KEY +MESSAGE +STATUS +FROM +TO +METHOD +REQUEST +ERROR\n(Account +bob +\S+ +refused +Account/bob +Account/bank +Owe +5 +quern: NO_DEBTS: a\x{FFFD}b\n){3}$`},
+		{"list --stuck --prefix alice --json", 0, `^({"kind":"Account","key":"alice","id":"\S+","status":"refused",.*"request":5,.*}\n){2}$`},
+		{"list --stuck --status failed", 0, "^$"},
+		{"list --stuck --status stuck", 1, `must be "refused" or "failed"`},
+		{"list", 2, "expected <kind>, or --stuck"},
+		{"list Account --error NO", 2, "need --stuck"},
+		{"drop Account alice", 2, "or --all"},
+		{"drop --all Account alice 1-1", 2, "cannot be combined"},
+		{"drop --all --confirm 999 ", 2, "must not be empty"},
+		{"drop --all --confirm 999 Account ", 2, "must not be empty"},
+		{"drop --all", 1, "nothing was dropped; selected messages: 207, confirmed: 0.*--confirm 207"},
+		{"drop --all --prefix al --confirm 2", 1, "nothing was dropped; selected messages: 3, confirmed: 2"},
+		{"drop --all --method Pay", 0, "^0 dropped"},
+		{"drop --all Account al --confirm 1", 0, "^1 dropped, 0 already gone, 0 failed\n$"},
+		{"drop --all --prefix b --error NO_DEBTS --confirm 3 --json", 0, `^{"dropped":3,"failed":0,"gone":0}\n$`},
+		{"retry --all", 0, "^203 retried, 0 already gone, 0 failed\n$"},
+		{"list --stuck", 0, "^$"},
+	} {
+		if code, output := grain(tt.line); code != tt.code || !regexp.MustCompile(tt.output).MatchString(output) {
+			t.Errorf("grain %s: exit code %d, want %d and output that matches %s:\n%s", tt.line, code, tt.code, tt.output, output)
+		}
+	}
+	poll.Within(t, time.Minute, "the retried messages are applied", func() bool { return applied.Load() == 203 })
 }
 
 // TestShowBackgroundWork checks that tasks and periodic reminders are shown, and that they survive an

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/cli"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -30,7 +30,9 @@ type (
 	lockListCommand    struct{ lister }
 	grainListCommand   struct {
 		lister
-		Kind string `arg:"" type:"name" help:"The kind, such as Account."`
+		Stuck bool `help:"List the messages that were refused or keep failing, on all nodes."`
+		stuckFilter
+		Kind *string `arg:"" optional:"" help:"The kind, such as Account. With --stuck, the default is all kinds."`
 	}
 )
 
@@ -72,9 +74,19 @@ func (k *lockListCommand) Run(ctx context.Context, a *app) error {
 	})
 }
 
-// Run lists the grains of a user-defined kind.
+// Run lists the grains of a user-defined kind, or the stuck messages.
 func (k *grainListCommand) Run(ctx context.Context, a *app) error {
-	return k.list(ctx, a, k.Kind, func(one *quernv1.ListedKey) (string, any) {
+	switch err := checkOptional(k.Kind); {
+	case err != nil:
+		return err
+	case k.Stuck:
+		return k.listStuck(ctx, a)
+	case k.Kind == nil:
+		return cli.Usagef("expected <kind>, or --stuck")
+	case k.stuckFilter != stuckFilter{}:
+		return cli.Usagef("--status, --method and --error need --stuck")
+	}
+	return k.list(ctx, a, *k.Kind, func(one *quernv1.ListedKey) (string, any) {
 		state := json.RawMessage(one.GetGrain())
 		if len(state) == 0 {
 			state = json.RawMessage("null")
@@ -82,16 +94,14 @@ func (k *grainListCommand) Run(ctx context.Context, a *app) error {
 		return string(state), struct {
 			grainReply
 			Collections []shownCollection `json:"collections,omitempty"`
-		}{grainReply{k.Kind, one.GetKey(), state}, collectionsOf(one)}
+		}{grainReply{*k.Kind, one.GetKey(), state}, collectionsOf(one)}
 	})
 }
 
 // list prints one line for each key. The function "show" formats a key's value, both as text and as
 // a value for --json.
 func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quernv1.ListedKey) (string, any)) error {
-	dialing, cancel := context.WithTimeout(ctx, k.Timeout)
-	defer cancel()
-	c, err := a.connect(dialing, "--addr", k.Addr, &k.identity, client.Options{Unary: true})
+	c, err := a.connectFor(ctx, k.Addr, &k.identity, k.Timeout)
 	if err != nil {
 		return err
 	}

@@ -90,6 +90,17 @@ func (a *app) connect(ctx context.Context, flag, addr string, as *identity, o cl
 	return a.dial(ctx, addr, o)
 }
 
+// connectFor is like app.connect, for a command that makes many unary calls. The timeout applies
+// only to connecting.
+func (a *app) connectFor(ctx context.Context, addr string, as *identity, timeout time.Duration) (connection, error) {
+	if timeout <= 0 {
+		return nil, cli.Usagef("--timeout %v: must be greater than 0", timeout)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return a.connect(ctx, "--addr", addr, as, client.Options{Unary: true})
+}
+
 // integer is a 64-bit decimal number. Unlike the parser's own integers, this type accepts no other
 // base, so 010 is ten.
 type integer int64

@@ -70,6 +70,10 @@ type connection interface {
 	Shards() uint32
 	PauseGrains(ctx context.Context) error
 	ResumeGrains(ctx context.Context) error
+	ListKinds(ctx context.Context) (*quernv1.KindServiceListResponse, error)
+	ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error)
+	RetryMessages(ctx context.Context, messages []*quernv1.MessageRef) (*quernv1.MessageResults, error)
+	DropMessages(ctx context.Context, messages []*quernv1.MessageRef) (*quernv1.MessageResults, error)
 	Backup(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error)
 	Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error)
 	Activity(ctx context.Context) (*quernv1.MaintenanceServiceActivityResponse, error)

@@ -25,6 +25,7 @@ type engine interface {
 	kind.Replayer
 	kind.Restricter
 	kind.Describer
+	kind.Declarer
 	kind.Warner
 	kind.Keeper
 	kind.Tasker

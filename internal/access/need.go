@@ -84,12 +84,18 @@ var needs = map[string]*Need{
 	quernv1.KeyService_List_FullMethodName: {verb: read, parts: listPart},
 	quernv1.KeyService_Get_FullMethodName:  {verb: read, parts: getPart},
 
+	quernv1.KindService_List_FullMethodName: Known, // the response is filtered; see Control.Visible
+
+	quernv1.MessageService_List_FullMethodName:  {verb: read, parts: scanPart},
+	quernv1.MessageService_Retry_FullMethodName: {verb: write, parts: messagePart},
+	quernv1.MessageService_Drop_FullMethodName:  {verb: write, parts: messagePart},
+
 	quernv1.ClusterService_Status_FullMethodName:       {verb: operate},
 	quernv1.ClusterService_Where_FullMethodName:        Known,
 	quernv1.ClusterService_Routes_FullMethodName:       Known,
 	quernv1.ClusterService_SetNodeState_FullMethodName: {verb: operate},
 
-	quernv1.TransferService_Export_FullMethodName:  {verb: read, parts: exportPart},
+	quernv1.TransferService_Export_FullMethodName:  {verb: read, parts: scanPart},
 	quernv1.TransferService_Compare_FullMethodName: {verb: write, parts: importPart},
 	quernv1.TransferService_Import_FullMethodName:  {verb: write, parts: importPart},
 
@@ -193,6 +199,18 @@ func getPart(request proto.Message, i int) (right, bool) {
 		return right{verb: known}, i == 0
 	}
 	return right{verb: read, kind: q.GetKind(), key: q.GetKeys()[i]}, true
+}
+
+// messagePart returns the right to write each grain at which one of the request's messages waits.
+func messagePart(request proto.Message, i int) (right, bool) {
+	q, ok := request.(interface{ GetMessages() []*quernv1.MessageRef })
+	if !ok {
+		return right{}, i == 0
+	}
+	if i >= len(q.GetMessages()) {
+		return right{verb: known}, i == 0
+	}
+	return right{verb: write, kind: q.GetMessages()[i].GetKind(), key: q.GetMessages()[i].GetKey()}, true
 }
 
 // PutMany is the Need for putting many map entries in one request. Older clients send such a

@@ -17,10 +17,13 @@ import (
 // kinds.
 const anyKind = "*"
 
-// exportPart returns the right to read all keys with the request's prefix, of one kind or of all
+// scanPart returns the right to read all keys with the request's prefix, of one kind or of all
 // kinds.
-func exportPart(request proto.Message, i int) (right, bool) {
-	q, ok := request.(*quernv1.TransferServiceExportRequest)
+func scanPart(request proto.Message, i int) (right, bool) {
+	q, ok := request.(interface {
+		GetKind() string
+		GetPrefix() string
+	})
 	if !ok {
 		return right{}, i == 0
 	}

@@ -203,9 +203,19 @@ func (n *Node) listen(ctx context.Context, b server.Backend) error {
 		Store: store, Backend: b, Listen: n.cfg.Listen, HTTP: n.cfg.HTTP, Kinds: n.cfg.kindNames(), Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Access: n.access, Reads: n.reads, TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
 		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer,
-		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches,
+		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, APIs: n.apis(),
 	})
 	return n.server.Start(ctx)
+}
+
+// apis describes the user-defined kinds.
+func (n *Node) apis() (all []kind.API) {
+	for _, k := range n.kinds {
+		if d, ok := k.(kind.Declarer); ok {
+			all = append(all, d.API())
+		}
+	}
+	return all
 }
 
 // reads reports whether a method of a user-defined kind is known to be read-only.

@@ -144,6 +144,9 @@ func (b memberBackend) Describe(ctx context.Context, in *quernv1.PeerServiceDesc
 	if in.GetActivity() {
 		out.Activity = b.member.node.activityHere(ctx, in.GetAfterMs())
 	}
+	if in.GetStuck() {
+		out.ShardsWithoutStuck = b.member.node.runtime.ShardsWithoutStuck()
+	}
 	return out, nil
 }
 

@@ -109,6 +109,18 @@ func (w *waitingRoom) CompareKeys(context.Context, *quernv1.TransferServiceCompa
 	return nil, w.Ready()
 }
 
+func (w *waitingRoom) ListStuck(context.Context, *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) RetryMessages(context.Context, *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) DropMessages(context.Context, *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error) {
+	return nil, w.Ready()
+}
+
 func (w *waitingRoom) BackupStep(context.Context, *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
 	return nil, w.Ready()
 }

@@ -29,9 +29,9 @@ func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) 
 		}
 	}
 	add(refusedGrains, "grains with refused messages that need attention: %d",
-		`Inspect the grain's messages, then run "quern grain retry" or "quern grain drop".`)
+		`List the messages with "quern grain list --stuck", then run "quern grain retry" or "quern grain drop".`)
 	add((*quernv1.NodeActivity).GetFailingGrains, "grains with messages or tasks that keep failing: %d",
-		`Run "quern grain show" to see the error. Fix the handler, or run "quern grain drop".`)
+		`Run "quern grain list --stuck" to see the errors. Fix the handler, or run "quern grain drop".`)
 	add(func(node *quernv1.NodeActivity) uint64 { return uint64(node.GetUncountedShards()) },
 		"shards whose messages have not been counted yet: %d", "The messages are being read from the store. Check again in a moment.")
 	return found

@@ -258,7 +258,9 @@ type PeerServiceDescribeRequest struct {
 	// Whether to include `activity` in the response.
 	Activity bool `protobuf:"varint,1,opt,name=activity,proto3" json:"activity,omitempty"`
 	// The end of the latest ActivityPoint that the sender already has, in Unix milliseconds.
-	AfterMs       int64 `protobuf:"varint,2,opt,name=after_ms,json=afterMs,proto3" json:"after_ms,omitempty"`
+	AfterMs int64 `protobuf:"varint,2,opt,name=after_ms,json=afterMs,proto3" json:"after_ms,omitempty"`
+	// Whether to include `shards_without_stuck` in the response.
+	Stuck         bool `protobuf:"varint,3,opt,name=stuck,proto3" json:"stuck,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -307,12 +309,21 @@ func (x *PeerServiceDescribeRequest) GetAfterMs() int64 {
 	return 0
 }
 
+func (x *PeerServiceDescribeRequest) GetStuck() bool {
+	if x != nil {
+		return x.Stuck
+	}
+	return false
+}
+
 type PeerServiceDescribeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          *ClusterNode           `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Activity      *NodeActivity          `protobuf:"bytes,2,opt,name=activity,proto3" json:"activity,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Node     *ClusterNode           `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Activity *NodeActivity          `protobuf:"bytes,2,opt,name=activity,proto3" json:"activity,omitempty"`
+	// The shards that the receiver serves and that it knows to have no stuck messages.
+	ShardsWithoutStuck []uint32 `protobuf:"varint,3,rep,packed,name=shards_without_stuck,json=shardsWithoutStuck,proto3" json:"shards_without_stuck,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PeerServiceDescribeResponse) Reset() {
@@ -355,6 +366,13 @@ func (x *PeerServiceDescribeResponse) GetNode() *ClusterNode {
 func (x *PeerServiceDescribeResponse) GetActivity() *NodeActivity {
 	if x != nil {
 		return x.Activity
+	}
+	return nil
+}
+
+func (x *PeerServiceDescribeResponse) GetShardsWithoutStuck() []uint32 {
+	if x != nil {
+		return x.ShardsWithoutStuck
 	}
 	return nil
 }
@@ -986,13 +1004,15 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x1dPeerServicePauseShardsRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\bR\x06resume\"8\n" +
 	"\x1ePeerServicePauseShardsResponse\x12\x16\n" +
-	"\x06shards\x18\x01 \x03(\rR\x06shards\"S\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\"i\n" +
 	"\x1aPeerServiceDescribeRequest\x12\x1a\n" +
 	"\bactivity\x18\x01 \x01(\bR\bactivity\x12\x19\n" +
-	"\bafter_ms\x18\x02 \x01(\x03R\aafterMs\"|\n" +
+	"\bafter_ms\x18\x02 \x01(\x03R\aafterMs\x12\x14\n" +
+	"\x05stuck\x18\x03 \x01(\bR\x05stuck\"\xae\x01\n" +
 	"\x1bPeerServiceDescribeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.quern.v1.ClusterNodeR\x04node\x122\n" +
-	"\bactivity\x18\x02 \x01(\v2\x16.quern.v1.NodeActivityR\bactivity\"k\n" +
+	"\bactivity\x18\x02 \x01(\v2\x16.quern.v1.NodeActivityR\bactivity\x120\n" +
+	"\x14shards_without_stuck\x18\x03 \x03(\rR\x12shardsWithoutStuck\"k\n" +
 	"\x17PeerServiceOfferRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\fR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\fR\x02to\x12,\n" +

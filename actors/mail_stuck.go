@@ -1,0 +1,165 @@
+package actors
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"encoding/binary"
+	"strings"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Stuck messages are listed like keys: from the stored records, without turns, on any node. Inboxes
+// also hold all reminders, of which there may be millions. The listing therefore skips the shards
+// whose owners know from their failure tables that no message is stuck.
+
+const (
+	// A page of stuck messages ends after it has read stuckPageRecords records, even if none of them
+	// matched. Starting to read a shard counts as stuckShardRecords records.
+	stuckPageRecords, stuckShardRecords = 100_000, 100
+	// stuckPageBytes is the size of the stored messages at which a page is full.
+	stuckPageBytes = 1 << 20
+)
+
+// stuck reports whether the message needs an operator's attention.
+func (msg *message) stuck() bool {
+	return msg.kept() || msg.GetFailure() != "" && msg.GetFailures() >= keepsFailing
+}
+
+// trouble returns the status and the error of a stuck message.
+func (msg *message) trouble() (status, why string) {
+	if msg.kept() {
+		return "refused", record.RefusalOf(msg.GetRefusal()).Error()
+	}
+	return "failed", msg.GetFailure()
+}
+
+// ShardsWithoutStuck returns the shards that this node serves and knows to have no stuck messages.
+func (r *Runtime) ShardsWithoutStuck() (shards []uint32) {
+	for _, s := range r.shards {
+		if s.published.Load().mail.failures.noneStuck() && s.ownership.isReady() {
+			shards = append(shards, s.id)
+		}
+	}
+	return shards
+}
+
+// ListStuck returns a page of stuck messages. in.Limit must be positive. The function "skipped" is
+// called at most once, and returns the shards that need not be read. ListStuck fails with
+// UNKNOWN_KIND, INVALID_FIELD or STORE_UNAVAILABLE.
+func (r *Runtime) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest, skipped func() map[uint32]bool) (*quernv1.MessageServiceListResponse, error) {
+	p, err := r.newStuckPage(in)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.prepareScan(ctx); err != nil {
+		return nil, err
+	}
+	out, skip := new(quernv1.MessageServiceListResponse), skipped()
+	for shard, from := p.shard, p.from; int(shard) < len(r.shards) && out.GetNext() == ""; shard, from = shard+1, p.table {
+		if skip[shard] {
+			continue
+		}
+		if p.records += stuckShardRecords; p.full() {
+			out.Next = stuckCursor(shard, from)
+			break
+		}
+		err := r.scanner.Records.Scan(ctx, shard, from, record.PrefixEnd(p.table), func(key, value []byte) bool {
+			if p.full() {
+				out.Next = stuckCursor(shard, key)
+				return false
+			}
+			p.visit(key, value)
+			return true
+		})
+		if err := scanError(ctx, err); err != nil {
+			return nil, err
+		}
+	}
+	for _, one := range p.found {
+		out.Messages = append(out.Messages, r.describeStuck(one.at, one.msg))
+	}
+	return out, nil
+}
+
+// stuckPage is a page of stuck messages that is being read.
+type stuckPage struct {
+	query *quernv1.MessageServiceListRequest
+	table []byte // the prefix of the records to read in each shard
+	// The page starts in this shard, at this record.
+	shard uint32
+	from  []byte
+
+	records, bytes int
+	found          []stuckMessage
+}
+
+type stuckMessage struct {
+	at  keyID
+	msg *message
+}
+
+func (r *Runtime) newStuckPage(in *quernv1.MessageServiceListRequest) (*stuckPage, error) {
+	if s := in.GetStatus(); s != "" && s != "refused" && s != "failed" {
+		return nil, failure.New(failure.InvalidField, `invalid status %.40q: it must be "refused" or "failed"`, s)
+	}
+	p := &stuckPage{query: in, table: []byte{record.TableMail}}
+	if in.GetKind() != "" {
+		k, err := r.scanKind(in.GetKind())
+		if err != nil {
+			return nil, err
+		}
+		p.table = record.AppendKindPrefix(nil, record.TableMail, k.Name())
+	}
+	if p.from = p.table; in.GetAfter() == "" {
+		return p, nil
+	}
+	// The check of the prefix keeps the listing within the kind for which the caller was authorized.
+	cursor, err := base64.RawURLEncoding.DecodeString(in.GetAfter())
+	if err != nil || len(cursor) < 4 || int64(binary.BigEndian.Uint32(cursor)) >= int64(len(r.shards)) || !bytes.HasPrefix(cursor[4:], p.table) {
+		return nil, failure.New(failure.InvalidField, "the cursor %.40q does not come from a page of this list", in.GetAfter())
+	}
+	p.shard, p.from = binary.BigEndian.Uint32(cursor), cursor[4:]
+	return p, nil
+}
+
+// stuckCursor encodes the position of the first record of the next page.
+func stuckCursor(shard uint32, key []byte) string {
+	return base64.RawURLEncoding.EncodeToString(append(binary.BigEndian.AppendUint32(nil, shard), key...))
+}
+
+func (p *stuckPage) full() bool {
+	return len(p.found) >= int(p.query.GetLimit()) || p.bytes >= stuckPageBytes || p.records >= stuckPageRecords
+}
+
+// visit adds a stored message to the page if the message is stuck and matches the query. It skips a
+// corrupt record, which is reported when its grain is loaded.
+func (p *stuckPage) visit(key, value []byte) {
+	p.records++
+	q := p.query
+	kindName, grainKey, ok := record.ParseMailKey(key)
+	if !ok || !strings.HasPrefix(grainKey, q.GetPrefix()) {
+		return
+	}
+	msg, err := decodeMessage(0, value)
+	if err != nil || !msg.stuck() || q.GetMethod() != "" && q.GetMethod() != msg.handler() {
+		return
+	}
+	if status, why := msg.trouble(); (q.GetStatus() == "" || q.GetStatus() == status) && strings.Contains(why, q.GetError()) {
+		p.found, p.bytes = append(p.found, stuckMessage{keyID{kindName, grainKey}, msg}), p.bytes+len(value)
+	}
+}
+
+func (r *Runtime) describeStuck(at keyID, msg *message) *quernv1.StuckMessage {
+	status, why := msg.trouble()
+	return &quernv1.StuckMessage{
+		Ref:    &quernv1.MessageRef{Kind: r.currentName(at.kind), Key: at.key, Id: msg.id()},
+		Status: status, Error: strings.ToValidUTF8(why, "\uFFFD"), Failures: msg.GetFailures(),
+		From: msg.GetFromKind() + "/" + msg.GetFromKey(), To: msg.GetKind() + "/" + msg.GetKey(),
+		Method: msg.handler(), Request: string(r.describeRequest(msg)), SentAtMs: msg.GetSentAtMs(), NextAtMs: msg.GetNextAtMs(),
+		Task: msg.GetTask() != nil, Schedule: msg.GetRepeat().GetSchedule(),
+	}
+}

@@ -1,0 +1,30 @@
+package kind
+
+import "reflect"
+
+// Declarer is a Kind that a program has declared, and that can describe its declaration.
+type Declarer interface {
+	API() API
+}
+
+// API describes what can be called and followed on the grains of a user-defined kind.
+type API struct {
+	// Name is the kind's current name, which may differ from the name in the store.
+	Name    string
+	Methods []Signature // in the order of their declaration
+	Feeds   []PublicFeed
+}
+
+// Signature describes a method.
+type Signature struct {
+	Name                  string
+	Write, Slow, Internal bool
+	// Request and Reply are either plain Go types or pointers to protobuf messages.
+	Request, Reply reflect.Type
+}
+
+// PublicFeed describes a feed that clients may follow.
+type PublicFeed struct {
+	Name  string
+	Value reflect.Type
+}

@@ -1,0 +1,193 @@
+package node_test
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/node"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+var (
+	post    = grains.Write[order, int]("Depot", "Post")
+	take    = grains.Write[note, int]("Depot", "Take")
+	dropOff = grains.Write[note, int]("Depot", "DropOff")
+)
+
+// depots is a kind whose messages get stuck until it is opened. Take refuses, and DropOff fails.
+type depots struct {
+	mu   sync.Mutex
+	open bool
+	got  map[string][]int // the numbers of the applied messages, by sender
+}
+
+func (d *depots) kind() *grains.Kind {
+	receive := func(closed error) func(*int, *grains.Turn, note) (int, error) {
+		return func(_ *int, _ *grains.Turn, n note) (int, error) {
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			if !d.open {
+				return 0, closed
+			}
+			d.got[n.From] = append(d.got[n.From], n.Number)
+			return 0, nil
+		}
+	}
+	return grains.New("Depot",
+		grains.OnWrite(take, receive(failure.Refusal("CLOSED"))).Internal(), grains.OnWrite(dropOff, receive(errors.New("out of order"))).Internal(),
+		grains.OnWrite(post, func(_ *int, t *grains.Turn, o order) (int, error) {
+			for i := range o.Number {
+				if o.After > 0 {
+					dropOff.Send(t, t.Key(), note{t.Key(), i}, grains.After(o.After))
+				} else {
+					take.Send(t, o.To, note{t.Key(), i})
+				}
+			}
+			return 0, nil
+		})).StoredAs("Shed")
+}
+
+// listStuck returns the messages of all pages, and the number of pages.
+func listStuck(t *testing.T, n *node.Node, q *quernv1.MessageServiceListRequest) (all []*quernv1.StuckMessage, pages int) {
+	t.Helper()
+	for more := true; more; more = q.GetAfter() != "" {
+		page, err := n.ListStuck(t.Context(), q)
+		if err != nil || q.GetLimit() > 0 && len(page.GetMessages()) > int(q.GetLimit()) {
+			t.Fatalf("listing %v returns %d messages, %v", q, len(page.GetMessages()), err)
+		}
+		all, pages, q.After = append(all, page.GetMessages()...), pages+1, page.GetNext()
+	}
+	return all, pages
+}
+
+func refsOf(messages []*quernv1.StuckMessage) (refs []*quernv1.MessageRef) {
+	for _, m := range messages {
+		refs = append(refs, m.GetRef())
+	}
+	return refs
+}
+
+// TestStuckMessages lists, drops and retries the messages of a whole cluster through one node.
+func TestStuckMessages(t *testing.T) {
+	t.Parallel()
+	for _, store := range []string{node.StoreReplicated, node.StoreMemory} {
+		inMembers(t, store, func(w *members) {
+			d := &depots{got: make(map[string][]int)}
+			w.kinds = []*grains.Kind{d.kind()}
+			all := w.openAll("", "", "")
+			n, ctx, want := all[0].Node, w.Context(), make(map[string][]int)
+			send := func(key string, o order) {
+				if _, err := post.Call(ctx, n, key, o); err != nil {
+					w.Fatal(err)
+				}
+			}
+			for owner := 1; owner <= 3; owner++ {
+				kept := keyAt(w, all[0], owner, "kept")
+				send(kept, order{To: "far", Number: 7})
+				send(keyAt(w, all[0], owner, "lost"), order{To: "far", Number: 2})
+				want[kept] = []int{0, 1, 2, 3, 4, 5, 6}
+			}
+			send("failing", order{Number: 1, After: time.Millisecond})
+			send("later", order{Number: 1, After: time.Hour})
+			want["failing"] = []int{0}
+			w.pass(400 * time.Millisecond)
+			if found, _ := listStuck(w.T, n, &quernv1.MessageServiceListRequest{Status: "failed"}); len(found) > 0 {
+				w.Errorf("%s: a message that has failed only once is listed: %v", store, found)
+			}
+			w.pass(4 * time.Second)
+			checkStuckFilters(w.T, n)
+
+			lost, _ := listStuck(w.T, n, &quernv1.MessageServiceListRequest{Prefix: "lost"})
+			unknown := &quernv1.MessageRef{Kind: "Depot", Key: "", Id: "0-1"}
+			for _, want := range [][2]uint32{{6, 0}, {0, 6}} { // the second call finds nothing to drop
+				out, err := n.DropMessages(ctx, &quernv1.MessageServiceDropRequest{Messages: append(refsOf(lost), unknown)})
+				if r := out.GetResults(); err != nil || [2]uint32{r.GetDone(), r.GetGone()} != want || len(r.GetFailures()) != 1 || r.GetFailures()[0].GetReason() != "INVALID_KEY" {
+					w.Errorf("%s: dropping returns %v, %v; want %v done and gone, and one invalid key", store, r, err, want)
+				}
+			}
+
+			rest, _ := listStuck(w.T, n, new(quernv1.MessageServiceListRequest))
+			d.mu.Lock()
+			d.open = true
+			d.mu.Unlock()
+			for range 2 { // a repeated call must not apply a message again
+				if out, err := n.RetryMessages(ctx, &quernv1.MessageServiceRetryRequest{Messages: refsOf(rest)}); err != nil || len(out.GetResults().GetFailures()) > 0 {
+					w.Errorf("%s: retrying returns %v, %v", store, out, err)
+				}
+			}
+			w.pass(400 * time.Millisecond)
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			if left, _ := listStuck(w.T, n, new(quernv1.MessageServiceListRequest)); len(left) > 0 || fmt.Sprint(d.got) != fmt.Sprint(want) {
+				w.Errorf("%s: the applied messages are %v, want %v; still stuck: %v", store, d.got, want, left)
+			}
+		})
+	}
+}
+
+func checkStuckFilters(t *testing.T, n *node.Node) {
+	t.Helper()
+	for q, want := range map[*quernv1.MessageServiceListRequest]int{
+		{}: 28, {Limit: 5}: 28, {Kind: "Depot", Limit: 1}: 28, {Kind: "Shed"}: 28, {Kind: "counter"}: 0, {Prefix: "kept", Limit: 4}: 21,
+		{Status: "refused"}: 27, {Status: "failed"}: 1, {Method: "DropOff"}: 1, {Error: "CLOSED", Prefix: "lost"}: 6, {Error: "CLOSED", Status: "failed"}: 0,
+	} {
+		found, _ := listStuck(t, n, q)
+		ids := make(map[string]bool)
+		for _, m := range found {
+			ids[m.GetRef().GetId()] = true
+		}
+		if len(found) != want || len(ids) != want {
+			t.Errorf("the filter {%v} selects %d messages with %d IDs, want %d", q, len(found), len(ids), want)
+		}
+		if at := slices.IndexFunc(found, func(m *quernv1.StuckMessage) bool { return m.GetStatus() == "failed" }); at >= 0 {
+			if m := found[at]; m.GetRef().GetKind() != "Depot" || m.GetRequest() != `{"From":"failing","Number":0}` || !strings.Contains(m.GetError(), "out of order") {
+				t.Errorf("the failing message is %v", m)
+			}
+		}
+	}
+	page, err := n.ListStuck(t.Context(), &quernv1.MessageServiceListRequest{Kind: "Depot", Limit: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for q, want := range map[*quernv1.MessageServiceListRequest]failure.Reason{
+		{Kind: "Nothing"}: failure.UnknownKind, {Status: "stuck"}: failure.InvalidField, {Limit: node.MaxPage + 1}: failure.InvalidField,
+		{After: "?"}: failure.InvalidField, {After: "_____20"}: failure.InvalidField, {Kind: "counter", After: page.GetNext()}: failure.InvalidField,
+	} {
+		if _, err := n.ListStuck(t.Context(), q); !errors.Is(err, want) {
+			t.Errorf("listing {%v} returns %v, want %v", q, err, want)
+		}
+	}
+	for _, count := range []int{0, 1001} {
+		if _, err := n.DropMessages(t.Context(), &quernv1.MessageServiceDropRequest{Messages: make([]*quernv1.MessageRef, count)}); !errors.Is(err, failure.InvalidField) {
+			t.Errorf("dropping %d messages returns %v", count, err)
+		}
+	}
+}
+
+// TestListingSkipsShardsWithoutStuckMessages lists more shards than one page may read.
+func TestListingSkipsShardsWithoutStuckMessages(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n, err := node.Open(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1024, Kinds: []*grains.Kind{faults()}, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer n.Close(t.Context())
+		if _, err := sends.Call(t.Context(), n, "sender", "receiver"); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		if found, pages := listStuck(t, n, new(quernv1.MessageServiceListRequest)); len(found) != 1 || pages != 1 {
+			t.Errorf("got %d messages on %d pages, want one of each", len(found), pages)
+		}
+	})
+}

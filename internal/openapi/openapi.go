@@ -1,0 +1,174 @@
+// Package openapi describes the HTTP routes of user-defined kinds as an OpenAPI 3.1 document. It is
+// part of Quern's engine; programs do not import it.
+package openapi
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/schema"
+)
+
+// object is a JSON object of the document. Its members are encoded in sorted order.
+type object = map[string]any
+
+// Document returns the document for the methods and public feeds of the given kinds, without their
+// internal methods. If bearer is true, the document says that callers send a token.
+func Document(apis []kind.API, bearer bool) ([]byte, error) {
+	b := builder{paths: object{}}
+	components := object{"responses": object{"Error": b.errorResponse()}}
+	for _, api := range apis {
+		for _, m := range api.Methods {
+			if !m.Internal {
+				b.addMethod(api.Name, m)
+			}
+		}
+		for _, f := range api.Feeds {
+			b.addFeed(api.Name, f)
+		}
+	}
+	components["schemas"] = b.set.Named
+	document := object{
+		"openapi": "3.1.0",
+		"info":    object{"title": "Quern grains", "version": "1"},
+		// The URL is relative to the document, so it is also correct behind a proxy or a prefix.
+		"servers":    []object{{"url": "."}},
+		"paths":      b.paths,
+		"components": components,
+	}
+	if bearer {
+		components["securitySchemes"] = object{"token": object{"type": "http", "scheme": "bearer"}}
+		// The empty requirement stands for anonymous callers and for client certificates.
+		document["security"] = []object{{"token": []string{}}, {}}
+	}
+	text, err := json.MarshalIndent(document, "", "  ")
+	if err != nil {
+		return nil, fmt.Errorf("openapi: encode the document: %w", err)
+	}
+	return append(text, '\n'), nil
+}
+
+// Sample returns a request of the given type as JSON, with placeholder values.
+func Sample(request reflect.Type) string {
+	return schemaOf(new(schema.Set), request, schema.Request).Sample()
+}
+
+// TypeName returns the full name of a protobuf message, or a Go type as a program would write it.
+func TypeName(t reflect.Type) string {
+	if m, ok := messageOf(t); ok {
+		return string(proto.MessageName(m))
+	}
+	return t.String()
+}
+
+// messageOf returns a nil message of type t, if t is the type of a protobuf message.
+func messageOf(t reflect.Type) (proto.Message, bool) {
+	return reflect.TypeAssert[proto.Message](reflect.Zero(t))
+}
+
+func schemaOf(set *schema.Set, t reflect.Type, d schema.Direction) *schema.Schema {
+	if m, ok := messageOf(t); ok {
+		return set.Message(m.ProtoReflect().Descriptor(), d)
+	}
+	return plan.Of(t).Schema(set, d)
+}
+
+// builder collects the paths and the schemas of one document.
+type builder struct {
+	paths object
+	set   schema.Set
+}
+
+func (b *builder) addMethod(kindName string, m kind.Signature) {
+	request, reply := schemaOf(&b.set, m.Request, schema.Request), schemaOf(&b.set, m.Reply, schema.Reply)
+	answered := object{"description": "The method's reply.", "content": asJSON(object{"schema": reply})}
+	body := object{"required": true, "content": asJSON(object{"schema": request, "example": json.RawMessage(request.Sample())})}
+	var call object
+	item := object{}
+	if m.Write {
+		call = operation(kindName, m.Name, "", "Calls a method that may change the grain, and replies once the change is durable.", answered,
+			parameter("Idempotency-Key", "header", "A call that is repeated with the same value, of 1 to 128 bytes, is applied only once."))
+	} else {
+		call = operation(kindName, m.Name, "", "Calls a method that only reads the grain.", answered)
+		item["get"] = operation(kindName, m.Name, ".watch", "Sends the method's reply, and then each new reply.", events(reply),
+			parameter("request", "query", "The method's request as JSON."))
+	}
+	call["requestBody"], item["post"] = body, call
+	b.paths["/"+kindName+"/"+m.Name] = item
+}
+
+func (b *builder) addFeed(kindName string, f kind.PublicFeed) {
+	name := kindName + "." + f.Name + ".Entry"
+	entry := b.set.Define(name, name, schema.Reply, func() *schema.Schema {
+		return record(
+			schema.Property{Name: "Seq", Schema: schema.Integer(64, false)},
+			schema.Property{Name: "Time", Schema: schema.Time()},
+			schema.Property{Name: "Value", Schema: schemaOf(&b.set, f.Value, schema.Reply)})
+	})
+	b.paths["/"+kindName+"/"+f.Name] = object{
+		"get": operation(kindName, f.Name, ".follow", "Sends the entries of a feed, each once and in order.", events(entry),
+			parameter("after", "query", `The sequence number after which to start, or "now". By default, the stream starts at the oldest entry.`)),
+	}
+}
+
+// operation describes one way to use a method or a feed. The suffix makes the operation's ID unique.
+func operation(kindName, name, suffix, description string, success object, parameters ...object) object {
+	key := parameter("key", "query", "The grain's key.")
+	key["required"] = true
+	return object{
+		"operationId": kindName + "." + name + suffix,
+		"tags":        []string{kindName},
+		"description": description,
+		"parameters":  append([]object{key}, parameters...),
+		"responses":   object{"200": success, "default": object{"$ref": "#/components/responses/Error"}},
+	}
+}
+
+func parameter(name, in, description string) object {
+	return object{"name": name, "in": in, "description": description, "schema": schema.String()}
+}
+
+func asJSON(media object) object { return object{"application/json": media} }
+
+// events describes a response of server-sent events. OpenAPI 3.1 has no field for the schema of an
+// event's data, so an extension holds that schema.
+func events(data *schema.Schema) object {
+	return object{
+		"description": "Server-sent events, whose data is JSON. The request must have the header Accept: text/event-stream.",
+		"content":     object{"text/event-stream": object{"schema": schema.String(), "x-data-schema": data}},
+	}
+}
+
+func (b *builder) errorResponse() object {
+	const name = "quern.Error"
+	body := b.set.Define(name, name, schema.Reply, func() *schema.Schema {
+		s := record(schema.Property{Name: "code", Schema: schema.String().With("The gRPC status code, such as failed_precondition.")})
+		s.Properties = append(s.Properties,
+			schema.Property{Name: "message", Schema: schema.String().With("An explanation for people, which can change between releases.")},
+			schema.Property{Name: "details", Schema: schema.Array(&schema.Schema{Type: schema.Types{"object"}, Values: true})})
+		return s
+	})
+	header := func(description string) object { return object{"description": description, "schema": schema.String()} }
+	return object{
+		"description": "The call was refused or has failed.",
+		"headers": object{
+			"Quern-Reason": header("Why the call failed, such as REFUSED or OUTCOME_UNKNOWN."),
+			"Quern-Code":   header("The name of the refusal, if the grain refused the call."),
+		},
+		"content": asJSON(object{"schema": body}),
+	}
+}
+
+// record returns the schema of an object that always has the given members.
+func record(members ...schema.Property) *schema.Schema {
+	s := schema.Object(schema.Reply)
+	for _, m := range members {
+		s.Properties, s.Required = append(s.Properties, m), append(s.Required, m.Name)
+	}
+	return s
+}
