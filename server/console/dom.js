@@ -14,7 +14,8 @@ export function h(name, properties, ...children) {
 }
 
 // patch replaces the children of an element. Existing children of the same type are updated in
-// place, so they keep their focus and any text that the user has typed.
+// place, so they keep their focus and any text that the user has typed. A child whose attribute
+// data-key has changed is replaced instead.
 export function patch(element, ...children) {
   const fresh = [...h("div", {}, ...children).childNodes];
   const old = [...element.childNodes];
@@ -25,7 +26,7 @@ export function patch(element, ...children) {
 const handlers = ["onclick", "onsubmit", "oninput"];
 
 function patchNode(old, fresh) {
-  if (old.nodeName !== fresh.nodeName || old.dataset?.own !== fresh.dataset?.own) {
+  if (old.nodeName !== fresh.nodeName || old.dataset?.own !== fresh.dataset?.own || old.dataset?.key !== fresh.dataset?.key) {
     old.replaceWith(fresh);
     return;
   }
@@ -40,32 +41,45 @@ function patchNode(old, fresh) {
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
   for (const name of handlers) old[name] = fresh[name];
+  if (old.type === "checkbox") old.checked = fresh.checked; // after a click, the attribute has no effect
   if (old.dataset.own === undefined) patch(old, ...fresh.childNodes); // a chart manages its own children
 }
 
 const orders = new Map();
 
 // steady keeps the order of a list while it is hovered or focused, so that a row does not move just
-// as the user clicks it. name is the id of the list's element.
-export function steady(name, items, keyOf) {
+// as the user clicks it. name is the id of the list's element. If the user can sort the list, sorting
+// names the current choice.
+export function steady(name, items, keyOf, sorting) {
   const list = document.getElementById(name);
-  if (list?.matches(":hover, :focus-within") && orders.has(name)) {
-    const order = orders.get(name);
-    const position = (item) => (order.includes(keyOf(item)) ? order.indexOf(keyOf(item)) : order.length);
+  const last = orders.get(name);
+  if (list?.matches(":hover, :focus-within") && last && last.sorting === sorting) {
+    const position = (item) => (last.order.includes(keyOf(item)) ? last.order.indexOf(keyOf(item)) : last.order.length);
     items = [...items].sort((a, b) => position(a) - position(b));
   }
-  orders.set(name, items.map(keyOf));
+  orders.set(name, { order: items.map(keyOf), sorting });
   return items;
 }
 
-// table creates a table. On a narrow screen, each cell is labeled with its column's heading.
+// table creates a table. On a narrow screen, each cell is labeled with its column's heading. A column
+// is a heading, or an object with these fields: title; number, which aligns the cells to the right;
+// sort, which is called to sort by the column; and sorted, which is the value of aria-sort.
 export function table(id, caption, columns, rows) {
+  columns = columns.map((column) => (typeof column === "string" ? { title: column } : column));
   return h("table", { id, role: "table" },
     h("caption", {}, caption),
-    h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, columns.map((name) => h("th", { role: "columnheader", scope: "col" }, name)))),
+    h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, columns.map(({ title, number, sort, sorted }) =>
+      h("th", { role: "columnheader", scope: "col", class: number && "number", "aria-sort": sorted },
+        sort ? h("button", { type: "button", onclick: sort }, title) : title)))),
     h("tbody", { role: "rowgroup" }, rows.map((cells) => h("tr", { role: "row" }, cells.map((cell, i) =>
-      h("td", { role: "cell", "data-name": columns[i] }, cell))))));
+      h("td", { role: "cell", class: columns[i].number && "number", "data-name": columns[i].title }, cell))))));
 }
+
+// submitted returns a handler that passes a form's data and the form itself to action.
+export const submitted = (action) => async (event) => {
+  event.preventDefault();
+  await action(new FormData(event.target), event.target);
+};
 
 // ask shows a confirmation dialog. It resolves to the values of the fields, or to null if canceled.
 export function ask(question, explanation, action, fields = []) {

@@ -6,6 +6,11 @@ const plain = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 
 export const count = (n) => (Number(n) < 10000 ? plain : compact).format(Number(n));
 
+const precise = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
+
+// rate is like count, but does not round a small number to zero.
+export const rate = (n) => (n < 1 ? precise.format(n) : count(n));
+
 export const plural = (n, one, many = `${one}s`) => `${count(n)} ${Number(n) === 1 ? one : many}`;
 
 // took formats a latency given in seconds. Zero means unknown.
@@ -44,13 +49,20 @@ export const bytes = (n) => {
 // Characters that are invisible or change the direction of the text.
 const hidden = /([\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Co}])/u;
 
+// A word with more characters than this may be broken anywhere, so that it cannot widen a table.
+const longWord = /([^\s/,]{25,})/u;
+
+// breakable returns text that may also be broken after a slash or a comma, and within a long word.
+const breakable = (text) => text.split(longWord).map((part, i) =>
+  (i % 2 ? h("span", { class: "long" }, part) : part.split(/(?<=[/,])(?=\S)/).map((piece, j) => (j ? [h("wbr"), piece] : piece))));
+
 // name renders user-supplied text. It isolates the text's direction from its surroundings, and shows
 // invisible characters as code points, except for joiners within emoji.
 export function name(text) {
   const parts = String(text).split(hidden);
   return h("bdi", {}, parts.map((part, i) => {
     const joins = part === "\u200d" && /\p{Extended_Pictographic}\ufe0f?$/u.test(parts[i - 1]);
-    return i % 2 === 0 || joins ? part : h("span", { class: "hidden" }, `U+${part.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`);
+    return i % 2 === 0 ? breakable(part) : joins ? part : h("span", { class: "hidden" }, `U+${part.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`);
   }));
 }
 

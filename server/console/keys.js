@@ -1,12 +1,13 @@
 // The views for finding a key, showing its state and owner, and changing it.
 import { Refusal, call, change, changeGrain, exact, grain } from "./api.js";
-import { ask, h, table } from "./dom.js";
+import { ask, h, submitted, table } from "./dom.js";
 import { keyLink, lasted, moment, name, plural, seconds } from "./format.js";
 
 const builtIn = ["counter", "map", "lock"];
 const shown = 50;
 
-export const kindsOf = (activity) => [...builtIn, ...new Set(activity?.status.nodes.flatMap((node) => node.kinds) ?? [])];
+export const kindsOf = (activity, declared) =>
+  [...new Set([...builtIn, ...declared.map(({ name }) => name), ...(activity?.status.nodes.flatMap((node) => node.kinds) ?? [])])];
 
 // find lists the keys of all kinds that have the prefix text. If the user may not list a kind, find
 // tries to read the exact key instead.
@@ -66,11 +67,12 @@ export async function read(kind, key, page) {
 let draft;
 export const forgetDraft = () => (draft = undefined);
 
-export function key({ kind, key, state, owner, messages, page, entries }, act) {
+export function key({ kind, key, state, owner, messages, page, entries }, kinds, act) {
   return [
     h("section", {}, h("h1", {}, name(key)),
       h("p", {}, "Kind ", name(kind), owner?.error ? `. ${owner.error}` : owner && [", shard ", String(owner.shard), ", on node ", name(owner.node), "."])),
     h("section", {}, h("h2", {}, "State"), !state ? h("p", {}, "Loading …") : state.error ? h("p", { class: "bad" }, state.error) : stateOf({ kind, key, state }, act)),
+    state && !state.error && !builtIn.includes(kind) && callForm({ kind, key }, kinds.find(({ name }) => name === kind)?.methods, act),
     state?.collections?.length > 0 && collections({ kind, key }, state.collections),
     entries && entryPage({ kind, key }, page, entries),
     messages?.length > 0 && pendingMessages({ kind, key, messages }, act),
@@ -82,15 +84,10 @@ function stateOf(of, act) {
   if (counter) return counterState(of, counter, act);
   if (map) return mapState(of, map, act);
   if (lock) return lockState(of, lock, act);
-  return grainState(of, grain, act);
+  return h("pre", { tabindex: 0 }, pretty(grain ?? "").split("\n").map((line) => [name(line), "\n"]));
 }
 
 const expiry = (ttl) => ttl && h("p", {}, `Expires in ${lasted(seconds(ttl))}.`);
-
-const submitted = (action) => async (event) => {
-  event.preventDefault();
-  await action(new FormData(event.target), event.target);
-};
 
 function counterState({ key }, { value, ttl }, act) {
   return [
@@ -151,20 +148,29 @@ function pretty(json) {
   }
 }
 
-function grainState({ kind, key }, state, act) {
-  return [
-    h("pre", { tabindex: 0 }, pretty(state ?? "").split("\n").map((line) => [name(line), "\n"])),
+// callForm returns the form that calls a method. Choosing a method fills in a sample of its request.
+// methods is undefined if this node does not have the kind, and the user then types the method's name.
+function callForm({ kind, key }, methods, act) {
+  const named = (method) => methods?.find(({ name }) => name === method);
+  const group = (label, write) => {
+    const options = methods.filter((method) => method.write === write && !method.internal).map(({ name }) => h("option", {}, name));
+    return options.length > 0 && h("optgroup", { label }, options);
+  };
+  const fill = ({ target }) => (target.form.elements.request.value = pretty(named(target.value)?.sampleRequest ?? ""));
+  return h("section", {}, h("h2", {}, "Call a method"),
     h("form", { onsubmit: submitted(async (form) => {
       const method = form.get("method").trim();
       await act(async () => {
-        const reply = await changeGrain(kind, method, key, form.get("request").trim() ? exact(form.get("request")) : {});
+        const send = named(method)?.write === false ? grain : changeGrain;
+        const reply = await send(kind, method, key, form.get("request").trim() ? exact(form.get("request")) : undefined);
         return `${method} returned ${JSON.stringify(reply)}`;
       });
     }) },
-      h("label", {}, "Method ", h("input", { name: "method", required: true, autocapitalize: "off", spellcheck: "false" })),
-      h("label", {}, "Request (JSON) ", h("input", { name: "request", autocapitalize: "off", spellcheck: "false" })),
-      h("button", {}, "Call")),
-  ];
+      h("label", {}, "Method ", methods ?
+        h("select", { name: "method", required: true, oninput: fill }, h("option", { value: "" }, "Choose …"), group("Reads", false), group("Writes", true)) :
+        h("input", { name: "method", required: true, autocapitalize: "off", spellcheck: "false" })),
+      h("label", {}, "Request (JSON)", h("textarea", { name: "request", rows: 3, autocapitalize: "off", spellcheck: "false" })),
+      h("button", {}, "Call")));
 }
 
 // pageOf returns the page of entries that the query of a key's view selects.
@@ -199,19 +205,26 @@ function backgroundNote({ schedule, task }) {
   return task.ended ? " (result of a task)" : task.attempt ? ` (task, attempt ${task.attempt})` : " (task)";
 }
 
+// changeMessage retries or drops a message, and returns a description of the result.
+async function changeMessage(action, message) {
+  const { done, failures } = (await call(`MessageService/${action}`, { messages: [message] })).results;
+  if (failures.length) throw new Error(failures[0].message);
+  return done ? "Done" : "The message had already gone.";
+}
+
 function pendingMessages({ kind, key, messages }, act) {
-  const button = (title, method, id, explanation) => h("button", { type: "button", "aria-label": `${title} ${id}`, onclick: async () => {
-    if (!explanation || (await ask(`${title} the message?`, explanation, title))) await act(() => changeGrain(kind, method, key, id), "Done");
+  const button = (title, id, explanation) => h("button", { type: "button", "aria-label": `${title} ${id}`, onclick: async () => {
+    if (!explanation || (await ask(`${title} the message?`, explanation, title))) await act(() => changeMessage(title, { kind, key, id }));
   } }, title);
   const actions = ({ id, status, schedule, task }) => {
     const stuck = ["failed", "refused"].includes(status);
     const effect = task ? "The task is canceled, and its grain receives no result." : schedule ? "The periodic reminder is canceled." : "The message is deleted and will never be delivered.";
-    return Boolean(stuck || task || schedule) && [stuck && button("Retry", "$retry", id), button("Drop", "$drop", id, effect)];
+    return Boolean(stuck || task || schedule) && [stuck && button("Retry", id), button("Drop", id, effect)];
   };
   return h("section", {}, h("h2", {}, "Messages"),
-    table("messages", "Pending messages to and from this grain", ["Status", "From", "To", "Method", "Request", "When", "Reason", "Actions"],
+    table("messages", "Pending messages to and from this grain", ["Status", "From", "To", "Method", "Request", "When", "Error or name", "Actions"],
       messages.slice(0, shown).map((message) => [
-        message.status, name(message.from), name(message.to), name(message.method + backgroundNote(message)), h("span", { class: "short" }, name(JSON.stringify(message.request ?? null))),
+        message.status, name(message.from), name(message.to), name(message.method.slice(message.method.indexOf("/") + 1) + backgroundNote(message)), h("span", { class: "short" }, name(JSON.stringify(message.request ?? null))),
         message.due_at ? moment(Date.parse(message.due_at)) : "–", name(message.why ?? message.name ?? ""),
         actions(message),
       ])));

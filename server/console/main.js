@@ -1,9 +1,11 @@
 // The console's entry point: it selects the view and keeps it up to date.
-import { Refusal, activity, signIn, signedIn } from "./api.js";
+import { Refusal, activity, call, signIn, signedIn } from "./api.js";
 import { draw } from "./charts.js";
 import { ask, h, patch } from "./dom.js";
 import { clock, name } from "./format.js";
 import * as keys from "./keys.js";
+import { kinds } from "./kinds.js";
+import * as messages from "./messages.js";
 import * as nodes from "./nodes.js";
 import { overview } from "./overview.js";
 
@@ -12,9 +14,11 @@ const view = document.getElementById("view");
 const away = document.getElementById("away");
 const sign = document.getElementById("sign");
 
-// The state of the page. answer is the node's latest activity report, denied an authorization error,
-// read the key being viewed, found the latest search results, and said the result of the latest action.
-const known = { answer: undefined, denied: undefined, read: undefined, found: undefined, said: undefined };
+// The state of the page. answer is the node's latest activity report, declared its kinds and their
+// methods, denied an authorization error, read the key being viewed, found the latest search results,
+// stuck a page of stuck messages, and said the result of the latest action.
+const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, stuck: undefined, said: undefined };
+const known = { ...unknown };
 
 const route = () => {
   const [path, query] = (location.hash.slice(1) || "/").split("?");
@@ -23,18 +27,20 @@ const route = () => {
 
 function show() {
   const { path, of } = route();
-  const { answer, denied, read, found, said } = known;
-  const parts = [h("p", { role: "status", class: said?.bad ? "said bad" : "said" }, said?.text)];
+  const { answer, declared = [], denied, read, found, stuck, said } = known;
+  const parts = [h("p", { role: "status", class: said?.bad ? "said bad" : "said" }, said?.text && name(said.text))];
   if (path === "/key") {
     const [kind, key] = [of.get("kind") ?? "", of.get("key") ?? ""];
-    parts.push(keys.key(read?.kind === kind && read.key === key ? read : { kind, key }, act));
+    parts.push(keys.key(read?.kind === kind && read.key === key ? read : { kind, key }, declared, act));
   } else if (path === "/keys") {
     parts.push(keys.search(found?.text === (of.get("text") ?? "") ? found : { text: of.get("text") ?? "" }));
+  } else if (path === "/messages") {
+    parts.push(messages.messages(of, stuck?.query === String(of) ? stuck : undefined, declared, { act, reload, show }));
   } else if (denied) {
     parts.push(h("section", {}, h("h1", {}, signedIn() ? "Access denied" : "Sign in to see this page"),
       h("p", {}, denied), h("p", {}, "Viewing the status of the nodes requires the ", h("code", {}, "operate"), " right. You can still search for keys that you may read.")));
   } else if (answer) {
-    parts.push(path === "/nodes" ? nodes.nodes(answer, act, show) : overview(answer, show));
+    parts.push(path === "/nodes" ? nodes.nodes(answer, act, show) : path === "/kinds" ? kinds(answer, declared, show) : overview(answer, show));
   } else {
     parts.push(h("p", {}, "Loading …"));
   }
@@ -67,6 +73,7 @@ async function act(change, done) {
   }
   const succeeded = !known.said.bad;
   await refresh();
+  view.querySelector(".said").scrollIntoView({ block: "nearest" });
   return succeeded;
 }
 
@@ -74,12 +81,15 @@ async function act(change, done) {
 async function refresh() {
   const { path, of } = route();
   try {
+    if (["/key", "/keys", "/kinds", "/messages"].includes(path)) known.declared ??= await declaredKinds();
     if (path === "/key") {
       known.read = await keys.read(of.get("kind") ?? "", of.get("key") ?? "", keys.pageOf(of));
     } else if (path === "/keys") {
       const text = of.get("text") ?? "";
-      known.answer ??= await activity().catch(() => undefined); // for the names of the user-defined kinds
-      if (known.found?.text !== text) known.found = await keys.find(text, keys.kindsOf(known.answer));
+      known.answer ??= await activity().catch(() => undefined); // for the kinds that only other nodes serve
+      if (known.found?.text !== text) known.found = await keys.find(text, keys.kindsOf(known.answer, known.declared ?? []));
+    } else if (path === "/messages") {
+      if (known.stuck?.query !== String(of)) known.stuck = await messages.read(of);
     } else {
       known.answer = { ...(await activity()), asked: Date.now() };
     }
@@ -90,11 +100,29 @@ async function refresh() {
       known.denied = error.message;
       away.textContent = "";
     } else if (!away.textContent) {
+      known.declared = undefined; // the node may come back with another program
       away.textContent = `The node has not responded since ${clock(Date.now())} (${error.message}). This page shows its last response. ` +
         "Try another node's console, and check this node's process.";
     }
   }
   show();
+}
+
+// declaredKinds returns the kinds and methods that the user may see.
+async function declaredKinds() {
+  try {
+    return (await call("KindService/List", {})).kinds;
+  } catch (error) {
+    if (error instanceof Refusal && [401, 403].includes(error.status)) return [];
+    throw error;
+  }
+}
+
+// reload reads the page of stuck messages again.
+function reload() {
+  known.stuck = undefined;
+  show();
+  return refresh();
 }
 
 // follow polls the node, one request at a time, while the page is visible.
@@ -106,7 +134,7 @@ async function follow() {
 }
 
 addEventListener("hashchange", () => {
-  known.said = undefined;
+  Object.assign(known, { said: undefined, stuck: undefined });
   keys.forgetDraft();
   show();
   view.focus();
@@ -123,7 +151,7 @@ document.getElementById("search").addEventListener("submit", (event) => {
 });
 
 addEventListener("keyup", (event) => {
-  if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest("input, textarea, dialog")) return;
+  if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest("input, select, textarea, dialog")) return;
   document.querySelector("#search input").focus();
 });
 
@@ -135,7 +163,7 @@ sign.addEventListener("click", async () => {
     if (!fields) return;
     signIn(fields[0]);
   }
-  Object.assign(known, { answer: undefined, read: undefined, found: undefined, said: undefined, denied: undefined });
+  Object.assign(known, unknown);
   refresh();
 });
 

@@ -89,5 +89,6 @@ function messages(troubles, troubled, nodes) {
     troubles.length > 0 && table("troubles", "Grains whose messages failed or were refused.", ["Grain", "Kind", "Status", "Reason", "Last failure"],
       steady("troubles", listed, ({ kind, key }) => `${kind}/${key}`).map(({ kind, key, refused, why, atMs }) =>
         [keyLink(kind, key), name(kind), refused ? "needs attention" : "retrying", name(why), clock(atMs)])),
-    troubled > listed.length && h("p", {}, `Showing the latest ${listed.length} of ${plural(troubled, "grain")}. "quern top --lines 1000" lists more.`));
+    troubles.length > 0 && h("p", {}, troubled > listed.length && `Showing the latest ${listed.length} of ${plural(troubled, "grain")}. `,
+      h("a", { href: "#/messages" }, "Retry or drop the stuck messages")));
 }

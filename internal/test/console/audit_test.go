@@ -13,6 +13,8 @@ import (
 
 var pictures = flag.String("pictures", "", "folder for pictures of the console")
 
+var laptop = browser.Screen{Width: 1280, Height: 800, Scheme: "light"}
+
 const mostWork = 200 * time.Millisecond
 
 // audit runs the checks that every view must pass. The checks apply to the view that the browser
@@ -22,9 +24,31 @@ func (b *page) audit(view string) {
 	if n := b.Run(`() => document.querySelectorAll("main img, main script, main b").length`); n != "0" {
 		b.Errorf("%s: text has become %s elements", view, n)
 	}
+	b.auditWords(view)
 	b.auditWork(view)
 	b.auditTabs(view)
 	b.auditAccessibility(view)
+}
+
+// auditWords checks that the tables fit on a laptop's screen without breaking a word across lines.
+func (b *page) auditWords(view string) {
+	b.Helper()
+	b.SetScreen(laptop)
+	defer b.SetScreen(browser.Desktop)
+	if broken := b.Run(`() => [...document.querySelectorAll("section > table")].flatMap((table) => {
+		const broken = table.parentNode.scrollWidth > table.parentNode.clientWidth ? ["(the table is too wide)"] : [];
+		const texts = document.createTreeWalker(table, NodeFilter.SHOW_TEXT), range = new Range();
+		for (let text; (text = texts.nextNode()); ) {
+			for (const word of text.data.matchAll(/(?<!\S)\w{2,24}(?!\S)/g)) {
+				range.setStart(text, word.index);
+				range.setEnd(text, word.index + word[0].length);
+				if (new Set([...range.getClientRects()].map((box) => box.top)).size > 1) broken.push(word[0]);
+			}
+		}
+		return broken;
+	}).join(" ")`); broken != "" {
+		b.Errorf("%s: these words are broken across lines: %s", view, broken)
+	}
 }
 
 // auditWork measures the CPU time to render the view from scratch. The result is the minimum of
@@ -36,6 +60,7 @@ func (b *page) auditWork(view string) {
 	for try := 0; try < 5 && least > mostWork; try++ {
 		before := b.Worked()
 		b.Run(`() => { document.getElementById("view").replaceChildren(); dispatchEvent(new Event("hashchange")); }`)
+		b.Run(`async () => { while (document.querySelector("main").textContent.includes("Searching …")) await new Promise(requestAnimationFrame); }`)
 		b.Drawn()
 		least = min(least, b.Worked()-before)
 	}
@@ -49,7 +74,7 @@ func (b *page) auditWork(view string) {
 func (b *page) auditTabs(view string) {
 	b.Helper()
 	b.Run(`() => {
-		const controls = () => [...document.querySelectorAll("a, button, input, textarea, pre")];
+		const controls = () => [...document.querySelectorAll("a, button:enabled, input, select, textarea, pre")];
 		controls()[0].focus();
 		window.onkeydown = () => (window.expected = controls()[controls().indexOf(document.activeElement) + 1]);
 	}`)

@@ -79,7 +79,7 @@ func TestKeyPages(t *testing.T) {
 	b.Use(odd) // the account
 	b.Shows("#messages", "refused.*CLOSED")
 	b.audit("grain")
-	b.Fill("[name=method]", "Deposit")
+	b.choose("method", "Deposit")
 	b.Fill("[name=request]", "9007199254740995") // a float64 cannot represent this number
 	b.Use("Call")
 	b.Shows("main", `Deposit returned 9007199254740993.*\{\n  "Cents": 9007199254740993\n\}`)

@@ -20,6 +20,17 @@ func newPage(t *testing.T) *page {
 	return &page{browser.New(t)}
 }
 
+// choose selects an option in the list with the given name.
+func (b *page) choose(name, option string) {
+	b.Helper()
+	b.Shows("select[name="+name+"]", option)
+	b.Run(`(name, option) => {
+		const list = document.querySelector("select[name=" + name + "]");
+		list.value = option;
+		list.dispatchEvent(new Event("input", { bubbles: true }));
+	}`, name, option)
+}
+
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {

@@ -1,0 +1,140 @@
+// The view of the stuck messages, in which many messages can be retried or dropped at once.
+import { Refusal, call } from "./api.js";
+import { ask, h, submitted, table } from "./dom.js";
+import { keyLink, moment, name, plural } from "./format.js";
+
+const shown = 50; // messages on a page
+const perCall = 200; // messages that one call retries or drops
+
+const filters = ["kind", "prefix", "status", "method", "error"];
+
+// filterOf returns the filters that are set in a URL's query or in a form.
+const filterOf = (query) => Object.fromEntries(filters.filter((field) => query.get(field)).map((field) => [field, query.get(field)]));
+
+const link = (query) => `#/messages?${new URLSearchParams(query)}`;
+
+const idOf = ({ ref }) => JSON.stringify([ref.kind, ref.key, ref.id]);
+
+// selected holds the IDs of the selected messages. busy describes the action in progress, if any.
+const selected = new Set();
+let busy = "";
+
+// list returns at most the given number of messages, and the cursor of the following messages.
+async function list(filter, after, most) {
+  const messages = [];
+  do {
+    const page = await call("MessageService/List", { ...filter, after, limit: Math.min(most - messages.length, 1000) });
+    messages.push(...page.messages);
+    after = page.next;
+  } while (after && messages.length < most);
+  return { messages, next: after };
+}
+
+// read returns the page that the query selects. The page is not polled, because reading it can be
+// expensive and because its rows should not move while the user selects them.
+export async function read(query) {
+  selected.clear();
+  try {
+    return { query: String(query), ...(await list(filterOf(query), query.get("after") ?? "", shown)) };
+  } catch (error) {
+    if (!(error instanceof Refusal)) throw error;
+    return { query: String(query), error: [401, 403].includes(error.status) ? `You need the right ${error.message} to see these messages.` : error.message };
+  }
+}
+
+export function messages(query, page, kinds, { act, reload, show }) {
+  const filter = filterOf(query);
+  const found = page?.messages ?? [];
+  const picked = found.filter((message) => selected.has(idOf(message)));
+  const button = (title, action, find, enabled) => h("button", { type: "button", disabled: !enabled || busy !== "", onclick: () => act(() => change(action, find, show, reload)) }, title);
+  const all = async () => (await list(filter, "", Infinity)).messages;
+  return h("section", {}, h("h1", {}, "Stuck messages"),
+    h("p", {}, "A message is stuck if it was refused and its sender has no handler for the refusal, or if it has failed at least three times."),
+    filterForm(filter, kinds, reload),
+    h("p", { role: "status", class: page?.error ? "bad" : undefined }, busy || (!page ? "Searching …" : page.error ? name(page.error) :
+      found.length ? `${plural(found.length, "message")} on this page, ${picked.length} selected.` : query.size ? "No stuck messages match." : "No messages are stuck.")),
+    found.length > 0 && [
+      h("p", { class: "toggles" },
+        h("button", { type: "button", onclick: () => {
+          found.forEach((message) => (picked.length ? selected.delete(idOf(message)) : selected.add(idOf(message))));
+          show();
+        } }, picked.length ? "Select none" : "Select this page"),
+        button("Retry selected", "Retry", () => picked, picked.length > 0), button("Drop selected", "Drop", () => picked, picked.length > 0),
+        h("span", { class: "gap" }), button("Retry all that match", "Retry", all, true), button("Drop all that match", "Drop", all, true)),
+      table("stuck", "A refused message waits at its sender, and a failing message waits at its recipient.",
+        ["Select", "Waits at", "Status", "Message", "Request", "Error", "Sent"], found.map((message) => row(message, show))),
+    ],
+    h("p", { class: "toggles" },
+      page?.next && h("a", { href: link({ ...filter, after: page.next }) }, "Next page"),
+      query.get("after") && h("a", { href: link(filter) }, "First page")));
+}
+
+// filterForm returns the form of the filters. Its key makes the form show a filter that was set by a link.
+function filterForm(filter, kinds, reload) {
+  const text = (label, field) => h("label", {}, label, h("input", { name: field, value: filter[field], size: 12, autocapitalize: "off", spellcheck: "false", dir: "auto" }));
+  const choice = (label, field, values) => h("label", {}, label, h("select", { name: field },
+    [...new Set(["", ...values, filter[field] ?? ""])].map((value) => h("option", { value, selected: value === (filter[field] ?? "") }, value || "any"))));
+  return h("form", { class: "stacked", "data-key": link(filter), onsubmit: submitted((form) => {
+    if (location.hash === link(filterOf(form))) reload();
+    else location.hash = link(filterOf(form));
+  }) },
+    choice("Kind", "kind", kinds.map((kind) => kind.name)), text("Key prefix", "prefix"), choice("Status", "status", ["refused", "failed"]),
+    text("Method", "method"), text("Error contains", "error"), h("button", {}, "Search"));
+}
+
+function row(message, show) {
+  const { ref, status, failures, from, to, method, task, schedule, request, error, sentAtMs } = message;
+  const other = from === to ? [] : from === `${ref.kind}/${ref.key}` ? [" to ", name(to)] : [" from ", name(from)];
+  return [
+    h("input", { type: "checkbox", "aria-label": `Select message ${ref.id}`, checked: selected.has(idOf(message)), oninput: () => {
+      if (!selected.delete(idOf(message))) selected.add(idOf(message));
+      show();
+    } }),
+    h("span", {}, name(ref.kind), " ", keyLink(ref.kind, ref.key)),
+    status === "failed" ? `failed ${plural(failures, "time")}` : status,
+    h("span", {}, name(method), task ? " (task)" : schedule && [" (", name(schedule), ")"], other),
+    h("span", { class: "short" }, name(request.slice(0, 300))), name(error), moment(sentAtMs),
+  ];
+}
+
+// approved asks whether to retry or drop the messages. To drop several messages, the user must type
+// their number.
+function approved(action, messages) {
+  const n = messages.length;
+  const question = `${action} ${n} ${n === 1 ? "message" : "messages"}?`;
+  if (action === "Retry") return ask(question, "Refused messages are sent again, and failed messages are tried again now. Each message is still applied only once.", action);
+  const background = messages.filter(({ task, schedule }) => task || schedule).length;
+  return ask(question, `A dropped message is never applied. This cannot be undone.${background ? ` It also cancels ${plural(background, "task or periodic reminder", "tasks or periodic reminders")}.` : ""}`,
+    action, n > 1 ? [{ label: `Type ${n} to confirm `, pattern: String(n), inputmode: "numeric", autocomplete: "off" }] : []);
+}
+
+// change retries or drops the messages that find returns, and returns a summary. Only messages that
+// the user has approved are changed, even if more messages have become stuck since.
+async function change(action, find, show, reload) {
+  const report = (text) => {
+    busy = text;
+    show();
+  };
+  const sum = { done: 0, gone: 0, failures: [] };
+  let summary;
+  try {
+    report("Counting …");
+    const messages = await find();
+    report("");
+    if (!messages.length) return "No stuck messages match.";
+    if (!(await approved(action, messages))) return "";
+    summary = () => `${action === "Retry" ? "Retried" : "Dropped"} ${sum.done} of ${plural(messages.length, "message")}${sum.gone ? `; ${sum.gone} had already gone` : ""}.`;
+    for (let at = 0; at < messages.length; at += perCall) {
+      report(summary());
+      const { results } = await call(`MessageService/${action}`, { messages: messages.slice(at, at + perCall).map(({ ref }) => ref) });
+      Object.assign(sum, { done: sum.done + results.done, gone: sum.gone + results.gone, failures: [...sum.failures, ...results.failures] });
+    }
+    if (sum.failures.length) throw new Error(`${sum.failures.length} failed, the first with ${sum.failures[0].reason}: ${sum.failures[0].message}`);
+    return summary();
+  } catch (error) {
+    throw new Error(`${summary?.() ?? ""} ${error.reason ? `${error.reason}: ` : ""}${error.message}`);
+  } finally {
+    busy = "";
+    if (summary) await reload();
+  }
+}
