@@ -66,6 +66,7 @@ type link struct {
 	closes     map[sessionKey]*taskList
 	methods    map[*handles.Method]uint32
 	refs       map[sessionKey]uint32
+	refResets  uint64 // how often the numbers in refs have been discarded
 	// These fields cache the last method and the last session of each shard, because the next
 	// operation usually uses the same ones.
 	lastMethod *handles.Method
@@ -321,6 +322,7 @@ func (l *link) sessionNumber(shard uint32, id string) uint32 {
 			l.seal()
 			clear(l.refs)
 			clear(l.lastRefs)
+			l.refResets++
 		}
 		n = uint32(len(l.refs)) + 1
 		l.refs[key] = n

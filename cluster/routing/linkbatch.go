@@ -101,7 +101,7 @@ func (l *link) forward(c *op.Commands, places []uint32) bool {
 // draftBatch encodes the given commands into l.batches.draft, and announces their methods and
 // sessions. l.mu must be held.
 func (l *link) draftBatch(c *op.Commands, places []uint32) {
-	draft, frame := &l.batches.draft, l.framesSealed
+	draft, resets := &l.batches.draft, l.refResets
 	draft.Reset()
 	for _, place := range places {
 		cmd := &c.List[place]
@@ -112,7 +112,7 @@ func (l *link) draftBatch(c *op.Commands, places []uint32) {
 		}
 		draft.Add(&out)
 	}
-	if l.framesSealed != frame {
+	if l.refResets != resets {
 		// sessionNumber has run out of numbers and has started again, so the numbers of the first
 		// commands are void. That cannot happen twice, because a batch has far fewer sessions than
 		// there are numbers.

@@ -236,6 +236,30 @@ func TestCommandsThatCannotBeForwardedTogether(t *testing.T) {
 	}
 }
 
+// TestSessionNumbersRunOutInAnEmptyFrame checks that a command with a known session gets a new
+// reference number if the next command of its batch makes the link reuse its numbers.
+func TestSessionNumbersRunOutInAnEmptyFrame(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n, s := linked(t, 2*routing.LinkRefs, true)
+		add := func(session int) op.Command {
+			return op.Command{Method: handles.CounterAdd, Shard: 1, Hash: 1, Session: &op.Session{ID: strconv.Itoa(session)}, Number: 1}
+		}
+		for first := 0; first < routing.LinkRefs; first += 512 {
+			list := make([]op.Command, 512)
+			for i := range list {
+				list[i] = add(first + i)
+			}
+			forward(n, list...)
+			s.received()
+		}
+		forward(n, add(-1), add(0)) // forward reverses the order
+		if _, got := s.received(); !slices.Equal(got, []string{"0", "-1"}) {
+			t.Errorf("the commands name the sessions %q, want 0 and -1", got)
+		}
+	})
+}
+
 // TestSessionNumbersRunOutWithinABatch checks that each command still names its own session if the
 // link starts to reuse its reference numbers in the middle of a batch.
 func TestSessionNumbersRunOutWithinABatch(t *testing.T) {
