@@ -281,6 +281,35 @@ func TestSessionOfABatchExpired(t *testing.T) {
 	})
 }
 
+// TestSessionIsReopenedForWaitingCalls checks that a call that is waiting for a sequence number gets
+// a new session, even if none of the calls that found the old session expired can be resent.
+func TestSessionIsReopenedForWaitingCalls(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const window = 1024
+		g := newFakeNode(t)
+		g.batches = true
+		c, s := g.dial(client.Options{})
+		for range window + 1 {
+			addTo(t.Context(), c, "k", 1)
+		}
+		failAll := func(b *quernv1.StreamBatch, why failure.Reason) int {
+			s.answer(b, slices.Repeat([]any{why}, len(b.GetRequests()))...)
+			return len(b.GetRequests())
+		}
+		for sent := 0; sent < window; {
+			sent += failAll(s.batch(sessionOne), failure.OutcomeUnknown)
+		}
+		failAll(s.batch(sessionOne), failure.SessionExpired)
+		for began := time.Now(); len(s.next().GetOpenSessions()) == 0; {
+			if time.Since(began) > time.Second {
+				t.Fatal("the client has not asked for a new session")
+			}
+		}
+		_ = c.Close()
+	})
+}
+
 // TestShortAnswerToABatch checks that the client ends the stream if a batch gets too few replies,
 // because the replies cannot be matched to their calls.
 func TestShortAnswerToABatch(t *testing.T) {

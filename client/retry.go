@@ -71,7 +71,9 @@ func (c *call) verdict(err *failure.Error) *failure.Error {
 // attempt, so the call is resent in a new session unless an earlier attempt may have been applied.
 func (e *engine) onSessionExpired(c *call, err *failure.Error) {
 	if s := e.sessions[e.shard(c.command)]; s.generation == c.generation && s.state == sessionOpen {
-		s.forget()
+		if s.forget(); s.wanted() {
+			e.open(s)
+		}
 	}
 	c.number = 0
 	if c.maybeApplied || time.Now().After(c.of.retryUntil) {
