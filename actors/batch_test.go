@@ -239,6 +239,7 @@ const (
 	deltaEnds   // ends the goroutine
 	deltaRefused
 	deltaSpoils // makes the state impossible to encode
+	deltaBreaks // makes the shard panic outside of any handler, before the next command on the state
 )
 
 var (
@@ -263,7 +264,15 @@ func (rogue) New() actors.State { return &rogueState{} }
 type rogueState struct {
 	blobState
 
-	sum int64
+	sum    int64
+	broken bool
+}
+
+func (s *rogueState) Due() int64 {
+	if s.broken {
+		panic("a defect outside of a handler")
+	}
+	return 0
 }
 
 func (s *rogueState) Apply(_ *actors.Turn, command, reply proto.Message) (bool, error) {
@@ -289,6 +298,8 @@ func (s *rogueState) Apply(_ *actors.Turn, command, reply proto.Message) (bool, 
 		return true, failure.New(failure.ConditionFailed, "refused at %d", s.sum)
 	case deltaSpoils:
 		s.value = "bad"
+	case deltaBreaks:
+		s.broken = true
 	}
 	a.Value = s.sum
 	return q.GetDelta() != 0, nil

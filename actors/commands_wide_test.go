@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// The keys "{x}a" and "{y}a" belong to different shards in all of these tests.
+// The keys "{x}a", "{y}a" and "{z}a" belong to different shards in all of these tests.
 
 // TestBatchAcrossShards checks that one batch runs the commands of many shards, and that the
 // commands on each key run in order.
@@ -103,6 +103,27 @@ func TestBusyShardInABatch(t *testing.T) {
 		done.next(2)
 		if take(c, all); !slices.Equal(valuesOf(all), []int64{2, 2, 3}) {
 			t.Errorf("got %v", valuesOf(all))
+		}
+	})
+}
+
+// TestShardRestartsInABatch makes a shard panic in the middle of its part. The outcome of that part's
+// writes is unknown, and the shards before and after it are not affected.
+func TestShardRestartsInABatch(t *testing.T) {
+	t.Parallel()
+	eachWay(t, func(t *testing.T, start starter) {
+		t.Helper()
+		b := start(withRogue)
+		if err := b.run(handles.Session{}, commandAdd("{y}a", 1), commandRogue("{x}a", 1), commandAdd("{z}a", 1)); err != nil {
+			t.Fatal(err)
+		}
+		all := []*command{commandAdd("{y}a", 1), commandRogue("{x}a", deltaBreaks), commandRogue("{x}a", 1), commandAdd("{z}a", 1)}
+		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || !slices.Equal(valuesOf(all), []int64{2, 0, 0, 2}) ||
+			reasonOf(all[1].err) != failure.OutcomeUnknown || reasonOf(all[2].err) != failure.OutcomeUnknown {
+			t.Errorf("got %v, %v, %v, %v", err, valuesOf(all), all[1].err, all[2].err)
+		}
+		if again := commandRogue("{x}a", 0); b.run(handles.Session{}, again) != nil || again.err != nil || again.value() > 1 {
+			t.Errorf("after the restart: %d, %v", again.value(), again.err)
 		}
 	})
 }

@@ -79,9 +79,21 @@ func (s *stream) Batch(encoded []byte) error {
 	s.startBatch(b, in)
 	if s.batched += n; s.batched >= flushAfter {
 		s.batched = 0
-		s.flushEarly(time.Now(), batchCork)
+		s.flushBatches()
 	}
 	return nil
+}
+
+// flushBatches sends the replies in the middle of a frame if they have waited for batchCork, or if
+// they would soon outgrow the buffers that the stream keeps.
+func (s *stream) flushBatches() {
+	after := batchCork
+	s.mu.Lock()
+	if len(s.out.replies) >= keptBuffer/4 {
+		after = 0
+	}
+	s.mu.Unlock()
+	s.flushEarly(time.Now(), after)
 }
 
 // readBatch decodes b.encoded. It converts a batch for one shard, which clients of earlier releases

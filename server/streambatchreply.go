@@ -1,6 +1,8 @@
 package server
 
 import (
+	"slices"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/op"
@@ -9,6 +11,9 @@ import (
 
 // This file answers the commands of a batch, and starts the commands that the backend has left.
 // Only the goroutine that holds the batch calls these methods.
+
+// replyOverhead is what a batch reply usually needs for each command, besides the command's reply.
+const replyOverhead = 3
 
 // answer sends the results of finished commands, and starts those that were left as single
 // operations. For a forwarded batch, the forwarding node starts those commands instead. The argument
@@ -32,6 +37,9 @@ func (b *streamBatch) answer(places []uint32, last bool) {
 		replyBytes += len(cmd.Reply)
 	}
 	b.places = deferred
+	if replyBytes <= frameReplies {
+		s.out.replies = slices.Grow(s.out.replies, replyBytes+replyOverhead*len(places))
+	}
 	switch {
 	case len(deferred) == len(places):
 	case len(places) == len(b.List) && (replyBytes <= frameReplies || !b.wide):
