@@ -36,6 +36,8 @@ type commandBatch struct {
 	left     atomic.Int32 // the number of commands that were left to the caller; counted only for a sample
 	timed    timedCommands
 
+	replyBytes atomic.Int64 // see batchReplies
+
 	// open counts the commands that have not finished, plus the goroutines of the pass. The batch
 	// is recycled when the count reaches zero.
 	open atomic.Int32
@@ -76,6 +78,9 @@ func (r *Runtime) SubmitCommands(c *op.Commands, places []uint32) {
 	if r.gated {
 		b.changes = slices.Grow(b.changes[:0], len(b.list))[:len(b.list)]
 		clear(b.changes)
+	}
+	if b.replyBytes.Load() != 0 {
+		b.replyBytes.Store(0)
 	}
 	b.open.Store(int32(len(places)) + 1)
 	b.pass.begin(b, userCode)

@@ -89,6 +89,12 @@ func messagesOf(procedure string) (request, reply proto.Message) {
 // runsTogether reports whether commands of a kind can run in a batch.
 func (r *Runtime) runsTogether(kind int) bool { return r.kinds[kind].composer == nil }
 
+// mayWait reports whether the decoded request may wait. Such a request belongs to the other window
+// of its session, so it must not run in a batch, even if it would not have to wait.
+func (m *methodMessages) mayWait() bool {
+	return (&handles.Operation{Method: m.method, Request: m.request.Message}).MayWait()
+}
+
 // decode decodes a request, and returns the index of the request's kind, and the request's key. The
 // index is -1 if the command must run as an operation.
 func (m *methodMessages) decode(r *Runtime, request []byte) (kindIndex int, key string) {
@@ -96,7 +102,7 @@ func (m *methodMessages) decode(r *Runtime, request []byte) (kindIndex int, key 
 		return -1, ""
 	}
 	key, plain := m.request.Decode(request)
-	if !plain {
+	if !plain || m.method.Waits && m.mayWait() {
 		return -1, ""
 	}
 	if m.named == nil {

@@ -25,19 +25,23 @@ type commandRunner struct {
 	// call stands for the running part in shard.current if the part has no call of its own.
 	call *call
 
-	part       *commandPart
-	next       int        // the position of the running command in commandBatch.places
-	grain      *grain     // the grain whose handler is running, or nil
-	handlers   uint64     // the result of Outside.Last before that handler; see shard.apply
-	flags      grainFlags // the flags of all grains that the part has read or changed
-	turns      uint64     // the number of commands that have run and have not been counted yet
-	replyBytes int
+	part     *commandPart
+	next     int        // the position of the running command in commandBatch.places
+	grain    *grain     // the grain whose handler is running, or nil
+	handlers uint64     // the result of Outside.Last before that handler; see shard.apply
+	flags    grainFlags // the flags of all grains that the part has read or changed
+	turns    uint64     // the number of commands that have run and have not been counted yet
 }
 
-// batchReplies limits the total size of the replies that a runner produces for a batch; the last
-// reply may exceed the limit. Once the limit is reached, the remaining commands are left to the
-// caller to submit as single operations, whose replies have their own limits.
-const batchReplies = 256 << 10
+const (
+	// batchReplies limits the total size of a batch's replies; the commands that are running may
+	// exceed the limit. Once the limit is reached, the remaining commands are left to the caller to
+	// submit as single operations, whose replies have their own limits.
+	batchReplies = 256 << 10
+	// Replies up to the size uncountedReply are not counted, which saves an atomic operation. Even
+	// in the largest batch, they add up to no more than batchReplies.
+	uncountedReply = 256
+)
 
 // takeRunner returns a runner, which the caller gives back with putRunner.
 func (r *Runtime) takeRunner() *commandRunner {
@@ -53,7 +57,7 @@ func (r *Runtime) takeRunner() *commandRunner {
 // sum, so any shard will do.
 func (s *shard) putRunner(r *commandRunner) {
 	s.counts.turns.Add(r.turns)
-	r.part, r.call.parts[0], r.turns, r.replyBytes = nil, nil, 0, 0
+	r.part, r.call.parts[0], r.turns = nil, nil, 0
 	s.rt.commandRunners.Put(r)
 }
 
@@ -121,7 +125,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		r.last = m
 	}
 	g := s.residentGrain(m, cmd.Request)
-	if g == nil || r.replyBytes > batchReplies {
+	if g == nil || b.replyBytes.Load() > batchReplies {
 		return false
 	}
 	var client *grain
@@ -179,7 +183,9 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	}
 	cmd.Node, cmd.Epoch = s.rt.cfg.Node, s.ownership.epoch()
 	r.flags |= g.flags
-	r.replyBytes += len(cmd.Reply)
+	if len(cmd.Reply) > uncountedReply {
+		b.replyBytes.Add(int64(len(cmd.Reply)))
+	}
 	r.turns++
 	return true
 }

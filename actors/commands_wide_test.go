@@ -46,7 +46,7 @@ func TestBatchAcrossShards(t *testing.T) {
 }
 
 // TestLocksInABatch checks that the operations of a lock run in a batch, and that a release there
-// wakes a waiter. An Acquire that has to wait is left to the caller, and leaves no trace in the lock.
+// wakes a waiter. An Acquire that may wait is left to the caller, even if it would not have to wait.
 func TestLocksInABatch(t *testing.T) {
 	t.Parallel()
 	acquire := func(owner string, wait time.Duration) *command {
@@ -64,9 +64,9 @@ func TestLocksInABatch(t *testing.T) {
 			method: handles.LockRelease, key: "l", reply: new(quernv1.LockServiceReleaseResponse),
 			request: &quernv1.LockServiceReleaseRequest{Key: "l", Token: token},
 		}
-		all := []*command{acquire("third", time.Hour), acquire("fourth", 0), release}
-		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || !all[0].left || all[1].left || release.left || release.err != nil {
-			t.Fatalf("got %v, %v; left to the caller: %t, %t, %t", err, release.err, all[0].left, all[1].left, release.left)
+		all := []*command{acquire("third", time.Hour), acquire("fourth", 0), acquire("first", time.Hour), release}
+		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || !all[0].left || all[1].left || !all[2].left || release.left || release.err != nil {
+			t.Fatalf("got %v, %v; left to the caller: %t, %t, %t, %t", err, release.err, all[0].left, all[1].left, all[2].left, release.left)
 		}
 		if got, _ := all[1].reply.(*quernv1.LockServiceAcquireResponse); got.GetHeld() || got.GetWaiters() != 1 {
 			t.Errorf("the attempt on the held lock got %v, want 1 waiter", got)
@@ -75,6 +75,28 @@ func TestLocksInABatch(t *testing.T) {
 			t.Errorf("the waiter got %+v", got)
 		}
 	})
+}
+
+// TestRepliesOfABatchAreBounded checks that the limit on the size of the replies applies to a whole
+// batch, also if its parts run separately.
+func TestRepliesOfABatchAreBounded(t *testing.T) {
+	t.Parallel()
+	b := &batcher{rig: newRig(t, newMemory(), withMap), queued: true}
+	var all []*command
+	for _, key := range []string{"{y}a", "{x}a"} {
+		if err := b.single(handles.Session{}, commandPut(key, string(make([]byte, 60<<10)))); err != nil {
+			t.Fatal(err)
+		}
+		for range 10 {
+			all = append(all, &command{method: handles.MapGet, key: key, request: &quernv1.MapServiceGetRequest{Key: key}, reply: new(quernv1.MapServiceGetResponse)})
+		}
+	}
+	if err := b.together(b.batch(handles.Session{}, all), all); err != nil {
+		t.Fatal(err)
+	}
+	if ran := len(slices.DeleteFunc(all, func(one *command) bool { return one.left })); ran < 5 || ran > 6 {
+		t.Errorf("%d commands ran in the batch, want 5, or 6 if the parts ran at the same time", ran)
+	}
 }
 
 // TestBusyShardInABatch checks that the other shards' commands finish while one shard is busy.

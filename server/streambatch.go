@@ -25,10 +25,13 @@ type streamBatch struct {
 	encoded  []byte          // a copy of the batch, because the requests may outlive their frame
 	specs    []*streamMethod // by place; nil for an unknown method
 	// The remaining fields above mu belong to the goroutine that holds the batch.
-	answered int // the commands in finished before this index have been answered
-	timer    *time.Timer
-	armed    bool     // the timer has been set, and has not taken hold of the batch since
-	places   []uint32 // scratch space
+	// These fields count the unanswered commands whose replies may be large, and the size of the
+	// unanswered requests. They are valid once the reader has released a batch that is in progress.
+	large, requestBytes int
+	answered            int // the commands in finished before this index have been answered
+	timer               *time.Timer
+	armed               bool     // the timer has been set, and has not taken hold of the batch since
+	places              []uint32 // scratch space
 
 	mu       sync.Mutex // guards the fields below
 	finished []uint32   // the places of the commands that have finished, in that order

@@ -3,13 +3,11 @@ package server
 import (
 	"slices"
 
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
 )
 
-// This file answers the commands of a batch, and starts the commands that the backend has left.
+// This file answers the commands of a batch.
 // Only the goroutine that holds the batch calls these methods.
 
 // replyOverhead is what a batch reply usually needs for each command, besides the command's reply.
@@ -30,7 +28,7 @@ func (b *streamBatch) answer(places []uint32, last bool) {
 		cmd := &b.List[place]
 		if cmd.Left && b.Hops == 0 {
 			deferred = append(deferred, place)
-			deferredBytes += b.deferredBytes(place)
+			deferredBytes += len(cmd.Request)
 		} else if cmd.Epoch != 0 && cmd.Epoch != s.shardStates.at(cmd.Shard).announced {
 			s.origin(&handles.Origin{Node: cmd.Node, Shard: cmd.Shard, Epoch: cmd.Epoch})
 		}
@@ -50,11 +48,11 @@ func (b *streamBatch) answer(places []uint32, last bool) {
 	if len(deferred) > 0 {
 		s.grains.limiter.inFlight.Add(int64(len(deferred))) // skip the limit check, because these commands were admitted with their batch
 	}
-	released := -deferredBytes
-	if last {
-		if released += b.bytes; b.admitted {
-			s.tally.finished++
-		}
+	released := b.bytes - deferredBytes
+	if !last {
+		released -= b.discharge(places)
+	} else if b.admitted {
+		s.tally.finished++
 	}
 	if !s.corked {
 		s.flushTally()
@@ -123,69 +121,4 @@ func (b *streamBatch) appendOthers(out []byte, places []uint32) []byte {
 		}
 	}
 	return out
-}
-
-// deferredBytes returns the size that is charged to the stream for a command that continues as a
-// single operation.
-func (b *streamBatch) deferredBytes(place uint32) int {
-	if b.specs[place].large {
-		return len(b.List[place].Request) + streamReply
-	}
-	return len(b.List[place].Request)
-}
-
-// startDeferred starts commands as single operations. It submits consecutive commands of one shard
-// together.
-func (b *streamBatch) startDeferred(places []uint32) {
-	var first, last *op.Submission
-	defer func() { // fails the remaining commands if the backend panics
-		failList(first, errCutOff)
-		for _, place := range places {
-			b.operation(place).Completed(0, errCutOff)
-		}
-	}()
-	for len(places) > 0 {
-		o, cmd := b.operation(places[0]), &b.List[places[0]]
-		refused := o.adopt(b, cmd)
-		switch places = places[1:]; {
-		case refused != nil:
-			o.Completed(0, refused)
-		case first == nil:
-			first, last = &o.sub, &o.sub
-		default:
-			last.Next, last = &o.sub, &o.sub
-		}
-		if list := first; list != nil && (len(places) == 0 || b.List[places[0]].Shard != cmd.Shard) {
-			first = nil
-			b.stream.submitList(list)
-		}
-	}
-}
-
-// operation returns an empty operation that is answered in place of a command.
-func (b *streamBatch) operation(place uint32) *streamOp {
-	o, _ := b.specs[place].calls.Get().(*streamOp)
-	o.stream, o.id, o.index, o.bytes, o.batched = b.stream, b.id, place, b.deferredBytes(place), true
-	return o
-}
-
-// adopt fills in the operation from a command, which has already been authorized.
-func (o *streamOp) adopt(b *streamBatch, cmd *op.Command) *failure.Error {
-	o.passage.MaybeApplied = cmd.MaybeApplied
-	shard, refused := o.decode(cmd.Request)
-	switch {
-	case refused != nil:
-		return refused
-	case shard != cmd.Shard:
-		return failure.New(failure.InvalidField, "key belongs to shard %d, but its batch names shard %d", shard, cmd.Shard)
-	case o.sub.Op.MayWait():
-		return failure.New(failure.InvalidField, "an operation that may wait cannot be part of a batch")
-	}
-	to := &o.sub.Op
-	to.Origin, to.Placed, to.Info, o.sub.Deadline = handles.Origin{Shard: shard}, true, b.Info, b.Deadline
-	if cmd.Session != nil {
-		to.Session = handles.Session{ID: cmd.Session.ID, Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther}
-		to.Memo = &cmd.Session.Memo
-	}
-	return nil
 }

@@ -3,6 +3,7 @@ package server_test
 import (
 	"context"
 	"maps"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -125,6 +126,49 @@ func TestLargeRepliesOfAWideBatch(t *testing.T) {
 				for _, reply := range m.GetBatches() {
 					answered += len(reply.GetReplies())
 				}
+			}
+		})
+	})
+}
+
+// TestStuckCommandsLeaveRoom sends many batches with potentially large replies, in each of which one
+// command does not finish. The stream must keep reading.
+func TestStuckCommandsLeaveRoom(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const size = 300
+		b := &together{held: make(chan heldBatch, 1), fake: fake{answer: answerLarge(nil)}}
+		withStream(t, b, func(k *testStream) {
+			var stuck []heldBatch
+			for range 20 {
+				_ = k.link.send(wideBatch(refMapGet, nil, slices.Repeat([]string{"a"}, size)...))
+				c := <-b.held // the bubble reports a deadlock if the reader has stalled
+				b.answer(heldBatch{c.Commands, c.places[1:]})
+				receiveAll(t, k.receive, size-1)
+				stuck = append(stuck, heldBatch{c.Commands, c.places[:1]})
+			}
+			for _, c := range stuck {
+				b.answer(c)
+				receiveAll(t, k.receive, 1)
+			}
+		})
+	})
+}
+
+// TestDeferredCommandsWaitForRoom checks that the commands that a batch leaves are started only while
+// the stream has room for their replies, and that all are answered once the client reads.
+func TestDeferredCommandsWaitForRoom(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const size = 600
+		b := &together{numbers: make(chan string, size), fake: fake{answer: answerLarge(make([]byte, 64<<10))}}
+		withStream(t, b, func(k *testStream) {
+			_ = k.link.send(wideBatch(refMapGet, nil, slices.Repeat([]string{"later"}, size)...))
+			if synctest.Wait(); len(b.numbers) > 256 {
+				t.Errorf("%d reads were started for a client that reads nothing", len(b.numbers))
+			}
+			for answered := 0; answered < size; {
+				answered += len(k.receive().GetReplies())
 			}
 		})
 	})

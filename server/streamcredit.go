@@ -1,6 +1,9 @@
 package server
 
-import "github.com/quern-io/quern/failure"
+import (
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/wire"
+)
 
 // A credit is an allowance of operations that the reader may start without taking the stream's
 // lock. The operations of a credit count as in flight from the moment that the credit is granted,
@@ -103,22 +106,43 @@ func (s *stream) expect(o *streamOp) bool {
 	return free || s.waitForRoomBeside(1)
 }
 
+// batchReply is the most that is reserved for the replies of one batch. A shard leaves the remaining
+// commands of a batch once its replies have about this size, and those commands get their own
+// reservations; see deferredOps.
+const batchReply = 256 << 10
+
 // expectBatch reserves room for the potentially large replies of a batch that is in progress.
 func (s *stream) expectBatch(b *streamBatch) {
-	reserved := 0
+	b.large, b.requestBytes = 0, len(b.encoded)
 	for _, spec := range b.specs {
 		if spec != nil && spec.large {
-			reserved += streamReply
+			b.large++
 		}
 	}
-	if reserved == 0 {
+	if b.large == 0 {
 		return
 	}
+	reserved := min(b.large*streamReply, batchReply)
 	b.bytes += reserved
 	s.mu.Lock()
 	s.returnCredit() // so that the next operation checks for room
 	s.bytes += reserved
 	s.mu.Unlock()
+}
+
+// discharge lowers the size that is charged for a batch after a partial reply to the given commands,
+// so that a few stuck commands do not use up the stream's room. It returns the new size. The batch
+// keeps all of its requests in memory, so a quarter of their size stays charged, which is the same
+// proportion as streamReply is of the largest reply.
+func (b *streamBatch) discharge(places []uint32) int {
+	for _, place := range places {
+		b.requestBytes -= wire.CommandBytes + wire.BatchRequestBytes(len(b.List[place].Request))
+		if spec := b.specs[place]; spec != nil && spec.large {
+			b.large--
+		}
+	}
+	b.bytes = max(b.requestBytes, len(b.encoded)/4) + min(b.large*streamReply, batchReply)
+	return b.bytes
 }
 
 // admit admits a call through the node's limiter, or returns the reason for rejecting it.

@@ -87,19 +87,20 @@ type streamMethod struct {
 
 // streamOp is one operation on a stream, together with its request and reply messages.
 type streamOp struct {
-	sub     op.Submission // linked to the frame's other operations on the same shard
-	spec    *streamMethod
-	stream  *stream
-	id      uint64
-	index   uint32 // position in the batch, if id identifies a batch
-	batched bool   // came from a batch, so the limiter never counts it as a waiting call
-	bytes   int
-	waits   bool // registered in the stream's waits
-	in      keyed
-	once    idempotent // nil for reads
-	reset   interface{ Reset() }
-	passage handles.Passage
-	span    tracing.Span
+	sub      op.Submission // linked to the frame's other operations on the same shard
+	spec     *streamMethod
+	stream   *stream
+	id       uint64
+	index    uint32 // position in the batch, if id identifies a batch
+	batched  bool   // came from a batch, so the limiter never counts it as a waiting call
+	reserved bool   // counted in deferredOps.large
+	bytes    int
+	waits    bool // registered in the stream's waits
+	in       keyed
+	once     idempotent // nil for reads
+	reset    interface{ Reset() }
+	passage  handles.Passage
+	span     tracing.Span
 	// revocable is set only for polls and for operations that wait for a lock, and only if there is
 	// an access file.
 	revocable *revocable
@@ -323,6 +324,10 @@ func (o *streamOp) answer(err error) {
 	}
 	if e != nil {
 		s.out.replies = wire.AppendFailure(s.out.replies, o.id, o.index, e)
+	}
+	if o.reserved {
+		o.reserved = false
+		s.deferred.large--
 	}
 	bytes := o.bytes
 	if o.waits {

@@ -133,7 +133,7 @@ func (s *stream) flush() error {
 	s.sending = false
 	s.resumePolls()
 	stalled, more := s.stalled, s.leaving || !s.corked && s.out.len() > 0
-	s.mu.Unlock()
+	s.resumeDeferred()
 	if stalled {
 		s.signal(s.room)
 	}
