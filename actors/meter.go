@@ -10,9 +10,10 @@ import (
 	"github.com/quern-io/quern/internal/tracing"
 )
 
-// meter measures and traces the runs of user-defined handlers in one shard. It counts every run in the shard's
-// own counters, and reads the clock only for the runs that the sampler of their series selects; see
-// meter_series.go. The meter outlives activations, because its counters must never decrease.
+// meter measures and traces the runs of user-defined handlers in one shard. It counts every run in
+// the shard's own counters, and reads the clock only for the runs that the sampler of their series
+// selects; see meter_series.go. The meter outlives activations, because its counters must never
+// decrease.
 //
 // A turn calls meter.begin before Apply, and meter.end afterwards. In between, the kind calls
 // meter.Starting if it runs a declared handler.
@@ -102,7 +103,7 @@ func (m *meter) endRun(err error) {
 	run, result := &m.run, outcomeOK
 	if err != nil {
 		if continues(err) {
-			run.endSpan(nil)
+			m.suspend()
 			return
 		}
 		result = outcomeOf(err)
@@ -116,6 +117,15 @@ func (m *meter) endRun(err error) {
 	if run.series.source == sourceCall {
 		m.call.awaitReply(timedReply{run.series, run.weight})
 	}
+}
+
+// suspend leaves a run that has no outcome yet. If a slow handler has already ended, its run stays
+// open for the next turn that tries to adopt its result.
+func (m *meter) suspend() {
+	if m.call.finished {
+		m.call.slow.measured, m.run = m.run, handlerRun{}
+	}
+	m.run.endSpan(nil)
 }
 
 // continues reports whether a turn's error means that the handler has no outcome yet. It then

@@ -75,6 +75,11 @@
 // or too large, if the call's deadline has passed, if too many calls are in flight (OVERLOADED),
 // or if the node is stopping (STOPPING). Such a call has changed nothing.
 //
+// # Traces
+//
+// If Config.Tracer is set, each unary operation and each watch gets a span, which may start a trace.
+// An operation on a stream gets a span only if it carries a trace context. See tracing.go.
+//
 // # Metrics
 //
 //   - quern_server_requests_total{transport,method,reason} counts requests. The label transport is

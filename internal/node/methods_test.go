@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -49,7 +50,12 @@ func endAs(how string) error {
 func chores() *grains.Kind {
 	return grains.New("Chore",
 		grains.OnWrite(choreDo, func(n *int, _ *grains.Turn, how string) (int, error) { *n = 123; return 0, endAs(how) }),
-		grains.OnWrite(choreWait, func(_ *int, _ *grains.SlowTurn, how string) (int, error) { return 0, endAs(how) }),
+		grains.OnWrite(choreWait, func(_ *int, t *grains.SlowTurn, how string) (int, error) {
+			if how == "2s" { // the result has to wait for the grain's inbox to be loaded
+				choreDo.Send(t, "other", "refuse")
+			}
+			return 0, endAs(how)
+		}),
 		grains.OnRead(choreCount, func(n *int, _ *grains.View, _ struct{}) (int, error) { return *n, nil }),
 		grains.OnWrite(choreStart, func(_ *int, t *grains.Turn, to string) (int, error) {
 			choreDo.Send(t, to, "")
@@ -198,11 +204,13 @@ func TestRareMethodIsTimed(t *testing.T) {
 			`quern_method_handler_seconds_bucket{kind="Chore",method="Do",source="call",slow="false",le="0.262144"} 0`,
 			`quern_method_handler_seconds_bucket{kind="Chore",method="Do",source="call",slow="false",le="0.524288"} 1`,
 			`quern_method_reply_seconds_sum{kind="Chore",method="Wait"} 4`,
-			`quern_kind_state_bytes_bucket{kind="Chore",le="64"} 1`,
 		} {
 			if !slices.Contains(lines, line) {
 				t.Errorf("the metrics lack the line %s", line)
 			}
+		}
+		if !regexp.MustCompile(`(?m)^quern_kind_state_bytes_bucket\{kind="Chore",le="64"\} [1-9]`).MatchString(page.String()) {
+			t.Error("the metrics count no small state")
 		}
 		if represented := repliesTimed(n, "Count"); math.Abs(represented/busy-1) > 0.2 {
 			t.Errorf("the samples of %d calls represent %v calls", busy, represented)
