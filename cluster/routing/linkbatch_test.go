@@ -253,9 +253,9 @@ func TestSessionNumbersRunOutInAnEmptyFrame(t *testing.T) {
 			forward(n, list...)
 			s.received()
 		}
-		forward(n, add(-1), add(0)) // forward reverses the order
-		if _, got := s.received(); !slices.Equal(got, []string{"0", "-1"}) {
-			t.Errorf("the commands name the sessions %q, want 0 and -1", got)
+		forward(n, add(-1), add(511)) // forward reverses the order, so session 511 has the first number
+		if _, got := s.received(); !slices.Equal(got, []string{"511", "-1"}) {
+			t.Errorf("the commands name the sessions %q, want 511 and -1", got)
 		}
 	})
 }
