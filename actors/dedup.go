@@ -177,11 +177,10 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 }
 
 // replay copies a kept reply into the call, or returns a kept refusal. It fails with ID_REUSED if
-// the call has a different request, or if the result and the call have different users. The absence
-// of a user matches any user, because earlier releases neither store nor forward users.
+// the call has a different request, or if the result belongs to another user.
 func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
-	if user := c.info.UserName(); user != r.User && user != "" && r.User != "" {
-		return failure.New(failure.IDReused, "idempotency key %q was already used by another user; use a new key", c.idempotencyKey)
+	if !c.info.MayRepeat(r.User) {
+		return failure.New(failure.IDReused, "idempotency key %q was already used by another user, whose write may have been applied; only that user can get its result", c.idempotencyKey)
 	}
 	if !r.Hash.Matches(c.hash) {
 		return failure.New(failure.IDReused, "idempotency key %q was already used for a different request; use a new key", c.idempotencyKey)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
@@ -145,6 +146,7 @@ func (ml *mail) overfills(g *grain, ib *inbox, waiting int, of *message) bool {
 	sent, own := ml.shard.turnArg.Sent, of != nil && of.sentBy(g)
 	removers := slices.DeleteFunc(slices.Clone(sent), func(by kind.Message) bool { return !by.Cancel && by.Name == "" })
 	var freed, freedBytes, added, addedBytes int
+	infoBytes := ml.inherited().Size()
 	for _, msg := range ib.messages {
 		gone := own && msg == of
 		for i := 0; i < len(removers) && !gone; i++ {
@@ -161,7 +163,7 @@ func (ml *mail) overfills(g *grain, ib *inbox, waiting int, of *message) bool {
 		// full inbox could never shrink.
 		if one := &sent[i]; !one.Cancel && (!own || one.Due != 0 || one.Key == g.key) {
 			added++
-			addedBytes += messageBytes(len(one.Request)+one.Size+ml.shard.turnArg.Info.Inherited().Size(), one.Key, g.key)
+			addedBytes += messageBytes(len(one.Request)+one.Size+infoBytes, one.Key, g.key)
 		}
 	}
 	tooMany, tooLarge := waiting-freed >= mailLimit, ib.ownBytes-freedBytes >= mailBytes
@@ -177,11 +179,23 @@ func (ml *mail) awaitInbox(g *grain, c *call) {
 	s.needsFlush = true
 }
 
+// inherited returns the user, the metadata and the trace context for the messages of the running turn.
+// If the copies in all those messages would exceed mailBytes, the messages get only the user. The turn
+// must not fail instead, because a client's metadata could then make a message fail forever.
+func (ml *mail) inherited() *callinfo.Info {
+	t := &ml.shard.turnArg
+	info := t.Info.Inherited()
+	if info.Size()*len(t.Sent) <= mailBytes {
+		return info
+	}
+	return (&callinfo.Info{User: info.User}).OrNil()
+}
+
 // send routes or cancels the messages that the running turn has sent. If one of those messages
 // joined a local queue that is backed up, send returns that queue.
 func (ml *mail) send(g *grain) (behind *localQueue) {
 	s := ml.shard
-	ib, inherited := g.extra.inbox, s.turnArg.Info.Inherited()
+	ib, inherited := g.extra.inbox, ml.inherited()
 	for i := range s.turnArg.Sent {
 		sent := &s.turnArg.Sent[i]
 		if sent.Cancel || sent.Name != "" {

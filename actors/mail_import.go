@@ -74,7 +74,7 @@ func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 	index := rt.kindOf(g.kind.kind.Name())
 	for _, m := range messages {
 		task, repeat, problem := m.GetTask(), m.GetRepeat(), ""
-		switch _, invalid := callinfo.Decode(m.GetInfo()); {
+		switch _, invalid := callinfo.DecodeExtended(m.GetInfo()); {
 		case invalid != nil:
 			problem = invalid.Message
 		case task == nil && repeat == nil:

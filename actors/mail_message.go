@@ -80,7 +80,7 @@ func (msg *message) identity() kind.Identity {
 // callInfo returns the user, the metadata and the trace context that the message carries, or nil.
 func (msg *message) callInfo() *callinfo.Info {
 	if msg.info == nil && len(msg.GetInfo()) > 0 {
-		decoded, _ := callinfo.Decode(msg.GetInfo()) // the sender or the import has validated the field
+		decoded, _ := callinfo.DecodeExtended(msg.GetInfo()) // the sender or the import has validated the field
 		msg.info = decoded.Inherited()
 	}
 	return msg.info

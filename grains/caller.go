@@ -53,7 +53,8 @@ func WithUser(ctx context.Context, user string) context.Context {
 //
 // A key consists of ASCII letters, digits, "-", "_" and ".", and is not case-sensitive. A value must
 // be valid UTF-8. The calls fail with INVALID_FIELD if an entry breaks these rules, and with LIMIT if
-// the metadata exceeds [MaxMetaBytes] or [MaxMetaEntries].
+// the metadata exceeds [MaxMetaBytes] or [MaxMetaEntries]. The calls of slow handlers and tasks have
+// twice these limits, so that a client cannot leave a handler without room for its own entries.
 func WithMeta(ctx context.Context, key, value string) context.Context {
 	info := callinfo.From(ctx).Copy()
 	info.SetMeta(key, value)
@@ -66,8 +67,8 @@ func (v *View) Caller() Caller {
 	if v.from.Kind != "" {
 		return Caller{User: v.info.UserName(), Kind: v.turn.KindName(v.from.Kind), Key: v.from.Key}
 	}
-	info := v.info.Copy()
-	return Caller{User: info.User, Kind: info.Kind, Key: info.Key}
+	of, key := v.info.Grain()
+	return Caller{User: v.info.UserName(), Kind: of, Key: key}
 }
 
 // Meta returns the value of an entry in the metadata of the call or the message, or an empty string
@@ -89,26 +90,30 @@ func (t *TaskTurn) Meta(key string) string { return t.own.Meta.Get(key) }
 // prepare sets up the calls of a run at the given grain. It returns the context for the run's handler,
 // which holds the run's user and metadata.
 func (t *innerCalls) prepare(ctx context.Context, run *kind.SlowRun, of, key string) context.Context {
-	t.run, t.inherited = run, run.Info.Inherited()
-	t.own = t.inherited.Copy()
-	if t.own.Kind, t.own.Key = of, key; t.inherited == nil {
+	t.run, t.own = run, run.Info.Copy()
+	t.own.Kind, t.own.Key = of, key
+	t.own.Extend()
+	inherited := run.Info.Inherited()
+	if inherited == nil {
 		return ctx
 	}
+	t.inherited = new(inherited.Copy())
+	t.inherited.Extend()
 	return callinfo.With(ctx, t.inherited)
 }
 
 // infoFor returns the caller and the metadata of a call that the run makes with the given context.
 func (t *innerCalls) infoFor(ctx context.Context, op *handles.Operation) *callinfo.Info {
-	info := &t.own
-	if op.Method.Kind != handles.KindGrain { // built-in kinds do not need the calling grain
-		info = t.inherited
-	}
-	if added := callinfo.From(ctx); added != nil && added != t.inherited {
-		merged := info.Copy()
+	switch added := callinfo.From(ctx); {
+	case added != nil && added != t.inherited:
+		merged := t.own
 		merged.Overlay(added)
 		return &merged
+	case t.inherited == nil && op.Method.Kind != handles.KindGrain: // a built-in kind needs the calling grain only to ignore the user
+		return nil
+	default:
+		return &t.own
 	}
-	return info
 }
 
 // Internal marks the method of an [OnWrite] or [OnRead] part as internal, and returns the marked

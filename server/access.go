@@ -74,12 +74,9 @@ func (c *core) checkUser(ctx context.Context, n *access.Need, request proto.Mess
 	return c.withUserOf(ctx, &who), refused
 }
 
-// withUserOf returns a context that holds the user of a caller, unless the caller is anonymous.
+// withUserOf returns a context that holds the user of a caller.
 func (c *core) withUserOf(ctx context.Context, who *access.Caller) context.Context {
-	if user := c.access.User(who); user != nil {
-		return callinfo.With(ctx, user)
-	}
-	return ctx
+	return callinfo.With(ctx, c.access.User(who))
 }
 
 // follow authorizes a long-lived call. The returned context holds the caller's user. If the caller

@@ -43,10 +43,9 @@ func NewHandler(cfg Config) http.Handler {
 	mux.HandleFunc("GET "+openAPIPath, s.core.serveOpenAPI)
 	routes := s.bounded(newOwnKinds(on).before(orNotFound(mux), on(eventsMethod), options...))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if own := callinfo.From(r.Context()); own.FromGrain() { // a request never comes from a grain
-			r = r.WithContext(callinfo.With(r.Context(), own.Inherited()))
-		}
-		routes.ServeHTTP(w, withClaims(r))
+		own := callinfo.From(r.Context()).Copy()
+		own.Kind, own.Key = "", callinfo.Anonymous.Key // a request never comes from a grain, and the mark does not affect a user
+		routes.ServeHTTP(w, withClaims(r.WithContext(callinfo.With(r.Context(), &own))))
 	})
 }
 

@@ -24,7 +24,11 @@ func (s *stream) infoOf(encoded []byte) (*callinfo.Info, *failure.Error) {
 		return s.user(), nil
 	}
 	if !bytes.Equal(encoded, s.lastEncoded) {
-		decoded, refused := callinfo.Decode(encoded)
+		decode := callinfo.Decode
+		if s.forwards() {
+			decode = callinfo.DecodeExtended
+		}
+		decoded, refused := decode(encoded)
 		if refused != nil {
 			return nil, refused
 		}
@@ -38,8 +42,8 @@ func (s *stream) infoOf(encoded []byte) (*callinfo.Info, *failure.Error) {
 	return withUser(s.lastDecoded.Claims(), s.user()), nil
 }
 
-// user returns an Info that holds only the client's user, or nil if the client is anonymous or
-// forwards the operations of other users.
+// user returns an Info that holds only the client's user, or callinfo.Anonymous. It returns nil if the
+// client forwards the operations of other users, or if it has no certificate and there is no access file.
 func (s *stream) user() *callinfo.Info {
 	switch {
 	case s.forwards():

@@ -112,12 +112,16 @@ func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, p
 
 // comparedOf returns the parts of a record that the node needs for its checks. Those parts are the
 // state, the collections, and the keys of the record's guards and message recipients. The importing
-// user needs rights for those keys too, and the right to operate if the record has any message.
+// user needs rights for those keys too, and the right to operate if the record has any message, or a
+// stored result with a user. One such result is therefore included.
 func comparedOf(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Answers == nil && record.Messages == nil {
 		return record
 	}
 	compared := &quernv1.KeyRecord{Key: record.GetKey(), State: record.GetState(), Guards: record.GetGuards(), Collections: record.GetCollections()}
+	if at := slices.IndexFunc(record.GetAnswers(), func(a *quernv1.KeptAnswer) bool { return a.GetRecord().GetUser() != "" }); at >= 0 {
+		compared.Answers = record.GetAnswers()[at : at+1]
+	}
 	seen := make(map[kindAndKey]bool)
 	for _, m := range record.GetMessages() {
 		if to := (kindAndKey{m.GetKind(), m.GetKey()}); !seen[to] {

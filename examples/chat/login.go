@@ -33,7 +33,7 @@ const (
 var hashRounds = 600_000
 
 // User is the state of a user's account. The grain's key is the user's name. Only the code in this
-// file calls the grain: the web page cannot reach it, and the interceptor turns other clients away.
+// file calls the grain: the node has no listener, and its handler serves only rooms.
 type User struct {
 	Salt     string
 	Password []byte   // a hash of the password

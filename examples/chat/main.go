@@ -38,7 +38,6 @@ func main() {
 	cfg := quern.Config{Kinds: []*grains.Kind{rooms, users}, Interceptors: []grains.Interceptor{authorize}, Logger: log}
 	addr := flag.String("page", "127.0.0.1:8080", "loopback address of the web page")
 	flag.StringVar(&cfg.DataDir, "data", "quern-chat", "data directory")
-	flag.StringVar(&cfg.Listen, "listen", "127.0.0.1:7411", "address of the node's gRPC listener")
 	flag.Parse()
 	if err := run(*addr, cfg); err != nil {
 		fmt.Fprintln(os.Stderr, "chat:", err)

@@ -16,6 +16,8 @@ type Need struct {
 	kind string
 	// built is the 1-based index of a built-in kind in the array builtIn, or 0 for other kinds.
 	built int
+	// imports is true for the methods of an import; see Control.Restrict.
+	imports bool
 	// parts, if set, returns the right that each part of a request requires. If the function is
 	// nil, a request has two parts: its key and its guard.
 	parts func(request proto.Message, i int) (r right, more bool)
@@ -96,8 +98,8 @@ var needs = map[string]*Need{
 	quernv1.ClusterService_SetNodeState_FullMethodName: {verb: operate},
 
 	quernv1.TransferService_Export_FullMethodName:  {verb: read, parts: scanPart},
-	quernv1.TransferService_Compare_FullMethodName: {verb: write, parts: importPart},
-	quernv1.TransferService_Import_FullMethodName:  {verb: write, parts: importPart},
+	quernv1.TransferService_Compare_FullMethodName: {verb: write, parts: importPart, imports: true},
+	quernv1.TransferService_Import_FullMethodName:  {verb: write, parts: importPart, imports: true},
 
 	quernv1.MaintenanceService_PauseGrains_FullMethodName:  {verb: operate},
 	quernv1.MaintenanceService_ResumeGrains_FullMethodName: {verb: operate},

@@ -36,8 +36,8 @@ func scanPart(request proto.Message, i int) (right, bool) {
 
 // importPart returns four rights for each imported key. The first three are write rights: one for the
 // key itself, one for the recipients of the key's messages and feeds, and one for the locks whose
-// fencing tokens guard the key. The fourth is the right to operate, if the key has messages or
-// subscribers. The recipients of such messages trust the sender and the user that the import names.
+// fencing tokens guard the key. The fourth is the right to operate, if the key has messages,
+// subscribers or the stored results of users. Grains trust the senders and users that the import names.
 func importPart(request proto.Message, i int) (right, bool) {
 	q, ok := request.(interface {
 		GetKind() string
@@ -71,11 +71,16 @@ func importPart(request proto.Message, i int) (right, bool) {
 			all = all.withWrite(handles.KindLock, mark.GetLock())
 		}
 	default:
-		if len(record.GetMessages()) > 0 || publishes(record) {
+		if len(record.GetMessages()) > 0 || publishes(record) || namesUsers(record) {
 			all = right{verb: operate}
 		}
 	}
 	return all, true
+}
+
+// namesUsers reports whether an imported key has a stored result that belongs to a user.
+func namesUsers(record *quernv1.KeyRecord) bool {
+	return slices.ContainsFunc(record.GetAnswers(), func(a *quernv1.KeptAnswer) bool { return a.GetRecord().GetUser() != "" })
 }
 
 // publishes reports whether an imported key has subscribers, which may be any grains.

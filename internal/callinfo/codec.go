@@ -50,15 +50,22 @@ func textSize(text string) int {
 
 // Decode decodes a quern.v1.CallInfo, and checks its limits. The result does not share memory with
 // b, and is nil if the message is empty or invalid.
-func Decode(b []byte) (*Info, *failure.Error) {
+func Decode(b []byte) (*Info, *failure.Error) { return decode(b, false) }
+
+// DecodeExtended is like Decode for a message's CallInfo or one that another node has sent. Handlers
+// may have added entries to those; see [Info.Extend].
+func DecodeExtended(b []byte) (*Info, *failure.Error) { return decode(b, true) }
+
+func decode(b []byte, extended bool) (*Info, *failure.Error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
 	var (
-		i             = new(Info)
+		i             = &Info{extended: extended}
 		parent, state []byte
 		entries       int
 	)
+	_, maxEntries := i.limits()
 	i.eachText(b, func(field protowire.Number, text []byte) {
 		switch field {
 		case fieldUser:
@@ -68,8 +75,8 @@ func Decode(b []byte) (*Info, *failure.Error) {
 		case fieldKey:
 			i.Key = string(text)
 		case fieldMeta:
-			if entries++; entries > MaxMetaEntries { // repeated names count too, which bounds the work
-				i.Fail(errManyEntries)
+			if entries++; entries > maxEntries { // repeated names count too, which bounds the work
+				i.Fail(errManyEntries(maxEntries))
 			} else {
 				i.decodeEntry(text)
 			}
@@ -82,6 +89,7 @@ func Decode(b []byte) (*Info, *failure.Error) {
 	if i.invalid != nil {
 		return nil, i.invalid
 	}
+	i.extended = false
 	i.SetTrace(string(parent), string(state))
 	return i.OrNil(), nil
 }

@@ -28,7 +28,8 @@ type Info struct {
 	// User is the authenticated user, or empty.
 	User string
 	// Kind and Key name the grain whose slow handler or task makes the call. They are empty in the
-	// Info of a message, which names its sender itself.
+	// Info of a message, which names its sender itself. A Key without a Kind marks a client that could
+	// have authenticated; see [Anonymous].
 	Kind, Key string
 	Meta      Meta
 	// TraceParent and TraceState are the W3C trace context. This package does not parse them.
@@ -38,6 +39,40 @@ type Info struct {
 	invalid *failure.Error
 	// observed, if not nil, is set by Observe.
 	observed *atomic.Bool
+	// extended is set by Extend.
+	extended bool
+}
+
+// Anonymous describes a client that has not authenticated, although the node or the program knows
+// users. Unlike a call without any Info, such a client does not get the stored results of users.
+var Anonymous = &Info{Key: "anonymous"}
+
+// MayRepeat reports whether the caller may get a result that was stored for the given user. A grain
+// may, because its idempotency keys must not depend on who has called it. So may a caller without a
+// user that is not [Anonymous]: it is the node's own program, a client that can export any result
+// anyway, or the client of an earlier release, which forwards no users.
+func (i *Info) MayRepeat(user string) bool {
+	return i == nil || user == "" || i.User == user || i.Kind != "" || i.User == "" && i.Key == ""
+}
+
+// Grain returns the fields Kind and Key if a grain makes the call, and empty strings otherwise.
+func (i *Info) Grain() (kind, key string) {
+	if !i.FromGrain() {
+		return "", ""
+	}
+	return i.Kind, i.Key
+}
+
+// Extend doubles the limits for the entries that are added to i and to its copies. A handler can thus
+// add its own entries, even if its client has used up the limits. i must not have been shared.
+func (i *Info) Extend() { i.extended = true }
+
+// limits returns the limits on the size and on the entries of i's metadata.
+func (i *Info) limits() (bytes, entries int) {
+	if i.extended {
+		return 2 * MaxMetaBytes, 2 * MaxMetaEntries
+	}
+	return MaxMetaBytes, MaxMetaEntries
 }
 
 // Copy returns a copy that may be changed.
@@ -87,7 +122,8 @@ func (i *Info) SetUser(name string) {
 
 // SetMeta is like SetUser for an entry of the metadata.
 func (i *Info) SetMeta(name, value string) {
-	if meta, err := i.Meta.with(name, value); err != nil {
+	maxBytes, maxEntries := i.limits()
+	if meta, err := i.Meta.with(name, value, maxBytes, maxEntries); err != nil {
 		i.Fail(err)
 	} else {
 		i.Meta = meta

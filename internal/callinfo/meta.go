@@ -54,7 +54,7 @@ func (m Meta) Get(name string) string {
 }
 
 // with returns a copy of m in which the entry with the given name has the given value.
-func (m Meta) with(name, value string) (Meta, *failure.Error) {
+func (m Meta) with(name, value string, maxBytes, maxEntries int) (Meta, *failure.Error) {
 	if name == "" || strings.ContainsFunc(name, func(r rune) bool { return !nameRune(r) }) {
 		return "", failure.New(failure.InvalidField, `invalid metadata name %.100q: a name must consist of ASCII letters, digits, "-", "_" and "."`, name)
 	}
@@ -76,10 +76,10 @@ func (m Meta) with(name, value string) (Meta, *failure.Error) {
 		}
 	}
 	switch {
-	case size > MaxMetaBytes:
-		return "", failure.New(failure.Limit, "the metadata is too large: %d bytes with the entry %.100q, limit %d", size, name, MaxMetaBytes)
-	case entries > MaxMetaEntries:
-		return "", errManyEntries
+	case size > maxBytes:
+		return "", failure.New(failure.Limit, "the metadata is too large: %d bytes with the entry %.100q, limit %d", size, name, maxBytes)
+	case entries > maxEntries:
+		return "", errManyEntries(maxEntries)
 	}
 	b := append(make([]byte, 0, size+entries*2*lengthBytes), m[:from]...)
 	for _, text := range [...]string{name, value} {
@@ -88,7 +88,9 @@ func (m Meta) with(name, value string) (Meta, *failure.Error) {
 	return Meta(append(b, m[to:]...)), nil
 }
 
-var errManyEntries = failure.New(failure.Limit, "the metadata has too many entries: limit %d", MaxMetaEntries)
+func errManyEntries(limit int) *failure.Error {
+	return failure.New(failure.Limit, "the metadata has too many entries: limit %d", limit)
+}
 
 func nameRune(r rune) bool {
 	return 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '-' || r == '_' || r == '.'

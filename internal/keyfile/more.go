@@ -137,7 +137,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			Encoding: number(m.GetEncoding()), Name: m.GetName(), SentAt: timestamp(m.GetSentAtMs()), DueAt: timestamp(m.GetDueAtMs()),
 			NextAt: timestamp(m.GetNextAtMs()), Failures: number(m.GetFailures()), Failure: m.GetFailure(), Refusal: lineOf(m.GetRefusal()),
 		}
-		if info, invalid := callinfo.Decode(m.GetInfo()); invalid != nil {
+		if info, invalid := callinfo.DecodeExtended(m.GetInfo()); invalid != nil {
 			return b, invalid
 		} else if info != nil {
 			one.User, one.Meta, one.TraceParent, one.TraceState = info.User, maps.Collect(info.Meta.All()), info.TraceParent, info.TraceState
@@ -228,6 +228,7 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 		return nil, fmt.Errorf("message %.40q has an invalid value in one of the fields 'id', 'from' and 'to'", m.ID)
 	}
 	var info callinfo.Info
+	info.Extend()
 	info.SetUser(m.User)
 	info.SetTrace(m.TraceParent, m.TraceState)
 	for name, value := range m.Meta {

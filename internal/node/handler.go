@@ -46,3 +46,13 @@ func (n *Node) watches(kindName, name string) bool {
 	}
 	return false
 }
+
+// restrictedKinds returns the current and the stored names of the kinds that have internal methods.
+func (n *Node) restrictedKinds() (names []string) {
+	for _, k := range n.kinds {
+		if d, ok := k.(kind.Declarer); ok && slices.ContainsFunc(d.API().Methods, func(m kind.Signature) bool { return m.Internal }) {
+			names = append(names, d.API().Name, k.Name())
+		}
+	}
+	return names
+}

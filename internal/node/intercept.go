@@ -89,7 +89,8 @@ func (i *interception) from(ctx context.Context, index int) (err error) {
 		}
 	}()
 	call, info := i.call, callinfo.From(ctx).Copy()
-	if call.Caller = (grains.Caller{User: info.User, Kind: info.Kind, Key: info.Key}); info.Meta != "" {
+	call.Caller.Kind, call.Caller.Key = info.Grain()
+	if call.Caller.User = info.User; info.Meta != "" {
 		call.Meta = maps.Collect(info.Meta.All())
 	}
 	err = i.chain[index](ctx, call, func(ctx context.Context) error { return i.from(ctx, index+1) })

@@ -88,6 +88,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		if n.access, err = access.Open(cfg.Access, cfg.Secure, cfg.Logger, cfg.Metrics); err != nil { //nolint:contextcheck // it lasts until Close
 			return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 		}
+		n.access.Restrict(n.restrictedKinds())
 		defer func() {
 			if failed != nil {
 				n.access.Close()

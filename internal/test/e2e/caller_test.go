@@ -44,6 +44,8 @@ var (
 	witnessSay   = grains.Write[*text, *text](witnessKind, "Say")
 	witnessNote  = grains.Write[*text, *text](witnessKind, "Note")  // internal; appends to the feed
 	witnessRelay = grains.Write[*text, *text](witnessKind, "Relay") // sends Note to the given key, and calls Peek there
+	witnessOnce  = grains.Write[*text, *text](witnessKind, "Once")  // adds metadata, and makes two writes with a fixed idempotency key
+	witnessFlood = grains.Write[*text, *text](witnessKind, "Flood") // sends 200 messages to the given key
 )
 
 func witnesses() *grains.Kind {
@@ -60,6 +62,19 @@ func witnesses() *grains.Kind {
 	return grains.New(witnessKind,
 		grains.OnRead(witnessLook, look), grains.OnRead(witnessPeek, look).Internal(),
 		grains.OnWrite(witnessSay, say), grains.OnWrite(witnessNote, say).Internal(),
+		grains.OnWrite(witnessOnce, func(_ *state, t *grains.SlowTurn, to *text) (*text, error) {
+			ctx := grains.WithMeta(t, "step", "charge")
+			if _, err := handles.NewCounter(t, "c").Once("order").Add(t, 1); err != nil {
+				return nil, err
+			}
+			return witnessSay.Once("order").Call(ctx, t, to.GetValue(), new(text))
+		}),
+		grains.OnWrite(witnessFlood, func(_ *state, t *grains.Turn, to *text) (*text, error) {
+			for range 200 {
+				witnessNote.Send(t, to.GetValue(), new(text))
+			}
+			return to, nil
+		}),
 		grains.OnWrite(witnessRelay, func(_ *state, t *grains.SlowTurn, to *text) (*text, error) {
 			witnessNote.Send(t, to.GetValue(), new(text))
 			return witnessPeek.Call(t, t, to.GetValue(), new(text))
@@ -106,6 +121,9 @@ func certificateHolder(t *testing.T, dir, cluster, name string) visitor {
 func expect(t *testing.T, ways map[string]way, method, key, lang, want string, reason error) {
 	t.Helper()
 	for name, call := range ways {
+		if t.Failed() { // a watch that is wrongly accepted lasts until its timeout
+			return
+		}
 		ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
 		if got, err := call(ctx, method, key, lang); got != want || !errors.Is(err, reason) {
 			t.Errorf("%s of %s over %s: got %.100q, %.200v; want %.100q, %v", method, key, name, got, err, want, reason)
@@ -208,6 +226,53 @@ func TestUsersOfBatchesAndTransactions(t *testing.T) {
 	}
 }
 
+func TestAnonymousClientsGetNoResultsOfUsers(t *testing.T) {
+	t.Parallel()
+	cfg := witnessConfig()
+	cfg.Access = usersFile(t)
+	n := openNode(t, cfg)
+	say := witnessSay.Once("id")
+	if _, err := say.Call(grains.WithUser(t.Context(), "ann"), n, "k", new(text)); err != nil {
+		t.Fatal(err)
+	}
+	for _, lang := range []string{"", "de"} {
+		ctx, w := t.Context(), httptest.NewRecorder()
+		r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/test.Witness/Say?key=k", strings.NewReader(`""`))
+		if r.Header = (http.Header{"Content-Type": {"application/json"}, "Idempotency-Key": {"id"}}); lang != "" {
+			ctx = grains.WithMeta(ctx, "lang", lang)
+			r.Header.Set("Quern-Meta-Lang", lang)
+		}
+		if n.Handler(witnesses()).ServeHTTP(w, r); w.Header().Get("Quern-Reason") != "ID_REUSED" {
+			t.Errorf("through the handler, with the metadata %q: got %d %s", lang, w.Code, w.Body)
+		}
+		for _, unary := range []bool{false, true} {
+			if got, err := say.Call(ctx, visitor{}.dial(t, n, client.Options{Unary: unary}), "k", new(text)); !errors.Is(err, failure.IDReused) {
+				t.Errorf("with unary=%v and the metadata %q: got %v, %v", unary, lang, got, err)
+			}
+		}
+	}
+}
+
+// TestClientsCannotBreakInnerCalls checks that neither the user nor the metadata of a call makes the
+// calls and messages of its handler fail or grow without limit.
+func TestClientsCannotBreakInnerCalls(t *testing.T) {
+	t.Parallel()
+	n := openNode(t, witnessConfig())
+	largest := strings.Repeat("x", grains.MaxMetaBytes-len("lang"))
+	ctx := grains.WithMeta(t.Context(), "lang", largest)
+	for _, user := range []string{"web", "reconciler"} {
+		if got, err := witnessOnce.Call(grains.WithUser(ctx, user), n, "a", &text{Value: "b"}); got.GetValue() != "web|"+witnessKind+"/a|"+largest || err != nil {
+			t.Errorf("the call of %s got %.50q, %v", user, got.GetValue(), err)
+		}
+	}
+	if _, err := witnessFlood.Call(grains.WithUser(ctx, "ann"), n, "a", &text{Value: "c"}); err != nil {
+		t.Fatal(err)
+	}
+	if got := firstNote(t, n, "c"); got != "ann|"+witnessKind+"/a|" {
+		t.Errorf("one of 200 messages has seen %.50q, want only its caller", got)
+	}
+}
+
 func firstNote(t *testing.T, to handles.Invoker, key string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
@@ -240,12 +305,28 @@ func TestImportingMessagesNeedsOperate(t *testing.T) {
 		}
 		return err
 	}
+	ann := visitor{token: "ann"}.dial(t, n, client.Options{})
+	for _, test := range []struct {
+		kind   string
+		key    *quernv1.KeyRecord
+		denied bool
+	}{
+		{"Account", &quernv1.KeyRecord{Key: "k"}, false},
+		{witnessKind, &quernv1.KeyRecord{Key: "k"}, true}, // the kind has internal methods
+		{"Account", &quernv1.KeyRecord{Key: "k", Messages: []*storev1.MessageRecord{{Kind: "Account", Key: "k"}}}, true},
+		{"Account", &quernv1.KeyRecord{Key: "k", Answers: []*quernv1.KeptAnswer{{IdempotencyKey: "id", Record: &storev1.OnceRecord{User: "bob"}}}}, true},
+	} {
+		in := &quernv1.TransferServiceImportRequest{Key: "k", Kind: test.kind, Keys: []*quernv1.KeyRecord{test.key}}
+		if err := ask(t.Context(), ann, handles.ImportKeys, in, new(quernv1.TransferServiceImportResponse)); errors.Is(err, failure.Denied) != test.denied {
+			t.Errorf("importing %v without the right to operate: got %v", in, err)
+		}
+	}
 	for _, from := range []string{"Bank", ""} {
 		if err := load("ann", from, forgedInfo("de")); !errors.Is(err, failure.Denied) || !strings.Contains(err.Error(), "operate") {
 			t.Errorf("a user who may only write got %v", err)
 		}
 	}
-	if err := load("olga", "Bank", forgedInfo(strings.Repeat("x", grains.MaxMetaBytes))); err == nil || !strings.Contains(err.Error(), "metadata is too large") {
+	if err := load("olga", "Bank", forgedInfo(strings.Repeat("x", 2*grains.MaxMetaBytes))); err == nil || !strings.Contains(err.Error(), "metadata is too large") {
 		t.Errorf("a message with too much metadata got %v", err)
 	}
 	if err := errors.Join(load("olga", "Till", forgedInfo("de")), n.ResumeGrains(t.Context())); err != nil {

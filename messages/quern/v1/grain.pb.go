@@ -1299,8 +1299,8 @@ func (x *StreamOperation) GetInfo() []byte {
 // different one.
 type CallInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The authenticated user, and the grain that makes the call. A node ignores these three fields
-	// unless the sender is another node of its cluster.
+	// The user and the calling grain. A `key` without a `kind` marks an anonymous client. A node
+	// ignores these three fields unless the sender is another node of its cluster.
 	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	Key  string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
