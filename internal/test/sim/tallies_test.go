@@ -29,7 +29,10 @@ type tallies struct {
 	keys     []string
 	values   map[string]int64
 	sessions map[uint32]*tallySession // by shard
-	stream   *protocol.Conn               // nil if there is no connection
+	stream   *protocol.Conn           // nil if there is no connection
+	// declared is true if the stream knows the sessions. Declaring a session again would make the
+	// node look it up again, and so defer the commands.
+	declared bool
 }
 
 type tallySession struct {
@@ -52,7 +55,7 @@ type tallyPlace struct {
 }
 
 func (r *tallies) begin() int {
-	r.round++
+	r.round, r.declared = r.round+1, false
 	r.keys, r.values, r.sessions = nil, make(map[string]int64), make(map[uint32]*tallySession)
 	for i := range 8 {
 		key := fmt.Sprintf("tally-%d-%d", r.round, i)
@@ -73,7 +76,7 @@ func (r *tallies) step(k *worker) {
 		result := k.attempt(func(ctx context.Context) error { return r.attempt(ctx, k, all) })
 		if r.stream != nil && (result.err != nil || k.oneIn(20)) {
 			r.stream.Close()
-			r.stream = nil
+			r.stream, r.declared = nil, false
 		}
 		if result.err != nil {
 			pass(50*time.Millisecond + k.upTo(300*time.Millisecond))
@@ -176,8 +179,11 @@ func (r *tallies) openSessions() error {
 // frame encodes the increments, and returns the position of each.
 func (r *tallies) frame(all []*tally, wide bool) (frame []byte, places map[tallyPlace]*tally) {
 	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.CounterAdd.Procedure}}}
-	for shard, session := range r.sessions {
-		m.Sessions = append(m.Sessions, &quernv1.StreamSession{Shard: shard, Id: session.id})
+	if !r.declared {
+		r.declared = true
+		for shard, session := range r.sessions {
+			m.Sessions = append(m.Sessions, &quernv1.StreamSession{Shard: shard, Id: session.id})
+		}
 	}
 	var (
 		commands protocol.WideBatch
