@@ -197,5 +197,6 @@ func fail(w http.ResponseWriter, err error) {
 func reply(w http.ResponseWriter, status int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(value) // fails only if the browser has disconnected
+	body, _ := json.Marshal(value) // the values hold only strings
+	_, _ = w.Write(body)
 }
