@@ -20,8 +20,10 @@
 // plans, the clients stop before the faults do, because traffic can hide a bug by repairing the
 // bug's effects.
 //
-// One worker speaks the stream's protocol itself. It sends wide batches, and the batches that
-// clients of release 0.2.0 send, to any node, and repeats them.
+// Two workers speak the stream's protocol themselves. They send wide batches, and the batches that
+// clients of release 0.2.0 send, to any node, and repeat them. The replies show which commands ran
+// in their batches, and the test fails if the fixed seeds run too few commands of any sort that way.
+// Every third seed gives the nodes ample memory, because a batch only uses resident grains.
 //
 // The payments go to internal methods, which check their caller and the metadata of the client's call.
 //

@@ -56,7 +56,7 @@ func newLoad(w *world) *load {
 	l.workloads = []workload{
 		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores,
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: newQuitter(w, d)}, &tills{world: w},
-		&followers{world: w, clients: l.clients}, &magazines{world: w}, &tallies{world: w},
+		&followers{world: w, clients: l.clients}, &magazines{world: w}, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
 	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than this retention period
 		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}

@@ -41,10 +41,16 @@ const (
 // fixedSeeds are the seeds that run by default.
 var fixedSeeds = []uint64{1, 2, 3, 4}
 
+// leastBatched is how often the fixed seeds together must reach each of batchCases.
+const leastBatched = 10
+
+func runsFixedSeeds() bool { return *seedFlag == 0 && *timeFlag == 0 }
+
 // A report is the result that a seed's process sends to its parent.
 type report struct {
 	Operations int            // the number of client calls
 	Faults     map[string]int // the number of injected faults, by kind
+	Batched    map[string]int // the number of commands that ran in their batches; see batchCases
 	Violations []string
 }
 
@@ -52,7 +58,7 @@ func TestSimulation(t *testing.T) {
 	if seed, err := strconv.ParseUint(os.Getenv(childSeed), 10, 64); err == nil {
 		runHere(t, seed)
 	}
-	c := campaign{T: t, began: time.Now(), faults: make(map[string]int)}
+	c := campaign{T: t, began: time.Now(), faults: make(map[string]int), batched: make(map[string]int)}
 	var jobs sync.WaitGroup
 	for range *jobsFlag {
 		jobs.Go(func() {
@@ -68,6 +74,15 @@ func TestSimulation(t *testing.T) {
 	}
 	t.Logf("%d seeds, %d failed, %d operations and %d faults in %v: %v",
 		c.started, c.failed, c.operations, total, time.Since(c.began).Round(time.Second), c.faults)
+	t.Logf("commands that ran in their batches: %v", c.batched)
+	if !runsFixedSeeds() || c.failed > 0 {
+		return
+	}
+	for _, name := range batchCases() {
+		if n := c.batched[name]; n < leastBatched {
+			t.Errorf("only %d commands of the case %q ran in their batches, want at least %d", n, name, leastBatched)
+		}
+	}
 }
 
 // runHere runs one seed and then exits the process, because the goroutines of crashed nodes would
@@ -116,14 +131,14 @@ type campaign struct {
 
 	mu                          sync.Mutex // guards the fields below
 	started, failed, operations int
-	faults                      map[string]int
+	faults, batched             map[string]int
 }
 
 // next returns the next seed, or false at the end of the campaign.
 func (c *campaign) next() (seed uint64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	fixed := *seedFlag == 0 && *timeFlag == 0
+	fixed := runsFixedSeeds()
 	switch {
 	case c.failed >= *stopFlag, fixed && c.started == len(fixedSeeds), !fixed && c.started > 0 && time.Since(c.began) >= *timeFlag:
 		return 0, false
@@ -154,6 +169,9 @@ func (c *campaign) run(seed uint64) {
 	c.operations += r.Operations
 	for kind, n := range r.Faults {
 		c.faults[kind] += n
+	}
+	for name, n := range r.Batched {
+		c.batched[name] += n
 	}
 	if len(r.Violations) == 0 {
 		_ = os.Remove(log.Name())

@@ -104,6 +104,11 @@ func drawPlan(seed uint64) plan {
 	p.entryCache = oneOf(d, 1, 1, 8<<10, 0)
 	p.tasks = oneOf(d, 1, 3, 0)
 	p.mail.Window = oneOf(d, 1, 4, 16, 0)
+	// A command runs in its batch only if its grain is resident and its idempotency key is known to be
+	// new. Any one of these three limits can prevent that, so few plans would allow it by chance.
+	if seed%3 == 0 {
+		p.resident, p.budget, p.dedup.FilterBytes = 100_000, 1<<30, 0
+	}
 	return p
 }
 

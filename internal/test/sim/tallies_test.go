@@ -1,16 +1,19 @@
 package sim_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	protocol "github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
@@ -18,21 +21,42 @@ import (
 )
 
 // tallies is the workload for batches on the stream, which it speaks without package client. It
-// sends numbered increments to any node, either in one wide batch or in a batch for each shard, as
-// clients of release 0.2.0 do. It repeats all of the increments, in either form, until each has a
-// reply. The workload checks that every command is answered at most once per attempt, that a
-// repeated command gets its first reply, and that the replies count each counter up without a gap.
+// reads and increments counters and grains of the kind Tally. Each increment has a number or an
+// idempotency key. The workload sends the commands to any node, either in one wide batch or in a
+// batch for each shard, as clients of release 0.2.0 do. It repeats the commands, in either form,
+// until each has a reply. It also repeats recent increments that have had a reply, which a node
+// cannot tell from increments whose replies were lost.
+//
+// The workload checks that every command is answered at most once per attempt, that a repeated
+// increment gets its first reply, that no increment is answered before it can be durable, that no
+// read is stale, and that the replies count each grain up without a gap. It also counts the
+// commands that ran in their batches; see batchCases.
 type tallies struct {
 	world *world
+	name  string
 	round int
 
-	keys     []string
-	values   map[string]int64
+	targets  []*tallyTarget
 	sessions map[uint32]*tallySession // by shard
-	stream   *protocol.Conn           // nil if there is no connection
+	recent   []*tally                 // the latest increments of earlier steps, oldest first
+
+	stream *protocol.Conn    // nil if there is no connection
+	node   string            // the node at the other end of the stream
+	owners map[uint32]string // by shard, as that node has announced them
 	// declared is true if the stream knows the sessions. Declaring a session again would make the
 	// node look it up again, and so defer the commands.
 	declared bool
+}
+
+// recentTallies is the number of increments that may be repeated in later steps.
+const recentTallies = 16
+
+// A tallyTarget is a counter or a grain of the kind Tally.
+type tallyTarget struct {
+	key   string
+	shard uint32
+	user  bool  // the target has the kind Tally
+	value int64 // the number of increments in earlier steps
 }
 
 type tallySession struct {
@@ -40,12 +64,17 @@ type tallySession struct {
 	last, settled uint64
 }
 
-// A tally is one increment.
+// A tally is one command. It is a read if it has neither a number nor an idempotency key.
 type tally struct {
-	key    string
-	shard  uint32
+	target *tallyTarget
 	number uint64
-	value  int64 // the first reply, or 0 if there was none
+	id     string
+
+	began    time.Time // when the command was first sent
+	answered bool
+	value    int64 // the first reply
+	// uncounted is true if the first reply came from a batch, and no repeat has been answered yet.
+	uncounted bool
 }
 
 // A tallyPlace is the position of a command in an attempt.
@@ -54,26 +83,139 @@ type tallyPlace struct {
 	place uint32
 }
 
+var (
+	addTally  = grains.Write[none, int64]("Tally", "Add")
+	showTally = grains.Read[none, int64]("Tally", "Show")
+	// The reference number of each of these methods is its index plus one.
+	tallyMethods = []*handles.Method{handles.CounterAdd, handles.CounterGet, handles.GrainWrite, handles.GrainRead}
+)
+
+func tallyKind() *grains.Kind {
+	return grains.New("Tally",
+		grains.OnWrite(addTally, func(a *account, _ *grains.Turn, _ none) (int64, error) {
+			a.Cents++
+			return a.Cents, nil
+		}),
+		grains.OnRead(showTally, func(a *account, _ *grains.View, _ none) (int64, error) { return a.Cents, nil }))
+}
+
+// batchCases returns the cases that the fixed seeds must run in a batch. Any command may continue as
+// a single operation and still get the right reply, so no other check would notice if all did.
+func batchCases() (cases []string) {
+	for _, kind := range []string{"built-in", "user"} {
+		for _, command := range []string{"read", "numbered", "keyed"} {
+			cases = append(cases, kind+" "+command+" direct", kind+" "+command+" forwarded")
+		}
+		cases = append(cases, kind+" numbered repeated", kind+" keyed repeated")
+	}
+	return cases
+}
+
+func (one *tally) reads() bool { return one.number == 0 && one.id == "" }
+
+// class returns the first two words of the command's cases; see batchCases.
+func (one *tally) class() string {
+	kind := "built-in"
+	if one.target.user {
+		kind = "user"
+	}
+	switch {
+	case one.reads():
+		return kind + " read"
+	case one.id != "":
+		return kind + " keyed"
+	default:
+		return kind + " numbered"
+	}
+}
+
+// encode returns the reference number of the command's method, and the request.
+func (one *tally) encode() (method uint16, request []byte) {
+	var m proto.Message
+	switch key := one.target.key; {
+	case one.target.user && one.reads():
+		method, m = 4, &quernv1.GrainCommand{Key: key, Kind: "Tally", Method: "Show", Request: []byte("{}")}
+	case one.target.user:
+		method, m = 3, &quernv1.GrainCommand{Key: key, Kind: "Tally", Method: "Add", Request: []byte("{}"), IdempotencyKey: one.id}
+	case one.reads():
+		method, m = 2, &quernv1.CounterServiceGetRequest{Key: key}
+	default:
+		method, m = 1, &quernv1.CounterServiceAddRequest{Key: key, IdempotencyKey: one.id}
+	}
+	request, _ = proto.Marshal(m)
+	return method, request
+}
+
+// decode returns the value in a reply to the command.
+func (one *tally) decode(reply []byte) (int64, error) {
+	switch {
+	case one.target.user:
+		var m quernv1.GrainReply
+		if err := proto.Unmarshal(reply, &m); err != nil {
+			return 0, err
+		}
+		return strconv.ParseInt(string(m.GetReply()), 10, 64)
+	case one.reads():
+		var m quernv1.CounterServiceGetResponse
+		err := proto.Unmarshal(reply, &m)
+		return m.GetValue(), err
+	default:
+		var m quernv1.CounterServiceAddResponse
+		err := proto.Unmarshal(reply, &m)
+		return m.GetValue(), err
+	}
+}
+
 func (r *tallies) begin() int {
 	r.round, r.declared = r.round+1, false
-	r.keys, r.values, r.sessions = nil, make(map[string]int64), make(map[uint32]*tallySession)
-	for i := range 8 {
-		key := fmt.Sprintf("tally-%d-%d", r.round, i)
-		r.keys, r.sessions[keyspace.Shard(key, r.world.shards)] = append(r.keys, key), new(tallySession)
+	r.targets, r.recent, r.sessions = nil, nil, make(map[uint32]*tallySession)
+	for i := range 6 {
+		key := fmt.Sprintf("%s-%d-%d", r.name, r.round, i)
+		target := &tallyTarget{key: key, shard: keyspace.Shard(key, r.world.shards), user: i%2 == 0}
+		r.targets, r.sessions[target.shard] = append(r.targets, target), new(tallySession)
 	}
 	return 1
 }
 
+// step sends a few batches without a pause. The first batch loads the grains and sessions, which
+// the next ones then find in memory even if the plan keeps few grains resident.
 func (r *tallies) step(k *worker) {
-	all := make([]*tally, 1+k.IntN(12))
-	for i := range all {
-		key := oneOf(k.dice, r.keys...)
-		shard := keyspace.Shard(key, r.world.shards)
-		r.sessions[shard].last++
-		all[i] = &tally{key: key, shard: shard, number: r.sessions[shard].last}
+	targets := r.targets[k.IntN(len(r.targets)):]
+	targets = targets[:1+k.IntN(len(targets))]
+	for range 1 + k.IntN(3) {
+		all := make([]*tally, 1+k.IntN(8))
+		for i := range all {
+			all[i] = r.newTally(k, oneOf(k.dice, targets...))
+		}
+		r.complete(k, all)
+		r.settle(all)
 	}
-	for slices.ContainsFunc(all, func(one *tally) bool { return one.value == 0 }) || k.oneIn(8) {
-		result := k.attempt(func(ctx context.Context) error { return r.attempt(ctx, k, all) })
+}
+
+func (r *tallies) newTally(k *worker, target *tallyTarget) *tally {
+	one := &tally{target: target}
+	switch session := r.sessions[target.shard]; k.IntN(5) {
+	case 0, 1:
+		session.last++
+		one.number = session.last
+	case 2, 3:
+		one.id = fmt.Sprint("op-", k.newID())
+	}
+	return one
+}
+
+// complete sends the commands until each has a reply. It repeats only a few of the increments that
+// have a reply, because a repeat would apply a lost increment again, and so hide the loss.
+func (r *tallies) complete(k *worker, all []*tally) {
+	for slices.ContainsFunc(all, func(one *tally) bool { return !one.answered }) {
+		repeats := k.oneIn(3)
+		some := slices.DeleteFunc(slices.Concat(r.recent, all), func(one *tally) bool {
+			return one.answered && (!repeats || one.reads() || !k.oneIn(4))
+		})
+		if k.oneIn(12) {
+			k.abandonNext(4 * r.world.latency)
+		}
+		result := k.attempt(func(ctx context.Context) error { return r.attempt(ctx, k, some) })
 		if r.stream != nil && (result.err != nil || k.oneIn(20)) {
 			r.stream.Close()
 			r.stream, r.declared = nil, false
@@ -82,48 +224,74 @@ func (r *tallies) step(k *worker) {
 			pass(50*time.Millisecond + k.upTo(300*time.Millisecond))
 		}
 	}
-	slices.SortFunc(all, func(a, b *tally) int { return int(a.value - b.value) })
-	for _, one := range all {
-		if r.values[one.key]++; one.value != r.values[one.key] {
-			r.world.violate("an increment of %s returned %d, want %d", one.key, one.value, r.values[one.key])
+}
+
+// settle checks the values that the commands of a batch have returned, and settles the numbers of
+// the increments that are no longer recent.
+func (r *tallies) settle(all []*tally) {
+	reads := slices.DeleteFunc(slices.Clone(all), func(one *tally) bool { return !one.reads() })
+	for _, one := range reads {
+		if one.value < one.target.value {
+			r.world.violate("a read of %s returned %d after %d increments", one.target.key, one.value, one.target.value)
 		}
-		r.sessions[one.shard].settled = r.sessions[one.shard].last
+	}
+	writes := slices.DeleteFunc(all, (*tally).reads)
+	r.recent = append(r.recent, writes...)
+	slices.SortFunc(writes, func(a, b *tally) int { return cmp.Compare(a.value, b.value) })
+	for _, one := range writes {
+		if one.target.value++; one.value != one.target.value {
+			r.world.violate("an increment of %s returned %d, want %d", one.target.key, one.value, one.target.value)
+		}
+	}
+	for _, one := range reads {
+		if one.value > one.target.value {
+			r.world.violate("a read of %s returned %d before increment %d", one.target.key, one.value, one.target.value+1)
+		}
+	}
+	for ; len(r.recent) > recentTallies; r.recent = r.recent[1:] {
+		if one := r.recent[0]; one.number != 0 {
+			r.sessions[one.target.shard].settled = one.number
+		}
 	}
 }
 
-// attempt sends the increments once, and waits for all of their results.
+// attempt sends the commands once, and waits for all of their results.
 func (r *tallies) attempt(ctx context.Context, k *worker, all []*tally) error {
+	w := r.world
 	if r.stream == nil {
-		c, err := r.world.network.Host(clientIPs[0]).Dial(ctx, oneOf(k.dice, r.world.machines...).addr())
+		m := oneOf(k.dice, w.machines...)
+		c, err := w.network.Host(clientIPs[0]).Dial(ctx, m.addr())
 		if err != nil {
 			return err
 		}
 		if r.stream, err = protocol.Dial(ctx, c, time.Second, protocol.ConnConfig{MaxFrame: 4 << 20}); err != nil {
 			return err
 		}
+		r.node, r.owners = m.name, make(map[uint32]string)
 	}
 	defer context.AfterFunc(ctx, r.stream.Close)()
 	if err := r.openSessions(); err != nil {
 		return err
 	}
 	frame, open := r.frame(all, k.oneIn(2))
+	began := time.Now()
+	for _, one := range all {
+		one.began = cmp.Or(one.began, began)
+	}
 	if err := r.stream.Send(frame); err != nil {
 		return err
 	}
 	var failed error
-	answer := func(at tallyPlace, reply []byte, e *quernv1.StreamError) {
-		var added quernv1.CounterServiceAddResponse
+	answer := func(at tallyPlace, batched bool, reply []byte, e *quernv1.StreamError) {
 		switch one := open[at]; {
 		case one == nil:
-			r.world.violate("command %d of batch %d was answered twice", at.place, at.batch)
+			w.violate("command %d of batch %d was answered twice", at.place, at.batch)
 		case e != nil:
 			if failed = errors.New(e.GetReason()); e.GetReason() == failure.SessionExpired.String() || e.GetReason() == failure.Internal.String() {
-				r.world.violate("an increment of %s failed with %v", one.key, e)
+				w.violate("a %s command for %s failed with %v", one.class(), one.target.key, e)
 			}
-		case proto.Unmarshal(reply, &added) != nil || added.GetValue() == 0 || one.value != 0 && one.value != added.GetValue():
-			r.world.violate("an increment of %s returned %d after it had returned %d", one.key, added.GetValue(), one.value)
 		default:
-			one.value = added.GetValue()
+			r.note(one, batched, reply)
 		}
 		delete(open, at)
 	}
@@ -137,13 +305,49 @@ func (r *tallies) attempt(ctx context.Context, k *worker, all []*tally) error {
 	return failed
 }
 
+// note checks and records a reply. The argument batched is true if the command ran in its batch.
+func (r *tallies) note(one *tally, batched bool, reply []byte) {
+	w, key := r.world, one.target.key
+	value, err := one.decode(reply)
+	if err != nil {
+		w.violate("a %s command for %s has an invalid reply: %v", one.class(), key, err)
+	}
+	if one.answered {
+		if value != one.value {
+			w.violate("a %s increment of %s returned %d after it had returned %d", one.class(), key, value, one.value)
+		}
+		if one.uncounted {
+			one.uncounted = false
+			w.countBatched(one.class() + " repeated")
+		}
+		return
+	}
+	one.answered, one.value, one.uncounted = true, value, batched
+	// A reply that comes too early loses a write only if a fault follows immediately, which is rare.
+	// So compare the time with that of the fastest round trip and the fastest write to a disk.
+	if took, least := time.Since(one.began), w.latency+w.syncTime/2; !one.reads() && took < least {
+		w.violate("a %s increment of %s was answered after %v, but cannot have been durable before %v", one.class(), key, took, least)
+	}
+	switch {
+	case !batched:
+	case r.owners[one.target.shard] == r.node:
+		w.countBatched(one.class() + " direct")
+	default:
+		w.countBatched(one.class() + " forwarded")
+	}
+}
+
 func (r *tallies) receive() (*quernv1.GrainServiceStreamResponse, error) {
 	frame, err := r.stream.Recv()
 	if err != nil {
 		return nil, fmt.Errorf("the stream has ended: %v", err) //nolint:errorlint // the reason says nothing about the commands
 	}
 	m := new(quernv1.GrainServiceStreamResponse)
-	return m, proto.Unmarshal(frame, m)
+	err = proto.Unmarshal(frame, m)
+	for _, origin := range m.GetOrigins() {
+		r.owners[origin.GetShard()] = origin.GetNode()
+	}
+	return m, err
 }
 
 // openSessions opens the sessions that do not exist yet.
@@ -176,35 +380,50 @@ func (r *tallies) openSessions() error {
 	return nil
 }
 
-// frame encodes the increments, and returns the position of each.
+// frame encodes the commands, and returns the position of each.
 func (r *tallies) frame(all []*tally, wide bool) (frame []byte, places map[tallyPlace]*tally) {
-	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.CounterAdd.Procedure}}}
+	m := new(quernv1.GrainServiceStreamRequest)
 	if !r.declared {
 		r.declared = true
+		for i, method := range tallyMethods {
+			m.Methods = append(m.Methods, &quernv1.StreamMethod{Ref: uint32(i + 1), Procedure: method.Procedure})
+		}
 		for shard, session := range r.sessions {
 			m.Sessions = append(m.Sessions, &quernv1.StreamSession{Shard: shard, Id: session.id})
 		}
+	}
+	// The writes of a batch for one shard have consecutive numbers, or none.
+	type sequel struct {
+		shard  uint32
+		number uint64 // the number of the next write, or 0
 	}
 	var (
 		commands protocol.WideBatch
 		requests []byte
 	)
-	places, batches := make(map[tallyPlace]*tally), make(map[uint32]*quernv1.StreamBatch)
+	places, batches := make(map[tallyPlace]*tally), make(map[sequel]*quernv1.StreamBatch)
 	for i, one := range all {
-		request, _ := proto.Marshal(&quernv1.CounterServiceAddRequest{Key: one.key})
-		settled := r.sessions[one.shard].settled
+		method, request := one.encode()
+		shard, settled := one.target.shard, uint64(0)
+		if one.number != 0 {
+			settled = r.sessions[shard].settled
+		}
 		if wide {
-			commands.Add(&protocol.Command{Number: one.number, Settled: settled, Hash: uint16(one.shard), Method: 1})
+			commands.Add(&protocol.Command{Number: one.number, Settled: settled, Hash: uint16(shard), Method: method})
 			requests, places[tallyPlace{1, uint32(i)}] = protocol.AppendBatchRequest(requests, request), one
 			continue
 		}
-		b := batches[one.shard]
+		next := sequel{shard, one.number}
+		b := batches[next]
 		if b == nil {
-			b = &quernv1.StreamBatch{Id: uint64(i + 1), Shard: one.shard, Number: one.number, Settled: settled, Methods: []uint32{1}}
-			batches[one.shard], m.Batches = b, append(m.Batches, b)
+			b = &quernv1.StreamBatch{Id: uint64(i + 1), Shard: shard, Number: one.number, Settled: settled}
+			m.Batches = append(m.Batches, b)
 		}
-		places[tallyPlace{b.GetId(), uint32(len(b.GetRequests()))}] = one
-		b.Requests = append(b.Requests, request)
+		if one.number != 0 {
+			next.number++
+		}
+		batches[next], places[tallyPlace{b.GetId(), uint32(len(b.GetRequests()))}] = b, one
+		b.Methods, b.Requests = append(b.Methods, uint32(method)), append(b.Requests, request)
 	}
 	frame, _ = proto.Marshal(m)
 	if wide {
@@ -213,10 +432,11 @@ func (r *tallies) frame(all []*tally, wide bool) (frame []byte, places map[tally
 	return frame, places
 }
 
-// eachAnswer calls the given function for each command that a frame answers.
-func eachAnswer(m *quernv1.GrainServiceStreamResponse, answer func(at tallyPlace, reply []byte, e *quernv1.StreamError)) {
+// eachAnswer calls the given function for each command that a frame answers. A command that
+// has a reply of its own was deferred.
+func eachAnswer(m *quernv1.GrainServiceStreamResponse, answer func(at tallyPlace, batched bool, reply []byte, e *quernv1.StreamError)) {
 	for _, one := range m.GetReplies() {
-		answer(tallyPlace{one.GetId(), one.GetPlace()}, one.GetReply(), one.GetError())
+		answer(tallyPlace{one.GetId(), one.GetPlace()}, false, one.GetReply(), one.GetError())
 	}
 	for _, b := range m.GetBatches() {
 		failed := make(map[uint32]*quernv1.StreamError)
@@ -229,7 +449,7 @@ func eachAnswer(m *quernv1.GrainServiceStreamResponse, answer func(at tallyPlace
 				place = b.GetPlaces()[i]
 			}
 			if !slices.Contains(b.GetLater(), place) {
-				answer(tallyPlace{b.GetId(), place}, reply, failed[place])
+				answer(tallyPlace{b.GetId(), place}, true, reply, failed[place])
 			}
 		}
 	}
@@ -237,14 +457,18 @@ func eachAnswer(m *quernv1.GrainServiceStreamResponse, answer func(at tallyPlace
 
 func (r *tallies) check(to *client.Client) bool {
 	w := r.world
-	for key, want := range r.values {
+	for _, target := range r.targets {
 		var value int64
 		read := w.eventually("the tallies are read", func(ctx context.Context) (err error) {
-			value, err = to.Counter(key).Get(ctx)
+			if target.user {
+				value, err = showTally.Call(ctx, to, target.key, none{})
+			} else {
+				value, err = to.Counter(target.key).Get(ctx)
+			}
 			return err
 		})
-		if read && value != want {
-			w.violate("%s is %d after %d increments", key, value, want)
+		if read && value != target.value {
+			w.violate("%s is %d after %d increments", target.key, value, target.value)
 		}
 	}
 	return !w.failed()

@@ -44,13 +44,14 @@ type world struct {
 
 	mu         sync.Mutex // guards the fields below
 	injected   map[string]int
+	batched    map[string]int
 	violations []string
 }
 
 // simulate runs a plan in the caller's bubble, and writes the logs of all nodes to output.
 func simulate(p plan, output io.Writer) report {
 	w := &world{
-		plan: p, began: time.Now(), output: output, injected: make(map[string]int),
+		plan: p, began: time.Now(), output: output, injected: make(map[string]int), batched: make(map[string]int),
 		network: memnet.New(p.seed, p.latency), consul: clustertest.New(),
 	}
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
@@ -62,7 +63,7 @@ func simulate(p plan, output io.Writer) report {
 	w.run()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return report{int(w.operations.Load()), maps.Clone(w.injected), slices.Clone(w.violations)}
+	return report{int(w.operations.Load()), maps.Clone(w.injected), maps.Clone(w.batched), slices.Clone(w.violations)}
 }
 
 func (w *world) run() {
@@ -151,6 +152,13 @@ func (w *world) violate(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.violations = append(w.violations, fmt.Sprintf("at %.3fs: %s", time.Since(w.began).Seconds(), text))
+}
+
+// countBatched counts a command that ran in its batch, as one of batchCases.
+func (w *world) countBatched(name string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.batched[name]++
 }
 
 func (w *world) failed() bool {
