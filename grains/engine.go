@@ -135,6 +135,9 @@ func (m *machine[S]) Replay(request, reply proto.Message) error {
 	if q == nil || a == nil {
 		return m.unknownMethod(request)
 	}
+	if isBuiltInWrite(q.GetMethod()) { // its reply is always JSON
+		return nil
+	}
 	h := m.find(q.GetMethod())
 	if h == nil {
 		return m.unknownMethod(request)

@@ -21,16 +21,19 @@ import (
 // or as a Go value, and under either name of a renamed kind.
 func (m *machine[S]) Hash(request proto.Message) (hash kind.Hash, err error) {
 	q := encodedCommand(request)
-	h := m.find(q.GetMethod())
-	if h == nil {
+	var released, exact []byte
+	switch h := m.find(q.GetMethod()); {
+	case h != nil:
+		if released, exact, err = h.canonical(q); err != nil {
+			return hash, err
+		}
+	case isBuiltInWrite(q.GetMethod()):
+		released = bytes.TrimSpace(q.GetRequest())
+	default:
 		return hash, m.unknownMethod(request)
 	}
-	released, exact, err := h.canonical(q)
-	if err != nil {
-		return hash, err
-	}
 	sum := func(form []byte) uint64 {
-		digest := sha256.Sum256(append([]byte(string(m.stored)+"/"+h.name+"\x00"), form...))
+		digest := sha256.Sum256(append([]byte(string(m.stored)+"/"+q.GetMethod()+"\x00"), form...))
 		return binary.BigEndian.Uint64(digest[:])
 	}
 	if hash.Released = sum(released); exact != nil {

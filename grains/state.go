@@ -289,6 +289,12 @@ func (s *state[S]) react(t *kind.Turn, q *command, d *declaration, handle func(*
 	return s.finish(t, &seen.effects)
 }
 
+// isBuiltInWrite reports whether a method is built in and changes the grain, so that its calls may
+// have an idempotency key.
+func isBuiltInWrite(method string) bool {
+	return method == handles.GrainRetry || method == handles.GrainDrop || method == handles.GrainDelete
+}
+
 func isInboxMethod(method string) bool {
 	return method == handles.GrainMessages || method == handles.GrainRetry || method == handles.GrainDrop || method == kind.MethodWaits
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -185,9 +186,57 @@ func TestListingSkipsShardsWithoutStuckMessages(t *testing.T) {
 		if _, err := sends.Call(t.Context(), n, "sender", "receiver"); err != nil {
 			t.Fatal(err)
 		}
-		synctest.Wait()
+		time.Sleep(time.Second) // a shard that has just started may leave a message to its next sweep
 		if found, pages := listStuck(t, n, new(quernv1.MessageServiceListRequest)); len(found) != 1 || pages != 1 {
 			t.Errorf("got %d messages on %d pages, want one of each", len(found), pages)
+		}
+	})
+}
+
+// TestBuiltInWritesWithIdempotencyKeys checks that a repeat of $retry or $drop gets the first result.
+func TestBuiltInWritesWithIdempotencyKeys(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n, err := node.Open(t.Context(), node.Config{Store: node.StoreMemory, Shards: 2, Kinds: []*grains.Kind{faults()}, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer n.Close(t.Context())
+		// stuckID returns the ID of the only stuck message as JSON, or "" if no message is stuck.
+		stuckID := func() string {
+			time.Sleep(time.Second) // a shard that has just started may leave a message to its next sweep
+			found, _ := listStuck(t, n, new(quernv1.MessageServiceListRequest))
+			if len(found) == 0 {
+				return ""
+			}
+			return `"` + found[0].GetRef().GetId() + `"`
+		}
+		call := func(method, request, idempotencyKey string, want error) {
+			t.Helper()
+			var reply quernv1.GrainReply
+			err := n.Invoke(t.Context(), &handles.Operation{
+				Method: handles.GrainWrite, Key: "sender", IdempotencyKey: idempotencyKey, Reply: &reply,
+				Request: &quernv1.GrainCommand{Kind: "Fault", Key: "sender", Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON},
+			})
+			if !errors.Is(err, want) || err == nil && string(reply.GetReply()) != "{}" {
+				t.Errorf("%s %s with the key %q returns %q, %v; want the error %v", method, request, idempotencyKey, reply.GetReply(), err, want)
+			}
+		}
+		if _, err := sends.Call(t.Context(), n, "sender", "receiver"); err != nil {
+			t.Fatal(err)
+		}
+		id := stuckID()
+		call(handles.GrainRetry, id, "first", nil)
+		call(handles.GrainRetry, id, "first", nil)
+		call(handles.GrainDrop, id, "first", failure.IDReused)
+		id = stuckID() // the message has been refused again
+		call(handles.GrainDrop, id, "second", nil)
+		call(handles.GrainDrop, id, "second", nil)
+		call(handles.GrainDrop, `"0-0"`, "second", failure.IDReused)
+		call(handles.GrainDrop, id, "third", failure.InvalidField)
+		call(handles.GrainDelete, "", "fourth", failure.ConditionFailed)
+		if left := stuckID(); left != "" {
+			t.Errorf("the message %s is still stuck", left)
 		}
 	})
 }
