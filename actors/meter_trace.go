@@ -52,8 +52,11 @@ func (run *handlerRun) endSpan(err error) {
 	}
 }
 
-// traceAttempt starts the span of an attempt, and puts the span into the attempt's context. The
-// attempt's goroutine ends the span.
+// errAbandoned ends the span of an attempt that ignores the end of its context.
+var errAbandoned = failure.New(failure.DeadlineExceeded, "the attempt was abandoned")
+
+// traceAttempt starts the span of an attempt, and puts the span into the attempt's context. The span
+// ends when the task's function returns, or when the attempt is abandoned.
 func (m *meter) traceAttempt(a *attempt) {
 	if s := m.shard; s.rt.traces(a.run.Info) {
 		if of := s.rt.methods.attempts(a.kindIndex, a.name); of != nil {

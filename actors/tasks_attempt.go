@@ -244,7 +244,11 @@ func (a *attempt) releaseSlot() bool {
 // returned. Any goroutine may call it.
 func (a *attempt) abandon() {
 	s := a.activation.owner
-	if a.releaseSlot() && !s.rt.stopping.Load() {
+	if !a.releaseSlot() {
+		return
+	}
+	a.context.span.End(errAbandoned) // the function may never return, and a second End has no effect
+	if !s.rt.stopping.Load() {
 		s.counts.abandoned.Add(1)
 		s.rt.taskLog(a.kindIndex, a.run.Key, a.name).Error("task is still running 5s after its context ended; its result will be dropped", slog.Any("attempt", a.run.Attempt))
 	}

@@ -3,12 +3,14 @@ package node_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
@@ -227,6 +229,39 @@ root
 			test.run(ctx)
 			root.End()
 			check(test.name, test.want)
+		}
+	})
+}
+
+// TestTraceOfAbandonedTask checks that the span of a task ends even if the task's function hangs.
+func TestTraceOfAbandonedTask(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		spans, release := new(recorder), make(chan struct{})
+		provider := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans))
+		hanging := grains.New("Chore",
+			grains.OnWrite(choreDo, func(_ *int, t *grains.Turn, _ string) (int, error) {
+				choreFetch.Start(t, "", grains.Timeout(time.Second), grains.Attempts(1))
+				return 0, nil
+			}),
+			grains.OnTask(choreFetch, func(*grains.TaskTurn, string) (int, error) { <-release; return 0, nil },
+				func(*int, *grains.Turn, grains.Result[string, int]) error { return nil }))
+		n, err := node.Open(t.Context(), node.Config{
+			Store: node.StoreMemory, Shards: 1, Kinds: []*grains.Kind{hanging}, TracerProvider: provider, Logger: slog.New(slog.DiscardHandler),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer n.Close(t.Context())
+		defer close(release)
+		ctx, root := provider.Tracer("test").Start(t.Context(), "root")
+		if _, err := choreDo.Call(ctx, n, "k", ""); err != nil {
+			t.Fatal(err)
+		}
+		root.End()
+		time.Sleep(time.Minute)
+		if got := spans.take(t); !strings.Contains(got, "task Chore/Fetch task DEADLINE_EXCEEDED\n") {
+			t.Errorf("the spans are\n%s", got)
 		}
 	})
 }
