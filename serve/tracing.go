@@ -56,7 +56,7 @@ func startTracing(ctx context.Context, log *slog.Logger, program string) (_ trac
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), flushTimeout)
 		defer cancel()
 		if err := provider.Shutdown(ctx); err != nil {
-			log.WarnContext(ctx, "the last spans were not sent", slog.String("err", secret.Hide(err.Error())))
+			log.WarnContext(ctx, "the last spans were not sent", slog.String("err", exportError(err)))
 		}
 	}
 }
@@ -123,6 +123,13 @@ type exportErrors struct {
 func (e *exportErrors) Handle(err error) {
 	now, last := time.Now(), e.last.Load()
 	if (last == nil || now.Sub(*last) >= exportErrorEvery) && e.last.CompareAndSwap(last, &now) {
-		e.log.Warn("tracing failed; spans may be lost", slog.String("err", secret.Hide(err.Error())))
+		e.log.Warn("tracing failed; spans may be lost", slog.String("err", exportError(err)))
 	}
+}
+
+// exportError returns the text of an error of the SDK, without the body of the collector's response.
+// That body may be megabytes long, and may repeat the credentials that the collector has rejected.
+func exportError(err error) string {
+	text, _, _ := strings.Cut(err.Error(), "body: ")
+	return secret.Hide(strings.TrimRight(text, " :("))
 }

@@ -224,6 +224,50 @@ func TestCollectorThatHangs(t *testing.T) {
 	stop()
 }
 
+// TestCollectorThatRepeatsCredentials checks that the log has the status of a rejection, but not its body.
+func TestCollectorThatRepeatsCredentials(t *testing.T) {
+	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		http.Error(w, "unknown key "+r.Header.Get("Authorization"), http.StatusUnauthorized)
+	}))
+	defer receiver.Close()
+	setTracing(t, "OTEL_EXPORTER_OTLP_ENDPOINT="+receiver.URL, "OTEL_EXPORTER_OTLP_HEADERS=authorization=secret", "OTEL_BSP_SCHEDULE_DELAY=3600000")
+	provider, stop := startTracing(t.Context(), slog.New(slog.DiscardHandler), "shop")
+	defer stop()
+	_, span := provider.Tracer("test").Start(t.Context(), "lost")
+	span.End()
+	flusher, _ := provider.(interface {
+		ForceFlush(ctx context.Context) error
+	})
+	err := flusher.ForceFlush(t.Context())
+	if err == nil {
+		t.Fatal("the export succeeded")
+	}
+	var log strings.Builder
+	(&exportErrors{log: slog.New(slog.NewTextHandler(&log, nil))}).Handle(err) // the global handler also gets the errors of other tests
+	if text := log.String(); !strings.Contains(text, "401 Unauthorized") || strings.Contains(text, "secret") {
+		t.Errorf("the log says %q", text)
+	}
+}
+
+// sharedLog is a buffer to which the exporter of an earlier test may still write, through the SDK's
+// global error handler.
+type sharedLog struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (l *sharedLog) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(b)
+}
+
+func (l *sharedLog) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
 func TestTracingVariables(t *testing.T) {
 	receiver := httptest.NewServer(http.NotFoundHandler())
 	defer receiver.Close()
@@ -244,7 +288,7 @@ func TestTracingVariables(t *testing.T) {
 		{[]string{"OTEL_EXPORTER_OTLP_ENDPOINT=ann:secret@127.0.0.1:1"}, false, "must be a URL"},
 	} {
 		setTracing(t, test.variables...)
-		var log strings.Builder
+		var log sharedLog
 		provider, stop := startTracing(t.Context(), slog.New(slog.NewTextHandler(&log, nil)), "shop")
 		stop()
 		text := log.String()
