@@ -46,7 +46,8 @@ export function messages(query, page, kinds, { act, reload, show }) {
   const filter = filterOf(query);
   const found = page?.messages ?? [];
   const picked = found.filter((message) => selected.has(idOf(message)));
-  const button = (title, action, find, enabled) => h("button", { type: "button", disabled: !enabled || busy !== "", onclick: () => act(() => change(action, find, show, reload)) }, title);
+  const button = (title, action, find, enabled, scope) =>
+    h("button", { type: "button", disabled: !enabled || busy !== "", onclick: () => act(() => change(action, find, scope, show, reload)) }, title);
   const all = async () => (await list(filter, "", Infinity)).messages;
   return h("section", {}, h("h1", {}, "Stuck messages"),
     h("p", {}, "A message is stuck if it was refused and its sender has no handler for the refusal, or if it has failed at least three times."),
@@ -60,7 +61,7 @@ export function messages(query, page, kinds, { act, reload, show }) {
           show();
         } }, picked.length ? "Select none" : "Select this page"),
         button("Retry selected", "Retry", () => picked, picked.length > 0), button("Drop selected", "Drop", () => picked, picked.length > 0),
-        h("span", { class: "gap" }), button("Retry all that match", "Retry", all, true), button("Drop all that match", "Drop", all, true)),
+        h("span", { class: "gap" }), button("Retry all that match", "Retry", all, true, scopeOf(filter)), button("Drop all that match", "Drop", all, true, scopeOf(filter))),
       table("stuck", "A refused message waits at its sender, and a failing message waits at its recipient.",
         ["Select", "Waits at", "Status", "Message", "Request", "Error", "Sent"], found.map((message) => row(message, show))),
     ],
@@ -97,20 +98,27 @@ function row(message, show) {
   ];
 }
 
+// scopeOf says which messages a filter selects. The form may show another filter, which the user has
+// typed but not submitted.
+function scopeOf(filter) {
+  const parts = Object.entries(filter).map(([field, value], i) => [i ? ", " : "", `${field} `, name(JSON.stringify(value))]);
+  return parts.length ? ["These messages match the last search: ", parts, ". "] : "These are all stuck messages, without any filter. ";
+}
+
 // approved asks whether to retry or drop the messages. To drop several messages, the user must type
 // their number.
-function approved(action, messages) {
+function approved(action, messages, scope) {
   const n = messages.length;
   const question = `${action} ${n} ${n === 1 ? "message" : "messages"}?`;
-  if (action === "Retry") return ask(question, "Refused messages are sent again, and failed messages are tried again now. Each message is still applied only once.", action);
+  if (action === "Retry") return ask(question, [scope, "Refused messages are sent again, and failed messages are tried again now. Each message is still applied only once."], action);
   const background = messages.filter(({ task, schedule }) => task || schedule).length;
-  return ask(question, `A dropped message is never applied. This cannot be undone.${background ? ` It also cancels ${plural(background, "task or periodic reminder", "tasks or periodic reminders")}.` : ""}`,
+  return ask(question, [scope, `A dropped message is never applied. This cannot be undone.${background ? ` It also cancels ${plural(background, "task or periodic reminder", "tasks or periodic reminders")}.` : ""}`],
     action, n > 1 ? [{ label: `Type ${n} to confirm `, pattern: String(n), inputmode: "numeric", autocomplete: "off" }] : []);
 }
 
 // change retries or drops the messages that find returns, and returns a summary. Only messages that
 // the user has approved are changed, even if more messages have become stuck since.
-async function change(action, find, show, reload) {
+async function change(action, find, scope, show, reload) {
   const report = (text) => {
     busy = text;
     show();
@@ -122,7 +130,7 @@ async function change(action, find, show, reload) {
     const messages = await find();
     report("");
     if (!messages.length) return "No stuck messages match.";
-    if (!(await approved(action, messages))) return "";
+    if (!(await approved(action, messages, scope))) return "";
     summary = () => `${action === "Retry" ? "Retried" : "Dropped"} ${sum.done} of ${plural(messages.length, "message")}${sum.gone ? `; ${sum.gone} had already gone` : ""}.`;
     for (let at = 0; at < messages.length; at += perCall) {
       report(summary());
