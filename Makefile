@@ -64,11 +64,17 @@ cluster: build consul postgres ## Start a local cluster of three nodes with Cons
 .PHONY: test
 test: services ## Run the tests that CI runs (PKG=… RACE=1 TESTFLAGS=…), or selected tests at full size (RUN=…)
 	@scripts/test.sh $(if $(RACE),-race) -vet=off -p=3 -parallel=4 -shuffle=on -timeout=$(if $(RACE),45m,15m) \
-	  $(if $(RUN),-run='$(RUN)',-short -skip='^($(SKIP))$$') $(if $(filter ./...,$(PKG)),$(WAITING)) $(PKG) $(TESTFLAGS)
+	  $(if $(RUN),-run='$(RUN)',-short -skip='^($(SKIP))$$') $(if $(filter ./...,$(PKG)),$(WAITING) $(if $(RUN),./...,$(filter-out $(DEFERRED),$(TESTED))),$(PKG)) $(TESTFLAGS)
 
 # Many tests spend their time waiting, so make test runs more of them at once than there are CPUs,
 # and starts with the packages that wait longest. It skips go vet, which make lint includes.
-WAITING = ./internal/test/cluster ./internal/test/crash ./storage/postgres ./cmd/quern ./internal/test/repo/deploy ./internal/test/repo/listings
+WAITING = ./internal/test/crash ./storage/postgres ./cmd/quern ./internal/test/repo/deploy ./internal/test/repo/listings
+
+# The packages that have tests.
+TESTED = $(patsubst github.com/quern-io/quern%,.%,$(shell go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...))
+# make test leaves these packages to make test-long, unless PKG or RUN selects them. Each of them
+# takes long to compile and link, and tests examples, tools or paths that other packages also cover.
+DEFERRED = ./examples/% ./bench/peers ./internal/test/cluster ./internal/test/console ./internal/test/long ./internal/test/rig/%
 
 # make test leaves these tests to make test-long, unless RUN selects them.
 SKIP = $(LONG)|$(COSTLY)
@@ -96,12 +102,12 @@ test-long: ## Run everything that make test skips: the next four targets and fiv
 
 # With the build tag long, these packages have more tests, longer faults and real-time limits.
 TIMED = ./internal/test/cluster ./internal/test/crash ./internal/test/long
-# The packages in which make test shortens or skips a test. It runs all other packages in full.
+# The packages in which make test shortens or skips a test.
 SHORTENED = $(sort $(patsubst %/,%,$(dir $(shell grep -rlE --include='*.go' --exclude-dir='.?*' 'testing\.Short\(\)|^func ($(SKIP))\b' .))))
 
 .PHONY: test-whole test-race test-faults test-race-faults
-test-whole: ## Run at full size the packages that make test shortens, except those in test-faults
-	$(MAKE) test RUN=. PKG='$(filter-out $(TIMED),$(SHORTENED))'
+test-whole: ## Run at full size the packages that make test shortens or defers, except those in test-faults
+	$(MAKE) test RUN=. PKG='$(filter-out $(TIMED),$(sort $(SHORTENED) $(filter $(DEFERRED),$(TESTED))))'
 
 test-race: ## Run the short tests with the race detector, except those in test-race-faults
 	$(MAKE) test RACE=1 SKIP='$(LONG)' PKG="$$(go list ./... | grep -v internal/test/cluster | xargs)"
