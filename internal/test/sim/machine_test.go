@@ -96,6 +96,15 @@ func (m *machine) leads() bool {
 	return slices.ContainsFunc(store.Members(), func(r replicated.Member) bool { return r.Leads && r.ID == store.Member() })
 }
 
+// voters returns the number of Raft voters that the machine's node knows, or 0 if the node is down.
+func (m *machine) voters() int {
+	n := m.running()
+	if n == nil {
+		return 0
+	}
+	return len(slices.DeleteFunc(n.Replica().Members(), func(r replicated.Member) bool { return !r.Votes }))
+}
+
 // start starts a new process. The method does not wait for the node, which may not become ready
 // until other nodes start.
 func (m *machine) start() {

@@ -41,7 +41,7 @@ type tallies struct {
 	recent   []*tally                 // the latest increments of earlier steps, oldest first
 
 	stream *protocol.Conn    // nil if there is no connection
-	node   string            // the node at the other end of the stream
+	node   *machine          // the node at the other end of the stream
 	owners map[uint32]string // by shard, as that node has announced them
 	// declared is true if the stream knows the sessions. Declaring a session again would make the
 	// node look it up again, and so defer the commands.
@@ -267,7 +267,7 @@ func (r *tallies) attempt(ctx context.Context, k *worker, all []*tally) error {
 		if r.stream, err = protocol.Dial(ctx, c, time.Second, protocol.ConnConfig{MaxFrame: 4 << 20}); err != nil {
 			return err
 		}
-		r.node, r.owners = m.name, make(map[uint32]string)
+		r.node, r.owners = m, make(map[uint32]string)
 	}
 	defer context.AfterFunc(ctx, r.stream.Close)()
 	if err := r.openSessions(); err != nil {
@@ -324,13 +324,14 @@ func (r *tallies) note(one *tally, batched bool, reply []byte) {
 	}
 	one.answered, one.value, one.uncounted = true, value, batched
 	// A reply that comes too early loses a write only if a fault follows immediately, which is rare.
-	// So compare the time with that of the fastest round trip and the fastest write to a disk.
-	if took, least := time.Since(one.began), w.latency+w.syncTime/2; !one.reads() && took < least {
+	// So compare the time with the minimum for a round trip to the node, a round trip to another
+	// voter, and a write to that voter's disk.
+	if took, least := time.Since(one.began), 2*w.latency+w.syncTime/2; !one.reads() && took < least && r.node.voters() > 1 {
 		w.violate("a %s increment of %s was answered after %v, but cannot have been durable before %v", one.class(), key, took, least)
 	}
 	switch {
 	case !batched:
-	case r.owners[one.target.shard] == r.node:
+	case r.owners[one.target.shard] == r.node.name:
 		w.countBatched(one.class() + " direct")
 	default:
 		w.countBatched(one.class() + " forwarded")
