@@ -86,7 +86,7 @@ func TestOverflowEndsSubscriptions(t *testing.T) {
 			if publishers > 1 {
 				return
 			}
-			if ended := p.listed("issues.ended"); len(ended) == 0 || !strings.Contains(ended[0], `"seq":"1"`) || !strings.Contains(ended[0], "limits 20 and") {
+			if ended := p.listed("issues.ended"); len(ended) == 0 || !strings.Contains(ended[0], `"seq":"1"`) || !strings.Contains(ended[0], "entries (limit 20)") {
 				t.Errorf("the ended subscriptions are %q, want the first one to have ended at entry 1 because of the limit", ended)
 			}
 		})
