@@ -166,17 +166,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		changed = false
 		b.fail(cmd, err)
 	}
-	switch {
-	case cmd.Err != nil && isNoAnswer(cmd.Err):
-	case client != nil:
-		s.sessions.keepCommand(client, cmd)
-		r.flags |= client.flags
-	case id != "":
-		result := record.Result{Reply: cmd.Reply, Refusal: cmd.Err, Hash: b.hashes[place], User: b.info.UserName()}
-		if err := s.dedup.keepNew(g, id, &result); err != nil { // only a refusal can fail to encode
-			b.fail(cmd, err)
-		}
-	}
+	r.keepResult(s, place, g, client, id)
 	s.finishTurn(g, changed, before)
 	if s.rt.gated && g.is(dirty) {
 		b.changes[place] = commandChange{g, client}
@@ -188,6 +178,24 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	}
 	r.turns++
 	return true
+}
+
+// keepResult stores the result of a command on g, so that a repeat gets the same result. The result
+// goes into the session in the argument client if that is not nil, and otherwise under the
+// idempotency key id if that is not empty.
+func (r *commandRunner) keepResult(s *shard, place uint32, g, client *grain, id string) {
+	b := r.part.batch
+	switch cmd := &b.list[place]; {
+	case cmd.Err != nil && isNoAnswer(cmd.Err):
+	case client != nil:
+		s.sessions.keepCommand(client, cmd)
+		r.flags |= client.flags
+	case id != "":
+		result := record.Result{Reply: cmd.Reply, Refusal: cmd.Err, Hash: b.hashes[place], User: b.info.UserName()}
+		if err := s.dedup.keepNew(g, id, &result); err != nil { // only a refusal can fail to encode
+			b.fail(cmd, err)
+		}
+	}
 }
 
 // leaveRest leaves the commands after the running one to the caller, and makes the running one the

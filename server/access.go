@@ -54,13 +54,13 @@ func (c *core) forwarded(ctx context.Context) bool {
 	return len(to)+len(hops) > 0 && c.fromNode(ctx)
 }
 
-// check authorizes a short-lived call.
-func (c *core) check(ctx context.Context, n *access.Need, request proto.Message) *failure.Error {
-	_, refused := c.checkUser(ctx, n, request)
+// check authorizes a short-lived call whose rights do not depend on its request.
+func (c *core) check(ctx context.Context, n *access.Need) *failure.Error {
+	_, refused := c.checkUser(ctx, n, nil)
 	return refused
 }
 
-// checkUser is like check, and also returns a context that holds the caller's user.
+// checkUser authorizes a short-lived call, and returns a context that holds the caller's user.
 func (c *core) checkUser(ctx context.Context, n *access.Need, request proto.Message) (context.Context, *failure.Error) {
 	if c.access == nil || c.forwarded(ctx) {
 		return ctx, nil
@@ -115,7 +115,7 @@ func whyEnded(ctx context.Context, err error) error {
 // user-defined kinds.
 func (c *core) onlyKnown(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
-		if refused := c.check(stream.Context(), access.Known, nil); refused != nil {
+		if refused := c.check(stream.Context(), access.Known); refused != nil {
 			return wire.Status(refused).Err()
 		}
 	}
@@ -301,7 +301,7 @@ func (r *revocable) ended(err error) error {
 // refuseMetrics rejects a request for the metrics if the caller lacks the permission, and reports
 // whether the request was rejected.
 func (s *Server) refuseMetrics(w http.ResponseWriter, r *http.Request) bool {
-	refused := s.core.check(r.Context(), access.Metrics, nil)
+	refused := s.core.check(r.Context(), access.Metrics)
 	if refused == nil {
 		return false
 	}

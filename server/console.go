@@ -82,7 +82,7 @@ func (c *console) serveFile(w http.ResponseWriter, r *http.Request) {
 
 // serveActivity serves the cluster's activity as JSON.
 func (c *console) serveActivity(w http.ResponseWriter, r *http.Request) {
-	if refused := c.core.check(r.Context(), access.NeedOf(quernv1.MaintenanceService_Activity_FullMethodName), nil); refused != nil {
+	if refused := c.core.check(r.Context(), access.NeedOf(quernv1.MaintenanceService_Activity_FullMethodName)); refused != nil {
 		setChallenge(w.Header(), refused)
 		writeText(w, refused.Reason.HTTP(), refused.Error())
 		return

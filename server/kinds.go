@@ -49,7 +49,7 @@ func listKinds(ctx context.Context, c *caller, in *quernv1.KindServiceListReques
 
 // serveOpenAPI serves the document of the methods and feeds that the caller may use.
 func (c *core) serveOpenAPI(w http.ResponseWriter, r *http.Request) {
-	if refused := c.check(r.Context(), access.Known, nil); refused != nil {
+	if refused := c.check(r.Context(), access.Known); refused != nil {
 		setChallenge(w.Header(), refused)
 		writeText(w, refused.Reason.HTTP(), refused.Error())
 		return

@@ -132,7 +132,6 @@ const (
 type shardState struct {
 	session   *sessionRef // the stream's own session for the shard; belongs to the reader
 	announced uint64      // the last epoch sent to the client; guarded by mu
-	seen      uint64      // the reader's copy of the field announced, which the reader can read without mu
 }
 
 // shardState returns the stream's state for a shard, allocating the state if necessary. Only the

@@ -32,11 +32,13 @@ func TestCompletionInShells(t *testing.T) {
 		file, startup string
 	}{
 		"bash": {
-			[]string{"bash", "--rcfile", "rc", "-i"}, "rc",
+			[]string{"bash", "--rcfile", "rc", "-i"},
+			"rc",
 			"source $ROOT/usr/share/bash-completion/bash_completion; source <(quern completion bash)",
 		},
 		"zsh": {
-			[]string{root + "/bin/zsh", "-d", "-i"}, ".zshenv",
+			[]string{root + "/bin/zsh", "-d", "-i"},
+			".zshenv",
 			"module_path=($ROOT/usr/lib/*/zsh/*); fpath=($ROOT/usr/share/zsh/functions/**/*(/)); autoload compinit; compinit -u -D; source <(quern completion zsh)",
 		},
 		"fish": {[]string{root + "/usr/bin/fish", "--no-config", "-i", "-C", "source rc"}, "rc", "set fish_function_path $ROOT/usr/share/fish/functions; fish_default_key_bindings; quern completion fish | source"},

@@ -84,6 +84,7 @@ func decode(b []byte, extended bool) (*Info, *failure.Error) {
 			parent = text
 		case fieldTraceState:
 			state = text
+		default: // a field of a later release
 		}
 	})
 	if i.invalid != nil {
@@ -102,6 +103,7 @@ func (i *Info) decodeEntry(b []byte) {
 			name = text
 		case fieldValue:
 			value = text
+		default: // a field of a later release
 		}
 	})
 	i.SetMeta(string(name), string(value))

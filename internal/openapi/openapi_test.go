@@ -114,7 +114,8 @@ func TestGoTypes(t *testing.T) {
 			"", `{"a":"0","B":"false","C":"\"\"","D":[false],"E":"2030-01-01T00:00:00Z","F":"2030-01-01T00:00:00Z"}`,
 		},
 		{
-			outer{}, "{$ref:openapi.outer}",
+			outer{},
+			"{$ref:openapi.outer}",
 			"{openapi.outer:{type:object,properties:{ID:" + flag + ",Note:" + flag + ",Shadowed:{type:string}},required:[ID,Shadowed]}}", `{"ID":false,"Note":false,"Shadowed":""}`,
 		},
 		{
@@ -122,11 +123,13 @@ func TestGoTypes(t *testing.T) {
 			"{openapi.tree:{type:object,properties:{left:{$ref:openapi.tree},More:{type:[array,null],items:{$ref:openapi.tree}}},required:[More]}}", `{"More":[]}`,
 		},
 		{
-			forest{}, "{anyOf:[{$ref:openapi.forest},{type:null}]}",
+			forest{},
+			"{anyOf:[{$ref:openapi.forest},{type:null}]}",
 			"{openapi.forest:{type:object,additionalProperties:{anyOf:[{$ref:openapi.forest},{type:null}]},propertyNames:{type:string}}}", "{}",
 		},
 		{
-			page[netip.Addr]{}, "{$ref:openapi.page_netip.Addr}",
+			page[netip.Addr]{},
+			"{$ref:openapi.page_netip.Addr}",
 			"{openapi.page_netip.Addr:{type:object,properties:{Item:{type:string}},required:[Item]}}", `{"Item":""}`,
 		},
 	} {

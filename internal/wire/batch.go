@@ -141,14 +141,20 @@ func ReadBatch(b []byte, into *Batch) error {
 			}
 		}
 	}
-	switch n := len(into.Methods); {
-	case c.err != nil:
+	if c.err != nil {
 		return c.err
-	case into.ID == 0 || len(into.Requests) == 0:
+	}
+	return into.complete(commands, others)
+}
+
+// complete checks a batch whose fields have been read, and decodes the commands of a wide batch.
+func (in *Batch) complete(commands []byte, others []uint64) error {
+	switch n := len(in.Methods); {
+	case in.ID == 0 || len(in.Requests) == 0:
 		return malformed("batch", errBatch)
 	case len(commands) > 0:
-		return into.readCommands(commands, others)
-	case n != 1 && n != len(into.Requests):
+		return in.readCommands(commands, others)
+	case n != 1 && n != len(in.Requests):
 		return malformed("batch", errBatch)
 	}
 	return nil

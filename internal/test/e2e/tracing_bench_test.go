@@ -36,7 +36,7 @@ func BenchmarkTracing(b *testing.B) {
 			for i := range contexts {
 				contexts[i], _ = provider.Tracer("bench").Start(trace.ContextWithSpanContext(b.Context(), unsampled), "request") //nolint:fatcontext // the contexts are siblings
 			}
-			contexts[0], _ = provider.Tracer("bench").Start(b.Context(), "request") //nolint:fatcontext // as above
+			contexts[0], _ = provider.Tracer("bench").Start(b.Context(), "request")
 		}
 		b.Run(name, func(b *testing.B) { benchmarkTracing(b, cfg, contexts[:]) })
 	}
