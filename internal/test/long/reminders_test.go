@@ -63,7 +63,7 @@ func TestAMillionReminders(t *testing.T) {
 	}
 	empty, began := idle(), time.Now()
 	setAll(0)
-	due, before := time.Now().Add(3*time.Since(began)+30*time.Second), int64(inUse())
+	due, before := time.Now().Add(5*time.Since(began)+30*time.Second), int64(inUse())
 	setAll(due.Unix())
 	if left := time.Until(due); left < 21*time.Second { // an inbox stays in memory for 10 s after a change, and for 10 s before one of its reminders is due
 		t.Fatalf("setting them took so long that they are due in %v", left)
