@@ -106,7 +106,7 @@ TIMED = ./internal/test/cluster ./internal/test/crash ./internal/test/long
 SHORTENED = $(sort $(patsubst %/,%,$(dir $(shell grep -rlE --include='*.go' --exclude-dir='.?*' 'testing\.Short\(\)|^func ($(SKIP))\b' .))))
 
 .PHONY: test-whole test-race test-faults test-race-faults
-test-whole: ## Run at full size the packages that make test shortens or defers, except those in test-faults
+test-whole: shells ## Run at full size the packages that make test shortens or defers, except those in test-faults
 	$(MAKE) test RUN=. PKG='$(filter-out $(TIMED),$(sort $(SHORTENED) $(filter $(DEFERRED),$(TESTED))))'
 
 test-race: ## Run the short tests with the race detector, except those in test-race-faults
