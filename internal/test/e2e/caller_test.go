@@ -105,7 +105,7 @@ func certificateHolder(t *testing.T, dir, cluster, name string) visitor {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pair, err := ca.Client(name, time.Minute)
+	pair, err := ca.Client(name, time.Hour) // a parallel subtest can wait for minutes before it starts
 	if err = errors.Join(err, pair.Write(dir, name, false)); err != nil {
 		t.Fatal(err)
 	}

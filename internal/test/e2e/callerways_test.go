@@ -132,7 +132,9 @@ func (v visitor) dial(t *testing.T, n *quern.Node, o client.Options) *client.Cli
 	if o.TLS = v.tls; v.token != "" {
 		o.Token = func() (string, error) { return v.token, nil }
 	}
-	c, err := client.DialWith(t.Context(), n.GRPCAddr(), o)
+	ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+	defer cancel()
+	c, err := client.DialWith(ctx, n.GRPCAddr(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
