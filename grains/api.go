@@ -3,11 +3,11 @@ package grains
 import "github.com/quern-io/quern/internal/kind"
 
 // API implements kind.Declarer.
-func (m *machine[S]) API() kind.API {
+func (m *machine) API() kind.API {
 	api := kind.API{Name: string(m.name), Feeds: publicFeeds(m.collections)}
 	for _, h := range m.handlers {
 		api.Methods = append(api.Methods, kind.Signature{
-			Name: h.name, Write: h.write, Slow: h.slow != nil, Internal: h.internal, Request: h.requestType, Reply: h.replyType,
+			Name: h.name, Write: h.write, Slow: h.slow != nil, Internal: h.internal, Request: h.request.goType, Reply: h.reply.goType,
 		})
 	}
 	return api
@@ -16,7 +16,7 @@ func (m *machine[S]) API() kind.API {
 func publicFeeds(all []*collection) (feeds []kind.PublicFeed) {
 	for _, c := range all {
 		if c.public {
-			feeds = append(feeds, kind.PublicFeed{Name: c.Name, Value: c.valueType})
+			feeds = append(feeds, kind.PublicFeed{Name: c.Name, Value: c.values.coder.goType})
 		}
 	}
 	return feeds

@@ -2,7 +2,7 @@ package grains
 
 import (
 	"bytes"
-	"fmt"
+	"context"
 	"sync"
 	"unsafe"
 
@@ -23,78 +23,127 @@ import (
 
 // call bundles an operation with its request and reply, so that a call needs only one pooled
 // object.
-type call[Q, A any] struct {
+type call struct {
 	op      handles.Operation
-	request request[Q, A]
-	reply   reply[Q, A]
+	request callRequest
+	reply   callReply
 }
 
-// request is a GrainCommand whose request is encoded on demand.
-type request[Q, A any] struct {
+// newCallWithRoom allocates a call together with room for a plain request and a plain reply.
+func newCallWithRoom[Q, A any]() *call {
+	all := new(struct {
+		call call
+		in   Q
+		out  A
+	})
+	all.call.request.in, all.call.reply.room = unsafe.Pointer(&all.in), unsafe.Pointer(&all.out)
+	return &all.call
+}
+
+// invoke sends a request, and returns the address of the reply. A plain reply is valid until the call
+// is recycled.
+func (c *call) invoke(ctx context.Context, to handles.Invoker, in unsafe.Pointer) (out unsafe.Pointer, err error) {
+	m := c.request.of
+	if len(m.problems) > 0 {
+		return nil, failure.New(failure.InvalidField, "%s cannot be called: %s", m, m.problems[0])
+	}
+	if err := c.request.set(in); err != nil {
+		return nil, failure.Wrap(err, failure.InvalidField, "cannot send the request of %s: %v", m, err)
+	}
+	if err := to.Invoke(ctx, &c.op); err != nil {
+		if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused { //nolint:errorlint // invokers do not wrap it
+			m.calls.put(c)
+		}
+		return nil, err
+	}
+	if out, err = c.reply.take(); err != nil {
+		return nil, failure.Wrap(err, failure.Internal, "%s was executed, but its reply cannot be decoded: %v", m, err)
+	}
+	return out, nil
+}
+
+// callRequest is a GrainCommand whose request is encoded on demand.
+type callRequest struct {
 	quernv1.GrainCommand
 
-	of      *method[Q, A]
-	in      Q
-	handed  bool   // true if the request is held as a Go value rather than encoded
+	of *method
+	// This field is the address of the call's own copy of the request. The field is nil if the method's
+	// calls are encoded immediately.
+	in      unsafe.Pointer
 	scratch []byte // buffer for the encoded request
 }
 
-// reply is a GrainReply whose reply is encoded on demand.
-type reply[Q, A any] struct {
-	quernv1.GrainReply
-
-	of     *method[Q, A]
-	out    A
-	handed bool // true if the reply is held as a Go value rather than encoded
-}
-
-// ProtoReflect implements proto.Message.
-func (r *request[Q, A]) ProtoReflect() protoreflect.Message {
-	if r.handed && r.Request == nil {
-		_ = r.encode(r.in) // pool.hand has already validated the request
+// set copies or encodes the request at an address, and validates the request.
+func (r *callRequest) set(in unsafe.Pointer) error {
+	flat := r.of.calls.in
+	switch {
+	case flat == nil:
+		return r.encode(in)
+	case in == nil:
+		r.in = r.of.request.empty()
+	case in != r.in:
+		flat.Copy(r.in, in)
 	}
-	return r.GrainCommand.ProtoReflect()
+	return describeInvalid(flat.Check(r.in))
 }
 
-func (r *request[Q, A]) encode(in Q) (err error) {
+func (r *callRequest) encode(in unsafe.Pointer) (err error) {
 	if r.scratch == nil {
 		r.scratch = []byte{}
 	}
-	r.scratch, err = r.of.request.append(r.scratch[:0], in, own(r.of.request.message != nil))
+	r.scratch, err = r.of.request.append(r.scratch[:0], in, r.of.request.own())
 	r.Request = r.scratch
 	return err
 }
 
-// ProtoReflect implements proto.Message.
-func (r *reply[Q, A]) ProtoReflect() protoreflect.Message {
-	if r.handed && r.Reply == nil {
-		r.Reply, _ = r.of.reply.append([]byte{}, r.out, own(r.of.reply.message != nil)) // already validated
+// encoded returns the command with its request encoded.
+func (r *callRequest) encoded() *command {
+	if r.in != nil && r.Request == nil {
+		_ = r.encode(r.in) // set has already validated the request
 	}
-	return r.GrainReply.ProtoReflect()
+	return &r.GrainCommand
 }
+
+// ProtoReflect implements proto.Message.
+func (r *callRequest) ProtoReflect() protoreflect.Message { return r.encoded().ProtoReflect() }
 
 // SizeVT encodes the request before calling the SizeVT that vtprotobuf generated, because the
 // generated code reads the fields directly.
-func (r *request[Q, A]) SizeVT() int {
-	_ = r.ProtoReflect()
-	return r.GrainCommand.SizeVT()
+func (r *callRequest) SizeVT() int { return r.encoded().SizeVT() }
+
+// callReply is a GrainReply whose reply is encoded on demand.
+type callReply struct {
+	quernv1.GrainReply
+
+	of     *method
+	handed bool           // true if the reply was passed as a Go value rather than encoded
+	out    unsafe.Pointer // the address of that value, until the caller takes it
+	room   unsafe.Pointer // memory for a reply that is flat and plain
 }
 
-// SizeVT is like request.SizeVT.
-func (r *reply[Q, A]) SizeVT() int {
-	_ = r.ProtoReflect()
-	return r.GrainReply.SizeVT()
+// encoded returns the GrainReply with its reply encoded.
+func (r *callReply) encoded() *answer {
+	if r.out != nil && r.Reply == nil {
+		r.Reply, _ = r.of.reply.append([]byte{}, r.out, r.of.reply.own()) // already validated
+	}
+	return &r.GrainReply
 }
+
+// ProtoReflect implements proto.Message.
+func (r *callReply) ProtoReflect() protoreflect.Message { return r.encoded().ProtoReflect() }
+
+// SizeVT is like callRequest.SizeVT.
+func (r *callReply) SizeVT() int { return r.encoded().SizeVT() }
 
 // UnmarshalVT decodes a GrainReply from a node, and immediately decodes the reply inside the
 // GrainReply.
-func (r *reply[Q, A]) UnmarshalVT(b []byte) error {
+func (r *callReply) UnmarshalVT(b []byte) error {
 	if err := r.UnmarshalVTUnsafe(b); err != nil {
 		return err
 	}
-	out, wrong := r.of.reply.decode(r.Reply, own(r.of.reply.message != nil), false)
+	out, wrong := r.of.reply.decode(r.Reply, r.of.reply.own(), false)
 	if wrong != nil {
-		r.Reply = bytes.Clone(r.Reply) // reply.take will report the error
+		r.Reply = bytes.Clone(r.Reply) // take will report the error
 	} else {
 		r.Reply, r.out, r.handed = nil, out, true
 	}
@@ -103,36 +152,53 @@ func (r *reply[Q, A]) UnmarshalVT(b []byte) error {
 
 // Reset clears the reply. A reply that was passed as a value was never decoded and has no unknown
 // fields, so Reset skips GrainReply.Reset, which would add about 10% to the time of a turn.
-func (r *reply[Q, A]) Reset() {
+func (r *callReply) Reset() {
 	if !r.handed {
 		r.GrainReply.Reset()
 	}
-	r.Reply, r.Encoding, r.handed = nil, 0, false
+	r.Reply, r.Encoding, r.out, r.handed = nil, 0, nil, false
 }
 
-// take returns the reply and transfers ownership of the reply to the caller.
-func (r *reply[Q, A]) take() (out A, err error) {
+// take returns the address of the reply, and transfers ownership of the reply to the caller.
+func (r *callReply) take() (out unsafe.Pointer, err error) {
 	if r.handed {
-		out = r.out
-		var none A
-		r.out = none
+		out, r.out = r.out, nil
 		return out, nil
 	}
-	return r.of.reply.decode(r.Reply, own(r.of.reply.message != nil), false)
+	return r.of.reply.decode(r.Reply, r.of.reply.own(), false)
+}
+
+// hand validates a handler's flat reply and passes it to the caller as a value, which the caller then
+// owns.
+func (r *callReply) hand(m *method, out unsafe.Pointer) (err error) {
+	if wrong := m.calls.out.Check(out); wrong != nil {
+		return failure.New(failure.HandlerFailed, "the reply of %s has %v; the change was undone", m, wrong)
+	}
+	if m.calls.out.Bound(out) > m.maxReply() {
+		if r.Reply, err = m.reply.append(nil, out, m.reply.own()); err != nil {
+			return failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply of %s: %v; the change was undone", m, err)
+		}
+		if size := len(r.Reply); size > m.maxReply() {
+			return m.replyTooLarge(size)
+		}
+	}
+	r.out, r.handed = out, true
+	return nil
 }
 
 // pool recycles the calls of one method.
-type pool[Q, A any] struct {
-	of *method[Q, A]
-	// These fields describe the flat types of the request (Q) and the reply (A). The fields are
-	// nil if calls are encoded.
-	in, out *plan.Flat
-	free    sync.Pool
-	op      *handles.Method
+type pool struct {
+	of *method
+	// These fields describe the flat types of the request and the reply. The fields are nil if calls
+	// are encoded.
+	in, out  *plan.Flat
+	free     sync.Pool
+	op       *handles.Method
+	withRoom func() *call // see newCallWithRoom
 }
 
-func (p *pool[Q, A]) init(of *method[Q, A]) {
-	p.of, p.op = of, handles.GrainRead
+func (p *pool) init(of *method, withRoom func() *call) {
+	p.of, p.op, p.withRoom = of, handles.GrainRead, withRoom
 	if of.write {
 		p.op = handles.GrainWrite
 	}
@@ -142,18 +208,11 @@ func (p *pool[Q, A]) init(of *method[Q, A]) {
 	}
 }
 
-// get returns a call that holds a copy of the request.
-func (p *pool[Q, A]) get(key, once string, guard *handles.Guard, in Q) (*call[Q, A], error) {
-	c, _ := p.free.Get().(*call[Q, A])
+// get returns a call whose request has yet to be set.
+func (p *pool) get(key, once string, guard *handles.Guard) *call {
+	c, _ := p.free.Get().(*call)
 	if c == nil {
-		c = new(call[Q, A])
-		c.op.Method, c.op.Request, c.op.Reply = p.op, &c.request, &c.reply
-		c.request.of, c.reply.of = p.of, p.of
-		c.request.Kind, c.request.Method = string(p.of.kind), p.of.name
-		c.request.Encoding = own(p.of.request.message != nil)
-		if p.in != nil && p.of.request.message != nil {
-			c.request.in = p.of.request.message()
-		}
+		c = p.allocate()
 	}
 	c.op.Key, c.op.IdempotencyKey, c.op.Origin, c.op.Err = key, once, handles.Origin{}, nil
 	c.request.Key, c.request.IdempotencyKey, c.request.Guard, c.request.Request = key, once, nil, nil
@@ -161,101 +220,63 @@ func (p *pool[Q, A]) get(key, once string, guard *handles.Guard, in Q) (*call[Q,
 		c.request.Guard = &quernv1.Guard{Lock: guard.Lock, Token: guard.Token}
 	}
 	c.reply.Reset()
-	if p.in == nil {
-		return c, c.request.encode(in)
-	}
-	return c, p.hand(&c.request, in)
+	return c
 }
 
-// hand copies a flat request into r and validates the request.
-func (p *pool[Q, A]) hand(r *request[Q, A], in Q) error {
-	r.handed = true
-	if p.of.request.message == nil {
-		r.in = in
-		return describeInvalid(p.in.Check(unsafe.Pointer(&r.in)))
+func (p *pool) allocate() (c *call) {
+	m := p.of
+	switch {
+	case p.in == nil:
+		c = new(call)
+	case m.request.message:
+		c = new(call)
+		c.request.in = m.request.empty()
+	default:
+		c = p.withRoom()
 	}
-	to, from := pointer(&r.in), pointer(&in)
-	if from == nil {
-		r.in = p.of.request.message()
-		return nil
-	}
-	p.in.Copy(to, from)
-	return describeInvalid(p.in.Check(to))
-}
-
-// pointer returns *m, which must be a pointer to a message, as an unsafe.Pointer.
-func pointer[T any](m *T) unsafe.Pointer { return *(*unsafe.Pointer)(unsafe.Pointer(m)) }
-
-// describeInvalid turns an error from package plan, which is a noun phrase, into a sentence.
-func describeInvalid(err error) error {
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("it has %w", err)
+	c.op.Method, c.op.Request, c.op.Reply = p.op, &c.request, &c.reply
+	c.request.of, c.reply.of = m, m
+	c.request.Kind, c.request.Method, c.request.Encoding = string(m.kind), m.name, m.request.own()
+	return c
 }
 
 // put recycles a call that got a reply or a refusal. After any other error the shard may still be
 // using the call's request and reply.
-func (p *pool[Q, A]) put(c *call[Q, A]) { p.free.Put(c) }
+func (p *pool) put(c *call) { p.free.Put(c) }
 
-// handOver runs a handler on a request that was passed as a value, and passes the reply back as a
-// value. handOver does nothing and returns false if the request was encoded, or if the caller and
-// the handler declared different types. The argument named keeps is true if the state could retain
-// a pointer into a message. In that case the handler gets its own copy of the request, and the
-// caller gets its own copy of the reply.
-func handOver[S, T, Q, A any](m *method[Q, A], run func(*S, T, Q) (A, error), s *S, t *Turn, face func(*Turn) T, command, answer proto.Message, keeps bool) (done bool, err error) {
-	q, ok := command.(*request[Q, A])
-	a, okay := answer.(*reply[Q, A])
-	if !ok || !okay || !q.handed {
-		return false, nil
+// handedRequest returns the address of a request that was passed as a value. It returns nil if the
+// request was encoded, or if the caller declared other types than m has.
+func (m *method) handedRequest(request proto.Message) unsafe.Pointer {
+	if q, ok := request.(*callRequest); ok && m.sameTypes(q.of) {
+		return q.in
 	}
-	in := q.in
-	if keeps && m.request.message != nil {
-		in = m.request.message()
-		m.calls.in.Copy(pointer(&in), pointer(&q.in))
-	}
-	t.begin()
-	out, err := run(s, face(t), in)
-	t.end()
-	if err != nil {
-		if err = refused(m, err); err != nil {
-			return true, err
-		}
-	}
-	if m.reply.message != nil {
-		if at := pointer(&out); keeps || at == nil || at == unsafe.Pointer(s) || at == pointer(&q.in) {
-			out = m.ownReply(out) // the caller must not share the reply with the grain
-		}
-	}
-	return true, m.handReply(a, out)
-}
-
-// ownReply returns a copy of a protobuf reply.
-func (m *method[Q, A]) ownReply(out A) A {
-	own := m.reply.message()
-	if at := pointer(&out); at != nil {
-		m.calls.out.Copy(pointer(&own), at)
-	}
-	return own
-}
-
-// handReply validates a reply and passes it to the caller as a value, which the caller then owns.
-func (m *method[Q, A]) handReply(a *reply[Q, A], out A) (err error) {
-	at := unsafe.Pointer(&out)
-	if m.reply.message != nil {
-		at = pointer(&out)
-	}
-	if wrong := m.calls.out.Check(at); wrong != nil {
-		return failure.New(failure.HandlerFailed, "the reply of %s has %v; the change was undone", m, wrong)
-	}
-	if m.calls.out.Bound(at) > m.maxReply() {
-		if a.Reply, err = m.reply.append(nil, out, own(m.reply.message != nil)); err != nil {
-			return failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply of %s: %v; the change was undone", m, err)
-		}
-		if size := len(a.Reply); size > m.maxReply() {
-			return m.replyTooLarge(size)
-		}
-	}
-	a.out, a.handed = out, true
 	return nil
+}
+
+// handableReply returns the argument as a callReply if it can take a reply of m as a value, and nil
+// otherwise.
+func (m *method) handableReply(reply proto.Message) *callReply {
+	if a, ok := reply.(*callReply); ok && m.calls.out != nil && m.sameTypes(a.of) {
+		return a
+	}
+	return nil
+}
+
+// encodedCommand returns m as a GrainCommand with an encoded request, or nil if m is not a
+// command.
+func encodedCommand(m proto.Message) *command {
+	if r, ok := m.(*callRequest); ok {
+		return r.encoded()
+	}
+	q, _ := m.(*command)
+	return q
+}
+
+// encodedAnswer returns the GrainReply in m that takes an encoded reply, or nil if m has none.
+func encodedAnswer(m proto.Message) *answer {
+	if r, ok := m.(*callReply); ok {
+		return &r.GrainReply
+	}
+	a, _ := m.(*answer)
+	return a
 }

@@ -120,13 +120,13 @@ func (t *innerCalls) infoFor(ctx context.Context, op *handles.Operation) *callin
 // part. Only grains can call an internal method or send messages to it. Any other caller fails with
 // DENIED, even in the node's own process.
 func (p Part[S]) Internal() Part[S] {
-	p.internal = true
+	p.part.internal = true
 	return p
 }
 
 // RefuseClient implements kind.Restricter.
-func (m *machine[S]) RefuseClient(request proto.Message) error {
-	if !slices.ContainsFunc(m.handlers, func(h *handler[S]) bool { return h.internal }) {
+func (m *machine) RefuseClient(request proto.Message) error {
+	if !slices.ContainsFunc(m.handlers, func(h *handler) bool { return h.internal }) {
 		return nil
 	}
 	if h := m.find(plainCommand(request).GetMethod()); h != nil && h.internal {
@@ -135,6 +135,6 @@ func (m *machine[S]) RefuseClient(request proto.Message) error {
 	return nil
 }
 
-func (d *declaration) errInternal() error {
-	return failure.New(failure.Denied, "%s is an internal method, which only grains may call", d)
+func (m *method) errInternal() error {
+	return failure.New(failure.Denied, "%s is an internal method, which only grains may call", m)
 }

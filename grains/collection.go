@@ -54,35 +54,33 @@ type collection struct {
 	of       Name
 	site     string
 	problems []string // validation errors for its types
-	values   transcoder
+	keys     keyForm  // nil for a feed
+	values   *valueForm
 	public   bool // see Feed.Public
-
-	valueType reflect.Type
 }
 
-// transcoder converts the values of a collection for followers, and for export and import; see
-// kind.Keeper.
-type transcoder interface {
-	// form returns the encoding to use, or an error if the values do not support the requested one.
-	form(asked encoding) (encoding, error)
-	// recode converts the value in a record to the current version and the given encoding. It also
-	// returns the time at which the value was appended. The value may share memory with the record.
-	recode(record []byte, as encoding) (value []byte, at int64, err error)
-	toJSON(e kind.Entry) (kind.Entry, bool)
-	fromJSON(e kind.Entry) (kind.Entry, error)
-	// plainType returns the value type, or nil if that type is a protobuf message or the given
-	// version is not the current one. Version 0 stands for the current version.
-	plainType(version uint32) reflect.Type
-	// losses lists the fields of the value type that JSON omits.
-	losses() []string
-	// request converts the record of a feed's entry to the request that a subscriber receives. The
-	// request is an Entry, or only the value if the argument bare is true.
-	request(seq uint64, record []byte, bare bool) ([]byte, error)
+// newCollection returns a collection whose values have the type V. The key type is nil for a feed.
+func newCollection[V any](of Name, name, site string, keys reflect.Type, upgrades []ValueUpgrade[V]) *collection {
+	c := &collection{of: of, site: site}
+	c.init(name, keys, newCoder[V]())
+	for i := range upgrades {
+		c.values.addUpgrade(&upgrades[i].upgrade)
+	}
+	return c
+}
+
+// init describes the collection's types, and records any problems with them.
+func (c *collection) init(name string, keys reflect.Type, values *coder) {
+	if c.Name = name; keys != nil {
+		c.keys = newKeyForm(c, keys)
+	}
+	c.values = &valueForm{valueType: newValueType(values), of: c, version: 1}
+	c.problems = append(c.problems, problemsOf(values.goType)...)
 }
 
 func (c *collection) String() string { return string(c.of) + "/" + c.Name }
 
-func (m *machine[S]) addCollection(c kept, report func(site, format string, args ...any)) {
+func (m *machine) addCollection(c kept, report func(site, format string, args ...any)) {
 	if c.collection == nil {
 		report(c.site, "a collection of %s is uninitialized; create collections with NewTable or NewFeed", m.name)
 		return
@@ -105,7 +103,7 @@ func (m *machine[S]) addCollection(c kept, report func(site, format string, args
 }
 
 // collection returns the collection with the given name, or nil if the kind has none.
-func (m *machine[S]) collection(name string) *collection {
+func (m *machine) collection(name string) *collection {
 	if i := slices.IndexFunc(m.collections, func(c *collection) bool { return c.Name == name }); i >= 0 {
 		return m.collections[i]
 	}
@@ -113,7 +111,7 @@ func (m *machine[S]) collection(name string) *collection {
 }
 
 // Collections implements kind.Keeper.
-func (m *machine[S]) Collections() (all []kind.Collection) {
+func (m *machine) Collections() (all []kind.Collection) {
 	for _, c := range m.collections {
 		if all = append(all, c.Collection); c.KeyType == "" {
 			all = append(all, fanout.Collections(c.Name)...)
@@ -123,7 +121,7 @@ func (m *machine[S]) Collections() (all []kind.Collection) {
 }
 
 // EntryToJSON implements kind.Keeper.
-func (m *machine[S]) EntryToJSON(name string, e kind.Entry) (kind.Entry, bool) {
+func (m *machine) EntryToJSON(name string, e kind.Entry) (kind.Entry, bool) {
 	if e.Type == 0 {
 		return e, true
 	}
@@ -138,10 +136,10 @@ func (m *machine[S]) EntryToJSON(name string, e kind.Entry) (kind.Entry, bool) {
 }
 
 // CheckEntryKey implements kind.Keeper.
-func (m *machine[S]) CheckEntryKey(name string, key []byte) error { return fanout.CheckKey(name, key) }
+func (m *machine) CheckEntryKey(name string, key []byte) error { return fanout.CheckKey(name, key) }
 
 // EntryFromJSON implements kind.Keeper.
-func (m *machine[S]) EntryFromJSON(name string, e kind.Entry) (_ kind.Entry, err error) {
+func (m *machine) EntryFromJSON(name string, e kind.Entry) (_ kind.Entry, err error) {
 	if fanout.IsCollection(name) {
 		if e, err = fanout.FromJSON(name, e); err != nil {
 			err = failure.Wrap(err, failure.InvalidField, "an entry of %s/%s is invalid: %s", m.name, name, excerpt(err))

@@ -14,19 +14,19 @@ import (
 )
 
 var (
-	_ kind.Hasher     = (*machine[struct{}])(nil)
-	_ kind.Aliased    = (*machine[struct{}])(nil)
-	_ kind.Replayer   = (*machine[struct{}])(nil)
-	_ kind.Describer  = (*machine[struct{}])(nil)
-	_ kind.Declarer   = (*machine[struct{}])(nil)
-	_ kind.Keeper     = (*machine[struct{}])(nil)
-	_ kind.Tasker     = (*machine[struct{}])(nil)
-	_ kind.Warner     = (*machine[struct{}])(nil)
-	_ kind.Measured   = (*machine[struct{}])(nil)
-	_ kind.Opener     = (*state[struct{}])(nil)
-	_ kind.Detacher   = (*state[struct{}])(nil)
-	_ kind.Sizer      = (*state[struct{}])(nil)
-	_ kind.Restricter = (*machine[struct{}])(nil)
+	_ kind.Hasher     = (*machine)(nil)
+	_ kind.Aliased    = (*machine)(nil)
+	_ kind.Replayer   = (*machine)(nil)
+	_ kind.Describer  = (*machine)(nil)
+	_ kind.Declarer   = (*machine)(nil)
+	_ kind.Keeper     = (*machine)(nil)
+	_ kind.Tasker     = (*machine)(nil)
+	_ kind.Warner     = (*machine)(nil)
+	_ kind.Measured   = (*machine)(nil)
+	_ kind.Opener     = (*state)(nil)
+	_ kind.Detacher   = (*state)(nil)
+	_ kind.Sizer      = (*state)(nil)
+	_ kind.Restricter = (*machine)(nil)
 )
 
 // Engines is for the engine; programs do not need it. The function converts kinds into the form
@@ -74,10 +74,10 @@ func Wrap(k *Kind, wrap func(kind.Kind) kind.Kind) *Kind {
 }
 
 // Name implements kind.Kind.
-func (m *machine[S]) Name() string { return string(m.stored) }
+func (m *machine) Name() string { return string(m.stored) }
 
 // Aliases implements kind.Aliased.
-func (m *machine[S]) Aliases() []string {
+func (m *machine) Aliases() []string {
 	if m.name == m.stored {
 		return nil
 	}
@@ -85,11 +85,11 @@ func (m *machine[S]) Aliases() []string {
 }
 
 // New implements kind.Kind.
-func (m *machine[S]) New() kind.State { return &state[S]{sharedState: &m.shared} }
+func (m *machine) New() kind.State { return m.newState() }
 
 // Handlers implements kind.Measured. It lists the methods, the OnRefusal handlers and the tasks, in
 // that order.
-func (m *machine[S]) Handlers() (all []kind.Handler) {
+func (m *machine) Handlers() (all []kind.Handler) {
 	name := string(m.name)
 	for _, h := range m.handlers {
 		all = append(all, kind.Handler{Kind: name, Name: h.name, Role: kind.RoleMethod, Slow: h.slow != nil})
@@ -104,33 +104,33 @@ func (m *machine[S]) Handlers() (all []kind.Handler) {
 }
 
 // refusalIndex returns the index of an OnRefusal handler in the result of Handlers.
-func (m *machine[S]) refusalIndex(r *refusal[S]) int {
+func (m *machine) refusalIndex(r *refusal) int {
 	return len(m.handlers) + slices.Index(m.refusals, r)
 }
 
 // taskIndex returns the index of a task in the result of Handlers.
-func (m *machine[S]) taskIndex(task *boundTask[S]) int {
+func (m *machine) taskIndex(task *boundTask) int {
 	return len(m.handlers) + len(m.refusals) + slices.Index(m.tasks, task)
 }
 
 // Warnings implements kind.Warner. It lists the fields of the kind's types that JSON does not store.
-func (m *machine[S]) Warnings() []string {
+func (m *machine) Warnings() []string {
 	all := slices.Clone(m.form.plan.Losses())
 	for _, h := range m.handlers {
-		all = append(all, h.losses...)
+		all = append(all, h.losses()...)
 	}
 	for _, task := range m.tasks {
-		all = append(all, task.losses...)
+		all = append(all, task.losses()...)
 	}
 	for _, c := range m.collections {
-		all = append(all, c.values.losses()...)
+		all = append(all, c.values.coder.plan.Losses()...)
 	}
 	slices.Sort(all)
 	return slices.Compact(all)
 }
 
 // Replay implements kind.Replayer.
-func (m *machine[S]) Replay(request, reply proto.Message) error {
+func (m *machine) Replay(request, reply proto.Message) error {
 	q, a := encodedCommand(request), encodedAnswer(reply)
 	if q == nil || a == nil {
 		return m.unknownMethod(request)
@@ -142,25 +142,25 @@ func (m *machine[S]) Replay(request, reply proto.Message) error {
 	if h == nil {
 		return m.unknownMethod(request)
 	}
-	was, err := form(h.messages, a.GetEncoding())
+	was, err := h.request.form(a.GetEncoding())
 	if err != nil {
 		return failure.Wrap(err, failure.Internal, "cannot decode the stored result")
 	}
-	wanted, err := form(h.messages, q.GetEncoding())
+	wanted, err := h.request.form(q.GetEncoding())
 	if err != nil || was == wanted {
 		return err
 	}
-	if a.Reply, err = h.recode(a.GetReply(), was, wanted); err != nil {
+	if a.Reply, err = h.reply.recode(a.GetReply(), was, wanted); err != nil {
 		return failure.Wrap(err, failure.Internal, "cannot decode the stored result")
 	}
-	if a.Encoding = 0; wanted != own(h.messages) {
+	if a.Encoding = 0; wanted != h.request.own() {
 		a.Encoding = wanted
 	}
 	return nil
 }
 
 // Describe implements kind.Describer.
-func (m *machine[S]) Describe(request proto.Message) []byte {
+func (m *machine) Describe(request proto.Message) []byte {
 	q := encodedCommand(request)
 	if fanout.IsMethod(q.GetMethod()) {
 		return m.describeFanout(q)

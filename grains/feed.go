@@ -3,10 +3,13 @@ package grains
 import (
 	"iter"
 	"math"
+	"reflect"
 	"time"
+	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plan"
 )
 
 // Feed is an append-only log that belongs to a grain. Its entries have consecutive sequence
@@ -16,9 +19,8 @@ import (
 // A feed is stored and read like a [Table], and its changes are undone in the same way. Only a
 // feed's iterators ever read from the disk.
 type Feed[V any] struct {
-	_      [0]func() // prevents comparison, so that fields can be added later
-	of     *collection
-	values *valueForm[V]
+	_  [0]func(V) // prevents comparison, so that fields can be added later; see also erase.go
+	of *collection
 }
 
 // Entry is an entry of a [Feed].
@@ -30,24 +32,37 @@ type Entry[V any] struct {
 	Value V
 }
 
+// erasedEntry is an Entry that holds the address of its value.
+type erasedEntry = Entry[unsafe.Pointer]
+
+// loadEntry is like load, for an entry of the feed c.
+func loadEntry[V any](c *collection, e erasedEntry) Entry[V] {
+	return Entry[V]{Seq: e.Seq, Time: e.Time, Value: load[V](c.values.coder, e.Value)}
+}
+
 // NewFeed declares a feed of a kind. The name and the type V follow the rules of [NewTable].
 func NewFeed[V any](kind Name, name string, upgrades ...ValueUpgrade[V]) Feed[V] {
-	f := Feed[V]{of: &collection{of: kind, site: caller()}}
-	f.of.Name = name
-	f.values = newValueForm(f.of, upgrades)
-	return f
+	c := newCollection(kind, name, caller(), nil, upgrades)
+	c.values.encodeEntry = func(e erasedEntry) ([]byte, error) {
+		b, err := plan.Of(reflect.TypeFor[Entry[V]]()).AppendJSON(nil, unsafe.Pointer(new(loadEntry[V](c, e))))
+		return b, describeInvalid(err)
+	}
+	return Feed[V]{of: c}
 }
 
 func (f Feed[V]) collection() *collection { return f.of }
 
 // Append adds a copy of value to the end of the feed, and returns the new entry's sequence number.
 func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
-	v := t.reader()
+	return t.reader().append(f.of, placeValue(f.of, value))
+}
+
+func (v *View) append(c *collection, value unsafe.Pointer) (seq uint64) {
 	a := &v.access
-	record, wrong := f.values.encode(a.buffer(), value, v.turn.Seen())
+	record, wrong := c.encode(a.buffer(), value, v.turn.Seen())
 	a.lock()
 	defer a.unlock()
-	feed := v.feed(f.of, false)
+	feed := v.feed(c, false)
 	if feed == nil || !a.check(wrong) {
 		return 0
 	}
@@ -60,14 +75,15 @@ func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
 // Trim removes the oldest entries, so that at most the given number of entries remain. It takes
 // constant time, and the space of the removed entries is freed in the background. A negative number
 // fails the turn.
-func (f Feed[V]) Trim(t AnyTurn, keep int) {
-	v := t.reader()
+func (f Feed[V]) Trim(t AnyTurn, keep int) { t.reader().trim(f.of, keep) }
+
+func (v *View) trim(c *collection, keep int) {
 	v.access.lock()
 	defer v.access.unlock()
-	switch feed := v.feed(f.of, false); {
+	switch feed := v.feed(c, false); {
 	case feed == nil:
 	case keep < 0:
-		v.access.check(failure.New(failure.HandlerFailed, "cannot trim %s to %d entries: the number must not be negative", f.of, keep))
+		v.access.check(failure.New(failure.HandlerFailed, "cannot trim %s to %d entries: the number must not be negative", c, keep))
 	default:
 		feed.Trim(uint64(keep))
 	}
@@ -116,18 +132,23 @@ func (f Feed[V]) Before(t Reader, seq uint64) iter.Seq[Entry[V]] {
 func (f Feed[V]) walk(t Reader, from []byte, to kind.Direction) iter.Seq[Entry[V]] {
 	v := t.reader()
 	return func(yield func(Entry[V]) bool) {
-		_, last := v.extent(f.of)
-		v.walk(f.of, from, to, func(key, record []byte) bool {
-			seq, _, _ := kind.CutKeyUint(key)
-			if seq > last {
-				return false
-			}
-			value, at, err := f.values.decode(record)
-			if err != nil {
-				v.unreadable(f.of, key, err)
-				return false
-			}
-			return yield(Entry[V]{Seq: seq, Time: time.UnixMilli(at), Value: value})
-		})
+		v.walkFeed(f.of, from, to, func(e erasedEntry) bool { return yield(loadEntry[V](f.of, e)) })
 	}
+}
+
+// walkFeed is like walk, but decodes the entries, and leaves out those that visit appends.
+func (v *View) walkFeed(c *collection, from []byte, to kind.Direction, visit func(erasedEntry) bool) {
+	_, last := v.extent(c)
+	v.walk(c, from, to, func(key, record []byte) bool {
+		seq, _, _ := kind.CutKeyUint(key)
+		if seq > last {
+			return false
+		}
+		value, at, err := c.values.decode(record)
+		if err != nil {
+			v.unreadable(c, key, err)
+			return false
+		}
+		return visit(erasedEntry{Seq: seq, Time: time.UnixMilli(at), Value: value})
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf8"
+	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
@@ -21,113 +22,119 @@ type (
 	encoding = quernv1.Encoding
 )
 
-// carrier is a request that was passed as a Go value.
-type carrier interface {
-	method() string
-	// encoded returns the command with its request encoded.
-	encoded() *command
+// handler is a method bound to its function, with the state, request and reply types erased.
+type handler struct {
+	*method
+
+	index    int      // in machine.handlers
+	internal bool     // only grains may call the method
+	problems []string // validation errors for the method's types and for the function
+	// This field is true if the state could retain a pointer into a request or a reply. Requests
+	// and replies must then not be reused.
+	keeps bool
+	// code calls the function of an ordinary handler, and returns the address of the reply. A plain
+	// reply is placed in room.
+	code func(s *state, t *Turn, in, room unsafe.Pointer) (out unsafe.Pointer, err error)
+	// encoded runs an ordinary handler on an encoded request.
+	encoded encodedRun
+	slow    *slowCode // nil for an ordinary handler
 }
 
-func (r *request[Q, A]) method() string { return r.of.name }
+// encodedRun runs an ordinary handler on an encoded request, and encodes the reply.
+type encodedRun func(s *state, t *Turn, q *command, a *answer) error
 
-func (r *request[Q, A]) encoded() *command {
-	_ = r.ProtoReflect()
-	return &r.GrainCommand
-}
-
-// plain returns the GrainReply that holds the encoded reply.
-func (r *reply[Q, A]) plain() *answer { return &r.GrainReply }
-
-// encodedCommand returns m as a GrainCommand with an encoded request, or nil if m is not a
-// command.
-func encodedCommand(m proto.Message) *command {
-	if c, ok := m.(carrier); ok {
-		return c.encoded()
-	}
-	q, _ := m.(*command)
-	return q
-}
-
-func encodedAnswer(m proto.Message) *answer {
-	if r, ok := m.(interface{ plain() *answer }); ok {
-		return r.plain()
-	}
-	a, _ := m.(*answer)
-	return a
-}
-
-// newHandler returns a handler whose fields "direct", "encoded" and "slow" are left for the caller
-// to set. The argument "handle" is the user's function.
-func newHandler[S, Q, A any](m *method[Q, A], handle any, none bool) *handler[S] {
-	h := &handler[S]{declaration: &m.declaration, messages: m.request.message != nil, problems: slices.Clone(m.problems)}
-	h.losses = slices.Concat(m.request.plan.Losses(), m.reply.plan.Losses())
+// newHandler returns a handler that has no code yet. The argument "handle" is the user's function,
+// and the argument "none" is true if that function is missing.
+func newHandler(m *method, handle any, none bool) *handler {
+	h := &handler{method: m, problems: slices.Clone(m.problems)}
 	if none {
 		h.problems = append(h.problems, "the handler is nil")
-		return h
-	}
-	if name := wrapped(handle); m.write && name != "" {
+	} else if name := wrapped(handle); m.write && name != "" {
 		h.problems = append(h.problems, name)
-	}
-	h.describe = func(q *command) ([]byte, error) {
-		in, _, err := m.decode(q, nil)
-		if err != nil {
-			return nil, err
-		}
-		return m.request.append(nil, in, asJSON)
-	}
-	h.canonical = m.canonical
-	h.recode = func(b []byte, from, to encoding) ([]byte, error) {
-		out, err := m.reply.decode(b, from, false)
-		if err != nil {
-			return nil, err
-		}
-		return m.reply.append(nil, out, to)
 	}
 	return h
 }
 
-// bind binds a handler to a method. The function named face converts the Turn to the type T that
-// the handler takes.
-func bind[S, T, Q, A any](m *method[Q, A], handle func(*S, T, Q) (A, error), face func(*Turn) T) *handler[S] {
-	h := newHandler[S](m, handle, handle == nil)
-	state := plan.Of(reflect.TypeFor[S]())
-	h.keeps = m.calls.in == nil || state.MayRetain(m.request.plan) || state.MayRetain(m.reply.plan)
-	if m.calls.in != nil {
-		h.direct = func(s *S, t *Turn, command, answer proto.Message) (bool, error) {
-			return handOver(m, handle, s, t, face, command, answer, h.keeps || len(t.access.kept) > 0) // a rerun needs the request unchanged
-		}
-	}
-	h.encoded = func(s *S, t *Turn, q *command, a *answer) error {
-		var into *Turn
-		if !h.keeps && t.turn.Decoded == nil {
-			into = t
-		}
-		in, as, err := m.decode(q, into)
-		if err != nil {
-			return err
-		}
-		if t.turn.Decoded != nil {
-			t.turn.Decoded(in)
-		}
+// bind binds an ordinary handler to a method. The function named face converts the Turn to the type
+// T that the handler takes.
+func bind[S, T, Q, A any](m *method, handle func(*S, T, Q) (A, error), face func(*Turn) T) *handler {
+	h := newHandler(m, handle, handle == nil)
+	h.setCode(reflect.TypeFor[S](), func(s *state, t *Turn, at, room unsafe.Pointer) (unsafe.Pointer, error) {
+		in := load[Q](m.request, at)
 		t.begin()
-		out, err := handle(s, face(t), in)
+		out, err := handle((*S)(s.value()), face(t), in)
 		t.end()
-		if err != nil {
-			if err = refused(m, err); err != nil {
-				return err
-			}
+		if !isNil(err) {
+			return nil, refused(m, err)
 		}
-		return m.writeReply(a, out, as)
-	}
+		return place(m.reply, out, room), nil
+	})
 	return h
+}
+
+// setCode makes h an ordinary handler for states of the given type.
+func (h *handler) setCode(of reflect.Type, code func(s *state, t *Turn, in, room unsafe.Pointer) (unsafe.Pointer, error)) {
+	state := plan.Of(of)
+	h.keeps = h.calls.in == nil || state.MayRetain(h.request.plan) || state.MayRetain(h.reply.plan)
+	h.code, h.encoded = code, h.runEncoded
+}
+
+// run runs an ordinary handler, without encoding the request and the reply if possible.
+func (h *handler) run(s *state, t *Turn, request, reply proto.Message) error {
+	if in, a := h.handedRequest(request), h.handableReply(reply); in != nil && a != nil {
+		return h.runHanded(s, t, in, a)
+	}
+	q, a := encodedCommand(request), encodedAnswer(reply)
+	if q == nil || a == nil {
+		return failure.New(failure.UnknownMethod, "%s does not support request type %T with reply type %T", h, request, reply)
+	}
+	return h.encoded(s, t, q, a)
+}
+
+// runHanded runs the handler on a request that was passed as a value, and passes the reply back as a
+// value. If the state could retain a pointer into a message, the handler gets its own copy of the
+// request, and the caller gets its own copy of the reply.
+func (h *handler) runHanded(s *state, t *Turn, request unsafe.Pointer, a *callReply) error {
+	in, keeps := request, h.keeps || len(t.access.kept) > 0 // a rerun needs the request unchanged
+	if keeps && h.request.message {
+		in = h.request.clone(request, nil)
+	}
+	out, err := h.code(s, t, in, a.room)
+	if err != nil {
+		return err
+	}
+	if h.reply.message && (keeps || out == nil || out == s.value() || out == request) {
+		out = h.reply.clone(out, nil) // the caller must not share the reply with the grain
+	}
+	return a.hand(h.method, out)
+}
+
+// runEncoded is an encodedRun.
+func (h *handler) runEncoded(s *state, t *Turn, q *command, a *answer) error {
+	var into *Turn
+	if !h.keeps && t.turn.Decoded == nil {
+		into = t
+	}
+	in, as, err := h.decode(q, into)
+	if err != nil {
+		return err
+	}
+	if t.turn.Decoded != nil {
+		t.turn.Decoded(h.request.box(in))
+	}
+	out, err := h.code(s, t, in, nil)
+	if err != nil {
+		return err
+	}
+	return h.writeReply(a, out, as)
 }
 
 // writeReply encodes a handler's reply.
-func (m *method[Q, A]) writeReply(a *answer, out A, as encoding) (err error) {
+func (m *method) writeReply(a *answer, out unsafe.Pointer, as encoding) (err error) {
 	if a.Reply, err = m.reply.append(a.Reply[:0], out, as); err != nil {
 		return failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply of %s: %v; the change was undone", m, err)
 	}
-	if a.Encoding = 0; as != own(m.request.message != nil) {
+	if a.Encoding = 0; as != m.request.own() {
 		a.Encoding = as
 	}
 	if size := len(a.GetReply()); size > m.maxReply() {
@@ -136,40 +143,48 @@ func (m *method[Q, A]) writeReply(a *answer, out A, as encoding) (err error) {
 	return nil
 }
 
-// decode returns the request of a command and the encoding that the caller chose. If t is not nil,
-// a flat protobuf request is decoded into a message that t reuses from one handler to the next.
-func (m *method[Q, A]) decode(q *command, t *Turn) (in Q, as encoding, err error) {
-	as, err = form(m.request.message != nil, q.GetEncoding())
+// decode returns the address of a command's request, and the encoding that the caller chose. If t is
+// not nil, a flat protobuf request is decoded into a message that t reuses from one handler to the
+// next.
+func (m *method) decode(q *command, t *Turn) (in unsafe.Pointer, as encoding, err error) {
+	as, err = m.request.form(q.GetEncoding())
 	switch {
 	case err != nil:
-	case t == nil || m.calls.in == nil || m.request.message == nil:
+	case t == nil || m.calls.in == nil || !m.request.message:
 		in, err = m.request.decode(q.GetRequest(), as, q.GetStrict())
 	default:
-		var lent bool
-		if in, lent = t.lent.(Q); lent {
-			m.request.reset(in)
+		if t.lentType == m.request.plan {
+			proto.Reset(m.request.asMessage(t.lent))
 		} else {
-			in = m.request.message()
-			t.lent = in
+			t.lent, t.lentType = m.request.empty(), m.request.plan
 		}
-		err = m.request.decodeInto(q.GetRequest(), in, as, q.GetStrict())
+		in, err = t.lent, m.request.decodeInto(q.GetRequest(), t.lent, as, q.GetStrict())
 	}
 	if err != nil {
-		return in, as, failure.Wrap(err, failure.InvalidField, "the request of %s is not a valid %s: %v", m, typeName(reflect.TypeFor[Q]()), err)
+		return nil, as, failure.Wrap(err, failure.InvalidField, "the request of %s is not a valid %s: %v", m, typeName(m.request.goType), err)
 	}
 	return in, as, nil
+}
+
+// describe returns a command's request as JSON.
+func (m *method) describe(q *command) ([]byte, error) {
+	in, _, err := m.decode(q, nil)
+	if err != nil {
+		return nil, err
+	}
+	return m.request.append(nil, in, asJSON)
 }
 
 // checkMembers returns an error if a field of the request type appears to have been renamed since
 // the message was sent. Decoding would leave that field zero, and nobody would notice, because no
 // caller waits for a message's reply.
-func (d *declaration) checkMembers(q *command) error {
-	if d.members == nil || q == nil {
+func (m *method) checkMembers(q *command) error {
+	if m.request == nil || m.request.message || q == nil {
 		return nil
 	}
-	if unknown, missing := d.members.Renamed(q.GetRequest()); unknown != "" {
+	if unknown, missing := m.request.plan.Renamed(q.GetRequest()); unknown != "" {
 		return failure.New(failure.HandlerFailed, "the request of %s has the unknown field %.100s and lacks %s; if the field was renamed, keep its old name in a json tag",
-			d, unknown, missing)
+			m, unknown, missing)
 	}
 	return nil
 }
@@ -188,14 +203,14 @@ func typeName(t reflect.Type) string {
 	return t.String()
 }
 
-func (m *method[Q, A]) maxReply() int {
+func (m *method) maxReply() int {
 	if m.write {
 		return MaxReplyBytes
 	}
 	return maxReadBytes
 }
 
-func (m *method[Q, A]) replyTooLarge(size int) error {
+func (m *method) replyTooLarge(size int) error {
 	return failure.New(failure.Limit, "the reply of %s is too large: %d bytes, limit %d", m, size, m.maxReply())
 }
 

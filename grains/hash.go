@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
@@ -19,7 +18,7 @@ import (
 
 // Hash implements kind.Hasher. A request has the same hash whether it arrives as JSON, as protobuf
 // or as a Go value, and under either name of a renamed kind.
-func (m *machine[S]) Hash(request proto.Message) (hash kind.Hash, err error) {
+func (m *machine) Hash(request proto.Message) (hash kind.Hash, err error) {
 	q := encodedCommand(request)
 	var released, exact []byte
 	switch h := m.find(q.GetMethod()); {
@@ -44,15 +43,15 @@ func (m *machine[S]) Hash(request proto.Message) (hash kind.Hash, err error) {
 
 // canonical returns the encodings of a request from which the two parts of a kind.Hash are
 // computed. A protobuf message needs only the first encoding.
-func (m *method[Q, A]) canonical(q *command) (released, exact []byte, err error) {
+func (m *method) canonical(q *command) (released, exact []byte, err error) {
 	in, _, err := m.decode(q, nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	if m.request.message != nil {
+	if m.request.message {
 		released, err = m.request.append(nil, in, asProto)
-	} else if exact, err = m.request.plan.AppendCanonical(nil, unsafe.Pointer(&in)); err == nil {
-		if released, err = pruned(in); err != nil { // older releases could not encode this value, because its marshaler needs a pointer
+	} else if exact, err = m.request.plan.AppendCanonical(nil, in); err == nil {
+		if released, err = pruned(m.request.box(in)); err != nil { // older releases could not encode this value, because its marshaler needs a pointer
 			released, err = exact, nil
 		}
 	}

@@ -3,7 +3,6 @@ package grains
 import (
 	"bytes"
 	"cmp"
-	"reflect"
 
 	"google.golang.org/protobuf/proto"
 
@@ -15,17 +14,17 @@ import (
 
 // Exported and imported states are JSON, so that people can read them.
 
-var _ kind.Transcriber = (*machine[struct{}])(nil)
+var _ kind.Transcriber = (*machine)(nil)
 
 // takeImport replaces the state with an imported state.
-func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err error) {
+func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err error) {
 	h := s.sharedState
 	record, _ := kind.CutMark(q.GetState())
 	record, err = h.fromJSON(record)
 	if err != nil {
 		return false, err
 	}
-	next := &state[S]{sharedState: &h.shared}
+	next := h.newState()
 	if len(record) > 0 {
 		if next, err = h.decodeSupervised(t, record); isTooNew(err) {
 			return false, err
@@ -51,15 +50,15 @@ func (s *state[S]) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err e
 	return true, s.replace(t, next)
 }
 
-// unknownFieldOf returns a member of a record's JSON state for which S has no field, or nil if
-// there is no such member. The search skips records of earlier versions, because the Upgrade
+// unknownFieldOf returns a member of a record's JSON state for which the state type has no field, or
+// nil if there is no such member. The search skips records of earlier versions, because the Upgrade
 // function for that version decides which members matter.
-func (m *machine[S]) unknownFieldOf(record []byte) *quernv1.UnknownField {
+func (m *machine) unknownFieldOf(record []byte) *quernv1.UnknownField {
 	var e storev1.GrainState
 	if m.form.message || proto.Unmarshal(record, &e) != nil || e.GetVersion() != m.version {
 		return nil
 	}
-	return unknownField(reflect.TypeFor[S](), e.GetState())
+	return unknownField(m.form.goType, e.GetState())
 }
 
 // isTooNew reports whether err means that a record was stored by a later version of the kind.
@@ -68,37 +67,23 @@ func isTooNew(err error) bool {
 	return ok && e.Reason == failure.StateTooNew
 }
 
-// version describes a current or former state type of the kind.
-type version struct {
-	number uint32
-	typ    uint32
-	empty  func() proto.Message // returns an empty state; nil for a plain Go type
+// formOf returns the state type of a version, or nil if the version is unknown. Version 0 means the
+// current version.
+func (m *machine) formOf(version uint32) *stateForm {
+	if version == 0 || version == m.version {
+		return &m.form
+	}
+	if u := m.upgradeFrom(int(version)); u != nil {
+		return &u.form
+	}
+	return nil
 }
 
-// versionOf returns the state type of a version. Version 0 means the current version.
-func (m *machine[S]) versionOf(number uint32) (version, bool) {
-	if number == 0 || number == m.version {
-		return version{m.version, m.form.typ, m.form.newMessage()}, true
-	}
-	for _, u := range m.upgrades {
-		if u.of.number == number {
-			return u.of, true
-		}
-	}
-	return version{}, false
-}
-
-// newMessage returns a function that creates an empty state, or nil if the state is not a protobuf
-// message.
-func (f *stateForm[S]) newMessage() func() proto.Message {
-	if !f.message {
-		return nil
-	}
-	return func() proto.Message { return message(new(S)) }
-}
+// newMessage returns an empty state of a type that is a protobuf message.
+func (f *stateForm) newMessage() proto.Message { return f.asMessage(f.newState()) }
 
 // ToJSON implements kind.Transcriber.
-func (m *machine[S]) ToJSON(record []byte) ([]byte, bool) {
+func (m *machine) ToJSON(record []byte) ([]byte, bool) {
 	record, _ = kind.CutMark(record)
 	var e storev1.GrainState
 	if proto.Unmarshal(record, &e) != nil || len(e.ProtoReflect().GetUnknown()) > 0 {
@@ -107,11 +92,11 @@ func (m *machine[S]) ToJSON(record []byte) ([]byte, bool) {
 	if e.GetType() == 0 {
 		return record, true
 	}
-	of, known := m.versionOf(e.GetVersion())
-	if !known || of.empty == nil || of.typ != e.GetType() {
+	of := m.formOf(e.GetVersion())
+	if of == nil || !of.message || of.typ != e.GetType() {
 		return nil, false
 	}
-	text, ok := messageToJSON(e.GetState(), of.empty)
+	text, ok := messageToJSON(e.GetState(), of.newMessage)
 	if !ok {
 		return nil, false
 	}
@@ -134,13 +119,13 @@ func messageToJSON(b []byte, empty func() proto.Message) (text []byte, ok bool) 
 	if decodeMessageJSON(text, read, true) != nil {
 		return nil, false
 	}
-	before, _ := appendMessage(nil, stored)
-	after, err := appendMessage(nil, read)
+	before, _ := encodeMessage(stored)
+	after, err := encodeMessage(read)
 	return text, err == nil && bytes.Equal(before, after)
 }
 
 // fromJSON converts an imported record into the format that the kind stores.
-func (m *machine[S]) fromJSON(record []byte) ([]byte, error) {
+func (m *machine) fromJSON(record []byte) ([]byte, error) {
 	if len(record) == 0 {
 		return nil, nil
 	}
@@ -148,18 +133,18 @@ func (m *machine[S]) fromJSON(record []byte) ([]byte, error) {
 	if err := proto.Unmarshal(record, &e); err != nil {
 		return nil, failure.Wrap(err, failure.InvalidField, "the state is not a valid grain record")
 	}
-	of, known := m.versionOf(e.GetVersion())
-	if e.GetType() != 0 || !known { // any problem is reported when the record is decoded
+	of := m.formOf(e.GetVersion())
+	if e.GetType() != 0 || of == nil { // any problem is reported when the record is decoded
 		return record, nil
 	}
-	e.Version, e.Type = of.number, of.typ
-	if of.empty != nil {
-		state := of.empty()
+	e.Version, e.Type = cmp.Or(e.GetVersion(), m.version), of.typ
+	if of.message {
+		state := of.newMessage()
 		if err := decodeMessageJSON(e.GetState(), state, true); err != nil {
 			return nil, failure.Wrap(err, failure.InvalidField, "the state is not a valid %s: %s", state.ProtoReflect().Descriptor().FullName(), excerpt(err))
 		}
 		var err error
-		if e.State, err = appendMessage(nil, state); err != nil {
+		if e.State, err = encodeMessage(state); err != nil {
 			return nil, failure.Wrap(err, failure.InvalidField, "cannot encode the state: %v", err)
 		}
 	}

@@ -27,7 +27,7 @@ func unknownField(t reflect.Type, state []byte) *quernv1.UnknownField {
 }
 
 // UnknownEntryField implements kind.Keeper.
-func (m *machine[S]) UnknownEntryField(collections []*quernv1.KeyCollection) *quernv1.UnknownField {
+func (m *machine) UnknownEntryField(collections []*quernv1.KeyCollection) *quernv1.UnknownField {
 	s := fieldSearch{subject: "the value", fields: make(map[reflect.Type][]namedField)}
 	for _, imported := range collections {
 		c := m.collection(imported.GetName())

@@ -162,15 +162,12 @@ func (t *innerCalls) sign(by *quernv1.GrainCaller, op *handles.Operation, idempo
 // plainCommand returns the GrainCommand of a request, or nil if the request is for a built-in
 // kind.
 func plainCommand(m proto.Message) *command {
-	if c, ok := m.(interface{ plain() *command }); ok {
-		return c.plain()
+	if c, ok := m.(*callRequest); ok {
+		return &c.GrainCommand
 	}
 	q, _ := m.(*command)
 	return q
 }
-
-// plain returns the request's GrainCommand, which identifies the grain and the method.
-func (r *request[Q, A]) plain() *command { return &r.GrainCommand }
 
 // namedWrite is a write together with the idempotency key that nameWrite chose for it.
 type namedWrite struct {

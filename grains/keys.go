@@ -12,8 +12,8 @@ import (
 )
 
 // keyForm lists the fields of a table's keys, in the order in which they are compared. Package
-// internal/kind defines their encoding.
-type keyForm[K any] []keyField
+// internal/kind defines their encoding. The methods of keyForm take pointers to keys.
+type keyForm []keyField
 
 // keyField is a string or an integer within a key.
 type keyField struct {
@@ -22,11 +22,11 @@ type keyField struct {
 	signed bool
 }
 
-// newKeyForm returns the description of K. It also records the key type, and any problems with it,
-// in the table c.
-func newKeyForm[K any](c *collection) keyForm[K] {
+// newKeyForm returns the description of a key type. It also records that type, and any problems with
+// it, in the table c.
+func newKeyForm(c *collection, key reflect.Type) keyForm {
 	var (
-		form  keyForm[K]
+		form  keyForm
 		types []string
 		add   func(t reflect.Type, name string, offset uintptr)
 	)
@@ -46,7 +46,7 @@ func newKeyForm[K any](c *collection) keyForm[K] {
 			c.problems = append(c.problems, fmt.Sprintf("%s has the unsupported type %v; use a string, an integer, or a struct whose fields are exported and have such types", name, t))
 		}
 	}
-	add(reflect.TypeFor[K](), "key", 0)
+	add(key, "key", 0)
 	c.KeyType = kind.KeyType(strings.Join(types, ","))
 	return form
 }
@@ -63,9 +63,9 @@ func hasPrivateFields(t reflect.Type) bool {
 }
 
 // append appends the encoding of a key.
-func (form keyForm[K]) append(b []byte, key K) []byte {
+func (form keyForm) append(b []byte, key unsafe.Pointer) []byte {
 	for i, f := range form {
-		at := unsafe.Add(unsafe.Pointer(&key), f.offset)
+		at := unsafe.Add(key, f.offset)
 		switch {
 		case f.bits == 0:
 			b = kind.AppendKeyString(b, *(*string)(at), i == len(form)-1)
@@ -79,19 +79,19 @@ func (form keyForm[K]) append(b []byte, key K) []byte {
 }
 
 // valid reports whether all strings of a key are valid UTF-8.
-func (form keyForm[K]) valid(key K) bool {
+func (form keyForm) valid(key unsafe.Pointer) bool {
 	for _, f := range form {
-		if f.bits == 0 && !utf8.ValidString(*(*string)(unsafe.Add(unsafe.Pointer(&key), f.offset))) {
+		if f.bits == 0 && !utf8.ValidString(*(*string)(unsafe.Add(key, f.offset))) {
 			return false
 		}
 	}
 	return true
 }
 
-// decode decodes a key.
-func (form keyForm[K]) decode(b []byte) (key K, err error) {
+// decode decodes b into a key.
+func (form keyForm) decode(b []byte, key unsafe.Pointer) error {
 	for i, f := range form {
-		at := unsafe.Add(unsafe.Pointer(&key), f.offset)
+		at := unsafe.Add(key, f.offset)
 		var (
 			n  uint64
 			ok bool
@@ -108,18 +108,18 @@ func (form keyForm[K]) decode(b []byte) (key K, err error) {
 		}
 		switch {
 		case !ok:
-			return key, kind.ErrEntryKey
+			return kind.ErrEntryKey
 		case f.bits == 0:
 		case f.extend(n) != n:
-			return key, fmt.Errorf("field %d of the key does not fit into %d bits", i+1, f.bits)
+			return fmt.Errorf("field %d of the key does not fit into %d bits", i+1, f.bits)
 		default:
 			f.store(at, n)
 		}
 	}
 	if len(b) > 0 {
-		return key, kind.ErrEntryKey
+		return kind.ErrEntryKey
 	}
-	return key, nil
+	return nil
 }
 
 // extend returns the 64-bit value of the integer in the low bits of n.

@@ -11,8 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -29,10 +27,16 @@ type Kind struct {
 // Part is one element of the declaration of a kind with the state type S. Create parts with
 // [OnWrite], [OnRead], [OnRefusal], [OnTask] and [Upgrade].
 type Part[S any] struct {
-	handler  *handler[S]
-	refusal  *refusal[S]
-	task     *boundTask[S]
-	upgrade  func() *upgrade[S]
+	_    [0]func(*S) // prevents comparison, so that fields can be added later; see also erase.go
+	part part
+}
+
+// part is a Part with its state type erased.
+type part struct {
+	handler  *handler
+	refusal  *refusal
+	task     *boundTask
+	upgrade  *upgrade
 	site     string
 	internal bool
 }
@@ -41,7 +45,13 @@ type Part[S any] struct {
 // is stored as JSON, or a protobuf message. If the declaration is invalid, quern.Open returns an
 // error with the declaration's file and line.
 func New[S any](name Name, parts ...Part[S]) *Kind {
-	return &Kind{name: name, stored: name, site: caller(), build: func(k *Kind) (kind.Kind, error) { return build(k, parts) }}
+	return &Kind{name: name, stored: name, site: caller(), build: func(k *Kind) (kind.Kind, error) {
+		erased := make([]part, len(parts))
+		for i := range parts {
+			erased[i] = parts[i].part
+		}
+		return build(k, stateTypeOf[S](), erased)
+	}}
 }
 
 // StoredAs declares that the kind was renamed. The argument is the old name, under which the
@@ -63,21 +73,21 @@ func (k *Kind) Name() Name { return k.name }
 // fails the call with HANDLER_FAILED, and a retry runs the handler again. If a slow handler may
 // already have written to other grains, the call fails with OUTCOME_UNKNOWN instead.
 func OnWrite[S, Q, A any, T *Turn | *SlowTurn](m WriteMethod[Q, A], handle func(state *S, t T, in Q) (A, error)) Part[S] {
-	p := Part[S]{site: caller()}
+	p := part{site: caller()}
 	switch handle := any(handle).(type) {
 	case func(*S, *Turn, Q) (A, error):
 		p.handler = bind(m.to, handle, func(t *Turn) *Turn { return t })
 	case func(*S, *SlowTurn, Q) (A, error):
 		p.handler = bindSlow(m.to, handle)
 	}
-	return p
+	return Part[S]{part: p}
 }
 
 // OnRead binds a read method to its handler. The handler must not change the state: such a change
 // is not rolled back, and would be stored with the next write.
 func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q) (A, error)) Part[S] {
 	h := bind(m.to, handle, func(t *Turn) *View { return &t.View })
-	return Part[S]{handler: h, site: caller()}
+	return Part[S]{part: part{handler: h, site: caller()}}
 }
 
 // Upgrade converts states that were stored while the kind's state type was Old. The first argument
@@ -89,55 +99,30 @@ func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q
 // limit as a handler. The function does not run for an empty state, because an empty state has no
 // record.
 func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[S] {
-	return Part[S]{upgrade: func() *upgrade[S] { return newUpgrade(from, convert) }, site: caller()}
-}
-
-// handler is a method bound to its function, with the request and reply types erased.
-type handler[S any] struct {
-	*declaration
-
-	index    int      // in machine.handlers
-	internal bool     // only grains may call the method
-	messages bool     // requests and replies are protobuf messages
-	problems []string // validation errors for the handler's types and function
-	losses   []string // the fields of the handler's types that JSON omits
-	// This field is true if the state could retain a pointer into a request or a reply. Requests
-	// and replies must then not be reused.
-	keeps bool
-	// direct runs the handler on a request that was passed as a Go value; see handOver.
-	direct func(s *S, t *Turn, command, answer proto.Message) (done bool, err error)
-	// encoded runs the handler on an encoded request.
-	encoded func(s *S, t *Turn, q *command, a *answer) error
-	// This function is set only for a slow handler. The function returns the prepared call as a
-	// [kind.Slow], or an error if the handler cannot run.
-	slow func(s *state[S], t *kind.Turn, request proto.Message) error
-	// describe returns a request as JSON.
-	describe func(q *command) ([]byte, error)
-	// canonical returns the encodings of a request that are hashed.
-	canonical func(q *command) (released, exact []byte, err error)
-	// recode converts an encoded reply to another encoding.
-	recode func(b []byte, from, to encoding) ([]byte, error)
+	u := &upgrade{from: from, of: stateTypeOf[Old]()}
+	u.convert = func(old, s *state) error { return convert((*Old)(old.value()), (*S)(s.value())) }
+	return Part[S]{part: part{upgrade: u, site: caller()}}
 }
 
 // machine is the runtime form of a kind.
-type machine[S any] struct {
+type machine struct {
 	name, stored Name
-	handlers     []*handler[S]
-	pages        *handler[S] // the handler of handles.GrainFollow
-	refusals     []*refusal[S]
-	tasks        []*boundTask[S]
-	upgrades     []*upgrade[S]
+	handlers     []*handler
+	pages        *handler // the handler of handles.GrainFollow
+	refusals     []*refusal
+	tasks        []*boundTask
+	upgrades     []*upgrade
 	collections  []*collection
 	version      uint32
-	form         stateForm[S]
-	shared       sharedState[S] // used by states that have not had a turn yet
-	snapshots    sync.Pool      // holds *plan.Snapshot; see sharedState
+	form         stateForm
+	shared       sharedState // used by states that have not had a turn yet
+	snapshots    sync.Pool   // holds *plan.Snapshot; see sharedState
 	// reportedUnknown is true once a state with unknown members has been logged.
 	reportedUnknown atomic.Bool
 }
 
-func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {
-	m := &machine[S]{name: k.name, stored: k.stored, version: 1, form: newStateForm[S]()}
+func build(k *Kind, of stateType, parts []part) (kind.Kind, error) {
+	m := &machine{name: k.name, stored: k.stored, version: 1, form: newStateForm(of)}
 	var wrong []error
 	report := func(site, format string, args ...any) {
 		wrong = append(wrong, fmt.Errorf("%s: %s", site, fmt.Sprintf(format, args...)))
@@ -165,7 +150,7 @@ func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {
 		case p.task != nil:
 			m.addTask(p.task, p.site, report)
 		case p.upgrade != nil:
-			m.addUpgrade(p.upgrade(), p.site, report)
+			m.addUpgrade(*p.upgrade, p.site, report)
 		default:
 			report(k.site, "a Part of %s is uninitialized; create parts with OnWrite, OnRead, OnRefusal, OnTask or Upgrade", k.name)
 		}
@@ -183,7 +168,7 @@ func build[S any](k *Kind, parts []Part[S]) (kind.Kind, error) {
 	return m, nil
 }
 
-func (m *machine[S]) addHandler(h *handler[S], site string, report func(site, format string, args ...any)) {
+func (m *machine) addHandler(h *handler, site string, report func(site, format string, args ...any)) {
 	if other := m.find(h.name); other != nil {
 		report(site, "%s has two handlers for %s; its methods are declared at %s and %s", m.name, h.name, other.site, h.site)
 	}
@@ -194,7 +179,7 @@ func (m *machine[S]) addHandler(h *handler[S], site string, report func(site, fo
 }
 
 // checkHandler reports the problems with the declaration of a method or a task.
-func (m *machine[S]) checkHandler(h *handler[S], site string, report func(site, format string, args ...any)) {
+func (m *machine) checkHandler(h *handler, site string, report func(site, format string, args ...any)) {
 	for _, problem := range h.problems {
 		report(site, "%s: %s", h, problem)
 	}
@@ -203,8 +188,8 @@ func (m *machine[S]) checkHandler(h *handler[S], site string, report func(site, 
 		report(site, "%s handles %s, which was declared at %s for another kind", m.name, h, h.site)
 	case h.name == "" || strings.ContainsFunc(h.name, func(r rune) bool { return !wordRune(r) }):
 		report(h.site, "method name %q must contain only letters, digits and underscores", h.name)
-	case h.messages != m.form.message:
-		report(site, "%s: %s", h, mixed(h.messages))
+	case h.request.message != m.form.message:
+		report(site, "%s: %s", h, mixed(h.request.message))
 	}
 }
 
@@ -216,7 +201,7 @@ func mixed(messages bool) string {
 }
 
 // Reads implements kind.Reader.
-func (m *machine[S]) Reads(method string) bool {
+func (m *machine) Reads(method string) bool {
 	if h := m.find(method); h != nil {
 		return !h.write
 	}
@@ -225,7 +210,7 @@ func (m *machine[S]) Reads(method string) bool {
 
 // find returns a method's handler, or nil if there is none. A linear search is enough, because
 // kinds have few methods.
-func (m *machine[S]) find(name string) *handler[S] {
+func (m *machine) find(name string) *handler {
 	for _, h := range m.handlers {
 		if h.name == name {
 			return h

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"iter"
 	"strings"
+	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -22,22 +23,29 @@ import (
 // grain. A node that has reached its limit refuses a new watch with TOO_MANY_FOLLOWERS. The encoded
 // request may have up to 16 KiB.
 func (m ReadMethod[Q, A]) Watch(ctx context.Context, to handles.Invoker, key string, in Q) iter.Seq2[A, error] {
-	of := m.to
-	q := &quernv1.GrainServiceWatchRequest{Key: key, Kind: string(of.kind), Method: of.name, Encoding: own(of.request.message != nil)}
-	var wrong error
-	if len(of.problems) > 0 {
-		wrong = failure.New(failure.InvalidField, "%s cannot be watched: %s", of, of.problems[0])
-	} else if q.Request, wrong = of.request.append(nil, in, q.GetEncoding()); wrong != nil {
-		wrong = failure.Wrap(wrong, failure.InvalidField, "cannot send the request of %s: %v", of, wrong)
+	replies := m.to.watch(ctx, to, key, place(m.to.request, in, nil))
+	return func(yield func(A, error) bool) {
+		replies(func(out unsafe.Pointer, err error) bool { return yield(load[A](m.to.reply, out), err) })
 	}
-	return yielding(func(emit func(A) error) error {
+}
+
+// watch implements ReadMethod.Watch, and yields the addresses of the replies.
+func (m *method) watch(ctx context.Context, to handles.Invoker, key string, in unsafe.Pointer) iter.Seq2[unsafe.Pointer, error] {
+	q := &quernv1.GrainServiceWatchRequest{Key: key, Kind: string(m.kind), Method: m.name, Encoding: m.request.own()}
+	var wrong error
+	if len(m.problems) > 0 {
+		wrong = failure.New(failure.InvalidField, "%s cannot be watched: %s", m, m.problems[0])
+	} else if q.Request, wrong = m.request.append(nil, in, q.GetEncoding()); wrong != nil {
+		wrong = failure.Wrap(wrong, failure.InvalidField, "cannot send the request of %s: %v", m, wrong)
+	}
+	return yielding(func(emit func(unsafe.Pointer) error) error {
 		if wrong != nil {
 			return wrong
 		}
 		return handles.WatchRead(ctx, to, q, 0, func(u *handles.Update) error {
-			out, err := of.reply.decode(u.Reply, q.GetEncoding(), false)
+			out, err := m.reply.decode(u.Reply, q.GetEncoding(), false)
 			if err != nil {
-				return failure.Wrap(err, failure.Internal, "the reply of %s cannot be decoded: %v", of, err)
+				return failure.Wrap(err, failure.Internal, "the reply of %s cannot be decoded: %v", m, err)
 			}
 			return emit(out)
 		})
@@ -78,27 +86,40 @@ func (f Feed[V]) FollowNew(ctx context.Context, to handles.Invoker, key string) 
 }
 
 func (f Feed[V]) follow(ctx context.Context, to handles.Invoker, q *quernv1.GrainServiceFollowRequest) iter.Seq2[Entry[V], error] {
+	entries := f.of.follow(ctx, to, q)
+	return func(yield func(Entry[V], error) bool) {
+		entries(func(e erasedEntry, err error) bool {
+			if err != nil {
+				return yield(Entry[V]{}, err)
+			}
+			return yield(loadEntry[V](f.of, e), nil)
+		})
+	}
+}
+
+// follow implements Feed.Follow and Feed.FollowNew. c may be nil.
+func (c *collection) follow(ctx context.Context, to handles.Invoker, q *quernv1.GrainServiceFollowRequest) iter.Seq2[erasedEntry, error] {
 	var wrong error
 	switch {
-	case f.of == nil:
+	case c == nil:
 		wrong = failure.New(failure.InvalidField, "cannot follow an empty feed; create feeds with NewFeed")
-	case len(f.of.problems) > 0:
-		wrong = failure.New(failure.InvalidField, "%s cannot be followed: %s", f.of, strings.Join(f.of.problems, "; "))
+	case len(c.problems) > 0:
+		wrong = failure.New(failure.InvalidField, "%s cannot be followed: %s", c, strings.Join(c.problems, "; "))
 	default:
-		q.Kind, q.Feed, q.Encoding = string(f.of.of), f.of.Name, own(f.values.coder.message != nil)
+		q.Kind, q.Feed, q.Encoding = string(c.of), c.Name, c.values.coder.own()
 	}
-	return yielding(func(emit func(Entry[V]) error) error {
+	return yielding(func(emit func(erasedEntry) error) error {
 		if wrong != nil {
 			return wrong
 		}
 		return handles.FollowFeed(ctx, to, q, 0, func(u *handles.Update) error {
 			for i := range u.Entries {
 				e := &u.Entries[i]
-				value, err := f.values.coder.decode(e.Value, q.GetEncoding(), false)
+				value, err := c.values.coder.decode(e.Value, q.GetEncoding(), false)
 				if err != nil {
-					return failure.Wrap(err, failure.Internal, "entry %d of %s cannot be decoded: %v", e.Seq, f.of, err)
+					return failure.Wrap(err, failure.Internal, "entry %d of %s cannot be decoded: %v", e.Seq, c, err)
 				}
-				if err := emit(Entry[V]{Seq: e.Seq, Time: e.Time, Value: value}); err != nil {
+				if err := emit(erasedEntry{Seq: e.Seq, Time: e.Time, Value: value}); err != nil {
 					return err
 				}
 			}

@@ -14,10 +14,10 @@ const pageBytes = 64 << 10
 
 // pageHandler returns the handler of handles.GrainFollow. Like any read handler, it runs again off
 // the shard if the entries that it needs are not in memory.
-func (m *machine[S]) pageHandler() *handler[S] {
-	return &handler[S]{
-		declaration: &declaration{kind: m.name, name: handles.GrainFollow},
-		encoded: func(_ *S, t *Turn, q *command, a *answer) (err error) {
+func (m *machine) pageHandler() *handler {
+	return &handler{
+		method: &method{kind: m.name, name: handles.GrainFollow},
+		encoded: func(_ *state, t *Turn, q *command, a *answer) (err error) {
 			in, ok := feedpage.ParseRequest(q.GetRequest())
 			if !ok {
 				return failure.New(failure.InvalidCursor, "the request of %s/%s is malformed", m.name, handles.GrainFollow)
@@ -26,7 +26,7 @@ func (m *machine[S]) pageHandler() *handler[S] {
 			if err != nil {
 				return err
 			}
-			as, err := feed.values.form(q.GetEncoding())
+			as, err := feed.values.coder.form(q.GetEncoding())
 			if err != nil {
 				return failure.Wrap(err, failure.InvalidField, "cannot follow %s: %v", feed, err)
 			}
@@ -40,7 +40,7 @@ func (m *machine[S]) pageHandler() *handler[S] {
 }
 
 // publicFeed returns the feed with the given name, or an error if that feed cannot be followed.
-func (m *machine[S]) publicFeed(name string) (*collection, error) {
+func (m *machine) publicFeed(name string) (*collection, error) {
 	switch c := m.collection(name); {
 	case c == nil:
 		return nil, failure.New(failure.UnknownMethod, "%s has no feed named %.200q", m.name, name)

@@ -3,12 +3,10 @@ package grains
 import (
 	"context"
 	"fmt"
-	"reflect"
 	"runtime"
+	"slices"
 
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plan"
 )
 
 // Name is the name of a kind, such as Account or bank.v1.Account. It consists of 1 to 200 letters,
@@ -21,16 +19,16 @@ type Name string
 // type. Q and A are either plain Go types, which are sent as JSON, or pointers to protobuf
 // messages. A program that only calls the method does not need the method's handler.
 type WriteMethod[Q, A any] struct {
-	_     [0]func() // prevents comparison, so that fields can be added later
-	to    *method[Q, A]
+	_     [0]func(Q) A // prevents comparison, so that fields can be added later; see also erase.go
+	to    *method
 	once  string
 	guard *handles.Guard
 }
 
 // ReadMethod is like [WriteMethod], for a method that does not change its grain.
 type ReadMethod[Q, A any] struct {
-	_  [0]func()
-	to *method[Q, A]
+	_  [0]func(Q) A
+	to *method
 }
 
 // Write declares a method that may change its grain. The method's name consists of letters, digits
@@ -70,75 +68,62 @@ func (m WriteMethod[Q, A]) Guarded(g handles.Guard) WriteMethod[Q, A] {
 // durable. Pass a node or a client as the [handles.Invoker]. Errors have the type *failure.Error.
 // Test for one of the kind's refusals with errors.Is, as in errors.Is(err, bank.NoFunds).
 func (m WriteMethod[Q, A]) Call(ctx context.Context, to handles.Invoker, key string, in Q) (A, error) {
-	return m.to.call(ctx, to, key, m.once, m.guard, in)
+	return invoke[Q, A](ctx, m.to, to, key, m.once, m.guard, in)
 }
 
 // Call runs the method on the grain with the given key. Pass a node or a client as the
 // [handles.Invoker]. Errors have the type *failure.Error.
 func (m ReadMethod[Q, A]) Call(ctx context.Context, to handles.Invoker, key string, in Q) (A, error) {
-	return m.to.call(ctx, to, key, "", nil, in)
+	return invoke[Q, A](ctx, m.to, to, key, "", nil, in)
 }
 
-// declaration is the part of a method that does not depend on its types.
-type declaration struct {
+// method is a declared method or task, with its request and reply types erased.
+type method struct {
 	kind  Name
 	name  string
 	write bool
 	site  string // file and line of the declaration
-	// members describes the request type. The field is nil if the request is a protobuf message.
-	members *plan.Plan
 
-	requestType, replyType reflect.Type
+	request, reply *coder   // nil for a built-in method
+	problems       []string // validation errors for the request and reply types
+	calls          pool
 }
 
-func (d *declaration) String() string { return string(d.kind) + "/" + d.name }
-
-// method is a declared method with the codecs for its request and reply.
-type method[Q, A any] struct {
-	declaration
-
-	request  coder[Q]
-	reply    coder[A]
-	calls    pool[Q, A]
-	problems []string // validation errors for Q and A
-}
-
-func newMethod[Q, A any](kind Name, name string, write bool, site string) *method[Q, A] {
-	m := &method[Q, A]{
-		declaration: declaration{kind: kind, name: name, write: write, site: site},
-		request:     newCoder[Q](), reply: newCoder[A](),
-	}
-	m.requestType, m.replyType = reflect.TypeFor[Q](), reflect.TypeFor[A]()
-	m.problems = append(problemsOf(m.requestType), problemsOf(m.replyType)...)
-	if (m.request.message == nil) != (m.reply.message == nil) {
-		m.problems = append(m.problems, fmt.Sprintf("the method takes %v and returns %v, but only one of them is a protobuf message; use messages for both or for neither",
-			reflect.TypeFor[Q](), reflect.TypeFor[A]()))
-	}
-	if m.request.message == nil {
-		m.members = m.request.plan
-	}
-	m.calls.init(m)
+func newMethod[Q, A any](kind Name, name string, write bool, site string) *method {
+	m := &method{kind: kind, name: name, write: write, site: site, request: newCoder[Q](), reply: newCoder[A]()}
+	m.init(newCallWithRoom[Q, A])
 	return m
 }
 
-// call implements WriteMethod.Call and ReadMethod.Call.
-func (m *method[Q, A]) call(ctx context.Context, to handles.Invoker, key, once string, guard *handles.Guard, in Q) (out A, err error) {
-	if len(m.problems) > 0 {
-		return out, failure.New(failure.InvalidField, "%s cannot be called: %s", m, m.problems[0])
+func (m *method) init(withRoom func() *call) {
+	m.problems = append(problemsOf(m.request.goType), problemsOf(m.reply.goType)...)
+	if m.request.message != m.reply.message {
+		m.problems = append(m.problems, fmt.Sprintf("the method takes %v and returns %v, but only one of them is a protobuf message; use messages for both or for neither",
+			m.request.goType, m.reply.goType))
 	}
-	c, err := m.calls.get(key, once, guard, in)
+	m.calls.init(m, withRoom)
+}
+
+func (m *method) String() string { return string(m.kind) + "/" + m.name }
+
+// sameTypes reports whether two methods have the same request type and the same reply type.
+func (m *method) sameTypes(other *method) bool {
+	return m == other || m.request.goType == other.request.goType && m.reply.goType == other.reply.goType
+}
+
+// losses lists the fields of the method's types that JSON omits.
+func (m *method) losses() []string {
+	return slices.Concat(m.request.plan.Losses(), m.reply.plan.Losses())
+}
+
+// invoke implements WriteMethod.Call and ReadMethod.Call.
+func invoke[Q, A any](ctx context.Context, m *method, to handles.Invoker, key, once string, guard *handles.Guard, in Q) (out A, err error) {
+	c := m.calls.get(key, once, guard)
+	at, err := c.invoke(ctx, to, place(m.request, in, c.request.in))
 	if err != nil {
-		return out, failure.Wrap(err, failure.InvalidField, "cannot send the request of %s: %v", m, err)
-	}
-	if err := to.Invoke(ctx, &c.op); err != nil {
-		if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused { //nolint:errorlint // invokers do not wrap it
-			m.calls.put(c)
-		}
 		return out, err
 	}
-	if out, err = c.reply.take(); err != nil {
-		return out, failure.Wrap(err, failure.Internal, "%s was executed, but its reply cannot be decoded: %v", m, err)
-	}
+	out = load[A](m.reply, at)
 	m.calls.put(c)
 	return out, nil
 }

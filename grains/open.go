@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"reflect"
 	"runtime/debug"
-	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
@@ -21,7 +20,7 @@ import (
 // Decode implements kind.State. It only seals the state, which means keeping the record in memory
 // undecoded. Decoding can run user code that may panic or hang, so decoding is left to the first
 // turn that needs the value; see Open.
-func (s *state[S]) Decode(record []byte) error {
+func (s *state) Decode(record []byte) error {
 	if rest, marked := kind.CutMark(record); marked {
 		if record = rest; len(rest) == 0 {
 			s.clear()
@@ -36,14 +35,14 @@ func (s *state[S]) Decode(record []byte) error {
 }
 
 // seal replaces the state with an undecoded record.
-func (s *state[S]) seal(record []byte, unreadable error) {
+func (s *state) seal(record []byte, unreadable error) {
 	s.clear()
 	s.more = &more{rare: &rare{record: record, unreadable: unreadable}}
 	s.more.measured(len(record))
 }
 
 // envelope decodes a record, but not the state inside the record.
-func (m *machine[S]) envelope(record []byte) (*storev1.GrainState, error) {
+func (m *machine) envelope(record []byte) (*storev1.GrainState, error) {
 	var e storev1.GrainState
 	if err := proto.Unmarshal(record, &e); err != nil {
 		return nil, err
@@ -59,17 +58,17 @@ var errDecodeHangs = errors.New("its Upgrade function or an unmarshaler did not 
 
 // Open implements kind.Opener. If Open fails, the state stays sealed and the next turn tries
 // again.
-func (s *state[S]) Open(t *kind.Turn) error {
+func (s *state) Open(t *kind.Turn) error {
 	if r := s.rare(); r.record == nil && r.unreadable == nil {
 		return nil
 	}
 	return s.unseal(t)
 }
 
-func (s *state[S]) unseal(t *kind.Turn) error {
+func (s *state) unseal(t *kind.Turn) error {
 	m, record, err := s.sharedState.machine, s.rare().record, s.rare().unreadable
 	if record != nil {
-		var read *state[S]
+		var read *state
 		if read, err = m.decodeSupervised(t, record); err == nil {
 			s.take(read)
 			s.more = read.more
@@ -91,10 +90,10 @@ func (s *state[S]) unseal(t *kind.Turn) error {
 
 // readable reports whether the state can be opened. It does not repeat a failed attempt, so that
 // an operator can inspect or delete a grain whose Upgrade hangs.
-func (s *state[S]) readable(t *kind.Turn) bool { return s.rare().unreadable == nil && s.Open(t) == nil }
+func (s *state) readable(t *kind.Turn) bool { return s.rare().unreadable == nil && s.Open(t) == nil }
 
 // reportUnknown logs the first state of the kind that has unknown members.
-func (m *machine[S]) reportUnknown(t *kind.Turn, unknown *plan.Unknown) {
+func (m *machine) reportUnknown(t *kind.Turn, unknown *plan.Unknown) {
 	const maxNames = 10
 	if unknown == nil || t.Outside == nil || m.reportedUnknown.Swap(true) { // turns that list keys have no logger
 		return
@@ -113,7 +112,7 @@ type panicError struct {
 func (e *panicError) Error() string { return fmt.Sprintf("decoding panicked: %v", e.reason) }
 
 // decodeSupervised decodes the state in a record, under the same time limit as a handler.
-func (m *machine[S]) decodeSupervised(t *kind.Turn, record []byte) (*state[S], error) {
+func (m *machine) decodeSupervised(t *kind.Turn, record []byte) (*state, error) {
 	if t.Outside == nil {
 		return m.decode(record)
 	}
@@ -124,7 +123,7 @@ func (m *machine[S]) decodeSupervised(t *kind.Turn, record []byte) (*state[S], e
 }
 
 // decode decodes the state in a record.
-func (m *machine[S]) decode(record []byte) (s *state[S], err error) {
+func (m *machine) decode(record []byte) (s *state, err error) {
 	defer func() {
 		if reason := recover(); reason != nil {
 			err = &panicError{reason, string(debug.Stack())}
@@ -134,11 +133,11 @@ func (m *machine[S]) decode(record []byte) (s *state[S], err error) {
 	if err != nil {
 		return nil, err
 	}
-	s = &state[S]{sharedState: &m.shared}
+	s = m.newState()
 	var unknown *plan.Unknown
 	if e.GetVersion() < m.version {
 		err = m.upgrade(s, e)
-	} else if complete, wrong := m.form.read(&s.value, e); wrong != nil {
+	} else if complete, wrong := m.form.read(s, e); wrong != nil {
 		err = wrong
 	} else if !complete {
 		unknown = m.form.plan.Unknown(e.GetState())
@@ -151,16 +150,16 @@ func (m *machine[S]) decode(record []byte) (s *state[S], err error) {
 	return s, err
 }
 
-// read decodes the state in a record into *value, which must be zero. The result "complete" reports
+// read decodes the state in a record into s, whose value must be zero. The result "complete" reports
 // whether every member of the record was used.
-func (f *stateForm[S]) read(value *S, e *storev1.GrainState) (complete bool, err error) {
-	if err := checkType(e.GetType(), f.typ, reflect.TypeFor[S]()); err != nil {
+func (f *stateForm) read(s *state, e *storev1.GrainState) (complete bool, err error) {
+	if err := checkType(e.GetType(), f.typ, f.goType); err != nil {
 		return false, err
 	}
 	if f.message {
-		return true, proto.Unmarshal(e.GetState(), message(value))
+		return true, proto.Unmarshal(e.GetState(), f.asMessage(s))
 	}
-	return f.plan.DecodeJSON(e.GetState(), unsafe.Pointer(value), false)
+	return f.plan.DecodeJSON(e.GetState(), s.value(), false)
 }
 
 // showRecord returns the JSON state of an unreadable record. If the record has no valid JSON

@@ -15,11 +15,11 @@ import (
 
 // This file handles the messages that subscriptions send to a grain; see package fanout.
 
-// undeclared stands in for the declaration of a request that has no Go type.
-var undeclared declaration
+// undeclared stands in for the method of a request that has no Go type.
+var undeclared method
 
 // applyFanout runs a turn for one of the methods of package fanout.
-func (s *state[S]) applyFanout(t *kind.Turn, q *command, reply proto.Message) (changed bool, err error) {
+func (s *state) applyFanout(t *kind.Turn, q *command, reply proto.Message) (changed bool, err error) {
 	h := s.sharedState
 	switch q.GetMethod() {
 	case fanout.MethodEntry:
@@ -33,9 +33,9 @@ func (s *state[S]) applyFanout(t *kind.Turn, q *command, reply proto.Message) (c
 		t.Seq = entry.GetSeq()
 		return s.Apply(t, inner, reply)
 	case fanout.MethodPublish:
-		return s.react(t, q, &undeclared, func(_ *S, t *Turn, q *command, _ *answer) error { return h.publish(t, string(q.GetRequest())) })
+		return s.react(t, q, &undeclared, func(_ *state, t *Turn, q *command, _ *answer) error { return h.publish(t, string(q.GetRequest())) })
 	case fanout.MethodReceipts:
-		return s.react(t, q, &undeclared, func(_ *S, t *Turn, q *command, _ *answer) error { return h.confirm(t, q.GetRequest()) })
+		return s.react(t, q, &undeclared, func(_ *state, t *Turn, q *command, _ *answer) error { return h.confirm(t, q.GetRequest()) })
 	default:
 		return false, h.unknownMethod(q)
 	}
@@ -59,7 +59,7 @@ func openEntry(q *command) (*command, *storev1.FeedMessage, error) {
 // openFeed opens the subscriptions to one of the kind's feeds, in an ordinary turn. If the kind
 // lacks the feed, the error makes the message wait for a node that runs another version of the
 // program.
-func (m *machine[S]) openFeed(t *Turn, name string) (*collection, *fanout.Publisher, error) {
+func (m *machine) openFeed(t *Turn, name string) (*collection, *fanout.Publisher, error) {
 	c := m.collection(name)
 	if c == nil || c.KeyType != "" {
 		return nil, nil, failure.New(failure.UnknownMethod, "%s has subscribers to the feed %.200q, but does not keep that feed", m.name, name)
@@ -68,7 +68,7 @@ func (m *machine[S]) openFeed(t *Turn, name string) (*collection, *fanout.Publis
 }
 
 // publish sends the next entries of a feed to its subscribers.
-func (m *machine[S]) publish(t *Turn, feed string) error {
+func (m *machine) publish(t *Turn, feed string) error {
 	c, p, err := m.openFeed(t, feed)
 	if err != nil {
 		return err
@@ -91,7 +91,7 @@ func (m *machine[S]) publish(t *Turn, feed string) error {
 }
 
 // confirm records the receipts in an encoded FeedReceipts.
-func (m *machine[S]) confirm(t *Turn, request []byte) error {
+func (m *machine) confirm(t *Turn, request []byte) error {
 	var all storev1.FeedReceipts
 	if err := proto.Unmarshal(request, &all); err != nil {
 		return failure.Wrap(err, failure.InvalidField, "the message is not a valid list of receipts: %v", err)
@@ -108,7 +108,7 @@ func (m *machine[S]) confirm(t *Turn, request []byte) error {
 
 // entryRefused ends the subscription whose entry has come back, and runs the kind's OnRefusal
 // handler for the subscriber's method, if there is one.
-func (s *state[S]) entryRefused(t *kind.Turn, q *command) (changed bool, err error) {
+func (s *state) entryRefused(t *kind.Turn, q *command) (changed bool, err error) {
 	inner, entry, err := openEntry(q)
 	if err != nil {
 		return false, err
@@ -117,10 +117,10 @@ func (s *state[S]) entryRefused(t *kind.Turn, q *command) (changed bool, err err
 	back.Name, t.Seq = "", entry.GetSeq()
 	r, declared := h.refusalOf(inner, back.Kinds), &undeclared
 	if r != nil {
-		declared = r.declaration
+		declared = r.method
 		t.Starting(h.refusalIndex(r))
 	}
-	return s.react(t, inner, declared, func(value *S, t *Turn, inner *command, _ *answer) error {
+	return s.react(t, inner, declared, func(s *state, t *Turn, inner *command, _ *answer) error {
 		_, p, err := h.openFeed(t, entry.GetFeed())
 		if err != nil { // UNKNOWN_METHOD would make the refusal wait for an operator
 			return failure.Wrap(err, failure.HandlerFailed, "%s", excerpt(err))
@@ -130,13 +130,14 @@ func (s *state[S]) entryRefused(t *kind.Turn, q *command) (changed bool, err err
 		if t.sent = append(t.sent, cancel); r == nil {
 			return nil
 		}
-		return r.run(value, t, inner, &back)
+		return r.run(s, t, inner, &back)
 	})
 }
 
-// request implements transcoder. A panic in an upgrade or a marshaler becomes an error, so that it
-// affects only the subscribers that need the entry.
-func (f *valueForm[V]) request(seq uint64, record []byte, bare bool) (_ []byte, err error) {
+// request converts the record of a feed's entry to the request that a subscriber receives. The
+// request is an Entry, or only the value if the argument bare is true. A panic in an upgrade or a
+// marshaler becomes an error, so that it affects only the subscribers that need the entry.
+func (f *valueForm) request(seq uint64, record []byte, bare bool) (_ []byte, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("its conversion panicked: %v", p)
@@ -147,14 +148,14 @@ func (f *valueForm[V]) request(seq uint64, record []byte, bare bool) (_ []byte, 
 	case err != nil:
 		return nil, err
 	case bare:
-		return f.coder.append(nil, value, own(f.coder.message != nil))
+		return f.coder.append(nil, value, f.coder.own())
 	default:
-		return newCoder[Entry[V]]().append(nil, Entry[V]{Seq: seq, Time: time.UnixMilli(at).UTC(), Value: value}, asJSON)
+		return f.encodeEntry(erasedEntry{Seq: seq, Time: time.UnixMilli(at).UTC(), Value: value})
 	}
 }
 
 // describeFanout is like Describe, for a method of package fanout.
-func (m *machine[S]) describeFanout(q *command) []byte {
+func (m *machine) describeFanout(q *command) []byte {
 	var shown struct {
 		Feed    string          `json:"feed"`
 		Seq     uint64          `json:"seq,omitempty"`

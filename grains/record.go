@@ -4,9 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"reflect"
 	"slices"
-	"unsafe"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -43,7 +41,7 @@ func typeNamed(hash uint32) string {
 }
 
 // Append implements kind.State. An empty state has no record.
-func (s *state[S]) Append(b []byte) ([]byte, error) {
+func (s *state) Append(b []byte) ([]byte, error) {
 	m := s.sharedState
 	switch r := s.rare(); {
 	case r.record != nil:
@@ -53,7 +51,7 @@ func (s *state[S]) Append(b []byte) ([]byte, error) {
 	case !m.form.message && s.empty():
 		return b, nil
 	case !s.checked(): // the grain is being stored without a change, for example with a stored result
-		if _, err := m.form.plan.Check(unsafe.Pointer(&s.value)); err != nil && !s.empty() {
+		if _, err := m.form.plan.Check(s.value()); err != nil && !s.empty() {
 			return nil, fmt.Errorf("the state has %w", err)
 		}
 	}
@@ -83,13 +81,13 @@ func (s *state[S]) Append(b []byte) ([]byte, error) {
 
 // write appends the encoded state without its envelope. It also returns the unknown members that
 // were written.
-func (s *state[S]) write(b []byte) (_ []byte, unknown *plan.Unknown, err error) {
+func (s *state) write(b []byte) (_ []byte, unknown *plan.Unknown, err error) {
 	form, start := &s.sharedState.form, len(b)
 	if form.message {
-		b, err = form.plan.AppendMessage(b, unsafe.Pointer(&s.value))
+		b, err = form.plan.AppendMessage(b, s.value())
 		return b, nil, err
 	}
-	if b, err = form.plan.AppendJSON(b, unsafe.Pointer(&s.value)); err != nil {
+	if b, err = form.plan.AppendJSON(b, s.value()); err != nil {
 		return nil, nil, err
 	}
 	b, unknown = s.rare().unknown.Merge(b, start)
@@ -97,10 +95,10 @@ func (s *state[S]) write(b []byte) (_ []byte, unknown *plan.Unknown, err error) 
 }
 
 // empty reports whether the state holds no data.
-func (s *state[S]) empty() bool {
+func (s *state) empty() bool {
 	if s.sharedState.form.message {
 		// proto.Size would follow a cycle until the stack overflows.
-		m := message(&s.value).ProtoReflect()
+		m := s.message().ProtoReflect()
 		empty := len(m.GetUnknown()) == 0
 		m.Range(func(protoreflect.FieldDescriptor, protoreflect.Value) bool {
 			empty = false
@@ -108,5 +106,5 @@ func (s *state[S]) empty() bool {
 		})
 		return empty
 	}
-	return s.rare().unknown == nil && plan.Empty(reflect.ValueOf(&s.value).Elem())
+	return s.rare().unknown == nil && plan.Empty(s.reflectValue())
 }

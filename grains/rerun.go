@@ -13,10 +13,10 @@ import (
 // rerun is the second run of an ordinary handler whose first run needed entries that were not in
 // memory. A rerun has its own copies of the state, the request and the reply, so that it can run
 // off the shard. It implements kind.Rerun.
-type rerun[S any] struct {
-	handle  func(s *S, t *Turn, q *command, a *answer) error
+type rerun struct {
+	handle  encodedRun
 	writes  bool
-	state   state[S]
+	state   *state
 	command command
 	answer  answer
 	shard   kind.Turn
@@ -26,14 +26,15 @@ type rerun[S any] struct {
 
 // runAgain undoes a turn that needed entries that were not in memory, and returns a rerun of its
 // handler. The argument named "writes" is true if the handler may change the grain.
-func (s *state[S]) runAgain(t *kind.Turn, request proto.Message, writes bool, handle func(*S, *Turn, *command, *answer) error) error {
+func (s *state) runAgain(t *kind.Turn, request proto.Message, writes bool, handle encodedRun) error {
 	h, q := s.sharedState, encodedCommand(request)
 	s.Undo()
 	if err := s.Open(t); err != nil { // the state was lost, because the turn could not be undone
 		return err
 	}
-	r := &rerun[S]{handle: handle, writes: writes, shard: t.Detached()}
-	if err := h.copy(&r.state, s); err != nil {
+	r, own := h.form.newRerun()
+	r.handle, r.writes, r.state, r.shard = handle, writes, own, t.Detached()
+	if err := h.copy(r.state, s); err != nil {
 		return err
 	}
 	r.command.Kind, r.command.Method, r.command.Request = q.GetKind(), q.GetMethod(), bytes.Clone(q.GetRequest())
@@ -43,21 +44,21 @@ func (s *state[S]) runAgain(t *kind.Turn, request proto.Message, writes bool, ha
 }
 
 // Error implements error.
-func (r *rerun[S]) Error() string {
+func (r *rerun) Error() string {
 	return "grains: " + r.command.GetMethod() + " has to wait for entries"
 }
 
 // State implements kind.Rerun.
-func (r *rerun[S]) State() kind.State { return &r.state }
+func (r *rerun) State() kind.State { return r.state }
 
 // Run implements kind.Slow.
-func (r *rerun[S]) Run(_ context.Context, run *kind.SlowRun) {
+func (r *rerun) Run(_ context.Context, run *kind.SlowRun) {
 	r.turn.access.entries = run.Entries
-	r.err = r.turn.attempt(func() error { return r.handle(&r.state.value, &r.turn, &r.command, &r.answer) })
+	r.err = r.turn.attempt(func() error { return r.handle(r.state, &r.turn, &r.command, &r.answer) })
 }
 
 // finish implements ended.
-func (r *rerun[S]) finish(_ *kind.Turn, to proto.Message) (*state[S], *effects, error) { //nolint:unused // called through a generic interface
+func (r *rerun) finish(_ *kind.Turn, to proto.Message) (*state, *effects, error) {
 	a := encodedAnswer(to)
 	switch {
 	case r.err != nil:
@@ -69,5 +70,5 @@ func (r *rerun[S]) finish(_ *kind.Turn, to proto.Message) (*state[S], *effects, 
 	if a.Reply, a.Encoding = append(a.Reply[:0], r.answer.GetReply()...), r.answer.GetEncoding(); !r.writes {
 		return nil, nil, nil
 	}
-	return &r.state, &r.turn.effects, nil
+	return r.state, &r.turn.effects, nil
 }

@@ -32,15 +32,21 @@ const (
 // The turn fails if the message cannot be sent, for example because the key is invalid. The turn
 // also fails if the grain already has 1,000 pending messages, or 1 MiB of pending messages.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {
+	at, value := hold(m.to, in)
+	m.to.sendMessage(t, key, at, value, options)
+}
+
+// sendMessage implements WriteMethod.Send.
+func (m *method) sendMessage(t AnyTurn, key string, in unsafe.Pointer, value *sent, options []SendOption) {
 	message := kind.Message{Key: key}
-	if err := m.to.send(t, &message, in, options); err != nil {
-		t.more().fail(fmt.Errorf("cannot send message %s to %s: %w", m.to, key, err))
+	if err := m.send(t, &message, in, value, options); err != nil {
+		t.more().fail(fmt.Errorf("cannot send message %s to %s: %w", m, key, err))
 	}
 }
 
 // send fills in the remaining fields of a message or a task, and adds it to the effects of the
 // turn.
-func (m *method[Q, A]) send(t AnyTurn, message *kind.Message, in Q, options []SendOption) error {
+func (m *method) send(t AnyTurn, message *kind.Message, in unsafe.Pointer, value *sent, options []SendOption) error {
 	e := t.more()
 	e.lock()
 	defer e.unlock()
@@ -59,7 +65,7 @@ func (m *method[Q, A]) send(t AnyTurn, message *kind.Message, in Q, options []Se
 			return err
 		}
 	}
-	if err := m.pack(message, in); err != nil {
+	if err := m.pack(message, in, value); err != nil {
 		return err
 	}
 	if e.bytes += len(message.Request) + message.Size; e.bytes > MaxSentBytes {
@@ -72,7 +78,7 @@ func (m *method[Q, A]) send(t AnyTurn, message *kind.Message, in Q, options []Se
 // checkBackground returns an error unless the tasks and periodic reminders among the messages belong
 // to the grain with the given key. It also sets their Kind to the name under which the kind is
 // stored.
-func (m *machine[S]) checkBackground(sent []kind.Message, key string) error {
+func (m *machine) checkBackground(sent []kind.Message, key string) error {
 	for i := range sent {
 		one := &sent[i]
 		switch ownKind := one.Kind == string(m.name) || one.Kind == string(m.stored); {
@@ -91,27 +97,20 @@ func (m *machine[S]) checkBackground(sent []kind.Message, key string) error {
 	return nil
 }
 
-// pack adds the request to a message.
-func (m *method[Q, A]) pack(to *kind.Message, in Q) (err error) {
+// pack adds the request at the given address to a message. The argument "value" is the sent
+// that hold returned, if any.
+func (m *method) pack(to *kind.Message, in unsafe.Pointer, value *sent) (err error) {
 	if m.calls.in == nil || to.Background() {
-		to.Request, err = m.request.append(nil, in, own(m.request.message != nil))
+		to.Request, err = m.request.append(nil, in, m.request.own())
 		return err
 	}
-	value := &sent[Q, A]{of: m}
-	var r request[Q, A]
-	r.of = m
-	if m.request.message != nil {
-		r.in = m.request.message()
+	if value == nil {
+		value = &sent{of: m, in: m.request.clone(in, nil)}
 	}
-	if err := m.calls.hand(&r, in); err != nil {
-		return err
+	if err := m.calls.in.Check(value.in); err != nil {
+		return describeInvalid(err)
 	}
-	value.in = r.in
-	at := unsafe.Pointer(&r.in)
-	if m.request.message != nil {
-		at = pointer(&r.in)
-	}
-	if to.Size = m.calls.in.Size(at); to.Size > largeState { // the encoded form can be much larger
+	if to.Size = m.calls.in.Size(value.in); to.Size > largeState { // the encoded form can be much larger
 		to.Size = 0
 		to.Request, err = value.Encode()
 		return err
@@ -120,35 +119,50 @@ func (m *method[Q, A]) pack(to *kind.Message, in Q) (err error) {
 	return nil
 }
 
+// hold returns an address for the request of a message. If the request is a plain value, hold copies
+// it, and also returns a sent that shares the allocation of the copy.
+func hold[Q any](m *method, in Q) (unsafe.Pointer, *sent) {
+	if m.request.message {
+		return place(m.request, in, nil), nil
+	}
+	both := &struct {
+		value sent
+		in    Q
+	}{in: in}
+	both.value = sent{of: m, in: unsafe.Pointer(&both.in)}
+	return both.value.in, &both.value
+}
+
 // sent is the request of a message, held as a Go value because its type is flat. The type
 // implements kind.Value.
-type sent[Q, A any] struct {
-	of *method[Q, A]
-	in Q
+type sent struct {
+	of *method
+	in unsafe.Pointer
 }
 
 // Encode implements kind.Value.
-func (v *sent[Q, A]) Encode() ([]byte, error) {
-	return v.of.request.append([]byte{}, v.in, own(v.of.request.message != nil))
+func (v *sent) Encode() ([]byte, error) {
+	return v.of.request.append([]byte{}, v.in, v.of.request.own())
 }
 
 // Open implements kind.Value.
-func (v *sent[Q, A]) Open(key string) kind.Opened {
-	c, _ := v.of.calls.get(key, "", nil, v.in) // pack has already validated the request
-	return opened[Q, A]{c}
+func (v *sent) Open(key string) kind.Opened {
+	c := v.of.calls.get(key, "", nil)
+	v.of.calls.in.Copy(c.request.in, v.in) // pack has already validated the request
+	return opened{c}
 }
 
 // opened lends a pooled call's request and reply to the turn that handles a message.
-type opened[Q, A any] struct{ *call[Q, A] }
+type opened struct{ *call }
 
 // Request implements kind.Opened.
-func (o opened[Q, A]) Request() proto.Message { return &o.request }
+func (o opened) Request() proto.Message { return &o.request }
 
 // Reply implements kind.Opened.
-func (o opened[Q, A]) Reply() proto.Message { return &o.reply }
+func (o opened) Reply() proto.Message { return &o.reply }
 
 // Close implements kind.Opened.
-func (o opened[Q, A]) Close() { o.request.of.calls.put(o.call) }
+func (o opened) Close() { o.request.of.calls.put(o.call) }
 
 // Refused describes a message that this grain sent and the recipient refused.
 type Refused[Q any] struct {
@@ -165,50 +179,53 @@ type Refused[Q any] struct {
 // with the method m. The handler can, for example, refund a payment. The handler runs in a turn of
 // the sending grain, and is retried if it returns an error.
 func OnRefusal[S, Q, A any](m WriteMethod[Q, A], handle func(state *S, t *Turn, r Refused[Q]) error) Part[S] {
-	return Part[S]{refusal: bindRefusal(m.to, handle), site: caller()}
+	bound := newRefusal(m.to, handle, handle == nil)
+	bound.code = func(s *state, t *Turn, r Refused[unsafe.Pointer]) error {
+		return handle((*S)(s.value()), t, Refused[Q]{To: r.To, ID: r.ID, Name: r.Name, In: load[Q](m.to.request, r.In), Why: r.Why})
+	}
+	return Part[S]{part: part{refusal: bound, site: caller()}}
 }
 
-// refusal is an OnRefusal handler, with the request and reply types erased.
-type refusal[S any] struct {
-	*declaration
+// refusal is an OnRefusal handler, with the state, request and reply types erased.
+type refusal struct {
+	*method
 
 	problems []string
-	run      func(s *S, t *Turn, q *command, r *kind.Returned) error
+	code     func(s *state, t *Turn, r Refused[unsafe.Pointer]) error
 }
 
-func bindRefusal[S, Q, A any](m *method[Q, A], handle func(*S, *Turn, Refused[Q]) error) *refusal[S] {
-	bound := &refusal[S]{declaration: &m.declaration, problems: slices.Clone(m.problems)}
-	if handle == nil {
-		bound.problems = append(bound.problems, "the OnRefusal handler is nil")
-		return bound
+// newRefusal is like newHandler, for an OnRefusal handler.
+func newRefusal(m *method, handle any, none bool) *refusal {
+	r := &refusal{method: m, problems: slices.Clone(m.problems)}
+	if none {
+		r.problems = append(r.problems, "the OnRefusal handler is nil")
+	} else if name := wrapped(handle); name != "" {
+		r.problems = append(r.problems, name)
 	}
-	if name := wrapped(handle); name != "" {
-		bound.problems = append(bound.problems, name)
-	}
-	bound.run = func(s *S, t *Turn, q *command, r *kind.Returned) error {
-		in, _, err := m.decode(q, nil)
-		if err != nil {
-			return err
-		}
-		back := Refused[Q]{
-			To: r.To, ID: r.Identity.ID(t.turn.Cluster(), q.GetKind(), r.To), Name: r.Name, In: in, Why: r.Why,
-		}
-		t.begin()
-		err = handle(s, t, back)
-		t.end()
-		if isNil(err) {
-			return nil
-		}
-		return failure.New(failure.HandlerFailed, "OnRefusal of %s: %s", m, excerpt(err))
-	}
-	return bound
+	return r
 }
 
-func (m *machine[S]) addRefusal(r *refusal[S], site string, report func(site, format string, args ...any)) {
+// run runs the handler for the message q, which has come back.
+func (r *refusal) run(s *state, t *Turn, q *command, back *kind.Returned) error {
+	in, _, err := r.decode(q, nil)
+	if err != nil {
+		return err
+	}
+	id := back.Identity.ID(t.turn.Cluster(), q.GetKind(), back.To)
+	t.begin()
+	err = r.code(s, t, Refused[unsafe.Pointer]{To: back.To, ID: id, Name: back.Name, In: in, Why: back.Why})
+	t.end()
+	if isNil(err) {
+		return nil
+	}
+	return failure.New(failure.HandlerFailed, "OnRefusal of %s: %s", r, excerpt(err))
+}
+
+func (m *machine) addRefusal(r *refusal, site string, report func(site, format string, args ...any)) {
 	for _, problem := range r.problems {
 		report(site, "%s: %s", r, problem)
 	}
-	if slices.ContainsFunc(m.refusals, func(o *refusal[S]) bool { return o.String() == r.String() }) {
+	if slices.ContainsFunc(m.refusals, func(o *refusal) bool { return o.String() == r.String() }) {
 		report(site, "%s has two OnRefusal handlers for %s", m.name, r)
 	}
 	m.refusals = append(m.refusals, r)
@@ -216,7 +233,7 @@ func (m *machine[S]) addRefusal(r *refusal[S], site string, report func(site, fo
 
 // refusalOf returns the OnRefusal handler for the method of a message, or nil. If the recipient's
 // kind has several names, refusalOf prefers the handler for the name that the message was sent to.
-func (m *machine[S]) refusalOf(q *command, kinds []string) (found *refusal[S]) {
+func (m *machine) refusalOf(q *command, kinds []string) (found *refusal) {
 	for _, r := range m.refusals {
 		switch {
 		case r.name != q.GetMethod():

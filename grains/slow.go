@@ -4,12 +4,12 @@ import (
 	"context"
 	"sync"
 	"time"
+	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // SlowLimit is the maximum time for which a slow handler may run.
@@ -50,59 +50,77 @@ func (t *SlowTurn) Value(key any) any { return t.ctx.Value(key) }
 
 // slowCall is one run of a slow handler, with its own copies of the state and the request.
 // slowCall implements kind.Slow.
-type slowCall[S, Q, A any] struct { //nolint:errname // it is returned as an error but is not a failure
-	of      *method[Q, A]
-	handle  func(*S, *SlowTurn, Q) (A, error)
+type slowCall struct { //nolint:errname // it is returned as an error but is not a failure
+	of      *handler
 	turn    SlowTurn
-	state   state[S]
-	in      Q
+	state   *state
+	in, out unsafe.Pointer // the addresses of the request and the reply; at first, room for plain values
 	as      encoding
-	out     A
 	effects effects // the turn's effects at the moment when the handler returned
 	err     error
 	failed  error // the error of turn's access when the handler returned
 }
 
-// ended is a slowCall or a rerun that has run, with the request and reply types erased.
-type ended[S any] interface {
+// ended is a slowCall or a rerun that has run.
+type ended interface {
 	kind.Slow
 	// finish fills in the reply, and returns the handler's resulting state and effects. The state
 	// and the effects are nil if the handler is a read.
-	finish(t *kind.Turn, reply proto.Message) (*state[S], *effects, error)
+	finish(t *kind.Turn, reply proto.Message) (*state, *effects, error)
+}
+
+// slowCode holds the operations that need to know the types of a slow handler.
+type slowCode struct {
+	// allocate allocates a call together with its state and with room for its request and reply.
+	allocate func() *slowCall
+	// run calls the handler's function, and sets the call's reply and error.
+	run func(*slowCall)
 }
 
 // bindSlow binds a slow handler to a method.
-func bindSlow[S, Q, A any](m *method[Q, A], handle func(*S, *SlowTurn, Q) (A, error)) *handler[S] {
-	h := newHandler[S](m, handle, handle == nil)
-	h.slow = func(s *state[S], t *kind.Turn, request proto.Message) error {
-		c := &slowCall[S, Q, A]{of: m, handle: handle}
-		if err := c.takeRequest(request); err != nil {
-			return err
-		}
-		shared := s.sharedState
-		if err := shared.copy(&c.state, s); err != nil {
-			return err
-		}
-		shared.enter(&c.turn.Turn, t)
-		c.turn.shared = &c.turn.mu
-		return c
+func bindSlow[S, Q, A any](m *method, handle func(*S, *SlowTurn, Q) (A, error)) *handler {
+	h := newHandler(m, handle, handle == nil)
+	h.slow = &slowCode{
+		allocate: func() *slowCall {
+			all := new(struct {
+				call  slowCall
+				state typedState[S]
+				in    Q
+				out   A
+			})
+			all.call.state, all.call.in, all.call.out = &all.state.header, unsafe.Pointer(&all.in), unsafe.Pointer(&all.out)
+			return &all.call
+		},
+		run: func(c *slowCall) {
+			out, err := handle((*S)(c.state.value()), &c.turn, load[Q](m.request, c.in))
+			c.out, c.err = place(m.reply, out, c.out), err
+		},
 	}
 	return h
 }
 
-// takeRequest copies the request, which belongs to the caller.
-func (c *slowCall[S, Q, A]) takeRequest(from proto.Message) (err error) {
-	m := c.of
-	if q, ok := from.(interface{ GetCallers() []*quernv1.GrainCaller }); ok {
-		c.turn.callers = q.GetCallers()
+// prepareSlow returns a call of a slow handler as a [kind.Slow], or an error if the handler cannot
+// run.
+func (h *handler) prepareSlow(s *state, t *kind.Turn, request proto.Message) error {
+	c := h.slow.allocate()
+	c.of = h
+	if err := c.takeRequest(request); err != nil {
+		return err
 	}
-	if q, ok := from.(*request[Q, A]); ok && q.handed {
-		if c.as = own(m.request.message != nil); m.request.message == nil {
-			c.in = q.in
-			return nil
-		}
-		c.in = m.request.message()
-		m.calls.in.Copy(pointer(&c.in), pointer(&q.in))
+	if err := s.sharedState.copy(c.state, s); err != nil {
+		return err
+	}
+	s.sharedState.enter(&c.turn.Turn, t)
+	c.turn.shared = &c.turn.mu
+	return c
+}
+
+// takeRequest copies the request, which belongs to the caller.
+func (c *slowCall) takeRequest(from proto.Message) (err error) {
+	m := c.of
+	c.turn.callers = plainCommand(from).GetCallers()
+	if in := m.handedRequest(from); in != nil {
+		c.in, c.as = m.request.clone(in, c.in), m.request.own()
 		return nil
 	}
 	q := encodedCommand(from)
@@ -115,10 +133,10 @@ func (c *slowCall[S, Q, A]) takeRequest(from proto.Message) (err error) {
 
 // Error implements error, because Apply returns a slowCall as its error to ask the runtime to run
 // the slow handler.
-func (c *slowCall[S, Q, A]) Error() string { return "grains: " + c.of.String() + " may wait" }
+func (c *slowCall) Error() string { return "grains: " + c.of.String() + " may wait" }
 
 // Run implements kind.Slow.
-func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
+func (c *slowCall) Run(ctx context.Context, run *kind.SlowRun) {
 	if run.Entries != nil {
 		ctx, c.turn.sharing.cancel = context.WithCancelCause(ctx)
 		defer c.turn.sharing.cancel(nil)
@@ -134,19 +152,19 @@ func (c *slowCall[S, Q, A]) Run(ctx context.Context, run *kind.SlowRun) {
 			_ = recover() // a panic is probably a consequence of the empty results
 		}
 	}()
-	c.out, c.err = c.handle(&c.state.value, &c.turn, c.in)
+	c.of.slow.run(c)
 	c.turn.lock()
 	defer c.turn.unlock()
 	c.effects, c.turn.sent = c.turn.effects, nil // goroutines that outlive the handler must not share the effects
 }
 
 // Failed reports whether the handler returned an error. Failed must be called after Run.
-func (c *slowCall[S, Q, A]) Failed() bool { return c.err != nil || c.failed != nil }
+func (c *slowCall) Failed() bool { return c.err != nil || c.failed != nil }
 
 // finish implements ended.
-func (c *slowCall[S, Q, A]) finish(t *kind.Turn, to proto.Message) (*state[S], *effects, error) { //nolint:unused // called through a generic interface
+func (c *slowCall) finish(t *kind.Turn, to proto.Message) (*state, *effects, error) {
 	if t.Decoded != nil {
-		t.Decoded(c.in)
+		t.Decoded(c.of.request.box(c.in))
 	}
 	if c.failed != nil {
 		return nil, nil, c.failed
@@ -156,22 +174,19 @@ func (c *slowCall[S, Q, A]) finish(t *kind.Turn, to proto.Message) (*state[S], *
 			return nil, nil, err
 		}
 	}
-	if a, ok := to.(*reply[Q, A]); ok && c.of.calls.out != nil {
-		if c.of.reply.message != nil {
-			c.out = c.of.ownReply(c.out)
-		}
-		return &c.state, &c.effects, c.of.handReply(a, c.out)
+	if a := c.of.handableReply(to); a != nil {
+		return c.state, &c.effects, a.hand(c.of.method, c.of.reply.clone(c.out, a.room))
 	}
 	a := encodedAnswer(to)
 	if a == nil {
 		return nil, nil, failure.New(failure.UnknownMethod, "%s does not support message type %T", c.of, to)
 	}
-	return &c.state, &c.effects, c.of.writeReply(a, c.out, c.as)
+	return c.state, &c.effects, c.of.writeReply(a, c.out, c.as)
 }
 
 // end updates the state with the result of a handler that has run off the shard.
-func (s *state[S]) end(t *kind.Turn, reply proto.Message) (changed bool, err error) {
-	c, ok := t.Ended.(ended[S])
+func (s *state) end(t *kind.Turn, reply proto.Message) (changed bool, err error) {
+	c, ok := t.Ended.(ended)
 	if !ok {
 		return false, failure.New(failure.Internal, "%T is not a handler of %s", t.Ended, s.sharedState.name)
 	}

@@ -29,7 +29,9 @@ const (
 )
 
 // stateForm describes the type of a kind's states.
-type stateForm[S any] struct {
+type stateForm struct {
+	stateType
+
 	message bool
 	plan    *plan.Plan
 	// flat is nil unless the state has only numbers, booleans and strings.
@@ -38,13 +40,15 @@ type stateForm[S any] struct {
 	problems []string
 }
 
-func newStateForm[S any]() stateForm[S] {
-	t := reflect.TypeFor[S]()
-	f := stateForm[S]{plan: plan.Of(t)}
+// newStateForm describes a state type. It must not run during package initialization, when the name of
+// a message may not be available.
+func newStateForm(of stateType) stateForm {
+	t := of.goType
+	f := stateForm{stateType: of, plan: plan.Of(t)}
 	f.flat = f.plan.Flat()
 	if t.Kind() == reflect.Pointer {
 		f.problems = []string{fmt.Sprintf("%v is a pointer type, so changes to the state would be lost; use %v", t, t.Elem())}
-	} else if m, ok := any(new(S)).(proto.Message); ok {
+	} else if m := of.asMessage(of.newState()); m != nil {
 		f.message, f.typ = true, typeHash(m.ProtoReflect().Descriptor().FullName())
 	} else {
 		f.problems = problemsOf(t)
@@ -52,11 +56,18 @@ func newStateForm[S any]() stateForm[S] {
 	return f
 }
 
-// state is the state of one grain. It implements kind.State.
-type state[S any] struct {
-	sharedState *sharedState[S]
+// state is the state of one grain. It implements kind.State. The program's value follows the state in
+// memory, so a state must be allocated by a stateType and must not be copied.
+type state struct {
+	sharedState *sharedState
 	more        *more // nil for an empty state, and for most states that have only numbers
-	value       S
+}
+
+// newState returns the state of a grain without a record.
+func (m *machine) newState() *state {
+	s := m.form.newState()
+	s.sharedState = &m.shared
+	return s
 }
 
 // more holds metadata about a state.
@@ -75,7 +86,7 @@ type more struct {
 // rare holds the fields that few states need. A turn replaces the struct instead of modifying it,
 // so that a turn can be rolled back.
 type rare struct {
-	// unknown holds the members of the record for which S has no field.
+	// unknown holds the members of the record for which the state type has no field.
 	unknown *plan.Unknown
 	// record is set while the state is sealed, which means loaded but not yet decoded.
 	record []byte
@@ -86,7 +97,7 @@ type rare struct {
 }
 
 // rare returns the state's rare fields, which must not be changed.
-func (s *state[S]) rare() *rare {
+func (s *state) rare() *rare {
 	if s.more == nil || s.more.rare == nil {
 		return &nothingRare
 	}
@@ -95,21 +106,29 @@ func (s *state[S]) rare() *rare {
 
 var nothingRare rare
 
-// message returns s as a proto.Message, or nil if s is not a protobuf message.
-func message[S any](s *S) proto.Message {
-	m, _ := any(s).(proto.Message)
+// asMessage returns a state's value as a proto.Message, or nil if the value is not a protobuf message.
+func (t *stateType) asMessage(s *state) proto.Message {
+	m, _ := t.pointer(s).(proto.Message)
 	return m
+}
+
+// message returns the value of a state that is a protobuf message.
+func (s *state) message() proto.Message { return s.sharedState.form.asMessage(s) }
+
+// reflectValue returns the state's value, which is addressable.
+func (s *state) reflectValue() reflect.Value {
+	return reflect.ValueOf(s.sharedState.form.pointer(s)).Elem()
 }
 
 // Assign implements kind.State. It does nothing, because the shard rolls back these states with
 // Undo instead.
-func (s *state[S]) Assign(kind.State) {}
+func (s *state) Assign(kind.State) {}
 
 // Due implements kind.State.
-func (s *state[S]) Due() int64 { return 0 }
+func (s *state) Due() int64 { return 0 }
 
 // Size implements kind.Sizer.
-func (s *state[S]) Size() int {
+func (s *state) Size() int {
 	if s.more == nil {
 		return 0
 	}
@@ -117,17 +136,16 @@ func (s *state[S]) Size() int {
 }
 
 // clear resets the state to that of a grain without a record.
-func (s *state[S]) clear() {
+func (s *state) clear() {
 	if s.more = nil; s.sharedState.form.message {
-		proto.Reset(message(&s.value))
+		proto.Reset(s.message())
 		return
 	}
-	var none S
-	s.value = none
+	s.reflectValue().SetZero()
 }
 
 // Apply implements kind.State.
-func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bool, err error) {
+func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool, err error) {
 	if request == nil {
 		return false, nil // user-defined states have no timer turns
 	}
@@ -138,14 +156,14 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 	if t.Result != nil {
 		return s.taskEnded(t, encodedCommand(request))
 	}
-	h, m := s.sharedState, (*handler[S])(nil)
+	h, m := s.sharedState, (*handler)(nil)
 	q, plain := request.(*command)
 	if plain {
 		if m = h.find(q.GetMethod()); m == nil && q.GetMethod() == handles.GrainFollow {
 			m = h.pages
 		}
-	} else if handed, ok := request.(carrier); ok {
-		m = h.find(handed.method())
+	} else if handed, ok := request.(*callRequest); ok {
+		m = h.find(handed.of.name)
 	} else if in, ok := request.(*kind.Import); ok {
 		return s.takeImport(t, in)
 	}
@@ -173,7 +191,7 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 	case t.Ended != nil:
 		return s.end(t, reply)
 	case m.slow != nil:
-		return false, m.slow(s, t, request)
+		return false, m.prepareSlow(s, t, request)
 	case m.write:
 		if err := h.remember(s); err != nil {
 			return false, err
@@ -191,7 +209,7 @@ func (s *state[S]) Apply(t *kind.Turn, request, reply proto.Message) (changed bo
 }
 
 // applyBuiltIn runs one of the built-in methods that every kind has.
-func (s *state[S]) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (changed bool, err error) {
+func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (changed bool, err error) {
 	q, _ := request.(*command)
 	switch method := q.GetMethod(); {
 	case method == handles.GrainState:
@@ -211,7 +229,7 @@ func (s *state[S]) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (cha
 
 // deleteUnreadable deletes a grain whose state is unreadable, and whose handlers therefore cannot
 // run. Any other grain can be deleted only by its own handlers.
-func (s *state[S]) deleteUnreadable(t *kind.Turn, a *answer) (changed bool, err error) {
+func (s *state) deleteUnreadable(t *kind.Turn, a *answer) (changed bool, err error) {
 	h := s.sharedState
 	if s.readable(t) {
 		return false, failure.New(failure.ConditionFailed, "the state of %s/%s is readable, so only the grain's handlers may delete it", h.name, t.Key())
@@ -228,7 +246,7 @@ func (s *state[S]) deleteUnreadable(t *kind.Turn, a *answer) (changed bool, err 
 }
 
 // finish applies the effects of a handler and checks the resulting state.
-func (s *state[S]) finish(t *kind.Turn, e *effects) (changed bool, err error) {
+func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	if e.wrong == nil && len(e.sent) > 0 {
 		e.wrong = s.sharedState.checkBackground(e.sent, t.Key())
 	}
@@ -251,7 +269,7 @@ func (s *state[S]) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 }
 
 // returned runs the OnRefusal handler for a refused message that this grain sent.
-func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, err error) {
+func (s *state) returned(t *kind.Turn, request proto.Message) (changed bool, err error) {
 	h, q := s.sharedState, encodedCommand(request)
 	if q.GetMethod() == fanout.MethodEntry {
 		return s.entryRefused(t, q)
@@ -262,14 +280,14 @@ func (s *state[S]) returned(t *kind.Turn, request proto.Message) (changed bool, 
 	}
 	t.Starting(h.refusalIndex(r))
 	back := t.Returned
-	return s.react(t, q, r.declaration, func(s *S, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
+	return s.react(t, q, r.method, func(s *state, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
 }
 
 // react runs a handler that receives the outcome of one of this grain's own requests. Such a
-// handler has no reply. The command holds that request, and d is its declaration.
-func (s *state[S]) react(t *kind.Turn, q *command, d *declaration, handle func(*S, *Turn, *command, *answer) error) (changed bool, err error) {
+// handler has no reply. The command holds that request, and m is its method.
+func (s *state) react(t *kind.Turn, q *command, m *method, handle encodedRun) (changed bool, err error) {
 	h := s.sharedState
-	if err := cmp.Or(d.checkMembers(q), s.Open(t)); err != nil {
+	if err := cmp.Or(m.checkMembers(q), s.Open(t)); err != nil {
 		return false, err
 	}
 	if t.Ended != nil {
@@ -279,7 +297,7 @@ func (s *state[S]) react(t *kind.Turn, q *command, d *declaration, handle func(*
 		return false, err
 	}
 	seen := h.face(t)
-	err = seen.attempt(func() error { return handle(&s.value, seen, q, nil) })
+	err = seen.attempt(func() error { return handle(s, seen, q, nil) })
 	if err == kind.ErrMiss { //nolint:errorlint // as in Apply
 		return false, s.runAgain(t, q, true, handle)
 	}
@@ -300,7 +318,7 @@ func isInboxMethod(method string) bool {
 }
 
 // show replies with the state as JSON. An unreadable state is shown in its stored form.
-func (s *state[S]) show(t *kind.Turn, a *answer) (err error) {
+func (s *state) show(t *kind.Turn, a *answer) (err error) {
 	h := s.sharedState
 	if a == nil {
 		return failure.New(failure.UnknownMethod, "the state of %s can be returned only in a GrainReply", h.name)
@@ -312,7 +330,7 @@ func (s *state[S]) show(t *kind.Turn, a *answer) (err error) {
 		}
 		a.Reply, err = showRecord(s.rare().record)
 	case h.form.message:
-		a.Reply, err = appendMessageJSON(nil, message(&s.value))
+		a.Reply, err = appendMessageJSON(nil, s.message())
 	default:
 		a.Reply, _, err = s.write(nil)
 	}
@@ -322,21 +340,7 @@ func (s *state[S]) show(t *kind.Turn, a *answer) (err error) {
 	return nil
 }
 
-// run runs the handler, without encoding the request if possible.
-func (h *handler[S]) run(s *state[S], t *Turn, request, reply proto.Message) error {
-	if h.direct != nil {
-		if done, err := h.direct(&s.value, t, request, reply); done {
-			return err
-		}
-	}
-	q, a := encodedCommand(request), encodedAnswer(reply)
-	if q == nil || a == nil {
-		return failure.New(failure.UnknownMethod, "%s does not support request type %T with reply type %T", h, request, reply)
-	}
-	return h.encoded(&s.value, t, q, a)
-}
-
-func (m *machine[S]) unknownMethod(request proto.Message) error {
+func (m *machine) unknownMethod(request proto.Message) error {
 	q := encodedCommand(request)
 	if q == nil {
 		return failure.New(failure.UnknownMethod, "%s has no method for request type %T", m.name, request)

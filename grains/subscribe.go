@@ -24,30 +24,34 @@ import (
 //
 // Protobuf kinds cannot take an [Entry] as a request, and use [SubscribeValues] instead.
 func (f Feed[V]) Subscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscriber string) {
-	manage(t, f.of, m, subscriber, func(p *fanout.Publisher, to fanout.Subscriber) error { return p.Subscribe(to, false) })
+	manage(t, f.of, m.to, subscriber, subscribeEntries)
 }
 
 // Unsubscribe ends a subscription, if it exists. The subscriber still receives the entries that
 // were appended before the call, but no later ones.
 func (f Feed[V]) Unsubscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscriber string) {
-	manage(t, f.of, m, subscriber, (*fanout.Publisher).Unsubscribe)
+	manage(t, f.of, m.to, subscriber, (*fanout.Publisher).Unsubscribe)
 }
 
 // SubscribeValues is like [Feed.Subscribe], but the method receives only the value of each entry.
 // The handler can get the entry's sequence number from [Turn.Seq]. The method's reply is discarded.
 func SubscribeValues[V, A any](t AnyTurn, f Feed[V], m WriteMethod[V, A], subscriber string) {
-	manage(t, f.of, m, subscriber, func(p *fanout.Publisher, to fanout.Subscriber) error { return p.Subscribe(to, true) })
+	manage(t, f.of, m.to, subscriber, subscribeValues)
 }
 
 // UnsubscribeValues is like [Feed.Unsubscribe], for a subscription that [SubscribeValues] started.
 func UnsubscribeValues[V, A any](t AnyTurn, f Feed[V], m WriteMethod[V, A], subscriber string) {
-	manage(t, f.of, m, subscriber, (*fanout.Publisher).Unsubscribe)
+	manage(t, f.of, m.to, subscriber, (*fanout.Publisher).Unsubscribe)
 }
+
+func subscribeEntries(p *fanout.Publisher, to fanout.Subscriber) error { return p.Subscribe(to, false) }
+
+func subscribeValues(p *fanout.Publisher, to fanout.Subscriber) error { return p.Subscribe(to, true) }
 
 // Subscribed reports whether the feed's next entry would be passed to the method m of the given
 // subscriber. It applies to both [Feed.Subscribe] and [SubscribeValues].
 func Subscribed[V, Q, A any](t Reader, f Feed[V], m WriteMethod[Q, A], subscriber string) (subscribed bool) {
-	manage(t, f.of, m, subscriber, func(p *fanout.Publisher, to fanout.Subscriber) (err error) {
+	manage(t, f.of, m.to, subscriber, func(p *fanout.Publisher, to fanout.Subscriber) (err error) {
 		subscribed, err = p.Subscribed(to)
 		return err
 	})
@@ -59,7 +63,7 @@ func Subscribed[V, Q, A any](t Reader, f Feed[V], m WriteMethod[Q, A], subscribe
 func (t *Turn) Seq() uint64 { return t.seq }
 
 // manage runs an operation on one subscription. Any error fails the turn.
-func manage[Q, A any](t Reader, feed *collection, m WriteMethod[Q, A], key string, operation func(*fanout.Publisher, fanout.Subscriber) error) {
+func manage(t Reader, feed *collection, m *method, key string, operation func(*fanout.Publisher, fanout.Subscriber) error) {
 	v := t.reader()
 	a := &v.access
 	a.lock()
@@ -67,14 +71,14 @@ func manage[Q, A any](t Reader, feed *collection, m WriteMethod[Q, A], key strin
 	p := v.publisher(feed)
 	switch {
 	case p == nil:
-	case m.to == nil:
+	case m == nil:
 		a.check(failure.New(failure.HandlerFailed, "the method of a subscription to %s is uninitialized; declare methods with Write", feed))
-	case len(m.to.problems) > 0:
-		a.check(failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: %s", m.to, feed, m.to.problems[0]))
-	case m.to.kind.problem() != "":
-		a.check(failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: the name of the subscriber's kind %s", m.to, feed, m.to.kind.problem()))
+	case len(m.problems) > 0:
+		a.check(failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: %s", m, feed, m.problems[0]))
+	case m.kind.problem() != "":
+		a.check(failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: the name of the subscriber's kind %s", m, feed, m.kind.problem()))
 	default: // The stored name keeps identifying the subscription after the subscriber's kind is renamed.
-		a.check(operation(p, fanout.Subscriber{Kind: v.turn.Fanout().StoredName(string(m.to.kind)), Key: key, Method: m.to.name}))
+		a.check(operation(p, fanout.Subscriber{Kind: v.turn.Fanout().StoredName(string(m.kind)), Key: key, Method: m.name}))
 	}
 }
 

@@ -3,6 +3,8 @@ package grains
 import (
 	"iter"
 	"math"
+	"reflect"
+	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -24,10 +26,8 @@ import (
 // An ordinary handler is stopped at that call. A slow handler gets empty results from then on, and
 // its context is canceled.
 type Table[K comparable, V any] struct {
-	_      [0]func() // prevents comparison, so that fields can be added later
-	of     *collection
-	keys   keyForm[K]
-	values *valueForm[V]
+	_  [0]func(K) V // prevents comparison, so that fields can be added later; see also erase.go
+	of *collection
 }
 
 // NewTable declares a table that belongs to the given kind. The name consists of letters, digits
@@ -38,10 +38,7 @@ type Table[K comparable, V any] struct {
 // add, remove or reorder the key's fields, or change whether they are signed. V is either a plain
 // Go type, which is stored as JSON, or a pointer to a protobuf message.
 func NewTable[K comparable, V any](kind Name, name string, upgrades ...ValueUpgrade[V]) Table[K, V] {
-	tb := Table[K, V]{of: &collection{of: kind, site: caller()}}
-	tb.of.Name = name
-	tb.keys, tb.values = newKeyForm[K](tb.of), newValueForm(tb.of, upgrades)
-	return tb
+	return Table[K, V]{of: newCollection(kind, name, caller(), reflect.TypeFor[K](), upgrades)}
 }
 
 func (tb Table[K, V]) collection() *collection { return tb.of }
@@ -49,89 +46,104 @@ func (tb Table[K, V]) collection() *collection { return tb.of }
 // Get returns the value of a key, and reports whether the table has the key. The value is a copy,
 // so to change the entry, pass the changed value to [Table.Put].
 func (tb Table[K, V]) Get(t Reader, key K) (value V, ok bool) {
-	v := t.reader()
-	record, ok := tb.find(v, key)
+	at, ok := t.reader().get(tb.of, unsafe.Pointer(&key))
 	if !ok {
 		return value, false
 	}
-	value, _, err := tb.values.decode(record)
+	return load[V](tb.of.values.coder, at), true
+}
+
+// get implements Table.Get, and returns the address of the value.
+func (v *View) get(c *collection, key unsafe.Pointer) (value unsafe.Pointer, ok bool) {
+	record, ok := v.find(c, key)
+	if !ok {
+		return nil, false
+	}
+	value, _, err := c.values.decode(record)
 	if err != nil {
-		v.unreadable(tb.of, tb.keys.append(nil, key), err)
+		v.unreadable(c, c.keys.append(nil, key), err)
 	}
 	return value, err == nil
 }
 
 // Has reports whether the table has a key. It does not decode the value.
 func (tb Table[K, V]) Has(t Reader, key K) bool {
-	_, ok := tb.find(t.reader(), key)
+	_, ok := t.reader().find(tb.of, unsafe.Pointer(&key))
 	return ok
 }
 
-func (tb Table[K, V]) find(v *View, key K) (record []byte, ok bool) {
+// find returns the record of a key.
+func (v *View) find(c *collection, key unsafe.Pointer) (record []byte, ok bool) {
 	a := &v.access
 	a.lock()
 	defer a.unlock()
-	table := v.table(tb.of, true)
+	table := v.table(c, true)
 	if table == nil {
 		return nil, false
 	}
-	a.key = tb.keys.append(a.key[:0], key)
+	a.key = c.keys.append(a.key[:0], key)
 	record, ok, err := table.Get(a.key)
 	return record, a.check(err) && ok
 }
 
 // Put stores a copy of value under a key.
 func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
-	v := t.reader()
+	t.reader().put(tb.of, unsafe.Pointer(&key), placeValue(tb.of, value))
+}
+
+func (v *View) put(c *collection, key, value unsafe.Pointer) {
 	a := &v.access
-	record, wrong := tb.values.encode(a.buffer(), value, 0)
+	record, wrong := c.encode(a.buffer(), value, 0)
 	a.lock()
 	defer a.unlock()
-	table := v.table(tb.of, true)
+	table := v.table(c, true)
 	if table == nil || !a.check(wrong) {
 		return
 	}
 	a.reuse(record)
-	a.key = tb.keys.append(a.key[:0], key)
+	a.key = c.keys.append(a.key[:0], key)
 	switch {
 	case len(a.key) > MaxEntryKeyBytes:
-		a.check(failure.New(failure.Limit, "a key of %s is too long: %d bytes, limit %d", tb.of, len(a.key), MaxEntryKeyBytes))
-	case !tb.keys.valid(key):
-		a.check(failure.New(failure.HandlerFailed, "a key of %s has a string that is not valid UTF-8; the change was undone", tb.of))
+		a.check(failure.New(failure.Limit, "a key of %s is too long: %d bytes, limit %d", c, len(a.key), MaxEntryKeyBytes))
+	case !c.keys.valid(key):
+		a.check(failure.New(failure.HandlerFailed, "a key of %s has a string that is not valid UTF-8; the change was undone", c))
 	default:
 		a.check(table.Put(a.key, record))
 	}
 }
 
 // Delete removes a key, if the table has it. Delete works even if the entry cannot be decoded.
-func (tb Table[K, V]) Delete(t AnyTurn, key K) {
-	v := t.reader()
+func (tb Table[K, V]) Delete(t AnyTurn, key K) { t.reader().remove(tb.of, unsafe.Pointer(&key)) }
+
+func (v *View) remove(c *collection, key unsafe.Pointer) {
 	a := &v.access
 	a.lock()
 	defer a.unlock()
-	if table := v.table(tb.of, true); table != nil {
-		a.key = tb.keys.append(a.key[:0], key)
+	if table := v.table(c, true); table != nil {
+		a.key = c.keys.append(a.key[:0], key)
 		a.check(table.Delete(a.key))
 	}
 }
 
 // Clear removes all entries. It takes constant time, and the entries' space is freed in the
 // background.
-func (tb Table[K, V]) Clear(t AnyTurn) {
-	v := t.reader()
+func (tb Table[K, V]) Clear(t AnyTurn) { t.reader().clear(tb.of) }
+
+func (v *View) clear(c *collection) {
 	v.access.lock()
 	defer v.access.unlock()
-	if v.use(tb.of, false) {
-		v.access.entries.Clear(&tb.of.Collection)
+	if v.use(c, false) {
+		v.access.entries.Clear(&c.Collection)
 	}
 }
 
 // Len returns the number of entries.
-func (tb Table[K, V]) Len(t Reader) int {
-	v := t.reader()
+func (tb Table[K, V]) Len(t Reader) int { return t.reader().count(tb.of) }
+
+func (v *View) count(c *collection) int {
 	v.access.lock()
 	defer v.access.unlock()
-	if table := v.table(tb.of, false); table != nil {
+	if table := v.table(c, false); table != nil {
 		return int(min(table.Len(), math.MaxInt))
 	}
 	return 0
@@ -147,28 +159,43 @@ func (tb Table[K, V]) Backward(t Reader) iter.Seq2[K, V] { return tb.walk(t, kin
 // From yields the entries whose keys are greater than or equal to the given key, in ascending
 // order.
 func (tb Table[K, V]) From(t Reader, first K) iter.Seq2[K, V] {
-	return tb.walk(t, tb.keys.append(nil, first), kind.AtOrAbove)
+	return tb.walk(t, tb.of.encodeKey(unsafe.Pointer(&first)), kind.AtOrAbove)
 }
 
 // Before yields the entries whose keys are less than the given key, in descending order.
 func (tb Table[K, V]) Before(t Reader, end K) iter.Seq2[K, V] {
-	return tb.walk(t, tb.keys.append(nil, end), kind.Below)
+	return tb.walk(t, tb.of.encodeKey(unsafe.Pointer(&end)), kind.Below)
+}
+
+// encodeKey returns the encoding of a key. It returns nil if c is nil, because the caller checks the
+// collection afterwards.
+func (c *collection) encodeKey(key unsafe.Pointer) []byte {
+	if c == nil {
+		return nil
+	}
+	return c.keys.append(nil, key)
 }
 
 func (tb Table[K, V]) walk(t Reader, from []byte, to kind.Direction) iter.Seq2[K, V] {
 	v := t.reader()
 	return func(yield func(K, V) bool) {
 		v.walk(tb.of, from, to, func(encoded, record []byte) bool {
-			key, err := tb.keys.decode(encoded)
-			var value V
-			if err == nil {
-				value, _, err = tb.values.decode(record)
-			}
-			if err != nil {
-				v.unreadable(tb.of, encoded, err)
-				return false
-			}
-			return yield(key, value)
+			var key K
+			value, ok := v.decodeEntry(tb.of, encoded, record, unsafe.Pointer(&key))
+			return ok && yield(key, load[V](tb.of.values.coder, value))
 		})
 	}
+}
+
+// decodeEntry decodes the key of a table's entry into the last argument, and returns the address of the
+// entry's value. If either cannot be decoded, the turn fails.
+func (v *View) decodeEntry(c *collection, encoded, record []byte, key unsafe.Pointer) (value unsafe.Pointer, ok bool) {
+	err := c.keys.decode(encoded, key)
+	if err == nil {
+		value, _, err = c.values.decode(record)
+	}
+	if err != nil {
+		v.unreadable(c, encoded, err)
+	}
+	return value, err == nil
 }

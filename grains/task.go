@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -29,8 +30,8 @@ const (
 // service. A task has no access to the grain's state, so the grain keeps taking calls while the task
 // runs. Q is the task's request type and A is its reply type, as in [WriteMethod].
 type Task[Q, A any] struct {
-	_  [0]func() // prevents comparison, so that fields can be added later
-	to *method[Q, A]
+	_  [0]func(Q) A // prevents comparison, so that fields can be added later; see also erase.go
+	to *method
 }
 
 // NewTask declares a task of a kind. The task's name consists of letters, digits and underscores,
@@ -53,9 +54,14 @@ func NewTask[Q, A any](kind Name, name string) Task[Q, A] {
 // A task counts as one of the grain's pending messages. Start fails the turn under the same
 // conditions as [WriteMethod.Send].
 func (task Task[Q, A]) Start(t AnyTurn, in Q, options ...SendOption) {
+	task.to.start(t, place(task.to.request, in, nil), options)
+}
+
+// start implements Task.Start.
+func (m *method) start(t AnyTurn, in unsafe.Pointer, options []SendOption) {
 	message := kind.Message{Key: t.Key(), Timeout: DefaultTaskTimeout.Milliseconds()}
-	if err := task.to.send(t, &message, in, options); err != nil {
-		t.more().fail(fmt.Errorf("cannot start task %s: %w", task.to, err))
+	if err := m.send(t, &message, in, nil, options); err != nil {
+		t.more().fail(fmt.Errorf("cannot start task %s: %w", m, err))
 	}
 }
 
@@ -150,56 +156,55 @@ func (t *TaskTurn) asCaller() *quernv1.GrainCaller {
 // does not run again.
 func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error), done func(state *S, t *Turn, r Result[Q, A]) error) Part[S] {
 	m := task.to
-	bound := &boundTask[S]{handler: newHandler[S](m, done, run == nil || done == nil), Task: &taskCode[Q, A]{m, run}}
-	bound.done = func(s *S, t *Turn, q *command, ended *kind.TaskResult) error {
-		r, err := m.result(q, ended)
-		if err != nil {
-			return err
+	bound := &boundTask{handler: newHandler(m, done, run == nil || done == nil)}
+	bound.attempt = func(t *TaskTurn, in unsafe.Pointer) (unsafe.Pointer, error) {
+		out, err := run(t, load[Q](m.request, in))
+		if !isNil(err) {
+			return nil, err
 		}
-		r.ID = ended.Identity.ID(ended.Cluster, "", "")
-		t.begin()
-		err = done(s, t, r)
-		t.end()
-		if isNil(err) {
-			return nil
-		}
-		return failure.New(failure.HandlerFailed, "the result handler of the task %s failed: %s", m, excerpt(err))
+		return place(m.reply, out, nil), nil
 	}
-	return Part[S]{task: bound, site: caller()}
+	bound.done = func(s *state, t *Turn, r erasedResult) error {
+		return done((*S)(s.value()), t, Result[Q, A]{Name: r.Name, ID: r.ID, Request: load[Q](m.request, r.Request), Reply: load[A](m.reply, r.Reply), Err: r.Err})
+	}
+	return Part[S]{part: part{task: bound, site: caller()}}
 }
 
-// result decodes the result of a task.
-func (m *method[Q, A]) result(q *command, ended *kind.TaskResult) (r Result[Q, A], err error) {
-	r.Name = ended.Name
+// erasedResult is a Result that holds the addresses of the request and the reply.
+type erasedResult = Result[unsafe.Pointer, unsafe.Pointer]
+
+// boundTask is a task with its code, with the state, request and reply types erased. It implements
+// kind.Task. The embedded handler only describes the task's types; it is never run.
+type boundTask struct {
+	*handler
+
+	attempt func(t *TaskTurn, in unsafe.Pointer) (out unsafe.Pointer, err error)
+	done    func(s *state, t *Turn, r erasedResult) error
+}
+
+// deliver decodes the result of the task q, and runs the function that receives the result.
+func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskResult) (err error) {
+	m, r := task.method, erasedResult{Name: ended.Name, ID: ended.Identity.ID(ended.Cluster, "", "")}
 	if r.Request, _, err = m.decode(q, nil); err != nil {
-		return r, err
+		return err
 	}
 	if ended.Err != nil {
 		r.Err = ended.Err
-	} else if r.Reply, err = m.reply.decode(ended.Reply, own(m.reply.message != nil), false); err != nil {
-		return r, failure.New(failure.HandlerFailed, "cannot decode the stored reply of the task %s: %v", m, err)
+	} else if r.Reply, err = m.reply.decode(ended.Reply, m.reply.own(), false); err != nil {
+		return failure.New(failure.HandlerFailed, "cannot decode the stored reply of the task %s: %v", m, err)
 	}
-	return r, nil
-}
-
-// boundTask is a task with its code, with the request and reply types erased. The embedded handler
-// only describes the task's types; it is never run.
-type boundTask[S any] struct {
-	*handler[S]
-	kind.Task
-
-	done func(s *S, t *Turn, q *command, r *kind.TaskResult) error
-}
-
-// taskCode implements kind.Task.
-type taskCode[Q, A any] struct {
-	of  *method[Q, A]
-	run func(*TaskTurn, Q) (A, error)
+	t.begin()
+	err = task.done(s, t, r)
+	t.end()
+	if isNil(err) {
+		return nil
+	}
+	return failure.New(failure.HandlerFailed, "the result handler of the task %s failed: %s", m, excerpt(err))
 }
 
 // Run implements kind.Task.
-func (c *taskCode[Q, A]) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
-	m, q := c.of, &command{Request: run.Request}
+func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
+	m, q := task.method, &command{Request: run.Request}
 	if err := m.checkMembers(q); err != nil {
 		return nil, err
 	}
@@ -209,8 +214,8 @@ func (c *taskCode[Q, A]) Run(ctx context.Context, run *kind.TaskRun) ([]byte, er
 	}
 	t := &TaskTurn{of: m.kind, attempt: run}
 	t.Context = t.prepare(ctx, &run.SlowRun, run.Kind, run.Key)
-	out, err := c.run(t, in)
-	if !isNil(err) {
+	out, err := task.attempt(t, in)
+	if err != nil {
 		if e := refused(m, err); errors.Is(e, failure.Refused) {
 			return nil, e
 		}
@@ -226,7 +231,7 @@ func (c *taskCode[Q, A]) Run(ctx context.Context, run *kind.TaskRun) ([]byte, er
 	return reply, nil
 }
 
-func (m *machine[S]) addTask(task *boundTask[S], site string, report func(site, format string, args ...any)) {
+func (m *machine) addTask(task *boundTask, site string, report func(site, format string, args ...any)) {
 	if other := m.findTask(task.name); other != nil {
 		report(site, "%s has two tasks named %s, which are declared at %s and %s", m.name, task.name, other.site, task.site)
 	}
@@ -235,31 +240,31 @@ func (m *machine[S]) addTask(task *boundTask[S], site string, report func(site, 
 }
 
 // findTask returns the task with the given name, or nil if there is none.
-func (m *machine[S]) findTask(name string) *boundTask[S] {
-	if at := slices.IndexFunc(m.tasks, func(task *boundTask[S]) bool { return task.name == name }); at >= 0 {
+func (m *machine) findTask(name string) *boundTask {
+	if at := slices.IndexFunc(m.tasks, func(task *boundTask) bool { return task.name == name }); at >= 0 {
 		return m.tasks[at]
 	}
 	return nil
 }
 
 // HasTasks implements kind.Tasker.
-func (m *machine[S]) HasTasks() bool { return len(m.tasks) > 0 }
+func (m *machine) HasTasks() bool { return len(m.tasks) > 0 }
 
 // Task implements kind.Tasker.
-func (m *machine[S]) Task(name string) kind.Task {
+func (m *machine) Task(name string) kind.Task {
 	if task := m.findTask(name); task != nil {
-		return task.Task
+		return task
 	}
 	return nil
 }
 
 // taskEnded runs the handler that receives the result of a task.
-func (s *state[S]) taskEnded(t *kind.Turn, q *command) (changed bool, err error) {
+func (s *state) taskEnded(t *kind.Turn, q *command) (changed bool, err error) {
 	h, name, result := s.sharedState, strings.TrimPrefix(q.GetMethod(), kind.TaskPrefix), t.Result
 	task := h.findTask(name)
 	if task == nil {
 		return false, failure.New(failure.UnknownMethod, "%s has no task %s", h.name, name)
 	}
 	t.Starting(h.taskIndex(task))
-	return s.react(t, q, task.declaration, func(s *S, t *Turn, q *command, _ *answer) error { return task.done(s, t, q, result) })
+	return s.react(t, q, task.method, func(s *state, t *Turn, q *command, _ *answer) error { return task.deliver(s, t, q, result) })
 }

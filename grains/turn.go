@@ -5,9 +5,11 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+	"unsafe"
 
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plan"
 	"github.com/quern-io/quern/internal/tracing"
 )
 
@@ -48,7 +50,9 @@ type Turn struct {
 	View
 	effects
 
-	lent any // see method.decode
+	// The field lent is a message that handlers reuse, and lentType describes it; see method.decode.
+	lent     unsafe.Pointer
+	lentType *plan.Plan
 }
 
 // AnyTurn is a [*Turn] or a [*SlowTurn].
@@ -168,7 +172,7 @@ func (t *Turn) Due() time.Time {
 
 // face returns the Turn that is passed to handlers. Each shard reuses a single Turn, because a
 // shard runs one turn at a time.
-func (m *machine[S]) face(t *kind.Turn) *Turn {
+func (m *machine) face(t *kind.Turn) *Turn {
 	seen, ok := t.Face.(*Turn)
 	if !ok {
 		seen = new(Turn)
@@ -179,7 +183,7 @@ func (m *machine[S]) face(t *kind.Turn) *Turn {
 }
 
 // enter prepares the Turn seen for a handler of the kind.
-func (m *machine[S]) enter(seen *Turn, t *kind.Turn) {
+func (m *machine) enter(seen *Turn, t *kind.Turn) {
 	seen.of, seen.key, seen.turn, seen.info = string(m.name), t.Key(), t, t.Info
 	if t.Message {
 		seen.from = t.From

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
-	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -17,27 +16,29 @@ import (
 
 // sharedState holds the data that all states of a kind in one shard share. States that have not
 // had a turn yet point to machine.shared instead, which is common to all shards and never changes.
-type sharedState[S any] struct {
-	*machine[S]
+type sharedState struct {
+	*machine
 
 	// armed is true if the fields below hold the state as it was before the current turn.
 	armed bool
 	more  *more
 	was   more // a copy of the struct that the field named more points to
-	// If S contains no references, snapshot points to the field named own. For other types, the
+	// If the state type contains no references, snapshot points to the field named own. For other types, the
 	// shard only borrows a snapshot for each turn, because a snapshot grows as large as the
 	// largest state that it has held. A few snapshots then serve all shards and stay in the CPU
 	// caches.
 	snapshot *plan.Snapshot
 	own      plan.Snapshot
-	root     S      // the storage for the snapshot in the field named own
 	release  func() // gives a borrowed snapshot back; nil if the snapshot is not borrowed
 }
 
-func newSharedState[S any](m *machine[S]) *sharedState[S] {
-	h := &sharedState[S]{machine: m}
+func newSharedState(m *machine) *sharedState {
+	// The storage for the snapshot in the field named own lies next to h, so that the snapshots of
+	// different shards do not share a cache line.
+	h, spare := m.form.newShared()
+	h.machine = m
 	if m.form.plan.Plain() {
-		h.own = m.form.plan.Snapshot(unsafe.Pointer(&h.root))
+		h.own = m.form.plan.Snapshot(spare.value())
 		h.snapshot = &h.own
 		return h
 	}
@@ -51,8 +52,8 @@ func newSharedState[S any](m *machine[S]) *sharedState[S] {
 }
 
 // Begin implements kind.Undoer.
-func (s *state[S]) Begin(log kind.State) {
-	l, _ := log.(*state[S])
+func (s *state) Begin(log kind.State) {
+	l, _ := log.(*state)
 	h := l.sharedState
 	if h == &h.shared {
 		h = newSharedState(h.machine)
@@ -65,13 +66,13 @@ func (s *state[S]) Begin(log kind.State) {
 }
 
 // remember takes a snapshot of a state that is about to be changed.
-func (h *sharedState[S]) remember(s *state[S]) error {
+func (h *sharedState) remember(s *state) error {
 	if h.snapshot == nil {
 		if h.snapshot, _ = h.snapshots.Get().(*plan.Snapshot); h.snapshot == nil {
-			h.snapshot = new(h.form.plan.Snapshot(unsafe.Pointer(new(S))))
+			h.snapshot = new(h.form.plan.Snapshot(h.form.newState().value()))
 		}
 	}
-	if err := h.snapshot.Save(unsafe.Pointer(&s.value)); err != nil {
+	if err := h.snapshot.Save(s.value()); err != nil {
 		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", h.name, err)
 	}
 	if h.armed, h.more = true, s.more; s.more != nil {
@@ -81,7 +82,7 @@ func (h *sharedState[S]) remember(s *state[S]) error {
 }
 
 // Undo implements kind.Undoer.
-func (s *state[S]) Undo() {
+func (s *state) Undo() {
 	h := s.sharedState
 	if !h.armed {
 		return
@@ -89,19 +90,19 @@ func (s *state[S]) Undo() {
 	if h.armed, s.more = false, h.more; s.more != nil {
 		*s.more = h.was
 	}
-	s.loseIf(h.snapshot.Restore(unsafe.Pointer(&s.value)))
+	s.loseIf(h.snapshot.Restore(s.value()))
 }
 
 // Detach implements kind.Detacher.
-func (s *state[S]) Detach() kind.State {
+func (s *state) Detach() kind.State {
 	h := s.sharedState
-	own := &state[S]{sharedState: &h.shared}
+	own := h.newState()
 	var err error
 	if !h.armed { // the handler is a read, or the record is being decoded
 		err = h.remember(s)
 	}
 	if err == nil {
-		err = h.snapshot.Clone(unsafe.Pointer(&own.value))
+		err = h.snapshot.Clone(own.value())
 	}
 	if h.more != nil {
 		own.more = new(h.was)
@@ -115,7 +116,7 @@ func (s *state[S]) Detach() kind.State {
 
 // loseIf marks the state as unreadable if err says that the state's value could not be restored.
 // An unreadable state is never stored, so the grain's record is left unchanged.
-func (s *state[S]) loseIf(err error) {
+func (s *state) loseIf(err error) {
 	if err != nil {
 		s.clear()
 		s.more = &more{rare: &rare{unreadable: fmt.Errorf("a turn could not be undone, because the state has %w", err)}}
@@ -123,26 +124,26 @@ func (s *state[S]) loseIf(err error) {
 }
 
 // copy copies the state s into the first argument, for use by a slow handler.
-func (h *sharedState[S]) copy(to, s *state[S]) error {
+func (h *sharedState) copy(to, s *state) error {
 	to.sharedState = &h.shared
 	if err := h.remember(s); err != nil {
 		return err
 	}
 	h.armed = false
-	if err := h.snapshot.Clone(unsafe.Pointer(&to.value)); err != nil {
+	if err := h.snapshot.Clone(to.value()); err != nil {
 		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", h.name, err)
 	}
 	return nil
 }
 
 // take moves the value of another state into s. That other state must not be used afterwards.
-func (s *state[S]) take(other *state[S]) {
-	s.sharedState.form.plan.Move(unsafe.Pointer(&s.value), unsafe.Pointer(&other.value))
+func (s *state) take(other *state) {
+	s.sharedState.form.plan.Move(s.value(), other.value())
 }
 
 // replace replaces the whole state with a state that is known to be encodable, and checks the new
 // state's size.
-func (s *state[S]) replace(t *kind.Turn, other *state[S]) error {
+func (s *state) replace(t *kind.Turn, other *state) error {
 	if err := s.sharedState.remember(s); err != nil {
 		return err
 	}
@@ -158,7 +159,7 @@ func (s *state[S]) replace(t *kind.Turn, other *state[S]) error {
 // decoding. The zero value of a flat type always survives. The zero value of another type may not
 // survive. A freshly decoded state may not survive either, because decoding may have left a field
 // zero.
-func (s *state[S]) checked() bool {
+func (s *state) checked() bool {
 	if s.more == nil {
 		return s.sharedState.form.flat != nil
 	}
@@ -167,8 +168,8 @@ func (s *state[S]) checked() bool {
 
 // check verifies that the state can be encoded and decoded after a turn, and reports whether the
 // turn changed the state.
-func (h *sharedState[S]) check(s *state[S], t *kind.Turn) (changed bool, err error) {
-	at := unsafe.Pointer(&s.value)
+func (h *sharedState) check(s *state, t *kind.Turn) (changed bool, err error) {
+	at := s.value()
 	if s.more == nil && h.form.fixed() && h.form.flat.Check(at) == nil {
 		return !h.snapshot.Unchanged(at), nil
 	}
@@ -190,12 +191,12 @@ func (h *sharedState[S]) check(s *state[S], t *kind.Turn) (changed bool, err err
 }
 
 // fixed reports whether the type is flat and has no strings, so that all of its states are small.
-func (f *stateForm[S]) fixed() bool { return f.flat != nil && !f.flat.HasText() }
+func (f *stateForm) fixed() bool { return f.flat != nil && !f.flat.HasText() }
 
 // grow adds the given number of bytes to the estimated size of a checked state. The state is
 // encoded in only two cases: if the size may have crossed a limit, or to drop unknown JSON members
 // whose enclosing structs may no longer exist.
-func (s *state[S]) grow(t *kind.Turn, growth int) error {
+func (s *state) grow(t *kind.Turn, growth int) error {
 	if s.more == nil {
 		s.more = new(more)
 	}

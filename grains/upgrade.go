@@ -2,7 +2,6 @@ package grains
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/quern-io/quern/failure"
@@ -10,49 +9,49 @@ import (
 )
 
 // upgrade converts the states of one earlier version.
-type upgrade[S any] struct {
-	from  int
-	of    version
-	read  func(e *storev1.GrainState, s *S) error
-	wrong string
+type upgrade struct {
+	from    int
+	of      stateType
+	form    stateForm // describes the type in the field "of"; set by addUpgrade
+	convert func(old, s *state) error
 }
 
-func newUpgrade[Old, S any](from int, convert func(old *Old, state *S) error) *upgrade[S] {
-	old := newStateForm[Old]()
-	u := &upgrade[S]{from: from, wrong: strings.Join(old.problems, "; ")}
-	u.of = version{uint32(from), old.typ, old.newMessage()}
-	u.read = func(e *storev1.GrainState, s *S) error {
-		was := new(Old)
-		if _, err := old.read(was, e); err != nil {
-			return err
-		}
-		if err := convert(was, s); err != nil {
-			return fmt.Errorf("the Upgrade from version %d failed: %w", from, err)
-		}
-		return nil
-	}
-	return u
-}
-
-func (m *machine[S]) addUpgrade(u *upgrade[S], site string, report func(site, format string, args ...any)) {
-	switch {
+func (m *machine) addUpgrade(u upgrade, site string, report func(site, format string, args ...any)) {
+	switch u.form = newStateForm(u.of); {
 	case u.from < 1:
 		report(site, "an Upgrade of %s converts from version %d, but versions begin at 1", m.name, u.from)
 		return
-	case u.wrong != "":
-		report(site, "the old state of %s: %s", m.name, u.wrong)
-	case slices.ContainsFunc(m.upgrades, func(o *upgrade[S]) bool { return o.from == u.from }):
+	case len(u.form.problems) > 0:
+		report(site, "the old state of %s: %s", m.name, strings.Join(u.form.problems, "; "))
+	case m.upgradeFrom(u.from) != nil:
 		report(site, "%s has two Upgrades from version %d", m.name, u.from)
 	}
-	m.upgrades = append(m.upgrades, u)
+	m.upgrades = append(m.upgrades, &u)
 	m.version = max(m.version, uint32(u.from)+1)
 }
 
-func (m *machine[S]) upgrade(s *state[S], e *storev1.GrainState) error {
+// upgradeFrom returns the upgrade from a version, or nil if there is none.
+func (m *machine) upgradeFrom(version int) *upgrade {
 	for _, u := range m.upgrades {
-		if u.from == int(e.GetVersion()) {
-			return u.read(e, &s.value)
+		if u.from == version {
+			return u
 		}
 	}
-	return failure.New(failure.Internal, "was stored by version %d of the kind, and there is no Upgrade from that version", e.GetVersion())
+	return nil
+}
+
+// upgrade decodes a record of an earlier version into the zero state s.
+func (m *machine) upgrade(s *state, e *storev1.GrainState) error {
+	u := m.upgradeFrom(int(e.GetVersion()))
+	if u == nil {
+		return failure.New(failure.Internal, "was stored by version %d of the kind, and there is no Upgrade from that version", e.GetVersion())
+	}
+	old := u.form.newState()
+	if _, err := u.form.read(old, e); err != nil {
+		return err
+	}
+	if err := u.convert(old, s); err != nil {
+		return fmt.Errorf("the Upgrade from version %d failed: %w", u.from, err)
+	}
+	return nil
 }

@@ -21,9 +21,17 @@ import (
 // ValueUpgrade converts the stored values of a collection to its value type V. Create one with
 // [UpgradeValue], and pass it to [NewTable] or [NewFeed].
 type ValueUpgrade[V any] struct {
-	from     int
-	old      valueType
-	read     func(value []byte) (V, error)
+	_       [0]*V // see erase.go
+	upgrade valueUpgrade
+}
+
+// valueUpgrade is a ValueUpgrade with its types erased.
+type valueUpgrade struct {
+	from int
+	old  valueType
+	// convert converts the old value at an address, and returns the address of the result. The coder
+	// describes the result.
+	convert  func(old unsafe.Pointer, to *coder) (unsafe.Pointer, error)
 	problems []string
 }
 
@@ -36,85 +44,90 @@ type ValueUpgrade[V any] struct {
 // new version only if a handler puts the entry again.
 func UpgradeValue[Old, V any](from int, convert func(old Old) (V, error)) ValueUpgrade[V] {
 	old := newCoder[Old]()
-	u := ValueUpgrade[V]{from: from, old: old.valueType(), problems: problemsOf(reflect.TypeFor[Old]())}
-	if convert == nil {
-		u.problems = append(u.problems, "the function passed to UpgradeValue is nil")
+	u := newValueUpgrade(from, old, convert == nil)
+	u.convert = func(was unsafe.Pointer, to *coder) (unsafe.Pointer, error) {
+		value, err := convert(load[Old](old, was))
+		return place(to, value, nil), err
 	}
-	u.read = func(b []byte) (value V, err error) {
-		was, err := old.decode(b, own(old.message != nil), false)
-		if err != nil {
-			return value, err
-		}
-		if value, err = convert(was); err != nil {
-			return value, fmt.Errorf("the upgrade from version %d failed: %w", from, err)
-		}
-		return value, nil
+	return ValueUpgrade[V]{upgrade: u}
+}
+
+// newValueUpgrade returns an upgrade that has no code yet. The argument "none" is true if the user's
+// function is missing.
+func newValueUpgrade(from int, old *coder, none bool) valueUpgrade {
+	u := valueUpgrade{from: from, old: newValueType(old), problems: problemsOf(old.goType)}
+	if none {
+		u.problems = append(u.problems, "the function passed to UpgradeValue is nil")
 	}
 	return u
 }
 
+// read decodes an old value, and converts it to the type that the coder describes.
+func (u *valueUpgrade) read(b []byte, to *coder) (unsafe.Pointer, error) {
+	was, err := u.old.coder.decode(b, u.old.coder.own(), false)
+	if err != nil {
+		return nil, err
+	}
+	value, err := u.convert(was, to)
+	if err != nil {
+		return nil, fmt.Errorf("the upgrade from version %d failed: %w", u.from, err)
+	}
+	return value, nil
+}
+
 // valueType describes a current or former value type of a collection.
 type valueType struct {
-	// This function returns an empty value, and is nil for a plain Go type.
-	empty func() proto.Message
+	coder *coder
 	// hash returns kind.Entry.Type. The hash is computed on first use, because the name of a
 	// message may not be available during package initialization.
 	hash func() uint32
 }
 
-func (c coder[T]) valueType() valueType {
-	if c.message == nil {
-		return valueType{hash: func() uint32 { return 0 }}
+func newValueType(c *coder) valueType {
+	if !c.message {
+		return valueType{c, func() uint32 { return 0 }}
 	}
-	empty := func() proto.Message {
-		m, _ := any(c.message()).(proto.Message)
-		return m
-	}
-	return valueType{empty, sync.OnceValue(func() uint32 { return typeHash(proto.MessageName(empty())) })}
+	return valueType{c, sync.OnceValue(func() uint32 { return typeHash(proto.MessageName(c.newMessage())) })}
 }
 
 // valueForm encodes and decodes the values of a collection. Its methods may be called
 // concurrently.
-type valueForm[V any] struct {
+type valueForm struct {
+	valueType // the current type
+
 	of       *collection
-	coder    coder[V]
-	typ      valueType
 	version  uint32
-	upgrades []ValueUpgrade[V]
+	upgrades []valueUpgrade
+	// encodeEntry encodes an Entry as JSON. The function is nil for a table.
+	encodeEntry func(erasedEntry) ([]byte, error)
 }
 
-// newValueForm returns the description of V. It also records the transcoder, and any problems with
-// V or the upgrades, in the collection c.
-func newValueForm[V any](c *collection, upgrades []ValueUpgrade[V]) *valueForm[V] {
-	f := &valueForm[V]{of: c, coder: newCoder[V](), version: 1}
-	f.typ, c.values, c.valueType = f.coder.valueType(), f, reflect.TypeFor[V]()
-	c.problems = append(c.problems, problemsOf(reflect.TypeFor[V]())...)
-	for _, u := range upgrades {
-		c.problems = append(c.problems, u.problems...)
-		switch {
-		case u.from < 1 || u.from >= math.MaxInt32:
-			c.problems = append(c.problems, fmt.Sprintf("an UpgradeValue converts from version %d, but versions range from 1 to %d", u.from, math.MaxInt32-1))
-		case f.upgrade(uint32(u.from)) != nil:
-			c.problems = append(c.problems, fmt.Sprintf("it has two upgrades from version %d", u.from))
-		default:
-			f.upgrades, f.version = append(f.upgrades, u), max(f.version, uint32(u.from)+1)
-		}
+// addUpgrade adds an upgrade, and records any problems with it in the collection.
+func (f *valueForm) addUpgrade(u *valueUpgrade) {
+	c := f.of
+	c.problems = append(c.problems, u.problems...)
+	switch {
+	case u.from < 1 || u.from >= math.MaxInt32:
+		c.problems = append(c.problems, fmt.Sprintf("an UpgradeValue converts from version %d, but versions range from 1 to %d", u.from, math.MaxInt32-1))
+	case f.upgrade(uint32(u.from)) != nil:
+		c.problems = append(c.problems, fmt.Sprintf("it has two upgrades from version %d", u.from))
+	default:
+		f.upgrades, f.version = append(f.upgrades, *u), max(f.version, uint32(u.from)+1)
 	}
-	return f
 }
 
 // upgrade returns the upgrade from a version, or nil if there is none.
-func (f *valueForm[V]) upgrade(version uint32) *ValueUpgrade[V] {
-	if i := slices.IndexFunc(f.upgrades, func(u ValueUpgrade[V]) bool { return uint32(u.from) == version }); i >= 0 {
+func (f *valueForm) upgrade(version uint32) *valueUpgrade {
+	if i := slices.IndexFunc(f.upgrades, func(u valueUpgrade) bool { return uint32(u.from) == version }); i >= 0 {
 		return &f.upgrades[i]
 	}
 	return nil
 }
 
 // typeOf returns the value type of a version.
-func (f *valueForm[V]) typeOf(version uint32) (valueType, error) {
+func (f *valueForm) typeOf(version uint32) (valueType, error) {
 	if version == f.version {
-		return f.typ, nil
+		return f.valueType, nil
 	}
 	if version > f.version {
 		return valueType{}, failure.New(failure.StateTooNew, "was stored by version %d of its collection, but this node has version %d; retry after the node is upgraded", version, f.version)
@@ -125,66 +138,70 @@ func (f *valueForm[V]) typeOf(version uint32) (valueType, error) {
 	return valueType{}, fmt.Errorf("it was stored by version %d of its collection, and there is no upgrade from that version", version)
 }
 
-// encode appends the record of a value, after making sure that the record can be decoded again. f
-// may be nil, because the caller checks the collection afterwards.
-func (f *valueForm[V]) encode(b []byte, value V, at int64) (record []byte, err error) {
-	if f == nil {
+// placeValue returns an address for a value of the collection c. It returns nil if c is nil, because
+// the caller checks the collection afterwards.
+func placeValue[V any](c *collection, value V) unsafe.Pointer {
+	if c == nil {
+		return nil
+	}
+	return place(c.values.coder, value, nil)
+}
+
+// encode appends the record of a value, after making sure that the record can be decoded again. c
+// may be nil, as in placeValue.
+func (c *collection) encode(b []byte, value unsafe.Pointer, at int64) (record []byte, err error) {
+	if c == nil {
 		return nil, nil
 	}
-	b = kind.Entry{Version: f.version, Type: f.typ.hash(), Time: at}.Append(b)
+	f := c.values
+	b = kind.Entry{Version: f.version, Type: f.hash(), Time: at}.Append(b)
 	start := len(b)
-	if c := f.coder; c.message == nil && c.plan.Flat() == nil { // encoding does not check that a marshaler's output can be read back
-		own := value
-		_, err = c.plan.Check(unsafe.Pointer(&own))
+	if !f.coder.message && f.coder.plan.Flat() == nil { // encoding does not check that a marshaler's output can be read back
+		_, err = f.coder.plan.Check(value)
 		err = describeInvalid(err)
 	}
 	if err == nil {
-		b, err = f.coder.append(b, value, own(f.coder.message != nil))
+		b, err = f.coder.append(b, value, f.coder.own())
 	}
 	switch {
 	case err != nil:
-		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot store a value in %s: %v; the change was undone", f.of, err)
+		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot store a value in %s: %v; the change was undone", c, err)
 	case len(b)-start > MaxEntryBytes:
-		return nil, failure.New(failure.Limit, "a value of %s is too large: %d bytes, limit %d", f.of, len(b)-start, MaxEntryBytes)
+		return nil, failure.New(failure.Limit, "a value of %s is too large: %d bytes, limit %d", c, len(b)-start, MaxEntryBytes)
 	}
 	return b, nil
 }
 
-// decode returns the value in a record, and the time at which the value was appended.
-func (f *valueForm[V]) decode(record []byte) (value V, at int64, err error) {
+// decode returns the address of the value in a record, and the time at which the value was appended.
+func (f *valueForm) decode(record []byte) (value unsafe.Pointer, at int64, err error) {
 	e, err := kind.ParseEntry(record)
 	if err == nil {
 		value, err = f.read(e)
 	}
 	if err != nil {
-		var none V
-		return none, 0, err
+		return nil, 0, err
 	}
 	return value, e.Time, nil
 }
 
-func (f *valueForm[V]) read(e kind.Entry) (value V, err error) {
+func (f *valueForm) read(e kind.Entry) (unsafe.Pointer, error) {
 	switch of, err := f.typeOf(e.Version); {
 	case err != nil:
-		return value, err
+		return nil, err
 	case of.hash() != e.Type:
-		return value, fmt.Errorf("it is stored as %s, but version %d of its collection stores values as %s; declare an UpgradeValue", storedAs(e.Type), e.Version, storedAs(of.hash()))
+		return nil, fmt.Errorf("it is stored as %s, but version %d of its collection stores values as %s; declare an UpgradeValue", storedAs(e.Type), e.Version, storedAs(of.hash()))
 	case e.Version < f.version:
-		return f.upgrade(e.Version).read(e.Value)
+		return f.upgrade(e.Version).read(e.Value, f.coder)
 	default:
-		return f.coder.decode(e.Value, own(f.coder.message != nil), false)
+		return f.coder.decode(e.Value, f.coder.own(), false)
 	}
 }
 
-// form implements transcoder.
-func (f *valueForm[V]) form(asked encoding) (encoding, error) {
-	return form(f.coder.message != nil, asked)
-}
-
-// recode implements transcoder.
-func (f *valueForm[V]) recode(record []byte, as encoding) (_ []byte, at int64, err error) {
+// recode converts the value in a record to the current version and the given encoding. It also
+// returns the time at which the value was appended. The value may share memory with the record.
+func (f *valueForm) recode(record []byte, as encoding) (_ []byte, at int64, err error) {
 	e, err := kind.ParseEntry(record)
-	if err != nil || e.Version == f.version && e.Type == f.typ.hash() && as == own(f.coder.message != nil) {
+	if err != nil || e.Version == f.version && e.Type == f.hash() && as == f.coder.own() {
 		return e.Value, e.Time, err
 	}
 	value, err := f.read(e)
@@ -194,32 +211,30 @@ func (f *valueForm[V]) recode(record []byte, as encoding) (_ []byte, at int64, e
 	return e.Value, e.Time, err
 }
 
-// plainType implements transcoder.
-func (f *valueForm[V]) plainType(version uint32) reflect.Type {
-	if f.typ.empty != nil || version != 0 && version != f.version {
+// plainType returns the value type, or nil if that type is a protobuf message or the given version
+// is not the current one. Version 0 stands for the current version.
+func (f *valueForm) plainType(version uint32) reflect.Type {
+	if f.coder.message || version != 0 && version != f.version {
 		return nil
 	}
-	return reflect.TypeFor[V]()
+	return f.coder.goType
 }
 
-// losses implements transcoder.
-func (f *valueForm[V]) losses() []string { return f.coder.plan.Losses() }
-
-// toJSON implements transcoder.
-func (f *valueForm[V]) toJSON(e kind.Entry) (kind.Entry, bool) {
+// toJSON converts an entry for export; see kind.Keeper.
+func (f *valueForm) toJSON(e kind.Entry) (kind.Entry, bool) {
 	of, err := f.typeOf(e.Version)
-	if err != nil || of.empty == nil || of.hash() != e.Type {
+	if err != nil || !of.coder.message || of.hash() != e.Type {
 		return e, false
 	}
-	text, ok := messageToJSON(e.Value, of.empty)
+	text, ok := messageToJSON(e.Value, of.coder.newMessage)
 	if ok {
 		e.Type, e.Value = 0, text
 	}
 	return e, ok
 }
 
-// fromJSON implements transcoder.
-func (f *valueForm[V]) fromJSON(e kind.Entry) (kind.Entry, error) {
+// fromJSON converts and checks an imported entry; see kind.Keeper.
+func (f *valueForm) fromJSON(e kind.Entry) (kind.Entry, error) {
 	e.Version = cmp.Or(e.Version, f.version)
 	of, err := f.typeOf(e.Version)
 	switch {
@@ -228,12 +243,12 @@ func (f *valueForm[V]) fromJSON(e kind.Entry) (kind.Entry, error) {
 	case e.Type != 0:
 	case len(bytes.TrimSpace(e.Value)) == 0 || !plan.ValidJSON(e.Value):
 		return e, errors.New("its value is not valid JSON")
-	case of.empty != nil:
-		m := of.empty()
+	case of.coder.message:
+		m := of.coder.newMessage()
 		if err := decodeMessageJSON(e.Value, m, true); err != nil {
 			return e, err
 		}
-		if e.Value, err = appendMessage(nil, m); err != nil {
+		if e.Value, err = encodeMessage(m); err != nil {
 			return e, err
 		}
 		e.Type = of.hash()
