@@ -148,11 +148,20 @@ type leasedCluster struct {
 	problem error
 	// batched is the number of operations that ran in batches.
 	batched int
+	// unanswered holds the commands of batches that have not returned yet.
+	unanswered map[*op.Command]*pendingCommand
 
 	landing sync.WaitGroup
-	// drained holds the shard and the first epoch of each term that was drained. The replies of
-	// batches that ran before the drain may be sent after the end of such a term.
-	drained sync.Map
+}
+
+// pendingCommand describes a command that has been submitted in a batch.
+type pendingCommand struct {
+	node  int
+	shard uint32
+	begun uint64 // see leasedCluster.replied
+	// drained is set if the command ran before a drain that began under a valid lease. Its reply may
+	// then be sent after the end of that lease.
+	drained bool
 }
 
 // looseCount counts the outcomes of adds that cannot be retried.
@@ -224,18 +233,6 @@ func (w *leasedCluster) granted(shard uint32, node int, epoch uint64) bool {
 	return false
 }
 
-// firstEpoch returns the first epoch of the term that an epoch belongs to.
-func (w *leasedCluster) firstEpoch(shard uint32, epoch uint64) uint64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, t := range slices.Backward(w.terms[shard]) {
-		if t.first <= epoch {
-			return t.first
-		}
-	}
-	return 0
-}
-
 // rule repeatedly leases a shard to a random node, until ctx ends.
 func (w *leasedCluster) rule(ctx context.Context, shard uint32) {
 	epoch, last := uint64(0), -1
@@ -303,15 +300,25 @@ func (w *leasedCluster) end(ctx context.Context, r *rig, shard uint32, epoch uin
 func (w *leasedCluster) drain(ctx context.Context, r *rig, shard uint32, epoch uint64) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(w.n(int(100*time.Millisecond))))
 	defer cancel()
-	if r.Drain(ctx, shard, epoch) == nil { // after an error, the shard keeps serving
-		w.drained.Store([2]uint64{uint64(shard), epoch}, true)
+	node := slices.Index(w.nodes, r)
+	leased := w.granted(shard, node, epoch)
+	if r.Drain(ctx, shard, epoch) != nil || !leased { // after an error, the shard keeps serving
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for cmd, p := range w.unanswered {
+		if p.node == node && p.shard == shard && cmd.Epoch >= epoch { // a command gets its epoch when it runs
+			p.drained = true
+		}
 	}
 }
 
 // replied checks that a node was allowed to send a reply. Its last epoch argument is the
-// highest epoch that had been seen for the shard when the operation started.
-func (w *leasedCluster) replied(node int, shard uint32, epoch, begun uint64) {
-	if !w.rules.lenient && !w.rules.confirms && !w.granted(shard, node, epoch) {
+// highest epoch that had been seen for the shard when the operation started. The argument "drained"
+// is as in pendingCommand.
+func (w *leasedCluster) replied(node int, shard uint32, epoch, begun uint64, drained bool) {
+	if !w.rules.lenient && !w.rules.confirms && !drained && !w.granted(shard, node, epoch) {
 		w.fail("node %d answered for shard %d under epoch %d without a lease", node, shard, epoch)
 	}
 	if !w.rules.lenient && epoch < begun {
@@ -342,7 +349,7 @@ type clusterEnd struct {
 // Completed implements op.Completer.
 func (e clusterEnd) Completed(epoch uint64, err error) {
 	if err == nil {
-		e.w.replied(e.node, e.shard, epoch, e.begun)
+		e.w.replied(e.node, e.shard, epoch, e.begun, false)
 	}
 	e.done <- err
 }
@@ -384,18 +391,20 @@ func (w *leasedCluster) op(key, once string) (value int64, err error) {
 type clusterFinish struct {
 	finishes
 
-	w     *leasedCluster
-	node  int
-	list  []op.Command
-	begun []uint64
+	w    *leasedCluster
+	list []op.Command
 }
 
 // Finished implements op.Finisher.
 func (f clusterFinish) Finished(places []uint32) {
 	for _, place := range places {
 		cmd := &f.list[place]
-		if _, drained := f.w.drained.Load([2]uint64{uint64(cmd.Shard), f.w.firstEpoch(cmd.Shard, cmd.Epoch)}); !drained && !cmd.Left && cmd.Err == nil {
-			f.w.replied(f.node, cmd.Shard, cmd.Epoch, f.begun[place])
+		f.w.mu.Lock()
+		p := f.w.unanswered[cmd]
+		delete(f.w.unanswered, cmd)
+		f.w.mu.Unlock()
+		if !cmd.Left && cmd.Err == nil {
+			f.w.replied(p.node, p.shard, cmd.Epoch, p.begun, p.drained)
 		}
 	}
 	f.finishes.Finished(places)
@@ -415,11 +424,14 @@ func (w *leasedCluster) together() {
 		all = append(all, commandGet(key), commandAdd("{"+key+"}loose", 1))
 		begun = append(begun, w.heard(b.shardOf(key)), w.heard(b.shardOf(key)))
 	}
+	c, done := b.batch(handles.Session{}, all), make(finishes, len(all))
+	c.Done = clusterFinish{done, w, c.List}
 	w.mu.Lock()
 	seen := maps.Clone(w.seen)
+	for i := range c.List {
+		w.unanswered[&c.List[i]] = &pendingCommand{node: node, shard: c.List[i].Shard, begun: begun[i]}
+	}
 	w.mu.Unlock()
-	c, done := b.batch(handles.Session{}, all), make(finishes, len(all))
-	c.Done = clusterFinish{done, w, node, c.List, begun}
 	b.SubmitCommands(c, placesOf(c))
 	done.next(len(all))
 	take(c, all)
@@ -490,7 +502,7 @@ func runLeasedCluster(t *testing.T, seed uint64, rules rules) (problem error) {
 		w := &leasedCluster{
 			t: t, rules: rules, start: time.Now(), rand: rand.New(rand.NewPCG(seed, 1)), terms: make([][]leaseTerm, worldShards),
 			highest: make([]uint64, worldShards), seen: make(map[string]int64), values: make(map[string]map[int64]bool),
-			loose: make(map[string]*looseCount),
+			loose: make(map[string]*looseCount), unanswered: make(map[*op.Command]*pendingCommand),
 		}
 		shared := memory.New(worldShards)
 		for i := range rules.nodes {
