@@ -33,6 +33,7 @@ var (
 type shop struct {
 	stocked  atomic.Bool
 	reserved atomic.Int64
+	paid     chan struct{} // ends a call of CheckOut
 }
 
 func (s *shop) kinds() []*grains.Kind {
@@ -45,8 +46,11 @@ func (s *shop) kinds() []*grains.Kind {
 				}
 				return in.Quantity, nil
 			}),
-			grains.OnWrite(checkOut, func(*account, *grains.SlowTurn, struct{}) (int, error) {
-				time.Sleep(400 * time.Millisecond)
+			grains.OnWrite(checkOut, func(_ *account, t *grains.SlowTurn, _ struct{}) (int, error) {
+				select {
+				case <-s.paid:
+				case <-t.Done():
+				}
 				return 0, nil
 			}),
 			grains.OnWrite(coupon, func(_ *account, _ *grains.Turn, code string) (int, error) {
@@ -84,12 +88,21 @@ func skipIfShort(t *testing.T) {
 // TestKindsPage finds the failing and the slow method, and calls a method with its sample request.
 func TestKindsPage(t *testing.T) {
 	skipIfShort(t)
-	b, ctx := newPage(t), t.Context()
-	n := openNodes(t, quern.Config{Shards: 8, Kinds: (&shop{}).kinds()})[0]
+	b, ctx, s := newPage(t), t.Context(), &shop{paid: make(chan struct{})}
+	n := openNodes(t, quern.Config{Shards: 8, Kinds: s.kinds()})[0]
 	var load sync.WaitGroup
 	t.Cleanup(load.Wait)
-	load.Go(func() {
-		for i := 0; ctx.Err() == nil; i++ { // ignore errors, because the test checks only what the page shows
+	load.Go(func() { // ignore errors, because the test checks only what the page shows
+		for ctx.Err() == nil {
+			_, _ = checkOut.Call(ctx, n, "payer", struct{}{})
+		}
+	})
+	load.Go(func() { // CheckOut lasts for a whole round, so it is the slowest method on any machine
+		for rounds := time.Tick(400 * time.Millisecond); ctx.Err() == nil; <-rounds {
+			select {
+			case s.paid <- struct{}{}:
+			case <-ctx.Done():
+			}
 			for j := range 30 {
 				_, _ = total.Call(ctx, n, fmt.Sprint(j), struct{}{})
 				_, _ = add.Call(ctx, n, fmt.Sprint(j%10), item{})
@@ -98,7 +111,6 @@ func TestKindsPage(t *testing.T) {
 			for _, code := range []string{"", "old", "old", "new", "new", "new"} {
 				_, _ = coupon.Call(ctx, n, "1", code)
 			}
-			_, _ = checkOut.Call(ctx, n, "1", struct{}{})
 		}
 	})
 	b.Open("http://" + n.HTTPAddr() + "/console/#/kinds")

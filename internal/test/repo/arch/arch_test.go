@@ -152,6 +152,27 @@ func TestUnlinked(t *testing.T) {
 	}
 }
 
+// clientLibraries lists the packages outside the standard library that the client may import, either
+// directly or through other packages of this module. Each path includes its subdirectories. Every
+// program that uses the client pays for an addition to this list.
+var clientLibraries = []string{
+	"github.com/VictoriaMetrics/metrics", "github.com/cespare/xxhash/v2", "github.com/planetscale/vtprotobuf",
+	"go.opentelemetry.io/otel/attribute", "go.opentelemetry.io/otel/codes", "go.opentelemetry.io/otel/propagation", "go.opentelemetry.io/otel/trace",
+	"golang.org/x/sys", "golang.org/x/text/encoding", "google.golang.org/genproto/googleapis/rpc", "google.golang.org/grpc", "google.golang.org/protobuf",
+}
+
+// TestClientStaysSmall checks that the client links no libraries but the listed ones.
+func TestClientStaysSmall(t *testing.T) {
+	t.Parallel()
+
+	for reached, chain := range reachable(readImports(t), "client") {
+		isLibrary := !ours(reached) && strings.Contains(top(reached), ".")
+		if isLibrary && !slices.ContainsFunc(clientLibraries, func(allowed string) bool { return under(reached, allowed) }) {
+			t.Errorf("the client links %s: %s", reached, strings.Join(chain, " → "))
+		}
+	}
+}
+
 // TestMessagesAreGenerated keeps hand-written code out of messages/, because code generation may
 // delete everything in that directory.
 func TestMessagesAreGenerated(t *testing.T) {

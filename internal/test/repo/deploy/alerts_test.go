@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -25,6 +27,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testcert"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
@@ -57,14 +60,15 @@ var (
 	dawdles = grains.Write[int, int]("Fault", "Dawdle")
 )
 
-// faults returns a kind whose handlers panic, refuse messages or block their shard.
-func faults() *grains.Kind {
+// faults returns a kind whose handlers panic, refuse messages, or block their shard until the given
+// function returns.
+func faults(block func()) *grains.Kind {
 	return grains.New("Fault",
 		grains.OnWrite(breaks, func(*int, *grains.Turn, int) (int, error) { panic("a defect") }),
 		grains.OnWrite(refuses, func(*int, *grains.Turn, int) (int, error) { return 0, failure.Refusal("NO") }),
 		grains.OnWrite(sends, func(_ *int, t *grains.Turn, _ int) (int, error) { refuses.Send(t, "other", 0); return 0, nil }),
 		grains.OnWrite(dawdles, func(n *int, _ *grains.Turn, _ int) (int, error) {
-			time.Sleep(150 * time.Millisecond)
+			block()
 			*n++
 			return 0, nil
 		}),
@@ -93,17 +97,27 @@ func room(t *testing.T) int64 {
 }
 
 // openLone opens a single node with a low resident limit. The node's certificate and the user in
-// the node's access file both expire soon.
+// the node's access file both expire soon. The handler of Fault/Dawdle blocks from one scrape of the
+// node's metrics to the next.
 func openLone(t *testing.T) (node *quern.Node, access string) {
 	t.Helper()
+	var scrapes atomic.Int64
+	block := func() {
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		before := scrapes.Load()
+		_ = poll.Until(ctx, func() bool { return scrapes.Load() >= before+2 }) // after an error, the alert does not fire
+	}
 	folder := t.TempDir()
 	cert, key := testcert.New(t, "test").Ending(t, "localhost").Write(t, folder, "node")
 	access = testcert.Replace(t, filepath.Join(folder, "access.yaml"), fmt.Appendf(nil,
 		"users: {ann: {certificate: ann, until: %s, rights: [operate]}}", time.Now().Add(48*time.Hour).Format(time.DateOnly)))
-	return open(t, quern.Config{
-		DataDir: t.TempDir(), Shards: 8, ResidentLimit: 1000, Kinds: []*grains.Kind{faults()},
+	node = open(t, quern.Config{
+		DataDir: t.TempDir(), Shards: 8, ResidentLimit: 1000, Kinds: []*grains.Kind{faults(block)},
 		TLSCert: cert, TLSKey: key, AllowPlaintext: true, Access: access,
-	}), access
+	})
+	node.Metrics().RegisterMetricsWriter(func(io.Writer) { scrapes.Add(1) })
+	return node, access
 }
 
 // A member is a single-node cluster and its services.
