@@ -135,6 +135,9 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		if id = s.identifyByKey(b, place, g, id); id == "" {
 			return false
 		}
+		if s.turnArg.Info = b.info; g.kind.detaches {
+			s.turnArg.Info = b.info.Observable()
+		}
 	case cmd.Session != nil:
 		if client = s.sessions.findForCommand(cmd); client == nil {
 			r.leaveRest() // so that a later read does not overtake the first write of every session
@@ -191,7 +194,7 @@ func (r *commandRunner) keepResult(s *shard, place uint32, g, client *grain, id 
 		s.sessions.keepCommand(client, cmd)
 		r.flags |= client.flags
 	case id != "":
-		result := record.Result{Reply: cmd.Reply, Refusal: cmd.Err, Hash: b.hashes[place], User: b.info.UserName()}
+		result := record.Result{Reply: cmd.Reply, Refusal: cmd.Err, Hash: b.hashes[place], User: s.turnArg.Info.Owner()}
 		if err := s.dedup.keepNew(g, id, &result); err != nil { // only a refusal can fail to encode
 			b.fail(cmd, err)
 		}

@@ -185,6 +185,9 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 	if !r.Hash.Matches(c.hash) {
 		return failure.New(failure.IDReused, "idempotency key %q was already used for a different request; use a new key", c.idempotencyKey)
 	}
+	if r.User != "" {
+		c.info.Observe() // the result may become part of a slow handler's result
+	}
 	d.adopt(e, r, c.keptFor)
 	if r.Refusal != nil {
 		return r.Refusal
@@ -204,7 +207,7 @@ func (d *dedup) keepAnswer(g *grain, c *call, err error) error {
 	if isNoAnswer(err) {
 		return err
 	}
-	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: c.info.UserName(), Hash: c.hash}
+	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: c.info.Owner(), Hash: c.hash}
 	if err != nil {
 		r.Refusal, _ = err.(*failure.Error) //nolint:errorlint // isNoAnswer has checked the type
 	} else if r.Reply, err = codec.Append(nil, c.reply); err != nil {

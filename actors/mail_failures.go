@@ -130,11 +130,20 @@ func (t *failureTable) surveyed(v *survey, found map[keyID]inboxFailure) {
 	t.survey, t.complete = nil, true
 }
 
-// noneStuck reports whether the shard is known to have no stuck messages.
-func (t *failureTable) noneStuck() bool {
+// stuckGrains returns the grains that have a stuck message. It returns false if they are not known yet,
+// or if there may be more of them than the limit.
+func (t *failureTable) stuckGrains(limit int) (stuck []keyID, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.complete && t.refused == 0 && t.failing == 0
+	if n := t.refused + t.failing; !t.complete || n == 0 || n > limit {
+		return nil, t.complete && n == 0
+	}
+	for id, one := range t.grains {
+		if one.refused || one.failing {
+			stuck = append(stuck, id)
+		}
+	}
+	return stuck, true
 }
 
 // set replaces the entry of a grain. The caller must hold t.mu.

@@ -14,8 +14,8 @@ import (
 )
 
 // importMessages adds imported messages to a grain's inbox, skipping the messages that the inbox
-// already has.
-func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord) {
+// already has. The argument "by" describes the importing client.
+func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord, by *callinfo.Info) {
 	if len(messages) == 0 {
 		return
 	}
@@ -42,10 +42,21 @@ func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord) {
 			continue // unreachable: the record has just been decoded
 		}
 		if msg, err := decodeMessage(0, b); err == nil {
-			msg.adoptImported(g)
+			if msg.adoptImported(g); by != nil && by.Unprivileged {
+				msg.anonymize()
+			}
 			ml.keep(g, ib, msg)
 		}
 	}
+}
+
+// anonymize keeps handlers from believing the user and the sender of an imported message. The record
+// still names the sender, to whom a refused message returns.
+func (msg *message) anonymize() {
+	info := msg.callInfo().Copy()
+	info.SetClient(callinfo.Anonymous)
+	msg.info, msg.Info = &info, info.AppendStored(nil)
+	msg.bytes = msg.measure()
 }
 
 // admitImport returns a retryable error if a message of an import needs a feature that the cluster

@@ -81,18 +81,24 @@ func (msg *message) identity() kind.Identity {
 func (msg *message) callInfo() *callinfo.Info {
 	if msg.info == nil && len(msg.GetInfo()) > 0 {
 		decoded, _ := callinfo.DecodeExtended(msg.GetInfo()) // the sender or the import has validated the field
-		msg.info = decoded.Inherited()
+		if msg.info = decoded; !decoded.IsAnonymous() {
+			msg.info = decoded.Inherited()
+		}
 	}
 	return msg.info
 }
 
 // from returns the grain that the message comes from. A refused message comes from the grain that
-// refused it.
+// refused it. An anonymous message comes from no grain; see message.anonymize.
 func (msg *message) from() kind.Address {
-	if msg.GetRefusal() != nil {
+	switch {
+	case msg.callInfo().IsAnonymous():
+		return kind.Address{}
+	case msg.GetRefusal() != nil:
 		return kind.Address{Kind: msg.GetKind(), Key: msg.GetKey()}
+	default:
+		return kind.Address{Kind: msg.GetFromKind(), Key: msg.GetFromKey()}
 	}
-	return kind.Address{Kind: msg.GetFromKind(), Key: msg.GetFromKey()}
 }
 
 // kept reports whether the message is waiting for an operator, with no further attempt scheduled.
@@ -162,7 +168,7 @@ func (msg *message) encode(b []byte) (_ []byte, err error) {
 		}
 	}
 	if msg.info != nil && msg.Info == nil {
-		msg.Info = msg.info.Append(nil)
+		msg.Info = msg.info.AppendStored(nil)
 	}
 	return codec.Append(b, &msg.MessageRecord)
 }

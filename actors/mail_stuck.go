@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/binary"
+	"slices"
 	"strings"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -13,13 +14,16 @@ import (
 )
 
 // Stuck messages are listed like keys: from the stored records, without turns, on any node. Inboxes
-// also hold all reminders, of which there may be millions. The listing therefore skips the shards
-// whose owners know from their failure tables that no message is stuck.
+// also hold all reminders, of which there may be millions. The listing therefore reads only the
+// inboxes that the shard's owner names from its failure table. It reads all inboxes of a shard if the
+// owner names none, because it is unreachable, has just started or has too many to name.
 
 const (
 	// A page of stuck messages ends after it has read stuckPageRecords records, even if none of them
-	// matched. Starting to read a shard counts as stuckShardRecords records.
-	stuckPageRecords, stuckShardRecords = 100_000, 100
+	// matched. Starting to read a range counts as stuckRangeRecords records.
+	stuckPageRecords, stuckRangeRecords = 100_000, 100
+	// A node names at most namedInboxes inboxes of a shard, and namedBytes of their keys in total.
+	namedInboxes, namedBytes = 256, 1 << 20
 	// stuckPageBytes is the size of the stored messages at which a page is full.
 	stuckPageBytes = 1 << 20
 )
@@ -37,20 +41,32 @@ func (msg *message) trouble() (status, why string) {
 	return "failed", msg.GetFailure()
 }
 
-// ShardsWithoutStuck returns the shards that this node serves and knows to have no stuck messages.
-func (r *Runtime) ShardsWithoutStuck() (shards []uint32) {
+// StuckInboxes locates the stuck messages of the shards that this node serves. It omits a shard if it
+// cannot name all of that shard's inboxes that have such a message.
+func (r *Runtime) StuckInboxes() (shards []*quernv1.StuckInboxes) {
+	room := namedBytes
 	for _, s := range r.shards {
-		if s.published.Load().mail.failures.noneStuck() && s.ownership.isReady() {
-			shards = append(shards, s.id)
+		grains, known := s.published.Load().mail.failures.stuckGrains(namedInboxes)
+		if !known || !s.ownership.isReady() {
+			continue
+		}
+		one, size := &quernv1.StuckInboxes{Shard: s.id}, 0
+		for _, id := range grains {
+			prefix := record.AppendMailPrefix(nil, id.kind, id.key)
+			one.Prefixes, size = append(one.Prefixes, prefix), size+len(prefix)
+		}
+		if size <= room {
+			slices.SortFunc(one.GetPrefixes(), bytes.Compare)
+			shards, room = append(shards, one), room-size
 		}
 	}
 	return shards
 }
 
-// ListStuck returns a page of stuck messages. in.Limit must be positive. The function "skipped" is
-// called at most once, and returns the shards that need not be read. ListStuck fails with
+// ListStuck returns a page of stuck messages. in.Limit must be positive. The function "locate" is
+// called at most once, and returns the results of StuckInboxes on all nodes. ListStuck fails with
 // UNKNOWN_KIND, INVALID_FIELD or STORE_UNAVAILABLE.
-func (r *Runtime) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest, skipped func() map[uint32]bool) (*quernv1.MessageServiceListResponse, error) {
+func (r *Runtime) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest, locate func() []*quernv1.StuckInboxes) (*quernv1.MessageServiceListResponse, error) {
 	p, err := r.newStuckPage(in)
 	if err != nil {
 		return nil, err
@@ -58,31 +74,51 @@ func (r *Runtime) ListStuck(ctx context.Context, in *quernv1.MessageServiceListR
 	if err := r.prepareScan(ctx); err != nil {
 		return nil, err
 	}
-	out, skip := new(quernv1.MessageServiceListResponse), skipped()
-	for shard, from := p.shard, p.from; int(shard) < len(r.shards) && out.GetNext() == ""; shard, from = shard+1, p.table {
-		if skip[shard] {
+	located := make(map[uint32][][]byte)
+	for _, one := range locate() {
+		located[one.GetShard()] = one.GetPrefixes()
+	}
+	for shard, from := p.shard, p.from; int(shard) < len(r.shards) && p.next == ""; shard, from = shard+1, p.table {
+		prefixes, known := located[shard]
+		if !known {
+			prefixes = [][]byte{p.table}
+		}
+		if err := r.readStuck(ctx, p, shard, from, prefixes); err != nil {
+			return nil, err
+		}
+	}
+	out := &quernv1.MessageServiceListResponse{Next: p.next}
+	for _, one := range p.found {
+		out.Messages = append(out.Messages, r.describeStuck(one.at, one.msg))
+	}
+	return out, nil
+}
+
+// readStuck adds to a page from the records that have one of the sorted prefixes. It starts at the key
+// "from", and stops when the page is full.
+func (r *Runtime) readStuck(ctx context.Context, p *stuckPage, shard uint32, from []byte, prefixes [][]byte) error {
+	for _, prefix := range prefixes {
+		start, end := slices.MaxFunc([][]byte{prefix, from}, bytes.Compare), record.PrefixEnd(prefix)
+		if !bytes.HasPrefix(prefix, p.table) || bytes.Compare(start, end) >= 0 {
 			continue
 		}
-		if p.records += stuckShardRecords; p.full() {
-			out.Next = stuckCursor(shard, from)
-			break
+		if p.records += stuckRangeRecords; p.full() {
+			p.next = stuckCursor(shard, start)
+			return nil
 		}
-		err := r.scanner.Records.Scan(ctx, shard, from, record.PrefixEnd(p.table), func(key, value []byte) bool {
+		err := r.scanner.Records.Scan(ctx, shard, start, end, func(key, value []byte) bool {
 			if p.full() {
-				out.Next = stuckCursor(shard, key)
+				p.next = stuckCursor(shard, key)
 				return false
 			}
 			p.visit(key, value)
 			return true
 		})
-		if err := scanError(ctx, err); err != nil {
-			return nil, err
+		if err != nil || p.next != "" {
+			return scanError(ctx, err)
 		}
 	}
-	for _, one := range p.found {
-		out.Messages = append(out.Messages, r.describeStuck(one.at, one.msg))
-	}
-	return out, nil
+	return nil
 }
 
 // stuckPage is a page of stuck messages that is being read.
@@ -95,6 +131,7 @@ type stuckPage struct {
 
 	records, bytes int
 	found          []stuckMessage
+	next           string // the cursor of the next page, once this page is full
 }
 
 type stuckMessage struct {

@@ -167,6 +167,9 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 		c.session, c.memo = op.Session, op.Memo
 	}
 	c.key, c.method, c.command, c.reply, c.info = op.Key, op.Method, op.Command, op.Reply, op.Info
+	if op.IdempotencyKey != "" && c.userCode {
+		c.info = c.info.Observable()
+	}
 	c.idempotencyKey, c.keptFor, c.guard, c.short = op.IdempotencyKey, op.KeptFor, op.Guard, op.Short
 	c.draw(&r.activity)
 	return c, nil

@@ -17,6 +17,7 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 	pactor "github.com/asynkron/protoactor-go/actor"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/actors/internal/polls"
@@ -141,6 +142,9 @@ type Config struct {
 	// the function has returned nil for a feature, it must always return nil for that feature. If
 	// UseFeature is nil, every feature may be used.
 	UseFeature func(name string) error
+	// RestrictsImport reports whether only operators may make an import. The node that has received the
+	// import cannot know that if it lacks the kind. RestrictsImport may be nil.
+	RestrictsImport func(request proto.Message) bool
 	// Logger receives state changes and reports of bugs. If Logger is nil, nothing is logged.
 	Logger *slog.Logger
 	// Metrics is the set in which the runtime registers its metrics. Metrics may be nil.

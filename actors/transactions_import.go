@@ -105,7 +105,7 @@ func (tx *transactions) importStep(g *grain, c *call, st *Step) error {
 		return err
 	}
 	s.guards.importMarks(g, st.Imported.GetGuards())
-	s.mail.importMessages(g, st.Imported.GetMessages())
+	s.mail.importMessages(g, st.Imported.GetMessages(), c.info)
 	return nil
 }
 
@@ -157,6 +157,10 @@ func (tx *transactions) awaitsImport(c *call) bool {
 	q, ok := c.command.(*quernv1.TransferServiceImportRequest)
 	if !ok {
 		return false
+	}
+	if restricts := s.rt.cfg.RestrictsImport; c.info != nil && c.info.Unprivileged && restricts != nil && restricts(q) {
+		c.complete(failure.New(failure.Denied, "operate")) // as the access check names a missing right
+		return true
 	}
 	if s.outbox.awaitLoad(c) { // the outbox knows whether grains are paused
 		return true

@@ -43,6 +43,7 @@ type Caller struct {
 func WithUser(ctx context.Context, user string) context.Context {
 	info := callinfo.From(ctx).Copy()
 	info.SetUser(user)
+	info.Personal = true
 	return callinfo.With(ctx, &info)
 }
 

@@ -54,8 +54,8 @@ func (m WriteMethod[Q, A]) Once(id string) WriteMethod[Q, A] {
 // typical choice. If the same call is repeated with the same id within the retention period (24
 // hours by default), the handler does not run again and the call returns the original result, even
 // if that result was a refusal. A different call with the same id fails with ID_REUSED, and so does
-// the same call by another user; see [Caller]. If id is empty, the calls carry no key and are not
-// safe to retry.
+// the same call by another user if the result can depend on its [Caller]. If id is empty, the calls
+// carry no key and are not safe to retry.
 func (m WriteMethod[Q, A]) IdempotencyKey(id string) WriteMethod[Q, A] { return m.Once(id) }
 
 // Guarded returns a copy of m whose calls carry the fencing token of a lock; see [handles.Guard].

@@ -34,7 +34,7 @@ func (c *core) withInfo(ctx context.Context) (context.Context, *failure.Error) {
 	if trusted != nil {
 		both := info.Copy()
 		both.Overlay(trusted)
-		both.Key = trusted.Key // see callinfo.Anonymous
+		both.SetClient(trusted)
 		info = &both
 	}
 	return callinfo.With(ctx, info), info.Err()
@@ -50,7 +50,7 @@ func withUser(claims, user *callinfo.Info) *callinfo.Info {
 		return claims
 	}
 	both := claims.Copy()
-	both.User, both.Key = user.User, user.Key
+	both.SetClient(user)
 	return &both
 }
 

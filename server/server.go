@@ -225,7 +225,8 @@ func (s *Server) HTTPAddr() string {
 
 // Stop shuts the server down and waits for all its goroutines. Calls in flight may finish until
 // ctx ends. The remaining calls are then aborted, and Stop returns an error that wraps ctx.Err().
-// A backend that ignores the cancellation of a call's context delays Stop.
+// A backend that ignores the cancellation of a call's context delays Stop. The interceptors of aborted
+// operations on streams can outlive Stop; see AwaitInterceptors.
 //
 // Later calls to Stop wait for the first call and return the same result, or fail when their own
 // context ends.

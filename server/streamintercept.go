@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -24,6 +26,8 @@ type interceptingBackend struct {
 	// cancels.
 	life context.Context //nolint:containedctx // operations on a stream have no context of their own
 	end  context.CancelFunc
+	// running counts the goroutines of the interceptors.
+	running sync.WaitGroup
 }
 
 func newInterceptingBackend(c *core) *interceptingBackend {
@@ -33,10 +37,35 @@ func newInterceptingBackend(c *core) *interceptingBackend {
 }
 
 // stop cancels the contexts of the interceptors. It does not wait for their operations, which may end
-// only when the backend stops. b may be nil.
+// only when the backend stops; see Server.AwaitInterceptors. b may be nil.
 func (b *interceptingBackend) stop() {
 	if b != nil {
 		b.end()
+	}
+}
+
+// interceptorGrace is how long an interceptor may keep running after its operation has ended.
+const interceptorGrace = 5 * time.Second
+
+var errInterceptorHangs = fmt.Errorf("server: an interceptor is still running %v after its context has ended", interceptorGrace)
+
+// AwaitInterceptors waits until the interceptors of the streams' operations have returned. It must be
+// called after Stop has returned and the backend has completed all operations. It fails if an
+// interceptor ignores the end of its context for 5 s.
+func (s *Server) AwaitInterceptors() error {
+	if s.intercepting == nil {
+		return nil
+	}
+	returned := make(chan struct{})
+	go func() {
+		s.intercepting.running.Wait()
+		close(returned)
+	}()
+	select {
+	case <-returned:
+		return nil
+	case <-time.After(interceptorGrace):
+		return errInterceptorHangs
 	}
 }
 
@@ -78,7 +107,7 @@ func (b *interceptingBackend) start(i *interceptedOp, done op.Completer) context
 	ctx, end := context.WithCancelCause(b.life)
 	i.backend, i.ended = b, make(chan struct{})
 	i.op.Passage.Request = nil // the bytes belong to the stream's frame
-	go func() {
+	b.running.Go(func() {
 		var err error = errInterceptorExited
 		defer func() {
 			end(nil)
@@ -91,7 +120,7 @@ func (b *interceptingBackend) start(i *interceptedOp, done op.Completer) context
 			defer cancel()
 		}
 		err = b.intercept(within, TargetOf(i.op), i.run)
-	}()
+	})
 	return end
 }
 

@@ -233,6 +233,9 @@ func (o *streamOp) prepare(in *wire.Operation) (shard uint32, refused *failure.E
 	if o.sub.Op.Info, refused = o.stream.infoOf(in.Info); refused != nil {
 		return 0, refused
 	}
+	if o.sub.Op.Info.FromGrain() { // the reply tells the grain's node whether a handler has read the caller
+		o.sub.Op.Info = o.sub.Op.Info.Observable()
+	}
 	if tracing.Carried(o.sub.Op.Info) {
 		o.startSpan()
 	}
@@ -313,8 +316,10 @@ func (o *streamOp) answer(err error) {
 		succeeded.ok.Inc()
 	}
 	s.origin(&o.sub.Op.Origin)
+	start := len(s.out.replies)
 	if e == nil && (!poll || !s.deferPoll(o)) {
 		s.seal()
+		start = len(s.out.replies)
 		var encodeErr error
 		if raw := o.passage.Reply; raw != nil {
 			s.out.replies = wire.AppendRawReply(s.out.replies, o.id, o.index, raw)
@@ -324,6 +329,9 @@ func (o *streamOp) answer(err error) {
 	}
 	if e != nil {
 		s.out.replies = wire.AppendFailure(s.out.replies, o.id, o.index, e)
+	}
+	if !poll && o.sub.Op.Info.Observed() {
+		s.out.replies = wire.MarkPersonal(s.out.replies, start)
 	}
 	if o.reserved {
 		o.reserved = false

@@ -15,6 +15,7 @@ import (
 func (c *caller) traced(request proto.Message, origin *handles.Origin, w work) workFunc {
 	return func(ctx context.Context, b Backend) (err error) {
 		span, info := c.tracer.Serve(ctx, callinfo.From(ctx), c.method, request)
+		err = tracing.ErrAborted
 		defer func() { span.Answered(*origin, err) }()
 		return w.run(callinfo.With(span.In(ctx), info), b)
 	}
@@ -25,9 +26,10 @@ func (c *caller) traced(request proto.Message, origin *handles.Origin, w work) w
 func (c *caller) tracedWatch(request proto.Message, w workFunc) workFunc {
 	return func(ctx context.Context, b Backend) (err error) {
 		span, _ := c.tracer.Serve(ctx, callinfo.From(ctx), c.method, request)
+		err = tracing.ErrAborted
 		defer func() {
-			if ctx.Err() != nil { // the usual end of a watch
-				span.End(nil)
+			if ctx.Err() != nil && err != tracing.ErrAborted { //nolint:errorlint // it is never wrapped
+				span.End(nil) // the usual end of a watch
 			} else {
 				span.End(err)
 			}

@@ -18,11 +18,11 @@ func (r *Router) AskActivity(ctx context.Context, node, addr string, after int64
 	return out.GetActivity(), err
 }
 
-// ShardsWithoutStuck asks a node which of its shards have no stuck messages. A node that runs an
-// older release reports no shards. ShardsWithoutStuck returns the same errors as Offer.
-func (r *Router) ShardsWithoutStuck(ctx context.Context, node, addr string) ([]uint32, error) {
+// StuckInboxes asks a node where the stuck messages of its shards are. A node that runs an older
+// release reports no shards. StuckInboxes returns the same errors as Offer.
+func (r *Router) StuckInboxes(ctx context.Context, node, addr string) ([]*quernv1.StuckInboxes, error) {
 	out, err := call(ctx, r, peerKey{node, addr}, func(ctx context.Context, c *grpc.ClientConn, o grpc.CallOption) (*quernv1.PeerServiceDescribeResponse, error) {
 		return quernv1.NewPeerServiceClient(c).Describe(ctx, &quernv1.PeerServiceDescribeRequest{Stuck: true}, o)
 	})
-	return out.GetShardsWithoutStuck(), err
+	return out.GetStuck(), err
 }

@@ -134,6 +134,13 @@ func (l *link) Reply(id uint64, _ uint32, reply []byte, err *failure.Error) erro
 	return nil
 }
 
+// Personal implements wire.PersonalVisitor.
+func (l *link) Personal(id uint64) {
+	if t := l.taskOf(id); t != nil {
+		t.op.Info.Observe()
+	}
+}
+
 // taskOf returns the task with the given ID, or nil.
 func (l *link) taskOf(id uint64) *task {
 	if id == 0 || id > uint64(len(l.tasks)) {

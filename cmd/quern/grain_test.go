@@ -145,6 +145,35 @@ func TestGrainMessages(t *testing.T) {
 	find("alice", "refused")
 }
 
+// failingRetries is a connection on which each retry at the key "bad" fails.
+type failingRetries struct {
+	connection
+
+	asked []string
+}
+
+func (c *failingRetries) RetryMessages(_ context.Context, refs []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
+	results := new(quernv1.MessageResults)
+	for _, ref := range refs {
+		if c.asked = append(c.asked, ref.GetKey()); ref.GetKey() == "bad" {
+			results.Failures = append(results.Failures, &quernv1.MessageFailure{Ref: ref})
+		}
+	}
+	return results, nil
+}
+
+func TestLaterCallsDoNotOvertakeFailedRetry(t *testing.T) {
+	c, retries := new(failingRetries), make(orderedRetries)
+	for _, refs := range [][]*quernv1.MessageRef{{{Key: "bad"}}, {{Key: "bad"}}, {{Key: "bad"}, {Key: "good"}}} {
+		if results, err := retries.retry(c, t.Context(), refs); err != nil || len(results.GetFailures()) != 1 {
+			t.Errorf("retrying %v returns %v, %v; want one failure", refs, results, err)
+		}
+	}
+	if got := strings.Join(c.asked, " "); got != "bad good" {
+		t.Errorf("the node was asked to retry at %s", got)
+	}
+}
+
 // TestStuckMessages lists, retries and drops many messages. Each command that is rejected must leave
 // the messages alone.
 func TestStuckMessages(t *testing.T) {

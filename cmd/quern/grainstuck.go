@@ -263,7 +263,36 @@ func (k *grainRetryCommand) Run(ctx context.Context, a *app) error {
 	if !k.All {
 		return k.changeOne(ctx, a, handles.GrainRetry)
 	}
-	return k.changeAll(ctx, a, "retried", func(selected) error { return nil }, connection.RetryMessages)
+	return k.changeAll(ctx, a, "retried", func(selected) error { return nil }, make(orderedRetries).retry)
+}
+
+// orderedRetries holds the grains at which a retry has failed. A node keeps the order of a grain's
+// messages within one call, and orderedRetries keeps it from one call to the next.
+type orderedRetries map[kindAndKey]bool
+
+func (failed orderedRetries) retry(c connection, ctx context.Context, refs []*quernv1.MessageRef) (_ *quernv1.MessageResults, err error) { //nolint:revive // it has the type of a method of connection
+	var (
+		results = new(quernv1.MessageResults)
+		ready   []*quernv1.MessageRef
+		behind  []*quernv1.MessageFailure
+	)
+	for _, ref := range refs {
+		if failed[kindAndKey{ref.GetKind(), ref.GetKey()}] {
+			behind = append(behind, &quernv1.MessageFailure{Ref: ref, Reason: failure.ConditionFailed.String(), Message: "not retried, because it would overtake an earlier message"})
+		} else {
+			ready = append(ready, ref)
+		}
+	}
+	if len(ready) > 0 {
+		if results, err = c.RetryMessages(ctx, ready); err != nil {
+			return nil, err
+		}
+	}
+	for _, f := range results.GetFailures() {
+		failed[kindAndKey{f.GetRef().GetKind(), f.GetRef().GetKey()}] = true
+	}
+	results.Failures = append(behind, results.GetFailures()...)
+	return results, nil
 }
 
 type grainDropCommand struct {

@@ -112,8 +112,8 @@ func (i *importer) comparePiece(ctx context.Context, b *importBatch, line int, p
 
 // comparedOf returns the parts of a record that the node needs for its checks. Those parts are the
 // state, the collections, and the keys of the record's guards and message recipients. The importing
-// user needs rights for those keys too, and the right to operate if the record has any message, or a
-// stored result with a user. One such result is therefore included.
+// user needs rights for those keys too, and the right to operate for some messages and for a stored
+// result with a user. The methods of the messages, and one such result, are therefore included.
 func comparedOf(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Answers == nil && record.Messages == nil {
 		return record
@@ -122,11 +122,11 @@ func comparedOf(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if at := slices.IndexFunc(record.GetAnswers(), func(a *quernv1.KeptAnswer) bool { return a.GetRecord().GetUser() != "" }); at >= 0 {
 		compared.Answers = record.GetAnswers()[at : at+1]
 	}
-	seen := make(map[kindAndKey]bool)
+	seen := make(map[[3]string]bool)
 	for _, m := range record.GetMessages() {
-		if to := (kindAndKey{m.GetKind(), m.GetKey()}); !seen[to] {
+		if to := [3]string{m.GetKind(), m.GetKey(), m.GetMethod()}; !seen[to] {
 			seen[to] = true
-			compared.Messages = append(compared.Messages, &storev1.MessageRecord{Kind: to.kind, Key: to.key})
+			compared.Messages = append(compared.Messages, &storev1.MessageRecord{Kind: m.GetKind(), Key: m.GetKey(), Method: m.GetMethod()})
 		}
 	}
 	return compared

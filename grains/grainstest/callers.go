@@ -41,6 +41,7 @@ func (w *World) withCaller(ctx context.Context) context.Context {
 	info := callinfo.From(ctx).Copy()
 	if info.Kind, info.Key = w.caller.Kind, w.caller.Key; w.caller.User != "" {
 		info.SetUser(w.caller.User)
+		info.Personal = true // as with grains.WithUser
 	}
 	return callinfo.With(ctx, &info)
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,7 +38,7 @@ type Control struct {
 	logged     reports
 	stop       context.CancelFunc
 	done       chan struct{}
-	restricted []string // see Restrict
+	restricted restrictions
 
 	following sync.Mutex // guards Control.file and Control.warned, because Hold may be called while the file is polled
 	file      file
@@ -265,21 +264,10 @@ func (c *Control) Check(who *Caller, n *Need, request proto.Message) *failure.Er
 	return c.decide(c.identify(who), n, request)
 }
 
-// User returns an Info that holds only the name of the caller's user. It returns callinfo.Anonymous if
-// the caller has no credential or an invalid one.
+// User returns an Info that holds only the name of the caller's user, and whether that user is
+// unprivileged. The Info is anonymous if the caller has no credential or an invalid one.
 func (c *Control) User(who *Caller) *callinfo.Info {
 	return cmp.Or(c.identify(who).user.info, callinfo.Anonymous)
-}
-
-// Restrict makes imports of the given kinds need the right to operate. These are the kinds with
-// internal methods, whose effects an import could otherwise imitate. Restrict must be called before
-// the first Check.
-func (c *Control) Restrict(kinds []string) { c.restricted = kinds }
-
-// restricts reports whether a request imports a kind that was passed to Restrict.
-func (c *Control) restricts(request proto.Message) bool {
-	q, ok := request.(interface{ GetKind() string })
-	return ok && slices.Contains(c.restricted, q.GetKind())
 }
 
 // identify returns the caller's identity. The identity is cached until the policy or the caller's
@@ -301,7 +289,7 @@ func (c *Control) decide(who *identity, n *Need, request proto.Message) *failure
 	for i := 0; ; i++ {
 		r, more := n.at(request, i)
 		switch {
-		case !more && n.imports && !who.user.operate && c.restricts(request):
+		case !more && n.imports && !who.user.operate && c.Restricts(request):
 			return c.refuse(who, right{verb: operate}, nil)
 		case !more:
 			return nil

@@ -13,7 +13,6 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/textfile"
 )
 
@@ -196,9 +195,7 @@ func (p *parser) parseUser(name, value *yaml.Node) error {
 	case u.name != anonymous && len(u.secrets)+len(u.certificates) == 0:
 		return errorAt(name, "user %s has neither secrets nor a certificate; run 'quern token new' to create a secret", u.name)
 	}
-	if u.compile(); u.name != anonymous {
-		u.info = &callinfo.Info{User: u.name}
-	}
+	u.compile()
 	p.users = append(p.users, u)
 	return nil
 }

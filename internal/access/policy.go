@@ -38,7 +38,7 @@ type secret struct {
 // user is one user's entry in the file.
 type user struct {
 	name         string
-	info         *callinfo.Info // holds only the name; nil for the anonymous user and for an expired user
+	info         *callinfo.Info // see Control.User; nil for an expired user
 	secrets      []digest
 	certificates []string
 	until        time.Time // the first instant at which the user has expired; zero means never
@@ -115,8 +115,9 @@ func (p *Policy) index() {
 		for _, name := range u.certificates {
 			p.certificates[name] = u
 		}
+		u.info = &callinfo.Info{User: u.name, Unprivileged: p.Enforce && !u.operate}
 		if u.name == anonymous {
-			p.anonymous = u
+			p.anonymous, u.info.User, u.info.Key = u, "", callinfo.Anonymous.Key
 		}
 	}
 	if p.anonymous.name == "" {

@@ -34,15 +34,18 @@ func scanPart(request proto.Message, i int) (right, bool) {
 	return r, i == 0
 }
 
+// importRequest is the request of Import or Compare.
+type importRequest interface {
+	GetKind() string
+	GetKeys() []*quernv1.KeyRecord
+}
+
 // importPart returns four rights for each imported key. The first three are write rights: one for the
 // key itself, one for the recipients of the key's messages and feeds, and one for the locks whose
-// fencing tokens guard the key. The fourth is the right to operate, if the key has messages,
-// subscribers or the stored results of users. Grains trust the senders and users that the import names.
+// fencing tokens guard the key. The fourth is the right to operate, if the key has data that names a
+// user or acts as a grain. A plain message is no such data, because the runtime makes it anonymous.
 func importPart(request proto.Message, i int) (right, bool) {
-	q, ok := request.(interface {
-		GetKind() string
-		GetKeys() []*quernv1.KeyRecord
-	})
+	q, ok := request.(importRequest)
 	if !ok {
 		return right{}, i == 0
 	}
@@ -71,11 +74,42 @@ func importPart(request proto.Message, i int) (right, bool) {
 			all = all.withWrite(handles.KindLock, mark.GetLock())
 		}
 	default:
-		if len(record.GetMessages()) > 0 || publishes(record) || namesUsers(record) {
+		if slices.ContainsFunc(record.GetMessages(), actsAsGrain) || publishes(record) || namesUsers(record) {
 			all = right{verb: operate}
 		}
 	}
 	return all, true
+}
+
+// actsAsGrain reports whether a message is a task or a periodic reminder, or belongs to a subscription.
+func actsAsGrain(m *storev1.MessageRecord) bool {
+	method := m.GetMethod()
+	return m.GetTask() != nil || m.GetRepeat() != nil ||
+		strings.HasPrefix(method, kind.TaskPrefix) || strings.HasPrefix(method, kind.TickPrefix) || fanout.IsMethod(method)
+}
+
+// restrictions holds the imports that need the right to operate because of the node's program.
+type restrictions struct {
+	kinds    []string
+	messages bool
+}
+
+// Restrict tells c how the node's program limits its clients, so that an import cannot bypass those
+// limits. The given kinds have internal methods, whose effects an imported state could imitate. If there
+// is such a kind or an interceptor, no message may be imported without the right to operate either.
+// Restrict must be called before the first Check.
+func (c *Control) Restrict(kinds []string, intercepts bool) {
+	c.restricted = restrictions{kinds, intercepts || len(kinds) > 0}
+}
+
+// Restricts reports whether an import needs the right to operate because of Restrict.
+func (c *Control) Restricts(request proto.Message) bool {
+	q, ok := request.(importRequest)
+	if c == nil || !ok {
+		return false
+	}
+	return slices.Contains(c.restricted.kinds, q.GetKind()) ||
+		c.restricted.messages && slices.ContainsFunc(q.GetKeys(), func(r *quernv1.KeyRecord) bool { return len(r.GetMessages()) > 0 })
 }
 
 // namesUsers reports whether an imported key has a stored result that belongs to a user.

@@ -8,12 +8,14 @@ import (
 
 // The fields of quern.v1.CallInfo, and of an entry of its map.
 const (
-	fieldUser        = 1
-	fieldKind        = 2
-	fieldKey         = 3
-	fieldMeta        = 4
-	fieldTraceParent = 5
-	fieldTraceState  = 6
+	fieldUser         = 1
+	fieldKind         = 2
+	fieldKey          = 3
+	fieldMeta         = 4
+	fieldTraceParent  = 5
+	fieldTraceState   = 6
+	fieldPersonal     = 7
+	fieldUnprivileged = 8
 
 	fieldName  = 1
 	fieldValue = 2
@@ -21,6 +23,14 @@ const (
 
 // Append appends i, encoded as a quern.v1.CallInfo. It appends nothing if i is nil.
 func (i *Info) Append(b []byte) []byte {
+	if i == nil {
+		return b
+	}
+	return appendFlag(appendFlag(i.AppendStored(b), fieldPersonal, i.Personal), fieldUnprivileged, i.Unprivileged)
+}
+
+// AppendStored is like Append for the Info of a message. It omits the fields that concern only calls.
+func (i *Info) AppendStored(b []byte) []byte {
 	if i == nil {
 		return b
 	}
@@ -38,6 +48,13 @@ func appendText(b []byte, field protowire.Number, text string) []byte {
 		return b
 	}
 	return protowire.AppendString(protowire.AppendTag(b, field, protowire.BytesType), text)
+}
+
+func appendFlag(b []byte, field protowire.Number, set bool) []byte {
+	if !set {
+		return b
+	}
+	return append(protowire.AppendTag(b, field, protowire.VarintType), 1)
 }
 
 // textSize returns the number of bytes that appendText appends.
@@ -66,7 +83,7 @@ func decode(b []byte, extended bool) (*Info, *failure.Error) {
 		entries       int
 	)
 	_, maxEntries := i.limits()
-	i.eachText(b, func(field protowire.Number, text []byte) {
+	i.eachField(b, func(field protowire.Number, text []byte) {
 		switch field {
 		case fieldUser:
 			i.SetUser(string(text))
@@ -86,6 +103,14 @@ func decode(b []byte, extended bool) (*Info, *failure.Error) {
 			state = text
 		default: // a field of a later release
 		}
+	}, func(field protowire.Number, set bool) {
+		switch field {
+		case fieldPersonal:
+			i.Personal = set
+		case fieldUnprivileged:
+			i.Unprivileged = set
+		default: // a field of a later release
+		}
 	})
 	if i.invalid != nil {
 		return nil, i.invalid
@@ -97,7 +122,7 @@ func decode(b []byte, extended bool) (*Info, *failure.Error) {
 
 func (i *Info) decodeEntry(b []byte) {
 	var name, value []byte
-	i.eachText(b, func(field protowire.Number, text []byte) {
+	i.eachField(b, func(field protowire.Number, text []byte) {
 		switch field {
 		case fieldName:
 			name = text
@@ -105,22 +130,26 @@ func (i *Info) decodeEntry(b []byte) {
 			value = text
 		default: // a field of a later release
 		}
-	})
+	}, func(protowire.Number, bool) {})
 	i.SetMeta(string(name), string(value))
 }
 
-// eachText calls visit for each length-delimited field of a message, until i has an error.
-func (i *Info) eachText(b []byte, visit func(protowire.Number, []byte)) {
+// eachField visits the length-delimited fields and the Boolean fields of a message, until i has an error.
+func (i *Info) eachField(b []byte, onText func(protowire.Number, []byte), onFlag func(protowire.Number, bool)) {
 	for len(b) > 0 && i.invalid == nil {
 		field, form, n := protowire.ConsumeField(b)
 		if n < 0 {
 			i.Fail(failure.New(failure.InvalidField, "cannot decode the caller and metadata of the call: %v", protowire.ParseError(n)))
 			return
 		}
-		if form == protowire.BytesType {
-			_, _, tag := protowire.ConsumeTag(b)
+		switch _, _, tag := protowire.ConsumeTag(b); form {
+		case protowire.BytesType:
 			text, _ := protowire.ConsumeBytes(b[tag:])
-			visit(field, text)
+			onText(field, text)
+		case protowire.VarintType:
+			number, _ := protowire.ConsumeVarint(b[tag:])
+			onFlag(field, number != 0)
+		default:
 		}
 		b = b[n:]
 	}

@@ -2,9 +2,9 @@
 // trace context. It is part of Quern's engine; programs use it through package grains.
 //
 // Each operation, turn and message has one *[Info], which is nil if there is nothing to carry. The
-// fields User, Kind and Key are trusted. Only the node's own process sets them, and a node accepts
-// them from the network only if another node has sent them. The other fields are the caller's own
-// claims.
+// metadata and the trace context are the caller's own claims. The other fields are trusted. Only the
+// node's own process sets them, and a node accepts them from the network only if another node has sent
+// them.
 package callinfo
 
 import (
@@ -34,18 +34,37 @@ type Info struct {
 	Meta      Meta
 	// TraceParent and TraceState are the W3C trace context. This package does not parse them.
 	TraceParent, TraceState string
+	// Personal is set if the program has named the user or has intercepted the call; see [Info.Owner].
+	Personal bool
+	// Unprivileged is set if an access file denies the client the right to operate.
+	Unprivileged bool
+	// extended is set by Extend.
+	extended bool
 
 	// invalid is the error with which a call that carries this Info must fail.
 	invalid *failure.Error
 	// observed, if not nil, is set by Observe.
 	observed *atomic.Bool
-	// extended is set by Extend.
-	extended bool
 }
 
 // Anonymous describes a client that has not authenticated, although the node or the program knows
-// users. Unlike a call without any Info, such a client does not get the stored results of users.
+// users. Unlike a call without any Info, such a client does not get the stored results of users. A
+// message has the same mark if an unprivileged client has imported it, so its sender is only a claim.
 var Anonymous = &Info{Key: "anonymous"}
+
+// IsAnonymous reports whether i has the mark of [Anonymous], and no user.
+func (i *Info) IsAnonymous() bool { return i != nil && i.Key != "" && i.Kind == "" && i.User == "" }
+
+// Owner returns the user to whom the stored result of the call belongs, or "" if anyone may get that
+// result. A result has an owner only if it can depend on the user: either the call is Personal, or a
+// handler has observed the caller. Programs that know nothing of callers can therefore repeat an
+// idempotency key under another user, as they could in earlier releases.
+func (i *Info) Owner() string {
+	if i == nil || !i.Personal && !i.Observed() {
+		return ""
+	}
+	return i.User
+}
 
 // MayRepeat reports whether the caller may get a result that was stored for the given user. A grain
 // may, because its idempotency keys must not depend on who has called it. So may a caller without a
@@ -120,6 +139,12 @@ func (i *Info) SetUser(name string) {
 	}
 }
 
+// SetClient copies the fields that describe a client from another Info, which must not be nil. i must
+// not have been shared.
+func (i *Info) SetClient(from *Info) {
+	i.User, i.Key, i.Personal, i.Unprivileged = from.User, from.Key, from.Personal, from.Unprivileged
+}
+
 // SetMeta is like SetUser for an entry of the metadata.
 func (i *Info) SetMeta(name, value string) {
 	maxBytes, maxEntries := i.limits()
@@ -149,7 +174,7 @@ func (i *Info) Overlay(top *Info) {
 		return
 	}
 	if top.User != "" {
-		i.User = top.User
+		i.User, i.Personal = top.User, top.Personal
 	}
 	if top.TraceParent != "" {
 		i.TraceParent, i.TraceState = top.TraceParent, top.TraceState
@@ -176,7 +201,7 @@ func (i *Info) FromGrain() bool { return i != nil && i.Kind != "" }
 
 // Claims returns the part of i that a client may choose, or nil if that part is empty.
 func (i *Info) Claims() *Info {
-	if i == nil || i.User == "" && i.Kind == "" && i.Key == "" {
+	if i == nil || i.User == "" && i.Kind == "" && i.Key == "" && !i.Personal && !i.Unprivileged {
 		return i
 	}
 	return i.without("")
@@ -196,7 +221,11 @@ func (i *Info) without(user string) *Info {
 	if user == "" && i.Meta == "" && i.TraceParent == "" && i.invalid == nil {
 		return nil
 	}
-	return &Info{User: user, Meta: i.Meta, TraceParent: i.TraceParent, TraceState: i.TraceState, invalid: i.invalid}
+	rest := &Info{User: user, Meta: i.Meta, TraceParent: i.TraceParent, TraceState: i.TraceState, invalid: i.invalid}
+	if user != "" {
+		rest.Personal, rest.observed = i.Personal, i.observed
+	}
+	return rest
 }
 
 // Size returns the approximate size of i's encoding in bytes.
@@ -213,6 +242,24 @@ func (i *Info) Observing(flag *atomic.Bool) *Info {
 	c.observed = flag
 	return &c
 }
+
+// Observable returns a version of i that remembers whether Observe was called, unless that makes no
+// difference to Owner. The calls of a slow handler share that memory with the handler's own call,
+// because their replies can become part of the handler's reply.
+func (i *Info) Observable() *Info {
+	if i == nil || i.User == "" || i.Personal || i.observed != nil {
+		return i
+	}
+	both := &struct {
+		info Info
+		flag atomic.Bool
+	}{info: *i}
+	both.info.observed = &both.flag
+	return &both.info
+}
+
+// Observed reports whether Observe has set a flag.
+func (i *Info) Observed() bool { return i != nil && i.observed != nil && i.observed.Load() }
 
 // Observe records that a handler has read the caller or the metadata, so the handler's reply may
 // not suit other callers.

@@ -21,6 +21,8 @@ func TestAgainstMapAndProto(t *testing.T) {
 	for range 300 {
 		want := &quernv1.CallInfo{User: "ann", Kind: text(), Key: text(), Meta: map[string]string{}, Traceparent: "p", Tracestate: text()}
 		info := Info{User: want.GetUser(), Kind: want.GetKind(), Key: want.GetKey()}
+		info.Personal, info.Unprivileged = r.IntN(2) == 0, r.IntN(2) == 0
+		want.Personal, want.Unprivileged = info.Personal, info.Unprivileged
 		info.SetTrace(want.GetTraceparent(), want.GetTracestate())
 		for range r.IntN(12) {
 			name, value := []string{"a", "A", "ab", "b", "request-id", "Z.z_"}[r.IntN(6)], text()

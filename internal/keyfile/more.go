@@ -78,6 +78,7 @@ type messageLine struct {
 	Refusal  *refusalLine `json:"refusal,omitempty"`
 	// These members are the message's quern.v1.CallInfo. Earlier readers ignore them.
 	User        string            `json:"user,omitempty"`
+	Anonymous   bool              `json:"anonymous,omitempty"`
 	Meta        map[string]string `json:"meta,omitempty"`
 	TraceParent string            `json:"traceparent,omitempty"`
 	TraceState  string            `json:"tracestate,omitempty"`
@@ -141,6 +142,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			return b, invalid
 		} else if info != nil {
 			one.User, one.Meta, one.TraceParent, one.TraceState = info.User, maps.Collect(info.Meta.All()), info.TraceParent, info.TraceState
+			one.Anonymous = info.IsAnonymous()
 		}
 		if t := m.GetTask(); t != nil {
 			one.Task = &taskLine{number(t.GetTimeoutMs()), t.GetMaxAttempts(), t.GetAttempt(), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId()}
@@ -229,7 +231,9 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 	}
 	var info callinfo.Info
 	info.Extend()
-	info.SetUser(m.User)
+	if info.SetUser(m.User); m.Anonymous {
+		info.SetClient(callinfo.Anonymous)
+	}
 	info.SetTrace(m.TraceParent, m.TraceState)
 	for name, value := range m.Meta {
 		info.SetMeta(name, value)
@@ -245,7 +249,7 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 		Kind: toKind, Key: toKey, Method: m.Method, Request: request, Encoding: uint32(m.Encoding), FromKind: fromKind, FromKey: fromKey, //nolint:gosec // checked where it is used
 		OriginShard: uint32(shard), OriginNumber: origin, SentAtMs: int64(m.SentAt), DueAtMs: int64(m.DueAt), Name: m.Name,
 		Failures: uint32(m.Failures), Failure: m.Failure, NextAtMs: int64(m.NextAt), Refusal: m.Refusal.record(), //nolint:gosec // checked where it is used
-		Task: m.Task.record(), Repeat: m.Repeat.record(), Info: info.Append(nil),
+		Task: m.Task.record(), Repeat: m.Repeat.record(), Info: info.AppendStored(nil),
 	}, nil
 }
 

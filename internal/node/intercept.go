@@ -113,9 +113,20 @@ func (i *interception) start(ctx context.Context) error {
 	} else if err := ctx.Err(); err != nil {
 		i.result = actors.RefusedEarly(err)
 	} else {
-		i.result = i.work(ctx)
+		i.result = i.work(personal(ctx))
 	}
 	return i.result
+}
+
+// personal makes the result of a call belong to its user, on whom an interceptor may have relied.
+func personal(ctx context.Context) context.Context {
+	info := callinfo.From(ctx)
+	if info.UserName() == "" || info.Personal {
+		return ctx
+	}
+	marked := info.Copy()
+	marked.Personal = true
+	return callinfo.With(ctx, &marked)
 }
 
 // verdict returns the error for the client, given the error that the first interceptor has returned.

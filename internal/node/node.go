@@ -88,7 +88,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		if n.access, err = access.Open(cfg.Access, cfg.Secure, cfg.Logger, cfg.Metrics); err != nil { //nolint:contextcheck // it lasts until Close
 			return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 		}
-		n.access.Restrict(n.restrictedKinds())
+		n.access.Restrict(n.restrictedKinds(), len(cfg.Interceptors) > 0)
 		defer func() {
 			if failed != nil {
 				n.access.Close()
@@ -162,7 +162,7 @@ func (n *Node) start(ctx context.Context) error {
 		ResidentLimit: n.cfg.ResidentLimit, Now: n.env.Now, Mail: n.env.Mail, Paused: n.cfg.Paused, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	}
 	cfg.MemoryBudget, cfg.EntryCacheBytes, cfg.Dedup = n.cfg.MemoryBudget, n.env.EntryCacheBytes, n.env.Dedup
-	cfg.FollowerLimit = n.cfg.MaxFollowers
+	cfg.FollowerLimit, cfg.RestrictsImport = n.cfg.MaxFollowers, n.access.Restricts
 	cfg.TaskLimit, cfg.Tracer = n.cfg.TaskLimit, n.tracer
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)
 	if cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed; cfg.ConfirmAll {
@@ -279,6 +279,9 @@ func (n *Node) stop(ctx context.Context) error {
 	errs = append(errs, n.store.Close(ctx))
 	if n.member != nil {
 		n.member.replica.closed()
+	}
+	if n.server != nil {
+		errs = append(errs, n.server.AwaitInterceptors())
 	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("quern: close: %w", err)

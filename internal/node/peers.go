@@ -145,7 +145,7 @@ func (b memberBackend) Describe(ctx context.Context, in *quernv1.PeerServiceDesc
 		out.Activity = b.member.node.activityHere(ctx, in.GetAfterMs())
 	}
 	if in.GetStuck() {
-		out.ShardsWithoutStuck = b.member.node.runtime.ShardsWithoutStuck()
+		out.Stuck = b.member.node.runtime.StuckInboxes()
 	}
 	return out, nil
 }

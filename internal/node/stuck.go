@@ -5,6 +5,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -18,7 +20,7 @@ import (
 const (
 	// maxMessages is the largest number of messages that one call retries or drops.
 	maxMessages = 1000
-	// stuckTimeout limits the time spent asking the nodes which shards have no stuck messages.
+	// stuckTimeout limits the time spent asking the nodes where their stuck messages are.
 	stuckTimeout = time.Second
 )
 
@@ -30,40 +32,32 @@ func (n *Node) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequ
 	}
 	in = proto.CloneOf(in)
 	in.Limit = cmp.Or(in.GetLimit(), defaultPage)
-	return n.runtime.ListStuck(ctx, in, func() map[uint32]bool { return n.shardsWithoutStuck(ctx) })
+	return n.runtime.ListStuck(ctx, in, func() []*quernv1.StuckInboxes { return n.locateStuck(ctx) })
 }
 
-// shardsWithoutStuck returns the shards whose owners know that they have no stuck messages.
-func (n *Node) shardsWithoutStuck(ctx context.Context) map[uint32]bool {
-	var mu sync.Mutex // guards the variable found
-	found := make(map[uint32]bool)
-	add := func(shards []uint32) {
-		mu.Lock()
-		defer mu.Unlock()
-		for _, shard := range shards {
-			found[shard] = true
-		}
-	}
-	if add(n.runtime.ShardsWithoutStuck()); n.member == nil {
-		return found
+// locateStuck asks the owners of all shards which inboxes have stuck messages.
+func (n *Node) locateStuck(ctx context.Context) []*quernv1.StuckInboxes {
+	own := n.runtime.StuckInboxes()
+	if n.member == nil {
+		return own
 	}
 	ctx, cancel := context.WithTimeout(ctx, stuckTimeout)
 	defer cancel()
+	members := n.member.seen().Members
+	found := make([][]*quernv1.StuckInboxes, len(members))
 	var all sync.WaitGroup
-	for _, to := range n.member.seen().Members {
+	for i, to := range members {
 		if to.Passing && to.Incarnation != n.incarnation {
-			all.Go(func() {
-				shards, _ := n.member.router.ShardsWithoutStuck(ctx, to.Name, to.Addr) // after an error, the node's shards are read
-				add(shards)
-			})
+			all.Go(func() { found[i], _ = n.member.router.StuckInboxes(ctx, to.Name, to.Addr) }) // after an error, the node's shards are read
 		}
 	}
 	all.Wait()
-	return found
+	return slices.Concat(append(found, own)...)
 }
 
 // RetryMessages retries pending messages, on whichever nodes they wait. It fails with INVALID_FIELD
 // if the request has no messages or too many. The response holds the errors of single messages.
+// After such an error, the later messages of the same grain are not retried.
 func (n *Node) RetryMessages(ctx context.Context, in *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error) {
 	results, err := n.changeMessages(ctx, handles.GrainRetry, in.GetMessages())
 	return &quernv1.MessageServiceRetryResponse{Results: results}, err
@@ -84,7 +78,17 @@ func (n *Node) changeMessages(ctx context.Context, method string, refs []*quernv
 	if method == handles.GrainRetry { // refused messages must be resent in their order, but a batch is unordered
 		batches = onePerGrain(refs)
 	}
+	failed := make(map[grainName]string) // the ID of each grain's message that has failed
 	for _, batch := range batches {
+		batch = slices.DeleteFunc(batch, func(ref *quernv1.MessageRef) bool {
+			id, behind := failed[grainOf(ref)]
+			if behind {
+				out.Failures = append(out.Failures, &quernv1.MessageFailure{
+					Ref: ref, Reason: failure.ConditionFailed.String(), Message: fmt.Sprintf("not retried, because it would overtake message %.40q", id),
+				})
+			}
+			return behind
+		})
 		ops := make([]*handles.Operation, len(batch))
 		for i, ref := range batch {
 			ops[i] = messageOperation(method, ref)
@@ -100,17 +104,22 @@ func (n *Node) changeMessages(ctx context.Context, method string, refs []*quernv
 				out.Gone++
 			default:
 				out.Failures = append(out.Failures, &quernv1.MessageFailure{Ref: batch[i], Reason: e.Reason.String(), Message: e.Message})
+				failed[grainOf(batch[i])] = batch[i].GetId()
 			}
 		}
 	}
 	return out, nil
 }
 
+type grainName struct{ kind, key string }
+
+func grainOf(ref *quernv1.MessageRef) grainName { return grainName{ref.GetKind(), ref.GetKey()} }
+
 // onePerGrain divides messages into batches, of which the i-th holds the i-th message of each grain.
 func onePerGrain(refs []*quernv1.MessageRef) (batches [][]*quernv1.MessageRef) {
-	counts := make(map[[2]string]int)
+	counts := make(map[grainName]int)
 	for _, ref := range refs {
-		grain := [2]string{ref.GetKind(), ref.GetKey()}
+		grain := grainOf(ref)
 		i := counts[grain]
 		if counts[grain]++; i == len(batches) {
 			batches = append(batches, nil)

@@ -1,12 +1,14 @@
 package node_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +18,8 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/memory"
 )
 
 var (
@@ -189,6 +193,105 @@ func TestListingSkipsShardsWithoutStuckMessages(t *testing.T) {
 		time.Sleep(time.Second) // a shard that has just started may leave a message to its next sweep
 		if found, pages := listStuck(t, n, new(quernv1.MessageServiceListRequest)); len(found) != 1 || pages != 1 {
 			t.Errorf("got %d messages on %d pages, want one of each", len(found), pages)
+		}
+	})
+}
+
+// watchedStore counts the records that scans read, and fails a commit on request.
+type watchedStore struct {
+	storage.Store
+
+	scanned atomic.Int64
+	refuse  atomic.Bool
+}
+
+func (s *watchedStore) Info() storage.Info {
+	info := s.Store.Info()
+	info.Durable = true
+	return info
+}
+
+func (s *watchedStore) Scan(ctx context.Context, shard uint32, from, to []byte, visit func(key, value []byte) bool) error {
+	return s.Store.Scan(ctx, shard, from, to, func(key, value []byte) bool {
+		s.scanned.Add(1)
+		return visit(key, value)
+	})
+}
+
+func (s *watchedStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	if s.refuse.Swap(false) {
+		return slices.Repeat([]storage.Verdict{{Status: storage.Refused, Err: errors.New("the disk is full")}}, len(batches))
+	}
+	return s.Store.Commit(ctx, batches)
+}
+
+// withDepots runs a test on a node with one shard, in which three messages of the grain "kept" are stuck.
+func withDepots(t *testing.T, test func(*testing.T, *node.Node, *depots, *watchedStore)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		d, store := &depots{got: make(map[string][]int)}, &watchedStore{Store: memory.New(1)}
+		n, err := node.OpenIn(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1, Kinds: []*grains.Kind{d.kind()}, Logger: slog.New(slog.DiscardHandler)},
+			node.Environment{Store: store})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer n.Close(t.Context())
+		if _, err := post.Call(t.Context(), n, "kept", order{To: "far", Number: 3}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second) // a shard that has just started may leave a message to its next sweep
+		test(t, n, d, store)
+	})
+}
+
+func TestListingReadsNoRemindersOfOtherGrains(t *testing.T) {
+	t.Parallel()
+	withDepots(t, func(t *testing.T, n *node.Node, _ *depots, store *watchedStore) {
+		send := func(key string, o order) {
+			if _, err := post.Call(t.Context(), n, key, o); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, key := range []string{"a", "kep", "kept2"} {
+			send(key, order{Number: 50, After: time.Hour})
+		}
+		store.scanned.Store(0)
+		if found, _ := listStuck(t, n, new(quernv1.MessageServiceListRequest)); len(found) != 3 || store.scanned.Load() != 3 {
+			t.Errorf("the listing has found %d messages in %d records, want 3 in 3", len(found), store.scanned.Load())
+		}
+		for i := range 300 { // more grains than an owner names
+			send(fmt.Sprint("many", i), order{To: "far", Number: 1})
+		}
+		time.Sleep(time.Second)
+		if found, _ := listStuck(t, n, &quernv1.MessageServiceListRequest{Limit: 70}); len(found) != 303 {
+			t.Errorf("the listing has found %d messages, want 303", len(found))
+		}
+	})
+}
+
+func TestFailedRetryIsNotOvertaken(t *testing.T) {
+	t.Parallel()
+	withDepots(t, func(t *testing.T, n *node.Node, d *depots, store *watchedStore) {
+		found, _ := listStuck(t, n, new(quernv1.MessageServiceListRequest))
+		d.mu.Lock()
+		d.open = true
+		d.mu.Unlock()
+		store.refuse.Store(true)
+		for _, want := range []string{"[OVERLOADED CONDITION_FAILED CONDITION_FAILED]", "[]"} {
+			out, err := n.RetryMessages(t.Context(), &quernv1.MessageServiceRetryRequest{Messages: refsOf(found)})
+			var reasons []string
+			for _, f := range out.GetResults().GetFailures() {
+				reasons = append(reasons, f.GetReason())
+			}
+			if err != nil || fmt.Sprint(reasons) != want {
+				t.Errorf("retrying returns %v, %v; want the failures %s", out, err, want)
+			}
+			time.Sleep(time.Second)
+		}
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if got := d.got["kept"]; len(got) < 3 || !slices.IsSorted(got) {
+			t.Errorf("the messages were applied in the order %v", got)
 		}
 	})
 }

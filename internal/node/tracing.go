@@ -28,18 +28,19 @@ func (n *Node) newTracer() *tracing.Tracer {
 }
 
 // invokeTraced is Invoke for an operation that may belong to a sampled trace.
-func (n *Node) invokeTraced(ctx context.Context, op *handles.Operation) error {
+func (n *Node) invokeTraced(ctx context.Context, op *handles.Operation) (err error) {
 	own := op.Info
 	info := cmp.Or(own, callinfo.From(ctx))
 	if err := info.Err(); err != nil {
 		return err
 	}
 	span, info := n.tracer.Call(ctx, info, op)
-	op.Info = info
-	err := n.route(ctx, op)
-	op.Info = own // the caller may reuse op with another context
-	span.Answered(op.Origin, err)
-	return err
+	op.Info, err = info, tracing.ErrAborted
+	defer func() {
+		op.Info = own // the caller may reuse op with another context
+		span.Answered(op.Origin, err)
+	}()
+	return n.route(ctx, op)
 }
 
 // Invoke implements server.Backend. It starts no span, because the server has already started one.

@@ -174,6 +174,9 @@ func (t *Tracer) Commit(info *callinfo.Info) Span {
 	return Span{span}
 }
 
+// ErrAborted is the error for the span of a call that has panicked or has ended its goroutine.
+var ErrAborted error = failure.New(failure.Internal, "the call did not return")
+
 // Span is a span that has started. The zero Span stands for no span, and its methods do nothing.
 type Span struct{ span trace.Span }
 

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -24,10 +25,11 @@ const (
 
 // The fields of StreamReply and StreamOrigin.
 const (
-	replyID    = 1
-	replyReply = 2
-	replyError = 3
-	replyPlace = 4
+	replyID       = 1
+	replyReply    = 2
+	replyError    = 3
+	replyPlace    = 4
+	replyPersonal = 5
 
 	originShard = 1
 	originEpoch = 2
@@ -85,6 +87,13 @@ func AppendFailure(b []byte, id uint64, index uint32, e *failure.Error) []byte {
 	b = appendUint(b, replyID, id)
 	b = appendError(b, replyError, e)
 	return end(appendUint(b, replyPlace, uint64(index)), start)
+}
+
+// MarkPersonal sets the field "personal" of the reply that occupies b[start:].
+func MarkPersonal(b []byte, start int) []byte {
+	c := cursor{rest: b[start:]}
+	c.next()
+	return appendBytes(b[:start], responseReplies, appendUint(slices.Clone(c.value), replyPersonal, 1))
 }
 
 // AppendColumnReply appends the reply to a column.
@@ -169,6 +178,12 @@ type ResponseVisitor interface {
 	// Batch receives an encoded batch reply for ReadBatchReply.
 	Batch(encoded []byte) error
 	Pong(n uint64) error
+}
+
+// PersonalVisitor is a ResponseVisitor that forwards the calls of grains.
+type PersonalVisitor interface {
+	// Personal is called before Reply if the reply has the field "personal".
+	Personal(id uint64)
 }
 
 // ReadResponse decodes a node's frame and passes its parts to v in the order in which they appear.
@@ -259,6 +274,7 @@ func readReply(b []byte, v ResponseVisitor) error {
 		id, index uint64
 		reply     []byte
 		e         *failure.Error
+		personal  bool
 	)
 	c := cursor{rest: b}
 	for c.next() {
@@ -275,10 +291,17 @@ func readReply(b []byte, v ResponseVisitor) error {
 			e = failureOf(&m)
 		case replyPlace<<3 | varint:
 			index = c.number
+		case replyPersonal<<3 | varint:
+			personal = c.number != 0
 		}
 	}
 	if c.err != nil {
 		return c.err
+	}
+	if personal {
+		if forwarder, ok := v.(PersonalVisitor); ok {
+			forwarder.Personal(id)
+		}
 	}
 	return v.Reply(id, uint32(index), reply, e)
 }

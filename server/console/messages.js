@@ -15,6 +15,8 @@ const link = (query) => `#/messages?${new URLSearchParams(query)}`;
 
 const idOf = ({ ref }) => JSON.stringify([ref.kind, ref.key, ref.id]);
 
+const grainOf = (ref) => JSON.stringify([ref.kind, ref.key]);
+
 // selected holds the IDs of the selected messages. busy describes the action in progress, if any.
 const selected = new Set();
 let busy = "";
@@ -134,7 +136,12 @@ async function change(action, find, scope, show, reload) {
     summary = () => `${action === "Retry" ? "Retried" : "Dropped"} ${sum.done} of ${plural(messages.length, "message")}${sum.gone ? `; ${sum.gone} had already gone` : ""}.`;
     for (let at = 0; at < messages.length; at += perCall) {
       report(summary());
-      const { results } = await call(`MessageService/${action}`, { messages: messages.slice(at, at + perCall).map(({ ref }) => ref) });
+      const refs = messages.slice(at, at + perCall).map(({ ref }) => ref);
+      const failed = new Set(action === "Retry" ? sum.failures.map(({ ref }) => grainOf(ref)) : []); // their later messages must not overtake the failed ones
+      const ready = refs.filter((ref) => !failed.has(grainOf(ref)));
+      sum.failures.push(...refs.filter((ref) => failed.has(grainOf(ref))).map((ref) => ({ ref })));
+      if (!ready.length) continue;
+      const { results } = await call(`MessageService/${action}`, { messages: ready });
       Object.assign(sum, { done: sum.done + results.done, gone: sum.gone + results.gone, failures: [...sum.failures, ...results.failures] });
     }
     if (sum.failures.length) throw new Error(`${sum.failures.length} failed, the first with ${sum.failures[0].reason}: ${sum.failures[0].message}`);

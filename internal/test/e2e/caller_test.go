@@ -46,28 +46,41 @@ var (
 	witnessRelay = grains.Write[*text, *text](witnessKind, "Relay") // sends Note to the given key, and calls Peek there
 	witnessOnce  = grains.Write[*text, *text](witnessKind, "Once")  // adds metadata, and makes two writes with a fixed idempotency key
 	witnessFlood = grains.Write[*text, *text](witnessKind, "Flood") // sends 200 messages to the given key
+	witnessAsk   = grains.Write[*text, *text](witnessKind, "Ask")   // calls Look at the given key, or Ask if the key ends with "!"
 )
+
+func witnessLooks(_ *quernv1.StreamOrigin, v *grains.View, _ *text) (*text, error) {
+	c := v.Caller()
+	return &text{Value: fmt.Sprintf("%s|%s/%s|%s", c.User, c.Kind, c.Key, v.Meta("lang"))}, nil
+}
+
+func witnessSays(_ *quernv1.StreamOrigin, t *grains.Turn, _ *text) (*text, error) {
+	seen, _ := witnessLooks(nil, &t.View, nil)
+	witnessLog.Append(t, seen)
+	return seen, nil
+}
 
 func witnesses() *grains.Kind {
 	type state = quernv1.StreamOrigin
-	look := func(_ *state, v *grains.View, _ *text) (*text, error) {
-		c := v.Caller()
-		return &text{Value: fmt.Sprintf("%s|%s/%s|%s", c.User, c.Kind, c.Key, v.Meta("lang"))}, nil
-	}
-	say := func(_ *state, t *grains.Turn, _ *text) (*text, error) {
-		seen, _ := look(nil, &t.View, nil)
-		witnessLog.Append(t, seen)
-		return seen, nil
-	}
 	return grains.New(witnessKind,
-		grains.OnRead(witnessLook, look), grains.OnRead(witnessPeek, look).Internal(),
-		grains.OnWrite(witnessSay, say), grains.OnWrite(witnessNote, say).Internal(),
+		grains.OnRead(witnessLook, witnessLooks), grains.OnRead(witnessPeek, witnessLooks).Internal(),
+		grains.OnWrite(witnessSay, witnessSays), grains.OnWrite(witnessNote, witnessSays).Internal(),
 		grains.OnWrite(witnessOnce, func(_ *state, t *grains.SlowTurn, to *text) (*text, error) {
 			ctx := grains.WithMeta(t, "step", "charge")
 			if _, err := handles.NewCounter(t, "c").Once("order").Add(t, 1); err != nil {
 				return nil, err
 			}
 			return witnessSay.Once("order").Call(ctx, t, to.GetValue(), new(text))
+		}),
+		grains.OnWrite(witnessAsk, func(_ *state, t *grains.SlowTurn, to *text) (*text, error) {
+			switch key, blind := strings.CutSuffix(to.GetValue(), "!"); {
+			case key == "":
+				return to, nil
+			case blind:
+				return witnessAsk.Call(t, t, key, new(text))
+			default:
+				return witnessLook.Call(t, t, key, new(text))
+			}
 		}),
 		grains.OnWrite(witnessFlood, func(_ *state, t *grains.Turn, to *text) (*text, error) {
 			for range 200 {
@@ -215,14 +228,60 @@ func TestUsersOfBatchesAndTransactions(t *testing.T) {
 	n := openNode(t, cfg)
 	ann, bob := visitor{token: "ann"}.dial(t, n, client.Options{}), visitor{token: "bob"}.dial(t, n, client.Options{})
 	checkBatches(t, ann, bob)
-	commit := func(to handles.Invoker) error {
+	checkSharedResults(t, ann, bob, "a", "b")
+	commit := func(to handles.Invoker, id string) error {
 		return ask(grains.WithUser(t.Context(), "ann"), to, handles.TransactionCommit, &quernv1.TransactionServiceCommitRequest{
-			Key: "c", IdempotencyKey: "id",
+			Key: "c", IdempotencyKey: id,
 			Operations: []*quernv1.TransactionOperation{{Operation: &quernv1.TransactionOperation_CounterAdd{CounterAdd: &quernv1.CounterServiceAddRequest{Key: "c"}}}},
 		}, new(quernv1.TransactionServiceCommitResponse))
 	}
-	if first, again, other := commit(ann), commit(n), commit(bob); first != nil || again != nil || !errors.Is(other, failure.IDReused) {
-		t.Errorf("ann's transaction got %v, her retry in the node's process %v, and bob's repeat %v", first, again, other)
+	if first, other := commit(ann, "shared"), commit(bob, "shared"); first != nil || other != nil {
+		t.Errorf("the transaction of ann's client got %v, and bob's repeat %v", first, other)
+	}
+	if first, again, other := commit(n, "own"), commit(ann, "own"), commit(bob, "own"); first != nil || again != nil || !errors.Is(other, failure.IDReused) {
+		t.Errorf("the program's transaction for ann got %v, her client's retry %v, and bob's repeat %v", first, again, other)
+	}
+	if got, err := n.Counter("c").Get(t.Context()); got != 2 || err != nil {
+		t.Errorf("two transactions have added %d, %v", got, err)
+	}
+}
+
+// checkSharedResults checks that one user can repeat another user's write, as in release 0.2.0, unless
+// a handler has read the caller. The grain with the key "outer" calls the one with the key "inner".
+func checkSharedResults(t *testing.T, ann, bob *client.Client, outer, inner string) {
+	t.Helper()
+	for round := range int64(3) { // see checkBatches
+		var calls sync.WaitGroup
+		for i := range 12 {
+			calls.Go(func() {
+				for _, c := range []*client.Client{ann, bob} {
+					if got, err := deposit.Once(fmt.Sprint("id", round)).Call(t.Context(), c, fmt.Sprint(outer, "-", i), 1); got != round+1 || err != nil {
+						t.Errorf("deposit %d: got %v, %v", round, got, err)
+					}
+				}
+			})
+		}
+		calls.Wait()
+	}
+	for to, want := range map[string]error{inner + "!": nil, inner: failure.IDReused} {
+		_, first := witnessAsk.Once(to).Call(t.Context(), ann, outer, &text{Value: to})
+		if got, err := witnessAsk.Once(to).Call(t.Context(), bob, outer, &text{Value: to}); first != nil || !errors.Is(err, want) {
+			t.Errorf("asking %s: ann got %v, and bob's repeat %v, %v; want %v", to, first, got, err, want)
+		}
+	}
+}
+
+func TestInterceptedResultsBelongToTheirUsers(t *testing.T) {
+	t.Parallel()
+	cfg := witnessConfig()
+	cfg.Access, cfg.Interceptors = usersFile(t), []grains.Interceptor{passThrough}
+	n := openNode(t, cfg)
+	for _, unary := range []bool{false, true} {
+		once, o := deposit.Once(fmt.Sprint(unary)), client.Options{Unary: unary}
+		_, first := once.Call(t.Context(), visitor{token: "ann"}.dial(t, n, o), "k", 1)
+		if _, other := once.Call(t.Context(), visitor{token: "bob"}.dial(t, n, o), "k", 1); first != nil || !errors.Is(other, failure.IDReused) {
+			t.Errorf("with unary=%v, ann got %v, and bob's repeat %v", unary, first, other)
+		}
 	}
 }
 
@@ -286,7 +345,51 @@ func firstNote(t *testing.T, to handles.Invoker, key string) string {
 	return ""
 }
 
-func TestImportingMessagesNeedsOperate(t *testing.T) {
+// TestImportsWithoutOperate imports into a program that has neither internal methods nor interceptors.
+// As in release 0.2.0, the right to write is enough, but the importer cannot choose a handler's caller.
+func TestImportsWithoutOperate(t *testing.T) {
+	t.Parallel()
+	cfg := witnessConfig()
+	cfg.Access, cfg.Kinds = usersFile(t), []*grains.Kind{grains.New(witnessKind, grains.OnWrite(witnessSay, witnessSays)).Keeps(witnessLog)}
+	n := openNode(t, cfg)
+	load := func(user string, unary bool, key string, m *storev1.MessageRecord) error {
+		m.Kind, m.Key, m.FromKind, m.FromKey, m.NextAtMs, m.Info = witnessKind, key, "Bank", "vault", 1, forgedInfo("de")
+		in := &quernv1.TransferServiceImportRequest{Key: key, Kind: witnessKind, Keys: []*quernv1.KeyRecord{{Key: key, Messages: []*storev1.MessageRecord{m}}}}
+		return ask(t.Context(), visitor{token: user}.dial(t, n, client.Options{Unary: unary}), handles.ImportKeys, in, new(quernv1.TransferServiceImportResponse))
+	}
+	if err := n.PauseGrains(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range []*storev1.MessageRecord{{Method: "task:Say"}, {Method: "tick:Say"}, {Method: "$entry"}, {Method: "Say", Task: new(storev1.TaskRecord)}} {
+		if err := load("ann", false, "k", m); !errors.Is(err, failure.Denied) {
+			t.Errorf("importing %v: got %v", m, err)
+		}
+	}
+	want := make(map[string]string)
+	for user, seen := range map[string]string{"": "|/|de", "ann": "|/|de", "olga": "root|Bank/vault|de"} {
+		for _, unary := range []bool{false, true} {
+			key := fmt.Sprint(user, unary)
+			if want[key] = seen; load(user, unary, key, &storev1.MessageRecord{Method: "Say"}) != nil {
+				t.Errorf("%q cannot import a message with unary=%v", user, unary)
+			}
+		}
+	}
+	stored, err := visitor{token: "olga"}.dial(t, n, client.Options{}).ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: witnessKind, Prefix: "ann"})
+	if got := fmt.Sprint(stored); err != nil || strings.Contains(got, "root") || strings.Count(got, "anonymous") != 2 {
+		t.Errorf("ann's messages are stored as %s, %v", got, err)
+	}
+	if err := n.ResumeGrains(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for key, seen := range want {
+		if got := firstNote(t, n, key); got != seen {
+			t.Errorf("the message to %s has the caller %q, want %q", key, got, seen)
+		}
+	}
+}
+
+// TestImportsThatNeedOperate imports into a program that has internal methods.
+func TestImportsThatNeedOperate(t *testing.T) {
 	t.Parallel()
 	cfg := witnessConfig()
 	cfg.Access = usersFile(t)
@@ -374,7 +477,11 @@ func TestCallersInACluster(t *testing.T) {
 			expectCaller(t, ann.ways(t, nodes[0]), keys["n1"], "ann")
 			expectCaller(t, visitor{}.httpWays(t, mount(t, nodes[0], "carol")), keys["n1"], "carol")
 			c := ann.dial(t, nodes[0], client.Options{OneNode: true})
-			checkBatches(t, c, bob.dial(t, nodes[0], client.Options{OneNode: true}))
+			other := bob.dial(t, nodes[0], client.Options{OneNode: true})
+			if checkBatches(t, c, other); cluster == "batches" {
+				checkSharedResults(t, c, other, keys["n0"], keys["n1"])
+				checkSharedResults(t, c, other, keys["n1"], keys["n0"])
+			}
 
 			want := "ann|" + witnessKind + "/" + keys["n0"] + "|de"
 			if got, err := witnessRelay.Call(grains.WithMeta(ctx, "lang", "de"), c, keys["n0"], &text{Value: keys["n1"]}); got.GetValue() != want || err != nil {
@@ -397,6 +504,32 @@ func TestCallersInACluster(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestImportThroughNodeWithoutKind checks that the owner knows what the receiving node cannot know.
+func TestImportThroughNodeWithoutKind(t *testing.T) {
+	t.Parallel()
+	consul, dir, file := testservice.Consul(t, consulproc.Options{}), certified(t, "mixed"), usersFile(t)
+	ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+	defer cancel()
+	var nodes [2]*quern.Node
+	for i, kinds := range [][]*grains.Kind{nil, {witnesses()}} {
+		cfg := secure(witnessConfig(), dir)
+		cfg.Consul, cfg.Cluster, cfg.Node, cfg.Access, cfg.Kinds = consul.Addr(), "mixed", fmt.Sprint("n", i), file, kinds
+		nodes[i] = openNode(t, cfg)
+	}
+	settle(ctx, t, nodes[0], len(nodes))
+	key := "k"
+	for where, _ := nodes[0].Where(ctx, key); where.GetNode() != "n1" && ctx.Err() == nil; where, _ = nodes[0].Where(ctx, key) {
+		key += "k"
+	}
+	for user, want := range map[string]error{"ann": failure.Denied, "olga": nil} {
+		c := certificateHolder(t, dir, "mixed", user+".example").dial(t, nodes[0], client.Options{OneNode: true})
+		in := &quernv1.TransferServiceImportRequest{Key: key, Kind: witnessKind, Keys: []*quernv1.KeyRecord{{Key: key}}}
+		if err := ask(ctx, c, handles.ImportKeys, in, new(quernv1.TransferServiceImportResponse)); !errors.Is(err, want) {
+			t.Errorf("%s got %v, want %v", user, err, want)
+		}
 	}
 }
 

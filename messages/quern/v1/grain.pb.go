@@ -1309,8 +1309,14 @@ type CallInfo struct {
 	Meta map[string]string `protobuf:"bytes,4,rep,name=meta,proto3" json:"meta,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The W3C trace context, as in the HTTP headers with these names. A node ignores a value that
 	// is longer than 512 bytes.
-	Traceparent   string `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
-	Tracestate    string `protobuf:"bytes,6,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
+	Traceparent string `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	Tracestate  string `protobuf:"bytes,6,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
+	// A node ignores the remaining fields unless the sender is another node of its cluster.
+	//
+	// Set if the result of an idempotency key belongs to `user`, even if no handler reads the caller.
+	Personal bool `protobuf:"varint,7,opt,name=personal,proto3" json:"personal,omitempty"`
+	// Set if an access file denies the client the right `operate`.
+	Unprivileged  bool `protobuf:"varint,8,opt,name=unprivileged,proto3" json:"unprivileged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1385,6 +1391,20 @@ func (x *CallInfo) GetTracestate() string {
 		return x.Tracestate
 	}
 	return ""
+}
+
+func (x *CallInfo) GetPersonal() bool {
+	if x != nil {
+		return x.Personal
+	}
+	return false
+}
+
+func (x *CallInfo) GetUnprivileged() bool {
+	if x != nil {
+		return x.Unprivileged
+	}
+	return false
 }
 
 // StreamBatch is a set of independent operations. It must not contain blocking operations. Each
@@ -2052,7 +2072,10 @@ type StreamReply struct {
 	Reply []byte       `protobuf:"bytes,2,opt,name=reply,proto3" json:"reply,omitempty"`
 	Error *StreamError `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	// If `id` identifies a batch, the zero-based index of the operation in that batch.
-	Place         uint32 `protobuf:"varint,4,opt,name=place,proto3" json:"place,omitempty"`
+	Place uint32 `protobuf:"varint,4,opt,name=place,proto3" json:"place,omitempty"`
+	// Set if a grain has made the call, and a handler has read the caller. The result of the calling
+	// grain's own call then belongs to its user.
+	Personal      bool `protobuf:"varint,5,opt,name=personal,proto3" json:"personal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2113,6 +2136,13 @@ func (x *StreamReply) GetPlace() uint32 {
 		return x.Place
 	}
 	return 0
+}
+
+func (x *StreamReply) GetPersonal() bool {
+	if x != nil {
+		return x.Personal
+	}
+	return false
 }
 
 // StreamBatchReply holds the replies to the operations of a batch that did not have to wait.
@@ -2600,7 +2630,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x04hops\x18\t \x01(\rR\x04hops\x12\x19\n" +
 	"\bkept_for\x18\n" +
 	" \x01(\tR\akeptFor\x12\x12\n" +
-	"\x04info\x18\v \x01(\fR\x04info\"\xf1\x01\n" +
+	"\x04info\x18\v \x01(\fR\x04info\"\xb1\x02\n" +
 	"\bCallInfo\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
@@ -2609,7 +2639,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\x12\x1e\n" +
 	"\n" +
 	"tracestate\x18\x06 \x01(\tR\n" +
-	"tracestate\x1a7\n" +
+	"tracestate\x12\x1a\n" +
+	"\bpersonal\x18\a \x01(\bR\bpersonal\x12\"\n" +
+	"\funprivileged\x18\b \x01(\bR\funprivileged\x1a7\n" +
 	"\tMetaEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe4\x02\n" +
@@ -2673,12 +2705,13 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\fStreamOrigin\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
-	"\x04node\x18\x03 \x01(\tR\x04node\"v\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\"\x92\x01\n" +
 	"\vStreamReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05reply\x18\x02 \x01(\fR\x05reply\x12+\n" +
 	"\x05error\x18\x03 \x01(\v2\x15.quern.v1.StreamErrorR\x05error\x12\x14\n" +
-	"\x05place\x18\x04 \x01(\rR\x05place\"\x9d\x01\n" +
+	"\x05place\x18\x04 \x01(\rR\x05place\x12\x1a\n" +
+	"\bpersonal\x18\x05 \x01(\bR\bpersonal\"\x9d\x01\n" +
 	"\x10StreamBatchReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\areplies\x18\x02 \x03(\fR\areplies\x121\n" +

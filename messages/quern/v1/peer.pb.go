@@ -259,7 +259,7 @@ type PeerServiceDescribeRequest struct {
 	Activity bool `protobuf:"varint,1,opt,name=activity,proto3" json:"activity,omitempty"`
 	// The end of the latest ActivityPoint that the sender already has, in Unix milliseconds.
 	AfterMs int64 `protobuf:"varint,2,opt,name=after_ms,json=afterMs,proto3" json:"after_ms,omitempty"`
-	// Whether to include `shards_without_stuck` in the response.
+	// Whether to include `stuck` in the response.
 	Stuck         bool `protobuf:"varint,3,opt,name=stuck,proto3" json:"stuck,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -320,10 +320,11 @@ type PeerServiceDescribeResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Node     *ClusterNode           `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	Activity *NodeActivity          `protobuf:"bytes,2,opt,name=activity,proto3" json:"activity,omitempty"`
-	// The shards that the receiver serves and that it knows to have no stuck messages.
-	ShardsWithoutStuck []uint32 `protobuf:"varint,3,rep,packed,name=shards_without_stuck,json=shardsWithoutStuck,proto3" json:"shards_without_stuck,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The shards that the receiver serves, as far as it knows where their stuck messages are. A
+	// shard that has too many of them is omitted.
+	Stuck         []*StuckInboxes `protobuf:"bytes,3,rep,name=stuck,proto3" json:"stuck,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PeerServiceDescribeResponse) Reset() {
@@ -370,9 +371,63 @@ func (x *PeerServiceDescribeResponse) GetActivity() *NodeActivity {
 	return nil
 }
 
-func (x *PeerServiceDescribeResponse) GetShardsWithoutStuck() []uint32 {
+func (x *PeerServiceDescribeResponse) GetStuck() []*StuckInboxes {
 	if x != nil {
-		return x.ShardsWithoutStuck
+		return x.Stuck
+	}
+	return nil
+}
+
+// StuckInboxes locates all stuck messages of a shard.
+type StuckInboxes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// For each inbox that has a stuck message, the prefix of its records' keys, in ascending order.
+	Prefixes      [][]byte `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StuckInboxes) Reset() {
+	*x = StuckInboxes{}
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StuckInboxes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StuckInboxes) ProtoMessage() {}
+
+func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StuckInboxes.ProtoReflect.Descriptor instead.
+func (*StuckInboxes) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *StuckInboxes) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *StuckInboxes) GetPrefixes() [][]byte {
+	if x != nil {
+		return x.Prefixes
 	}
 	return nil
 }
@@ -390,7 +445,7 @@ type PeerServiceOfferRequest struct {
 
 func (x *PeerServiceOfferRequest) Reset() {
 	*x = PeerServiceOfferRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -402,7 +457,7 @@ func (x *PeerServiceOfferRequest) String() string {
 func (*PeerServiceOfferRequest) ProtoMessage() {}
 
 func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -415,7 +470,7 @@ func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PeerServiceOfferRequest) GetFrom() []byte {
@@ -461,7 +516,7 @@ type ShardOffer struct {
 
 func (x *ShardOffer) Reset() {
 	*x = ShardOffer{}
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -473,7 +528,7 @@ func (x *ShardOffer) String() string {
 func (*ShardOffer) ProtoMessage() {}
 
 func (x *ShardOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -486,7 +541,7 @@ func (x *ShardOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardOffer.ProtoReflect.Descriptor instead.
 func (*ShardOffer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ShardOffer) GetShard() uint32 {
@@ -539,7 +594,7 @@ type PeerServiceOfferResponse struct {
 
 func (x *PeerServiceOfferResponse) Reset() {
 	*x = PeerServiceOfferResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -551,7 +606,7 @@ func (x *PeerServiceOfferResponse) String() string {
 func (*PeerServiceOfferResponse) ProtoMessage() {}
 
 func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -564,7 +619,7 @@ func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 type PeerServiceHighestRequest struct {
@@ -581,7 +636,7 @@ type PeerServiceHighestRequest struct {
 
 func (x *PeerServiceHighestRequest) Reset() {
 	*x = PeerServiceHighestRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -593,7 +648,7 @@ func (x *PeerServiceHighestRequest) String() string {
 func (*PeerServiceHighestRequest) ProtoMessage() {}
 
 func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -606,7 +661,7 @@ func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PeerServiceHighestRequest) GetTo() []byte {
@@ -640,7 +695,7 @@ type PeerServiceHighestResponse struct {
 
 func (x *PeerServiceHighestResponse) Reset() {
 	*x = PeerServiceHighestResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -652,7 +707,7 @@ func (x *PeerServiceHighestResponse) String() string {
 func (*PeerServiceHighestResponse) ProtoMessage() {}
 
 func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -665,7 +720,7 @@ func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PeerServiceHighestResponse) GetEpochs() []uint64 {
@@ -699,7 +754,7 @@ type PeerServiceCopyRequest struct {
 
 func (x *PeerServiceCopyRequest) Reset() {
 	*x = PeerServiceCopyRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -711,7 +766,7 @@ func (x *PeerServiceCopyRequest) String() string {
 func (*PeerServiceCopyRequest) ProtoMessage() {}
 
 func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -724,7 +779,7 @@ func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PeerServiceCopyRequest) GetFrom() []byte {
@@ -795,7 +850,7 @@ type CopiedRecord struct {
 
 func (x *CopiedRecord) Reset() {
 	*x = CopiedRecord{}
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -807,7 +862,7 @@ func (x *CopiedRecord) String() string {
 func (*CopiedRecord) ProtoMessage() {}
 
 func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -820,7 +875,7 @@ func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecord.ProtoReflect.Descriptor instead.
 func (*CopiedRecord) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CopiedRecord) GetKey() []byte {
@@ -852,7 +907,7 @@ type PeerServiceCopyResponse struct {
 
 func (x *PeerServiceCopyResponse) Reset() {
 	*x = PeerServiceCopyResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -864,7 +919,7 @@ func (x *PeerServiceCopyResponse) String() string {
 func (*PeerServiceCopyResponse) ProtoMessage() {}
 
 func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -877,7 +932,7 @@ func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 type PeerServiceDeliverRequest struct {
@@ -894,7 +949,7 @@ type PeerServiceDeliverRequest struct {
 
 func (x *PeerServiceDeliverRequest) Reset() {
 	*x = PeerServiceDeliverRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +961,7 @@ func (x *PeerServiceDeliverRequest) String() string {
 func (*PeerServiceDeliverRequest) ProtoMessage() {}
 
 func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +974,7 @@ func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PeerServiceDeliverRequest) GetShard() uint32 {
@@ -958,7 +1013,7 @@ type PeerServiceDeliverResponse struct {
 
 func (x *PeerServiceDeliverResponse) Reset() {
 	*x = PeerServiceDeliverResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1025,7 @@ func (x *PeerServiceDeliverResponse) String() string {
 func (*PeerServiceDeliverResponse) ProtoMessage() {}
 
 func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1038,7 @@ func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 var File_quern_v1_peer_proto protoreflect.FileDescriptor
@@ -1008,11 +1063,14 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x1aPeerServiceDescribeRequest\x12\x1a\n" +
 	"\bactivity\x18\x01 \x01(\bR\bactivity\x12\x19\n" +
 	"\bafter_ms\x18\x02 \x01(\x03R\aafterMs\x12\x14\n" +
-	"\x05stuck\x18\x03 \x01(\bR\x05stuck\"\xae\x01\n" +
+	"\x05stuck\x18\x03 \x01(\bR\x05stuck\"\xaa\x01\n" +
 	"\x1bPeerServiceDescribeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.quern.v1.ClusterNodeR\x04node\x122\n" +
-	"\bactivity\x18\x02 \x01(\v2\x16.quern.v1.NodeActivityR\bactivity\x120\n" +
-	"\x14shards_without_stuck\x18\x03 \x03(\rR\x12shardsWithoutStuck\"k\n" +
+	"\bactivity\x18\x02 \x01(\v2\x16.quern.v1.NodeActivityR\bactivity\x12,\n" +
+	"\x05stuck\x18\x03 \x03(\v2\x16.quern.v1.StuckInboxesR\x05stuck\"@\n" +
+	"\fStuckInboxes\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1a\n" +
+	"\bprefixes\x18\x02 \x03(\fR\bprefixes\"k\n" +
 	"\x17PeerServiceOfferRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\fR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\fR\x02to\x12,\n" +
@@ -1076,7 +1134,7 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceReadRequest)(nil),         // 0: quern.v1.PeerServiceReadRequest
 	(*PeerServiceReadResponse)(nil),        // 1: quern.v1.PeerServiceReadResponse
@@ -1084,44 +1142,46 @@ var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServicePauseShardsResponse)(nil), // 3: quern.v1.PeerServicePauseShardsResponse
 	(*PeerServiceDescribeRequest)(nil),     // 4: quern.v1.PeerServiceDescribeRequest
 	(*PeerServiceDescribeResponse)(nil),    // 5: quern.v1.PeerServiceDescribeResponse
-	(*PeerServiceOfferRequest)(nil),        // 6: quern.v1.PeerServiceOfferRequest
-	(*ShardOffer)(nil),                     // 7: quern.v1.ShardOffer
-	(*PeerServiceOfferResponse)(nil),       // 8: quern.v1.PeerServiceOfferResponse
-	(*PeerServiceHighestRequest)(nil),      // 9: quern.v1.PeerServiceHighestRequest
-	(*PeerServiceHighestResponse)(nil),     // 10: quern.v1.PeerServiceHighestResponse
-	(*PeerServiceCopyRequest)(nil),         // 11: quern.v1.PeerServiceCopyRequest
-	(*CopiedRecord)(nil),                   // 12: quern.v1.CopiedRecord
-	(*PeerServiceCopyResponse)(nil),        // 13: quern.v1.PeerServiceCopyResponse
-	(*PeerServiceDeliverRequest)(nil),      // 14: quern.v1.PeerServiceDeliverRequest
-	(*PeerServiceDeliverResponse)(nil),     // 15: quern.v1.PeerServiceDeliverResponse
-	(*ClusterNode)(nil),                    // 16: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 17: quern.v1.NodeActivity
+	(*StuckInboxes)(nil),                   // 6: quern.v1.StuckInboxes
+	(*PeerServiceOfferRequest)(nil),        // 7: quern.v1.PeerServiceOfferRequest
+	(*ShardOffer)(nil),                     // 8: quern.v1.ShardOffer
+	(*PeerServiceOfferResponse)(nil),       // 9: quern.v1.PeerServiceOfferResponse
+	(*PeerServiceHighestRequest)(nil),      // 10: quern.v1.PeerServiceHighestRequest
+	(*PeerServiceHighestResponse)(nil),     // 11: quern.v1.PeerServiceHighestResponse
+	(*PeerServiceCopyRequest)(nil),         // 12: quern.v1.PeerServiceCopyRequest
+	(*CopiedRecord)(nil),                   // 13: quern.v1.CopiedRecord
+	(*PeerServiceCopyResponse)(nil),        // 14: quern.v1.PeerServiceCopyResponse
+	(*PeerServiceDeliverRequest)(nil),      // 15: quern.v1.PeerServiceDeliverRequest
+	(*PeerServiceDeliverResponse)(nil),     // 16: quern.v1.PeerServiceDeliverResponse
+	(*ClusterNode)(nil),                    // 17: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 18: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
-	12, // 0: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	16, // 1: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	17, // 2: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	7,  // 3: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	12, // 4: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	6,  // 5: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	9,  // 6: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	11, // 7: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	14, // 8: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	4,  // 9: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	2,  // 10: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	0,  // 11: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	8,  // 12: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	10, // 13: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	13, // 14: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	15, // 15: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	5,  // 16: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	3,  // 17: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	1,  // 18: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	12, // [12:19] is the sub-list for method output_type
-	5,  // [5:12] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	13, // 0: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	17, // 1: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	18, // 2: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	6,  // 3: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
+	8,  // 4: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	13, // 5: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	7,  // 6: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	10, // 7: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	12, // 8: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	15, // 9: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	4,  // 10: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	2,  // 11: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	0,  // 12: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	9,  // 13: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	11, // 14: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	14, // 15: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	16, // 16: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	5,  // 17: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	3,  // 18: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	1,  // 19: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	13, // [13:20] is the sub-list for method output_type
+	6,  // [6:13] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -1131,14 +1191,14 @@ func file_quern_v1_peer_proto_init() {
 	}
 	file_quern_v1_activity_proto_init()
 	file_quern_v1_cluster_proto_init()
-	file_quern_v1_peer_proto_msgTypes[11].OneofWrappers = []any{}
+	file_quern_v1_peer_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

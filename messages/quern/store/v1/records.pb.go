@@ -98,8 +98,8 @@ type OnceRecord struct {
 	// The message whose handler made the write, as kind/id/key, or empty if there is none. The
 	// result is retained for as long as that message is pending.
 	KeptFor string `protobuf:"bytes,6,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
-	// The user who made the write, or empty if there was none. The result is not returned to any
-	// other user.
+	// The user who made the write, or empty if the result cannot depend on a user. The result is not
+	// returned to any other user.
 	User          string `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -962,6 +962,7 @@ type MessageRecord struct {
 	Repeat *RepeatRecord `protobuf:"bytes,18,opt,name=repeat,proto3" json:"repeat,omitempty"`
 	// An encoded quern.v1.CallInfo with the user, the metadata and the trace context of the turn
 	// that sent the message, or empty. The sending grain is in `from_kind` and `from_key` instead.
+	// A `key` in the CallInfo marks an imported message whose handler must not be told the sender.
 	Info          []byte `protobuf:"bytes,19,opt,name=info,proto3" json:"info,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -48,8 +48,9 @@ type MessageServiceClient interface {
 	// that stays stuck for the whole listing appears on exactly one page.
 	List(context.Context, *v1.MessageServiceListRequest) (*v1.MessageServiceListResponse, error)
 	// Retry resends refused messages, and makes failed messages due at once. The messages of each
-	// grain are retried in the order of the request. A message is still applied only once, so the
-	// call is safe to repeat.
+	// grain are retried in the order of the request. If one of them cannot be retried, the grain's
+	// later messages fail with CONDITION_FAILED, so that they do not overtake it. A message is still
+	// applied only once, so the call is safe to repeat.
 	Retry(context.Context, *v1.MessageServiceRetryRequest) (*v1.MessageServiceRetryResponse, error)
 	// Drop deletes messages, which are then never applied. Dropping a task or a periodic reminder
 	// cancels it. The call is safe to repeat.
@@ -129,8 +130,9 @@ type MessageServiceHandler interface {
 	// that stays stuck for the whole listing appears on exactly one page.
 	List(context.Context, *v1.MessageServiceListRequest) (*v1.MessageServiceListResponse, error)
 	// Retry resends refused messages, and makes failed messages due at once. The messages of each
-	// grain are retried in the order of the request. A message is still applied only once, so the
-	// call is safe to repeat.
+	// grain are retried in the order of the request. If one of them cannot be retried, the grain's
+	// later messages fail with CONDITION_FAILED, so that they do not overtake it. A message is still
+	// applied only once, so the call is safe to repeat.
 	Retry(context.Context, *v1.MessageServiceRetryRequest) (*v1.MessageServiceRetryResponse, error)
 	// Drop deletes messages, which are then never applied. Dropping a task or a periodic reminder
 	// cancels it. The call is safe to repeat.
