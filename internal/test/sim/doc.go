@@ -37,6 +37,11 @@
 //
 // Grains also subscribe to the feeds of other grains, and fail or refuse some of the entries.
 //
+// One worker makes messages get stuck, and then lists, drops and retries them.
+//
+// Some calls belong to sampled traces. Every span must end, and the metrics and the spans of a method
+// must agree with its handler's own count.
+//
 // After the last fault, everything must make progress again within a time limit. The run then
 // checks the guarantees against the histories, the accounts and the replicas. If the plan included
 // a backup, the cluster is then restored from that backup and runs a second schedule.

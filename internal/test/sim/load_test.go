@@ -54,7 +54,7 @@ func newLoad(w *world) *load {
 		l.clients = append(l.clients, w.connect(d, o))
 	}
 	l.workloads = []workload{
-		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores,
+		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores, &w.depots,
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: newQuitter(w, d)}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, &magazines{world: w}, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
 	}
@@ -201,6 +201,9 @@ func (k *worker) attempt(call func(context.Context) error) result {
 	defer cancel()
 	w.operations.Add(1)
 	r := result{called: w.steps.Add(1)}
+	if r.called%tracedEvery == 0 {
+		ctx = sampled(ctx, -r.called)
+	}
 	r.err = call(ctx)
 	r.returned = w.steps.Add(1)
 	switch {

@@ -52,6 +52,8 @@ type process struct {
 	opened chan struct{}             // closed when the startup has succeeded or failed
 	dead   atomic.Bool
 	paused atomic.Int32
+
+	telemetry *telemetry
 }
 
 func newMachine(w *world, i int) *machine {
@@ -114,10 +116,11 @@ func (m *machine) start() {
 	m.lives++
 	p := &process{machine: m, host: w.network.Host(m.ip), consul: w.consul.Connect(clusterName, 0), files: m.disk.mount(), opened: make(chan struct{})}
 	p.log = slog.New(watchedLog{w.logger(fmt.Sprintf("%s.%d", m.name, m.lives)).Handler(), p})
+	p.telemetry = newTelemetry()
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
-	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(), subscriberKind(), bulletinKind(), tallyKind(), w.chores.kind(), w.modems.kind(p)))
+	go p.open(ctx, append(program(m.upgraded.Load()), alarmKind(), clerkKind(), shelfKind(), rackKind(), archiveKind(), magazineKind(), subscriberKind(), bulletinKind(), tallyKind(), w.chores.kind(), w.modems.kind(p), w.depots.kind(p)))
 }
 
 func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
@@ -126,6 +129,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	cfg := node.Config{
 		DataDir: dataDir, Listen: p.addr(), Consul: "consul:8500", Cluster: clusterName, Node: p.name,
 		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, TaskLimit: w.tasks, Kinds: kinds, Logger: p.log,
+		TracerProvider: p.telemetry.provider(),
 	}
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed

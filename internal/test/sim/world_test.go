@@ -36,6 +36,7 @@ type world struct {
 	prompter prompter
 	modems   modems
 	chores   chores
+	depots   depots
 	// This logical clock counts the calls and returns of operations. It orders events that have
 	// the same time on the bubble's clock.
 	steps      atomic.Int64
@@ -56,7 +57,7 @@ func simulate(p plan, output io.Writer) report {
 	}
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
 	w.operator = operator{world: w, busy: newClaim()}
-	w.modems.world, w.chores.world = w, w
+	w.modems.world, w.chores.world, w.depots.world = w, w, w
 	for i := range maxNodes {
 		w.machines = append(w.machines, newMachine(w, i))
 	}
@@ -103,6 +104,7 @@ func (w *world) round(l *load, schedule []event) bool {
 		l.stop() &&
 		w.operator.finishUpgrade() &&
 		l.check() &&
+		w.checkTelemetry() &&
 		w.checkReplicasEqual()
 }
 
