@@ -97,6 +97,13 @@ type Registry interface {
 	// Table waits for a change as specified by w, and returns a consistent snapshot of the cluster
 	// record, the placement and all locks.
 	Table(ctx context.Context, w Watch) (Table, error)
+	// TableIndex waits like Table, but returns only the table's index.
+	TableIndex(ctx context.Context, w Watch) (uint64, error)
+	// Excerpt returns a consistent snapshot of the table that omits all locks except those of the
+	// given shards. There may be up to MaxExcerpt shards, which must be distinct. The snapshot's
+	// Index is the highest index of its entries, so it is lower than the index of the whole table
+	// if the last change was a deletion or concerned an omitted lock.
+	Excerpt(ctx context.Context, shards []uint32) (Table, error)
 	// Lead tries to make this session the leader, and reports whether the session is now the
 	// leader. The leader is responsible for writing the placement. A session that is already the
 	// leader may call Lead again.
@@ -165,6 +172,10 @@ type Watch struct {
 
 // MaxWait is the upper limit of Watch.Wait.
 const MaxWait = 5 * time.Minute
+
+// MaxExcerpt is the maximum number of locks in an excerpt. Together with the rest of the table,
+// that many locks fit in one transaction of the authority.
+const MaxExcerpt = 58
 
 // LockWrite describes a write to one lock.
 type LockWrite struct {

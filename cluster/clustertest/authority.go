@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
@@ -178,9 +179,33 @@ func (c *Client) Table(ctx context.Context, w cluster.Watch) (cluster.Table, err
 	fc := c.consul
 	var table cluster.Table
 	index, fell, err := c.watch(ctx, "read the table", w,
-		func() uint64 { return fc.tableIndex(c.cluster) }, func() { table = fc.table(c.cluster) })
+		func() uint64 { return fc.tableIndex(c.cluster) }, func() { table = fc.table(c.cluster, func(uint32) bool { return true }) })
 	table.Index, table.IndexReset = index, fell
 	return table, err
+}
+
+// TableIndex implements cluster.Registry.
+func (c *Client) TableIndex(ctx context.Context, w cluster.Watch) (uint64, error) {
+	index, _, err := c.watch(ctx, "read the table's index", w, func() uint64 { return c.consul.tableIndex(c.cluster) }, func() {})
+	return index, err
+}
+
+// Excerpt implements cluster.Registry.
+func (c *Client) Excerpt(ctx context.Context, shards []uint32) (cluster.Table, error) {
+	const what = "read an excerpt of the table"
+	if len(shards) > cluster.MaxExcerpt {
+		return cluster.Table{}, fault(what, errors.New("too many operations"))
+	}
+	ctx, cancel := bounded(ctx)
+	defer cancel()
+	var table cluster.Table
+	err := c.send(ctx, sendOptions{}, func() {
+		table = c.consul.table(c.cluster, func(shard uint32) bool { return slices.Contains(shards, shard) })
+	})
+	if err != nil {
+		return cluster.Table{}, fault(what, err)
+	}
+	return table, nil
 }
 
 // Lead implements cluster.Registry.

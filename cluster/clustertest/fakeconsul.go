@@ -267,12 +267,15 @@ func (fc *FakeConsul) tableIndex(name string) uint64 {
 	return max(index, 1)
 }
 
-func (fc *FakeConsul) table(name string) cluster.Table {
+// table returns a cluster's table with the locks of the selected shards. The table's index is the
+// highest index of its entries.
+func (fc *FakeConsul) table(name string, selected func(shard uint32) bool) cluster.Table {
 	var table cluster.Table
 	for k, e := range fc.state.entries {
-		if k.cluster != name {
+		if k.cluster != name || k.kind == aLock && !selected(k.shard) {
 			continue
 		}
+		table.Index = max(table.Index, e.index)
 		switch k.kind {
 		case aRecord:
 			record := recordOf(e)

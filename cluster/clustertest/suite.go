@@ -63,6 +63,8 @@ var tests = []struct {
 	{"ReleaseHasNoDelay", false, testReleaseHasNoDelay},
 	{"DeletedLock", false, testDeletedLock},
 	{"Watch", false, testWatch},
+	{"TableIndex", false, testTableIndex},
+	{"Excerpt", false, testExcerpt},
 	{"WatchMembers", false, testWatchMembers},
 	{"OrderOfProcesses", false, testOrderOfProcesses},
 	{"Contexts", false, testContexts},

@@ -2,6 +2,8 @@ package clustertest
 
 import (
 	"context"
+	"errors"
+	"reflect"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
@@ -66,6 +68,63 @@ func testWatch(f *fixture) {
 	end := <-f.watch(short, b, cluster.Watch{Index: got.table.Index, Wait: cluster.MaxWait})
 	f.wantErr("a watch whose deadline expires", end.err, context.DeadlineExceeded)
 	f.wantErr("a watch whose deadline expires", end.err, cluster.ErrUnreachable)
+}
+
+// testTableIndex checks that TableIndex waits for every kind of change, and agrees with Table.
+func testTableIndex(f *fixture) {
+	a := f.join("a")
+	a.create(1, 2)
+	for _, change := range []struct {
+		what string
+		make func()
+	}{
+		{"a lock was acquired", func() { a.acquire(cluster.Done, 1) }},
+		{"a session ended", func() { f.server.EndSession(f, a.session) }},
+		{"a lock was deleted", func() { f.server.DeleteLock(f, f.name, 2) }},
+	} {
+		w, woken := cluster.Watch{Index: f.table(a).Index, Wait: cluster.MaxWait}, make(chan uint64, 1)
+		go func() {
+			index, _ := a.TableIndex(f.ctx(), w) // the index is 0 after an error
+			woken <- index
+		}()
+		f.settle()
+		change.make()
+		if got, want := <-woken, f.table(a).Index; got != want || got <= w.Index {
+			f.Errorf("after %s, the index went from %d to %d, want %d", change.what, w.Index, got, want)
+		}
+	}
+}
+
+// testExcerpt checks that an excerpt equals the table, except for the omitted locks.
+func testExcerpt(f *fixture) {
+	a := f.join("a")
+	if got, err := a.Excerpt(f.ctx(), []uint32{1}); err != nil || !reflect.DeepEqual(got, cluster.Table{}) {
+		f.Errorf("Excerpt = %+v, %v before the first write; want an empty table", got, err)
+	}
+	_, established := a.Establish(f.ctx(), cluster.Record{})
+	_, led := a.Lead(f.ctx(), a.session)
+	_, placed := a.PutPlacement(f.ctx(), a.session, 0, []byte("placement"))
+	_, stood := a.Stand(f.ctx(), "", cluster.Candidate{Node: "b", ID: 2})
+	ordered := a.PutOrder(f.ctx(), "a", cluster.Order{Cordoned: true})
+	if err := errors.Join(established, led, placed, stood, ordered, a.PutReplica(f.ctx(), "a", cluster.Replica{ID: 1})); err != nil {
+		f.Fatal(err)
+	}
+	a.create(2, 100)
+	a.holds(1)
+	want := f.table(a)
+	want.Locks = want.Locks[:2]
+	var shards []uint32 // most of these locks do not exist
+	for shard := range uint32(cluster.MaxExcerpt) {
+		shards = append(shards, shard)
+	}
+	for _, when := range []string{"before", "after"} {
+		if got, err := a.Excerpt(f.ctx(), shards); err != nil || !reflect.DeepEqual(got, want) {
+			f.Errorf("Excerpt = %+v, %v %s an omitted lock was written; want %+v", got, err, when, want)
+		}
+		if when == "before" {
+			a.acquire(cluster.Done, 100)
+		}
+	}
 }
 
 func testWatchMembers(f *fixture) {

@@ -87,6 +87,59 @@ func TestRequests(t *testing.T) {
 	t.Logf("create 256: %v, acquire 256: %v, check 86: %v", create, acquire, check)
 }
 
+// TestJoinAgain checks that a member that has lost its session registers again only if its
+// registration does not stand, and that it gets a working session in every case.
+func TestJoinAgain(t *testing.T) {
+	t.Parallel()
+	server := startAgent(t)
+	var registrations int
+	pooled := &http.Transport{}
+	t.Cleanup(pooled.CloseIdleConnections)
+	conf := api.DefaultConfig()
+	conf.HttpClient = &http.Client{Transport: trip(func(r *http.Request) (*http.Response, error) {
+		if r.URL.Path == "/v1/agent/service/register" {
+			registrations++
+		}
+		return pooled.RoundTrip(r)
+	})}
+	a := connect(t, consul.Config{Cluster: "c", Address: server.addr, API: conf, CheckTTL: time.Hour})
+	empty, self := server.Save(t), member("a")
+	id := "quern-c-a-" + self.Incarnation.String()
+	var (
+		session cluster.Session
+		saved   func(testing.TB)
+	)
+	for _, step := range []struct {
+		when          string
+		event         func() error
+		registrations int
+	}{
+		{"at first", func() error { return nil }, 1},
+		{"after its session ended", func() error { server.EndSession(t, session); return nil }, 0},
+		{"after its check failed", func() error { return server.api.Agent().UpdateTTL("check-"+id, "", api.HealthCritical) }, 0},
+		{"with a new state", func() error { saved, self.State = server.Save(t), cluster.Cordoned; return nil }, 1},
+		{"after the servers got its old state back", func() error { saved(t); return nil }, 1},
+		{"after the servers lost it", func() error { empty(t); return nil }, 1},
+		{"after the agent lost it", func() error { return server.api.Agent().ServiceDeregister(id) }, 1},
+	} {
+		err := step.event()
+		if registrations = 0; err == nil {
+			session, err = a.Join(t.Context(), self, time.Second)
+		}
+		if err != nil || registrations != step.registrations {
+			t.Fatalf("%s, the member registered %d times, want %d: %v", step.when, registrations, step.registrations, err)
+		}
+		members, err := a.Members(t.Context(), cluster.Watch{})
+		want := self
+		if want.Passing = true; err != nil || !slices.Equal(members.List, []cluster.Member{want}) {
+			t.Errorf("%s, the members are %+v, want %+v: %v", step.when, members.List, want, err)
+		}
+		if alive, err := a.Sessions(t.Context()); !alive[self.Incarnation] {
+			t.Errorf("%s, the member has no session: %v", step.when, err)
+		}
+	}
+}
+
 // TestSession checks the settings of a session: which health checks end the session, and what then
 // happens to the session's locks.
 func TestSession(t *testing.T) {

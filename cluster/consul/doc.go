@@ -45,6 +45,11 @@
 // default mode a newly elected leader may respond without recent writes. An index that decreases
 // is reported; see [cluster.Table.IndexReset].
 //
+// In a large cluster, nodes watch only the table's index, and read excerpts of the table. An excerpt
+// is one read-only transaction in consistent mode, so it is a consistent snapshot too.
+//
+// A member that has lost its session registers again only if its registration no longer stands.
+//
 // With default settings, a node with 86 shards sends about 6 requests per second: 4 to renew
 // leases, 1.5 for its health check, 0.2 for its session, and 0.2 for the two watches.
 //

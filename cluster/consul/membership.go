@@ -76,9 +76,20 @@ func (a *Authority) Join(ctx context.Context, m cluster.Member, lockDelay time.D
 	// Set the ID before the call, because Leave must undo the registration even if the outcome of
 	// the call is unknown.
 	a.mu.Lock()
+	again := a.id == id
 	a.id = id
 	a.mu.Unlock()
-	if err := a.register(ctx, "register as a member", func(self *cluster.Member) { *self = m }); err != nil {
+	var (
+		stands bool
+		err    error
+	)
+	if again {
+		stands, err = a.resume(ctx, m)
+	}
+	if err == nil && !stands {
+		err = a.register(ctx, "register as a member", func(self *cluster.Member) { *self = m })
+	}
+	if err != nil {
 		return "", err
 	}
 	session, err := a.openSession(ctx, id, lockDelay)
@@ -87,6 +98,40 @@ func (a *Authority) Join(ctx context.Context, m cluster.Member, lockDelay time.D
 	}
 	a.noteRenewal(session)
 	return session, nil
+}
+
+// resume marks the check of an earlier registration as passing, and reports whether that
+// registration still stands: the agent knows it, and the servers list the member as m describes it.
+// A registration makes the agent write to its disk and to the servers while the agent holds a lock
+// that every health check needs. So if all members registered again after an overload had ended
+// their sessions, they would prolong that overload.
+func (a *Authority) resume(ctx context.Context, m cluster.Member) (stands bool, err error) {
+	const what = "check the member's registration"
+	id := a.instance(m)
+	switch err := a.updateCheck(ctx, id); {
+	case err == nil:
+	case unknownCheck(err), denied(err): // a registration replaces a token that is no longer valid
+		return false, nil
+	default:
+		return false, classify(what, needsService, err)
+	}
+	q := query(ctx)
+	q.Filter = fmt.Sprintf("Service.ID == %q", id)
+	entries, meta, err := a.api.Health().Service(a.service(), "", false, q)
+	if err == nil {
+		err = checkLeader(meta)
+	}
+	if err != nil && !denied(err) {
+		return false, classify(what, needsService, err)
+	}
+	m.Passing = true
+	if !slices.Contains(membersOf(entries), m) {
+		return false, nil
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.self = m // the response to the earlier registration may have been lost
+	return true, nil
 }
 
 func (a *Authority) registration(m cluster.Member) (*api.AgentServiceRegistration, error) {
@@ -289,13 +334,20 @@ func (a *Authority) noteRenewal(s cluster.Session) {
 	a.session, a.renewed = s, time.Now()
 }
 
-// passCheck marks the member's check as passing. The check's note is always empty, because
+// updateCheck marks the member's check as passing. The check's note is always empty, because
 // changing the note would cause a write on all servers.
+func (a *Authority) updateCheck(ctx context.Context, id string) error {
+	return a.api.Agent().UpdateTTLOpts(checkID(id), "", api.HealthPassing, (&api.QueryOptions{}).WithContext(ctx))
+}
+
+// unknownCheck reports whether an error of updateCheck means that the agent does not know the check.
+func unknownCheck(err error) bool { return contains(err, msgNoTTL) || contains(err, msgUnknownCheck) }
+
+// passCheck is like updateCheck, but finds out why the agent does not know the check.
 func (a *Authority) passCheck(ctx context.Context, id string) error {
 	const what = "pass the member's check"
-	q := (&api.QueryOptions{}).WithContext(ctx)
-	err := a.api.Agent().UpdateTTLOpts(checkID(id), "", api.HealthPassing, q)
-	if err == nil || !contains(err, msgNoTTL) && !contains(err, msgUnknownCheck) {
+	err := a.updateCheck(ctx, id)
+	if err == nil || !unknownCheck(err) {
 		return classify(what, needsService, err)
 	}
 	if several := a.wrongAgent(ctx, id); several != nil {

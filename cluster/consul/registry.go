@@ -100,6 +100,55 @@ func (a *Authority) Table(ctx context.Context, w cluster.Watch) (cluster.Table, 
 	return table, nil
 }
 
+// TableIndex implements cluster.Registry. It lists the cluster's top-level keys, for which Consul
+// reports the index of the whole prefix.
+func (a *Authority) TableIndex(ctx context.Context, w cluster.Watch) (uint64, error) {
+	index, _, err := a.watch(ctx, w, func(q *api.QueryOptions) (*api.QueryMeta, error) {
+		_, meta, err := a.api.KV().Keys(string(a.keys), "/", q)
+		return meta, err
+	})
+	return index, classify("read the table's index", needsKeys, err)
+}
+
+// Excerpt implements cluster.Registry. It reads every key as a prefix, because a missing key would
+// fail the transaction, whereas a prefix may match nothing.
+func (a *Authority) Excerpt(ctx context.Context, shards []uint32) (cluster.Table, error) {
+	const what = "read an excerpt of the table"
+	prefixes := []string{a.keys.record(), a.keys.placement(), a.keys.leader(), a.keys.order(""), a.keys.replica(""), a.keys.candidate("")}
+	for _, shard := range shards {
+		prefixes = append(prefixes, a.keys.shard(shard))
+	}
+	ops := make(api.TxnOps, len(prefixes))
+	for i, prefix := range prefixes {
+		ops[i] = a.op(api.KVTxnOp{Verb: api.KVGetTree, Key: prefix})
+	}
+	ctx, cancel := a.bounded(ctx)
+	defer cancel()
+	ok, response, meta, err := a.api.Txn().Txn(ops, query(ctx))
+	switch {
+	case err != nil:
+		return cluster.Table{}, classify(what, needsKeys, err)
+	case !ok:
+		return cluster.Table{}, refusal(what, response.Errors)
+	}
+	if err := checkLeader(meta); err != nil {
+		return cluster.Table{}, classify(what, needsKeys, err)
+	}
+	var (
+		table cluster.Table
+		pairs api.KVPairs
+	)
+	for _, r := range response.Results {
+		if r.KV != nil {
+			pairs, table.Index = append(pairs, r.KV), max(table.Index, r.KV.ModifyIndex)
+		}
+	}
+	if err := a.fill(&table, pairs); err != nil {
+		return cluster.Table{}, err
+	}
+	return table, nil
+}
+
 func (a *Authority) fill(table *cluster.Table, pairs api.KVPairs) error {
 	for _, pair := range pairs {
 		switch pair.Key {

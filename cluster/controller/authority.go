@@ -33,3 +33,13 @@ func signal(c chan<- struct{}) {
 	default:
 	}
 }
+
+// takeSignal empties a channel of capacity one, and reports whether the channel was signaled.
+func takeSignal(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

@@ -196,6 +196,12 @@ func leaseOutcome(v cluster.Verdict) lease.Outcome {
 // sendRenewal renews leases in batches. The result of each batch is handled separately.
 func (c *core) sendRenewal(ctx context.Context, p lease.Renew) {
 	ctl := c.ctl
+	if ctl.large() && ctl.unanswered.Load() && c.pending.inFlight[renewing] > 0 && c.leaseEnd() == never {
+		// No lease is left to save, so one renewal at a time is enough to notice that the
+		// authority is back.
+		ctl.stats.renewalsFailed.Inc()
+		return
+	}
 	for from := 0; from < len(p.Locks); from += renewBatch {
 		part := p
 		part.Locks = p.Locks[from:min(len(p.Locks), from+renewBatch)]

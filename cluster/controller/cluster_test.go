@@ -35,6 +35,9 @@ type testCluster struct {
 	// If this flag is set, nodes do not report whether they are serving shards, as in release
 	// 0.1.0.
 	earlier bool
+	// If this flag is set, nodes that boot from now on behave as in a large cluster, however few
+	// they are.
+	large bool
 	// protocol is the protocol version of the nodes that boot from now on.
 	protocol uint32
 	// These two fields apply to nodes that boot from now on. They are the features that such a
@@ -120,7 +123,9 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	if err != nil {
 		w.Fatal(err)
 	}
-	n.controller = ctl
+	if n.controller = ctl; w.large {
+		ctl.AlwaysLarge()
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.nodes[n.member.Incarnation] = n

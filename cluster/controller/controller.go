@@ -30,9 +30,15 @@ type Controller struct {
 	// authority's last response, on Config.Clock.
 	state      atomic.Value // cluster.State
 	lastAnswer atomic.Int64
-	// tableWait is how long the next read of the table may wait for a change. rereadTableNow and
-	// rereadMembersNow interrupt the current read.
-	tableWait        atomic.Int64
+	// nodes is the number of nodes in the cluster, and largeFrom is the number from which the
+	// cluster counts as large. The field "leads" is set while this node is the leader.
+	nodes     atomic.Int64
+	largeFrom int64
+	leads     atomic.Bool
+	// focus determines how the table is read. focusUpdated is signaled once the focus reflects the
+	// last table. rereadTableNow and rereadMembersNow interrupt the current read.
+	focus            atomic.Pointer[focus]
+	focusUpdated     chan struct{}
 	rereadTableNow   chan struct{}
 	rereadMembersNow chan struct{}
 	// unanswered is set if the last call to the authority's leader got no response.
@@ -65,7 +71,7 @@ func New(cfg Config) (*Controller, error) {
 	}
 	ctl := &Controller{
 		cfg: cfg, events: newEventQueue(), rereadTableNow: make(chan struct{}, 1), rereadMembersNow: make(chan struct{}, 1),
-		lostSessions: make(chan cluster.Session, 1), closed: make(chan struct{}),
+		lostSessions: make(chan cluster.Session, 1), closed: make(chan struct{}), focusUpdated: make(chan struct{}, 1), largeFrom: largeFrom,
 	}
 	ctl.state.Store(cluster.Joining)
 	ctl.filling.Store(cfg.Filling)

@@ -14,7 +14,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 0, "the first seed of TestFaults")
-	seeds     = flag.Uint64("seeds", 8, "how many seeds TestFaults plays")
+	seeds     = flag.Uint64("seeds", 12, "how many seeds TestFaults plays")
 )
 
 // chaos injects overlapping faults into a cluster.
@@ -30,6 +30,8 @@ type chaos struct {
 	// guaranteed to increase only in that case, because every node that knew the last epoch may be
 	// gone.
 	keeps bool
+	// This flag is true if only some nodes behave as in a large cluster.
+	mixed bool
 }
 
 func (c *chaos) say(format string, args ...any) {
@@ -51,6 +53,9 @@ func (c *chaos) later(d time.Duration, do func()) {
 // boots starts a node in the background, because the node may have to wait until its name is
 // free or the authority is available.
 func (c *chaos) boots(name string) {
+	if c.mixed {
+		c.large = c.chance(50)
+	}
 	n := c.boot(name)
 	c.live = append(c.live, n)
 	go func() { _ = n.controller.Start(context.Background()) }()
@@ -147,9 +152,17 @@ func (c *chaos) fault() {
 // play runs a cluster through a period of faults, followed by a period without faults.
 func play(t *testing.T, seed uint64) {
 	t.Helper()
-	bubble(t, seed, 16, seed%2 == 0, func(w *testCluster) {
+	// With the first 8 of every 32 seeds, the nodes read the whole table. With the next 8, they read
+	// excerpts, and with the next 8, each node may do either. With the last 8, there are more locks
+	// than an excerpt holds.
+	reads, shards := seed/8%4, uint32(16)
+	if reads == 3 {
+		shards = 128
+	}
+	bubble(t, seed, shards, seed%2 == 0, func(w *testCluster) {
 		w.lookEvery, w.confirms = 50*time.Millisecond, seed%4 == 2
-		c := &chaos{testCluster: w, keeps: seed%4 == 1}
+		c := &chaos{testCluster: w, keeps: seed%4 == 1, mixed: reads == 2}
+		w.large = reads > 0
 		w.witness.forgets = !w.shared && !c.keeps
 		defer func() {
 			if t.Failed() {

@@ -24,6 +24,10 @@ type core struct {
 	table     cluster.Table
 	members   cluster.Members
 	haveTable bool // whether a table has been read
+	// tableApplied is set if a table has been applied in the current round.
+	tableApplied bool
+	// passing maps the members whose health checks are passing to their names.
+	passing map[cluster.Incarnation]string
 	// recordErr is the reason why this node cannot serve under the cluster record, or nil.
 	recordErr error
 
@@ -119,7 +123,7 @@ func (c *core) round(ctx context.Context) {
 	c.finishLeave()
 	c.send(ctx)
 	c.sendNotices(ctx)
-	c.setTableWait()
+	c.setFocus()
 	c.logStopped()
 	c.publish()
 }
@@ -164,6 +168,9 @@ func (c *core) serve(d lease.Serve) {
 	c.moves.pending = true
 	if d.Inherit.Handoff == "" && !d.Inherit.Keep {
 		ctl.stats.takeovers.Inc()
+		if ctl.large() { // the other nodes pause before they read the lock
+			c.notifyServed(d.Shard, d.Epoch)
+		}
 	}
 	if at, offered := c.moves.offered[d.Shard]; offered && d.Inherit.Handoff != "" {
 		ctl.moves.served(c.now(), c.now()-at)

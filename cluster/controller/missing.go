@@ -24,7 +24,8 @@ const (
 // missingMembers tracks the members that have shards but whose health checks are not passing
 // shortly after an outage of the authority. The checks of members that are still running will pass
 // again, so missing members keep their shards for a while. Every node probes the missing members,
-// because any node may become the next leader.
+// because any node may become the next leader. In a large cluster, the nodes other than the leader
+// probe less often.
 type missingMembers struct {
 	// lastSeen maps each node's name to its current process, as far as this node knows.
 	lastSeen map[string]cluster.Member
@@ -39,7 +40,7 @@ type missingMembers struct {
 // probeState is the state of the probes of one member.
 type probeState struct {
 	inFlight bool
-	next     time.Duration // when the next probe is due
+	started  time.Duration // when the last probe started
 	failures int           // consecutive failures
 	serves   bool          // whether the member reports that it is serving shards
 }
@@ -117,6 +118,10 @@ func (c *core) probeMissing(ctx context.Context) {
 	if c.ctl.cfg.Peers == nil || c.session == "" || !c.haveTable || c.members.Index == 0 {
 		return // the event that supplies the missing information also schedules the next probes
 	}
+	every := probeEvery
+	if !c.placement.leader {
+		every = c.ctl.stretch(probeEvery)
+	}
 	c.eachMissing(func(name string, shard uint32) {
 		m, met := a.lastSeen[name]
 		if !met || now >= c.missingUntil() && !a.serves(name) {
@@ -124,13 +129,13 @@ func (c *core) probeMissing(ctx context.Context) {
 		}
 		q := a.probes[name]
 		if q == nil {
-			q = &probeState{next: now}
+			q = &probeState{started: -never}
 			a.probes[name] = q
 		}
-		switch {
+		switch next := q.started + every; {
 		case q.inFlight || q.failures >= maxProbeFailures:
-		case now < q.next:
-			a.scheduleProbe(q.next)
+		case now < next:
+			a.scheduleProbe(next)
 		case a.inFlight < maxProbes: // at the limit, this probe is scheduled when another probe finishes
 			c.probe(ctx, m, shard, q)
 		}
@@ -149,7 +154,7 @@ func (a *missingMembers) scheduleProbe(at time.Duration) {
 // address.
 func (c *core) probe(ctx context.Context, m cluster.Member, shard uint32, q *probeState) {
 	ctl := c.ctl
-	q.inFlight, q.next = true, c.now()+probeEvery
+	q.inFlight, q.started = true, c.now()
 	c.placement.missing.inFlight++
 	serves := q.serves // keep the last value if the member does not answer Serves, which earlier releases lack
 	ctl.running.Go(func() {

@@ -52,8 +52,8 @@ func (c *core) released(r lease.Release, outcome lease.Outcome, index uint64) {
 	}
 }
 
-// notifyServed queues a notice to all members that this node has started to serve a shard that was
-// handed over to it.
+// notifyServed queues a notice to all members that this node has started to serve a shard that
+// another node owned.
 func (c *core) notifyServed(shard uint32, epoch uint64) {
 	for _, m := range c.members.List {
 		if m.Passing && m.Incarnation != c.ctl.cfg.Member.Incarnation {

@@ -109,6 +109,7 @@ func (p *placementState) read(c *core, read cluster.Placement) {
 func (p *placementState) adopt(c *core, r *placement.Record) {
 	p.known, p.present, p.reapply, c.moves.pending = r, true, true, true
 	p.missing.scheduleProbe(c.now())
+	c.measureCluster()
 }
 
 // due returns the time at which work is next due if no event arrives.
@@ -161,6 +162,9 @@ func (c *core) lead(ctx context.Context) {
 	p.campaignAt, p.establishAt = later(p.campaignAt, now), later(p.establishAt, now)
 	able := c.session != "" && c.haveTable && c.recordErr == nil
 	p.leader = able && !p.establish && c.table.Record != nil && c.table.Leader == c.session && c.members.Index != 0 && !p.newer
+	if was := c.ctl.leads.Swap(p.leader); p.leader && !was {
+		p.missing.scheduleProbe(now) // the leader probes more often than the other nodes
+	}
 	if !p.leader {
 		p.writeAt, p.holdUntil, p.sessionless, p.recompute = 0, 0, nil, true
 	}
@@ -249,7 +253,7 @@ func (c *core) campaign(ctx context.Context) {
 		cancel()
 		ctl.noteCall("lead", err)
 		ctl.events.post(func(c *core) {
-			c.placement.campaigning, c.placement.campaignAt, c.placement.recompute = false, c.now()+campaignEvery, true
+			c.placement.campaigning, c.placement.campaignAt, c.placement.recompute = false, c.now()+ctl.campaignPause(), true
 			switch {
 			case errors.Is(err, cluster.ErrSessionLost):
 				c.sessionFoundLost(session)

@@ -67,7 +67,7 @@ func (ctl *Controller) start(ctx, life context.Context) error {
 	}
 	ctl.record = record
 	ctl.epochs.resize(record.Shards)
-	ctl.tableWait.Store(int64(record.LockDelay * 2 / 5))
+	ctl.focus.Store(&focus{wait: record.LockDelay * 2 / 5, urgent: true})
 	c, err := newCore(ctl)
 	if err != nil {
 		return err

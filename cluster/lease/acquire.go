@@ -2,16 +2,21 @@ package lease
 
 import "time"
 
-// Read handles the result of reading all locks. Results must be passed in the order in which the
-// authority returned them, at least twice per Delay. After a longer gap, the wait for free locks
-// starts over.
+// Read handles the result of reading locks. Results must be passed in the order in which the
+// authority returned them. A free lock must be read at least twice per Delay. After a longer gap,
+// the wait for that lock starts over.
 func (m *Machine) Read(at time.Duration, r Reading) []Decision {
-	restart := !r.Stale && (!m.read || r.Index < m.index || at > m.readAt+m.cfg.Delay)
-	fell := !r.Stale && m.read && r.Index < m.index
+	fell := !r.Stale && r.Index < m.index
 	if !r.Stale {
-		m.read, m.index, m.readAt = true, r.Index, max(m.now, at)
+		m.index = r.Index
 	}
 	return m.each(at, func(s *state) {
+		if fell {
+			m.restartCount(s)
+		}
+		if r.Omitted != nil && r.Omitted[s.shard] {
+			return
+		}
 		var lock Lock
 		if int(s.shard) < len(r.Locks) {
 			lock = r.Locks[s.shard]
@@ -20,10 +25,8 @@ func (m *Machine) Read(at time.Duration, r Reading) []Decision {
 		if r.Stale {
 			return
 		}
-		if fell {
-			m.restartCount(s)
-		}
-		if restart {
+		restart := fell || !s.read || at > s.readAt+m.cfg.Delay
+		if s.read, s.readAt = true, m.now; restart {
 			s.countFrom = m.now
 		}
 		m.adoptLock(s, lock, fell)
@@ -81,7 +84,7 @@ func (m *Machine) acquire(s *state) {
 	case s.lock.Session == m.session:
 		m.unlock(s, s.lock.Index, Value{Epoch: s.lock.Value.Epoch, Owner: s.lock.Value.Owner})
 		s.observed = false
-	case s.lock.Session != "" || !s.wanted || m.now > m.readAt+m.cfg.Delay:
+	case s.lock.Session != "" || !s.wanted || m.now > s.readAt+m.cfg.Delay:
 	case s.lock.Index == 0:
 		s.retryAt = m.now + m.cfg.Retry
 		m.decide(Create{Shard: s.shard})

@@ -55,7 +55,8 @@
 //
 // The wait for a free lock continues as long as every read finds the lock unchanged. Stale reads
 // are ignored. The wait starts over if the authority's index decreases, if the cluster record is
-// replaced, or if the last read is older than a delay. If one of these events occurs between the
+// replaced, or if the lock was last read more than a delay ago. A reading may omit locks, and then
+// counts only for the locks that it includes. If one of the three events occurs between the
 // last read and the acquisition, the first read after the acquisition detects the event, and the
 // wait starts over at that read. If the store or a peer knows a higher epoch than the lock had,
 // the wait starts at the acquisition.

@@ -32,7 +32,7 @@ type Lock struct {
 	Value   Value
 }
 
-// Reading is the result of one read of all locks.
+// Reading is the result of one read of the locks.
 type Reading struct {
 	// Index is the authority's index for the result.
 	Index uint64
@@ -41,6 +41,9 @@ type Reading struct {
 	Stale bool
 	// Locks holds the lock of each shard, in shard order. Missing locks are zero.
 	Locks []Lock
+	// Omitted is indexed by shard, and marks the locks that were not read. It is nil if all locks
+	// were read.
+	Omitted []bool
 }
 
 // Offer announces a planned move. The owner sends the offer before releasing the lock.

@@ -83,11 +83,8 @@ type Machine struct {
 	// cluster is the ID of the cluster record, and base is the record's base epoch.
 	cluster string
 	base    uint64
-	// index and readAt are the index and time of the last reading that was not stale. The field
-	// "read" reports whether there has been such a reading.
-	read   bool
-	index  uint64
-	readAt time.Duration
+	// index is the index of the last reading that was not stale.
+	index uint64
 	// renewDue is when the next renewal starts.
 	renewDue time.Duration
 	// serial is a counter that numbers requests and acquisitions, so that late outcomes can be

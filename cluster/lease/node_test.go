@@ -126,7 +126,7 @@ func (n *node) tick(again func()) {
 	again()
 }
 
-// poll reads the locks, occasionally from a lagging server.
+// poll reads the locks, occasionally from a lagging server, and occasionally only some of them.
 func (n *node) poll(again func()) {
 	a := n.w.locks
 	lagging, lag := a.read(), n.w.chance(5)
@@ -142,6 +142,14 @@ func (n *node) poll(again func()) {
 		if r != nil {
 			if n.w.blind && !r.Stale && history != n.history {
 				r.Index, n.history = 0, history
+			}
+			if n.w.chance(20) {
+				r.Omitted = make([]bool, len(r.Locks))
+				for shard := range r.Locks {
+					if r.Omitted[shard] = n.w.chance(50); r.Omitted[shard] {
+						r.Locks[shard] = lease.Lock{}
+					}
+				}
 			}
 			n.do(n.machine.Read(n.clock(), *r))
 		}

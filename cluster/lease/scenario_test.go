@@ -21,6 +21,7 @@ import (
 //	want | unwant                 whether the shard is assigned to this node
 //	read INDEX LOCK               LOCK is missing, free@INDEX, or held@INDEX by SESSION, optionally
 //	                              followed by #EPOCH, of OWNER, clean RECEIVER/HANDOFF, and stale
+//	read INDEX omitted            the reading does not include the lock
 //	acquired @INDEX|refused|unknown
 //	                              the outcome of the acquisition; after @INDEX, a read shows the
 //	                              lock, unless the command ends with unread
@@ -202,6 +203,10 @@ func (s *scriptedMachine) outcome(word string) (lease.Outcome, uint64) {
 }
 
 func (s *scriptedMachine) read(words []string) {
+	if words[1] == "omitted" {
+		s.see(lease.Reading{Index: s.number(words[0]), Omitted: []bool{true}})
+		return
+	}
 	l, stale := s.lock(words[1:])
 	s.see(lease.Reading{Index: s.number(words[0]), Stale: stale, Locks: []lease.Lock{l}})
 }

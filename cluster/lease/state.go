@@ -24,6 +24,10 @@ type state struct {
 	observed   bool
 	lock       Lock
 	observedAt time.Duration
+	// readAt is the time of the last reading that included the lock and was not stale. The field
+	// "read" reports whether there has been such a reading.
+	read   bool
+	readAt time.Duration
 	// countFrom is the earliest time at which the wait for a free lock can start.
 	countFrom time.Duration
 	// offer is the offer that this incarnation has received, or zero if there is none. The field
@@ -144,7 +148,7 @@ func (m *Machine) due(s *state) time.Duration {
 			next = h.waitUntil
 		}
 	case s.observed && s.lock.Session != "" && s.lock.Session == m.session:
-	case !s.wanted || !s.observed || s.lock.Session != "" || m.session == "" || m.now > m.readAt+m.cfg.Delay:
+	case !s.wanted || !s.observed || s.lock.Session != "" || m.session == "" || m.now > s.readAt+m.cfg.Delay:
 		return due
 	case s.lock.Index != 0 && !m.skipsWait(s, s.lock.Value, s.highest):
 		next = s.observedAt + m.cfg.Delay

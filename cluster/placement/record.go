@@ -59,6 +59,9 @@ func (r *Record) Version() uint64 { return r.version }
 // Shards returns the number of shards.
 func (r *Record) Shards() uint32 { return uint32(len(r.owners)) }
 
+// Nodes returns the number of nodes that have at least one shard.
+func (r *Record) Nodes() int { return len(r.nodes) }
+
 // Node returns the name of the node to which a shard is assigned. It returns "" if the shard is
 // unassigned, which happens while no member is active.
 func (r *Record) Node(shard uint32) string {

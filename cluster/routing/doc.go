@@ -15,7 +15,7 @@
 //
 // The table holds the owner, address and epoch of each shard. The table's entries come from the
 // View, and from other nodes, which name the owner when they reject an operation. While the View
-// is stale, the router also polls the tables of the other members every 500 ms.
+// is stale, the router also polls the tables of three other members every 500 ms.
 //
 // An entry is replaced by an entry with a lower epoch only if a fresh View keeps naming another
 // owner and the entry's node does not serve the shard. Once the View has given an address for an

@@ -43,6 +43,12 @@ func (r *Router) AskRoutes(ctx context.Context, node, addr string) error {
 	return err
 }
 
+// Rota returns a function that chooses the members that the named node polls in each round.
+func Rota(v View, self string) func() []Member {
+	var q rota
+	return func() []Member { return q.next(v, self) }
+}
+
 // Levels returns the log levels for successive failed attempts to connect to one node.
 func Levels(failed ...error) (all []slog.Level) {
 	p := new(peer)

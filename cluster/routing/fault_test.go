@@ -409,6 +409,34 @@ func TestPeersAreAskedWhileTheViewIsStale(t *testing.T) {
 	}
 }
 
+// TestFewPeersAreAskedAtOnce checks that a node polls at most three members per round, and all of
+// them in every cycle of rounds.
+func TestFewPeersAreAskedAtOnce(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ others, rounds int }{{0, 1}, {2, 1}, {3, 1}, {4, 2}, {63, 21}} {
+		v := &view{members: []routing.Member{{Node: "self", Addr: "self:1"}, {Node: "without an address"}}}
+		for i := range c.others {
+			v.members = append(v.members, routing.Member{Node: strconv.Itoa(i), Addr: "other:1"})
+		}
+		next := routing.Rota(v, "self")
+		for range 3 {
+			asked := make(map[routing.Member]bool)
+			for range c.rounds {
+				round := next()
+				if len(round) > 3 {
+					t.Fatalf("%d of %d members are polled at once", len(round), c.others)
+				}
+				for _, m := range round {
+					asked[m] = true
+				}
+			}
+			if len(asked) != c.others || asked[v.members[0]] || asked[v.members[1]] {
+				t.Errorf("%d rounds polled %v, want the %d other members", c.rounds, asked, c.others)
+			}
+		}
+	}
+}
+
 // TestPeerCalls checks that offers and requests for epochs reach the other node.
 func TestPeerCalls(t *testing.T) {
 	t.Parallel()

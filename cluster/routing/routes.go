@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"hash/fnv"
 	"io"
+	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,9 +14,11 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// While the view is stale, the router polls the other nodes every askEvery, with a timeout of
-// askTimeout.
+// While the view is stale, the router polls askAtOnce other nodes every askEvery, with a timeout of
+// askTimeout. Each node passes on the owners that it has learned, so the number of rounds until all
+// nodes know an owner grows only with the logarithm of the number of nodes.
 const (
+	askAtOnce  = 3
 	askEvery   = 500 * time.Millisecond
 	askTimeout = 450 * time.Millisecond
 )
@@ -96,7 +100,10 @@ func (r *Router) askPeers() {
 	ticker := time.NewTicker(askEvery)
 	defer ticker.Stop()
 	versions := make(map[string]uint64) // by address
-	var disputed disputes
+	var (
+		disputed disputes
+		turns    rota
+	)
 	for {
 		select {
 		case <-ticker.C:
@@ -106,25 +113,38 @@ func (r *Router) askPeers() {
 		v := r.cfg.View()
 		if v.Fresh() {
 			clear(versions)
-			disputed = r.settle(v, disputed)
+			disputed, turns = r.settle(v, disputed), nil
 			continue
 		}
-		r.ask(v, versions)
+		r.ask(turns.next(v, r.self), versions)
 	}
 }
 
-// ask fetches the tables of all other nodes concurrently and applies those tables.
-func (r *Router) ask(v View, versions map[string]uint64) {
+// A rota holds the members that have not been polled yet in the current cycle, in random order.
+// Polling in cycles ensures that a node finds the few members that it can reach in a partition.
+type rota []Member
+
+// next returns up to askAtOnce members other than the named node.
+func (q *rota) next(v View, self string) []Member {
+	if len(*q) == 0 {
+		all := slices.DeleteFunc(slices.Clone(v.Members()), func(m Member) bool { return m.Node == self || m.Addr == "" })
+		rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+		*q = all
+	}
+	due := (*q)[:min(len(*q), askAtOnce)]
+	*q = (*q)[len(due):]
+	return due
+}
+
+// ask fetches the tables of the given nodes concurrently and applies those tables.
+func (r *Router) ask(members []Member, versions map[string]uint64) {
 	ctx, cancel := context.WithTimeout(r.ctx, askTimeout)
 	defer cancel()
 	var (
 		all sync.WaitGroup
 		mu  sync.Mutex // guards versions
 	)
-	for _, m := range v.Members() {
-		if m.Node == r.self || m.Addr == "" {
-			continue
-		}
+	for _, m := range members {
 		mu.Lock()
 		version := versions[m.Addr]
 		mu.Unlock()

@@ -39,8 +39,8 @@ var programs = []struct {
 	{firstQuern, "cmd/quern", firstRelease, []string{"TestReleased", "TestReleasedMemory"}},
 	{firstClient, testdata + "/exact", firstRelease, []string{"TestReleased"}},
 	{presentClient, testdata + "/exact", "", []string{"TestReleased"}},
-	{releasedBank, testdata + "/bank", lastRelease, []string{"TestRollingUpgrade"}},
-	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestPayments"}},
+	{releasedBank, testdata + "/bank", lastRelease, []string{"TestRollingUpgrade", "TestManyMixedNodes"}},
+	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestPayments", "TestManyMixedNodes"}},
 }
 
 // build builds the programs that the selected tests need. The builds run before all tests,

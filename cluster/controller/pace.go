@@ -1,0 +1,118 @@
+package controller
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+)
+
+// All nodes react to the same events, and one authority answers them all. This file decides how
+// long a node waits before it sends a request, so that the authority's load stays bounded as the
+// cluster grows. No pause here applies to the renewal of a valid lease.
+
+const (
+	// minBackoff and maxBackoff bound the pause after a failed call.
+	minBackoff = 50 * time.Millisecond
+	maxBackoff = time.Second
+	// largeFrom is the number of nodes from which a cluster is large. The nodes of a smaller cluster
+	// read every change in full and without a pause.
+	largeFrom = 8
+	// pausePerNode is how much each node of a large cluster adds to the longest pause before a read.
+	pausePerNode = 8 * time.Millisecond
+)
+
+// backoff is a pause that doubles each time. Each pause is shortened by up to half at random, so
+// that nodes whose calls failed together do not retry together.
+type backoff struct{ next time.Duration }
+
+// wait pauses. It returns false if ctx has ended.
+func (p *backoff) wait(ctx context.Context) bool { return p.waitOr(ctx, nil) }
+
+// waitOr is like wait, but returns early if the given channel is signaled. The channel may be nil.
+func (p *backoff) waitOr(ctx context.Context, now <-chan struct{}) bool {
+	p.next = min(max(2*p.next, minBackoff), maxBackoff)
+	return sleep(ctx, between(p.next/2, p.next), now)
+}
+
+// sleep waits for d, or until the given channel is signaled. The channel may be nil. sleep returns
+// false if ctx has ended.
+func sleep(ctx context.Context, d time.Duration, now <-chan struct{}) bool {
+	if d <= 0 {
+		return ctx.Err() == nil
+	}
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-now:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// between returns a random duration from least to most.
+func between(least, most time.Duration) time.Duration {
+	return least + rand.N(most-least+1) //nolint:gosec // jitter is not a secret
+}
+
+// measureCluster records the number of nodes, and which members are passing their health checks.
+// The placement counts too, because a wiped authority lists no members.
+func (c *core) measureCluster() {
+	nodes := currentProcesses(c.members.List)
+	c.ctl.nodes.Store(int64(max(len(nodes), c.placement.known.Nodes())))
+	c.passing = make(map[cluster.Incarnation]string, len(nodes))
+	for i := range nodes {
+		if nodes[i].Passing {
+			c.passing[nodes[i].Incarnation] = nodes[i].Name
+		}
+	}
+}
+
+// large reports whether the cluster is large.
+func (ctl *Controller) large() bool { return ctl.nodes.Load() >= ctl.largeFrom }
+
+// stretch lengthens an interval in a large cluster, so that all nodes together send as many
+// requests as four nodes would send at the given interval.
+func (ctl *Controller) stretch(every time.Duration) time.Duration {
+	if !ctl.large() {
+		return every
+	}
+	return max(every, every*time.Duration(ctl.nodes.Load())/4)
+}
+
+// maxReadPause returns the upper limit of readPause. The limit is at most a quarter of the
+// lock-delay, so that a pause does not interrupt the wait for a free lock.
+func (ctl *Controller) maxReadPause() time.Duration {
+	if !ctl.large() {
+		return 0
+	}
+	return min(time.Duration(ctl.nodes.Load())*pausePerNode, ctl.record.LockDelay/4, maxBackoff/2)
+}
+
+// readPause returns a random pause before a request that all nodes send after the same event. One
+// read then covers all the changes that occur during the pause.
+func (ctl *Controller) readPause() time.Duration { return between(0, ctl.maxReadPause()) }
+
+// campaignPause returns the pause between two attempts to become the leader. In a large cluster,
+// the attempts of all nodes are spread evenly, so some node tries soon after the lock is available.
+func (ctl *Controller) campaignPause() time.Duration {
+	if !ctl.large() {
+		return campaignEvery
+	}
+	return between(0, 2*ctl.stretch(campaignEvery))
+}
+
+// keepAliveTimeout returns the timeout of the next KeepAlive, given the timeout of the last one and
+// whether that timeout expired. An agent still handles a request that its caller has abandoned, so
+// in a large cluster, prompt retries would only lengthen the queue of a slow agent.
+func (ctl *Controller) keepAliveTimeout(last time.Duration, expired bool) time.Duration {
+	least := ctl.cfg.CheckTTL / 3
+	if !expired {
+		return least
+	}
+	return max(least, min(2*last, ctl.stretch(least), attemptTimeout))
+}

@@ -1,0 +1,233 @@
+package controller
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+)
+
+// wholeEvery, stretched for the size of the cluster, is the shortest interval at which unexplained
+// changes cause reads of the whole table.
+const wholeEvery = 250 * time.Millisecond
+
+// A reading is the whole table or an excerpt of it. In both cases, Index is an index that the whole
+// table has had.
+type reading struct {
+	cluster.Table
+
+	// If excerpt is set, only the locks of these shards were read.
+	excerpt bool
+	shards  []uint32
+}
+
+// omitted marks the locks that were not read. It returns nil for the whole table.
+func (r *reading) omitted(shards uint32) []bool {
+	if !r.excerpt {
+		return nil
+	}
+	omitted := slices.Repeat([]bool{true}, int(shards))
+	for _, shard := range r.shards {
+		omitted[shard] = false
+	}
+	return omitted
+}
+
+// mergeLocks returns the locks that were read, together with the known locks that were omitted.
+func mergeLocks(known, read []cluster.ShardLock, omitted []bool) []cluster.ShardLock {
+	if omitted == nil {
+		return read
+	}
+	locks := slices.DeleteFunc(slices.Clone(known), func(l cluster.ShardLock) bool {
+		return int(l.Shard) >= len(omitted) || !omitted[l.Shard]
+	})
+	locks = append(locks, read...)
+	slices.SortFunc(locks, func(x, y cluster.ShardLock) int { return cmp.Compare(x.Shard, y.Shard) })
+	return locks
+}
+
+// tableWatch is the state of the goroutine that reads the table.
+type tableWatch struct {
+	ctl  *Controller
+	last reading
+	// blocks is set if the next read may wait for a change. It is cleared after an error or an
+	// interruption, because only a read without an index is certain to reveal whether the authority
+	// has lost data in the meantime.
+	blocks bool
+	// explained is the last index of the table that was also the index of an entry that was read. If
+	// the table has a higher index, its last change concerned a lock outside the focus.
+	explained uint64
+	// wholeAt is when the whole table was last read. It is next read at routineAt or at surpriseAt,
+	// whichever is earlier. The first is set once the table has changed at all, and the second is set
+	// while the last change is unexplained.
+	wholeAt, routineAt, surpriseAt time.Time
+}
+
+// watchTable reads the table repeatedly until ctx is done.
+func (ctl *Controller) watchTable(ctx context.Context) {
+	w := tableWatch{ctl: ctl}
+	for again := (backoff{}); ctx.Err() == nil; {
+		large := ctl.large() && w.last.Record != nil
+		next := w.nextTable
+		if large {
+			next = w.nextExcerpt
+		}
+		cut, err := next(ctx)
+		switch w.blocks = err == nil; {
+		case err == nil:
+			again = backoff{}
+			w.deliver(ctx, large)
+		case !cut:
+			ctl.events.post(func(c *core) { c.tableFailed("table", err) })
+			again.waitOr(ctx, ctl.rereadTableNow)
+		}
+	}
+}
+
+// deliver passes the last reading to the loop. If the next read depends on the focus, deliver waits
+// until the focus reflects that reading.
+func (w *tableWatch) deliver(ctx context.Context, needsFocus bool) {
+	ctl, r := w.ctl, w.last
+	w.last.IndexReset = false // the reading may be delivered again
+	takeSignal(ctl.focusUpdated)
+	ctl.events.post(func(c *core) { c.readTable(r) })
+	if needsFocus {
+		sleep(ctx, attemptTimeout, ctl.focusUpdated)
+		w.blocks = !takeSignal(ctl.rereadTableNow)
+	}
+}
+
+// await makes a read that may wait for a change, and that the loop can interrupt. If the read fails
+// because it was interrupted, cut is true.
+func (w *tableWatch) await(ctx context.Context, call string, wait time.Duration, read func(context.Context, cluster.Watch) error) (cut bool, err error) {
+	watch := cluster.Watch{Wait: wait}
+	if w.blocks {
+		watch.Index = w.last.Index
+	}
+	attempt, cancel := context.WithTimeout(ctx, wait+wait/16+attemptTimeout)
+	defer cancel()
+	stop := w.ctl.cancelOn(attempt, cancel, w.ctl.rereadTableNow)
+	err = read(attempt, watch)
+	if cut = stop() && ctx.Err() == nil; err == nil || !cut {
+		w.ctl.noteCall(call, err)
+	}
+	return cut, err
+}
+
+// nextTable waits for a change and reads the whole table, both in one request.
+func (w *tableWatch) nextTable(ctx context.Context) (cut bool, err error) {
+	return w.await(ctx, "table", w.ctl.focus.Load().wait, func(ctx context.Context, watch cluster.Watch) error {
+		t, err := w.ctl.cfg.Authority.Table(ctx, watch)
+		if err == nil {
+			w.haveWhole(t)
+		}
+		return err
+	})
+}
+
+// nextExcerpt waits for the table's index to change, and then reads as little as possible.
+func (w *tableWatch) nextExcerpt(ctx context.Context) (cut bool, err error) {
+	ctl := w.ctl
+	var index uint64
+	cut, err = w.await(ctx, "table_index", w.untilWhole(ctl.focus.Load().wait), func(ctx context.Context, watch cluster.Watch) (err error) {
+		index, err = ctl.cfg.Authority.TableIndex(ctx, watch)
+		return err
+	})
+	if err != nil {
+		return cut, err
+	}
+	if index > w.last.Index && !ctl.focus.Load().urgent && w.blocks && !cut {
+		sleep(ctx, ctl.readPause(), ctl.rereadTableNow)
+	}
+	switch f := ctl.focus.Load(); {
+	case index < w.last.Index:
+		return false, w.readWhole(ctx, true)
+	case w.untilWhole(maxWait) <= 0:
+		return false, w.readWhole(ctx, false)
+	case index == w.last.Index && (!w.last.excerpt || f.within(w.last.shards)):
+		return false, nil // the last reading is still true
+	case len(f.shards) > cluster.MaxExcerpt:
+		return false, w.readWhole(ctx, false)
+	default:
+		return false, w.readExcerpt(ctx, index, f.shards)
+	}
+}
+
+// untilWhole returns the time until the whole table is due to be read, but at most the given limit.
+func (w *tableWatch) untilWhole(limit time.Duration) time.Duration {
+	for _, at := range []time.Time{w.routineAt, w.surpriseAt} {
+		if !at.IsZero() {
+			limit = min(limit, time.Until(at))
+		}
+	}
+	return max(limit, 0)
+}
+
+// readWhole reads the whole table without waiting. The argument "fell" is true if the table's index
+// has decreased since the last reading.
+func (w *tableWatch) readWhole(ctx context.Context, fell bool) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	t, err := w.ctl.cfg.Authority.Table(ctx, cluster.Watch{})
+	w.ctl.noteCall("table", err)
+	if err != nil {
+		return err
+	}
+	t.IndexReset = fell || t.Index < w.last.Index
+	w.haveWhole(t)
+	return nil
+}
+
+func (w *tableWatch) haveWhole(t cluster.Table) {
+	w.last, w.explained = reading{Table: t}, t.Index
+	w.wholeAt, w.routineAt, w.surpriseAt = time.Now(), time.Time{}, time.Time{}
+}
+
+// readExcerpt reads the locks of the given shards, after the table was seen to have the given index.
+// If there is a sign that the authority has lost data, readExcerpt reads the whole table instead.
+func (w *tableWatch) readExcerpt(ctx context.Context, index uint64, shards []uint32) error {
+	ctl := w.ctl
+	attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	t, err := ctl.cfg.Authority.Excerpt(attempt, shards)
+	if ctl.noteCall("excerpt", err); err != nil {
+		return err
+	}
+	if t.Record == nil || *t.Record != *w.last.Record {
+		return w.readWhole(ctx, false)
+	}
+	if t.Index < index {
+		// The excerpt would look the same if a snapshot had been restored since the index was read.
+		now, err := ctl.cfg.Authority.TableIndex(attempt, cluster.Watch{})
+		if ctl.noteCall("table_index", err); err != nil {
+			return err
+		}
+		if now < index {
+			return w.readWhole(ctx, true)
+		}
+	}
+	w.scheduleWhole(index, t.Index)
+	t.Index = max(t.Index, index)
+	w.last = reading{Table: t, excerpt: true, shards: shards}
+	return nil
+}
+
+// scheduleWhole decides when to read the whole table, given the indexes of the table and of an
+// excerpt.
+func (w *tableWatch) scheduleWhole(table, excerpt uint64) {
+	ctl := w.ctl
+	if w.routineAt.IsZero() {
+		w.routineAt = time.Now().Add(between(maxWait/2, maxWait))
+	}
+	switch {
+	case excerpt >= table:
+		w.explained, w.surpriseAt = excerpt, time.Time{}
+	case table > w.explained && w.surpriseAt.IsZero():
+		// Wait at least for a pause, because the list of members arrives separately and may widen
+		// the focus.
+		rest := min(ctl.stretch(wholeEvery), maxWait/2) - time.Since(w.wholeAt)
+		w.surpriseAt = time.Now().Add(max(rest, ctl.maxReadPause()) + ctl.readPause())
+	}
+}

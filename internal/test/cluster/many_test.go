@@ -1,0 +1,149 @@
+//go:build long
+
+package cluster
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/keyspace"
+)
+
+// TestManyNodes runs 24 nodes on a single Consul agent. The loss of a node must cost at most 50
+// reads of the table, and the nodes must recover after Consul was starved of CPU time for a minute.
+// The nodes use the memory store, so they serve a shard only while they have its lease.
+func TestManyNodes(t *testing.T) {
+	const (
+		// After this long, every node has read every change.
+		calm = 12 * time.Second
+		// The shards must be served again this soon after Consul has stopped starving.
+		recovery = 30 * time.Second
+		tables   = `quern_authority_calls_total{call="table"}`
+	)
+	w := newTestCluster(t, setting{nodes: 24, consul: true})
+	hold(t, calm)
+
+	w.away = w.other()
+	before, began := w.total(tables), time.Now()
+	w.cluster.Node(w.away).Kill()
+	w.awaitLeases()
+	took := time.Since(began)
+	w.settle()
+	hold(t, calm)
+	reads := w.total(tables) - before
+	t.Logf("event=%q served=%v tables=%d", "kill -9", took.Round(time.Millisecond), reads)
+	if reads > 50 || took > takeover+time.Second { // polling all nodes takes time too
+		w.errorf("the loss of a node cost %d reads of the table and took %v", reads, took)
+	}
+
+	w.start(w.away)
+	w.ready(w.away)
+	w.away = 0
+	w.settle()
+	before = w.total(tables)
+	w.starveConsul(time.Minute)
+	began = time.Now()
+	left := w.total(leases)
+	if left == keyspace.DefaultShards {
+		w.errorf("the nodes have kept their leases, so Consul was not starved")
+	}
+	w.awaitLeases()
+	w.settle()
+	w.read()
+	took = time.Since(began)
+	t.Logf("event=%q leases_left=%d recovered=%v tables=%d", "Consul starved", left, took.Round(time.Millisecond), w.total(tables)-before)
+	if took > recovery {
+		w.errorf("the nodes recovered after %v, want at most %v", took, recovery)
+	}
+}
+
+// TestManyMixedNodes runs a large cluster under load in which every other node is of the last
+// release. Only the current nodes read excerpts of the table.
+func TestManyMixedNodes(t *testing.T) {
+	w := newTestCluster(t, setting{nodes: 10, consul: true, rate: 600, program: func(side int, args []string) *exec.Cmd {
+		cmd := exec.CommandContext(t.Context(), filepath.Join(built, []string{presentBank, releasedBank}[side%2]), args...)
+		cmd.Env = clusterproc.Environ()
+		return cmd
+	}})
+	var events []event
+	for i, version := range []string{"a released node", "a current node"} {
+		events = append(events,
+			event{"drain of " + version, planned, func(w *testCluster, _ *observed) { w.drainAndUncordon(i + 1) }},
+			event{"kill -9 of " + version, takeover, func(w *testCluster, o *observed) {
+				kill(w, o, i+1)
+				join(w, o)
+			}})
+	}
+	w.all(events)
+}
+
+// starveConsul lets Consul run for only 10 ms of every second, which is a fraction of the time that
+// it needs for 24 idle nodes.
+func (w *testCluster) starveConsul(d time.Duration) {
+	w.t.Helper()
+	for end := time.Now().Add(d); time.Now().Before(end); hold(w.t, 10*time.Millisecond) {
+		w.check(w.consul.Signal(syscall.SIGSTOP))
+		hold(w.t, 990*time.Millisecond)
+		w.check(w.consul.Signal(syscall.SIGCONT))
+	}
+}
+
+// leases is the metric that counts the shards that a node serves.
+const leases = "quern_lease_shards"
+
+// awaitLeases waits until the running nodes serve all shards.
+func (w *testCluster) awaitLeases() {
+	w.t.Helper()
+	for ctx := soon(w.t); w.total(leases) != keyspace.DefaultShards; hold(w.t, 200*time.Millisecond) {
+		if ctx.Err() != nil {
+			w.t.Fatalf("the nodes serve only %d shards", w.total(leases))
+		}
+	}
+}
+
+// total returns the sum of a metric over the running nodes.
+func (w *testCluster) total(metric string) (sum int) {
+	w.t.Helper()
+	line := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(metric) + ` (\d+)$`)
+	for node := 1; node <= w.nodes; node++ {
+		if node == w.away {
+			continue
+		}
+		found := line.FindSubmatch(w.metrics(node))
+		if found == nil {
+			w.t.Fatalf("n%d has no metric %s", node, metric)
+		}
+		n, err := strconv.Atoi(string(found[1]))
+		w.check(err)
+		sum += n
+	}
+	return sum
+}
+
+func (w *testCluster) metrics(node int) []byte {
+	w.t.Helper()
+	text, err := os.ReadFile(filepath.Join(w.folder, clusterproc.Name(node), "node.json"))
+	w.check(err)
+	var file struct {
+		HTTP string `json:"http"`
+	}
+	w.check(json.Unmarshal(text, &file))
+	request, err := http.NewRequestWithContext(soon(w.t), http.MethodGet, "http://"+file.HTTP+"/metrics", nil)
+	w.check(err)
+	response, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(request)
+	w.check(err)
+	defer response.Body.Close()
+	text, err = io.ReadAll(response.Body)
+	w.check(err)
+	return text
+}
