@@ -25,6 +25,23 @@
 // Consul has a new leader, and that blocking reads are stuck on the old one. Both watches therefore
 // restart after the next successful call.
 //
+// # Large clusters
+//
+// If every node read the whole table after every change, the authority's work would grow with the
+// product of nodes, shards and changes. So in a cluster of eight or more nodes, a node watches only
+// the table's index. After a change, the node reads an excerpt, which omits the settled locks: those
+// held by the live member to which their shard is assigned. The lease machine knows which locks
+// were omitted, and counts the wait for a free lock only while that lock is being read.
+//
+// A node that awaits a shard, is draining or is the leader reads the excerpt immediately. Any other
+// node first pauses for a random time of up to half a second, so that one read covers several
+// changes. The whole table is read 5 to 10 s after it first changed. It is read sooner if the last
+// change is not in the excerpt, and immediately if the authority may have lost data.
+//
+// Retries slow down with the number of nodes too; see pace.go. While the authority does not keep
+// up, a node waits longer for each renewal of its health check, and once all its leases have ended,
+// the node has only one renewal of leases in flight.
+//
 // # Placement
 //
 // The placement is a record in the authority. Shortly after the members change, the leader
