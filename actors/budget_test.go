@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
 
@@ -106,5 +107,34 @@ func TestResidentLimitFollowsTheServedShards(t *testing.T) {
 			}
 		}
 		r.stopInBubble(t)
+	})
+}
+
+// TestResidentLimitFollowsTheLeases checks that a member of a cluster gives the share of a shard
+// that it has lost to the shards that it still serves.
+func TestResidentLimitFollowsTheLeases(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const limit, shards = 120, 4
+		r := newLeased(t, memory.New(shards), func(c *actors.Config) { c.ResidentLimit = limit })
+		for shard := range uint32(shards) {
+			if _, err := r.Raise(t.Context(), []storage.Raise{{Shard: shard, Epoch: 1}}); err != nil {
+				t.Fatal(err)
+			}
+			r.Serve(actors.Lease{Shard: shard, Epoch: 1, Until: time.Hour})
+		}
+		for served := uint32(shards); served > 0; served-- {
+			synctest.Wait()
+			for n := range 3 * limit {
+				if _, err := r.counter("{x}" + strconv.Itoa(n)).Get(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+			}
+			time.Sleep(time.Second)
+			if got, want := r.Resident(), limit/int(served); got != want {
+				t.Errorf("with %d shards, %d grains are in memory, want %d", served, got, want)
+			}
+			r.Revoke((r.shardOf("{x}")+served-1)%shards, 1)
+		}
 	})
 }

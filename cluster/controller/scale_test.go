@@ -233,7 +233,7 @@ func TestStarvedAuthority(t *testing.T) {
 	t.Parallel()
 	const nodes = 16
 	atScale(t, nodes, 64, func(w *largeCluster) {
-		// Nodes that kept their pace would leave 170 requests each.
+		// Nodes that kept their pace would leave about 160 requests each.
 		if backlog := w.starve(); backlog > 40*nodes {
 			t.Errorf("%d requests are waiting for Consul", backlog)
 		}
