@@ -56,6 +56,10 @@ type setting struct {
 	program func(side int, args []string) *exec.Cmd
 }
 
+// manyConns raises Consul's limit of 200 connections per address, because all nodes reach the
+// single Consul server from the same address.
+const manyConns = "limits { http_max_conns_per_client = 2000 }"
+
 // newTestCluster starts the services, the nodes and the loaders.
 func newTestCluster(t *testing.T, s setting) *testCluster {
 	t.Helper()
@@ -76,7 +80,7 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 	}
 	if s.consul {
 		data := filepath.Join(w.folder, "consul")
-		w.consul = clusterproc.NewConsul(testservice.Consul(t, consulproc.Options{Dir: data}), data)
+		w.consul = clusterproc.NewConsul(testservice.Consul(t, consulproc.Options{Dir: data, Config: manyConns}), data)
 		t.Cleanup(func() { w.consul.Kill() })
 		keepLog(t, filepath.Join(w.folder, "consul.log"), w.consul.Log)
 		config.Name, config.Consul = "c", clusterproc.DialTo("tcp", w.consul.Addr())
