@@ -61,10 +61,12 @@ func (s *Server) AwaitInterceptors() error {
 		s.intercepting.running.Wait()
 		close(returned)
 	}()
+	grace := time.NewTimer(interceptorGrace)
+	defer grace.Stop()
 	select {
 	case <-returned:
 		return nil
-	case <-time.After(interceptorGrace):
+	case <-grace.C:
 		return errInterceptorHangs
 	}
 }

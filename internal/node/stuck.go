@@ -52,7 +52,7 @@ func (n *Node) locateStuck(ctx context.Context) []*quernv1.StuckInboxes {
 		}
 	}
 	all.Wait()
-	return slices.Concat(append(found, own)...)
+	return append(slices.Concat(found...), own...)
 }
 
 // RetryMessages retries pending messages, on whichever nodes they wait. It fails with INVALID_FIELD

@@ -247,6 +247,7 @@ func withDepots(t *testing.T, test func(*testing.T, *node.Node, *depots, *watche
 func TestListingReadsNoRemindersOfOtherGrains(t *testing.T) {
 	t.Parallel()
 	withDepots(t, func(t *testing.T, n *node.Node, _ *depots, store *watchedStore) {
+		t.Helper()
 		send := func(key string, o order) {
 			if _, err := post.Call(t.Context(), n, key, o); err != nil {
 				t.Fatal(err)
@@ -272,6 +273,7 @@ func TestListingReadsNoRemindersOfOtherGrains(t *testing.T) {
 func TestFailedRetryIsNotOvertaken(t *testing.T) {
 	t.Parallel()
 	withDepots(t, func(t *testing.T, n *node.Node, d *depots, store *watchedStore) {
+		t.Helper()
 		found, _ := listStuck(t, n, new(quernv1.MessageServiceListRequest))
 		d.mu.Lock()
 		d.open = true
