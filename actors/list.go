@@ -68,6 +68,15 @@ func (r *Runtime) ExportKeys(ctx context.Context, q *quernv1.TransferServiceExpo
 		return nil, err
 	}
 	out, err := r.scanner.Export(ctx, q)
+	// The ID that a handler sees depends on the store in which its message was sent.
+	store := r.store.Info().ClusterID
+	for _, key := range out.GetKeys() {
+		for _, m := range key.GetMessages() {
+			if len(m.GetStoreId()) == 0 && m.GetTask() == nil {
+				m.StoreId = store[:]
+			}
+		}
+	}
 	return out, scanError(ctx, err)
 }
 

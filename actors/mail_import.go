@@ -13,6 +13,9 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
+// storeIDBytes is the size of a store's ID.
+const storeIDBytes = 16
+
 // importMessages adds imported messages to a grain's inbox, skipping the messages that the inbox
 // already has. The argument "by" describes the importing client.
 func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord, by *callinfo.Info) {
@@ -42,7 +45,7 @@ func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord, by *
 			continue // unreachable: the record has just been decoded
 		}
 		if msg, err := decodeMessage(0, b); err == nil {
-			if msg.adoptImported(g); by != nil && by.Unprivileged {
+			if msg.adoptImported(g, ml.shard.now()); by != nil && by.Unprivileged {
 				msg.anonymize()
 			}
 			ml.keep(g, ib, msg)
@@ -78,8 +81,8 @@ func (ml *mail) admitImport(c *call) (err error) {
 	return nil
 }
 
-// checkImport returns an error if an imported task or periodic reminder is invalid, or if the user or
-// the metadata of any imported message is invalid.
+// checkImport returns an error if an imported task or periodic reminder is invalid, or if the user,
+// the metadata or the store ID of any imported message is invalid.
 func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 	rt := ml.shard.rt
 	index := rt.kindOf(g.kind.kind.Name())
@@ -88,6 +91,8 @@ func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 		switch _, invalid := callinfo.DecodeExtended(m.GetInfo()); {
 		case invalid != nil:
 			problem = invalid.Message
+		case len(m.GetStoreId()) != 0 && len(m.GetStoreId()) != storeIDBytes:
+			problem = fmt.Sprintf("its store ID has %d bytes, but must have %d", len(m.GetStoreId()), storeIDBytes)
 		case task == nil && repeat == nil:
 			continue
 		case m.GetKey() != g.key || m.GetFromKey() != g.key || rt.kindOf(m.GetKind()) != index || rt.kindOf(m.GetFromKind()) != index:
@@ -98,8 +103,8 @@ func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 			problem = "the method of a task must start with " + kind.TaskPrefix + " and the method of a periodic reminder with " + kind.TickPrefix
 		case task != nil && !task.GetEnded() && (task.GetTimeoutMs() < 1 || task.GetTimeoutMs() > kind.MaxTaskTimeout.Milliseconds()):
 			problem = fmt.Sprintf("its timeout is %d ms, but must be between 1 and %d ms", task.GetTimeoutMs(), kind.MaxTaskTimeout.Milliseconds())
-		case task != nil && len(task.GetStoreId()) != len([16]byte{}):
-			problem = fmt.Sprintf("its store ID has %d bytes, but must have 16", len(task.GetStoreId()))
+		case task != nil && len(task.GetStoreId()) != storeIDBytes:
+			problem = fmt.Sprintf("its store ID has %d bytes, but must have %d", len(task.GetStoreId()), storeIDBytes)
 		case repeat != nil:
 			if _, err := schedule.Parse(repeat.GetSchedule()); err != nil {
 				problem = err.Error()
@@ -114,9 +119,9 @@ func (ml *mail) checkImport(g *grain, messages []*storev1.MessageRecord) error {
 
 // adoptImported prepares an imported message for g's inbox. A task's ticket is
 // valid only in the shard that issued it.
-func (msg *message) adoptImported(g *grain) {
-	if msg.ofFeed() && msg.GetFailures() == 0 {
-		msg.NextAtMs = 1 // if this node's clock is behind, newer entries must still not run first
+func (msg *message) adoptImported(g *grain, now int64) {
+	if msg.GetFailures() == 0 { // if this shard's clock is behind the exporter's, newer messages must still not run first
+		msg.NextAtMs = min(msg.GetNextAtMs(), max(msg.GetDueAtMs(), now, 1))
 	}
 	if msg.GetTask() != nil {
 		msg.Task.Ticket, msg.Task.Running, msg.storedTicket = 0, false, 0

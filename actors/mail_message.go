@@ -74,7 +74,7 @@ func (msg *message) recipient() (kind, key string) { return record.Recipient(&ms
 
 // identity returns the identity that all attempts to process the message share.
 func (msg *message) identity() kind.Identity {
-	return kind.Identity{Of: originOf(msg.GetOriginShard()) + msg.tick(), Number: msg.GetOriginNumber()}
+	return kind.Identity{Of: originOf(msg.GetOriginShard()) + msg.tick(), Number: msg.GetOriginNumber(), Store: string(msg.GetStoreId())}
 }
 
 // callInfo returns the user, the metadata and the trace context that the message carries, or nil.
@@ -150,7 +150,7 @@ func (msg *message) copyTo(to *message) {
 	to.FromKind, to.FromKey, to.OriginShard, to.OriginNumber = msg.GetFromKind(), msg.GetFromKey(), msg.GetOriginShard(), msg.GetOriginNumber()
 	to.SentAtMs, to.DueAtMs, to.Name, to.Refusal = msg.GetSentAtMs(), msg.GetDueAtMs(), msg.GetName(), msg.GetRefusal()
 	to.value, to.bytes, to.chain = msg.value, msg.bytes, msg.chain
-	to.Info, to.info = msg.GetInfo(), msg.info
+	to.Info, to.info, to.StoreId = msg.GetInfo(), msg.info, msg.GetStoreId()
 }
 
 // forward returns a copy of the message that can be forwarded from an inbox.

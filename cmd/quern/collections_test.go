@@ -76,10 +76,14 @@ func sumRoom(r *room, v *grains.View, _ struct{}) (roomSummary, error) {
 	return s, nil
 }
 
+func rooms() *grains.Kind {
+	return grains.New("Room", grains.OnWrite(roomPost, postToRoom), grains.OnRead(roomSum, sumRoom)).Keeps(roomLines, roomSeats, roomGuest)
+}
+
 func openRooms(t *testing.T, config quern.Config) *quern.Node {
 	t.Helper()
 	config.Shards, config.Kinds = 4, []*grains.Kind{
-		grains.New("Room", grains.OnWrite(roomPost, postToRoom), grains.OnRead(roomSum, sumRoom)).Keeps(roomLines, roomSeats, roomGuest),
+		rooms(),
 		grains.New("Tags", grains.OnWrite(tagPut, func(_ *wrapperspb.BoolValue, t *grains.Turn, in *wrapperspb.StringValue) (*wrapperspb.Int64Value, error) {
 			tagValues.Put(t, in.GetValue(), wrapperspb.Int64(7))
 			return wrapperspb.Int64(int64(tagValues.Len(t))), nil

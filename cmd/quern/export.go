@@ -138,7 +138,7 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 			file.changed, file.keys, file.firstChanged)
 	}
 	if traffic.moved() {
-		fmt.Fprintln(a.stderr, "quern: grains received messages during the export, so the file may lack some messages, or contain messages without the change that sent them. For a consistent copy, run quern grain pause first, or use quern backup")
+		fmt.Fprintln(a.stderr, "quern: grains sent or received messages during the export, so the file may lack some messages, or contain messages without the change that sent them. For a consistent copy, stop the clients and run quern grain pause first, or use quern backup")
 	}
 	return file.keys, out.Flush()
 }
@@ -190,21 +190,18 @@ func (f *exportLines) add(out io.Writer, page *quernv1.TransferServiceExportResp
 type messageTraffic struct {
 	began, ended int64
 	// lastSent is when the newest message was sent, and firstDue is when the next message is due.
-	// Each field is 0 if there is no such message. Messages are ignored if their delivery is
-	// paused.
+	// Each field is 0 if there is no such message. No message is due while delivery is paused, but
+	// calls can still send messages.
 	lastSent, firstDue int64
 }
 
 func (m *messageTraffic) add(page *quernv1.TransferServiceExportResponse) {
 	now := time.Now().UnixMilli() // a fallback, because nodes of earlier releases do not report their time
 	m.began, m.ended = cmp.Or(m.began, page.GetBeganAtMs(), now), cmp.Or(page.GetEndedAtMs(), now)
-	if !page.GetDelivering() {
-		return
-	}
 	for _, key := range page.GetKeys() {
 		for _, message := range key.GetMessages() {
 			m.lastSent = max(m.lastSent, message.GetSentAtMs())
-			if due := message.GetNextAtMs(); due != 0 {
+			if due := message.GetNextAtMs(); due != 0 && page.GetDelivering() {
 				m.firstDue = min(cmp.Or(m.firstDue, due), due)
 			}
 		}

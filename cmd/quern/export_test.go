@@ -46,6 +46,7 @@ func TestExportWarnsIfMessagesMoved(t *testing.T) {
 		"a later reminder":            {sent: 500, next: 2001},
 		"a refused message":           {sent: 500},
 		"due, but paused":             {sent: 500, next: 600, paused: true},
+		"sent while paused":           {sent: 1050, next: 1050, paused: true, warns: true},
 		"on its way":                  {sent: 500, next: 500, warns: true},
 		"due during a later page":     {sent: 500, next: 1500, warns: true},
 		"a reminder that was renewed": {sent: 1050, next: 9000, warns: true},

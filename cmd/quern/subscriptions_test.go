@@ -40,7 +40,11 @@ var (
 // receive.
 func openStation(t *testing.T, shards uint32, hear func(key string) error) *quern.Node {
 	t.Helper()
-	return openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: shards, Kinds: []*grains.Kind{
+	return openPurses(t, quern.Config{DataDir: t.TempDir(), Shards: shards, Kinds: stations(hear)})
+}
+
+func stations(hear func(key string) error) []*grains.Kind {
+	return []*grains.Kind{
 		grains.New("Station", grains.OnWrite(stationSend, func(_ *struct{}, t *grains.Turn, b broadcast) (visible int, _ error) {
 			for _, key := range b.Listeners {
 				stationNews.Subscribe(t, listenTo, key)
@@ -57,7 +61,7 @@ func openStation(t *testing.T, shards uint32, hear func(key string) error) *quer
 				return struct{}{}, hear(t.Key())
 			}),
 			grains.OnRead(listenerGet, func(l *listener, _ *grains.View, _ struct{}) (listener, error) { return *l, nil })),
-	}})
+	}
 }
 
 func send(t *testing.T, n *quern.Node, b broadcast) {

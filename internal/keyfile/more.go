@@ -82,6 +82,8 @@ type messageLine struct {
 	Meta        map[string]string `json:"meta,omitempty"`
 	TraceParent string            `json:"traceparent,omitempty"`
 	TraceState  string            `json:"tracestate,omitempty"`
+	// StoreID identifies the store in which the message was sent. Earlier readers ignore it.
+	StoreID []byte `json:"store_id,omitempty"`
 	// These members need version 2, because a reader of version 1 would ignore them.
 	Task   *taskLine   `json:"task,omitempty"`
 	Repeat *repeatLine `json:"repeat,omitempty"`
@@ -137,6 +139,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			From: m.GetFromKind() + "/" + m.GetFromKey(), To: m.GetKind() + "/" + m.GetKey(), Method: m.GetMethod(),
 			Encoding: number(m.GetEncoding()), Name: m.GetName(), SentAt: timestamp(m.GetSentAtMs()), DueAt: timestamp(m.GetDueAtMs()),
 			NextAt: timestamp(m.GetNextAtMs()), Failures: number(m.GetFailures()), Failure: m.GetFailure(), Refusal: lineOf(m.GetRefusal()),
+			StoreID: m.GetStoreId(),
 		}
 		if info, invalid := callinfo.DecodeExtended(m.GetInfo()); invalid != nil {
 			return b, invalid
@@ -249,7 +252,7 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 		Kind: toKind, Key: toKey, Method: m.Method, Request: request, Encoding: uint32(m.Encoding), FromKind: fromKind, FromKey: fromKey, //nolint:gosec // checked where it is used
 		OriginShard: uint32(shard), OriginNumber: origin, SentAtMs: int64(m.SentAt), DueAtMs: int64(m.DueAt), Name: m.Name,
 		Failures: uint32(m.Failures), Failure: m.Failure, NextAtMs: int64(m.NextAt), Refusal: m.Refusal.record(), //nolint:gosec // checked where it is used
-		Task: m.Task.record(), Repeat: m.Repeat.record(), Info: info.AppendStored(nil),
+		Task: m.Task.record(), Repeat: m.Repeat.record(), Info: info.AppendStored(nil), StoreId: m.StoreID,
 	}, nil
 }
 

@@ -55,14 +55,18 @@ type Identity struct {
 	Number uint64
 	// Grain is true if the identity is unique only within one grain.
 	Grain bool
+	// Store is the ID of the store in which an imported message was sent. It is empty otherwise.
+	Store string
 }
 
 // ID returns 26 letters and digits that identify the call to other systems. All retries of the
-// call have the same ID, and no other call in any cluster has that ID.
+// call have the same ID, and no other call in any cluster has that ID. If i.Store is set, it takes
+// the place of the cluster's ID.
 func (i Identity) ID(cluster [16]byte, kind, key string) string {
 	if !i.Grain {
 		kind, key = "", ""
 	}
+	copy(cluster[:], i.Store)
 	b := cluster[:]
 	for _, part := range []string{kind, key, i.Of} {
 		b = append(binary.AppendUvarint(b, uint64(len(part))), part...)

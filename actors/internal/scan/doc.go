@@ -34,5 +34,6 @@
 // accepted message number is also read both before and after the state. Each message that was in
 // transit when the export began therefore appears exactly once, either as a waiting message or
 // through its effect on the state. A message that is sent or becomes due between two pages can
-// appear on both pages or on neither, unless the grains are paused.
+// appear on both pages or on neither. Pausing the grains does not prevent that, because calls still
+// send messages.
 package scan

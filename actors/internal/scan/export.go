@@ -92,11 +92,7 @@ func (p *exporter) setKind(name string) {
 // asksFor reports whether the request covers the kind with the given stored name. The caller is
 // authorized for the kind that the request names, so a cursor must not lead to another kind.
 func (p *exporter) asksFor(stored string) bool {
-	asked := p.q.GetKind()
-	if k, err := p.s.FindKind(asked); err == nil {
-		asked = k.Name()
-	}
-	return asked == "" || asked == stored
+	return p.q.GetKind() == "" || p.s.storedName(p.q.GetKind()) == stored
 }
 
 // first returns the stored name of the first kind to export, or "" if the store is empty.

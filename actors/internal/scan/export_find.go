@@ -24,6 +24,15 @@ func (s *Scanner) kindAfter(ctx context.Context, name string) (string, error) {
 	return "", err
 }
 
+// storedName returns the name under which a kind is stored, given that name or an alias. It returns
+// its argument if this node does not serve the kind.
+func (s *Scanner) storedName(name string) string {
+	if k, err := s.FindKind(name); err == nil {
+		return k.Name()
+	}
+	return name
+}
+
 // storedKinds returns the sorted names of all kinds that have a record in the store or a message
 // in transit, except for the runtime's internal kinds.
 func (s *Scanner) storedKinds(ctx context.Context) ([]string, error) {
@@ -53,7 +62,7 @@ func (s *Scanner) storedKinds(ctx context.Context) ([]string, error) {
 		}
 		return s.eachOutgoing(ctx, shard, func(_ uint64, m *storev1.MessageRecord, _ []byte) {
 			name, _ := record.Recipient(m)
-			names[name] = struct{}{}
+			names[s.storedName(name)] = struct{}{}
 		})
 	})
 	all := make(map[string]struct{})

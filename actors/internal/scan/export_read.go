@@ -61,15 +61,6 @@ func eachEnclosed(envelope *storev1.MessageRecord, visit func(m *storev1.Message
 	return nil
 }
 
-// isKind reports whether name is the name or an alias of the page's kind.
-func (p *exporter) isKind(name string) bool {
-	if name == p.name || p.kind == nil {
-		return name == p.name
-	}
-	k, err := p.s.FindKind(name)
-	return err == nil && k.Name() == p.kind.Name()
-}
-
 // readOutboxes finds the messages in transit to grains of the kind. It also records whether any
 // shard is still delivering messages, that is, whether its grains are not paused.
 func (p *exporter) readOutboxes(ctx context.Context) error {
@@ -82,7 +73,7 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 		}
 		return s.eachOutgoing(ctx, shard, func(number uint64, m *storev1.MessageRecord, encoded []byte) {
 			name, key := record.Recipient(m)
-			if !p.isKind(name) || !strings.HasPrefix(key, p.q.GetPrefix()) {
+			if s.storedName(name) != p.name || !strings.HasPrefix(key, p.q.GetPrefix()) {
 				return
 			}
 			if found[shard] == nil {

@@ -963,7 +963,11 @@ type MessageRecord struct {
 	// An encoded quern.v1.CallInfo with the user, the metadata and the trace context of the turn
 	// that sent the message, or empty. The sending grain is in `from_kind` and `from_key` instead.
 	// A `key` in the CallInfo marks an imported message whose handler must not be told the sender.
-	Info          []byte `protobuf:"bytes,19,opt,name=info,proto3" json:"info,omitempty"`
+	Info []byte `protobuf:"bytes,19,opt,name=info,proto3" json:"info,omitempty"`
+	// The ID of the store in which the message was sent, if the message has been exported from that
+	// store. The ID that handlers see is derived from it, and so stays the same after an import. A task
+	// has TaskRecord.store_id instead.
+	StoreId       []byte `protobuf:"bytes,20,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1127,6 +1131,13 @@ func (x *MessageRecord) GetRepeat() *RepeatRecord {
 func (x *MessageRecord) GetInfo() []byte {
 	if x != nil {
 		return x.Info
+	}
+	return nil
+}
+
+func (x *MessageRecord) GetStoreId() []byte {
+	if x != nil {
+		return x.StoreId
 	}
 	return nil
 }
@@ -1385,7 +1396,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"GrainState\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\aR\x04type\x12\x14\n" +
-	"\x05state\x18\x03 \x01(\fR\x05state\"\xd2\x04\n" +
+	"\x05state\x18\x03 \x01(\fR\x05state\"\xed\x04\n" +
 	"\rMessageRecord\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
@@ -1408,7 +1419,8 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\arefusal\x18\x10 \x01(\v2\x17.quern.store.v1.RefusalR\arefusal\x12.\n" +
 	"\x04task\x18\x11 \x01(\v2\x1a.quern.store.v1.TaskRecordR\x04task\x124\n" +
 	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\x12\x12\n" +
-	"\x04info\x18\x13 \x01(\fR\x04info\"\xaa\x02\n" +
+	"\x04info\x18\x13 \x01(\fR\x04info\x12\x19\n" +
+	"\bstore_id\x18\x14 \x01(\fR\astoreId\"\xaa\x02\n" +
 	"\n" +
 	"TaskRecord\x12\x1d\n" +
 	"\n" +
