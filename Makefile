@@ -79,7 +79,7 @@ DEFERRED = ./examples/% ./bench/peers ./internal/test/cluster ./internal/test/co
 # make test leaves these tests to make test-long, unless RUN selects them.
 SKIP = $(LONG)|$(COSTLY)
 # Tests that inject faults into clusters of processes, which takes minutes, or that measure memory.
-LONG = TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgradeOfKinds|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestIdleTLS|TestFloods
+LONG = TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServers|TestBadDays|TestClocksApart|TestOldTable|TestUpgradeOfKinds|TestConsulAwayForAnHour|TestIdleCounterIsSmall|TestIdleConnections|TestIdleFrames|TestIdleTLS|TestFloods|TestScheduleInDirectory|TestScheduleInBucket
 # Tests that use a lot of CPU time for the coverage that they add: they check other tests or the
 # tools around the node, a cheaper test covers most of the same code, or make breaking runs them.
 # make test-race does not skip them.
@@ -106,13 +106,13 @@ TIMED = ./internal/test/cluster ./internal/test/crash ./internal/test/long
 SHORTENED = $(sort $(patsubst %/,%,$(dir $(shell grep -rlE --include='*.go' --exclude-dir='.?*' 'testing\.Short\(\)|^func ($(SKIP))\b' .))))
 
 .PHONY: test-whole test-race test-faults test-race-faults
-test-whole: shells ## Run at full size the packages that make test shortens or defers, except those in test-faults
+test-whole: shells seaweedfs ## Run at full size the packages that make test shortens or defers, except those in test-faults
 	$(MAKE) test RUN=. PKG='$(filter-out $(TIMED),$(sort $(SHORTENED) $(filter $(DEFERRED),$(TESTED))))'
 
 test-race: ## Run the short tests with the race detector, except those in test-race-faults
 	$(MAKE) test RACE=1 SKIP='$(LONG)' PKG="$$(go list ./... | grep -v internal/test/cluster | xargs)"
 
-test-faults: services typescript ## Run the fault and scale tests on real processes; needs an idle machine (PKG=… RUN=… TESTFLAGS=…)
+test-faults: services typescript seaweedfs ## Run the fault and scale tests on real processes; needs an idle machine (PKG=… RUN=… TESTFLAGS=…)
 	nice -n -5 go test -vet=off -tags=long -count=1 -timeout=45m -p=1 -v -run='$(RUN)' $(if $(filter ./...,$(PKG)),$(TIMED),$(PKG)) $(TESTFLAGS)
 
 # With the race detector, one cluster under load can use two CPUs, so the tests run one at a time.
@@ -208,6 +208,10 @@ prometheus: ## Find or fetch Prometheus, for the alert tests
 .PHONY: chromium
 chromium: ## Find or fetch Chromium and axe-core, for the console tests
 	@scripts/chromium.sh
+
+.PHONY: seaweedfs
+seaweedfs: ## Find or fetch SeaweedFS, the S3 server for the backup tests
+	@scripts/seaweedfs.sh
 
 .PHONY: typescript
 typescript: ## Fetch Node.js and a TypeScript generator, for the test of the OpenAPI document

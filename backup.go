@@ -17,6 +17,10 @@ type RestoreOptions = node.RestoreOptions
 // write that was acknowledged before the call. Table files that are already in the previous backup
 // in dir are hard-linked instead of copied. An interrupted backup cannot be restored, but the next
 // backup continues where the interrupted one stopped.
+//
+// Instead of a directory, dir can be the URL s3://BUCKET/PREFIX, as in Config.BackupDir. Backup
+// then uploads only the files that the bucket lacks. Backup fails while the node is writing another
+// backup, such as a scheduled one.
 func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 	return n.engine.Backup(ctx, dir)
 }
@@ -29,9 +33,9 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 }
 
 // RestoreData creates a data directory at the path data by restoring a backup. The second argument
-// is the path of either one backup or a directory of backups, of which the newest is used.
-// RestoreData reads the whole backup first and reports any damaged files. The data directory must
-// be empty or not exist.
+// is the path or the s3:// URL of either one backup or a directory of backups, of which the newest
+// is used. RestoreData verifies the whole backup and reports any damaged files. The data directory
+// must be empty or not exist.
 //
 // The restored store's epochs, and therefore its fencing tokens and versions, are higher than any
 // that the lost store could have reached. To ensure that the epochs are higher, RestoreData waits

@@ -128,10 +128,18 @@ type Config struct {
 	// The default is 256 MiB or an eighth of the disk, whichever is less. A negative value
 	// disables the check.
 	MinFreeBytes int64
-	// BackupDir is the directory under which remote callers may ask the node to write backups of
-	// the store in DataDir. If this field is empty, remote callers cannot request backups.
-	// [Node.Backup] can write to any directory.
+	// BackupDir is the directory, or the URL s3://BUCKET/PREFIX, to which the node writes backups
+	// of the store in DataDir. Remote callers may request backups only in or below it, and not at
+	// all if the field is empty. [Node.Backup] can write anywhere. docs/backup.md describes how to
+	// name the S3 server and its credentials.
 	BackupDir string
+	// BackupEvery is the interval between backups to BackupDir, at least one second. In a cluster,
+	// one of the nodes that have this setting writes each backup. By default the node writes backups
+	// only on request.
+	BackupEvery time.Duration
+	// BackupKeep is the number of backups to keep in BackupDir. Older ones are deleted after each
+	// successful backup to BackupDir. By default all backups are kept.
+	BackupKeep int
 	// Kinds are the user-defined kinds of grains that the node serves; see package grains.
 	Kinds []*grains.Kind
 	// Interceptors wrap each call, watch and follow that this node receives from a client, through a

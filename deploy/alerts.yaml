@@ -145,6 +145,19 @@ groups:
           summary: "messages and reminders of {{ $labels.instance }} have been paused for an hour"
           description: 'If the pause is no longer needed, run "quern grain resume".'
 
+      - alert: QuernBackupOld
+        # The age is infinite on a node that knows no backup.
+        expr: >-
+          min by (job, namespace) (quern_backup_age_seconds)
+          > 2 * max by (job, namespace) (quern_backup_interval_seconds > 0)
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.job }} has had no successful backup for two intervals"
+          description: >-
+            Look for "backup" in the nodes' logs, or run "quern backup" to see the error. If backups take longer than
+            --backup-every, raise it.
+
       - alert: QuernClockOff
         expr: abs(quern_lease_clock_ahead_seconds) > 5
         for: 1m

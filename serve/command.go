@@ -60,7 +60,9 @@ type Command struct {
 	MaxFollowers  int           `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Limit on the followers and watchers of this node's grains (default: 250,000)."`
 	Retention     time.Duration `name:"idempotency-retention" default:"24h" env:"QUERN_IDEMPOTENCY_RETENTION" placeholder:"D" help:"How long to keep the result of a write with an idempotency key, at least 1m. Use the same value on all nodes."`
 	TaskLimit     int           `default:"4096" env:"QUERN_TASK_LIMIT" placeholder:"N" help:"Number of tasks to run at the same time. Further tasks wait in the store."`
-	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"" help:"Directory in which the command 'quern backup' stores backups (default: none, which disables backups of the running node)."`
+	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"or-bucket" help:"Directory or s3://BUCKET/PREFIX in which the node stores backups (default: none, which disables backups of the running node)."`
+	BackupEvery   time.Duration `env:"QUERN_BACKUP_EVERY" placeholder:"D" help:"Interval between backups to --backup-dir, such as 1h. In a cluster, one node writes each backup (default: none, so only 'quern backup' writes backups)."`
+	BackupKeep    int           `env:"QUERN_BACKUP_KEEP" placeholder:"N" help:"Number of backups to keep in --backup-dir. Older ones are deleted after each successful backup (default: all)."`
 	Paused        bool          `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
 	LogFormat     string        `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json."`
@@ -245,6 +247,7 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Access: k.Access, Secure: k.Secure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
 		Paused: k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, TaskLimit: k.TaskLimit, AllowOrigins: k.AllowOrigins,
+		BackupEvery: k.BackupEvery, BackupKeep: k.BackupKeep,
 	}
 	if k.Shards != nil {
 		cfg.Shards = *k.Shards
@@ -277,7 +280,36 @@ func (k *Command) check() error {
 	case k.DrainTimeout <= 0:
 		return cli.Usagef("--drain-timeout %v: must be greater than 0", k.DrainTimeout)
 	}
-	return k.checkStore()
+	if err := k.checkStore(); err != nil {
+		return err
+	}
+	return k.checkBackups()
+}
+
+// checkBackups checks the flags that concern backups.
+func (k *Command) checkBackups() error {
+	flag := ""
+	switch {
+	case k.BackupEvery != 0:
+		flag = "--backup-every"
+	case k.BackupKeep != 0:
+		flag = "--backup-keep"
+	case k.BackupDir != "":
+		flag = "--backup-dir"
+	default:
+		return nil
+	}
+	switch {
+	case k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated:
+		return cli.Usagef("%s: requires the embedded or replicated store; PostgreSQL has its own backup tools, see quern help backup", flag)
+	case k.BackupEvery != 0 && k.BackupEvery < time.Second:
+		return cli.Usagef("--backup-every %v: must be at least 1s", k.BackupEvery)
+	case k.BackupKeep < 0:
+		return cli.Usagef("--backup-keep %d: must not be negative", k.BackupKeep)
+	case k.BackupDir == "":
+		return cli.Usagef("%s: requires --backup-dir", flag)
+	}
+	return nil
 }
 
 // checkStore checks --store together with --consul and --cluster.
@@ -291,8 +323,6 @@ func (k *Command) checkStore() error {
 		return cli.Usagef("--store %q: must be embedded, replicated, memory or postgres://…", k.Store)
 	case k.Consul != "" && k.Cluster == "":
 		return cli.Usagef("--consul %s: name the cluster to join with --cluster", k.Consul)
-	case k.BackupDir != "" && k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated:
-		return cli.Usagef("--backup-dir %s: requires the embedded or replicated store; PostgreSQL has its own backup tools, see quern help backup", k.BackupDir)
 	case k.Consul == "" && k.Cluster != "":
 		return cli.Usagef("--cluster %s: requires --consul", k.Cluster)
 	}

@@ -159,7 +159,7 @@ func TestPathsInSettings(t *testing.T) {
 	if got := f.try(t); got.code != 0 || f.cfg.DataDir != "~/qd" {
 		t.Errorf("%+v %v", f.cfg, got)
 	}
-	for _, flag := range []string{"--data=nas:/vol/q", "--backup-dir=s3://bucket/x", "--data=~ann/qd"} {
+	for _, flag := range []string{"--data=nas:/vol/q", "--data=s3://bucket/x", "--backup-dir=gs://bucket/x", "--data=~ann/qd"} {
 		name, _, _ := strings.Cut(flag, "=")
 		if got := newFake().try(t, "--store=embedded", flag); got.code != exitUsage || !strings.Contains(got.stderr, name) {
 			t.Errorf("%s: %v", flag, got)

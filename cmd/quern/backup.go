@@ -14,7 +14,7 @@ import (
 type backupCommand struct {
 	remote
 	Data string `placeholder:"DIR" local:"" help:"Back up this data directory directly. Its node must be stopped."`
-	Dir  string `arg:"" optional:"" local:"" help:"The destination directory. For a running node, the path is relative to the node's --backup-dir; if you omit it, the backup is written to --backup-dir. With --data, the destination can be any directory."`
+	Dir  string `arg:"" optional:"" local:"or-bucket" help:"The destination. For a running node, the path is relative to the node's --backup-dir; if you omit it, the backup is written to --backup-dir. With --data, the destination can be any directory or s3://BUCKET/PREFIX."`
 }
 
 // madeBackup is the --json output of a backup.

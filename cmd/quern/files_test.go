@@ -16,7 +16,7 @@ func TestRemotePathsAreRefused(t *testing.T) {
 	t.Chdir(t.TempDir())
 	backups := t.TempDir()
 	n := openPurses(t, quern.Config{DataDir: t.TempDir(), BackupDir: backups, Shards: 1})
-	for _, target := range []string{"s3://bucket/x", "nas:/vol/q", "ann@nas:backups", `\\nas\backups`} {
+	for _, target := range []string{"gs://bucket/x", "nas:/vol/q", "ann@nas:backups", `\\nas\backups`} {
 		for _, args := range [][]string{
 			{"backup", target},
 			{"backup", target, "--data", "data"},
@@ -41,10 +41,10 @@ func TestRemotePathsAreRefused(t *testing.T) {
 	}
 	// If the URL also exists as a local path, the command accepts the path, but the node still
 	// rejects the path as a destination.
-	if err := os.MkdirAll("s3:/bucket/x", 0o700); err != nil {
+	if err := os.MkdirAll("gs:/bucket/x", 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if said := command(t, exitFailed, n, "backup", "s3://bucket/x"); !strings.Contains(said, "not a local path") {
+	if said := command(t, exitFailed, n, "backup", "gs://bucket/x"); !strings.Contains(said, "not a local path") {
 		t.Error(said)
 	}
 	command(t, 0, n, "backup", "./nas:/on-purpose")

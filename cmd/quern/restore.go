@@ -17,7 +17,7 @@ type restoreCommand struct {
 	DryRun bool   `help:"Verify the whole backup without restoring it."`
 	Skip   bool   `name:"skip-damaged" help:"Restore the readable parts of a damaged backup."`
 	JSON   bool   `name:"json" help:"Print the result as one line of JSON."`
-	Backup string `arg:"" optional:"" local:"" help:"The backup to restore. If this is a directory of backups, the newest one is used. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
+	Backup string `arg:"" optional:"" local:"or-bucket" help:"The backup to restore, as a path or an s3:// URL. If this is a directory of backups, the newest one is used. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
 }
 
 // restored is the --json output of a restore.

@@ -9,7 +9,7 @@ import (
 )
 
 // IsPath reports whether a flag or an argument names a file or a directory. Such fields have the
-// tag local:"".
+// tag local:"", or local:"or-bucket" if they also accept an s3:// URL.
 func IsPath(v *kong.Value) bool { return v.Tag.Has("local") }
 
 // ResolvePaths applies [localpath.Resolve] to those flags and arguments of a command that are
@@ -21,7 +21,7 @@ func ResolvePaths(command *kong.Node) error {
 		values = append(values, f.Value)
 	}
 	for _, v := range values {
-		if !IsPath(v) {
+		if !IsPath(v) || v.Tag.Get("local") == "or-bucket" && localpath.IsBucket(v.Target.String()) {
 			continue
 		}
 		path, err := localpath.Resolve(v.Target.String())

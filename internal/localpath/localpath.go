@@ -7,16 +7,21 @@ import (
 	"os"
 	"regexp"
 	"strings"
+
+	"github.com/quern-io/quern/internal/secret"
 )
 
 // remote matches s3://bucket, nas:/vol, nas:~/dir, ann@nas:dir and \\nas\share. Any other colon
 // is part of a local name, as in 2026-12-24T18:00 or user:ann.jsonl.
 var remote = regexp.MustCompile(`^(?:[^/]+:~?/|[\w.-]+@[\w.-]+:(?:\D|$)|\\\\)`)
 
+// IsBucket reports whether path is an s3:// URL, which only the targets of backups may be.
+func IsBucket(path string) bool { return len(path) >= 5 && strings.EqualFold(path[:5], "s3://") }
+
 // Check returns an error if path is a URL or names another machine.
 func Check(path string) error {
 	if remote.MatchString(path) {
-		return fmt.Errorf("%s is not a local path: URLs and other machines are not supported; mount the target or copy the files, or put ./ before a local name", path)
+		return fmt.Errorf("%s is not a local path: URLs and other machines are not supported, except s3:// for backups; mount the target or copy the files, or put ./ before a local name", secret.Hide(path))
 	}
 	return nil
 }

@@ -1,22 +1,18 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"os"
-	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/localpath"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -33,7 +29,7 @@ const (
 
 // Backup describes a completed backup.
 type Backup struct {
-	// Path is the backup's directory.
+	// Path is the backup's directory, or its URL if it is in a bucket.
 	Path   string
 	MadeAt time.Time
 	// Bytes is the size of the backup. NewBytes is the size of the data that was not in the
@@ -55,22 +51,92 @@ func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 	if !ok {
 		return Backup{}, n.noBackups()
 	}
-	return writeBackup(ctx, store, backup.Options{Dir: dir, FS: n.env.FS, Gentle: true}, nil)
-}
-
-func writeBackup(ctx context.Context, store backedUp, o backup.Options, progress func(done, total int64)) (Backup, error) {
-	if err := localpath.Check(o.Dir); err != nil {
+	target, err := n.cfg.backupTarget(dir)
+	if err != nil {
 		return Backup{}, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
+	return n.backUp(ctx, store, target, false, nil)
+}
+
+// backUp writes a backup of the running node. If the target is the node's own, backUp records the
+// result and, after a success, deletes the backups that are no longer needed.
+func (n *Node) backUp(ctx context.Context, store backedUp, target backupTarget, scheduled bool, progress func(done, total int64)) (_ Backup, err error) {
+	state, own := &n.backups.state, target.is(n.backups.target)
+	if own {
+		state.update(func() { state.running++ })
+		defer func() {
+			if err != nil && ctx.Err() == nil {
+				n.backupFailed(err)
+			}
+			state.update(func() { state.running-- })
+		}()
+	}
+	o, release, err := n.backupOptions(target)
+	if err != nil {
+		return Backup{}, err
+	}
+	defer release()
+	o.TakeOver = !scheduled
+	made, added, err := writeBackup(ctx, store, o, progress)
+	if err != nil {
+		return Backup{}, err
+	}
+	if own {
+		state.update(func() { state.last, state.err, state.failures = made, nil, 0 })
+		n.pruneBackups(ctx, o)
+	}
+	return describeBackup(made, added), nil
+}
+
+// pruneBackups deletes old backups from the node's own target. A failure does not fail the backup.
+func (n *Node) pruneBackups(ctx context.Context, o backup.Options) {
+	deleted, err := backup.Prune(ctx, n.info, o, n.cfg.BackupKeep)
+	if deleted > 0 {
+		n.cfg.Logger.InfoContext(ctx, "old backups deleted", slog.String("dir", n.backups.target.String()), slog.Int("backups", deleted))
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	if err != nil {
+		n.cfg.Logger.ErrorContext(ctx, "deleting old backups failed", slog.String("dir", n.backups.target.String()), slog.Any("err", err))
+		err = fmt.Errorf("old backups are not deleted: %w", err)
+	}
+	n.backups.state.update(func() { n.backups.state.pruneErr = err })
+}
+
+// backupOptions returns the options with which the node reads or writes a target. The caller must
+// call release when it has finished with them.
+func (n *Node) backupOptions(target backupTarget) (o backup.Options, release func(), err error) {
+	o = backup.Options{FS: n.env.FS, Gentle: true, Node: n.cfg.Node}
+	if o.Source, err = n.backupSource(); err != nil {
+		return o, nil, err
+	}
+	release, err = target.open(&o)
+	return o, release, err
+}
+
+// backupSource returns backup.Options.Source for the node's store.
+func (n *Node) backupSource() (string, error) {
+	b := &n.backups
+	b.sourceMu.Lock()
+	defer b.sourceMu.Unlock()
+	var err error
+	if b.source == "" && n.cfg.Store == StoreEmbedded && n.env.Store == nil {
+		b.source, err = backup.SourceOf(n.env.FS, n.cfg.DataDir)
+	}
+	return b.source, err
+}
+
+func writeBackup(ctx context.Context, store backedUp, o backup.Options, progress func(done, total int64)) (_ *backup.Backup, added int64, _ error) {
 	if progress != nil {
 		o.Progress = func(p backup.Progress) { progress(p.Bytes, p.Total) }
 	}
 	o.Extended = func(ctx context.Context) (bool, error) { return actors.HasCollections(ctx, store) }
-	made, added, err := backup.Write(ctx, store, o)
-	if err != nil {
-		return Backup{}, err
-	}
-	return Backup{Path: made.Dir, MadeAt: made.MadeAt, Bytes: made.Bytes, NewBytes: added}, nil
+	return backup.Write(ctx, store, o)
+}
+
+func describeBackup(b *backup.Backup, added int64) Backup {
+	return Backup{Path: b.Dir, MadeAt: b.MadeAt, Bytes: b.Bytes, NewBytes: added}
 }
 
 // noBackups returns the error for a store that Quern cannot back up.
@@ -86,6 +152,16 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 	if f, err := replicated.Inspect(data); err == nil && f.Store == StoreReplicated {
 		return Backup{}, fmt.Errorf("%w: %s is one replica of a replicated store and may be missing the latest writes: run quern backup without --data to back up through a running node", ErrConfig, data)
 	}
+	target, err := parseTarget(dir)
+	if err != nil {
+		return Backup{}, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	o := backup.Options{TakeOver: true}
+	release, err := target.open(&o)
+	if err != nil {
+		return Backup{}, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	defer release()
 	store, err := embedded.Open(ctx, embedded.Options{Dir: data, BeforeCreate: func() error {
 		return fmt.Errorf("%w: %s contains no node data", ErrConfig, data)
 	}})
@@ -96,20 +172,36 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 		return Backup{}, err
 	}
 	defer func() { err = errors.Join(err, store.Close(context.WithoutCancel(ctx))) }()
-	return writeBackup(ctx, store, backup.Options{Dir: dir}, progress)
+	if o.Source, err = backup.SourceOf(vfs.Default, data); err != nil {
+		return Backup{}, err
+	}
+	made, added, err := writeBackup(ctx, store, o, progress)
+	if err != nil {
+		return Backup{}, err
+	}
+	return describeBackup(made, added), nil
 }
 
-// backups tracks the backups started by remote callers.
+// backups tracks the backups started by remote callers and by the schedule.
 type backups struct {
+	target backupTarget // Config.BackupDir
+	state  backupState
+
+	unschedule func() // nil until the schedule has started
+	scheduling sync.WaitGroup
+
+	sourceMu sync.Mutex
+	source   string // see backupSource
+
 	mu  sync.Mutex
 	job *backupJob // the most recent backup
 }
 
-// backupJob is a backup that runs in the background while a caller polls it.
+// backupJob is a backup that runs in the background, on the schedule or while a caller polls it.
 type backupJob struct {
 	id, dir   string
 	cancel    context.CancelFunc
-	idleTimer *time.Timer // cancels the backup if no caller polls it
+	idleTimer *time.Timer // cancels the backup if no caller polls it; stopped for a scheduled backup
 	done      chan struct{}
 
 	mu          sync.Mutex // guards the fields below
@@ -127,11 +219,11 @@ func (n *Node) BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBac
 	if n.cfg.BackupDir == "" {
 		return nil, failure.New(failure.UnknownMethod, "backups are disabled on this node: start it with --backup-dir DIR")
 	}
-	dir, err := dirBelow(n.cfg.BackupDir, in.GetFolder())
+	target, err := n.backups.target.below(in.GetFolder())
 	if err != nil {
 		return nil, err
 	}
-	job, err := n.backups.find(in.GetId(), dir, func() *backupJob { return n.beginBackup(store, dir) }) //nolint:contextcheck // the backup outlives the call
+	job, err := n.backups.find(in.GetId(), target.String(), func() *backupJob { return n.beginBackup(context.Background(), store, target, false) }) //nolint:contextcheck // the backup outlives the call
 	if err != nil {
 		return nil, err
 	}
@@ -169,6 +261,25 @@ func (b *backups) find(id, dir string, begin func() *backupJob) (*backupJob, err
 	return b.job, nil
 }
 
+// ifIdle starts a backup, unless one is running. In that case it returns nil.
+func (b *backups) ifIdle(begin func() *backupJob) *backupJob {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.job != nil && !b.job.ended() {
+		return nil
+	}
+	b.job = begin()
+	return b.job
+}
+
+// stopSchedule ends the schedule and its backup, and waits for both to exit.
+func (b *backups) stopSchedule() {
+	if b.unschedule != nil {
+		b.unschedule()
+		b.scheduling.Wait()
+	}
+}
+
 // stop cancels the running backup, if any, and waits for it to exit.
 func (b *backups) stop() {
 	b.mu.Lock()
@@ -179,14 +290,18 @@ func (b *backups) stop() {
 	}
 }
 
-func (n *Node) beginBackup(store backedUp, dir string) *backupJob {
-	ctx, cancel := context.WithCancel(context.Background())
+func (n *Node) beginBackup(ctx context.Context, store backedUp, target backupTarget, scheduled bool) *backupJob {
+	ctx, cancel := context.WithCancel(ctx)
+	dir := target.String()
 	job := &backupJob{id: rand.Text(), dir: dir, cancel: cancel, idleTimer: time.AfterFunc(backupIdleTimeout, cancel), done: make(chan struct{})}
+	if scheduled {
+		job.idleTimer.Stop()
+	}
 	go func() {
 		defer cancel()
 		defer close(job.done)
 		defer job.idleTimer.Stop()
-		made, err := writeBackup(ctx, store, backup.Options{Dir: dir, Gentle: true}, func(done, total int64) {
+		made, err := n.backUp(ctx, store, target, scheduled, func(done, total int64) {
 			job.mu.Lock()
 			job.bytes, job.size = done, total
 			job.mu.Unlock()
@@ -194,11 +309,14 @@ func (n *Node) beginBackup(store backedUp, dir string) *backupJob {
 		job.mu.Lock()
 		job.made, job.err = made, err
 		job.mu.Unlock()
-		if err != nil {
+		switch {
+		case err == nil:
+			n.cfg.Logger.InfoContext(ctx, "backup completed", slog.String("path", made.Path), slog.Int64("bytes", made.Bytes), slog.Int64("new_bytes", made.NewBytes))
+		case scheduled && ctx.Err() != nil:
+			n.cfg.Logger.InfoContext(ctx, "scheduled backup interrupted", slog.String("dir", dir))
+		default:
 			n.cfg.Logger.ErrorContext(ctx, "backup failed", slog.String("dir", dir), slog.Any("err", err))
-			return
 		}
-		n.cfg.Logger.InfoContext(ctx, "backup completed", slog.String("path", made.Path), slog.Int64("bytes", made.Bytes), slog.Int64("new_bytes", made.NewBytes))
 	}()
 	return job
 }
@@ -235,40 +353,4 @@ func (j *backupJob) response() (*quernv1.MaintenanceServiceBackupResponse, error
 	return &quernv1.MaintenanceServiceBackupResponse{
 		Id: j.id, Bytes: uint64(j.bytes), TotalBytes: uint64(j.size), Done: ended, Path: j.made.Path, NewBytes: uint64(j.made.NewBytes),
 	}, nil
-}
-
-// dirBelow resolves the directory name given by a caller. The directory must be inside base, and
-// the path from base must not contain symbolic links.
-func dirBelow(base, name string) (string, error) {
-	if err := cmp.Or(localpath.Check(base), localpath.Check(name)); err != nil {
-		return "", failure.Wrap(err, failure.InvalidField, "%v", err)
-	}
-	base, err := filepath.Abs(base)
-	if err != nil {
-		return "", fmt.Errorf("node: --backup-dir: %w", err)
-	}
-	below := name
-	if filepath.IsAbs(name) {
-		if below, err = filepath.Rel(base, name); err != nil {
-			below = ".."
-		}
-	}
-	below = filepath.Clean(below)
-	if !filepath.IsLocal(below) {
-		return "", failure.New(failure.InvalidField, "%q is outside %s, this node's backup directory (--backup-dir)", name, base)
-	}
-	path := base
-	for part := range strings.SplitSeq(below, string(filepath.Separator)) {
-		path = filepath.Join(path, part)
-		info, err := os.Lstat(path)
-		switch {
-		case errors.Is(err, fs.ErrNotExist):
-			return filepath.Join(base, below), nil
-		case err != nil:
-			return "", failure.Wrap(err, failure.InvalidField, "%v", err)
-		case path != base && !info.IsDir():
-			return "", failure.New(failure.InvalidField, "%s is a symbolic link or a file: choose a directory inside %s", path, base)
-		}
-	}
-	return path, nil
 }

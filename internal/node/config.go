@@ -62,6 +62,8 @@ type Config struct {
 	TaskLimit               int
 	MinFreeBytes            int64
 	BackupDir               string
+	BackupEvery             time.Duration
+	BackupKeep              int
 	Kinds                   []*grains.Kind
 	Interceptors            []grains.Interceptor
 	Paused                  bool
@@ -131,6 +133,9 @@ func (c Config) validate() error {
 	if err := c.validateTLS(); err != nil {
 		return err
 	}
+	if err := c.validateBackups(); err != nil {
+		return err
+	}
 	if _, err := server.ParseOrigins(c.AllowOrigins); err != nil {
 		return err
 	}
@@ -155,8 +160,6 @@ func (c Config) validate() error {
 		return errors.New("secure mode requires TLS to Consul unless the agent is on this machine: prefix its address with https://")
 	case c.Access != "" && c.clustered() && c.TLSCert == "":
 		return errors.New("in a cluster, an access file requires node certificates: without them any client could act as a node")
-	case c.BackupDir != "" && c.Store != StoreEmbedded && c.Store != StoreReplicated:
-		return errors.New("backups of a running node require the embedded or replicated store; for PostgreSQL, use its own tools")
 	case slices.ContainsFunc(c.Interceptors, func(i grains.Interceptor) bool { return i == nil }):
 		return errors.New("an element of Interceptors is nil")
 	case c.ResidentLimit < 0:
@@ -169,6 +172,23 @@ func (c Config) validate() error {
 		return fmt.Errorf("invalid limit of followers %d: must not be negative", c.MaxFollowers)
 	case c.IdempotencyRetention != 0 && c.IdempotencyRetention < minRetention:
 		return fmt.Errorf("invalid idempotency retention %v: must be at least %v", c.IdempotencyRetention, minRetention)
+	default:
+		return nil
+	}
+}
+
+// validateBackups checks the settings that concern backups.
+func (c Config) validateBackups() error {
+	used := c.BackupDir != "" || c.BackupEvery != 0 || c.BackupKeep != 0
+	switch {
+	case used && c.Store != StoreEmbedded && c.Store != StoreReplicated:
+		return errors.New("backups of a running node require the embedded or replicated store; for PostgreSQL, use its own tools")
+	case c.BackupEvery != 0 && c.BackupEvery < minBackupEvery:
+		return fmt.Errorf("invalid backup interval %v: must be at least %v", c.BackupEvery, minBackupEvery)
+	case c.BackupKeep < 0:
+		return fmt.Errorf("invalid number of backups to keep %d: must not be negative", c.BackupKeep)
+	case used && c.BackupDir == "":
+		return errors.New("BackupEvery and BackupKeep need a target: set BackupDir")
 	default:
 		return nil
 	}

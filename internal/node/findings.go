@@ -202,7 +202,7 @@ func clusterFindings(s *quernv1.ClusterServiceStatusResponse) (found []*quernv1.
 			add(false, "", "", "Run a binary that includes this kind on every node.", "only %d of %d nodes serve the kind %s", kinds[kind], up, kind)
 		}
 	}
-	return found
+	return append(found, backupFindings(s.GetNodes())...)
 }
 
 // notAnswering returns the finding for a node that is healthy according to Consul but does not

@@ -75,6 +75,9 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 	log := new(recentLog)
 	cfg.Logger = log.remember(cfg.Logger)
 	n := &Node{cfg: cfg, log: log, kinds: kinds, env: env.withDefaults(), store: env.Store, incarnation: cluster.NewIncarnation(), closed: make(chan struct{})}
+	if n.backups.target, err = cfg.ownTarget(); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
 	n.tracer = n.newTracer()
 	if n.certs, err = cfg.openCertificates(); err != nil { //nolint:contextcheck // they last until Close
 		return nil, err
@@ -109,12 +112,16 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		}
 	}
 	n.info = n.store.Info()
+	if n.member != nil && n.member.replica != nil {
+		n.backups.source = fmt.Sprintf("%016x", n.member.record().Founders[0])
+	}
 	if err := n.start(ctx); err != nil {
 		// Clean up even if ctx has ended.
 		undo, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 		defer cancel()
 		return nil, errors.Join(err, n.stop(undo))
 	}
+	n.startBackups(ctx)
 	return n, nil
 }
 
@@ -263,6 +270,7 @@ var errClosing = errors.New("quern: the node is stopping")
 // stop stops the node's parts in the order in which a call passes through them.
 func (n *Node) stop(ctx context.Context) error {
 	var errs []error
+	n.backups.stopSchedule()
 	if n.member != nil {
 		errs = append(errs, n.member.leave(ctx))
 	}

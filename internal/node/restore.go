@@ -5,12 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/localpath"
+	"github.com/quern-io/quern/internal/s3"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded/backup"
@@ -37,12 +40,8 @@ func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Back
 
 // RestoreDataIn is like [RestoreData] for directories in the file system fsys.
 func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Backup, error) {
-	progress := func(what string) func(backup.Progress) {
-		return func(p backup.Progress) {
-			if o.Progress != nil {
-				o.Progress(what, p.Bytes, p.Total)
-			}
-		}
+	if localpath.IsBucket(from) {
+		return restoreFromBucket(ctx, fsys, from, data, o)
 	}
 	if f, err := replicated.InspectIn(fsys, from); err == nil && f.Store == StoreReplicated {
 		return recoverReplica(ctx, fsys, from, data, f.Cluster, o.DryRun)
@@ -51,20 +50,63 @@ func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o Restor
 	if b == nil {
 		return Backup{}, err
 	}
-	if err == nil {
-		err = b.Check(ctx, progress("check"))
+	if err == nil { // a restore links tables without reading them
+		err = b.Check(ctx, o.progress("check"))
 	}
-	found := Backup{Path: b.Dir, MadeAt: b.MadeAt, Bytes: b.Bytes}
+	if err == nil && !o.DryRun {
+		return describeBackup(b, 0), b.Restore(ctx, data, o.progress("restore"), revive)
+	}
+	return describeBackup(b, 0), salvage(ctx, b, data, o, err)
+}
+
+// restoreFromBucket restores the backup at an s3:// URL, or the newest backup below it. The files
+// are verified while they are downloaded.
+func restoreFromBucket(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Backup, error) {
+	at, err := s3.Parse(from)
+	if err != nil {
+		return Backup{}, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	name := ""
+	if parent, last := at.Split(); backup.IsBucketName(strings.TrimSuffix(last, backup.ManifestSuffix)) {
+		at, name = parent, strings.TrimSuffix(last, backup.ManifestSuffix)
+	}
+	bucket, err := s3.Open(at, nil)
+	if err != nil {
+		return Backup{}, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	defer bucket.Close()
+	b, err := backup.FindIn(ctx, fsys, bucket, name)
 	switch {
-	case err == nil && !o.DryRun:
-		err = b.Restore(ctx, data, progress("restore"), revive)
-	case errors.Is(err, backup.ErrDamaged) && !o.DryRun && o.Damaged != nil:
-		o.Damaged(err)
-		err = b.Salvage(ctx, data, o.Damaged, revive)
-	case errors.Is(err, backup.ErrDamaged):
-		err = fmt.Errorf("%w; use another backup, or restore the undamaged parts with quern restore --skip-damaged", err)
+	case b == nil:
+		return Backup{}, err
+	case err != nil:
+	case o.DryRun:
+		err = b.Check(ctx, o.progress("check"))
+	default:
+		err = b.Restore(ctx, data, o.progress("restore"), revive)
 	}
-	return found, err
+	return describeBackup(b, 0), salvage(ctx, b, data, o, err)
+}
+
+// salvage restores the readable parts of a backup if the given error means that the backup is
+// damaged and the options ask for it. Otherwise it returns the error.
+func salvage(ctx context.Context, b *backup.Backup, data string, o RestoreOptions, err error) error {
+	switch {
+	case !errors.Is(err, backup.ErrDamaged):
+		return err
+	case o.DryRun || o.Damaged == nil:
+		return fmt.Errorf("%w; use another backup, or restore the undamaged parts with quern restore --skip-damaged", err)
+	}
+	o.Damaged(err)
+	return b.Salvage(ctx, data, o.Damaged, revive)
+}
+
+func (o RestoreOptions) progress(what string) func(backup.Progress) {
+	return func(p backup.Progress) {
+		if o.Progress != nil {
+			o.Progress(what, p.Bytes, p.Total)
+		}
+	}
 }
 
 // recoverReplica creates a new store from a single replica after the majority of replicas has been

@@ -44,7 +44,7 @@ func (n *Node) Status(ctx context.Context) (*quernv1.ClusterServiceStatusRespons
 }
 
 // describeSelf fills in the details that only this process knows: its resource usage, paused
-// shards, shard moves, replica state and access file.
+// shards, shard moves, replica state, backups and access file.
 func (n *Node) describeSelf(to *quernv1.ClusterNode) {
 	if n.member != nil {
 		n.member.describeMoves(to)
@@ -52,6 +52,7 @@ func (n *Node) describeSelf(to *quernv1.ClusterNode) {
 	}
 	to.CpuSeconds, to.MemoryBytes = machine.CPUTime().Seconds(), machine.ResidentBytes()
 	to.ShardsPaused = uint32(n.runtime.PausedShards())
+	to.Backups = n.backupStatus()
 	if n.access != nil {
 		to.Access, to.AccessEnforced = n.access.Policy().Version, n.access.Enforced()
 	}

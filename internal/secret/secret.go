@@ -8,8 +8,8 @@ import (
 
 // passwords matches the passwords in parameters and in URLs, even if the URL is mistyped. A
 // password in a PostgreSQL URL may contain any character, including characters that URL syntax
-// does not allow in a password.
-var passwords = regexp.MustCompile(`(postgres(?:ql)?://[^\s:@/]*:)\S*(@)|(://[^\s:@/]*:)[^\s@/]*(@)|((?i:password)=)[^\s&"'` + "`" + `]+`)
+// does not allow in a password. So may an access key in an S3 URL, whose ID is hidden as well.
+var passwords = regexp.MustCompile(`(postgres(?:ql)?://[^\s:@/]*:|(?i:s3)://)\S*(@)|(://[^\s:@/]*:)[^\s@/]*(@)|((?i:password)=)[^\s&"'` + "`" + `]+`)
 
 // Hide returns text with xxxxx in place of passwords.
 func Hide(text string) string { return passwords.ReplaceAllString(text, "$1$3${5}xxxxx$2$4") }

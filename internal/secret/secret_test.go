@@ -15,6 +15,7 @@ func TestHide(t *testing.T) {
 		"postgres://u:a/b@c:d@h,i/d?x=1":                   "postgres://u:xxxxx@h,i/d?x=1",
 		"postgres://u@h/d?password=s3cret&sslpassword=b":   "postgres://u@h/d?password=xxxxx&sslpassword=xxxxx",
 		"http://u:s3cret@127.0.0.1:8500/v1":                "http://u:xxxxx@127.0.0.1:8500/v1",
+		"s3://KEYID:a/b+c@bucket/x":                        "s3://xxxxx@bucket/x",
 		"http://127.0.0.1:8500/v1/kv/a@b":                  "http://127.0.0.1:8500/v1/kv/a@b",
 		"postgres://u@h:5432/d and mail@host":              "postgres://u@h:5432/d and mail@host",
 	} {

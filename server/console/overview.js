@@ -9,7 +9,8 @@ export function overview({ findings, status, nodes, hot, written, waits, trouble
     h("section", { class: findings.length ? (findings[0].urgent ? "bad" : "warn") : "good" },
       h("div", { role: "status" }, h("h1", {}, headline(findings))),
       h("ul", { class: "findings" }, findings.map(finding)),
-      h("p", {}, summary(status, nodes, points))),
+      h("p", {}, summary(status, nodes, points)),
+      backups(status.nodes)),
     h("section", { class: "charts" },
       chart("rate", "Operations per second, last hour"),
       chart("time", "Latency, last hour")),
@@ -39,6 +40,17 @@ function summary(status, nodes, points) {
   const up = status.nodes.filter((node) => node.state !== "unreachable").length;
   return `${plural(up, "node")} ${up === 1 ? "serves" : "serve"} ${status.shardsOwned} of ${plural(status.shardsTotal, "shard")}. ` +
     `${plural(Math.round(total(nodes, "operations")), "operation")} per second${speed}.`;
+}
+
+// backups describes the newest backup that any node knows, if a node has a backup target.
+function backups(nodes) {
+  const targets = nodes.map((node) => node.backups).filter(Boolean);
+  if (!targets.length) return false;
+  const newest = targets.filter(({ last }) => last).sort((a, b) => a.ageSeconds - b.ageSeconds)[0];
+  const every = Math.max(...targets.map(({ everySeconds }) => everySeconds));
+  return h("p", { id: "backups" },
+    newest ? [`The last backup started ${lasted(newest.ageSeconds)} ago: `, name(newest.last), ". "] : "There is no backup yet. ",
+    targets.some(({ running }) => running) ? "A backup is being written." : every ? `Backups run every ${lasted(every)}.` : "No backups are scheduled.");
 }
 
 const chart = (own, title) => h("figure", {}, h("figcaption", {}, title), h("div", { "data-own": own }));

@@ -23,7 +23,7 @@ func inspect(o *Options) (datadir.State, error) {
 	switch {
 	case err != nil || state != datadir.Foreign:
 		return state, err
-	case slices.Contains(names, restoreDir):
+	case slices.Contains(names, RestoreDir):
 		return 0, fmt.Errorf("%w: a restore into %s was interrupted: run the same quern restore again", ErrForeign, o.Dir)
 	case slices.Contains(names, SnapshotFormat):
 		return 0, fmt.Errorf("%w: %s is a backup: use quern restore to create a data directory from it", ErrForeign, o.Dir)

@@ -11,8 +11,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
-// restoreDir is the subdirectory of the target directory in which a restore assembles the data.
-const restoreDir = "restore.tmp"
+// RestoreDir is the subdirectory of the target directory in which a restore assembles the data.
+const RestoreDir = "restore.tmp"
 
 // ErrNotEmpty means that the target directory of a restore already contains a store or other
 // files.
@@ -37,7 +37,7 @@ func Restore(ctx context.Context, o Options, fill func(dir string) error, prepar
 		return err
 	}
 	defer func() { err = errors.Join(asFull(err), lock.Close()) }()
-	dir := o.FS.PathJoin(o.Dir, restoreDir)
+	dir := o.FS.PathJoin(o.Dir, RestoreDir)
 	if err := clearForRestore(&o, dir); err != nil {
 		return err
 	}
@@ -79,10 +79,10 @@ func clearForRestore(o *Options, dir string) error {
 	if err != nil {
 		return fmt.Errorf("%w: %s: %w", ErrUnwritable, o.Dir, err)
 	}
-	began := slices.Contains(names, restoreDir) && !slices.Contains(names, datadir.FormatFile)
+	began := slices.Contains(names, RestoreDir) && !slices.Contains(names, datadir.FormatFile)
 	for _, name := range names {
 		switch {
-		case datadir.IsAuxiliary(name) || began && name == restoreDir:
+		case datadir.IsAuxiliary(name) || began && name == RestoreDir:
 		case began && (name == journalDir || name == statesDir): // the interrupted restore had already moved this subdirectory into place
 			if err := o.FS.RemoveAll(o.FS.PathJoin(o.Dir, name)); err != nil {
 				return fmt.Errorf("embedded: restore: %w", err)

@@ -109,7 +109,7 @@ func (s *Store) start() error {
 	if err != nil {
 		return err
 	}
-	for _, leftover := range []string{SnapshotDir, restoreDir} {
+	for _, leftover := range []string{SnapshotDir, RestoreDir} {
 		if err := s.o.FS.RemoveAll(s.o.FS.PathJoin(s.o.Dir, leftover)); err != nil {
 			return err
 		}

@@ -125,6 +125,17 @@ func TestOverview(t *testing.T) {
 	b.Shows("#away", "The node has not responded")
 }
 
+func TestBackupLine(t *testing.T) {
+	t.Parallel()
+	b := newPage(t)
+	nodes := openNodes(t, quern.Config{Shards: 1, BackupDir: t.TempDir(), BackupEvery: time.Hour}, quern.Config{Shards: 1, BackupDir: t.TempDir()})
+	b.Open("http://" + nodes[0].HTTPAddr() + "/console/")
+	b.Shows("#backups", `^The last backup started [\d mins]+ ago: .*Z\. Backups run every 1 h`)
+	b.audit("overview with a backup")
+	b.Open("http://" + nodes[1].HTTPAddr() + "/console/")
+	b.Shows("#backups", `^There is no backup yet\. No backups are scheduled\.$`)
+}
+
 // TestThousandNodes feeds the page the status of a simulated cluster with 1,000 nodes and 65,536
 // shards.
 func TestThousandNodes(t *testing.T) {

@@ -28,6 +28,7 @@ type trio struct {
 	consul string
 	dir    string
 	nodes  map[string]*quern.Node
+	adjust func(*quern.Config) // if not nil, it changes the configuration of each node
 }
 
 func newTrio(t *testing.T) *trio {
@@ -42,6 +43,9 @@ func (w *trio) config(name string) quern.Config {
 	cfg := quern.Config{Consul: w.consul, Cluster: "shop", Node: name, DataDir: filepath.Join(w.dir, name), Shards: 32}
 	if testing.Verbose() {
 		cfg.Logger = slog.New(slog.NewTextHandler(w.Output(), nil)).With(slog.String("on", name))
+	}
+	if w.adjust != nil {
+		w.adjust(&cfg)
 	}
 	return cfg
 }

@@ -44,7 +44,8 @@
 //
 // After the last fault, everything must make progress again within a time limit. The run then
 // checks the guarantees against the histories, the accounts and the replicas. If the plan included
-// a backup, the cluster is then restored from that backup and runs a second schedule.
+// a backup, the cluster is then restored from that backup and runs a second schedule. In some of the
+// other plans, the nodes write scheduled backups, and a recent one must be intact in the end.
 //
 // The faults stay within the assumptions of docs/guarantees.md. In particular, the operator
 // replaces a disk or removes a node only if the cluster's status shows that doing so is safe.

@@ -19,6 +19,8 @@ import (
 const (
 	dataDir   = "/data"
 	backupDir = "/backups"
+	// backupEvery is the interval of scheduled backups.
+	backupEvery = 10 * time.Second
 )
 
 // A machine is a computer that runs one node. The node is restarted as a new process after each
@@ -133,6 +135,9 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	}
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed
+	}
+	if w.scheduled {
+		cfg.BackupDir, cfg.BackupEvery, cfg.BackupKeep = backupDir, backupEvery, 1
 	}
 	n, err := node.OpenIn(ctx, cfg, node.Environment{
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul}, Mail: w.mail, Dedup: w.dedup,

@@ -247,6 +247,22 @@ func (o *operator) takeBackup(m *machine) bool {
 	return true
 }
 
+// checkSchedule checks that the scheduled backups go on after the faults, and that the newest one is
+// intact.
+func (o *operator) checkSchedule() bool {
+	return !o.world.scheduled || o.world.eventually("a recent backup is intact", func(ctx context.Context) error {
+		errs := []error{errors.New("no node has a recent backup")}
+		for _, m := range o.world.members() {
+			b, err := node.RestoreDataIn(ctx, m.last().files.fs, backupDir, "", node.RestoreOptions{DryRun: true})
+			if err == nil && time.Since(b.MadeAt) <= backupEvery {
+				return nil
+			}
+			errs = append(errs, err)
+		}
+		return errors.Join(errs...)
+	})
+}
+
 // restore restores the cluster from its backup, following the steps in docs/backup.md.
 func (o *operator) restore() bool {
 	w, members := o.world, o.world.members()

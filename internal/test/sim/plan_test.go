@@ -42,6 +42,7 @@ type settings struct {
 	confirmed  bool // reads are confirmed by the store
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program
+	scheduled  bool // the nodes write scheduled backups, each to its own disk
 	mail       actors.MailLimits
 	dedup      actors.DedupLimits // the field Retention is either zero or briefRetention
 	replica    replicated.Limits
@@ -109,6 +110,7 @@ func drawPlan(seed uint64) plan {
 	if seed%3 == 0 {
 		p.resident, p.budget, p.dedup.FilterBytes = 100_000, 1<<30, 0
 	}
+	p.scheduled = seed%4 == 1 && p.afterRestore == nil
 	return p
 }
 

@@ -105,6 +105,7 @@ func (w *world) round(l *load, schedule []event) bool {
 		w.operator.finishUpgrade() &&
 		l.check() &&
 		w.checkTelemetry() &&
+		w.operator.checkSchedule() &&
 		w.checkReplicasEqual()
 }
 

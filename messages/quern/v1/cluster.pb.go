@@ -277,6 +277,8 @@ type ClusterNode struct {
 	Arrivals []*ShardArrival `protobuf:"bytes,17,rep,name=arrivals,proto3" json:"arrivals,omitempty"`
 	// The node has an access file but did not respond, so access and access_enforced are empty.
 	AccessUnknown bool `protobuf:"varint,18,opt,name=access_unknown,json=accessUnknown,proto3" json:"access_unknown,omitempty"`
+	// The state of the node's backup target. Unset if the node has none or did not respond.
+	Backups       *BackupStatus `protobuf:"bytes,19,opt,name=backups,proto3" json:"backups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -437,6 +439,113 @@ func (x *ClusterNode) GetAccessUnknown() bool {
 	return false
 }
 
+func (x *ClusterNode) GetBackups() *BackupStatus {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+// BackupStatus describes a node's backup target (--backup-dir) and its schedule.
+type BackupStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The interval between scheduled backups in seconds, or 0 if the node has no schedule.
+	EverySeconds float64 `protobuf:"fixed64,1,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`
+	// The location of the newest complete backup in the target, or empty if the node knows of none.
+	Last string `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
+	// The time since that backup started, in seconds.
+	AgeSeconds float64 `protobuf:"fixed64,3,opt,name=age_seconds,json=ageSeconds,proto3" json:"age_seconds,omitempty"`
+	// The name of the node that wrote that backup, if it is known.
+	WrittenBy string `protobuf:"bytes,4,opt,name=written_by,json=writtenBy,proto3" json:"written_by,omitempty"`
+	// Whether the node is writing a backup to the target.
+	Running bool `protobuf:"varint,5,opt,name=running,proto3" json:"running,omitempty"`
+	// The number of consecutive attempts of this node that have failed.
+	Failures uint32 `protobuf:"varint,6,opt,name=failures,proto3" json:"failures,omitempty"`
+	// Why the node could not write a backup or delete old ones, or empty if it has no such problem.
+	Error         string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupStatus) Reset() {
+	*x = BackupStatus{}
+	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupStatus) ProtoMessage() {}
+
+func (x *BackupStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
+func (*BackupStatus) Descriptor() ([]byte, []int) {
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *BackupStatus) GetEverySeconds() float64 {
+	if x != nil {
+		return x.EverySeconds
+	}
+	return 0
+}
+
+func (x *BackupStatus) GetLast() string {
+	if x != nil {
+		return x.Last
+	}
+	return ""
+}
+
+func (x *BackupStatus) GetAgeSeconds() float64 {
+	if x != nil {
+		return x.AgeSeconds
+	}
+	return 0
+}
+
+func (x *BackupStatus) GetWrittenBy() string {
+	if x != nil {
+		return x.WrittenBy
+	}
+	return ""
+}
+
+func (x *BackupStatus) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
+func (x *BackupStatus) GetFailures() uint32 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
+func (x *BackupStatus) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // ShardArrival describes a group of shards that a node acquired together.
 type ShardArrival struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -455,7 +564,7 @@ type ShardArrival struct {
 
 func (x *ShardArrival) Reset() {
 	*x = ShardArrival{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	mi := &file_quern_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -467,7 +576,7 @@ func (x *ShardArrival) String() string {
 func (*ShardArrival) ProtoMessage() {}
 
 func (x *ShardArrival) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	mi := &file_quern_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -480,7 +589,7 @@ func (x *ShardArrival) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardArrival.ProtoReflect.Descriptor instead.
 func (*ShardArrival) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ShardArrival) GetShards() []uint32 {
@@ -527,7 +636,7 @@ type ShardMove struct {
 
 func (x *ShardMove) Reset() {
 	*x = ShardMove{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[6]
+	mi := &file_quern_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -539,7 +648,7 @@ func (x *ShardMove) String() string {
 func (*ShardMove) ProtoMessage() {}
 
 func (x *ShardMove) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[6]
+	mi := &file_quern_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -552,7 +661,7 @@ func (x *ShardMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardMove.ProtoReflect.Descriptor instead.
 func (*ShardMove) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ShardMove) GetShard() uint32 {
@@ -592,7 +701,7 @@ type ClusterServiceWhereRequest struct {
 
 func (x *ClusterServiceWhereRequest) Reset() {
 	*x = ClusterServiceWhereRequest{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[7]
+	mi := &file_quern_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -604,7 +713,7 @@ func (x *ClusterServiceWhereRequest) String() string {
 func (*ClusterServiceWhereRequest) ProtoMessage() {}
 
 func (x *ClusterServiceWhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[7]
+	mi := &file_quern_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -617,7 +726,7 @@ func (x *ClusterServiceWhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceWhereRequest.ProtoReflect.Descriptor instead.
 func (*ClusterServiceWhereRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ClusterServiceWhereRequest) GetKey() string {
@@ -640,7 +749,7 @@ type ClusterServiceWhereResponse struct {
 
 func (x *ClusterServiceWhereResponse) Reset() {
 	*x = ClusterServiceWhereResponse{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[8]
+	mi := &file_quern_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -652,7 +761,7 @@ func (x *ClusterServiceWhereResponse) String() string {
 func (*ClusterServiceWhereResponse) ProtoMessage() {}
 
 func (x *ClusterServiceWhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[8]
+	mi := &file_quern_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -665,7 +774,7 @@ func (x *ClusterServiceWhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceWhereResponse.ProtoReflect.Descriptor instead.
 func (*ClusterServiceWhereResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ClusterServiceWhereResponse) GetKey() string {
@@ -713,7 +822,7 @@ type ClusterServiceRoutesRequest struct {
 
 func (x *ClusterServiceRoutesRequest) Reset() {
 	*x = ClusterServiceRoutesRequest{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[9]
+	mi := &file_quern_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -725,7 +834,7 @@ func (x *ClusterServiceRoutesRequest) String() string {
 func (*ClusterServiceRoutesRequest) ProtoMessage() {}
 
 func (x *ClusterServiceRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[9]
+	mi := &file_quern_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -738,7 +847,7 @@ func (x *ClusterServiceRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceRoutesRequest.ProtoReflect.Descriptor instead.
 func (*ClusterServiceRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ClusterServiceRoutesRequest) GetVersion() uint64 {
@@ -765,7 +874,7 @@ type ClusterServiceRoutesResponse struct {
 
 func (x *ClusterServiceRoutesResponse) Reset() {
 	*x = ClusterServiceRoutesResponse{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[10]
+	mi := &file_quern_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -777,7 +886,7 @@ func (x *ClusterServiceRoutesResponse) String() string {
 func (*ClusterServiceRoutesResponse) ProtoMessage() {}
 
 func (x *ClusterServiceRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[10]
+	mi := &file_quern_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -790,7 +899,7 @@ func (x *ClusterServiceRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceRoutesResponse.ProtoReflect.Descriptor instead.
 func (*ClusterServiceRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ClusterServiceRoutesResponse) GetVersion() uint64 {
@@ -844,7 +953,7 @@ type ClusterMember struct {
 
 func (x *ClusterMember) Reset() {
 	*x = ClusterMember{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[11]
+	mi := &file_quern_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -856,7 +965,7 @@ func (x *ClusterMember) String() string {
 func (*ClusterMember) ProtoMessage() {}
 
 func (x *ClusterMember) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[11]
+	mi := &file_quern_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -869,7 +978,7 @@ func (x *ClusterMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMember.ProtoReflect.Descriptor instead.
 func (*ClusterMember) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ClusterMember) GetNode() string {
@@ -913,7 +1022,7 @@ type ShardRoute struct {
 
 func (x *ShardRoute) Reset() {
 	*x = ShardRoute{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[12]
+	mi := &file_quern_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -925,7 +1034,7 @@ func (x *ShardRoute) String() string {
 func (*ShardRoute) ProtoMessage() {}
 
 func (x *ShardRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[12]
+	mi := &file_quern_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -938,7 +1047,7 @@ func (x *ShardRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardRoute.ProtoReflect.Descriptor instead.
 func (*ShardRoute) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ShardRoute) GetShard() uint32 {
@@ -978,7 +1087,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\adurable\x18\x03 \x01(\bR\adurable\x12+\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x15.quern.v1.ClusterNodeR\x05nodes\x12!\n" +
 	"\fshards_total\x18\x05 \x01(\rR\vshardsTotal\x12!\n" +
-	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xed\x04\n" +
+	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\x9f\x05\n" +
 	"\vClusterNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -999,7 +1108,18 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\areplica\x18\x0f \x01(\tR\areplica\x12'\n" +
 	"\x0freplicas_behind\x18\x10 \x03(\tR\x0ereplicasBehind\x122\n" +
 	"\barrivals\x18\x11 \x03(\v2\x16.quern.v1.ShardArrivalR\barrivals\x12%\n" +
-	"\x0eaccess_unknown\x18\x12 \x01(\bR\raccessUnknown\"a\n" +
+	"\x0eaccess_unknown\x18\x12 \x01(\bR\raccessUnknown\x120\n" +
+	"\abackups\x18\x13 \x01(\v2\x16.quern.v1.BackupStatusR\abackups\"\xd3\x01\n" +
+	"\fBackupStatus\x12#\n" +
+	"\revery_seconds\x18\x01 \x01(\x01R\feverySeconds\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\tR\x04last\x12\x1f\n" +
+	"\vage_seconds\x18\x03 \x01(\x01R\n" +
+	"ageSeconds\x12\x1d\n" +
+	"\n" +
+	"written_by\x18\x04 \x01(\tR\twrittenBy\x12\x18\n" +
+	"\arunning\x18\x05 \x01(\bR\arunning\x12\x1a\n" +
+	"\bfailures\x18\x06 \x01(\rR\bfailures\x12\x14\n" +
+	"\x05error\x18\a \x01(\tR\x05error\"a\n" +
 	"\fShardArrival\x12\x16\n" +
 	"\x06shards\x18\x01 \x03(\rR\x06shards\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x10\n" +
@@ -1055,41 +1175,43 @@ func file_quern_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_quern_v1_cluster_proto_rawDescData
 }
 
-var file_quern_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_quern_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_quern_v1_cluster_proto_goTypes = []any{
 	(*ClusterServiceSetNodeStateRequest)(nil),  // 0: quern.v1.ClusterServiceSetNodeStateRequest
 	(*ClusterServiceSetNodeStateResponse)(nil), // 1: quern.v1.ClusterServiceSetNodeStateResponse
 	(*ClusterServiceStatusRequest)(nil),        // 2: quern.v1.ClusterServiceStatusRequest
 	(*ClusterServiceStatusResponse)(nil),       // 3: quern.v1.ClusterServiceStatusResponse
 	(*ClusterNode)(nil),                        // 4: quern.v1.ClusterNode
-	(*ShardArrival)(nil),                       // 5: quern.v1.ShardArrival
-	(*ShardMove)(nil),                          // 6: quern.v1.ShardMove
-	(*ClusterServiceWhereRequest)(nil),         // 7: quern.v1.ClusterServiceWhereRequest
-	(*ClusterServiceWhereResponse)(nil),        // 8: quern.v1.ClusterServiceWhereResponse
-	(*ClusterServiceRoutesRequest)(nil),        // 9: quern.v1.ClusterServiceRoutesRequest
-	(*ClusterServiceRoutesResponse)(nil),       // 10: quern.v1.ClusterServiceRoutesResponse
-	(*ClusterMember)(nil),                      // 11: quern.v1.ClusterMember
-	(*ShardRoute)(nil),                         // 12: quern.v1.ShardRoute
+	(*BackupStatus)(nil),                       // 5: quern.v1.BackupStatus
+	(*ShardArrival)(nil),                       // 6: quern.v1.ShardArrival
+	(*ShardMove)(nil),                          // 7: quern.v1.ShardMove
+	(*ClusterServiceWhereRequest)(nil),         // 8: quern.v1.ClusterServiceWhereRequest
+	(*ClusterServiceWhereResponse)(nil),        // 9: quern.v1.ClusterServiceWhereResponse
+	(*ClusterServiceRoutesRequest)(nil),        // 10: quern.v1.ClusterServiceRoutesRequest
+	(*ClusterServiceRoutesResponse)(nil),       // 11: quern.v1.ClusterServiceRoutesResponse
+	(*ClusterMember)(nil),                      // 12: quern.v1.ClusterMember
+	(*ShardRoute)(nil),                         // 13: quern.v1.ShardRoute
 }
 var file_quern_v1_cluster_proto_depIdxs = []int32{
 	4,  // 0: quern.v1.ClusterServiceStatusResponse.nodes:type_name -> quern.v1.ClusterNode
-	6,  // 1: quern.v1.ClusterNode.moves:type_name -> quern.v1.ShardMove
-	5,  // 2: quern.v1.ClusterNode.arrivals:type_name -> quern.v1.ShardArrival
-	11, // 3: quern.v1.ClusterServiceRoutesResponse.members:type_name -> quern.v1.ClusterMember
-	12, // 4: quern.v1.ClusterServiceRoutesResponse.routes:type_name -> quern.v1.ShardRoute
-	2,  // 5: quern.v1.ClusterService.Status:input_type -> quern.v1.ClusterServiceStatusRequest
-	7,  // 6: quern.v1.ClusterService.Where:input_type -> quern.v1.ClusterServiceWhereRequest
-	9,  // 7: quern.v1.ClusterService.Routes:input_type -> quern.v1.ClusterServiceRoutesRequest
-	0,  // 8: quern.v1.ClusterService.SetNodeState:input_type -> quern.v1.ClusterServiceSetNodeStateRequest
-	3,  // 9: quern.v1.ClusterService.Status:output_type -> quern.v1.ClusterServiceStatusResponse
-	8,  // 10: quern.v1.ClusterService.Where:output_type -> quern.v1.ClusterServiceWhereResponse
-	10, // 11: quern.v1.ClusterService.Routes:output_type -> quern.v1.ClusterServiceRoutesResponse
-	1,  // 12: quern.v1.ClusterService.SetNodeState:output_type -> quern.v1.ClusterServiceSetNodeStateResponse
-	9,  // [9:13] is the sub-list for method output_type
-	5,  // [5:9] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	7,  // 1: quern.v1.ClusterNode.moves:type_name -> quern.v1.ShardMove
+	6,  // 2: quern.v1.ClusterNode.arrivals:type_name -> quern.v1.ShardArrival
+	5,  // 3: quern.v1.ClusterNode.backups:type_name -> quern.v1.BackupStatus
+	12, // 4: quern.v1.ClusterServiceRoutesResponse.members:type_name -> quern.v1.ClusterMember
+	13, // 5: quern.v1.ClusterServiceRoutesResponse.routes:type_name -> quern.v1.ShardRoute
+	2,  // 6: quern.v1.ClusterService.Status:input_type -> quern.v1.ClusterServiceStatusRequest
+	8,  // 7: quern.v1.ClusterService.Where:input_type -> quern.v1.ClusterServiceWhereRequest
+	10, // 8: quern.v1.ClusterService.Routes:input_type -> quern.v1.ClusterServiceRoutesRequest
+	0,  // 9: quern.v1.ClusterService.SetNodeState:input_type -> quern.v1.ClusterServiceSetNodeStateRequest
+	3,  // 10: quern.v1.ClusterService.Status:output_type -> quern.v1.ClusterServiceStatusResponse
+	9,  // 11: quern.v1.ClusterService.Where:output_type -> quern.v1.ClusterServiceWhereResponse
+	11, // 12: quern.v1.ClusterService.Routes:output_type -> quern.v1.ClusterServiceRoutesResponse
+	1,  // 13: quern.v1.ClusterService.SetNodeState:output_type -> quern.v1.ClusterServiceSetNodeStateResponse
+	10, // [10:14] is the sub-list for method output_type
+	6,  // [6:10] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_cluster_proto_init() }
@@ -1103,7 +1225,7 @@ func file_quern_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_cluster_proto_rawDesc), len(file_quern_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -14,15 +14,20 @@ import (
 // chunk is the number of bytes read or written at a time.
 const chunk = 256 << 10
 
-// transfer reads the source file and returns the xxh64 of its content. If the destination path is
-// not empty, transfer also copies the file to that path and syncs the copy. After every chunk,
-// transfer calls the callback, which may block to slow the transfer down.
+// transfer is like [receive] for the content of a file.
 func transfer(ctx context.Context, fsys vfs.FS, from, to string, each func(n int64)) (sum uint64, err error) {
 	in, err := fsys.Open(from, vfs.SequentialReadsOption)
 	if err != nil {
 		return 0, err
 	}
 	defer in.Close() //nolint:errcheck // the file was only read
+	return receive(ctx, in, fsys, to, each)
+}
+
+// receive reads its input and returns the xxh64 of the content. If the destination path is not
+// empty, receive also copies the content to that path and syncs the copy. After every chunk,
+// receive calls the callback, which may block to slow the transfer down.
+func receive(ctx context.Context, in io.Reader, fsys vfs.FS, to string, each func(n int64)) (sum uint64, err error) {
 	var out vfs.File
 	if to != "" {
 		if out, err = fsys.Create(to, vfs.WriteCategoryUnspecified); err != nil {
@@ -38,7 +43,7 @@ func transfer(ctx context.Context, fsys vfs.FS, from, to string, each func(n int
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
-		n, err := io.ReadFull(in, buf)
+		n, err := readChunk(in, buf)
 		_, _ = hash.Write(buf[:n])
 		if out != nil && n > 0 {
 			if _, err := out.Write(buf[:n]); err != nil {
@@ -47,7 +52,7 @@ func transfer(ctx context.Context, fsys vfs.FS, from, to string, each func(n int
 		}
 		each(int64(n))
 		switch {
-		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+		case errors.Is(err, io.EOF):
 			if out != nil {
 				return hash.Sum64(), out.Sync()
 			}
@@ -56,6 +61,17 @@ func transfer(ctx context.Context, fsys vfs.FS, from, to string, each func(n int
 			return 0, err
 		}
 	}
+}
+
+// readChunk reads until buf is full or the reader fails. Unlike io.ReadFull, it does not report the
+// end of the input with the same error as a broken download.
+func readChunk(in io.Reader, buf []byte) (n int, err error) {
+	for n < len(buf) && err == nil {
+		var more int
+		more, err = in.Read(buf[n:])
+		n += more
+	}
+	return n, err
 }
 
 // subdirs are the subdirectories of a data directory.

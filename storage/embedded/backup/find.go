@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,13 +13,31 @@ import (
 
 // Backup is a complete backup.
 type Backup struct {
-	Dir    string
-	MadeAt time.Time
-	Files  int
-	Bytes  int64
+	// Dir is the backup's directory, or its URL if it is in a bucket.
+	Dir string
+	// MadeAt is the time in the backup's name. StartedAt is the time at which the backup started, by
+	// the clock of its writer.
+	MadeAt, StartedAt time.Time
+	// Node is the name of the node that wrote the backup, if it is known.
+	Node  string
+	Files int
+	Bytes int64
 
-	fs   vfs.FS
-	list *list
+	fs     vfs.FS
+	bucket Bucket // nil if the backup is in fs
+	list   *list
+}
+
+func newBackup(fsys vfs.FS, bucket Bucket, dir string, l *list) *Backup {
+	return &Backup{
+		Dir: dir, MadeAt: l.MadeAt, StartedAt: cmp.Or(l.StartedAt, l.MadeAt), Node: l.Node, Files: len(l.entries), Bytes: l.bytes(),
+		fs: fsys, bucket: bucket, list: l,
+	}
+}
+
+// errTorn returns the error for a manifest that is not whole.
+func errTorn(path string) error {
+	return fmt.Errorf("%w: %s has no valid footer: the backup was only partly copied, or was modified", ErrDamaged, path)
 }
 
 // Find returns the backup in dir or, if dir is not itself a backup, the newest backup inside dir.
@@ -32,11 +51,11 @@ func Find(fsys vfs.FS, dir string) (*Backup, error) {
 	l, err := readList(fsys, dir)
 	switch {
 	case err == nil:
-		b := &Backup{Dir: dir, MadeAt: l.MadeAt, Files: len(l.entries), Bytes: l.bytes(), fs: fsys, list: l}
+		b := newBackup(fsys, nil, dir, l)
 		if l.whole {
 			return b, nil
 		}
-		return b, fmt.Errorf("%w: %s has no valid footer: the backup was only partly copied, or was modified", ErrDamaged, fsys.PathJoin(dir, listFile))
+		return b, errTorn(fsys.PathJoin(dir, listFile))
 	case !errors.Is(err, ErrNone):
 		return nil, err
 	}

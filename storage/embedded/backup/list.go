@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"slices"
 	"strings"
@@ -41,9 +42,22 @@ var (
 type header struct {
 	Version int `json:"quern_backup"`
 	// Cluster is the store's id.
-	Cluster string    `json:"cluster"`
-	Shards  uint32    `json:"shards"`
-	MadeAt  time.Time `json:"made_at"`
+	Cluster string `json:"cluster"`
+	Shards  uint32 `json:"shards"`
+	// MadeAt is the time in the backup's name. It is later than the times of all earlier backups,
+	// even if the clock was set back. StartedAt is the time that the writer's clock showed.
+	MadeAt    time.Time `json:"made_at"`
+	StartedAt time.Time `json:"started_at,omitzero"`
+	// Source and Node are as in [Options]. Like StartedAt, they are missing from the backups of
+	// release 0.2.0.
+	Source string `json:"source,omitempty"`
+	Node   string `json:"node,omitempty"`
+}
+
+// sameStore reports whether two backups were made by the same store, and not merely by stores
+// that were restored from a common backup.
+func (h *header) sameStore(other *header) bool {
+	return h.Cluster == other.Cluster && (h.Source == other.Source || h.Source == "" || other.Source == "")
 }
 
 // entry describes one file of a backup.
@@ -55,7 +69,11 @@ type entry struct {
 	Sum string `json:"xxh64"`
 	// Changed is the modification time of the store's original file, in Unix nanoseconds.
 	Changed int64 `json:"changed"`
+	// In is set only in a bucket. It is the name of the backup that uploaded the file.
+	In string `json:"in,omitempty"`
 }
+
+func (e *entry) isTable() bool { return strings.HasSuffix(e.Name, ".sst") }
 
 // inside reports whether the entry's path stays inside a data directory.
 func (e *entry) inside() bool {
@@ -63,7 +81,8 @@ func (e *entry) inside() bool {
 	if !found {
 		subdir, name = subdirs[0], e.Name
 	}
-	return slices.Contains(subdirs, subdir) && name != "" && !strings.HasPrefix(name, ".") && !strings.ContainsAny(name, "/\\:\x00") && e.Bytes >= 0
+	return slices.Contains(subdirs, subdir) && name != "" && !strings.HasPrefix(name, ".") && !strings.ContainsAny(name, "/\\:\x00") && e.Bytes >= 0 &&
+		(e.In == "" || IsBucketName(e.In))
 }
 
 // footer is the last line of a manifest.
@@ -102,8 +121,17 @@ func readList(fsys vfs.FS, dir string) (*list, error) {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // the file was only read
+	l, err := parseList(f, path)
+	if err == nil && l.Version == 0 {
+		return nil, fmt.Errorf("%w in %s", ErrNone, dir)
+	}
+	return l, err
+}
+
+// parseList parses the manifest that is stored at path. An empty manifest has version 0.
+func parseList(r io.Reader, path string) (*list, error) {
 	l, sum := new(list), xxhash.New()
-	lines := bufio.NewScanner(f)
+	lines := bufio.NewScanner(r)
 	for n := 0; lines.Scan(); n++ {
 		line := lines.Bytes()
 		var last footer
@@ -124,7 +152,7 @@ func readList(fsys vfs.FS, dir string) (*list, error) {
 		default:
 			var e entry
 			if json.Unmarshal(line, &e) != nil || e.Sum == "" {
-				return l, nil // the last line is torn
+				return l, nil //nolint:nilerr // the last line is torn
 			}
 			if !e.inside() {
 				return nil, fmt.Errorf("%w: %s lists the file %q, which cannot be part of a backup", ErrDamaged, path, e.Name)
@@ -137,15 +165,12 @@ func readList(fsys vfs.FS, dir string) (*list, error) {
 	if err := lines.Err(); err != nil {
 		return nil, fmt.Errorf("backup: read %s: %w", path, err)
 	}
-	if l.Version == 0 {
-		return nil, fmt.Errorf("%w in %s", ErrNone, dir)
-	}
 	return l, nil
 }
 
 // listWriter writes a manifest line by line.
 type listWriter struct {
-	file  vfs.File
+	to    io.Writer
 	sum   *xxhash.Digest
 	files int
 }
@@ -157,7 +182,7 @@ func (w *listWriter) add(line any) error {
 	}
 	b = append(b, '\n')
 	_, _ = w.sum.Write(b)
-	if _, err := w.file.Write(b); err != nil { // Write may modify b, so b is hashed first
+	if _, err := w.to.Write(b); err != nil { // Write may modify b, so b is hashed first
 		return fmt.Errorf("backup: write manifest: %w", err)
 	}
 	if _, ok := line.(entry); ok {
@@ -166,13 +191,5 @@ func (w *listWriter) add(line any) error {
 	return nil
 }
 
-// end writes the footer and syncs the manifest.
-func (w *listWriter) end() error {
-	if err := w.add(footer{Files: w.files, Sum: sumText(w.sum.Sum64())}); err != nil {
-		return err
-	}
-	if err := w.file.Sync(); err != nil {
-		return fmt.Errorf("backup: sync manifest: %w", err)
-	}
-	return nil
-}
+// end writes the footer.
+func (w *listWriter) end() error { return w.add(footer{Files: w.files, Sum: sumText(w.sum.Sum64())}) }

@@ -5,7 +5,10 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"strings"
+	"io"
+	"io/fs"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -17,24 +20,58 @@ func (b *Backup) Check(ctx context.Context, progress func(Progress)) error {
 	p := Progress{Total: b.Bytes}
 	var bad []error
 	for _, e := range b.list.entries {
-		path := pathAt(b.fs, b.Dir, e.Name)
-		sum, err := transfer(ctx, b.fs, path, "", func(n int64) {
+		err := b.read(ctx, e, "", func(n int64) {
 			p.Bytes += n
 			progress(p)
 		})
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
+		case errors.Is(err, ErrDamaged):
+			bad = append(bad, err)
+		case err != nil && b.bucket != nil: // the server or the network has failed
+			return err
 		case err != nil:
 			bad = append(bad, fmt.Errorf("%w: %w", ErrDamaged, err))
-		case sumText(sum) != e.Sum:
-			bad = append(bad, fmt.Errorf("%w: %s has changed", ErrDamaged, path))
 		}
 	}
 	return errors.Join(bad...)
 }
 
-// Restore creates a data directory from the backup; see [embedded.Restore].
+// read reads a file of the backup as [receive] does. It returns ErrDamaged if the file is missing
+// or modified.
+func (b *Backup) read(ctx context.Context, e entry, to string, each func(n int64)) error {
+	var (
+		in   io.ReadCloser
+		path string
+		err  error
+	)
+	if b.bucket != nil {
+		path = urlOf(b.bucket, e.key())
+		in, err = b.bucket.Get(ctx, e.key())
+	} else {
+		path = pathAt(b.fs, b.Dir, e.Name)
+		in, err = b.fs.Open(path, vfs.SequentialReadsOption)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+	if err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	defer in.Close() //nolint:errcheck // the file was only read
+	sum, err := receive(ctx, in, b.fs, to, each)
+	if err != nil {
+		return fmt.Errorf("backup: read %s: %w", path, err)
+	}
+	if sumText(sum) != e.Sum {
+		return fmt.Errorf("%w: %s has changed", ErrDamaged, path)
+	}
+	return nil
+}
+
+// Restore creates a data directory from the backup; see [embedded.Restore]. It verifies the
+// checksums of the files that it copies or downloads, but not of the tables that it hard-links.
 func (b *Backup) Restore(ctx context.Context, dir string, progress func(Progress), prepare func(context.Context, storage.Store) error) error {
 	fill := func(in string) error { return b.fill(ctx, in, progress) }
 	return embedded.Restore(ctx, embedded.Options{Dir: dir, FS: b.fs}, fill, prepare)
@@ -50,11 +87,36 @@ func (b *Backup) Salvage(ctx context.Context, dir string, bad func(error), prepa
 	}
 	o := embedded.Options{Dir: dir, FS: b.fs, ClusterID: [16]byte(id), Shards: b.list.Shards}
 	return embedded.Restore(ctx, o, nil, func(ctx context.Context, s storage.Store) error {
-		if err := embedded.Salvage(ctx, b.fs, b.Dir, s, bad); err != nil {
+		from := b.Dir
+		if b.bucket != nil {
+			from = b.fs.PathJoin(dir, embedded.RestoreDir, "download")
+			if err := b.downloadTables(ctx, from, bad); err != nil {
+				return err
+			}
+		}
+		if err := embedded.Salvage(ctx, b.fs, from, s, bad); err != nil {
 			return err
 		}
 		return prepare(ctx, s)
 	})
+}
+
+// downloadTables copies the backup's tables into dir, including the damaged ones.
+func (b *Backup) downloadTables(ctx context.Context, dir string, bad func(error)) error {
+	if err := clearSubdirs(b.fs, dir, nil); err != nil {
+		return err
+	}
+	for _, e := range b.list.entries {
+		if !e.isTable() {
+			continue
+		}
+		if err := b.read(ctx, e, pathAt(b.fs, dir, e.Name), func(int64) {}); errors.Is(err, ErrDamaged) {
+			bad(err)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // fill puts the backup's files into dir. It keeps intact files that are already in dir. Tables are
@@ -79,7 +141,7 @@ func (b *Backup) fill(ctx context.Context, dir string, progress func(Progress)) 
 }
 
 func (b *Backup) restoreFile(ctx context.Context, dir string, e entry) error {
-	from, to := pathAt(b.fs, b.Dir, e.Name), pathAt(b.fs, dir, e.Name)
+	to := pathAt(b.fs, dir, e.Name)
 	none := func(int64) {}
 	if info, err := b.fs.Stat(to); err == nil && info.Size() == e.Bytes {
 		if sum, err := transfer(ctx, b.fs, to, "", none); err == nil && sumText(sum) == e.Sum {
@@ -89,15 +151,8 @@ func (b *Backup) restoreFile(ctx context.Context, dir string, e entry) error {
 	if err := b.fs.RemoveAll(to); err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
-	if strings.HasSuffix(e.Name, ".sst") && b.fs.Link(from, to) == nil {
+	if b.bucket == nil && e.isTable() && b.fs.Link(pathAt(b.fs, b.Dir, e.Name), to) == nil {
 		return nil
 	}
-	sum, err := transfer(ctx, b.fs, from, to, none)
-	if err != nil {
-		return fmt.Errorf("backup: %w", err)
-	}
-	if sumText(sum) != e.Sum {
-		return fmt.Errorf("%w: %s has changed", ErrDamaged, from)
-	}
-	return nil
+	return b.read(ctx, e, to, none)
 }

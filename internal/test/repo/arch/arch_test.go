@@ -80,6 +80,8 @@ var confined = []struct {
 	{"go.opentelemetry.io/otel/exporters", []string{"serve"}, "a program that embeds a node chooses its own exporters"},
 	{"go.etcd.io/raft", []string{"storage/replicated"}, "other code must use the storage.Store interface"},
 	{"github.com/netresearch/go-cron", []string{"internal/schedule"}, "only package schedule handles daylight saving time correctly"},
+	{"internal/s3", []string{"internal/node", "internal/test"}, "only backups use buckets, and a client must stay small"},
+	{"github.com/minio/minio-go", []string{"internal/s3", "internal/test"}, "only package s3 keeps access keys out of errors"},
 	{"github.com/jackc/pgx", []string{"storage/postgres"}, "other code must use the storage.Store interface"},
 	{"database/sql", []string{"storage/postgres"}, "other code must use the storage.Store interface"},
 	{"google.golang.org/grpc", []string{"messages", "server", "client", "cluster", "internal/wire", "bench/peers"}, "handles and kinds must not depend on a transport"},
@@ -109,7 +111,7 @@ var stateful = []string{"sync", "log", "log/slog"}
 // This variable lists the packages that a package must not import, either directly or through
 // other packages of this module.
 var unlinked = map[string][]string{
-	"client":  {"actors", "storage", "cluster", "github.com/asynkron/protoactor-go", "github.com/cockroachdb/pebble"},
+	"client":  {"actors", "storage", "cluster", "github.com/asynkron/protoactor-go", "github.com/cockroachdb/pebble", "github.com/minio/minio-go"},
 	"handles": {"actors", "storage", "cluster"},
 	"grains":  {"actors", "storage", "cluster", "server"},
 	".":       {"bench"},

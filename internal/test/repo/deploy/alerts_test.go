@@ -98,7 +98,7 @@ func room(t *testing.T) int64 {
 
 // openLone opens a single node with a low resident limit. The node's certificate and the user in
 // the node's access file both expire soon. The handler of Fault/Dawdle blocks from one scrape of the
-// node's metrics to the next.
+// node's metrics to the next. The node's backup directory cannot be created.
 func openLone(t *testing.T) (node *quern.Node, access string) {
 	t.Helper()
 	var scrapes atomic.Int64
@@ -114,7 +114,7 @@ func openLone(t *testing.T) (node *quern.Node, access string) {
 		"users: {ann: {certificate: ann, until: %s, rights: [operate]}}", time.Now().Add(48*time.Hour).Format(time.DateOnly)))
 	node = open(t, quern.Config{
 		DataDir: t.TempDir(), Shards: 8, ResidentLimit: 1000, Kinds: []*grains.Kind{faults(block)},
-		TLSCert: cert, TLSKey: key, AllowPlaintext: true, Access: access,
+		TLSCert: cert, TLSKey: key, AllowPlaintext: true, Access: access, BackupDir: filepath.Join(cert, "backups"), BackupEvery: time.Minute,
 	})
 	node.Metrics().RegisterMetricsWriter(func(io.Writer) { scrapes.Add(1) })
 	return node, access

@@ -24,6 +24,10 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_tls_lifetime_seconds", "file", "total validity period of the node's certificate, or of the CA certificate that expires first"},
 	{"quern_tls_remaining_seconds", "file", "time until the node's certificate, or the first of its CA certificates, expires"},
 
+	{"quern_backup_age_seconds", "", "time since the start of the newest complete backup in the node's `--backup-dir`, or `+Inf` if there is none; in a cluster, take the minimum"},
+	{"quern_backup_interval_seconds", "", "the value of `--backup-every`, or 0 without a schedule"},
+	{"quern_backup_failures_total", "", "failed attempts to read or write `--backup-dir`"},
+
 	{"quern_store_open", "", "1 while the store is available; 0 while it is unreachable or recovering"},
 	{"quern_store_free_bytes", "", "`embedded`, `replicated`: disk space that remains before writes are rejected"},
 	{"quern_store_append_seconds", "", "`embedded`: histogram of the time to append to the journal and sync it"},

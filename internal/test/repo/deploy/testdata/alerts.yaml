@@ -49,3 +49,19 @@ tests:
         exp_samples:
           - {labels: '{instance="three days, old"}', value: 1}
           - {labels: '{instance="previous release"}', value: 1}
+
+  - name: one recent backup is enough for a cluster
+    interval: 1m
+    input_series:
+      - {series: 'quern_backup_age_seconds{job="well", instance="writer"}', values: 4000x20}
+      - {series: 'quern_backup_age_seconds{job="well", instance="other"}', values: 90000x20}
+      - {series: 'quern_backup_interval_seconds{job="well", instance="writer"}', values: 3600x20}
+      - {series: 'quern_backup_age_seconds{job="late"}', values: 7300x20}
+      - {series: 'quern_backup_interval_seconds{job="late"}', values: 3600x20}
+      - {series: 'quern_backup_age_seconds{job="no schedule"}', values: 90000x20}
+      - {series: 'quern_backup_interval_seconds{job="no schedule"}', values: 0x20}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="QuernBackupOld", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{job="late"}', value: 1}

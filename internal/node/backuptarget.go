@@ -1,0 +1,159 @@
+package node
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/localpath"
+	"github.com/quern-io/quern/internal/s3"
+	"github.com/quern-io/quern/storage/embedded/backup"
+)
+
+// backupTarget is a place that holds backups: a directory, or a location in a bucket. The zero
+// value means no target.
+type backupTarget struct {
+	dir    string
+	bucket s3.Location // valid if dir is empty
+}
+
+// parseTarget parses a path or an s3:// URL.
+func parseTarget(text string) (t backupTarget, err error) {
+	if localpath.IsBucket(text) {
+		t.bucket, err = s3.Parse(text)
+	} else {
+		t.dir, err = text, localpath.Check(text)
+	}
+	return t, err
+}
+
+// backupTarget is like parseTarget, and also applies Secure.
+func (c Config) backupTarget(text string) (backupTarget, error) {
+	t, err := parseTarget(text)
+	if err == nil && c.Secure && t.inBucket() && !t.bucket.Secured() {
+		err = fmt.Errorf("secure mode requires TLS to the server of %s unless it is on this machine: use an https:// endpoint", t)
+	}
+	return t, err
+}
+
+// ownTarget returns the target that BackupDir names. It checks that a bucket has credentials, but
+// does not contact the server, because a node must start while that server is down.
+func (c Config) ownTarget() (backupTarget, error) {
+	if c.BackupDir == "" {
+		return backupTarget{}, nil
+	}
+	t, err := c.backupTarget(c.BackupDir)
+	if err != nil {
+		return t, err
+	}
+	if !t.inBucket() {
+		t.dir, err = filepath.Abs(t.dir)
+		return t, err
+	}
+	release, err := t.open(new(backup.Options))
+	if err == nil {
+		release()
+	}
+	return t, err
+}
+
+func (t backupTarget) inBucket() bool { return t.bucket.Bucket != "" }
+
+// String returns the target's path, or its URL without parameters.
+func (t backupTarget) String() string {
+	if t.inBucket() {
+		return t.bucket.String()
+	}
+	return t.dir
+}
+
+// is reports whether two targets are the same place.
+func (t backupTarget) is(other backupTarget) bool {
+	if t.inBucket() || other.inBucket() {
+		return t.bucket == other.bucket
+	}
+	one, errA := filepath.Abs(t.dir)
+	two, errB := filepath.Abs(other.dir)
+	return t.dir != "" && other.dir != "" && errors.Join(errA, errB) == nil && one == two
+}
+
+// open points o at the target. The caller must call release when it has finished with o.
+func (t backupTarget) open(o *backup.Options) (release func(), err error) {
+	if !t.inBucket() {
+		o.Dir = t.dir
+		return func() {}, nil
+	}
+	bucket, err := s3.Open(t.bucket, nil)
+	if err != nil {
+		return nil, err
+	}
+	o.Bucket = bucket
+	return bucket.Close, nil
+}
+
+// below resolves the name given by a remote caller. The result is inside t, so a caller cannot make
+// the node write anywhere else, or send its credentials to another server.
+func (t backupTarget) below(name string) (_ backupTarget, err error) {
+	rest, inside := strings.CutPrefix(name+"/", t.String()+"/")
+	switch {
+	case localpath.IsBucket(name) && (!t.inBucket() || !inside || strings.ContainsAny(rest, "?@")):
+		return t, failure.New(failure.InvalidField, "the URL is outside %s, this node's backup target (--backup-dir): omit the URL, or start the node with it", t)
+	case !t.inBucket():
+		t.dir, err = dirBelow(t.dir, name)
+		return t, err
+	case localpath.IsBucket(name):
+		name = rest
+	case strings.HasPrefix(name, "/"):
+		return t, failure.New(failure.InvalidField, "%q is outside %s, this node's backup target (--backup-dir)", name, t)
+	default:
+		err = localpath.Check(name)
+	}
+	if err == nil {
+		t.bucket, err = t.bucket.Below(name)
+	}
+	if err != nil {
+		return t, failure.Wrap(err, failure.InvalidField, "%v", err)
+	}
+	return t, nil
+}
+
+// dirBelow resolves the directory name given by a caller. The directory must be inside base, and
+// the path from base must not contain symbolic links.
+func dirBelow(base, name string) (string, error) {
+	if err := cmp.Or(localpath.Check(base), localpath.Check(name)); err != nil {
+		return "", failure.Wrap(err, failure.InvalidField, "%v", err)
+	}
+	base, err := filepath.Abs(base)
+	if err != nil {
+		return "", fmt.Errorf("node: --backup-dir: %w", err)
+	}
+	below := name
+	if filepath.IsAbs(name) {
+		if below, err = filepath.Rel(base, name); err != nil {
+			below = ".."
+		}
+	}
+	below = filepath.Clean(below)
+	if !filepath.IsLocal(below) {
+		return "", failure.New(failure.InvalidField, "%q is outside %s, this node's backup directory (--backup-dir)", name, base)
+	}
+	path := base
+	for part := range strings.SplitSeq(below, string(filepath.Separator)) {
+		path = filepath.Join(path, part)
+		info, err := os.Lstat(path)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			return filepath.Join(base, below), nil
+		case err != nil:
+			return "", failure.Wrap(err, failure.InvalidField, "%v", err)
+		case path != base && !info.IsDir():
+			return "", failure.New(failure.InvalidField, "%s is a symbolic link or a file: choose a directory inside %s", path, base)
+		}
+	}
+	return path, nil
+}

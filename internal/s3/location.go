@@ -1,0 +1,103 @@
+package s3
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path"
+	"strings"
+
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+
+	"github.com/quern-io/quern/internal/machine"
+)
+
+// Location says where objects are kept and how to reach them.
+type Location struct {
+	// Prefix has no slash at either end, and is empty for the whole bucket.
+	Bucket, Prefix string
+
+	endpoint url.URL
+	region   string
+	instance bool // whether the credentials are those of the machine or the pod
+}
+
+var errKeyInURL = errors.New("s3: the URL must not contain an access key: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")
+
+// Parse parses s3://BUCKET/PREFIX?endpoint=URL&region=NAME&credentials=instance. The endpoint and
+// the region default to the standard AWS variables. Errors do not quote text that may be a key.
+func Parse(text string) (Location, error) {
+	if strings.Contains(text, "@") {
+		return Location{}, errKeyInURL
+	}
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme != "s3" || strings.Contains(text, "#") {
+		return Location{}, errors.New("s3: invalid URL: must have the form s3://BUCKET/PREFIX")
+	}
+	if err := s3utils.CheckValidBucketName(u.Host); err != nil || strings.Contains(u.Host, ":") {
+		return Location{}, errors.New("s3: invalid bucket name: the URL must have the form s3://BUCKET/PREFIX, and the server belongs in AWS_ENDPOINT_URL_S3")
+	}
+	l, err := Location{Bucket: u.Host}.Below(u.Path)
+	if err != nil {
+		return Location{}, err
+	}
+	query, err := url.ParseQuery(u.RawQuery)
+	for name, values := range query {
+		if len(values) > 1 || name != "endpoint" && name != "region" && name != "credentials" {
+			err = errors.ErrUnsupported
+		}
+	}
+	if err != nil {
+		return Location{}, fmt.Errorf("%s: unknown or repeated parameter: the URL accepts endpoint, region and credentials", l)
+	}
+	if l.instance = query.Has("credentials"); l.instance && query.Get("credentials") != "instance" {
+		return Location{}, fmt.Errorf("%s: the parameter credentials must be omitted or have the value instance", l)
+	}
+	if l.endpoint, err = parseEndpoint(cmp.Or(query.Get("endpoint"), variable("AWS_ENDPOINT_URL_S3"), variable("AWS_ENDPOINT_URL"))); err != nil {
+		return Location{}, fmt.Errorf("%s: %w", l, err)
+	}
+	l.region = cmp.Or(query.Get("region"), s3utils.GetRegionFromURL(l.endpoint), variable("AWS_REGION"), variable("AWS_DEFAULT_REGION"), "us-east-1")
+	return l, nil
+}
+
+func parseEndpoint(text string) (url.URL, error) {
+	if text == "" {
+		return url.URL{}, errors.New("the S3 server is not named: set AWS_ENDPOINT_URL_S3 to its address, such as https://s3.example.com, or append ?endpoint=ADDRESS to the URL")
+	}
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
+		return url.URL{}, errors.New("invalid endpoint: must be https://HOST or http://HOST, with an optional port")
+	}
+	return url.URL{Scheme: u.Scheme, Host: u.Host}, nil
+}
+
+// variable returns an environment variable without the white space that editors leave around it.
+func variable(name string) string { return strings.TrimSpace(os.Getenv(name)) }
+
+// String returns the location's URL without its parameters.
+func (l Location) String() string { return "s3://" + path.Join(l.Bucket, l.Prefix) }
+
+// Below returns the location of a slash-separated path inside l.
+func (l Location) Below(name string) (Location, error) {
+	for part := range strings.SplitSeq(name, "/") {
+		if part == ".." || strings.ContainsFunc(part, func(r rune) bool { return r < ' ' || r == '\\' }) || strings.ToValidUTF8(part, "") != part {
+			return Location{}, fmt.Errorf("invalid path %q in %s: must be UTF-8 without control characters, backslashes and ..", name, l) //nolint:revive,staticcheck // the dots are a path element
+		}
+	}
+	l.Prefix = strings.TrimPrefix(path.Join("/", l.Prefix, name), "/")
+	return l, nil
+}
+
+// Split returns the location that contains l, and the last element of l's prefix.
+func (l Location) Split() (parent Location, name string) {
+	dir, name := path.Split(l.Prefix)
+	l.Prefix = strings.TrimSuffix(dir, "/")
+	return l, name
+}
+
+// Secured reports whether requests use TLS or stay on this machine.
+func (l Location) Secured() bool {
+	return l.endpoint.Scheme == "https" || machine.LocalHost(l.endpoint.Hostname())
+}

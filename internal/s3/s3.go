@@ -1,0 +1,136 @@
+// Package s3 reads and writes objects on an S3-compatible server.
+//
+// The package contacts only the server that its user names; there is no default endpoint. It takes
+// access keys from the standard AWS variables and the standard credentials file, and asks a
+// metadata service for credentials only if the URL says credentials=instance. No error contains
+// a key.
+package s3
+
+import (
+	"context"
+	"crypto/md5" //nolint:gosec // S3 defines Content-MD5 as a check against transmission errors
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"strings"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+)
+
+const (
+	// attempts is how often a request is sent before it fails.
+	attempts = 5
+	// longestMessage limits the text of an error, which may be a proxy's whole error page.
+	longestMessage = 400
+)
+
+// Bucket gives access to the objects below a [Location]. Keys are relative to the location's
+// prefix. The methods may be called concurrently.
+type Bucket struct {
+	at        Location
+	client    *minio.Core
+	keys      *redactor
+	transport *http.Transport
+}
+
+// Open returns a client for a location. It checks that an access key is configured, but sends no
+// request. A nil dial means the machine's network.
+func Open(at Location, dial DialFunc) (*Bucket, error) {
+	b := &Bucket{at: at, keys: &redactor{Provider: static{}}}
+	var err error
+	if at.instance {
+		b.keys.Provider = &credentials.IAM{}
+	} else if _, err = staticKey(); err != nil {
+		return nil, fmt.Errorf("%s: %w", at, err)
+	}
+	if b.transport, err = newTransport(dial); err != nil {
+		return nil, fmt.Errorf("%s: %w", at, err)
+	}
+	b.client, err = minio.NewCore(at.endpoint.Host, &minio.Options{
+		Creds: credentials.New(b.keys), Secure: at.endpoint.Scheme == "https", Region: at.region, Transport: b.transport, MaxRetries: attempts,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", at, err)
+	}
+	b.client.SetS3EnableDualstack(false) // the library would replace the host that the user named
+	return b, nil
+}
+
+// Close closes the bucket's idle connections.
+func (b *Bucket) Close() { b.transport.CloseIdleConnections() }
+
+// String returns the URL of the bucket's location.
+func (b *Bucket) String() string { return b.at.String() }
+
+func (b *Bucket) fullKey(key string) string { return strings.TrimPrefix(b.at.Prefix+"/"+key, "/") }
+
+// Put stores an object of up to 5 GB in one request, so an interrupted call leaves nothing behind.
+// The server verifies the content's checksums.
+func (b *Bucket) Put(ctx context.Context, key string, content io.ReaderAt, size int64) error {
+	weak, strong := md5.New(), sha256.New() //nolint:gosec // see the import
+	if _, err := io.Copy(io.MultiWriter(weak, strong), io.NewSectionReader(content, 0, size)); err != nil {
+		return b.explain(ctx, "write", key, err)
+	}
+	_, err := b.client.PutObject(ctx, b.at.Bucket, b.fullKey(key), io.NewSectionReader(content, 0, size), size,
+		base64.StdEncoding.EncodeToString(weak.Sum(nil)), hex.EncodeToString(strong.Sum(nil)), minio.PutObjectOptions{DisableContentSha256: true})
+	return b.explain(ctx, "write", key, err)
+}
+
+// Get returns the content of an object. If the object does not exist, the error is fs.ErrNotExist.
+func (b *Bucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+	content, _, _, err := b.client.GetObject(ctx, b.at.Bucket, b.fullKey(key), minio.GetObjectOptions{})
+	return content, b.explain(ctx, "read", key, err)
+}
+
+// List returns the sizes of the objects whose keys begin with dir, which is empty or ends with a
+// slash. Unless recursive is set, List omits the objects whose keys have further slashes.
+func (b *Bucket) List(ctx context.Context, dir string, recursive bool) (map[string]int64, error) {
+	sizes := make(map[string]int64)
+	for o := range b.client.ListObjectsIter(ctx, b.at.Bucket, minio.ListObjectsOptions{Prefix: b.fullKey(dir), Recursive: recursive, FetchOwner: new(false)}) {
+		if o.Err != nil {
+			return nil, b.explain(ctx, "list", dir, o.Err)
+		}
+		if !strings.HasSuffix(o.Key, "/") {
+			sizes[strings.TrimPrefix(o.Key, b.fullKey(""))] = o.Size
+		}
+	}
+	if err := ctx.Err(); err != nil { // the library ends such a listing early without an error
+		return nil, err
+	}
+	return sizes, nil
+}
+
+// Delete deletes an object if it exists.
+func (b *Bucket) Delete(ctx context.Context, key string) error {
+	err := b.explain(ctx, "delete", key, b.client.RemoveObject(ctx, b.at.Bucket, b.fullKey(key), minio.RemoveObjectOptions{}))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// explain describes a failed request. The result does not wrap err, whose text may contain a key.
+func (b *Bucket) explain(ctx context.Context, action, key string, err error) error {
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	text, response := err.Error(), minio.ToErrorResponse(err)
+	if response.Code == minio.NoSuchKey {
+		return fmt.Errorf("%s %s/%s: %w", action, b, key, fs.ErrNotExist)
+	}
+	if response.Code != "" {
+		text = response.Code + ": " + text
+	}
+	text = strings.Join(strings.Fields(b.keys.redact(text)), " ")
+	text = strings.ToValidUTF8(text[:min(len(text), longestMessage)], "")
+	return fmt.Errorf("%s %s/%s at %s: %s", action, b, key, b.at.endpoint.Host, text)
+}

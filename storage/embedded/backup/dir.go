@@ -1,0 +1,242 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"syscall"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/storage/embedded"
+	"github.com/quern-io/quern/storage/internal/files"
+)
+
+// dirWriter writes one backup to a directory.
+type dirWriter struct {
+	*writer
+
+	dir string // the backup's directory; it is renamed at the end
+	// This field holds the tables that earlier backups already contain.
+	had      map[table]storedFile
+	list     listWriter
+	listFile vfs.File
+	// These fields count the bytes stored so far, and the bytes reused from earlier backups.
+	done, kept int64
+}
+
+// storedFile is a file in the directory of a backup.
+type storedFile struct {
+	entry
+
+	dir string
+}
+
+// lockDir keeps other writers out of a directory of backups.
+func lockDir(fsys vfs.FS, dir string) (io.Closer, error) {
+	lock, err := fsys.Lock(fsys.PathJoin(dir, lockFile))
+	if err != nil {
+		return nil, fmt.Errorf("backup: %s is in use, or not writable: %w", dir, err)
+	}
+	return lock, nil
+}
+
+func writeDir(ctx context.Context, common *writer) (_ *Backup, err error) {
+	w := &dirWriter{writer: common, dir: common.FS.PathJoin(common.Dir, unfinished), had: make(map[table]storedFile)}
+	if err := files.MakeDir(w.FS, w.Dir); err != nil {
+		return nil, fmt.Errorf("backup: %w", err)
+	}
+	lock, err := lockDir(w.FS, w.Dir)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, lock.Close()) }()
+	if err := w.findPrevious(); err != nil {
+		return nil, err
+	}
+	if err := w.withSnapshot(ctx, func() error { return explain(w.write(ctx)) }); err != nil {
+		return nil, err
+	}
+	return Find(w.FS, w.dir)
+}
+
+// findPrevious records the tables of the latest backup and of any interrupted backup.
+func (w *dirWriter) findPrevious() error {
+	all, err := names(w.FS, w.Dir)
+	if err != nil {
+		return err
+	}
+	if len(all) > 0 {
+		all = all[len(all)-1:]
+		w.follow(all[0])
+	}
+	for _, name := range append(all, unfinished) {
+		dir := w.FS.PathJoin(w.Dir, name)
+		l, err := readList(w.FS, dir)
+		if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if name != unfinished || l.Cluster != w.header.Cluster {
+			if err := w.admit(&l.header, w.Dir, dir); err != nil {
+				return err
+			}
+		}
+		for _, e := range l.entries {
+			if e.isTable() {
+				w.had[e.table()] = storedFile{e, dir}
+			}
+		}
+	}
+	return nil
+}
+
+// write fills the backup's directory and gives the directory its final name.
+func (w *dirWriter) write(ctx context.Context) error {
+	found, err := w.findFiles()
+	if err != nil {
+		return err
+	}
+	kept := make(map[string]bool, len(found))
+	for _, e := range found {
+		kept[e.Name] = w.had[e.table()].dir == w.dir
+	}
+	if err := clearSubdirs(w.FS, w.dir, kept); err != nil {
+		return err
+	}
+	w.rested = time.Now()
+	rest, err := w.keep(found)
+	if err != nil {
+		return err
+	}
+	defer w.listFile.Close() //nolint:errcheck // the file is synced below
+	if !w.ownDisk() {        // on the store's own disk, tables are usually hard links and need no space
+		if err := w.checkSpace(w.size - w.done); err != nil {
+			return err
+		}
+	}
+	w.kept = w.done
+	for _, e := range rest {
+		if err := w.fetch(ctx, e); err != nil {
+			return err
+		}
+	}
+	if err := syncSubdirs(w.FS, w.dir); err != nil {
+		return err
+	}
+	if err := w.list.end(); err != nil {
+		return err
+	}
+	if err := w.listFile.Sync(); err != nil {
+		return fmt.Errorf("backup: sync manifest: %w", err)
+	}
+	name := w.FS.PathJoin(w.Dir, w.header.MadeAt.Format(nameForm))
+	if err := w.FS.Rename(w.dir, name); err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	w.dir = name
+	return syncDir(w.FS, w.Dir)
+}
+
+// keep starts the manifest with the files that can be reused, and returns the remaining files.
+func (w *dirWriter) keep(found []entry) (rest []entry, err error) {
+	temp := w.FS.PathJoin(w.dir, listTemp)
+	file, err := w.FS.Create(temp, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return nil, fmt.Errorf("backup: %w", err)
+	}
+	w.listFile, w.list = file, listWriter{to: file, sum: xxhash.New()}
+	err = w.list.add(w.header)
+	for _, e := range found {
+		if p, ok := w.had[e.table()]; err == nil && ok && w.keeps(p) {
+			err = w.list.add(p.entry)
+			w.done += e.Bytes
+			continue
+		}
+		rest = append(rest, e)
+	}
+	if err == nil {
+		err = w.FS.Rename(temp, w.FS.PathJoin(w.dir, listFile))
+	}
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return rest, nil
+}
+
+// keeps reports whether the new backup contains a file of an earlier backup, after hard-linking the
+// file into place if necessary.
+func (w *dirWriter) keeps(p storedFile) bool {
+	path := w.at(w.dir, p.Name)
+	if p.dir != w.dir && w.FS.Link(w.at(p.dir, p.Name), path) != nil {
+		return false
+	}
+	info, err := w.FS.Stat(path)
+	return err == nil && info.Size() == p.Bytes
+}
+
+// fetch puts a file of the snapshot into the backup. A table on the same disk is hard-linked; any
+// other file is copied.
+func (w *dirWriter) fetch(ctx context.Context, e entry) error {
+	from, to := w.at(w.snapshot.Dir, e.Name), w.at(w.dir, e.Name)
+	if err := w.FS.RemoveAll(to); err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	linked := e.isTable() && w.FS.Link(from, to) == nil
+	if linked {
+		to = ""
+	} else if err := w.checkSpace(e.Bytes); err != nil {
+		return err
+	}
+	done := w.done
+	sum, err := transfer(ctx, w.FS, from, to, func(n int64) {
+		w.done += n
+		w.Progress(Progress{w.done - w.kept, w.size - w.kept})
+		w.rest(ctx)
+	})
+	if err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	w.rest(ctx)
+	e.Sum = sumText(sum)
+	w.added += w.done - done
+	return w.list.add(e)
+}
+
+// checkSpace returns ErrDiskFull if the given number of bytes does not fit on the disk. On the
+// store's own disk, the store's reserve of free space must remain free as well.
+func (w *dirWriter) checkSpace(need int64) error {
+	usage, err := w.FS.GetDiskUsage(w.dir)
+	if err != nil {
+		return nil //nolint:nilerr // without a reading, a full disk shows up as a failed write
+	}
+	keep := uint64(0)
+	if w.ownDisk() {
+		keep = w.snapshot.Reserve
+	}
+	if usage.AvailBytes < uint64(need)+keep {
+		return fmt.Errorf("%w: need %d MB in %s, but only %d MB are free: delete old backups or free some space, then run the same command to resume",
+			embedded.ErrDiskFull, (uint64(need)+keep)>>20, w.Dir, usage.AvailBytes>>20)
+	}
+	return nil
+}
+
+// ownDisk reports whether the backup is on the store's disk.
+func (w *dirWriter) ownDisk() bool {
+	here, err := w.FS.Stat(w.dir)
+	there, err2 := w.FS.Stat(w.snapshot.Dir)
+	return errors.Join(err, err2) == nil && here.DeviceID() == there.DeviceID()
+}
+
+// explain adds advice to an error that was caused by a full disk.
+func explain(err error) error {
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		return fmt.Errorf("%w: %w: delete old backups or free some space, then run the same command to resume", embedded.ErrDiskFull, err)
+	}
+	return err
+}

@@ -1,0 +1,219 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// pruned is the name that a backup's directory has while it is being deleted.
+const pruned = "pruned"
+
+// shelf is a view of the backups in a directory or a bucket.
+type shelf interface {
+	// names returns the names of the backups, oldest first. It may include unfinished ones.
+	names() []string
+	// inspect reads a backup's manifest. It reports whether the backup is good, which means that it
+	// is finished and that its files exist and have the right sizes. The backup is nil if its
+	// manifest is gone or has no valid header.
+	inspect(ctx context.Context, name string) (b *Backup, good bool, err error)
+	// remove makes a backup disappear in one step, and sweep frees the space of removed backups.
+	remove(ctx context.Context, name string) error
+	sweep(ctx context.Context) error
+}
+
+// Latest returns the newest good backup in the target that o names. It returns nil if there is
+// none, or if that backup belongs to another store. Latest checks that the backup's files exist,
+// but does not read them.
+func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error) {
+	s, err := openShelf(ctx, o.withDefaults())
+	if err != nil {
+		return nil, err
+	}
+	own := o.headerOf(store)
+	for _, name := range slices.Backward(s.names()) {
+		b, good, err := s.inspect(ctx, name)
+		switch {
+		case err != nil:
+			return nil, err
+		case good && own.sameStore(&b.list.header):
+			return b, nil
+		case good:
+			return nil, nil //nolint:nilnil // no backup is a valid result
+		}
+	}
+	return nil, nil //nolint:nilnil // no backup is a valid result
+}
+
+// Prune deletes the store's backups that are older than its newest keep good backups, and returns
+// their number. It never deletes the backups of another store. It deletes nothing if keep is not
+// positive. Prune may be interrupted, and may run while other processes write or prune.
+func Prune(ctx context.Context, store storage.Info, o Options, keep int) (deleted int, err error) {
+	if o = o.withDefaults(); keep <= 0 {
+		return 0, nil
+	}
+	if o.Bucket == nil {
+		lock, lockErr := lockDir(o.FS, o.Dir)
+		if lockErr != nil {
+			return 0, lockErr
+		}
+		defer func() { err = errors.Join(err, lock.Close()) }()
+	}
+	s, err := openShelf(ctx, o)
+	if err != nil {
+		return 0, err
+	}
+	own := o.headerOf(store)
+	var old []string
+	for _, name := range slices.Backward(s.names()) {
+		b, good, err := s.inspect(ctx, name)
+		switch {
+		case err != nil:
+			return 0, err
+		case b == nil || !own.sameStore(&b.list.header):
+		case keep == 0:
+			old = append(old, name)
+		case good:
+			keep--
+		}
+	}
+	for _, name := range slices.Backward(old) {
+		if err := s.remove(ctx, name); err != nil {
+			return deleted, err
+		}
+		deleted++
+	}
+	return deleted, s.sweep(ctx)
+}
+
+func openShelf(ctx context.Context, o Options) (shelf, error) {
+	if o.Bucket == nil {
+		all, err := names(o.FS, o.Dir)
+		return &dirShelf{o, all}, err
+	}
+	// The files are listed first. A backup that finishes in between then lacks files, and is not
+	// counted as good. See also sweep.
+	sizes, err := listFiles(ctx, o.Bucket)
+	if err != nil {
+		return nil, err
+	}
+	c, err := readCatalog(ctx, o.Bucket)
+	return &bucketShelf{Options: o, catalog: c, sizes: sizes, lists: make(map[string]*list)}, err
+}
+
+type dirShelf struct {
+	Options
+
+	all []string
+}
+
+func (s *dirShelf) names() []string { return s.all }
+
+func (s *dirShelf) inspect(_ context.Context, name string) (*Backup, bool, error) {
+	dir := s.FS.PathJoin(s.Dir, name)
+	l, err := readList(s.FS, dir)
+	if errors.Is(err, ErrNone) || errors.Is(err, ErrDamaged) {
+		return nil, false, nil
+	}
+	if err != nil {
+		return nil, false, err
+	}
+	good := l.whole && !slices.ContainsFunc(l.entries, func(e entry) bool {
+		info, err := s.FS.Stat(pathAt(s.FS, dir, e.Name))
+		return err != nil || info.Size() != e.Bytes
+	})
+	return newBackup(s.FS, nil, dir, l), good, nil
+}
+
+// remove renames the backup first, so that a crash cannot leave a part of it under its name.
+func (s *dirShelf) remove(ctx context.Context, name string) error {
+	if err := errors.Join(ctx.Err(), s.sweep(ctx)); err != nil {
+		return err
+	}
+	if err := s.FS.Rename(s.FS.PathJoin(s.Dir, name), s.FS.PathJoin(s.Dir, pruned)); err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	return syncDir(s.FS, s.Dir)
+}
+
+func (s *dirShelf) sweep(context.Context) error {
+	if err := s.FS.RemoveAll(s.FS.PathJoin(s.Dir, pruned)); err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	return nil
+}
+
+type bucketShelf struct {
+	Options
+
+	catalog catalog
+	sizes   map[string]int64 // the result of listFiles
+	lists   map[string]*list // the whole manifests that have been read
+}
+
+func (s *bucketShelf) names() []string { return s.catalog.names }
+
+func (s *bucketShelf) inspect(ctx context.Context, name string) (*Backup, bool, error) {
+	l, err := getList(ctx, s.Bucket, name)
+	if err != nil && !errors.Is(err, ErrNone) && !errors.Is(err, ErrDamaged) {
+		return nil, false, err
+	}
+	if l == nil {
+		return nil, false, nil
+	}
+	if l.whole {
+		s.lists[name] = l
+	}
+	good := l.whole && s.catalog.done[name] && !slices.ContainsFunc(l.entries, func(e entry) bool { return !e.storedIn(s.sizes) })
+	return newBackup(s.FS, s.Bucket, urlOf(s.Bucket, name), l), good, nil
+}
+
+// remove deletes the manifest, which ends the backup's existence. sweep deletes the rest.
+func (s *bucketShelf) remove(ctx context.Context, name string) error {
+	return s.delete(ctx, name+ManifestSuffix)
+}
+
+func (s *bucketShelf) delete(ctx context.Context, key string) error {
+	if err := s.Bucket.Delete(ctx, key); err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	return nil
+}
+
+// sweep deletes the objects that no manifest lists. It considers only the objects that existed
+// before it lists the manifests, and an upload stores its manifest before any object.
+func (s *bucketShelf) sweep(ctx context.Context) error {
+	now, err := readCatalog(ctx, s.Bucket)
+	if err != nil {
+		return err
+	}
+	var unused []string
+	for name := range s.catalog.done {
+		if !now.has(name) {
+			unused = append(unused, name+doneSuffix)
+		}
+	}
+	for _, name := range now.names {
+		l := s.lists[name]
+		if l == nil {
+			if l, err = getList(ctx, s.Bucket, name); errors.Is(err, ErrNone) {
+				return nil // a newer upload may have relied on this manifest, so leave the work to the next call
+			} else if err != nil {
+				return fmt.Errorf("cannot tell which files are still needed: %w", err)
+			}
+		}
+		for _, e := range l.entries {
+			delete(s.sizes, e.key())
+		}
+	}
+	for _, key := range append(unused, slices.Sorted(maps.Keys(s.sizes))...) {
+		if err := s.delete(ctx, key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
