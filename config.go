@@ -145,9 +145,10 @@ type Config struct {
 	// Interceptors wrap each call, watch and follow that this node receives from a client, through a
 	// listener or through [Node.Handler]. The first interceptor is the outermost. Interceptors run
 	// after the check against Access. They do not see direct calls on the Node, the calls and messages
-	// of grains, or requests that list keys, export keys or administer the node. Give all nodes of a
-	// cluster the same interceptors, because a node does not intercept forwarded calls again. A node
-	// with interceptors runs the calls of its clients one by one instead of in batches.
+	// of grains, or requests that list keys, read many keys, export keys, manage stuck messages in bulk
+	// or administer the node. Give all nodes of a cluster the same interceptors, because a node does
+	// not intercept forwarded calls again. A node with interceptors runs the calls of its clients one
+	// by one instead of in batches.
 	Interceptors []grains.Interceptor
 	// Paused starts the node without delivering messages or reminders, which helps if the handler
 	// of a message keeps crashing the process. Every shard that the node acquires is paused as if

@@ -89,7 +89,10 @@ async function refresh() {
       known.answer ??= await activity().catch(() => undefined); // for the kinds that only other nodes serve
       if (known.found?.text !== text) known.found = await keys.find(text, keys.kindsOf(known.answer, known.declared ?? []));
     } else if (path === "/messages") {
-      if (known.stuck?.query !== String(of)) known.stuck = await messages.read(of);
+      if (known.stuck?.query !== String(of)) {
+        const page = await messages.read(of);
+        if (page.query === String(route().of)) known.stuck = page; // a slow response must not replace that of a later search
+      }
     } else {
       known.answer = { ...(await activity()), asked: Date.now() };
     }
