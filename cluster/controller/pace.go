@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"time"
 
@@ -16,6 +17,8 @@ const (
 	// minBackoff and maxBackoff bound the pause after a failed call.
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = time.Second
+	// maxJoinPause bounds the pause after an attempt to join has timed out at an overloaded agent.
+	maxJoinPause = 30 * time.Second
 	// largeFrom is the number of nodes from which a cluster is large. The nodes of a smaller cluster
 	// read every change in full and without a pause.
 	largeFrom = 8
@@ -104,6 +107,26 @@ func (ctl *Controller) campaignPause() time.Duration {
 		return campaignEvery
 	}
 	return between(0, 2*ctl.stretch(campaignEvery))
+}
+
+// joinBackoff is the pause between attempts to join.
+type joinBackoff struct {
+	backoff
+
+	overloaded time.Duration // the upper limit of the last pause after a timeout
+}
+
+// after pauses after an attempt has failed with err. It returns false if ctx has ended.
+//
+// If the attempt timed out although the authority answers other calls, the agent is overloaded. The
+// agent still makes the health check pass, and later lets it expire. Both steps are writes that
+// delay the health checks of all other members, so in a large cluster the pause grows much longer.
+func (p *joinBackoff) after(ctx context.Context, ctl *Controller, err error) bool {
+	if !ctl.large() || !errors.Is(err, context.DeadlineExceeded) || ctl.unanswered.Load() {
+		return p.wait(ctx)
+	}
+	p.overloaded = min(max(2*p.overloaded, ctl.stretch(maxBackoff)), maxJoinPause)
+	return sleep(ctx, between(0, p.overloaded), nil)
 }
 
 // keepAliveTimeout returns the timeout of the next KeepAlive, given the timeout of the last one and

@@ -1,11 +1,13 @@
 package controller_test
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -225,6 +227,52 @@ func TestLossInALargeCluster(t *testing.T) {
 				t.Errorf("the loss cost too much: %+v, served after %v, agreed after %v", c.traffic, c.served, c.agreed)
 			}
 		}
+	})
+}
+
+// busyAgent lets every attempt to join time out while busy is set, but answers all other calls.
+type busyAgent struct {
+	cluster.Authority
+
+	busy     *atomic.Bool
+	attempts *atomic.Int64
+}
+
+func (a busyAgent) Join(ctx context.Context, m cluster.Member, delay time.Duration) (cluster.Session, error) {
+	if !a.busy.Load() {
+		return a.Authority.Join(ctx, m, delay)
+	}
+	a.attempts.Add(1)
+	<-ctx.Done()
+	return "", fmt.Errorf("%w: %w", cluster.ErrUnreachable, ctx.Err())
+}
+
+// TestBusyAgent checks that the nodes of a large cluster make ever fewer attempts to join through an
+// overloaded agent, and that they all join once the agent has recovered.
+func TestBusyAgent(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		var (
+			busy     atomic.Bool
+			attempts atomic.Int64
+			nodes    []*node
+		)
+		w.authority = func(a cluster.Authority) cluster.Authority { return busyAgent{a, &busy, &attempts} }
+		for i := range 8 {
+			nodes = append(nodes, w.start(fmt.Sprint("n", i)))
+		}
+		w.settle(10*time.Second, nodes...)
+		busy.Store(true)
+		for _, n := range nodes {
+			w.consul.EndSession(w.session(n))
+		}
+		pass(5 * time.Minute)
+		// With the usual backoff, each node would make more than 50 attempts.
+		if each := attempts.Load() / 8; each > 25 {
+			t.Errorf("each node made %d attempts to join", each)
+		}
+		busy.Store(false)
+		w.settle(time.Minute, nodes...)
 	})
 }
 

@@ -36,7 +36,7 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 		if !ctl.awaitStore(ctx) || !sleep(ctx, ctl.readPause(), nil) {
 			return
 		}
-		var again backoff
+		var again joinBackoff
 		for {
 			next, err := ctl.join(ctx)
 			if err == nil {
@@ -44,7 +44,7 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 				break
 			}
 			ctl.cfg.Logger.WarnContext(ctx, "rejoining the cluster failed", slog.Any("err", err))
-			if !again.wait(ctx) {
+			if !again.after(ctx, ctl, err) {
 				return
 			}
 		}

@@ -140,13 +140,13 @@ func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (clus
 const maxJoinRetries = 5
 
 func (ctl *Controller) retryJoin(ctx context.Context) (cluster.Session, error) {
-	for again := (backoff{}); ; {
+	for again := (joinBackoff{}); ; {
 		session, err := ctl.join(ctx)
 		if err == nil {
 			return session, nil
 		}
 		ctl.cfg.Logger.WarnContext(ctx, "joining the cluster failed", slog.Any("err", err))
-		if !again.wait(ctx) {
+		if !again.after(ctx, ctl, err) {
 			return "", fmt.Errorf("controller: join: %w", errors.Join(ctx.Err(), err))
 		}
 	}
