@@ -57,7 +57,7 @@ run: build ## Start a temporary node, run a load benchmark against it and stop i
 
 .PHONY: cluster
 cluster: build consul postgres ## Start a local cluster of three nodes with Consul and PostgreSQL; Ctrl-C stops it
-	@go run ./internal/test/rig/playground bin/quern
+	@go run ./internal/test/rig/playground -servers $(or $(SERVERS),1) bin/quern
 
 ##@ Check
 
@@ -83,7 +83,7 @@ LONG = TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServer
 # Tests that use a lot of CPU time for the coverage that they add: they check other tests or the
 # tools around the node, a cheaper test covers most of the same code, or make breaking runs them.
 # make test-race does not skip them.
-COSTLY = TestOverview|TestKeyPages|TestAlertsFire|TestSecrets|TestKillExamples|TestNodeOnFullDisk|TestConformanceDisk|TestEveryWorkloadIsCleanOnAHonestTarget|TestHistoriesAreNoticed|TestGroupHistoriesAreNoticed|TestStreamFaultsAreNoticed|TestBatchFaultsAreNoticed|TestPlantedBugs|TestOmittedRulesAreNoticed|TestWorldsNotice|TestFlippedByteNotices|TestPowerCutNotices|TestCheckFindsWhatATargetDoes|TestEntryCheckFindsWhatATargetDoes|TestLockCheckFindsWhatATargetDoes|TestReleasedCommands|TestReleasedRoutes
+COSTLY = TestFirstServerWaitsForUpgrade|TestConformanceWhileMoving|TestStandbyPromoted|TestOverview|TestKeyPages|TestAlertsFire|TestSecrets|TestKillExamples|TestNodeOnFullDisk|TestConformanceDisk|TestEveryWorkloadIsCleanOnAHonestTarget|TestHistoriesAreNoticed|TestGroupHistoriesAreNoticed|TestStreamFaultsAreNoticed|TestBatchFaultsAreNoticed|TestPlantedBugs|TestOmittedRulesAreNoticed|TestWorldsNotice|TestFlippedByteNotices|TestPowerCutNotices|TestCheckFindsWhatATargetDoes|TestEntryCheckFindsWhatATargetDoes|TestLockCheckFindsWhatATargetDoes|TestReleasedCommands|TestReleasedRoutes
 
 .PHONY: sim
 sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat SEED=… until it fails (RACE=1)

@@ -87,8 +87,8 @@
 //
 // Turns do not wait for the disk. A changed grain is "dirty" until the next commit starts, and then
 // "committing" until the store returns its verdict. A reply or refusal that depends on such a state
-// waits at the gate. A shard has at most one commit in flight. One committer combines the commits
-// of all shards: at the start of a commit, the committer collects the changes from each shard that
+// waits at the gate. A shard has at most one commit in flight. One committer per lane combines the
+// commits of the lane's shards: at the start of a commit, the committer collects the changes from each shard that
 // has announced changes. There are four verdicts:
 //
 //	done     The replies are sent.

@@ -129,7 +129,7 @@ func (gt *gate) commitDue() bool {
 		return true
 	case gt.request != requested:
 		gt.request = requested
-		s.rt.committer.request(s.activation)
+		s.rt.lanes.of(s.id).request(s.activation)
 	}
 	return false
 }
@@ -148,7 +148,7 @@ func (gt *gate) submit(f *pendingCommit) {
 		return
 	}
 	gt.inFlight, gt.forced = true, false
-	gt.shard.rt.committer.enqueue(f)
+	gt.shard.rt.lanes.of(gt.shard.id).enqueue(f)
 }
 
 // committed marks the grains of the commit as durable.

@@ -17,7 +17,7 @@ type committer struct {
 	// pace is the minimum interval between commits. The interval applies only if replies do not
 	// wait for commits. Zero means committing as fast as the disk allows.
 	pace     time.Duration
-	counts   commitCounts
+	counts   *commitCounts
 	activity *activity
 
 	mu       sync.Mutex

@@ -82,8 +82,8 @@ func (r *Runtime) register(set *metrics.Set) error {
 	for _, name := range []string{"waiting_calls", "parked_calls"} { // the second name is deprecated
 		set.NewGauge(metricPrefix+name, func() float64 { return float64(r.parked.Load()) })
 	}
-	r.committer.counts.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")
-	r.committer.counts.shards = histogram.Shards(set, metricPrefix+"commit_shards")
+	r.lanes.counts.seconds = histogram.Seconds(set, metricPrefix+"commit_seconds")
+	r.lanes.counts.shards = histogram.Shards(set, metricPrefix+"commit_shards")
 	r.registerGauges(set)
 	r.registerMethods(set)
 	return nil
@@ -106,8 +106,8 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 	set.NewGauge(metricPrefix+"local_values", func() float64 { return float64(r.openLocals()) })
 	set.NewGauge(metricPrefix+"local_opens_total", func() float64 { return float64(r.localCounts.Opened.Load()) })
 	set.NewGauge(metricPrefix+"local_failures_total", func() float64 { return float64(r.localCounts.Failures.Load()) })
-	set.NewGauge(metricPrefix+"commit_records_total", func() float64 { return float64(r.committer.counts.records.Load()) })
-	set.NewGauge(metricPrefix+"commits_not_done_total", func() float64 { return float64(r.committer.counts.failed.Load()) })
+	set.NewGauge(metricPrefix+"commit_records_total", func() float64 { return float64(r.lanes.counts.records.Load()) })
+	set.NewGauge(metricPrefix+"commits_not_done_total", func() float64 { return float64(r.lanes.counts.failed.Load()) })
 }
 
 // registerMethods adds the metrics of handlers. A set cannot remove a writer, so the writer refers to

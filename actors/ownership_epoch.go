@@ -139,6 +139,10 @@ func (r *epochRaiser) raise(ctx context.Context, requests []raiseRequest) ([]rai
 	var again []raiseRequest
 	for i, result := range results {
 		q := requests[i]
+		if result.Unknown {
+			again, err = append(again, q), result.Err
+			continue
+		}
 		if !result.OK && q.raise.From == 0 {
 			q.raise.Epoch = result.Epoch + 1
 			again = append(again, q)
@@ -146,7 +150,7 @@ func (r *epochRaiser) raise(ctx context.Context, requests []raiseRequest) ([]rai
 		}
 		q.activation.post(func() { q.activation.owner.ownership.raised(q.raise.Epoch, result) })
 	}
-	return again, nil
+	return again, err
 }
 
 // RaiseEpochs ends the current activation of every serving shard. It is meant for a node that was

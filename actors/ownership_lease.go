@@ -153,7 +153,7 @@ func (o *ownership) startDraining(refusal *failure.Error) {
 	o.phase, o.refusal, s.transitions.frozen = draining, refusal, nil
 	o.ready.Store(false)
 	s.waits.failSlow(refusal)
-	s.rt.committer.commitNow()
+	s.rt.lanes.of(s.id).commitNow()
 }
 
 // runNoTurns commits the remaining changes of a frozen or draining shard, and sends the remaining
@@ -162,7 +162,7 @@ func (o *ownership) runNoTurns() {
 	s := o.shard
 	s.watches.publishNoted()
 	if s.startCommit(); s.gate.busy() {
-		s.rt.committer.commitNow()
+		s.rt.lanes.of(s.id).commitNow()
 	}
 	s.replies.release()
 	o.continueLiveRaise()

@@ -175,7 +175,7 @@ func (r *Runtime) commitShards(ctx context.Context, shards ...*shard) error {
 		s.box.post(func() { s.gate.awaitCommit(committed) })
 	}
 	for range shards {
-		r.committer.commitNow()
+		r.lanes.commitNow()
 		select {
 		case <-committed:
 		case <-ctx.Done():

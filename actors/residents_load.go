@@ -235,6 +235,7 @@ func (r *residents) failLoad(g *grain, err error) {
 	s := r.shard
 	attrs := []any{slog.String("kind", g.kind.kind.Name()), slog.Any("shard", s.id), slog.Any("err", err), slog.Any("cause", errors.Unwrap(err))}
 	switch {
+	case reported(err):
 	case !errors.Is(err, failure.StateTooNew):
 		s.rt.log.Error("cannot load grain", attrs...)
 	case !g.kind.behind: // log only once, because callers retry until the node is upgraded

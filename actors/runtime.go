@@ -239,7 +239,7 @@ type Runtime struct {
 	shards          []*shard
 	system          *pactor.ActorSystem
 	pids            []*pactor.PID
-	committer       committer
+	lanes           lanes
 	epochRaiser     epochRaiser
 	confirmer       confirmer
 	loader          loader
@@ -292,10 +292,9 @@ func New(cfg Config) (*Runtime, error) {
 	r.budget.init(&cfg, shards)
 	r.entryReads = make(chan struct{}, loaderWorkers)
 	r.limitEntryCache()
-	r.committer.store, r.committer.activity = cfg.Store, &r.activity
+	r.lanes.init(r)
 	r.calls.activity, r.activity.kinds = &r.activity, r.kinds
 	if !r.gated {
-		r.committer.pace = relaxedPace
 		r.localDelivery = cfg.Carrier == nil && cfg.Now == nil
 	}
 	r.scanner = r.newScanner(shards)
@@ -325,7 +324,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 	// The workers outlive the caller's context; Stop ends the workers.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.cancel = cancel
-	r.committer.start(ctx)
+	r.lanes.start(ctx)
 	r.epochRaiser.start(ctx)
 	if r.confirmer.witness != nil {
 		r.confirmer.start(func() { r.confirmer.check(ctx) })
@@ -490,7 +489,7 @@ func (r *Runtime) end() error {
 			err = fmt.Errorf("actors: %s did not stop: %w", pid.Id, e)
 		}
 	}
-	r.committer.group.Wait()
+	r.lanes.wait()
 	r.epochRaiser.group.Wait()
 	if r.confirmer.witness != nil {
 		r.confirmer.end()

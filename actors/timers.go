@@ -209,7 +209,9 @@ func (ts *timers) swept(page timerPage, err error) {
 	}
 	ts.inProgress = false
 	if err != nil {
-		s.rt.log.Warn("cannot read timers", slog.Any("shard", s.id), slog.Any("err", err))
+		if !reported(err) {
+			s.rt.log.Warn("cannot read timers", slog.Any("shard", s.id), slog.Any("err", err))
+		}
 		ts.again() // retry on the sweeper's next tick
 		return
 	}

@@ -188,6 +188,18 @@ func (c *Client) Backup(ctx context.Context, in *quernv1.MaintenanceServiceBacku
 	return out, c.ask(ctx, quernv1.MaintenanceService_Backup_FullMethodName, in, out)
 }
 
+// StoreStatus lists the servers of a PostgreSQL store; see StoreService.
+func (c *Client) StoreStatus(ctx context.Context) (*quernv1.StoreServiceStatusResponse, error) {
+	out := new(quernv1.StoreServiceStatusResponse)
+	return out, c.ask(ctx, quernv1.StoreService_Status_FullMethodName, new(quernv1.StoreServiceStatusRequest), out)
+}
+
+// ChangeStore changes the servers of a PostgreSQL store; see StoreService.
+func (c *Client) ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
+	out := new(quernv1.StoreServiceChangeResponse)
+	return out, c.ask(ctx, quernv1.StoreService_Change_FullMethodName, in, out)
+}
+
 // Diagnose returns troubleshooting data from the node; see MaintenanceService.
 func (c *Client) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
 	out := new(quernv1.MaintenanceServiceDiagnoseResponse)

@@ -143,6 +143,14 @@ func (*reached) BackupStep(context.Context, *quernv1.MaintenanceServiceBackupReq
 	return nil, errReached
 }
 
+func (*reached) StoreStatus(context.Context, *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error) {
+	return nil, errReached
+}
+
+func (*reached) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
+	return nil, errReached
+}
+
 func (*reached) GetKeys(context.Context, *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	return nil, errReached
 }
@@ -205,6 +213,8 @@ var rightsOf = map[string][]string{
 	"MaintenanceService/Diagnose":     {"operate"},
 	"MaintenanceService/Activity":     {"operate"},
 	"MaintenanceService/ResumeGrains": {"operate"},
+	"StoreService/Status":             {"operate"},
+	"StoreService/Change":             {"operate", "write *"},
 	"GrainService/Watch":              {"read bank.Account k"},
 	"GrainService/Follow":             {"read bank.Account k"},
 	"GrainService/Poll":               {"read bank.Account k"},
@@ -232,7 +242,7 @@ func requestOf(d protoreflect.MessageDescriptor) proto.Message {
 	}
 	m := of.New()
 	for name, value := range map[protoreflect.Name]any{
-		"key": "k", "kind": "bank.Account", "method": "Deposit", "guard": &quernv1.Guard{Lock: "g", Token: 1}, "owner": "me", "reason": "why", "prefix": "p",
+		"key": "k", "kind": "bank.Account", "method": "Deposit", "guard": &quernv1.Guard{Lock: "g", Token: 1}, "owner": "me", "reason": "why", "action": "add", "prefix": "p",
 	} {
 		field := d.Fields().ByName(name)
 		if guard, ok := value.(proto.Message); field != nil && ok {
@@ -315,7 +325,7 @@ func overHTTP(encoding string, encode func(proto.Message) ([]byte, error)) way {
 func overStream(open func(*testing.T, *server.Server) link, batched bool) way {
 	return func(t *testing.T, s *server.Server, token string, m protoreflect.MethodDescriptor) string {
 		t.Helper()
-		if m.IsStreamingServer() || slices.Contains([]protoreflect.Name{"ClusterService", "KeyService", "MaintenanceService", "MessageService"}, m.Parent().Name()) ||
+		if m.IsStreamingServer() || slices.Contains([]protoreflect.Name{"ClusterService", "KeyService", "MaintenanceService", "MessageService", "StoreService"}, m.Parent().Name()) ||
 			m.Parent().Name() == "TransferService" && m.Name() != "Import" {
 			return ""
 		}
@@ -397,7 +407,7 @@ func TestEveryMethodEveryWay(t *testing.T) {
 							t.Errorf("with all rights: %s", got)
 						}
 						for i, right := range rights {
-							want := "DENIED: " + right
+							want := "DENIED: " + strings.Replace(right, "write *", "write * *", 1)
 							if right == "" {
 								want, user = "DENIED: any right", "nobody"
 							} else {

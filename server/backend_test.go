@@ -178,6 +178,14 @@ func (f *fake) BackupStep(context.Context, *quernv1.MaintenanceServiceBackupRequ
 	return new(quernv1.MaintenanceServiceBackupResponse), nil
 }
 
+func (f *fake) StoreStatus(context.Context, *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error) {
+	return new(quernv1.StoreServiceStatusResponse), nil
+}
+
+func (f *fake) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
+	return new(quernv1.StoreServiceChangeResponse), nil
+}
+
 func (f *fake) GetKeys(context.Context, *quernv1.KeyServiceGetRequest) (*quernv1.KeyServiceGetResponse, error) {
 	return new(quernv1.KeyServiceGetResponse), nil
 }

@@ -73,6 +73,9 @@ type Backend interface {
 	DropMessages(ctx context.Context, in *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error)
 	// BackupStep implements MaintenanceService.Backup.
 	BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error)
+	// StoreStatus and ChangeStore implement StoreService.
+	StoreStatus(ctx context.Context, in *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error)
+	ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error)
 	// Diagnose implements MaintenanceService.Diagnose.
 	Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error)
 	// Activity implements MaintenanceService.Activity. The response is shared with other callers

@@ -98,6 +98,10 @@ var services = []service{
 		answered("maintenance", "Diagnose", quernv1.MaintenanceService_Diagnose_FullMethodName, Backend.Diagnose),
 		answered("maintenance", "Activity", quernv1.MaintenanceService_Activity_FullMethodName, Backend.Activity),
 	}},
+	{&quernv1.StoreService_ServiceDesc, []endpoint{
+		answered("store", "Status", quernv1.StoreService_Status_FullMethodName, Backend.StoreStatus),
+		answered("store", "Change", quernv1.StoreService_Change_FullMethodName, Backend.ChangeStore),
+	}},
 }
 
 // grainMethods are the unary methods of GrainService, which are served only over gRPC. Over HTTP,

@@ -62,6 +62,19 @@ type Witness interface {
 	Confirm(ctx context.Context, epochs []ShardEpoch) []Verdict
 }
 
+// Laned is a Store whose shards are on several servers, which are slow or fail independently. Each
+// server is a lane, and the commits of one lane should not wait for those of another.
+type Laned interface {
+	Store
+
+	// Lane returns a shard's lane, which is less than MaxLanes. The lane may change at any time, and
+	// is only a hint: Commit accepts shards of different lanes. Lane must not block.
+	Lane(shard uint32) int
+}
+
+// MaxLanes is the maximum number of lanes of a [Laned] store.
+const MaxLanes = 32
+
 // ShardEpoch pairs a shard with an epoch.
 type ShardEpoch struct {
 	Shard uint32
@@ -126,6 +139,10 @@ type Raised struct {
 	// Err is set if the request was rejected because the store may have lost acknowledged commits.
 	// Err is nil for a conflicting epoch.
 	Err error
+	// Unknown is set by a [Laned] store if the shard's server failed while other servers responded.
+	// Err then gives the reason, the epoch may or may not have been raised, and the request can be
+	// retried.
+	Unknown bool
 }
 
 // Batch is the next commit of one shard.

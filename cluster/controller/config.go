@@ -115,6 +115,8 @@ type EpochRaised struct {
 	Time int64
 	// Err is the reason why the epoch was not raised, unless the reason is a conflict with Epoch.
 	Err error
+	// Unknown means that the outcome of this request is unknown, as if the whole call had failed.
+	Unknown bool
 }
 
 // Shards serves the shards of this node. All methods except Drain are called from the controller's

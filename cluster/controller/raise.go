@@ -36,6 +36,9 @@ func (ctl *Controller) raiseEpochs(ctx context.Context, raises []lease.Raise) fu
 			results = nil
 		}
 		for n, result := range results {
+			if result.Unknown { // the store reports the failure of its server
+				continue
+			}
 			answers[at[n]] = raiseOutcome(requests[n], result, known[at[n]])
 			if result.Err != nil {
 				ctl.cfg.Logger.ErrorContext(ctx, "the store rejected an epoch", slog.Any("shard", requests[n].Shard), slog.Any("epoch", requests[n].Epoch), slog.Any("err", result.Err))

@@ -94,6 +94,14 @@ func (f *fake) SetNodeState(_ context.Context, node, state string) error {
 	return f.err
 }
 
+func (f *fake) StoreStatus(context.Context) (*quernv1.StoreServiceStatusResponse, error) {
+	return new(quernv1.StoreServiceStatusResponse), f.err
+}
+
+func (f *fake) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
+	return new(quernv1.StoreServiceChangeResponse), f.err
+}
+
 func (f *fake) ExportKeys(context.Context, *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	return new(quernv1.TransferServiceExportResponse), f.err
 }

@@ -16,7 +16,7 @@ import (
 // topics lists the pages of the manual in reading order.
 var topics = []string{
 	"start", "concepts", "grains", "live", "background", "patterns", "go", "embedding", "http", "cli", "configuration", "access", "errors",
-	"operations", "observability", "replication", "upgrade", "backup", "guarantees", "benchmarks", "architecture",
+	"operations", "observability", "replication", "servers", "upgrade", "backup", "guarantees", "benchmarks", "architecture",
 }
 
 // exitCodes documents the exit codes of all commands except "lock run".

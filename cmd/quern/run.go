@@ -29,6 +29,7 @@ type commands struct {
 	Import  importCommand     `cmd:"" help:"Import the keys of an export into this cluster."`
 	Grain   grainCommands     `cmd:"" help:"Call and inspect grains of your own kinds."`
 	Cluster clusterCommands   `cmd:"" help:"Inspect and manage the nodes of a cluster."`
+	Store   storeCommands     `cmd:"" help:"Spread a cluster's shards over several PostgreSQL servers."`
 	Top     topCommand        `cmd:"" help:"Show the cluster's health, problems and current load."`
 	Backup  backupCommand     `cmd:"" help:"Back up the embedded or replicated store."`
 	Restore restoreCommand    `cmd:"" help:"Restore a data directory from a backup, or prepare a restored PostgreSQL store."`
@@ -77,6 +78,8 @@ type connection interface {
 	Backup(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error)
 	Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error)
 	Activity(ctx context.Context) (*quernv1.MaintenanceServiceActivityResponse, error)
+	StoreStatus(ctx context.Context) (*quernv1.StoreServiceStatusResponse, error)
+	ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error)
 	Close() error
 }
 

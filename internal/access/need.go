@@ -107,6 +107,9 @@ var needs = map[string]*Need{
 	quernv1.MaintenanceService_Diagnose_FullMethodName:     {verb: operate},
 	quernv1.MaintenanceService_Activity_FullMethodName:     {verb: operate},
 
+	quernv1.StoreService_Status_FullMethodName: {verb: operate},
+	quernv1.StoreService_Change_FullMethodName: {verb: operate, parts: storePart},
+
 	quernv1.PeerService_Offer_FullMethodName:       {verb: anything},
 	quernv1.PeerService_Highest_FullMethodName:     {verb: anything},
 	quernv1.PeerService_Deliver_FullMethodName:     {verb: anything},
@@ -160,6 +163,16 @@ func guardPart(request proto.Message) right {
 		}
 	}
 	return right{verb: anything}
+}
+
+// storePart returns the rights for changing the store's servers. Whoever controls a server can read and
+// change its data, so adding a server also requires the right to write every key.
+func storePart(request proto.Message, i int) (right, bool) {
+	if i == 0 {
+		return right{verb: operate}, true
+	}
+	q, _ := request.(*quernv1.StoreServiceChangeRequest)
+	return right{verb: write, kind: anyKind, all: true}, i == 1 && q.GetAction() == "add"
 }
 
 // addManyPart returns the rights for adding to many counters.

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
+	"github.com/quern-io/quern/storage/postgres"
 	"github.com/quern-io/quern/storage/replicated"
 )
 
@@ -141,6 +142,9 @@ func describeBackup(b *backup.Backup, added int64) Backup {
 
 // noBackups returns the error for a store that Quern cannot back up.
 func (n *Node) noBackups() error {
+	if s, ok := n.store.(*postgres.Spread); ok && s.Several() {
+		return failure.New(failure.UnknownMethod, "the data is on several PostgreSQL servers, which cannot be backed up at one moment while the nodes run; see quern help servers")
+	}
 	if n.info.Durable {
 		return failure.New(failure.UnknownMethod, "the data is in PostgreSQL: back it up with pg_dump; see quern help backup")
 	}

@@ -232,7 +232,7 @@ func (c Config) postgres() bool {
 }
 
 func (c Config) postgresOptions() postgres.Options {
-	return postgres.Options{URL: c.Store, Shards: c.Shards, Logger: c.Logger, Metrics: c.Metrics}
+	return postgres.Options{URL: c.Store, Shards: c.Shards, Cluster: c.Cluster, Secure: c.Secure, Logger: c.Logger, Metrics: c.Metrics}
 }
 
 func validNode(name string) bool {

@@ -12,7 +12,9 @@ import (
 )
 
 // releaseFeatures returns the features of this release; see docs/adr/0037-features.md.
-func releaseFeatures() cluster.Features { return cluster.NewFeatures(actors.Features()...) }
+func releaseFeatures() cluster.Features {
+	return cluster.NewFeatures(append(actors.Features(), featureServers)...)
+}
 
 // UseFeature returns nil if the node may write the stored formats of a feature. UseFeature never
 // blocks, and is cheap enough to be called before each such write.

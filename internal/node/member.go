@@ -322,7 +322,7 @@ func (e epochs) Raise(ctx context.Context, requests []controller.EpochRaise) ([]
 	raised, err := e.runtime.Raise(ctx, asked)
 	answers := make([]controller.EpochRaised, len(raised))
 	for i, r := range raised {
-		answers[i] = controller.EpochRaised{OK: r.OK, Epoch: r.Epoch, Time: r.Time, Err: r.Err}
+		answers[i] = controller.EpochRaised{OK: r.OK, Epoch: r.Epoch, Time: r.Time, Err: r.Err, Unknown: r.Unknown}
 	}
 	return answers, err
 }

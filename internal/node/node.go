@@ -136,8 +136,12 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 	if cfg.postgres() {
 		o := cfg.postgresOptions()
 		o.BeforeCreate = canListen
-		o.Lone, o.Cluster = n.member == nil, cfg.Cluster
+		o.Lone = n.member == nil
 		o.OnLost, o.OnProof, o.Clock = n.lost, n.leaseExtended, n.env.SinceBoot
+		if n.member != nil {
+			o.Grown = n.member.storeHasGrown
+			return postgres.OpenSpread(ctx, o)
+		}
 		return postgres.Open(ctx, o)
 	}
 	if cfg.Store == StoreReplicated {

@@ -63,6 +63,16 @@ func (b memberBackend) BackupStep(ctx context.Context, in *quernv1.MaintenanceSe
 	return b.member.node.BackupStep(ctx, in)
 }
 
+// StoreStatus implements server.Backend.
+func (b memberBackend) StoreStatus(ctx context.Context, in *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error) {
+	return b.member.node.StoreStatus(ctx, in)
+}
+
+// ChangeStore implements server.Backend.
+func (b memberBackend) ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
+	return b.member.node.ChangeStore(ctx, in)
+}
+
 // Diagnose implements server.Backend.
 func (b memberBackend) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
 	return b.member.node.Diagnose(ctx, in)

@@ -125,6 +125,14 @@ func (w *waitingRoom) BackupStep(context.Context, *quernv1.MaintenanceServiceBac
 	return nil, w.Ready()
 }
 
+func (w *waitingRoom) StoreStatus(context.Context, *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error) {
+	return nil, w.Ready()
+}
+
+func (w *waitingRoom) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
+	return nil, w.Ready()
+}
+
 func (w *waitingRoom) Diagnose(context.Context, *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
 	return nil, w.Ready()
 }

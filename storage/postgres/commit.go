@@ -188,10 +188,10 @@ func (s *Store) lock(ctx context.Context, conn *pgx.Conn, items []*item, query s
 func (s *Store) fence(it *item, epoch uint64, found bool, timeline string) {
 	shard := it.batch.Shard
 	if !found {
-		it.settle(storage.Refused, fmt.Errorf("%w: the row of shard %d in %s.shards is locked by another transaction or is missing", ErrUnavailable, shard, s.schema))
+		it.settle(storage.Refused, s.unlockable(shard))
 		return
 	}
-	if err := s.claims[shard].check(shard, epoch, timeline); err != nil {
+	if err := s.checkClaim(shard, epoch, it.batch.Epoch, timeline); err != nil {
 		it.settle(storage.Fenced, err)
 		return
 	}

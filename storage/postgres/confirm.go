@@ -75,9 +75,9 @@ func (s *Store) confirm(ctx context.Context, conn *pgx.Conn, epochs []storage.Sh
 func (s *Store) verdict(e storage.ShardEpoch, found map[uint32]uint64, timeline string) storage.Verdict {
 	epoch, had := found[e.Shard]
 	if !had {
-		return storage.Verdict{Status: storage.Refused, Err: fmt.Errorf("%w: the row of shard %d in %s.shards is locked by another transaction or is missing", ErrUnavailable, e.Shard, s.schema)}
+		return storage.Verdict{Status: storage.Refused, Err: s.unlockable(e.Shard)}
 	}
-	err := s.claims[e.Shard].check(e.Shard, epoch, timeline)
+	err := s.checkClaim(e.Shard, epoch, e.Epoch, timeline)
 	if err == nil && epoch != e.Epoch {
 		err = fmt.Errorf("%w: shard %d, epoch %d, stored epoch %d", ErrFenced, e.Shard, e.Epoch, epoch)
 	}

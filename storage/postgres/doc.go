@@ -108,6 +108,35 @@
 // sessions to end, for at most 2 s in each step of closing, so that the next process to open the
 // store finds the locks released.
 //
+// # Several servers
+//
+// A [Spread] puts each shard on one of several servers, which is the shard's home. The home is the
+// server that has the shard's row in the table shards. The lock that fences a stale owner therefore
+// also fences a process that is wrong about the home, and no transaction spans servers. The first
+// [Spread.Add] sets the format to 2, in which each server has three more tables:
+//
+//	list    one row: the servers and the planned home of each shard, with a version
+//	homes   one row per shard: the latest generation that this server knows, and its home
+//	server  one row: the server's name, beat and timeline, and the beats of the others
+//
+// The owner of a shard moves the shard to its planned home while serving it:
+//
+//	source  start a generation, which fences earlier attempts
+//	target  record the generation; delete any old copy; copy all records, then the changed keys
+//	        (the shard's commits are held from here)
+//	target  copy the last changed keys
+//	source  delete the shard's row and record the next home; this transaction decides
+//	target  create the shard's row, which any process does that finds this step undone
+//	        (the commits continue)
+//	source  delete the records
+//
+// The owner also deletes the copies that interrupted moves have left behind.
+//
+// Each process probes each server every second. A probe passes on the newest list, and checks that the
+// server's beat has not fallen behind what any server has recorded. Every new connection passes the same
+// check. A new timeline is accepted if commits waited for a synchronous standby and no commit that this
+// process knows is missing. Otherwise the server is marked, and is not used until [Spread.Accept].
+//
 // # Bounds
 //
 //   - A node uses up to 16 connections (pool_max_conns in the URL), and a single node uses one

@@ -23,6 +23,9 @@ var (
 	ErrForeign = errors.New("postgres: not a Quern schema")
 	// ErrNewer means that a newer version of Quern created the schema.
 	ErrNewer = errors.New("postgres: schema has a newer format")
+	// ErrSpread means that the schema is a part of a store of several servers, which only
+	// [OpenSpread] can open.
+	ErrSpread = errors.New("postgres: store has several servers")
 	// ErrShards means that the schema was created with a different number of shards.
 	ErrShards = errors.New("postgres: wrong number of shards")
 	// ErrUnfit means that the server, or a pooler in front of the server, does not provide
@@ -74,6 +77,15 @@ var (
 	// A standby was promoted, and that server may lack the latest commits. Retries fail until the
 	// shard is claimed again.
 	ErrTimeline = failure.NewCause(failure.StoreUnavailable, "postgres: the server is on another timeline")
+)
+
+// Errors returned by a [Spread].
+var (
+	// ErrServer means that this process cannot use the server of a shard. The message names the
+	// server and the cause. The error is retryable.
+	ErrServer = failure.NewCause(failure.StoreUnavailable, "postgres: cannot use the server")
+	// ErrChange means that a change to the list of servers was rejected. Nothing was changed.
+	ErrChange = failure.NewCause(failure.ConditionFailed, "postgres: cannot change the servers")
 )
 
 // SQLSTATE codes and classes that the store distinguishes.
@@ -142,7 +154,7 @@ var errNotMade = errors.New("postgres: the schema was not created")
 
 // settled reports whether an error is permanent, so that a retry cannot help.
 func settled(err error) bool {
-	for _, final := range []error{ErrUnfit, ErrTooOld, ErrUnsafe, ErrOtherCluster, ErrForeign, ErrNewer, ErrShards, ErrCluster, ErrFull, ErrShard, ErrTimeline, ErrBackwards, ErrClosed, errNotMade, errSlow} {
+	for _, final := range []error{ErrUnfit, ErrTooOld, ErrUnsafe, ErrOtherCluster, ErrForeign, ErrNewer, ErrShards, ErrCluster, ErrFull, ErrShard, ErrTimeline, ErrBackwards, ErrClosed, ErrSpread, ErrChange, errOvertaken, errNotMade, errSlow} {
 		if errors.Is(err, final) {
 			return true
 		}
@@ -165,7 +177,7 @@ func (s *Store) explain(err error) error {
 	at := fmt.Sprintf("server %s, database %q, role %q", s.where(), s.pool.Config().ConnConfig.Database, s.pool.Config().ConnConfig.User)
 	var known interface{ Reason() failure.Reason }
 	switch code := sqlState(err); {
-	case err == nil, errors.Is(err, errNotMade), errors.Is(err, errSlow), errors.As(err, &known), errors.Is(err, ErrUnfit), errors.Is(err, ErrTooOld), errors.Is(err, ErrForeign), errors.Is(err, ErrNewer), errors.Is(err, ErrShards), errors.Is(err, ErrCluster), errors.Is(err, ErrTaken), blamesRecords(err):
+	case err == nil, errors.Is(err, errNotMade), errors.Is(err, errSlow), errors.As(err, &known), errors.Is(err, ErrUnfit), errors.Is(err, ErrTooOld), errors.Is(err, ErrForeign), errors.Is(err, ErrNewer), errors.Is(err, ErrSpread), errors.Is(err, errOvertaken), errors.Is(err, ErrShards), errors.Is(err, ErrCluster), errors.Is(err, ErrTaken), blamesRecords(err):
 		return err
 	case code == codeBadPassword, code == codeBadAuthorization:
 		return fmt.Errorf("%w: %s: %s: %w", ErrDenied, at, loginAdvice(err), err)

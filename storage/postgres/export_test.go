@@ -2,7 +2,10 @@ package postgres
 
 import (
 	"context"
+	"slices"
 	"time"
+
+	"github.com/quern-io/quern/storage"
 )
 
 // TakeoverDelay is how long a single node waits after an owner that did not shut down cleanly.
@@ -55,3 +58,35 @@ func Setting(ctx context.Context, s *Store, name string) (value string, err erro
 	err = s.pool.QueryRow(ctx, `SELECT current_setting($1)`, name).Scan(&value)
 	return value, err
 }
+
+// Still returns o for a Spread that moves shards only when Move or Settle is called. If step is not
+// nil, it is called between the steps of a move and of Add, and its error ends them as a crash would.
+func Still(o Options, step func(name string) error) Options {
+	o.hooks.still, o.hooks.step = true, step
+	return o
+}
+
+// Move moves a shard to the named server, whatever the plan says.
+func Move(ctx context.Context, s *Spread, shard uint32, to string) error {
+	m := &move{spread: s, shard: shard, epoch: s.places[shard].progress().epoch, source: s.home(shard), target: s.view.Load().named(to)}
+	if m.source == m.target {
+		return ErrOvertaken
+	}
+	return m.run(ctx, time.Minute)
+}
+
+// ErrOvertaken means that a move was abandoned.
+var ErrOvertaken = errOvertaken
+
+// Settle makes one pass of the mover.
+func Settle(ctx context.Context, s *Spread) {
+	s.survey(ctx, s.view.Load().servers)
+	m := mover{spread: s, setbacks: slices.Repeat([]int{setbacksPerDoubling * maxDoublings}, int(s.info.Shards))}
+	m.pass(ctx)
+}
+
+// Home returns the name of the server on which s looks for a shard.
+func Home(s *Spread, shard uint32) string { return s.home(shard).name }
+
+// NoteUnclear tells s that a commit had the verdict Unclear.
+func NoteUnclear(s *Spread, b storage.Batch) { s.places[b.Shard].committed(&b, storage.Unclear) }

@@ -224,6 +224,13 @@ func (s *Store) trip(group []*lookup) error {
 // server has not lost commits; see claim.check.
 func (s *Store) fetch(ctx context.Context, conn *pgx.Conn, group []*lookup) error {
 	var b pgx.Batch
+	// If shards can move, a row proves that the shard's records are complete only in the same
+	// snapshot.
+	snapshot := s.server.Load() != nil
+	if snapshot {
+		defer s.rollback(ctx, conn)
+		b.Queue("begin isolation level repeatable read read only")
+	}
 	s.queueKeys(&b, group)
 	shards := make([]int32, len(group))
 	for i, l := range group {
@@ -242,13 +249,16 @@ func (s *Store) fetch(ctx context.Context, conn *pgx.Conn, group []*lookup) erro
 		})
 		return err
 	})
+	if snapshot {
+		b.Queue("commit")
+	}
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return err
 	}
 	timeline := timelineOf(conn)
 	for i, l := range group {
 		if epoch, found := epochs[shards[i]]; found {
-			l.err = s.claims[l.shard].check(l.shard, epoch, timeline)
+			l.err = s.checkClaim(l.shard, epoch, 0, timeline)
 		} else {
 			l.err = s.noRow(l.shard)
 		}

@@ -26,7 +26,11 @@ const (
 	// warmConns is the number of connections that are opened in advance, for commits, raises and
 	// reads. Opening a connection takes the server longer than the work done on that connection,
 	// especially while a node is taking over shards.
-	warmConns          = 6
+	warmConns = 6
+	// A node may have no shards on a server that was added, so it keeps fewer connections to such a
+	// server, and closes the others sooner.
+	warmConnsAdded     = 2
+	idleTimeAdded      = time.Minute
 	defaultPatience    = 5 * time.Second
 	defaultTimeout     = 10 * time.Second
 	defaultLockTimeout = 2 * time.Second
@@ -48,7 +52,7 @@ type Options struct {
 	// may have the parameters of libpq and pgxpool, and schema=NAME for the schema of Quern's
 	// tables ("quern" by default). If the URL lists several hosts, separated by commas, the hosts
 	// are tried in turn to find the primary. A pooler between the node and the server must use
-	// session pooling.
+	// session pooling. OpenSpread also accepts several URLs, separated by spaces.
 	URL string
 	// Shards is the number of shards, a power of two. Zero means the number recorded in the
 	// schema, or 256 for a new schema. Open returns ErrShards if the schema has a different
@@ -94,7 +98,15 @@ type Options struct {
 	// MaxValueBytes limits the size of a value. The default is 16 MiB.
 	MaxValueBytes int
 
-	hooks hooks
+	// Grown, if set, reports whether another process may have added a server to a [Spread] of one
+	// server. Until then, the Spread sends no queries of its own. Grown must not block.
+	Grown func() bool
+	// Secure makes a Spread reject servers whose URLs do not pass [Options.Secured].
+	Secure bool
+
+	spread bool // the store is opened by OpenSpread
+	added  bool // the URL is from the list of servers
+	hooks  hooks
 }
 
 // hooks inject bugs into the store and observe the store. Tests set the hooks to prove that the
@@ -109,6 +121,11 @@ type hooks struct {
 	// reading, if not nil, is called before each read round trip, with the number of callers that
 	// share the round trip.
 	reading func(callers int)
+	// step, if not nil, is called between the steps of a move and of adding a server. An error ends
+	// the work as a crash would.
+	step func(name string) error
+	// still keeps a Spread from moving shards by itself.
+	still bool
 }
 
 func (o Options) withDefaults() Options {
@@ -146,13 +163,58 @@ func orDefault[T int | time.Duration](field *T, value T) {
 
 // Check validates the options without connecting. Like Open, it returns ErrURL or ErrShards.
 func (o Options) Check() error {
-	_, _, err := o.parse()
-	return err
+	urls := splitURLs(o.URL)
+	if len(urls) > 1 && o.Cluster == "" {
+		return fmt.Errorf("%w: only the nodes of a cluster accept several URLs", ErrURL)
+	}
+	for _, o.URL = range urls {
+		if _, _, err := o.parse(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// nextURL matches the white space between two URLs, and the start of the second one.
+var nextURL = regexp.MustCompile(`\s+(postgres(?:ql)?://)`)
+
+// splitURLs splits a list of URLs that are separated by white space.
+func splitURLs(text string) []string {
+	return strings.Split(nextURL.ReplaceAllString(text, "\x00$1"), "\x00")
+}
+
+// withoutPassword removes the passwords from a valid URL, and reports whether there were any.
+func withoutPassword(text string) (public string, had bool) {
+	u, err := url.Parse(text)
+	if err != nil {
+		return "", false
+	}
+	if _, had = u.User.Password(); had {
+		u.User = url.User(u.User.Username())
+	}
+	query := u.Query()
+	for key := range query {
+		if strings.Contains(strings.ToLower(key), "password") {
+			query.Del(key)
+			had = true
+		}
+	}
+	u.RawQuery, u.Fragment = query.Encode(), ""
+	return u.String(), had
 }
 
 // Secured reports whether all connections to other machines use TLS and verify the server's
 // certificate.
 func (o Options) Secured() bool {
+	for _, o.URL = range splitURLs(o.URL) {
+		if !o.secured() {
+			return false
+		}
+	}
+	return true
+}
+
+func (o Options) secured() bool {
 	pool, _, err := o.parse()
 	if err != nil {
 		return false
@@ -205,7 +267,11 @@ func (o Options) parse() (*pgxpool.Config, string, error) {
 	if o.Cluster != "" {
 		// Keep at least one connection, so that an idle member still holds the shared lock; see
 		// Store.share.
-		cfg.MinConns = max(cfg.MinConns, min(warmConns, cfg.MaxConns/2), 1)
+		warm := int32(warmConns)
+		if o.added {
+			warm, cfg.MaxConnIdleTime = warmConnsAdded, min(cfg.MaxConnIdleTime, idleTimeAdded)
+		}
+		cfg.MinConns = max(cfg.MinConns, min(warm, cfg.MaxConns/2), 1)
 	}
 	if cfg.ConnConfig.ConnectTimeout == 0 {
 		cfg.ConnConfig.ConnectTimeout = connectTimeout

@@ -43,6 +43,15 @@ func (c *claim) check(shard uint32, epoch uint64, timeline string) error {
 	}
 }
 
+// checkClaim returns an error if the server may have lost commits of a shard whose row has the
+// epoch stored. The caller's state dates from the epoch used, which is 0 if it has no state.
+func (s *Store) checkClaim(shard uint32, stored, used uint64, timeline string) error {
+	if v := s.server.Load(); v != nil {
+		return v.checkEpoch(shard, used) // server.admit has checked the timeline
+	}
+	return s.claims[shard].check(shard, stored, timeline)
+}
+
 // row is a row of the shards table.
 type row struct {
 	epoch       uint64
@@ -127,10 +136,18 @@ func (s *Store) lineage(q *storage.Raise, epoch uint64, timeline string) error {
 	if q.From == 0 && s.options.Cluster == "" {
 		return nil
 	}
-	if first := s.timeline.Load(); s.options.Cluster != "" && first != nil && *first != timeline {
+	if err := s.checkTimeline(timeline); err != nil {
+		return err
+	}
+	return s.checkClaim(q.Shard, epoch, q.From, timeline)
+}
+
+// checkTimeline returns an error if a member's only server has changed its timeline.
+func (s *Store) checkTimeline(timeline string) error {
+	if first := s.timeline.Load(); s.options.Cluster != "" && s.server.Load() == nil && first != nil && *first != timeline {
 		return fmt.Errorf("%w: this node raised its first epoch on timeline %q, but the server is now on timeline %q: verify that no commits are missing, then restart the nodes", ErrTimeline, *first, timeline)
 	}
-	return s.claims[q.Shard].check(q.Shard, epoch, timeline)
+	return nil
 }
 
 // lockRows begins a transaction and locks the rows of the requested shards.
@@ -167,8 +184,20 @@ func (s *Store) lockRows(ctx context.Context, conn *pgx.Conn, requests []storage
 
 // noRow returns the error for a shard whose row has been deleted.
 func (s *Store) noRow(shard uint32) error {
-	return fmt.Errorf("%w: the table %s.shards has no row for shard %d; restore it from a backup", ErrShard, s.schema, shard)
+	return &rowError{fmt.Errorf("%w: the table %s.shards has no row for shard %d; restore it from a backup", ErrShard, s.schema, shard)}
 }
+
+// unlockable returns the error for a shard whose row could not be locked.
+func (s *Store) unlockable(shard uint32) error {
+	return &rowError{fmt.Errorf("%w: the row of shard %d in %s.shards is locked by another transaction or is missing", ErrUnavailable, shard, s.schema)}
+}
+
+// A rowError means that a call did nothing because it did not find a shard's row. In a [Spread], the
+// shard may have moved to another server.
+type rowError struct{ error }
+
+// Unwrap returns the error that describes the row.
+func (e *rowError) Unwrap() error { return e.error }
 
 // writeRows writes the rows that have changed, and commits the transaction.
 func (s *Store) writeRows(ctx context.Context, conn *pgx.Conn, rows map[uint32]*row) error {

@@ -33,12 +33,12 @@ const (
 // Scan calls yield in key order. Scan reads page by page, and each page is a separate snapshot.
 // Scan returns the same errors as Read. No connection is held while yield runs.
 func (s *Store) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	return s.scan(ctx, shard, span{from: from, to: to}, yield)
+	return s.scan(ctx, shard, &span{from: from, to: to}, yield)
 }
 
 // ScanBackward is like Scan, but calls yield in descending key order.
 func (s *Store) ScanBackward(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
-	return s.scan(ctx, shard, span{from: from, to: to, backward: true}, yield)
+	return s.scan(ctx, shard, &span{from: from, to: to, backward: true}, yield)
 }
 
 // A span selects the records with from <= key < to. An empty upper bound means the end of the
@@ -48,7 +48,8 @@ type span struct {
 	backward bool
 }
 
-func (s *Store) scan(ctx context.Context, shard uint32, keys span, yield func(key, value []byte) bool) error {
+// scan narrows keys after each page, so after an error, keys selects the records that remain.
+func (s *Store) scan(ctx context.Context, shard uint32, keys *span, yield func(key, value []byte) bool) error {
 	if err := s.check(shard); err != nil {
 		return err
 	}
@@ -56,7 +57,7 @@ func (s *Store) scan(ctx context.Context, shard uint32, keys span, yield func(ke
 	// would be sent as NULL.
 	keys.from, keys.to = append([]byte{}, keys.from...), bytes.Clone(keys.to)
 	for limit := firstPage; ; {
-		l := &lookup{shard: shard, span: keys, limit: limit}
+		l := &lookup{shard: shard, span: *keys, limit: limit}
 		if err := s.lookup(ctx, l); err != nil {
 			return err
 		}

@@ -16,6 +16,7 @@ import (
 // Values stored in the meta table.
 const (
 	formatVersion = 1
+	formatSpread  = 2 // the schema is on one of several servers
 	formatHash    = "xxh64"
 )
 
@@ -114,27 +115,34 @@ func (s *Store) advisory(what string) int64 {
 // stops other nodes from creating the tables at the same time.
 func (s *Store) setUp(ctx context.Context, conn *pgx.Conn) error {
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, `SELECT pg_advisory_xact_lock($1)`, s.advisory("set-up")); err != nil {
-			return lockless(err)
+		made, schema, err := s.inspect(ctx, tx)
+		if err == nil && !made {
+			err = s.create(ctx, tx, schema)
 		}
-		var made, schema, inUse bool
-		if err := tx.QueryRow(ctx, s.sql.exists, quote(s.schema)+".meta", s.schema).Scan(&made, &schema, &inUse); err != nil {
+		if err != nil {
 			return err
-		}
-		switch {
-		case made:
-		case inUse:
-			return s.foreign(nil)
-		default:
-			if err := s.create(ctx, tx, schema); err != nil {
-				return err
-			}
 		}
 		if err := s.readMeta(ctx, tx); err != nil {
 			return err
 		}
 		return s.join(ctx, tx)
 	})
+}
+
+// inspect takes the lock for setting up the schema, and reports whether Quern's tables exist and
+// whether the schema exists. It fails if the schema contains only other data.
+func (s *Store) inspect(ctx context.Context, tx pgx.Tx) (made, schema bool, err error) {
+	if _, err := tx.Exec(ctx, `SELECT pg_advisory_xact_lock($1)`, s.advisory("set-up")); err != nil {
+		return false, false, lockless(err)
+	}
+	var inUse bool
+	if err := tx.QueryRow(ctx, s.sql.exists, quote(s.schema)+".meta", s.schema).Scan(&made, &schema, &inUse); err != nil {
+		return false, false, err
+	}
+	if !made && inUse {
+		return false, false, s.foreign(nil)
+	}
+	return made, schema, nil
 }
 
 func (s *Store) foreign(err error) error {
@@ -147,15 +155,8 @@ func (s *Store) create(ctx context.Context, tx pgx.Tx, schema bool) error {
 			return fmt.Errorf("%w: %w", errNotMade, err)
 		}
 	}
-	if !schema {
-		if _, err := tx.Exec(ctx, `CREATE SCHEMA `+quote(s.schema)); err != nil {
-			return err
-		}
-	}
-	for _, table := range s.sql.create {
-		if _, err := tx.Exec(ctx, table); err != nil {
-			return err
-		}
+	if err := s.createTables(ctx, tx, schema); err != nil {
+		return err
 	}
 	shards := s.options.Shards
 	if shards == 0 {
@@ -170,6 +171,21 @@ func (s *Store) create(ctx context.Context, tx pgx.Tx, schema bool) error {
 	return err
 }
 
+// createTables creates the empty tables, and also the schema unless it exists.
+func (s *Store) createTables(ctx context.Context, tx pgx.Tx, schema bool) error {
+	if !schema {
+		if _, err := tx.Exec(ctx, `CREATE SCHEMA `+quote(s.schema)); err != nil {
+			return err
+		}
+	}
+	for _, table := range s.sql.create {
+		if _, err := tx.Exec(ctx, table); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (s *Store) readMeta(ctx context.Context, tx pgx.Tx) error {
 	var format, shards int32
 	var id []byte
@@ -182,8 +198,10 @@ func (s *Store) readMeta(ctx context.Context, tx pgx.Tx) error {
 		return err
 	}
 	switch {
-	case format > formatVersion:
-		return fmt.Errorf("%w: the schema %q has format %d, but this binary supports up to %d; use the version that created it, or a newer one", ErrNewer, s.schema, format, formatVersion)
+	case format > formatSpread:
+		return fmt.Errorf("%w: the schema %q has format %d, but this binary supports up to %d; use the version that created it, or a newer one", ErrNewer, s.schema, format, formatSpread)
+	case format == formatSpread && !s.options.spread:
+		return fmt.Errorf("%w: the schema %q holds only a part of the data, and only the nodes of a cluster can open it; see quern help servers", ErrSpread, s.schema)
 	case hash != formatHash || len(id) != 16 || !keyspace.ValidShards(uint32(shards)):
 		return s.foreign(nil)
 	case s.options.Shards != 0 && s.options.Shards != uint32(shards):

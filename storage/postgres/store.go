@@ -27,6 +27,7 @@ type Store struct {
 	claims   []claim                  // indexed by shard
 	timeline atomic.Pointer[string]   // the server's timeline when this process first raised an epoch
 	guard    *guard                   // nil unless Options.Lone is set
+	server   atomic.Pointer[server]   // nil unless the store is one of several servers
 	closed   atomic.Bool
 	// The context quit cancels the calls that are still in progress when Close stops waiting.
 	quit    context.Context //nolint:containedctx // it lasts as long as the store
@@ -48,6 +49,23 @@ var _ storage.Store = (*Store)(nil)
 // is ready. Several nodes may open a new schema at the same time. Open fails with one of this
 // package's errors, or if ctx ends.
 func Open(ctx context.Context, o Options) (*Store, error) {
+	s, err := newStore(ctx, o, nil)
+	if err != nil {
+		return nil, err
+	}
+	if !o.spread {
+		s.options.Metrics.NewGauge("quern_store_open", s.openness)
+	}
+	if err := s.start(ctx); err != nil {
+		s.end(ctx)
+		return nil, err
+	}
+	return s, nil
+}
+
+// newStore returns a store that has not waited for a connection yet. If of is not nil, the store is
+// that server of a [Spread], and is ready for use.
+func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	o = o.withDefaults()
 	cfg, schema, err := o.parse()
 	if err != nil {
@@ -56,14 +74,12 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	s := &Store{options: o, schema: schema, sql: newStatements(schema, o.hooks.rowLock)}
 	s.working.init()
 	s.quit, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	s.retries = o.Metrics.NewCounter("quern_store_retries_total")
+	s.retries = o.Metrics.GetOrCreateCounter("quern_store_retries_total")
 	s.locked.Store(true)
-	o.Metrics.NewGauge("quern_store_open", func() float64 {
-		if !s.locked.Load() {
-			return 0
-		}
-		return float64(s.open.Load())
-	})
+	if of != nil {
+		s.identify(of.spread.info)
+		s.server.Store(of)
+	}
 	cfg.ConnConfig.ValidateConnect, cfg.ConnConfig.OnNotice = s.validate, onNotice
 	s.sessions.dial = cfg.ConnConfig.DialFunc
 	s.sessions.locking.init()
@@ -73,19 +89,28 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		s.cancel()
 		return nil, fmt.Errorf("%w: %w", ErrURL, err)
 	}
-	if err := s.start(ctx); err != nil {
-		s.end(ctx)
-		return nil, err
-	}
 	return s, nil
+}
+
+// identify records which store the server belongs to.
+func (s *Store) identify(info storage.Info) {
+	s.info, s.claims = info, make([]claim, info.Shards)
+	s.cluster.Store(&s.info.ClusterID)
+}
+
+// openness returns 1 if the store can be used, and otherwise 0.
+func (s *Store) openness() float64 {
+	if !s.locked.Load() {
+		return 0
+	}
+	return float64(s.open.Load())
 }
 
 func (s *Store) start(ctx context.Context) error {
 	if err := s.do(ctx, s.setUp); err != nil {
 		return err
 	}
-	s.cluster.Store(&s.info.ClusterID)
-	s.claims = make([]claim, s.info.Shards)
+	s.identify(s.info)
 	if !s.options.Lone {
 		return nil
 	}
@@ -145,7 +170,11 @@ func (s *Store) failed(ctx context.Context, err error) error {
 }
 
 // attempt runs f once. A connection that breaks is discarded.
-func (s *Store) attempt(caller context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
+func (s *Store) attempt(caller context.Context, f func(ctx context.Context, conn *pgx.Conn) error) (err error) {
+	if v := s.server.Load(); v != nil {
+		f = v.admitted(s, f)
+		defer func() { v.suspect(err) }()
+	}
 	ctx, cancel := context.WithTimeout(caller, s.options.Timeout)
 	defer cancel()
 	conn, err := s.pool.Acquire(ctx)
@@ -187,6 +216,9 @@ func (s *Store) dial(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error
 // begin admits a call. If begin returns nil, the caller must call s.working.done.
 func (s *Store) begin(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
+		if cause := context.Cause(ctx); errors.Is(cause, ErrServer) {
+			return cause
+		}
 		return err
 	}
 	if s.closed.Load() || !s.working.add() {

@@ -40,6 +40,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_store_refused_total", "", "`embedded`: shard commits that did not succeed"},
 	{"quern_store_recoveries_total", "", "`embedded`: times that the store was reopened after a failed write"},
 	{"quern_store_replicas_away", "", "`replicated`: replicas that are down"},
+	{"quern_store_server_up", "server", "PostgreSQL in a cluster: 1 while the node can use [the server](servers.md)"},
 	{"quern_store_retries_total", "", "PostgreSQL: retried transactions"},
 
 	{"quern_shard_turns_total", "", "executed operations"},

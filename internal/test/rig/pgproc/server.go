@@ -52,8 +52,8 @@ func Start(ctx context.Context, settings ...string) (*Server, error) {
 		return nil, err
 	}
 	sweep()
-	if s.home, err = os.MkdirTemp("", prefix); err != nil {
-		return nil, fmt.Errorf("pgproc: %w", err)
+	if err := s.createHome(); err != nil {
+		return nil, err
 	}
 	if err := s.create(ctx); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(s.home))
@@ -64,16 +64,22 @@ func Start(ctx context.Context, settings ...string) (*Server, error) {
 	return s, nil
 }
 
-// create creates the data directory.
-func (s *Server) create(ctx context.Context) error {
-	if err := s.own(); err != nil {
+// createHome creates the server's temporary directory.
+func (s *Server) createHome() (err error) {
+	if s.home, err = os.MkdirTemp("", prefix); err != nil {
 		return fmt.Errorf("pgproc: %w", err)
 	}
-	if s.user != nil {
-		if err := os.Chown(s.home, int(s.user.Uid), int(s.user.Gid)); err != nil {
-			return fmt.Errorf("pgproc: %w", err)
-		}
+	if err = s.own(); err == nil && s.user != nil {
+		err = os.Chown(s.home, int(s.user.Uid), int(s.user.Gid))
 	}
+	if err != nil {
+		return errors.Join(fmt.Errorf("pgproc: %w", err), os.RemoveAll(s.home))
+	}
+	return nil
+}
+
+// create creates the data directory.
+func (s *Server) create(ctx context.Context) error {
 	if err := s.adopt(ctx); err != nil {
 		return err
 	}

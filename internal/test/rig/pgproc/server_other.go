@@ -55,6 +55,12 @@ func (*Server) Version() string { return "" }
 // Log returns "".
 func (*Server) Log() string { return "" }
 
+// Standby is not supported on this platform.
+func (*Server) Standby(context.Context) (*Server, error) { return nil, errSystem }
+
+// URLWith returns "".
+func (*Server) URLWith(*Server, ...string) string { return "" }
+
 // Bouncer is a stub, because a private PgBouncer is supported only on Linux.
 type Bouncer struct{}
 

@@ -6,6 +6,7 @@ package main
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -30,12 +31,13 @@ const (
 )
 
 func main() {
-	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: playground QUERN")
+	servers := flag.Int("servers", 1, "the number of PostgreSQL servers")
+	if flag.Parse(); flag.NArg() != 1 || *servers < 1 {
+		fmt.Fprintln(os.Stderr, "usage: playground [-servers N] QUERN")
 		os.Exit(2)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	err := run(ctx, os.Args[1])
+	err := run(ctx, flag.Arg(0), *servers)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "cluster:", err)
@@ -44,7 +46,7 @@ func main() {
 }
 
 // run runs the cluster until ctx ends.
-func run(ctx context.Context, quern string) (err error) {
+func run(ctx context.Context, quern string, servers int) (err error) {
 	folder, err := os.MkdirTemp("", "quern-cluster.")
 	if err != nil {
 		return err
@@ -52,11 +54,15 @@ func run(ctx context.Context, quern string) (err error) {
 	defer func() { err = errors.Join(err, os.RemoveAll(folder)) }()
 	starting, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	pg, err := pgproc.Start(starting)
-	if err != nil {
-		return err
+	var urls []string
+	for range servers {
+		pg, failed := pgproc.Start(starting)
+		if failed != nil {
+			return failed
+		}
+		defer func() { err = errors.Join(err, pg.Close()) }()
+		urls = append(urls, pg.URL())
 	}
-	defer func() { err = errors.Join(err, pg.Close()) }()
 	binary, err := consulproc.Find()
 	if err != nil {
 		return err
@@ -70,16 +76,41 @@ func run(ctx context.Context, quern string) (err error) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	for n := 1; n <= nodes; n++ {
-		node, err := start(starting, quern, folder, n, pg.URL(), consul.Addr())
+		node, err := start(starting, quern, folder, n, urls[0], consul.Addr())
 		if err != nil {
 			return err
 		}
 		defer all.Go(func() { end(node) }) //nolint:contextcheck // ctx has already ended when this runs
 	}
+	if err := spread(ctx, quern, urls[1:]); err != nil {
+		return err
+	}
 	fmt.Fprintln(os.Stdout, "\nThe cluster is ready. In another terminal, try: bin/quern cluster status --addr 127.0.0.1:7401\nPress Ctrl-C to stop the cluster and delete its data.")
 	<-ctx.Done()
 	fmt.Fprintln(os.Stdout, "\nStopping the cluster...")
 	return nil
+}
+
+// spread adds PostgreSQL servers to the store, and gives them their share of the shards.
+func spread(ctx context.Context, quern string, urls []string) error {
+	if len(urls) == 0 {
+		return nil
+	}
+	store := func(args ...string) ([]byte, error) {
+		out, err := exec.CommandContext(ctx, quern, append(args, "--addr", "127.0.0.1:7401")...).Output() //nolint:gosec // the program is trusted
+		if failed, ok := errors.AsType[*exec.ExitError](err); ok {
+			err = fmt.Errorf("%w: %s", err, failed.Stderr)
+		}
+		return out, err
+	}
+	for i, url := range urls {
+		if _, err := store("store", "add", fmt.Sprint("pg", i+2), url); err != nil {
+			return err
+		}
+	}
+	out, err := store("store", "balance", "--wait")
+	fmt.Fprintf(os.Stdout, "\n%s", out)
+	return err
 }
 
 // start starts a node and waits until the node has joined the cluster.

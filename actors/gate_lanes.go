@@ -1,0 +1,67 @@
+package actors
+
+import (
+	"context"
+	"errors"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// lanes holds a committer for each lane of the store, so that a server that is slow or down delays
+// only the commits of its own shards. Most stores have a single lane.
+type lanes struct {
+	store      storage.Laned // nil if the store has a single lane
+	committers []committer
+	counts     commitCounts
+}
+
+func (l *lanes) init(r *Runtime) {
+	n := 1
+	if l.store, _ = r.store.(storage.Laned); l.store != nil {
+		n = storage.MaxLanes
+	}
+	l.committers = make([]committer, n)
+	for i := range l.committers {
+		k := &l.committers[i]
+		k.store, k.counts, k.activity = r.store, &l.counts, &r.activity
+		if !r.gated {
+			k.pace = relaxedPace
+		}
+	}
+}
+
+// of returns a shard's committer. The result may change at any time, even between the request for a
+// commit and its submission, because every committer can commit any shard.
+func (l *lanes) of(shard uint32) *committer {
+	if l.store == nil {
+		return &l.committers[0]
+	}
+	return &l.committers[l.store.Lane(shard)]
+}
+
+func (l *lanes) start(ctx context.Context) {
+	for i := range l.committers {
+		l.committers[i].start(ctx)
+	}
+}
+
+// commitNow ends the pause between two commits in every lane.
+func (l *lanes) commitNow() {
+	for i := range l.committers {
+		l.committers[i].commitNow()
+	}
+}
+
+// wait blocks until all committers have exited.
+func (l *lanes) wait() {
+	for i := range l.committers {
+		l.committers[i].group.Wait()
+	}
+}
+
+// reported reports whether the store has already logged the cause of an error. Reads fail immediately
+// while a lane's server is down, so logging each of them would flood the log.
+func reported(err error) bool {
+	var logged interface{ Logged() bool }
+	return errors.As(err, &logged) && logged.Logged()
+}

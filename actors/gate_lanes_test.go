@@ -1,0 +1,90 @@
+package actors_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/storage"
+)
+
+// lanedStore has one shard in a lane of its own, whose server can go down.
+type lanedStore struct {
+	*faultStore
+
+	apart atomic.Uint32
+	down  atomic.Bool
+	back  chan struct{} // closed when the commits that hang may continue
+}
+
+func (l *lanedStore) Lane(shard uint32) int {
+	if shard == l.apart.Load() {
+		return storage.MaxLanes - 1
+	}
+	return 0
+}
+
+func (l *lanedStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	if l.down.Load() && slices.ContainsFunc(batches, func(b storage.Batch) bool { return b.Shard == l.apart.Load() }) {
+		<-l.back
+	}
+	return l.faultStore.Commit(ctx, batches)
+}
+
+func (l *lanedStore) Raise(ctx context.Context, requests []storage.Raise) (all []storage.Raised, err error) {
+	for _, q := range requests {
+		raised := []storage.Raised{{Err: errBroken, Unknown: true}}
+		if !l.down.Load() || q.Shard != l.apart.Load() {
+			if raised, err = l.faultStore.Raise(ctx, []storage.Raise{q}); err != nil {
+				return nil, err
+			}
+		}
+		all = append(all, raised...)
+	}
+	return all, nil
+}
+
+// TestLanes checks that a server that is down delays neither the commits nor the raises of other servers'
+// shards, and that its own shards continue when it is back.
+func TestLanes(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := &lanedStore{faultStore: newFaultStore(), back: make(chan struct{})}
+		r := newRig(t, store)
+		add := func(key string) error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			_, err := r.counter(key).Add(ctx, 1)
+			return err
+		}
+		if r.shardOf("down") == r.shardOf("elsewhere") {
+			t.Fatal("the keys share a shard")
+		}
+		store.apart.Store(r.shardOf("down"))
+		store.down.Store(true)
+		hanging := make(chan error)
+		go func() { hanging <- add("down") }()
+		synctest.Wait()
+		err := add("elsewhere")
+		close(store.back)
+		if err := errors.Join(err, <-hanging); err != nil {
+			t.Fatalf("while a commit of another lane hangs: %v", err)
+		}
+
+		r.RaiseEpochs(errBroken)
+		synctest.Wait()
+		if got := fmt.Sprint(add("elsewhere"), errors.Is(add("down"), failure.StoreUnavailable)); got != "<nil> true" {
+			t.Errorf("while the epoch of another lane cannot be raised: %s", got)
+		}
+		store.down.Store(false)
+		if err := add("down"); err != nil {
+			t.Errorf("when the server is back: %v", err)
+		}
+	})
+}

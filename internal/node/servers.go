@@ -1,0 +1,112 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/secret"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage/postgres"
+)
+
+// featureServers covers the format of a PostgreSQL store that has several servers.
+const featureServers = "several-servers"
+
+// storeHasGrown reports whether any node may have added a server to the store.
+func (m *member) storeHasGrown() bool { return m.seen().Record.Features.Has(featureServers) }
+
+// spread returns the node's store if that store can have several servers.
+func (n *Node) spread() (*postgres.Spread, error) {
+	if s, ok := n.store.(*postgres.Spread); ok {
+		return s, nil
+	}
+	if n.cfg.postgres() {
+		return nil, failure.New(failure.ConditionFailed, "node %s is standalone, and only a cluster can use several PostgreSQL servers: start it with --consul and --cluster", n.cfg.Node)
+	}
+	return nil, failure.New(failure.ConditionFailed, "only a PostgreSQL store has servers, but this node uses the %s store", n.info.Name)
+}
+
+// StoreStatus implements StoreService.Status.
+func (n *Node) StoreStatus(ctx context.Context, _ *quernv1.StoreServiceStatusRequest) (*quernv1.StoreServiceStatusResponse, error) {
+	store, err := n.spread()
+	if err != nil {
+		return nil, err
+	}
+	servers, toMove, err := store.Status(ctx)
+	if err != nil {
+		return nil, storeFailure(ctx, err)
+	}
+	out := &quernv1.StoreServiceStatusResponse{ShardsToMove: uint32(toMove)}
+	for _, s := range servers {
+		server := &quernv1.StoreServer{
+			Name: s.Name, Url: s.URL, Draining: s.Draining, Shards: uint32(s.Shards), ShardsPlanned: uint32(s.Planned), Copies: uint32(s.Copies),
+		}
+		if s.Problem != nil {
+			server.Problem = secret.Hide(s.Problem.Error())
+		}
+		out.Servers = append(out.Servers, server)
+	}
+	return out, nil
+}
+
+// ChangeStore implements StoreService.Change.
+func (n *Node) ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
+	store, err := n.spread()
+	if err != nil {
+		return nil, err
+	}
+	out, name := new(quernv1.StoreServiceChangeResponse), in.GetServer()
+	switch in.GetAction() {
+	case "add":
+		err = store.Add(ctx, name, in.GetUrl(), n.enableServers)
+	case "balance":
+		err = store.Balance(ctx)
+	case "drain":
+		err = store.Drain(ctx, name)
+	case "remove":
+		err = store.Remove(ctx, name)
+	case "accept":
+		out.IncompleteShards, err = store.Accept(ctx, name)
+	default:
+		return nil, failure.New(failure.InvalidField, "invalid action %q: must be add, balance, drain, remove or accept", in.GetAction())
+	}
+	if err != nil {
+		return nil, storeFailure(ctx, err)
+	}
+	n.cfg.Logger.InfoContext(ctx, "changed the servers of the store", slog.String("action", in.GetAction()), slog.String("store_server", name))
+	return out, nil
+}
+
+// enableServers waits until the cluster has recorded that its store may have several servers.
+func (n *Node) enableServers(ctx context.Context) error {
+	again := time.NewTicker(20 * time.Millisecond)
+	defer again.Stop()
+	for {
+		if err := n.UseFeature(featureServers); !errors.Is(err, failure.Moving) {
+			return err
+		}
+		select {
+		case <-again.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// storeFailure converts an error from managing the servers into an error for the caller.
+func storeFailure(ctx context.Context, err error) error {
+	if known, ok := errors.AsType[*failure.Error](err); ok {
+		return known
+	}
+	reason := failure.StoreUnavailable
+	switch {
+	case errors.Is(err, postgres.ErrChange):
+		reason = failure.ConditionFailed
+	case ctx.Err() != nil:
+		reason = failure.DeadlineExceeded
+	}
+	return failure.New(reason, "%s", secret.Hide(err.Error()))
+}

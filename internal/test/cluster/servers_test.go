@@ -1,0 +1,134 @@
+//go:build long
+
+package cluster
+
+import (
+	"encoding/json"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/pgproc"
+	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/keyspace"
+)
+
+// A key may be unavailable for at most this long while its shard moves to another PostgreSQL server.
+const rehomed = 500 * time.Millisecond
+
+// TestSeveralServers goes from one PostgreSQL server to three and back to two, while clients add to
+// counters and accounts pay each other with messages. A server crashes and a node is killed during the
+// moves.
+func TestSeveralServers(t *testing.T) {
+	b := newBank(t, setting{postgres: true, rate: 600}, presentBank)
+	pg2, pg3 := testservice.Postgres(t), testservice.Postgres(t)
+	for _, e := range []event{
+		{"from one server to three", rehomed, func(*testCluster, *observed) {
+			b.storeCommand("add", "pg2", pg2.URL())
+			b.storeCommand("add", "pg3", pg3.URL())
+			b.wantShards(b.storeCommand("balance", "--wait"), 22, 21, 21)
+		}},
+		{"a server crashes and a node is killed during a drain", 4 * takeover, func(*testCluster, *observed) {
+			b.storeCommand("drain", "pg3")
+			b.check(pg2.Kill())
+			killed := b.any()
+			b.cluster.Node(killed).Kill()
+			b.restart(killed) // while pg2 is down
+			b.check(pg2.Start(soon(b.t)))
+			b.wantShards(b.storeCommand("drain", "pg3", "--wait"), 32, 32, 0)
+		}},
+		{"back to three", rehomed, func(*testCluster, *observed) {
+			b.storeCommand("add", "pg3", pg3.URL())
+			b.wantShards(b.storeCommand("balance", "--wait"), 22, 21, 21)
+		}},
+	} {
+		t.Run(e.name, func(t *testing.T) { b.run(t, e) })
+	}
+	t.Run("one server is down", func(t *testing.T) { b.outage(t, pg3) })
+	t.Run("from three to two", func(t *testing.T) {
+		b.run(t, event{"from three to two", rehomed, func(*testCluster, *observed) {
+			b.storeCommand("drain", "pg3", "--wait")
+			b.wantShards(b.storeCommand("remove", "pg3"), 32, 32)
+			b.check(pg3.Stop())
+		}})
+	})
+	b.t = t
+	b.awaitPayments(100)
+	b.stopPayers()
+	t.Logf("payments: acked=%d retries=%d", b.total(), b.retries.Load())
+	b.audit()
+}
+
+// storeCommand runs "quern store", and returns the number of shards on each server.
+func (b *bank) storeCommand(args ...string) (shards []int) {
+	b.t.Helper()
+	cmd := exec.CommandContext(soon(b.t), binary, slices.Concat([]string{"store"}, args, []string{"--json", "--addr", b.addresses()})...)
+	var progress strings.Builder
+	cmd.Env, cmd.Stderr = clusterproc.Environ(), &progress
+	out, err := cmd.Output()
+	if err != nil {
+		b.t.Fatalf("store %v: %v\n%s%s", args, err, out, progress.String())
+	}
+	var result struct {
+		Servers []struct {
+			Shards int `json:"shards"`
+		} `json:"servers"`
+	}
+	b.check(json.Unmarshal(out, &result))
+	for _, s := range result.Servers {
+		shards = append(shards, s.Shards)
+	}
+	return shards
+}
+
+func (b *bank) wantShards(got []int, want ...int) {
+	b.t.Helper()
+	if !slices.Equal(got, want) {
+		b.t.Errorf("the servers have %v shards, want %v", got, want)
+	}
+}
+
+// outage kills a server, and checks that the p99 of the other servers' shards at most doubles.
+func (b *bank) outage(t *testing.T, server *pgproc.Server) {
+	t.Helper()
+	const window = 8 * time.Second
+	b.t, b.load.t = t, t
+	b.load.begin()
+	hold(t, window)
+	b.check(server.Kill())
+	killed := clusterproc.Now()
+	hold(t, window)
+	back := clusterproc.Now()
+	b.check(server.Start(soon(t)))
+	b.read()
+	ops := b.load.end()
+	for _, wrong := range b.witness.Judge(ops, b.read()).Wrong {
+		t.Error(wrong)
+	}
+	spared := make(map[uint32]bool) // the shards that committed during the outage
+	for _, op := range ops {
+		if op.Kind == clusterproc.Add && op.Outcome == clusterproc.Done && op.Sent > killed && op.End < back {
+			spared[op.Shard] = true
+		}
+	}
+	p99 := func(from, until int64) time.Duration {
+		var took []time.Duration
+		for _, op := range ops {
+			if op.Kind == clusterproc.Add && spared[keyspace.Shard(counterKey(op.Key), bankShards)] && op.Due >= from && op.Due < until {
+				took = append(took, time.Duration(op.End-op.Due))
+			}
+		}
+		slices.Sort(took)
+		return took[len(took)*99/100]
+	}
+	if len(spared) != bankShards-21 {
+		t.Fatalf("%d shards committed while a server with 21 of %d shards was down", len(spared), bankShards)
+	}
+	before, during := p99(0, killed), p99(killed, back)
+	if t.Logf("p99 of writes to the other servers: before=%v during=%v", before, during); during > 2*before {
+		t.Error("the p99 has more than doubled")
+	}
+}

@@ -1,0 +1,121 @@
+package postgres
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// A place is what this process knows about one shard.
+type place struct {
+	// home is the server on which calls look for the shard first. It is never nil, but may be out of
+	// date. It is changed only while mu is held.
+	home atomic.Pointer[server]
+	// gate is shared by the shard's commits, and held exclusively while a move changes the home.
+	gate sync.RWMutex
+
+	mu         sync.Mutex
+	generation int64 // of home
+	last       progress
+	// unclear is the highest epoch in which a commit had the verdict Unclear. Such a commit may still
+	// take effect, so the shard cannot be copied until its epoch has been raised.
+	unclear uint64
+	// changed holds the keys that were written since a move last took them. It is nil without a move.
+	changed map[string]struct{}
+}
+
+// progress is the last epoch that this process has raised, and the shard's time at the last
+// acknowledged commit. The epoch is 0 if this process is not the owner.
+type progress struct {
+	epoch uint64
+	time  int64
+}
+
+// learn records that a server was the home in a generation. The server is nil if it is not in the list.
+func (p *place) learn(generation int64, home *server) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if home != nil && generation >= p.generation {
+		p.generation = generation
+		p.home.Store(home)
+	}
+}
+
+// keepWithin makes sure that the home is a server of the view.
+func (p *place) keepWithin(w *view) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !slices.Contains(w.servers, p.home.Load()) {
+		p.home.Store(w.servers[0])
+	}
+}
+
+func (p *place) progress() progress {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.last
+}
+
+func (p *place) raised(r storage.Raised) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if r.OK && r.Epoch >= p.last.epoch {
+		p.last = progress{r.Epoch, r.Time}
+	}
+}
+
+// disown records that the shard's epoch is no longer the given one.
+func (p *place) disown(epoch uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.last.epoch == epoch {
+		p.last = progress{}
+	}
+}
+
+// committed records the verdict of a batch. The gate must be held.
+func (p *place) committed(b *storage.Batch, status storage.Status) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch status {
+	case storage.Unclear:
+		p.unclear = max(p.unclear, b.Epoch)
+	case storage.Done:
+		if b.Epoch == p.last.epoch {
+			p.last.time = b.Time
+		}
+		for i := 0; p.changed != nil && i < len(b.Records); i++ {
+			p.changed[string(b.Records[i].Key)] = struct{}{}
+		}
+	case storage.Fenced, storage.Refused:
+	}
+}
+
+// settledIn reports whether every commit of an epoch has a known outcome.
+func (p *place) settledIn(epoch uint64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.unclear == 0 || p.unclear < epoch
+}
+
+// takeChanged returns the keys that were written since the last call, and goes on collecting keys.
+func (p *place) takeChanged() [][]byte {
+	p.mu.Lock()
+	changed := p.changed
+	p.changed = make(map[string]struct{})
+	p.mu.Unlock()
+	keys := make([][]byte, 0, len(changed))
+	for key := range changed {
+		keys = append(keys, []byte(key))
+	}
+	return keys
+}
+
+// stopCollecting ends the collection of keys that takeChanged has started.
+func (p *place) stopCollecting() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.changed = nil
+}
