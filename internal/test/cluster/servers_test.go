@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"encoding/json"
+	"errors"
 	"os/exec"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -43,6 +45,14 @@ func TestSeveralServers(t *testing.T) {
 		{"back to three", rehomed, func(*testCluster, *observed) {
 			b.storeCommand("add", "pg3", pg3.URL())
 			b.wantShards(b.storeCommand("balance", "--wait"), 22, 21, 21)
+		}},
+		{"a promotion is accepted", 4 * takeover, func(*testCluster, *observed) {
+			b.check(errors.Join(pg2.Stop(), pg2.StartAs(soon(b.t), "recovery.signal")))
+			poll.Within(b.t, patience, "the nodes reject the promoted server", func() bool {
+				s, err := b.readers[0].StoreStatus(soon(b.t))
+				return err == nil && strings.Contains(s.GetServers()[1].GetProblem(), "quern store accept pg2")
+			})
+			b.wantShards(b.storeCommand("accept", "pg2"), 22, 21, 21)
 		}},
 	} {
 		t.Run(e.name, func(t *testing.T) { b.run(t, e) })
