@@ -25,6 +25,9 @@ var (
 	// agent knows only part of the state. It is always returned together with ErrUnreachable. The
 	// operator must configure the address of a single agent.
 	ErrSeveralAgents = errors.New("cluster: several agents respond at the authority's address; use the address of a single agent, not a load balancer")
+	// ErrOnlyChecked means that KeepAlive marked the health check as passing, but then ran out of
+	// time while it waited for the servers.
+	ErrOnlyChecked = errors.New("cluster: only the health check was renewed")
 	// ErrRecord means that the cluster record is incompatible with this node or cannot be decoded.
 	// Nothing was written. Retrying does not help: an operator has to intervene.
 	ErrRecord = errors.New("cluster: incompatible cluster record")

@@ -293,12 +293,17 @@ func (a *Authority) KeepAlive(ctx context.Context, s cluster.Session) error {
 		return err
 	}
 	if due {
-		if err := a.renew(ctx, s); err != nil {
-			return err
+		if err = a.renew(ctx, s); err == nil {
+			a.noteRenewal(s)
 		}
-		a.noteRenewal(s)
 	}
-	return a.renewRegistration(ctx)
+	if err == nil {
+		err = a.renewRegistration(ctx)
+	}
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("%w: %w", cluster.ErrOnlyChecked, err)
+	}
+	return err
 }
 
 // renew renews a session. It avoids the library's method, which hides Consul's error message. A

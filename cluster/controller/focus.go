@@ -38,7 +38,8 @@ func (c *core) setFocus() {
 	}
 	if c.ctl.large() {
 		awaited, unsettled := c.unsettledShards()
-		if f.shards = unsettled; len(unsettled) > cluster.MaxExcerpt {
+		// Without a leader, no node awaits the free locks yet, but their waits must already start.
+		if f.shards = unsettled; len(unsettled) > cluster.MaxExcerpt && c.table.Leader != "" {
 			f.shards = awaited
 		}
 		f.urgent = len(awaited) > 0 || c.placement.leader || c.status.requested == cluster.Draining

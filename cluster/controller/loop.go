@@ -168,7 +168,7 @@ func (c *core) serve(d lease.Serve) {
 	c.moves.pending = true
 	if d.Inherit.Handoff == "" && !d.Inherit.Keep {
 		ctl.stats.takeovers.Inc()
-		if ctl.large() { // the other nodes pause before they read the lock
+		if ctl.large() && ctl.cfg.Peers != nil { // the other nodes pause before they read the lock
 			c.notifyServed(d.Shard, d.Epoch)
 		}
 	}

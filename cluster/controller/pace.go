@@ -130,8 +130,9 @@ func (p *joinBackoff) after(ctx context.Context, ctl *Controller, err error) boo
 }
 
 // keepAliveTimeout returns the timeout of the next KeepAlive, given the timeout of the last one and
-// whether that timeout expired. An agent still handles a request that its caller has abandoned, so
-// in a large cluster, prompt retries would only lengthen the queue of a slow agent.
+// whether the agent failed to answer within it. An agent still handles a request that its caller has
+// abandoned, so in a large cluster, prompt retries would only lengthen the queue of a slow agent. If
+// only the servers are slow, the timeout must stay short, or the health check would expire.
 func (ctl *Controller) keepAliveTimeout(last time.Duration, expired bool) time.Duration {
 	least := ctl.cfg.CheckTTL / 3
 	if !expired {

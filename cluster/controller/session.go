@@ -80,7 +80,7 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 			}
 			attempt, cancel := context.WithTimeout(ctx, timeout)
 			err := ctl.cfg.Authority.KeepAlive(attempt, session)
-			timeout = ctl.keepAliveTimeout(timeout, attempt.Err() != nil)
+			timeout = ctl.keepAliveTimeout(timeout, attempt.Err() != nil && !errors.Is(err, cluster.ErrOnlyChecked))
 			cancel()
 			ctl.noteCall("keep_alive", err)
 			if errors.Is(err, cluster.ErrSessionLost) {

@@ -56,6 +56,8 @@ type tableWatch struct {
 	// interruption, because only a read without an index is certain to reveal whether the authority
 	// has lost data in the meantime.
 	blocks bool
+	// fell is set from when the table's index is seen to decrease until the whole table has been read.
+	fell bool
 	// explained is the last index of the table that was also the index of an entry that was read. If
 	// the table has a higher index, its last change concerned a lock outside the focus.
 	explained uint64
@@ -118,6 +120,7 @@ func (w *tableWatch) await(ctx context.Context, call string, wait time.Duration,
 
 // nextTable waits for a change and reads the whole table, both in one request.
 func (w *tableWatch) nextTable(ctx context.Context) (cut bool, err error) {
+	w.blocks = w.blocks && !w.last.excerpt // the omitted locks may have changed already
 	return w.await(ctx, "table", w.ctl.focus.Load().wait, func(ctx context.Context, watch cluster.Watch) error {
 		t, err := w.ctl.cfg.Authority.Table(ctx, watch)
 		if err == nil {
@@ -142,7 +145,7 @@ func (w *tableWatch) nextExcerpt(ctx context.Context) (cut bool, err error) {
 		sleep(ctx, ctl.readPause(), ctl.rereadTableNow)
 	}
 	switch f := ctl.focus.Load(); {
-	case index < w.last.Index:
+	case w.fell || index < w.last.Index:
 		return false, w.readWhole(ctx, true)
 	case w.untilWhole(maxWait) <= 0:
 		return false, w.readWhole(ctx, false)
@@ -168,6 +171,7 @@ func (w *tableWatch) untilWhole(limit time.Duration) time.Duration {
 // readWhole reads the whole table without waiting. The argument "fell" is true if the table's index
 // has decreased since the last reading.
 func (w *tableWatch) readWhole(ctx context.Context, fell bool) error {
+	w.fell = w.fell || fell
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	t, err := w.ctl.cfg.Authority.Table(ctx, cluster.Watch{})
@@ -175,12 +179,13 @@ func (w *tableWatch) readWhole(ctx context.Context, fell bool) error {
 	if err != nil {
 		return err
 	}
-	t.IndexReset = fell || t.Index < w.last.Index
+	t.IndexReset = t.Index < w.last.Index
 	w.haveWhole(t)
 	return nil
 }
 
 func (w *tableWatch) haveWhole(t cluster.Table) {
+	t.IndexReset, w.fell = t.IndexReset || w.fell, false
 	w.last, w.explained = reading{Table: t}, t.Index
 	w.wholeAt, w.routineAt, w.surpriseAt = time.Now(), time.Time{}, time.Time{}
 }

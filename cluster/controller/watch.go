@@ -53,7 +53,7 @@ func (c *core) readTable(r reading) {
 			locks[l.Shard] = lease.Lock{Index: l.Index, Session: string(l.Holder), Value: leaseValue(l.Value)}
 		}
 	}
-	c.do(c.m.Read(c.now(), lease.Reading{Index: t.Index, Locks: locks, Omitted: omitted}))
+	c.do(c.m.Read(c.now(), lease.Reading{Index: t.Index, Reset: t.IndexReset, Locks: locks, Omitted: omitted}))
 	for shard := range c.routes {
 		if c.serving[shard] == 0 {
 			c.setRoute(uint32(shard), c.lockOwner(uint32(shard)))

@@ -6,7 +6,7 @@ import "time"
 // authority returned them. A free lock must be read at least twice per Delay. After a longer gap,
 // the wait for that lock starts over.
 func (m *Machine) Read(at time.Duration, r Reading) []Decision {
-	fell := !r.Stale && r.Index < m.index
+	fell := !r.Stale && (r.Reset || r.Index < m.index)
 	if !r.Stale {
 		m.index = r.Index
 	}

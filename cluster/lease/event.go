@@ -36,6 +36,9 @@ type Lock struct {
 type Reading struct {
 	// Index is the authority's index for the result.
 	Index uint64
+	// Reset reports whether the index has decreased since the previous reading, even if it has risen
+	// again since.
+	Reset bool
 	// Stale reports whether the result may come from a lagging server. A stale result never counts
 	// toward the wait for a free lock.
 	Stale bool
