@@ -13,7 +13,7 @@ if [[ ! -x .tools/seaweedfs/usr/bin/weed ]]; then
 	work=$PWD/.tools/conda-seaweedfs
 	rm -rf "$work"
 	mkdir -p "$work/root"
-	MAMBA_ROOT_PREFIX=$work/mamba micromamba create --yes --quiet --prefix "$work/root/usr" --override-channels --channel conda-forge seaweedfs >/dev/null ||
+	MAMBA_ROOT_PREFIX=$work/mamba micromamba create --yes --quiet --prefix "$work/root/usr" --override-channels --channel conda-forge seaweedfs=4.18 >/dev/null ||
 		unavailable seaweedfs "micromamba could not install it"
 	# Rename last, so that an interrupted run leaves no directory that looks complete.
 	rm -rf .tools/seaweedfs

@@ -191,8 +191,8 @@ type backups struct {
 	target backupTarget // Config.BackupDir
 	state  backupState
 
-	unschedule func() // nil until the schedule has started
-	scheduling sync.WaitGroup
+	unschedule  func()        // nil until the schedule has started
+	unscheduled chan struct{} // closed when the schedule has exited
 
 	sourceMu sync.Mutex
 	source   string // see backupSource
@@ -265,27 +265,34 @@ func (b *backups) find(id, dir string, begin func() *backupJob) (*backupJob, err
 	return b.job, nil
 }
 
-// ifIdle starts a backup, unless one is running. In that case it returns nil.
-func (b *backups) ifIdle(begin func() *backupJob) *backupJob {
+// ifIdle starts a backup, unless one is running or ctx is done. In those cases it returns nil.
+func (b *backups) ifIdle(ctx context.Context, begin func() *backupJob) *backupJob {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.job != nil && !b.job.ended() {
+	if ctx.Err() != nil || b.job != nil && !b.job.ended() {
 		return nil
 	}
 	b.job = begin()
 	return b.job
 }
 
-// stopSchedule ends the schedule and its backup, and waits for both to exit.
+// stopSchedule cancels the schedule and its backup. It does not wait for them, because a file system
+// that hangs must not delay the handover of shards.
 func (b *backups) stopSchedule() {
 	if b.unschedule != nil {
 		b.unschedule()
-		b.scheduling.Wait()
 	}
 }
 
-// stop cancels the running backup, if any, and waits for it to exit.
-func (b *backups) stop() {
+// stop cancels the running backup, if any, and waits for it to exit. It waits for the schedule only
+// until ctx is done, because a schedule that is stuck in reading its target no longer uses the store.
+func (b *backups) stop(ctx context.Context) {
+	if b.unschedule != nil {
+		select {
+		case <-b.unscheduled:
+		case <-ctx.Done():
+		}
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.job != nil {

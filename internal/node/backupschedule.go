@@ -107,7 +107,9 @@ func (n *Node) startBackups(ctx context.Context) {
 	n.cfg.Metrics.GetOrCreateCounter("quern_backup_failures_total")
 	ctx, n.backups.unschedule = context.WithCancel(context.WithoutCancel(ctx))
 	s := &backupSchedule{node: n, store: store}
-	n.backups.scheduling.Go(func() {
+	n.backups.unscheduled = make(chan struct{})
+	go func() {
+		defer close(n.backups.unscheduled)
 		next := time.NewTimer(0)
 		defer next.Stop()
 		for {
@@ -118,7 +120,7 @@ func (n *Node) startBackups(ctx context.Context) {
 				return
 			}
 		}
-	})
+	}()
 }
 
 // backupSchedule is the state of the goroutine that follows the schedule.
@@ -134,7 +136,7 @@ type backupSchedule struct {
 func (s *backupSchedule) step(ctx context.Context) time.Duration {
 	n, every, chosen := s.node, s.node.cfg.BackupEvery, s.chosen
 	s.chosen = false
-	if err := s.readTarget(ctx); err != nil {
+	if err := cmp.Or(s.readTarget(ctx), ctx.Err()); err != nil {
 		if ctx.Err() == nil {
 			n.cfg.Logger.ErrorContext(ctx, "reading the backup target failed", slog.String("dir", n.backups.target.String()), slog.Any("err", err))
 			n.backupFailed(err)
@@ -203,7 +205,7 @@ var errBackupRunning = errors.New("another backup is running")
 
 // backUpOnSchedule writes a backup to the node's own target.
 func (n *Node) backUpOnSchedule(ctx context.Context, store backedUp) error {
-	job := n.backups.ifIdle(func() *backupJob { return n.beginBackup(ctx, store, n.backups.target, true) })
+	job := n.backups.ifIdle(ctx, func() *backupJob { return n.beginBackup(ctx, store, n.backups.target, true) })
 	if job == nil {
 		return errBackupRunning
 	}

@@ -281,7 +281,7 @@ func (n *Node) stop(ctx context.Context) error {
 	if n.server != nil {
 		errs = append(errs, n.server.Stop(ctx))
 	}
-	n.backups.stop()
+	n.backups.stop(ctx)
 	if n.member != nil {
 		errs = append(errs, n.member.end(ctx))
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // pruned is the name that a backup's directory has while it is being deleted.
-const pruned = "pruned"
+const pruned = ".quern-deleting"
 
 // shelf is a view of the backups in a directory or a bucket.
 type shelf interface {
@@ -50,8 +50,9 @@ func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error)
 }
 
 // Prune deletes the store's backups that are older than its newest keep good backups, and returns
-// their number. It never deletes the backups of another store. It deletes nothing if keep is not
-// positive. Prune may be interrupted, and may run while other processes write or prune.
+// their number. It never deletes the backups of another store, nor those of release 0.2.0, which do
+// not say which copy of a store wrote them. It deletes nothing if keep is not positive. Prune may
+// be interrupted, and may run while other processes write or prune.
 func Prune(ctx context.Context, store storage.Info, o Options, keep int) (deleted int, err error) {
 	if o = o.withDefaults(); keep <= 0 {
 		return 0, nil
@@ -74,7 +75,7 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 		switch {
 		case err != nil:
 			return 0, err
-		case b == nil || !own.sameStore(&b.list.header):
+		case b == nil || b.list.Source != own.Source || !own.sameStore(&b.list.header):
 		case keep == 0:
 			old = append(old, name)
 		case good:

@@ -289,6 +289,23 @@ func TestSharedTarget(t *testing.T) {
 	}
 }
 
+// TestPruneKeepsReleasedBackups checks that a store deletes no backup that lacks a source, because the
+// store might be a restored copy of the one that wrote the backup.
+func TestPruneKeepsReleasedBackups(t *testing.T) {
+	t.Parallel()
+	fsys := vfs.NewMem()
+	released, restored := newToy(t, fsys, "/released"), newToy(t, fsys, "/restored")
+	released.source = ""
+	released.mustTurn(t, released.options(nil), 0)
+	before := listBackups(t, fsys, nil)
+	for range 3 {
+		restored.mustTurn(t, restored.options(nil), 1)
+	}
+	if now := listBackups(t, fsys, nil); len(now) != 2 || now[0] != before[0] {
+		t.Errorf("had %v, have %v", before, now)
+	}
+}
+
 // TestFirstUploadsOfTwoStores starts a second store's upload before each request of the first
 // upload into an empty bucket. Exactly one of the stores must get the bucket.
 func TestFirstUploadsOfTwoStores(t *testing.T) {
