@@ -183,6 +183,28 @@ func TestCheckInParts(t *testing.T) {
 	}
 }
 
+// TestSilentServers checks that KeepAlive tells a silent agent from an agent whose servers are silent.
+func TestSilentServers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		silentPath := "none"
+		a := scripted(t, func(r *http.Request) (*http.Response, error) {
+			if !strings.HasPrefix(r.URL.Path, silentPath) {
+				return answer(http.StatusOK, `{"ID":"s"}`), nil
+			}
+			<-r.Context().Done()
+			return nil, r.Context().Err()
+		})
+		join(t, a, "a")
+		for path, checked := range map[string]bool{"/v1/session/": true, "/v1/agent/": false} {
+			silentPath = path
+			if err := a.KeepAlive(t.Context(), "other"); !errors.Is(err, cluster.ErrUnreachable) || errors.Is(err, cluster.ErrOnlyChecked) != checked {
+				t.Errorf("%s is silent: %v", path, err)
+			}
+		}
+	})
+}
+
 // TestSilence checks that every call times out as documented if the address never responds, both
 // with and without a deadline from the caller.
 func TestSilence(t *testing.T) {

@@ -149,6 +149,24 @@ func TestAnswersOfAnEarlierHold(t *testing.T) {
 	}
 }
 
+// TestResetRestartsTheWait checks that the wait for a free lock starts over if the authority's index
+// has decreased, even if the index has risen again before the next reading.
+func TestResetRestartsTheWait(t *testing.T) {
+	t.Parallel()
+	const second = time.Second
+	for _, reset := range []bool{false, true} {
+		m := owner(t, 1)
+		release := find[lease.Release](t, m.GiveUp(3*second, 0, lease.Clean{}))
+		m.Released(3*second, release)
+		free := []lease.Lock{{Index: 11, Value: release.Value}}
+		m.Read(3*second, lease.Reading{Index: 11, Locks: free})
+		m.Read(4*second, lease.Reading{Index: 12, Reset: reset, Locks: free})
+		if got := m.Clock(5 * second); (len(got) == 0) != reset {
+			t.Errorf("reset %t: decided %+v", reset, got)
+		}
+	}
+}
+
 // TestTimeDoesNotGoBack checks that an event with an earlier time is treated as happening now.
 func TestTimeDoesNotGoBack(t *testing.T) {
 	t.Parallel()
