@@ -7,8 +7,8 @@ import "context"
 // safe for concurrent use.
 //
 // To allow the call, the interceptor calls next once and returns the result. For a watch or a follow,
-// next returns when the stream ends, and canceling its context ends the stream. The interceptor may
-// pass a context that it has derived with [WithUser] or [WithMeta].
+// next returns when the stream ends, and canceling its context ends the stream. The interceptor must
+// pass its own context or one that it has derived from it, for example with [WithUser] or [WithMeta].
 //
 // To refuse the call, the interceptor returns an error without calling next. The client then gets
 // DENIED with the error's text. A *failure.Error with the reason UNAUTHENTICATED keeps that reason,

@@ -144,6 +144,7 @@ func TestCommandsShowWhoCalls(t *testing.T) {
 	try(0, "2\n", "counter", "add", "page:1")
 	try(1, "DENIED: write counter other", "counter", "add", "other")
 	try(1, `"reason":"`+failure.Denied.String()+`"`, "cluster", "status", "--json")
+	try(0, `{"kinds":[]}`, "grain", "kinds", "--json")
 	try(0, "", "lock", "run", "nightly", "--", "true")
 	try(0, "lost 0 doubled 0", "bench", "run", "--duration", "50ms", "--concurrency", "2", "--prefix", "page:")
 	t.Setenv("QUERN_TOKEN", "other")

@@ -279,15 +279,19 @@ type grainKindsCommand struct{ remote }
 func (k *grainKindsCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		s, err := c.Status(ctx)
-		if err != nil {
+		denied := errors.Is(err, failure.Denied) // only an operator may see the nodes
+		if err != nil && !denied {
 			return err
 		}
 		declared, err := c.ListKinds(ctx)
-		if err != nil && !errors.Is(err, failure.UnknownMethod) { // the node may not support the call
+		if err != nil && (denied || !errors.Is(err, failure.UnknownMethod)) { // the node may not support the call
 			return err
 		}
 		kinds := kindsOf(s.GetNodes())
 		for _, d := range declared.GetKinds() {
+			if denied {
+				kinds = append(kinds, servedKind{Kind: d.GetName(), Nodes: []string{}})
+			}
 			if at := slices.IndexFunc(kinds, func(k servedKind) bool { return k.Kind == d.GetName() }); at >= 0 {
 				kinds[at].Methods = methodsOf(d)
 			}

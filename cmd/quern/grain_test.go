@@ -234,6 +234,7 @@ func TestStuckMessages(t *testing.T) {
 		{"drop --all --confirm 999 Account ", 2, "must not be empty"},
 		{"drop --all", 1, "nothing was dropped; selected messages: 207, confirmed: 0.*--confirm 207"},
 		{"drop --all --prefix al --confirm 2", 1, "nothing was dropped; selected messages: 3, confirmed: 2"},
+		{"drop --all --method Account/Pay", 1, "takes only the name of the method"},
 		{"drop --all --method Pay", 0, "^0 dropped"},
 		{"drop --all Account al --confirm 1", 0, "^1 dropped, 0 already gone, 0 failed\n$"},
 		{"drop --all --prefix b --error NO_DEBTS --confirm 3 --json", 0, `^{"dropped":3,"failed":0,"gone":0}\n$`},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -28,6 +29,10 @@ type stuckFilter struct {
 // empty. The timeout applies to each page.
 func (f stuckFilter) messages(ctx context.Context, c connection, timeout time.Duration, kind, prefix string) iter.Seq2[*quernv1.StuckMessage, error] {
 	return func(yield func(*quernv1.StuckMessage, error) bool) {
+		if _, method, ok := strings.Cut(f.Method, "/"); ok {
+			yield(nil, failure.New(failure.InvalidField, "--method takes only the name of the method, such as %s", method))
+			return
+		}
 		q := &quernv1.MessageServiceListRequest{Kind: kind, Prefix: prefix, Status: f.Status, Method: f.Method, Error: f.Error}
 		for more := true; more; more = q.GetAfter() != "" {
 			asking, cancel := context.WithTimeout(ctx, timeout)

@@ -24,7 +24,7 @@ func (n *Node) interceptor(chain []grains.Interceptor) server.Interceptor {
 	}
 	return func(ctx context.Context, to server.Target, next func(context.Context) error) error {
 		i := &interception{chain: chain, call: n.describe(to), log: n.cfg.Logger, work: next}
-		return i.verdict(i.from(ctx, 0))
+		return i.verdict(i.from(context.WithValue(ctx, interceptionKey{}, i), 0))
 	}
 }
 
@@ -70,7 +70,12 @@ type interception struct {
 	result  error
 }
 
+// interceptionKey marks the contexts that derive from that of an interception. Any other context lacks
+// the caller, so its call would pass for a call of the program itself.
+type interceptionKey struct{}
+
 var (
+	errNotDerived = failure.New(failure.HandlerFailed, "an interceptor called next with a context that is not derived from its own; nothing was done")
 	errNextAgain  = failure.New(failure.HandlerFailed, "an interceptor called next twice, or after it had returned")
 	errNoNext     = failure.New(failure.HandlerFailed, "an interceptor returned no error, but did not call next; nothing was done")
 	errUnfinished = failure.New(failure.Internal, "internal error; see the node's log for details")
@@ -93,7 +98,12 @@ func (i *interception) from(ctx context.Context, index int) (err error) {
 	if call.Caller.User = info.User; info.Meta != "" {
 		call.Meta = maps.Collect(info.Meta.All())
 	}
-	err = i.chain[index](ctx, call, func(ctx context.Context) error { return i.from(ctx, index+1) })
+	err = i.chain[index](ctx, call, func(ctx context.Context) error {
+		if ctx.Value(interceptionKey{}) != i {
+			return errNotDerived
+		}
+		return i.from(ctx, index+1)
+	})
 	if e, ok := err.(*failure.Error); ok && e == nil { //nolint:errorlint // only a bare nil pointer is a mistake for nil
 		return nil
 	}
