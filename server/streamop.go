@@ -233,8 +233,10 @@ func (o *streamOp) prepare(in *wire.Operation) (shard uint32, refused *failure.E
 	if o.sub.Op.Info, refused = o.stream.infoOf(in.Info); refused != nil {
 		return 0, refused
 	}
-	if o.sub.Op.Info.FromGrain() { // the reply tells the grain's node whether a handler has read the caller
-		o.sub.Op.Info = o.sub.Op.Info.Observable()
+	// The reply tells the forwarding node whether a handler has read the caller. Any forwarded call may
+	// come from a slow handler, whose calls do not name its grain if it passes the node as the invoker.
+	if in.Hops > 0 && o.spec.method != handles.GrainPoll {
+		o.sub.Op.Info = o.sub.Op.Info.Tracked()
 	}
 	if tracing.Carried(o.sub.Op.Info) {
 		o.startSpan()

@@ -265,9 +265,14 @@ func (c *Control) Check(who *Caller, n *Need, request proto.Message) *failure.Er
 }
 
 // User returns an Info that holds only the name of the caller's user, and whether that user is
-// unprivileged. The Info is anonymous if the caller has no credential or an invalid one.
+// unprivileged. No user is unprivileged unless the policy is being enforced. The Info is anonymous if
+// the caller has no credential or an invalid one.
 func (c *Control) User(who *Caller) *callinfo.Info {
-	return cmp.Or(c.identify(who).user.info, callinfo.Anonymous)
+	found := c.identify(who)
+	if found.under.enforce {
+		return cmp.Or(found.user.enforcedInfo, callinfo.Anonymous)
+	}
+	return cmp.Or(found.user.info, callinfo.Anonymous)
 }
 
 // identify returns the caller's identity. The identity is cached until the policy or the caller's

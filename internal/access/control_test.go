@@ -68,6 +68,26 @@ func guarded(key, lock string) *quernv1.CounterServiceAddRequest {
 	return &quernv1.CounterServiceAddRequest{Key: key, Guard: &quernv1.Guard{Lock: lock}}
 }
 
+// sentBy returns an import of a key that has a message from the given sender.
+func sentBy(kind, key string) *quernv1.TransferServiceImportRequest {
+	message := &storev1.MessageRecord{Kind: "counter", Key: "page:1", FromKind: kind, FromKey: key}
+	return &quernv1.TransferServiceImportRequest{Kind: "counter", Keys: []*quernv1.KeyRecord{{Key: "page:1", Messages: []*storev1.MessageRecord{message}}}}
+}
+
+func TestUsersAreUnprivilegedOnlyUnderEnforcement(t *testing.T) {
+	t.Parallel()
+	c, _, _ := opened(t, good)
+	shop, ops, nobody := with("one"), with("", "ops.example"), new(Caller)
+	for _, held := range []bool{false, true, false} {
+		c.Hold(held)
+		for who, want := range map[*Caller]bool{shop: !held, nobody: !held, ops: false} {
+			if got := c.User(who); got.Unprivileged != want || got.IsAnonymous() != (who == nobody) {
+				t.Errorf("with held=%v: got %+v, want Unprivileged=%v", held, got, want)
+			}
+		}
+	}
+}
+
 func TestDecisions(t *testing.T) {
 	t.Parallel()
 	c, _, _ := opened(t, good)
@@ -109,6 +129,10 @@ func TestDecisions(t *testing.T) {
 		{shop, quernv1.TransferService_Import_FullMethodName, &quernv1.TransferServiceImportRequest{
 			Kind: "counter", Keys: []*quernv1.KeyRecord{{Key: "page:1"}, {Key: "page:2", Guards: []*storev1.GuardMark{{Lock: "nightly", Token: 1}}}},
 		}, "DENIED: write lock nightly"},
+		{shop, quernv1.TransferService_Import_FullMethodName, sentBy("", ""), "done"},
+		{shop, quernv1.TransferService_Import_FullMethodName, sentBy("counter", "page:2"), "done"},
+		{shop, quernv1.TransferService_Import_FullMethodName, sentBy("counter", "victim"), "DENIED: write counter victim"},
+		{shop, quernv1.TransferService_Import_FullMethodName, sentBy("bank.Account", "page:1"), "DENIED: write bank.Account page:1"},
 		{shop, quernv1.ClusterService_Status_FullMethodName, nil, "DENIED: operate"},
 		{shop, quernv1.ClusterService_Routes_FullMethodName, nil, "done"},
 		{shop, "/quern.v1.CounterService/Undeclared", add("page:1"), "DENIED: the method does not declare its required rights"},

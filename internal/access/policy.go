@@ -39,6 +39,7 @@ type secret struct {
 type user struct {
 	name         string
 	info         *callinfo.Info // see Control.User; nil for an expired user
+	enforcedInfo *callinfo.Info // replaces the field "info" while the policy is enforced
 	secrets      []digest
 	certificates []string
 	until        time.Time // the first instant at which the user has expired; zero means never
@@ -115,10 +116,12 @@ func (p *Policy) index() {
 		for _, name := range u.certificates {
 			p.certificates[name] = u
 		}
-		u.info = &callinfo.Info{User: u.name, Unprivileged: p.Enforce && !u.operate}
+		u.info = &callinfo.Info{User: u.name}
 		if u.name == anonymous {
 			p.anonymous, u.info.User, u.info.Key = u, "", callinfo.Anonymous.Key
 		}
+		u.enforcedInfo = new(u.info.Copy())
+		u.enforcedInfo.Unprivileged = !u.operate
 	}
 	if p.anonymous.name == "" {
 		p.anonymous.name = anonymous

@@ -40,24 +40,26 @@ type importRequest interface {
 	GetKeys() []*quernv1.KeyRecord
 }
 
-// importPart returns four rights for each imported key. The first three are write rights: one for the
-// key itself, one for the recipients of the key's messages and feeds, and one for the locks whose
-// fencing tokens guard the key. The fourth is the right to operate, if the key has data that names a
-// user or acts as a grain. A plain message is no such data, because the runtime makes it anonymous.
+// importPart returns five rights for each imported key. The first four are write rights: one for the
+// key itself, one for the recipients of the key's messages and feeds, one for the senders of those
+// messages, to whom a refusal returns, and one for the locks whose fencing tokens guard the key. The
+// fifth is the right to operate, if the key has data that names a user or acts as a grain. A plain
+// message is no such data, because the runtime makes it anonymous.
 func importPart(request proto.Message, i int) (right, bool) {
 	q, ok := request.(importRequest)
 	if !ok {
 		return right{}, i == 0
 	}
-	if i/4 >= len(q.GetKeys()) {
+	const parts = 5
+	if i/parts >= len(q.GetKeys()) {
 		r := right{verb: known}
 		if raise, ok := request.(*quernv1.TransferServiceImportRequest); ok { // an import that carries no keys only raises the epoch of one key's shard
 			r = right{verb: write, kind: q.GetKind(), key: raise.GetKey()}
 		}
 		return r, i == 0
 	}
-	record, all := q.GetKeys()[i/4], right{verb: anything}
-	switch i % 4 {
+	record, all := q.GetKeys()[i/parts], right{verb: anything}
+	switch i % parts {
 	case 0:
 		all = all.withWrite(q.GetKind(), record.GetKey())
 	case 1:
@@ -70,6 +72,13 @@ func importPart(request proto.Message, i int) (right, bool) {
 			}
 		}
 	case 2:
+		for _, m := range record.GetMessages() {
+			of, key := m.GetFromKind(), m.GetFromKey()
+			if (of != "" || key != "") && (of != q.GetKind() || key != record.GetKey()) {
+				all = all.withWrite(of, key)
+			}
+		}
+	case 3:
 		for _, mark := range record.GetGuards() {
 			all = all.withWrite(handles.KindLock, mark.GetLock())
 		}

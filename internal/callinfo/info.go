@@ -221,11 +221,10 @@ func (i *Info) without(user string) *Info {
 	if user == "" && i.Meta == "" && i.TraceParent == "" && i.invalid == nil {
 		return nil
 	}
-	rest := &Info{User: user, Meta: i.Meta, TraceParent: i.TraceParent, TraceState: i.TraceState, invalid: i.invalid}
-	if user != "" {
-		rest.Personal, rest.observed = i.Personal, i.observed
+	return &Info{
+		User: user, Meta: i.Meta, TraceParent: i.TraceParent, TraceState: i.TraceState,
+		Personal: i.Personal && user != "", invalid: i.invalid, observed: i.observed,
 	}
-	return rest
 }
 
 // Size returns the approximate size of i's encoding in bytes.
@@ -247,7 +246,16 @@ func (i *Info) Observing(flag *atomic.Bool) *Info {
 // difference to Owner. The calls of a slow handler share that memory with the handler's own call,
 // because their replies can become part of the handler's reply.
 func (i *Info) Observable() *Info {
-	if i == nil || i.User == "" || i.Personal || i.observed != nil {
+	if i == nil || i.User == "" || i.Personal {
+		return i
+	}
+	return i.Tracked()
+}
+
+// Tracked is like Observable for a call from another node. Such a call may come from a slow handler
+// that has replaced the user, so it matters whether Observe was called even if Owner does not change.
+func (i *Info) Tracked() *Info {
+	if i == nil || i.User == "" && i.Meta == "" || i.observed != nil {
 		return i
 	}
 	both := &struct {

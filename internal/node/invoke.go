@@ -215,10 +215,14 @@ func (n *Node) SubmitCommands(c *op.Commands, places []uint32) { n.runtime.Submi
 // InvokeAll implements handles.Batcher.
 func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	if n.tracer != nil && tracing.Sampled(ctx) {
-		span, info := n.tracer.Batch(ctx, callinfo.From(ctx), len(ops))
-		defer span.EndBatch(ops)
-		ctx = callinfo.With(ctx, info)
+		n.invokeAllTraced(ctx, ops)
+		return
 	}
+	n.invokeAll(ctx, ops)
+}
+
+// invokeAll is InvokeAll without a span.
+func (n *Node) invokeAll(ctx context.Context, ops []*handles.Operation) {
 	if info := callinfo.From(ctx); info != nil {
 		if err := info.Err(); err != nil {
 			for _, op := range ops {

@@ -43,6 +43,21 @@ func (n *Node) invokeTraced(ctx context.Context, op *handles.Operation) (err err
 	return n.route(ctx, op)
 }
 
+// invokeAllTraced is InvokeAll for operations that belong to a sampled trace.
+func (n *Node) invokeAllTraced(ctx context.Context, ops []*handles.Operation) {
+	span, info := n.tracer.Batch(ctx, callinfo.From(ctx), len(ops))
+	returned := false
+	defer func() {
+		if returned {
+			span.EndBatch(ops)
+		} else {
+			span.End(tracing.ErrAborted)
+		}
+	}()
+	n.invokeAll(callinfo.With(ctx, info), ops)
+	returned = true
+}
+
 // Invoke implements server.Backend. It starts no span, because the server has already started one.
 func (b backend) Invoke(ctx context.Context, op *handles.Operation) error {
 	return b.invokeWithInfo(ctx, op)

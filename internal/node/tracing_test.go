@@ -224,6 +224,10 @@ root
 				batch.CounterAdd(here, 1)
 				_ = batch.Do(ctx)
 			}, "\nroot\n  batch\n    commit\n"},
+			{"a batch that panics", func(ctx context.Context) {
+				defer func() { _ = recover() }()
+				all[0].InvokeAll(ctx, []*handles.Operation{{Key: here}}) // the operation has no method
+			}, "\nroot\n  batch INTERNAL\n"},
 		} {
 			ctx, root := tracer.Start(w.Context(), "root")
 			test.run(ctx)

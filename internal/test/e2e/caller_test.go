@@ -47,6 +47,7 @@ var (
 	witnessOnce  = grains.Write[*text, *text](witnessKind, "Once")  // adds metadata, and makes two writes with a fixed idempotency key
 	witnessFlood = grains.Write[*text, *text](witnessKind, "Flood") // sends 200 messages to the given key
 	witnessAsk   = grains.Write[*text, *text](witnessKind, "Ask")   // calls Look at the given key, or Ask if the key ends with "!"
+	witnessVia   = grains.Write[*text, *text](witnessKind, "Via")   // calls Look as "invoker,user,key" says; see checkIndirectResults
 )
 
 func witnessLooks(_ *quernv1.StreamOrigin, v *grains.View, _ *text) (*text, error) {
@@ -60,11 +61,26 @@ func witnessSays(_ *quernv1.StreamOrigin, t *grains.Turn, _ *text) (*text, error
 	return seen, nil
 }
 
+// witnessNodes maps the names that Via accepts as invokers to their nodes.
+var witnessNodes sync.Map
+
+func witnessGoesVia(_ *quernv1.StreamOrigin, t *grains.SlowTurn, how *text) (*text, error) {
+	parts := strings.Split(how.GetValue(), ",")
+	ctx, to := context.Context(t), handles.Invoker(t)
+	if n, ok := witnessNodes.Load(parts[0]); ok {
+		to, _ = n.(handles.Invoker)
+	}
+	if parts[1] != "same" {
+		ctx = grains.WithUser(t, parts[1])
+	}
+	return witnessLook.Call(ctx, to, parts[2], new(text))
+}
+
 func witnesses() *grains.Kind {
 	type state = quernv1.StreamOrigin
 	return grains.New(witnessKind,
 		grains.OnRead(witnessLook, witnessLooks), grains.OnRead(witnessPeek, witnessLooks).Internal(),
-		grains.OnWrite(witnessSay, witnessSays), grains.OnWrite(witnessNote, witnessSays).Internal(),
+		grains.OnWrite(witnessSay, witnessSays), grains.OnWrite(witnessNote, witnessSays).Internal(), grains.OnWrite(witnessVia, witnessGoesVia),
 		grains.OnWrite(witnessOnce, func(_ *state, t *grains.SlowTurn, to *text) (*text, error) {
 			ctx := grains.WithMeta(t, "step", "charge")
 			if _, err := handles.NewCounter(t, "c").Once("order").Add(t, 1); err != nil {
@@ -229,6 +245,7 @@ func TestUsersOfBatchesAndTransactions(t *testing.T) {
 	ann, bob := visitor{token: "ann"}.dial(t, n, client.Options{}), visitor{token: "bob"}.dial(t, n, client.Options{})
 	checkBatches(t, ann, bob)
 	checkSharedResults(t, ann, bob, "a", "b")
+	checkIndirectResults(t, n, ann, bob, "a", "b")
 	commit := func(to handles.Invoker, id string) error {
 		return ask(grains.WithUser(t.Context(), "ann"), to, handles.TransactionCommit, &quernv1.TransactionServiceCommitRequest{
 			Key: "c", IdempotencyKey: id,
@@ -267,6 +284,27 @@ func checkSharedResults(t *testing.T, ann, bob *client.Client, outer, inner stri
 		_, first := witnessAsk.Once(to).Call(t.Context(), ann, outer, &text{Value: to})
 		if got, err := witnessAsk.Once(to).Call(t.Context(), bob, outer, &text{Value: to}); first != nil || !errors.Is(err, want) {
 			t.Errorf("asking %s: ann got %v, and bob's repeat %v, %v; want %v", to, first, got, err, want)
+		}
+	}
+}
+
+// checkIndirectResults checks that a result belongs to its user, whichever invoker and user a slow
+// handler chooses for the call that reads the caller. The node n owns the key "outer".
+func checkIndirectResults(t *testing.T, n *quern.Node, ann, bob *client.Client, outer, inner string) {
+	t.Helper()
+	name := fmt.Sprintf("%p", n)
+	witnessNodes.Store(name, n)
+	defer witnessNodes.Delete(name)
+	ctx, cancel := context.WithTimeout(grains.WithMeta(t.Context(), "lang", "de"), clusterPatience)
+	defer cancel()
+	for _, invoker := range []string{"turn", name} {
+		for _, user := range []string{"same", "service", ""} {
+			how := &text{Value: invoker + "," + user + "," + inner}
+			via := witnessVia.Once(how.GetValue())
+			_, first := via.Call(ctx, ann, outer, how)
+			if got, err := via.Call(ctx, bob, outer, how); first != nil || !errors.Is(err, failure.IDReused) {
+				t.Errorf("via %s: ann got %v, and bob's repeat %v, %v", how.GetValue(), first, got, err)
+			}
 		}
 	}
 }
@@ -481,6 +519,7 @@ func TestCallersInACluster(t *testing.T) {
 			if checkBatches(t, c, other); cluster == "batches" {
 				checkSharedResults(t, c, other, keys["n0"], keys["n1"])
 				checkSharedResults(t, c, other, keys["n1"], keys["n0"])
+				checkIndirectResults(t, nodes[0], c, other, keys["n0"], keys["n1"])
 			}
 
 			want := "ann|" + witnessKind + "/" + keys["n0"] + "|de"

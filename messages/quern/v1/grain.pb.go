@@ -2073,8 +2073,8 @@ type StreamReply struct {
 	Error *StreamError `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	// If `id` identifies a batch, the zero-based index of the operation in that batch.
 	Place uint32 `protobuf:"varint,4,opt,name=place,proto3" json:"place,omitempty"`
-	// Set if a grain has made the call, and a handler has read the caller. The result of the calling
-	// grain's own call then belongs to its user.
+	// Set if a node has forwarded the call, and a handler has read the caller. If a slow handler has
+	// made the call, the result of that handler then belongs to its user.
 	Personal      bool `protobuf:"varint,5,opt,name=personal,proto3" json:"personal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
