@@ -83,7 +83,7 @@ LONG = TestShared|TestReplicated|TestMemory|TestMemoryHandedOver|TestThreeServer
 # Tests that use a lot of CPU time for the coverage that they add: they check other tests or the
 # tools around the node, a cheaper test covers most of the same code, or make breaking runs them.
 # make test-race does not skip them.
-COSTLY = TestFirstServerWaitsForUpgrade|TestConformanceWhileMoving|TestStandbyPromoted|TestOverview|TestKeyPages|TestAlertsFire|TestSecrets|TestKillExamples|TestNodeOnFullDisk|TestConformanceDisk|TestEveryWorkloadIsCleanOnAHonestTarget|TestHistoriesAreNoticed|TestGroupHistoriesAreNoticed|TestStreamFaultsAreNoticed|TestBatchFaultsAreNoticed|TestPlantedBugs|TestOmittedRulesAreNoticed|TestWorldsNotice|TestFlippedByteNotices|TestPowerCutNotices|TestCheckFindsWhatATargetDoes|TestEntryCheckFindsWhatATargetDoes|TestLockCheckFindsWhatATargetDoes|TestReleasedCommands|TestReleasedRoutes
+COSTLY = TestFirstServerWaitsForUpgrade|TestConformanceWhileMoving|TestStandbyPromoted|TestUnreplicatedCommits|TestAddAfterFailover|TestOverview|TestKeyPages|TestAlertsFire|TestSecrets|TestKillExamples|TestNodeOnFullDisk|TestConformanceDisk|TestEveryWorkloadIsCleanOnAHonestTarget|TestHistoriesAreNoticed|TestGroupHistoriesAreNoticed|TestStreamFaultsAreNoticed|TestBatchFaultsAreNoticed|TestPlantedBugs|TestOmittedRulesAreNoticed|TestWorldsNotice|TestFlippedByteNotices|TestPowerCutNotices|TestCheckFindsWhatATargetDoes|TestEntryCheckFindsWhatATargetDoes|TestLockCheckFindsWhatATargetDoes|TestReleasedCommands|TestReleasedRoutes
 
 .PHONY: sim
 sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat SEED=… until it fails (RACE=1)

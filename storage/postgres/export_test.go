@@ -66,6 +66,26 @@ func Still(o Options, step func(name string) error) Options {
 	return o
 }
 
+// Lenient returns o for a Spread that does not mistake a server on a busy machine for one that is down.
+func Lenient(o Options) Options {
+	o.hooks.probeTimeout = time.Minute
+	return o
+}
+
+// Occupy calls f while all connections for calls to the named server are in use.
+func Occupy(ctx context.Context, s *Spread, name string, f func()) error {
+	pool := s.view.Load().named(name).store.Load().pool
+	for range pool.Config().MaxConns {
+		conn, err := pool.Acquire(ctx)
+		if err != nil {
+			return err
+		}
+		defer conn.Release()
+	}
+	f()
+	return nil
+}
+
 // Move moves a shard to the named server, whatever the plan says.
 func Move(ctx context.Context, s *Spread, shard uint32, to string) error {
 	m := &move{spread: s, shard: shard, epoch: s.places[shard].progress().epoch, source: s.home(shard), target: s.view.Load().named(to)}

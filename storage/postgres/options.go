@@ -126,6 +126,8 @@ type hooks struct {
 	step func(name string) error
 	// still keeps a Spread from moving shards by itself.
 	still bool
+	// probeTimeout replaces the constant of that name.
+	probeTimeout time.Duration
 }
 
 func (o Options) withDefaults() Options {
@@ -147,6 +149,7 @@ func (o Options) withDefaults() Options {
 	if o.hooks.rowLock == "" {
 		o.hooks.rowLock = rowLock
 	}
+	orDefault(&o.hooks.probeTimeout, probeTimeout)
 	orDefault(&o.Patience, defaultPatience)
 	orDefault(&o.Timeout, defaultTimeout)
 	orDefault(&o.LockTimeout, defaultLockTimeout)

@@ -110,6 +110,13 @@ func (s *Store) raise(ctx context.Context, conn *pgx.Conn, requests []storage.Ra
 	for i := range requests {
 		q := &requests[i]
 		r := rows[q.Shard]
+		if r == nil {
+			if s.server.Load() == nil {
+				return nil, s.noRow(q.Shard)
+			}
+			raised[i].Err = s.noRow(q.Shard) // the shard may have moved, which must not hold up the others
+			continue
+		}
 		if err := s.lineage(q, r.epoch, timeline); err != nil {
 			raised[i] = storage.Raised{Epoch: r.epoch, Time: r.time, Err: err}
 			continue
@@ -173,11 +180,6 @@ func (s *Store) lockRows(ctx context.Context, conn *pgx.Conn, requests []storage
 	})
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, err
-	}
-	for i := range requests {
-		if rows[requests[i].Shard] == nil {
-			return nil, s.noRow(requests[i].Shard)
-		}
 	}
 	return rows, nil
 }

@@ -32,10 +32,8 @@ func (s *Spread) Accept(ctx context.Context, name string) (incomplete []uint32, 
 	for _, v := range w.servers {
 		err := v.unchecked(ctx, func(ctx context.Context, store *Store, tx pgx.Tx, _ serverRow) error {
 			homes, err := store.readHomes(ctx, tx.Conn())
-			for i := range homes {
-				if err == nil && homes[i].Generation >= newest[i].Generation {
-					newest[i] = homes[i]
-				}
+			if err == nil {
+				keepNewest(newest, homes)
 			}
 			return err
 		})

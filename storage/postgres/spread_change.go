@@ -143,26 +143,31 @@ func (s *Spread) Remove(ctx context.Context, name string) error {
 // checkElsewhere returns an error unless every shard is on another server than the named one, which is
 // draining. A server that has the current list lets no shard leave for a draining server.
 func (s *Spread) checkElsewhere(ctx context.Context, w *view, name string) error {
-	others := slices.DeleteFunc(slices.Clone(w.servers), func(v *server) bool { return v.name == name })
-	s.survey(ctx, others) // gives each server the list
-	found := make([]bool, s.info.Shards)
-	for _, v := range others {
-		if v.problem() == nil && v.listed.Load() < w.list.Version {
+	asked := slices.DeleteFunc(slices.Clone(w.servers), func(v *server) bool { return v.name == name })
+	s.survey(ctx, asked) // gives each server the list
+	if v := w.named(name); v.problem() == nil {
+		asked = append(asked, v)
+	}
+	newest, tables := make([]homeRow, s.info.Shards), make(map[string][]homeRow)
+	for _, v := range asked {
+		if v.name != name && v.problem() == nil && v.listed.Load() < w.list.Version {
 			return fmt.Errorf("%w: %s does not have the current list of servers yet; try again", ErrChange, v.name)
 		}
-		err := v.inTransaction(ctx, func(ctx context.Context, store *Store, tx pgx.Tx) error {
-			homes, err := store.readHomes(ctx, tx.Conn())
-			for _, h := range homes {
-				found[h.Shard] = found[h.Shard] || h.Home == v.name
+		err := v.inTransaction(ctx, func(ctx context.Context, store *Store, tx pgx.Tx) (err error) {
+			if tables[v.name], err = store.readHomes(ctx, tx.Conn()); err != nil || v.name == name {
+				return err
 			}
-			return err
+			return store.awaitStandby(ctx, tx, 0)
 		})
 		if err != nil {
 			return err
 		}
+		keepNewest(newest, tables[v.name])
 	}
-	if shard := slices.Index(found, false); shard >= 0 {
-		return fmt.Errorf("%w: shard %d is still on %s or is moving; wait with quern store drain %[3]s --wait", ErrChange, shard, name)
+	for shard, h := range newest {
+		if own := tables[h.Home]; h.Home == name || own == nil || own[shard].Home != h.Home {
+			return fmt.Errorf("%w: shard %d is still on %s or is moving; wait with quern store drain %[3]s --wait", ErrChange, shard, name)
+		}
 	}
 	return nil
 }

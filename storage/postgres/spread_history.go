@@ -20,7 +20,8 @@ const admittedKey = "quern admitted"
 
 // history is what this process knows about the commits that a server must have.
 type history struct {
-	// known is the highest beat that the server is known to have committed.
+	// known is the highest beat whose commit was acknowledged, to this process or to one that recorded it
+	// on a server. A beat that is merely visible does not count, because the standbys may lack it.
 	known atomic.Int64
 	// void holds, for each shard, the highest epoch under which this process may hold states that the
 	// server has lost.
@@ -45,7 +46,7 @@ func (h *history) observe(beat int64) {
 type serverRow struct {
 	name string
 	beat int64
-	seen map[string]int64 // the beats of the other servers
+	seen map[string]int64 // the acknowledged beats of all servers
 	// timeline is the last timeline that is known to have all commits.
 	timeline    string
 	synchronous bool   // at the last beat, commits waited for a standby
@@ -103,7 +104,6 @@ func (v *server) admit(ctx context.Context, store *Store, conn *pgx.Conn) error 
 	}
 	h.met, h.timeline = true, timelineOf(conn)
 	h.read.Store(r.beat)
-	h.observe(r.beat)
 	for _, other := range v.spread.view.Load().servers {
 		other.history.observe(r.seen[other.name])
 	}
@@ -146,7 +146,8 @@ func (v *server) judge(ctx context.Context, store *Store, conn *pgx.Conn, r serv
 func (v *server) missingCommit(ctx context.Context, store *Store, conn *pgx.Conn) (lost string, err error) {
 	acknowledged := make([]progress, len(v.spread.places))
 	for i := range acknowledged {
-		if p := &v.spread.places[i]; p.home.Load() == v {
+		// Just after server.takeOver, the home may still be the server's predecessor, which has the same store.
+		if p := &v.spread.places[i]; p.home.Load().store.Load() == store {
 			acknowledged[i] = p.progress()
 		}
 	}
@@ -181,7 +182,7 @@ func (v *server) checkEpoch(shard uint32, epoch uint64) error {
 }
 
 // beat increases the server's beat, unless another process has done so since the last call, and records
-// the beats of the other servers.
+// the acknowledged beats of all servers.
 func (v *server) beat(ctx context.Context) {
 	h := &v.history
 	read := h.read.Load()
@@ -199,12 +200,14 @@ func (v *server) beat(ctx context.Context) {
 	WHERE beat = $1 AND lost = '' RETURNING beat`
 	store := v.store.Load()
 	_ = store.attempt(ctx, func(ctx context.Context, conn *pgx.Conn) error { // the next probe shows whether the server is down
+		warned := warnings(conn)
 		rows, _ := conn.Query(ctx, store.expand(statement), read, encode(seen)) // ForEachRow returns the error
 		var beat int64
 		_, err := pgx.ForEachRow(rows, []any{&beat}, func() error { return nil })
 		if err == nil && beat != 0 {
-			h.waited = beat
-			h.observe(beat)
+			if h.waited = beat; warnings(conn) == warned {
+				h.observe(beat)
+			}
 		}
 		return err
 	})

@@ -43,6 +43,24 @@ func (p *place) learn(generation int64, home *server) {
 	}
 }
 
+// believed returns the generation of the home.
+func (p *place) believed() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.generation
+}
+
+// found is like learn for a server that has just named itself as the home. That answer also replaces a
+// higher generation that was believed before the server was asked, because a failover has undone it.
+func (p *place) found(generation int64, home *server, believed int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if generation >= p.generation || p.generation == believed {
+		p.generation = generation
+		p.home.Store(home)
+	}
+}
+
 // keepWithin makes sure that the home is a server of the view.
 func (p *place) keepWithin(w *view) {
 	p.mu.Lock()

@@ -107,13 +107,22 @@ func (s *Spread) locate(ctx context.Context, from *server, shards []uint32, hops
 	if v := from.store.Load().server.Load(); v != nil {
 		from = v // the call may have started before the store had several servers
 	}
+	believed := make(map[uint32]int64, len(shards))
+	for _, shard := range shards {
+		if shard < s.info.Shards {
+			believed[shard] = s.places[shard].believed()
+		}
+	}
 	var homes []homeRow
-	err = from.call(ctx, func(ctx context.Context, store *Store) error {
-		return store.do(ctx, func(ctx context.Context, conn *pgx.Conn) (err error) {
-			rows, _ := conn.Query(ctx, store.expand(`SELECT `+homeColumns+` FROM $homes WHERE shard = ANY($1) ORDER BY shard`), shards) // CollectRows returns the error
-			homes, err = pgx.CollectRows(rows, pgx.RowToStructByPos[homeRow])
+	err = from.inTransaction(ctx, func(ctx context.Context, store *Store, tx pgx.Tx) (err error) {
+		rows, _ := tx.Query(ctx, store.expand(`SELECT `+homeColumns+` FROM $homes WHERE shard = ANY($1) ORDER BY shard`), shards) // CollectRows returns the error
+		if homes, err = pgx.CollectRows(rows, pgx.RowToStructByPos[homeRow]); err != nil {
 			return err
-		})
+		}
+		if i := slices.IndexFunc(homes, func(h homeRow) bool { return h.Home != from.name }); i >= 0 {
+			return store.awaitStandby(ctx, tx, homes[i].Shard)
+		}
+		return nil
 	})
 	if err != nil {
 		return false, err
@@ -121,7 +130,7 @@ func (s *Spread) locate(ctx context.Context, from *server, shards []uint32, hops
 	left := make(map[string][]homeRow)
 	for _, h := range homes {
 		if h.Home == from.name {
-			s.places[h.Shard].learn(h.Generation, from)
+			s.places[h.Shard].found(h.Generation, from, believed[h.Shard])
 		} else {
 			left[h.Home] = append(left[h.Home], h)
 		}

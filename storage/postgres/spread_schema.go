@@ -105,9 +105,26 @@ func (s *Store) readHomes(ctx context.Context, conn *pgx.Conn) ([]homeRow, error
 	return homes, err
 }
 
+// keepNewest replaces each row of newest with the shard's row in homes, unless that row is older.
+func keepNewest(newest, homes []homeRow) {
+	for i, h := range homes {
+		if h.Generation >= newest[i].Generation {
+			newest[i] = h
+		}
+	}
+}
+
+// awaitStandby makes the commit of tx wait until the synchronous standbys have everything that tx has
+// read. A commit whose wait was canceled is visible, but a failover can still undo it. Only a transaction
+// that writes waits, so awaitStandby rewrites a shard's row in the table of homes.
+func (s *Store) awaitStandby(ctx context.Context, tx pgx.Tx, shard uint32) error {
+	_, err := tx.Exec(ctx, s.expand(`UPDATE $homes SET copy = copy WHERE shard = $1`), shard)
+	return err
+}
+
 // arrive completes the moves that the given rows describe, by creating the shards' rows on this
-// server. Any process may call arrive at any time. It skips a move unless that move made the
-// server's current copy of the shard.
+// server. Any process may call arrive once a failover cannot undo the rows; see Store.awaitStandby.
+// It skips a move unless that move made the server's current copy of the shard.
 func (s *Store) arrive(ctx context.Context, moves []homeRow) error {
 	statement := s.expand(`WITH h AS (UPDATE $homes SET generation = $2, home = $3, copy = false
 	WHERE shard = $1 AND generation = $2::bigint - 1 AND home <> $3 RETURNING shard)

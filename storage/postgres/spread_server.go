@@ -82,6 +82,9 @@ func newServer(s *Spread, name, url string) *server {
 // takeOver continues with the connections that the Spread used before it had a list of servers.
 func (v *server) takeOver(only *server) {
 	store := only.store.Load()
+	if timeline := store.timeline.Load(); timeline != nil {
+		v.history.met, v.history.timeline = true, *timeline // server.admit takes over the check for a failover
+	}
 	v.store.Store(store)
 	store.server.Store(v)
 	v.report(nil)
@@ -169,7 +172,7 @@ func (v *server) suspect(err error) {
 func (v *server) watch() {
 	defer v.spread.options.Metrics.UnregisterMetric(v.spread.measure(v.name))
 	for ctx := v.life; ctx.Err() == nil; {
-		if v.probe(ctx); v.problem() != nil {
+		if v.probe(ctx); ctx.Err() != nil || v.problem() != nil {
 			pause(ctx, probeWhileDown)
 			continue
 		}
@@ -241,11 +244,11 @@ func (o Options) checkAdded() error {
 
 // examine makes the queries of a probe.
 func (v *server) examine(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, v.spread.options.hooks.probeTimeout)
 	defer cancel()
 	store := v.store.Load()
 	for range probeAttempts {
-		err = store.attempt(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+		err = store.attemptOn(ctx, store.probes, func(ctx context.Context, conn *pgx.Conn) error {
 			if err := v.admit(ctx, store, conn); err != nil {
 				return err
 			}

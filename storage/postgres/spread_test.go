@@ -72,7 +72,7 @@ func allow(context.Context) error { return nil }
 func openSpread(tb testing.TB, o postgres.Options) *postgres.Spread {
 	tb.Helper()
 	o.Shards, o.Cluster = storagetest.Shards, "blue"
-	s, err := postgres.OpenSpread(tb.Context(), o)
+	s, err := postgres.OpenSpread(tb.Context(), postgres.Lenient(o))
 	must(tb, err)
 	tb.Cleanup(func() { _ = s.Close(context.WithoutCancel(tb.Context())) })
 	return s
@@ -189,6 +189,7 @@ func TestSpread(t *testing.T) {
 		"one server": testOneServer, "refusals": testRefusals, "interrupted add": testInterruptedAdd, "interrupted moves": testInterruptedMoves,
 		"stale mover": testStaleMover, "unclear commit": testUnclearCommit, "grow and shrink": testGrowAndShrink,
 		"drain during a move": testDrainDuringMove, "restored": testRestoredServer,
+		"missing row": testMissingRow, "full pool": testFullPool, "obsolete home": testObsoleteHome,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -414,6 +415,40 @@ func testDrainDuringMove(t *testing.T, f farm) { //nolint:thelper // it is a tes
 	wantContents(t, operator, 1, map[string]string{"k": "v"})
 }
 
+// testMissingRow checks that a shard that cannot be found does not prevent the raises of other shards.
+func testMissingRow(t *testing.T, f farm) { //nolint:thelper // it is a test
+	s := f.grow(t, f.options(nil))
+	f.exec(t, 0, `DELETE FROM SCHEMA.shards WHERE shard = 2`)
+	raised, err := s.Raise(t.Context(), []storage.Raise{{Shard: 1, Epoch: 1}, {Shard: 2, Epoch: 1}, {Shard: 3, Epoch: 1}})
+	if err != nil || !raised[0].OK || !raised[1].Unknown || !raised[2].OK {
+		t.Fatalf("raise: %+v, %v", raised, err)
+	}
+	wantError(t, raised[1].Err, postgres.ErrServer, "missing")
+}
+
+// testFullPool checks that a server does not count as down while calls use all connections to it.
+func testFullPool(t *testing.T, f farm) { //nolint:thelper // it is a test
+	s := f.grow(t, f.options(nil))
+	for _, name := range []string{"main", "pg2"} {
+		must(t, postgres.Occupy(t.Context(), s, name, func() {
+			if err := problem(t, s, name); err != nil {
+				t.Error(err)
+			}
+		}))
+	}
+}
+
+// testObsoleteHome checks that a shard's home is not removed because another server claims the shard in
+// an earlier generation.
+func testObsoleteHome(t *testing.T, f farm) { //nolint:thelper // it is a test
+	s := f.grow(t, f.options(nil))
+	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
+	must(t, postgres.Move(t.Context(), s, 1, "pg2"))
+	f.exec(t, 0, `UPDATE SCHEMA.homes SET generation = generation - 1, home = 'main' WHERE shard = 1`)
+	must(t, s.Drain(t.Context(), "pg2"))
+	wantError(t, s.Remove(t.Context(), "pg2"), postgres.ErrChange, "shard 1 is still on pg2")
+}
+
 // testGrowAndShrink lets the owner move its shards by itself, under writes, after another process has
 // changed the plan.
 func testGrowAndShrink(t *testing.T, f farm) { //nolint:thelper // it is a test
@@ -624,6 +659,84 @@ func TestStandbyPromoted(t *testing.T) {
 			wantContents(t, s, 1, map[string]string{"k": "v"})
 		})
 	}
+}
+
+// TestUnreplicatedCommits promotes a synchronous standby that lacks commits which were visible on the
+// primary but never acknowledged: the decision of a move, and some beats. The shard stays where it was,
+// and the server does not count as having lost commits.
+func TestUnreplicatedCommits(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, 2)
+	standby, err := f.servers[0].Standby(t.Context())
+	must(t, err)
+	t.Cleanup(func() { must(t, standby.Close()) })
+	admin(t, f.servers[0], `ALTER SYSTEM SET synchronous_standby_names = '*'`, `SELECT pg_reload_conf()`)
+	eventually(t, func() bool { return f.is(t, 0, `sync_state = 'sync' FROM pg_stat_replication`) })
+	s := f.grow(t, postgres.Still(postgres.Options{URL: f.servers[0].URLWith(standby, "schema="+f.schema)}, func(step string) error {
+		if step == "caught up" {
+			return standby.Stop()
+		}
+		return nil
+	}))
+	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
+	wantCommit(t, s, batch(1, 1, "k", "v"), storage.Done, nil)
+
+	// Canceling the wait for the standby, as a timeout does, makes a commit visible.
+	cancelWaits := func() {
+		if f.is(t, 0, `NOT EXISTS (SELECT FROM pg_stat_replication)`) {
+			f.exec(t, 0, `SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'`)
+		}
+	}
+	wantFailure := func(what string, call func() error) {
+		result := make(chan error, 1)
+		go func() { result <- call() }()
+		eventually(t, func() bool { cancelWaits(); return len(result) > 0 })
+		if <-result == nil {
+			t.Errorf("%s succeeded without the standby", what)
+		}
+	}
+	wantFailure("the move", func() error { return postgres.Move(t.Context(), s, 1, "pg2") })
+	if !f.is(t, 0, `home = 'pg2' FROM SCHEMA.homes WHERE shard = 1`) {
+		t.Fatal("the decision of the move is not visible")
+	}
+	wantFailure("a read", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		return s.Read(ctx, 1, [][]byte{[]byte("k")}, func(int, []byte) {})
+	})
+	beat := 0
+	for !f.is(t, 0, fmt.Sprint(`beat <= `, beat, ` FROM SCHEMA.server`)) {
+		beat++
+	}
+	eventually(t, func() bool { cancelWaits(); return f.is(t, 0, fmt.Sprint(`beat > `, beat, ` FROM SCHEMA.server`)) })
+	must(t, problem(t, s, "main")) // the probe reads the beat and the decision
+
+	must(t, errors.Join(f.servers[0].Kill(), standby.Start(t.Context())))
+	admin(t, standby, `SELECT pg_promote()`)
+	if !f.is(t, 1, `NOT EXISTS (SELECT FROM SCHEMA.shards)`) {
+		t.Error("the shard has a row on both servers")
+	}
+	eventually(t, func() bool { err = problem(t, s, "main"); return err == nil || errors.Is(err, postgres.ErrBackwards) })
+	must(t, err)
+	wantCommit(t, s, batch(1, 1, "l", "v"), storage.Done, nil)
+	wantContents(t, s, 1, map[string]string{"k": "v", "l": "v"})
+}
+
+// TestAddAfterFailover checks that a process still notices a lost commit if another process adds the
+// first server after the failover.
+func TestAddAfterFailover(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, 2)
+	s := openSpread(t, f.options(nil))
+	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
+	b := batch(1, 1, "k", "v")
+	b.Time = 100
+	wantCommit(t, s, b, storage.Done, nil)
+	f.exec(t, 0, `UPDATE SCHEMA.shards SET time = time - 1`) // simulates a standby that lacks the commit
+	must(t, errors.Join(f.servers[0].Stop(), f.servers[0].StartAs(t.Context(), "recovery.signal")))
+	eventually(t, func() bool { return f.is(t, 0, `NOT pg_is_in_recovery()`) })
+	f.grow(t, f.options(nil))
+	wantError(t, problem(t, s, "main"), postgres.ErrBackwards, "lacks an acknowledged commit of shard 1")
 }
 
 // TestAddedServerLogins checks that an added server is reached with TLS and a password from a file, that

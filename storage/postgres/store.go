@@ -22,6 +22,7 @@ type Store struct {
 	schema   string
 	sql      statements
 	pool     *pgxpool.Pool
+	probes   *pgxpool.Pool // one connection on which a Spread checks the server, even if pool is exhausted; otherwise nil
 	info     storage.Info
 	cluster  atomic.Pointer[[16]byte] // info.ClusterID, for new connections; nil until Open has read it
 	claims   []claim                  // indexed by shard
@@ -88,6 +89,14 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	if s.pool, err = pgxpool.NewWithConfig(ctx, cfg); err != nil {
 		s.cancel()
 		return nil, fmt.Errorf("%w: %w", ErrURL, err)
+	}
+	if o.spread {
+		cfg = cfg.Copy()
+		cfg.MinConns, cfg.MinIdleConns, cfg.MaxConns = 0, 0, 1
+		if s.probes, err = pgxpool.NewWithConfig(ctx, cfg); err != nil {
+			s.end(ctx)
+			return nil, fmt.Errorf("%w: %w", ErrURL, err)
+		}
 	}
 	return s, nil
 }
@@ -170,14 +179,19 @@ func (s *Store) failed(ctx context.Context, err error) error {
 }
 
 // attempt runs f once. A connection that breaks is discarded.
-func (s *Store) attempt(caller context.Context, f func(ctx context.Context, conn *pgx.Conn) error) (err error) {
+func (s *Store) attempt(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
+	return s.attemptOn(ctx, s.pool, f)
+}
+
+// attemptOn is like Store.attempt with a connection from the given pool.
+func (s *Store) attemptOn(caller context.Context, pool *pgxpool.Pool, f func(ctx context.Context, conn *pgx.Conn) error) (err error) {
 	if v := s.server.Load(); v != nil {
 		f = v.admitted(s, f)
 		defer func() { v.suspect(err) }()
 	}
 	ctx, cancel := context.WithTimeout(caller, s.options.Timeout)
 	defer cancel()
-	conn, err := s.pool.Acquire(ctx)
+	conn, err := pool.Acquire(ctx)
 	if err != nil {
 		s.logins.failed(ctx, err)
 		return err
@@ -264,6 +278,9 @@ func (s *Store) end(ctx context.Context) {
 	}
 	s.lookups.end()
 	s.pool.Close()
+	if s.probes != nil {
+		s.probes.Close()
+	}
 	s.sessions.wait(ctx)
 	s.open.Store(0)
 }

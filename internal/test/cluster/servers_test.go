@@ -101,10 +101,11 @@ func (b *bank) wantShards(got []int, want ...int) {
 	}
 }
 
-// outage kills a server, and checks that the p99 of the other servers' shards at most doubles.
+// outage kills a server, and checks that the p99 of the other servers' shards at most doubles. A p99
+// below the floor passes, because a busy machine alone can double a small one.
 func (b *bank) outage(t *testing.T, server *pgproc.Server) {
 	t.Helper()
-	const window = 8 * time.Second
+	const window, floor = 8 * time.Second, 250 * time.Millisecond
 	b.t, b.load.t = t, t
 	b.load.begin()
 	hold(t, window)
@@ -138,7 +139,7 @@ func (b *bank) outage(t *testing.T, server *pgproc.Server) {
 		t.Fatalf("%d shards committed while a server with 21 of %d shards was down", len(spared), bankShards)
 	}
 	before, during := p99(0, killed), p99(killed, back)
-	if t.Logf("p99 of writes to the other servers: before=%v during=%v", before, during); during > 2*before {
+	if t.Logf("p99 of writes to the other servers: before=%v during=%v", before, during); during > max(2*before, floor) {
 		t.Error("the p99 has more than doubled")
 	}
 }
