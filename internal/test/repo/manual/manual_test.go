@@ -34,7 +34,7 @@ func TestTables(t *testing.T) {
 	s := newSource(root)
 	for name, rows := range map[string][]string{
 		"commands":        {"| `counter add <key> [<delta>]` | ", "| `serve` | "},
-		"flags":           {"| counter, lock, map, txn, export, import, grain, cluster, top, backup, debug |", "| map (put, delete) |"},
+		"flags":           {"| counter, lock, map, txn, export, import, grain, cluster, store, top, backup, debug |", "| map (put, delete) |"},
 		"settings":        {"| `--node NAME` | `QUERN_NODE` | the host name | "},
 		"decisions":       {"| [0001](adr/0001-turns-on-callers.md) | Turns run on the callers' goroutines |"},
 		"packages":        {"| `internal/test/repo/manual` | generates the manual's tables from the code |", "| `examples/bank/bankv1` | is generated |"},
