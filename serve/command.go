@@ -288,7 +288,7 @@ func (k *Command) check() error {
 
 // checkBackups checks the flags that concern backups.
 func (k *Command) checkBackups() error {
-	flag := ""
+	var flag string
 	switch {
 	case k.BackupEvery != 0:
 		flag = "--backup-every"

@@ -267,7 +267,7 @@ func TestInterceptorOutcomes(t *testing.T) {
 		"returns a refusal":   {func(context.Context, next) error { return failure.Refusal("NO").Refuse("no") }, failure.Denied, "0"},
 		"asks for a login":    {func(context.Context, next) error { return failure.Unauthenticated }, failure.Unauthenticated, "0"},
 		"fails temporarily":   {func(context.Context, next) error { return failure.New(failure.NotOwner, "no") }, failure.Overloaded, "0"},
-		"drops its context":   {func(_ context.Context, next next) error { return next(t.Context()) }, failure.HandlerFailed, "0"}, //nolint:contextcheck // the mistake under test
+		"drops its context":   {func(_ context.Context, next next) error { return next(t.Context()) }, failure.HandlerFailed, "0"},
 		"does nothing":        {func(context.Context, next) error { return nil }, failure.HandlerFailed, "0"},
 		"panics":              {func(context.Context, next) error { panic("secret") }, failure.HandlerFailed, "0"},
 		"panics afterwards":   {func(ctx context.Context, next next) error { _ = next(ctx); panic("secret") }, failure.Internal, "1"},
