@@ -57,13 +57,16 @@ func lockClient(t *testing.T, node *quern.Node, o client.Options) *client.Client
 // queued waits until a lock has n waiters.
 func queued(t *testing.T, l quern.Lock, n int) {
 	t.Helper()
-	for {
+	for began := time.Now(); ; {
 		info, err := l.Get(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		if info.Waiters == n {
 			return
+		}
+		if time.Since(began) > clusterPatience {
+			t.Fatalf("the lock has %d waiters, want %d", info.Waiters, n)
 		}
 	}
 }
@@ -160,7 +163,7 @@ func TestWaitersLeaveTheWindowAlone(t *testing.T) {
 	c := lockClient(t, node, client.Options{})
 	var leases []*quern.Lease
 	for i := range locks {
-		lease, err := c.Lock(strconv.Itoa(i)).Acquire(t.Context(), quern.LockOptions{TTL: time.Minute})
+		lease, err := c.Lock(strconv.Itoa(i)).Acquire(t.Context(), quern.LockOptions{TTL: time.Hour})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -189,7 +192,7 @@ func TestWaitersLeaveTheWindowAlone(t *testing.T) {
 	for i, lease := range leases {
 		key := strconv.Itoa(i)
 		queued(t, node.Lock(key), n/locks)
-		if err := c.Lock(key).Renew(t.Context(), lease.Token(), time.Minute); err != nil {
+		if err := c.Lock(key).Renew(t.Context(), lease.Token(), time.Hour); err != nil {
 			t.Error(err)
 		}
 		if _, err := c.Counter(key).Add(t.Context(), 1); err != nil {
