@@ -71,7 +71,7 @@ func TestManyNodes(t *testing.T) {
 // release. Only the current nodes read excerpts of the table.
 func TestManyMixedNodes(t *testing.T) {
 	w := newTestCluster(t, setting{nodes: 10, consul: true, rate: 600, program: func(side int, args []string) *exec.Cmd {
-		cmd := exec.CommandContext(t.Context(), filepath.Join(built, []string{presentBank, releasedBank}[side%2]), args...)
+		cmd := exec.CommandContext(t.Context(), filepath.Join(built, []string{presentBank, releasedBank}[side%2]), args[1:]...) // the program has no subcommand "serve"
 		cmd.Env = clusterproc.Environ()
 		return cmd
 	}})
