@@ -70,8 +70,8 @@ type interception struct {
 	result  error
 }
 
-// interceptionKey marks the contexts that derive from that of an interception. Any other context lacks
-// the caller, so its call would pass for a call of the program itself.
+// interceptionKey marks the contexts that derive from an interception's context. Any other context
+// lacks the caller, so the node would take its call for a call of the program itself.
 type interceptionKey struct{}
 
 var (

@@ -91,7 +91,7 @@ async function refresh() {
     } else if (path === "/messages") {
       if (known.stuck?.query !== String(of)) {
         const page = await messages.read(of);
-        if (page.query === String(route().of)) known.stuck = page; // a slow response must not replace that of a later search
+        if (page.query === String(route().of)) known.stuck = page; // a slow response must not replace the results of a later search
       }
     } else {
       known.answer = { ...(await activity()), asked: Date.now() };

@@ -112,7 +112,7 @@ func Write(ctx context.Context, s Store, o Options) (_ *Backup, added int64, err
 
 // follow makes the backup's name sort after the given name, even if the clock was set back.
 func (w *writer) follow(name string) {
-	last, _ := time.Parse(nameForm, name[:len(nameForm)]) // cannot fail: the name is that of a backup
+	last, _ := time.Parse(nameForm, name[:len(nameForm)]) // cannot fail, because every backup has such a name
 	if !w.header.MadeAt.After(last) {
 		w.header.MadeAt = last.Add(time.Second)
 	}
