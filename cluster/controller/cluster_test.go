@@ -49,6 +49,8 @@ type testCluster struct {
 	// lookEvery is how often the witness checks the nodes. The witness also checks them whenever a
 	// node starts serving a shard.
 	lookEvery time.Duration
+	// This function, if set, returns the database servers of the shards as the named node knows them.
+	servers func(node string) []int
 	// This function, if set, wraps each node's authority.
 	authority func(cluster.Authority) cluster.Authority
 
@@ -115,6 +117,9 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	}
 	if w.shared || w.earlier {
 		cfg.Copies = nil
+	}
+	if w.servers != nil {
+		cfg.Servers = func() []int { return w.servers(name) }
 	}
 	if w.authority != nil {
 		cfg.Authority = w.authority(n.client)

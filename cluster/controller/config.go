@@ -71,6 +71,10 @@ type Config struct {
 	// Skew returns how far this node's clock is ahead of the clock of the store or the peers. Skew
 	// itself is nil if the skew cannot be measured.
 	Skew func(context.Context) (time.Duration, error)
+	// Servers returns a number for each shard that identifies the shard's database server, or nil
+	// if the placement should ignore the servers for now. Servers must not block, and must not
+	// modify a slice that it has returned. Servers itself is nil if the store has no such servers.
+	Servers func() []int
 	// Clock reads CLOCK_BOOTTIME. If Clock is nil, the machine's clock is used.
 	Clock func() time.Duration
 	// CheckTTL is the authority's check TTL. Zero means cluster.DefaultCheckTTL.

@@ -48,6 +48,10 @@
 // computes the next placement from the current placement and the members. A member loses its
 // shards if its health check is not passing or the authority does not list the member.
 //
+// If the store has several database servers, the leader also keeps each member's shards on few of
+// them (Config.Servers). Only the leader's knowledge of the servers counts. A leader without that
+// knowledge leaves a balanced placement as it is, so leaders do not undo each other's work.
+//
 // A missing member is treated more leniently after the authority itself was unavailable or has
 // lost data. For one lock-delay plus two check TTLs, members that have not come back keep their
 // shards, so that after an outage each node gets back the shards that it served. During that time,

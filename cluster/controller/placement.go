@@ -25,6 +25,8 @@ const (
 	// If a member that could get shards has no session, the leader reads the sessions again after
 	// a pause of sessionRetry.
 	sessionRetry = 200 * time.Millisecond
+	// serversEvery is how often the leader checks whether shards have changed their database servers.
+	serversEvery = 500 * time.Millisecond
 )
 
 // placementState holds the placement that this node knows, and the state of this node's work as
@@ -55,6 +57,10 @@ type placementState struct {
 	writing     bool
 	campaignAt  time.Duration
 	campaigning bool
+	// servers is the result of Config.Servers at the last computation. serversAt is the time of the
+	// next comparison with that result, or 0 if none is scheduled.
+	servers   []int
+	serversAt time.Duration
 
 	// authorityBackAt is when this node last established or regained contact with the authority.
 	// Members whose health checks are not passing keep their shards until holdUntil.
@@ -121,7 +127,7 @@ func (p *placementState) due() time.Duration {
 		}
 	}
 	// While a call is in flight, the call's result triggers the next round.
-	for _, at := range []time.Duration{p.writeAt, p.holdUntil} {
+	for _, at := range []time.Duration{p.writeAt, p.holdUntil, p.serversAt} {
 		if at != 0 && !p.writing && p.leader {
 			due = min(due, at)
 		}
@@ -271,6 +277,9 @@ func (c *core) computePlacement(ctx context.Context) {
 	if p.holdUntil != 0 && now >= p.holdUntil {
 		p.holdUntil, p.recompute = 0, true
 	}
+	if servers := c.ctl.cfg.Servers; servers != nil && now >= p.serversAt {
+		p.serversAt, p.recompute = now+serversEvery, p.recompute || !slices.Equal(servers(), p.servers)
+	}
 	if p.recompute && p.writeAt == 0 {
 		p.writeAt = now + c.collectTime()
 	}
@@ -279,9 +288,18 @@ func (c *core) computePlacement(ctx context.Context) {
 		return
 	}
 	p.writeAt = 0
-	if p.known.Next(c.candidates()) != p.known || !p.present || len(p.sessionless) > 0 || c.anyAbandoned() {
+	if c.nextPlacement() != p.known || !p.present || len(p.sessionless) > 0 || c.anyAbandoned() {
 		c.askSessions(ctx)
 	}
+}
+
+// nextPlacement returns the placement for the current members and database servers.
+func (c *core) nextPlacement() *placement.Record {
+	p := &c.placement
+	if servers := c.ctl.cfg.Servers; servers != nil {
+		p.servers = servers()
+	}
+	return p.known.NextByServer(c.candidates(), p.servers)
 }
 
 // anyAbandoned reports whether any lock is free without having been handed over. The shard of such
@@ -322,7 +340,7 @@ func (c *core) placeShards(ctx context.Context, alive map[cluster.Incarnation]bo
 		return
 	}
 	c.noteSessions(alive)
-	next := p.known.Next(c.candidates())
+	next := c.nextPlacement()
 	if len(p.sessionless) > 0 {
 		p.writeAt = c.now() + sessionRetry
 	}

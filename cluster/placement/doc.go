@@ -27,4 +27,20 @@
 //
 // The hash functions are not part of the stored format, because the record contains the resulting
 // assignment.
+//
+// # Database servers
+//
+// If the shards are stored on D database servers, [Record.NextByServer] gives each of N active
+// members shards on at most ceil(D/N)+1 of them. A member then makes fewer and larger commits, and
+// needs fewer connections. The limit is raised if no assignment is found for it, which can happen
+// if the servers have unequal numbers of shards that are not on cordoned members. With at most two
+// servers, or at most one active member, the result is that of Next.
+//
+// The properties above still hold, except that a change can move more shards than balance alone
+// requires. For example, a new member may not take a shard from every other member, so some members
+// pass it their shards and take others in exchange. On average, a join or a leave moves up to
+// twice as many shards as with Next.
+//
+// A balanced record within the limit is never changed, and Next changes no balanced record. So
+// leaders that use different functions do not undo each other's work.
 package placement

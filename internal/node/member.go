@@ -163,7 +163,7 @@ func (m *member) start(ctx context.Context) error {
 			Kinds: strings.Join(n.cfg.kindNames(), ","), Features: n.env.Features,
 		},
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
-		Copies: m.copies(), Filling: m.replica != nil, Failing: failing,
+		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(),
 		Skew: m.skew(), Clock: n.env.SinceBoot, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	})
 	if err != nil {

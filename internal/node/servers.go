@@ -18,6 +18,14 @@ const featureServers = "several-servers"
 // storeHasGrown reports whether any node may have added a server to the store.
 func (m *member) storeHasGrown() bool { return m.seen().Record.Features.Has(featureServers) }
 
+// shardServers returns the function for controller.Config.Servers.
+func (n *Node) shardServers() func() []int {
+	if s, ok := n.store.(interface{ Servers() []int }); ok {
+		return s.Servers
+	}
+	return nil
+}
+
 // spread returns the node's store if that store can have several servers.
 func (n *Node) spread() (*postgres.Spread, error) {
 	if s, ok := n.store.(*postgres.Spread); ok {

@@ -17,7 +17,11 @@ func (s *Store) Clock(ctx context.Context) (time.Time, error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
 	var at time.Time
-	err := s.attempt(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+	var from connSource = &s.pool
+	if s.server.Load() != nil {
+		from = s.probes // a node without shards on this server needs no other connection
+	}
+	err := s.attemptOn(ctx, from, func(ctx context.Context, conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, `SELECT clock_timestamp()`).Scan(&at)
 	})
 	if err != nil {

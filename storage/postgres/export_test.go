@@ -55,7 +55,7 @@ func Hasty(o Options) Options {
 
 // Setting returns the value of a setting in one of the store's sessions.
 func Setting(ctx context.Context, s *Store, name string) (value string, err error) {
-	err = s.pool.QueryRow(ctx, `SELECT current_setting($1)`, name).Scan(&value)
+	err = s.pool.current.Load().QueryRow(ctx, `SELECT current_setting($1)`, name).Scan(&value)
 	return value, err
 }
 
@@ -74,7 +74,7 @@ func Lenient(o Options) Options {
 
 // Occupy calls f while all connections for calls to the named server are in use.
 func Occupy(ctx context.Context, s *Spread, name string, f func()) error {
-	pool := s.view.Load().named(name).store.Load().pool
+	pool := &s.view.Load().named(name).store.Load().pool
 	for range pool.Config().MaxConns {
 		conn, err := pool.Acquire(ctx)
 		if err != nil {

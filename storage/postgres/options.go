@@ -20,17 +20,9 @@ import (
 
 // Defaults and fixed limits.
 const (
-	defaultSchema   = "quern"
-	defaultMaxValue = 16 << 20
-	defaultConns    = 16
-	// warmConns is the number of connections that are opened in advance, for commits, raises and
-	// reads. Opening a connection takes the server longer than the work done on that connection,
-	// especially while a node is taking over shards.
-	warmConns = 6
-	// A node may have no shards on a server that was added, so it keeps fewer connections to such a
-	// server, and closes the others sooner.
-	warmConnsAdded     = 2
-	idleTimeAdded      = time.Minute
+	defaultSchema      = "quern"
+	defaultMaxValue    = 16 << 20
+	defaultConns       = 16
 	defaultPatience    = 5 * time.Second
 	defaultTimeout     = 10 * time.Second
 	defaultLockTimeout = 2 * time.Second
@@ -105,7 +97,6 @@ type Options struct {
 	Secure bool
 
 	spread bool // the store is opened by OpenSpread
-	added  bool // the URL is from the list of servers
 	hooks  hooks
 }
 
@@ -266,15 +257,6 @@ func (o Options) parse() (*pgxpool.Config, string, error) {
 	}
 	if !conns {
 		cfg.MaxConns = defaultConns
-	}
-	if o.Cluster != "" {
-		// Keep at least one connection, so that an idle member still holds the shared lock; see
-		// Store.share.
-		warm := int32(warmConns)
-		if o.added {
-			warm, cfg.MaxConnIdleTime = warmConnsAdded, min(cfg.MaxConnIdleTime, idleTimeAdded)
-		}
-		cfg.MinConns = max(cfg.MinConns, min(warm, cfg.MaxConns/2), 1)
 	}
 	if cfg.ConnConfig.ConnectTimeout == 0 {
 		cfg.ConnConfig.ConnectTimeout = connectTimeout

@@ -257,6 +257,25 @@ func (s *Spread) Several() bool { return s.view.Load().several() }
 // Lane implements [storage.Laned]. Each server is a lane.
 func (s *Spread) Lane(shard uint32) int { return int(s.home(shard).lane.Load()) }
 
+// Servers returns a number for each shard that identifies the shard's server. It returns nil while the
+// store has one server, while any shard has yet to move to its planned home, and while a server with
+// shards is down. Servers does not block.
+func (s *Spread) Servers() []int {
+	w := s.view.Load()
+	if !w.several() {
+		return nil
+	}
+	servers := make([]int, len(s.places))
+	for shard, planned := range w.list.Homes {
+		home := s.places[shard].home.Load()
+		if home.name != planned || home.problem() != nil {
+			return nil
+		}
+		servers[shard] = slices.Index(w.servers, home)
+	}
+	return servers
+}
+
 // Clock is like [Store.Clock] for the first server that can be used.
 func (s *Spread) Clock(ctx context.Context) (at time.Time, err error) {
 	servers := s.view.Load().servers

@@ -88,6 +88,7 @@ func (v *server) takeOver(only *server) {
 	v.store.Store(store)
 	store.server.Store(v)
 	v.report(nil)
+	v.spread.running.Go(func() { store.pool.makeLean(store.quit) })
 }
 
 // call runs f, and cancels it if the server goes down. It returns ErrServer if the server is down.
@@ -215,7 +216,7 @@ func (v *server) connect() error {
 		return v.life.Err()
 	}
 	o := v.spread.options
-	o.URL, o.Logger, o.added = v.url, v.log, true
+	o.URL, o.Logger = v.url, v.log
 	for _, own := range splitURLs(v.spread.options.URL) {
 		if public, _ := withoutPassword(own); public == v.url {
 			o.URL = own

@@ -21,7 +21,7 @@ type Store struct {
 	options  Options
 	schema   string
 	sql      statements
-	pool     *pgxpool.Pool
+	pool     pool
 	probes   *pgxpool.Pool // one connection on which a Spread checks the server, even if pool is exhausted; otherwise nil
 	info     storage.Info
 	cluster  atomic.Pointer[[16]byte] // info.ClusterID, for new connections; nil until Open has read it
@@ -86,13 +86,16 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	s.sessions.locking.init()
 	s.logins.options = o
 	cfg.BeforeConnect, cfg.AfterConnect, cfg.ConnConfig.DialFunc = s.logins.renew, s.afterConnect, s.sessions.connect
-	if s.pool, err = pgxpool.NewWithConfig(ctx, cfg); err != nil {
+	if s.pool.lean = leanConfig(cfg); of != nil {
+		cfg = s.pool.lean
+	}
+	if err := s.pool.open(ctx, cfg, o.Cluster != "" && of == nil); err != nil {
 		s.cancel()
 		return nil, fmt.Errorf("%w: %w", ErrURL, err)
 	}
 	if o.spread {
 		cfg = cfg.Copy()
-		cfg.MinConns, cfg.MinIdleConns, cfg.MaxConns = 0, 0, 1
+		cfg.MinConns, cfg.MinIdleConns, cfg.MaxConns, cfg.MaxConnIdleTime = 0, 0, 1, leanIdleTime
 		if s.probes, err = pgxpool.NewWithConfig(ctx, cfg); err != nil {
 			s.end(ctx)
 			return nil, fmt.Errorf("%w: %w", ErrURL, err)
@@ -180,18 +183,23 @@ func (s *Store) failed(ctx context.Context, err error) error {
 
 // attempt runs f once. A connection that breaks is discarded.
 func (s *Store) attempt(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
-	return s.attemptOn(ctx, s.pool, f)
+	return s.attemptOn(ctx, &s.pool, f)
+}
+
+// A connSource is a pool of connections.
+type connSource interface {
+	Acquire(ctx context.Context) (*pgxpool.Conn, error)
 }
 
 // attemptOn is like Store.attempt with a connection from the given pool.
-func (s *Store) attemptOn(caller context.Context, pool *pgxpool.Pool, f func(ctx context.Context, conn *pgx.Conn) error) (err error) {
+func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx context.Context, conn *pgx.Conn) error) (err error) {
 	if v := s.server.Load(); v != nil {
 		f = v.admitted(s, f)
 		defer func() { v.suspect(err) }()
 	}
 	ctx, cancel := context.WithTimeout(caller, s.options.Timeout)
 	defer cancel()
-	conn, err := pool.Acquire(ctx)
+	conn, err := from.Acquire(ctx)
 	if err != nil {
 		s.logins.failed(ctx, err)
 		return err

@@ -5,11 +5,14 @@ package cluster
 import (
 	"encoding/json"
 	"errors"
+	"maps"
 	"os/exec"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
@@ -32,6 +35,7 @@ func TestSeveralServers(t *testing.T) {
 			b.storeCommand("add", "pg2", pg2.URL())
 			b.storeCommand("add", "pg3", pg3.URL())
 			b.wantShards(b.storeCommand("balance", "--wait"), 22, 21, 21)
+			b.awaitServersPerNode(2, b.pg, pg2, pg3)
 		}},
 		{"a server crashes and a node is killed during a drain", 4 * takeover, func(*testCluster, *observed) {
 			b.storeCommand("drain", "pg3")
@@ -45,6 +49,7 @@ func TestSeveralServers(t *testing.T) {
 		{"back to three", rehomed, func(*testCluster, *observed) {
 			b.storeCommand("add", "pg3", pg3.URL())
 			b.wantShards(b.storeCommand("balance", "--wait"), 22, 21, 21)
+			b.awaitServersPerNode(2, b.pg, pg2, pg3)
 		}},
 		{"a promotion is accepted", 4 * takeover, func(*testCluster, *observed) {
 			b.check(errors.Join(pg2.Stop(), pg2.StartAs(soon(b.t), "recovery.signal")))
@@ -99,6 +104,31 @@ func (b *bank) wantShards(got []int, want ...int) {
 	if !slices.Equal(got, want) {
 		b.t.Errorf("the servers have %v shards, want %v", got, want)
 	}
+}
+
+// awaitServersPerNode waits until no node owns shards on more than the given number of servers. A shard's
+// row names the process that owns the shard.
+func (b *bank) awaitServersPerNode(most int, servers ...*pgproc.Server) {
+	b.t.Helper()
+	var conns []*pgx.Conn
+	for _, server := range servers {
+		conn, err := pgx.Connect(soon(b.t), server.URL())
+		b.check(err)
+		defer func() { _ = conn.Close(soon(b.t)) }()
+		conns = append(conns, conn)
+	}
+	poll.Within(b.t, patience, "each node has its shards on few servers", func() bool {
+		used := make(map[string]int)
+		for _, conn := range conns {
+			rows, _ := conn.Query(soon(b.t), `SELECT DISTINCT incarnation::text FROM quern.shards WHERE shard >= 0`) // CollectRows returns the error
+			owners, err := pgx.CollectRows(rows, pgx.RowTo[string])
+			b.check(err)
+			for _, owner := range owners {
+				used[owner]++
+			}
+		}
+		return len(used) == b.nodes && slices.Max(slices.Collect(maps.Values(used))) <= most
+	})
 }
 
 // outage kills a server, and checks that the p99 of the other servers' shards at most doubles. A p99

@@ -1,0 +1,67 @@
+package postgres_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/postgres"
+	"github.com/quern-io/quern/storage/storagetest"
+)
+
+// testFewConnections counts a process's connections on the servers. It keeps several to a store's only
+// server, but only one to each of several servers that it does not use.
+func testFewConnections(t *testing.T, f farm) { //nolint:thelper // it is a test
+	url := func(server int) string {
+		return f.url(server) + "&pool_max_conn_idle_time=300ms&pool_health_check_period=50ms&application_name=" + f.schema
+	}
+	await := func(s *postgres.Spread, want ...int) {
+		t.Helper()
+		for server, n := range want {
+			eventually(t, func() bool {
+				_, err := s.Clock(t.Context()) // every node calls it regularly
+				return err == nil && f.is(t, server, fmt.Sprintf(`count(*) = %d FROM pg_stat_activity WHERE application_name = 'SCHEMA'`, n))
+			})
+		}
+	}
+	o := postgres.Still(postgres.Options{URL: url(0)}, nil)
+	s := openSpread(t, o)
+	await(s, 3, 0, 0) // half of pool_max_conns
+	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
+	must(t, s.Add(t.Context(), "pg2", url(1), allow))
+	must(t, s.Add(t.Context(), "pg3", url(2)+"&pool_min_conns=2", allow))
+	must(t, postgres.Move(t.Context(), s, 1, "pg2"))
+	await(s, 1, 1, 3)
+	wantCommit(t, s, batch(1, 1, "k", "v"), storage.Done, nil)
+	must(t, s.Close(t.Context()))
+	await(openSpread(t, o), 1, 1, 3)
+}
+
+// testServersOfShards checks that a process reports the shards' servers only once all shards are at their
+// planned homes, even if another process moves them.
+func testServersOfShards(t *testing.T, f farm) { //nolint:thelper // it is a test
+	if got := openSpread(t, f.options(nil)).Servers(); got != nil {
+		t.Errorf("a store of one server reports %v", got)
+	}
+	owner := f.grow(t, f.options(nil))
+	leader := openSpread(t, f.options(nil))
+	for shard := range uint32(storagetest.Shards) {
+		raise(t, owner, storage.Raise{Shard: shard, Epoch: 1})
+	}
+	must(t, leader.Balance(t.Context()))
+	if got := leader.Servers(); got != nil {
+		t.Errorf("before the moves, the servers are %v", got)
+	}
+	postgres.Settle(t.Context(), owner)
+	var want []int
+	for shard := range uint32(storagetest.Shards) {
+		want = append(want, slices.Index(serverNames, postgres.Home(owner, shard)))
+	}
+	if !slices.Contains(want, 2) {
+		t.Fatalf("the shards are on the servers %v", want)
+	}
+	eventually(t, func() bool { return slices.Equal(leader.Servers(), want) })
+	f.exec(t, 2, `UPDATE SCHEMA.server SET lost = 'a test says so'`)
+	eventually(t, func() bool { return leader.Servers() == nil })
+}
