@@ -101,15 +101,16 @@ func (l list) find(name string) (*entry, error) {
 // shards then move them. Like all changes, Balance returns ErrChange if it has changed nothing, and may
 // be repeated after any other error.
 func (s *Spread) Balance(ctx context.Context) error {
-	return s.amend(ctx, func(_ *view, l *list) error {
+	return s.amend(ctx, func(w *view, l *list) error {
 		l.balance()
+		l.byOwner(w.list, s.owners(ctx, w))
 		return nil
 	})
 }
 
 // Drain plans other homes for a server's shards. The server gets no more shards until it is added again.
 func (s *Spread) Drain(ctx context.Context, name string) error {
-	return s.amend(ctx, func(_ *view, l *list) error {
+	return s.amend(ctx, func(w *view, l *list) error {
 		e, err := l.find(name)
 		if err != nil {
 			return err
@@ -118,8 +119,29 @@ func (s *Spread) Drain(ctx context.Context, name string) error {
 			return fmt.Errorf("%w: no other server can take the shards of %s; add one first", ErrChange, name)
 		}
 		l.rehome()
+		l.byOwner(w.list, s.owners(ctx, w))
 		return nil
 	})
+}
+
+// owners returns the incarnation of each shard's last owner, or "" if the shard's server does not respond.
+func (s *Spread) owners(ctx context.Context, w *view) []string {
+	owners := make([]string, s.info.Shards)
+	for _, v := range w.servers {
+		_ = v.call(ctx, func(ctx context.Context, store *Store) error { // a plan is valid whatever the owners are
+			return store.do(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+				var shard int
+				var owner []byte
+				rows, _ := conn.Query(ctx, store.expand(`SELECT shard, incarnation FROM $shards WHERE shard >= 0 AND shard < $1`), len(owners)) // ForEachRow returns the error
+				_, err := pgx.ForEachRow(rows, []any{&shard, &owner}, func() error {
+					owners[shard] = string(owner)
+					return nil
+				})
+				return err
+			})
+		})
+	}
+	return owners
 }
 
 // Remove takes a drained server out of the store. All other servers must be up.

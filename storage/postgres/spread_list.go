@@ -107,6 +107,27 @@ func (l list) rehome() {
 	}
 }
 
+// byOwner chooses again which shards change their homes since an earlier list, and keeps the number of
+// shards on each server. It takes one owner after another and fills one server after another, so that
+// an owner's shards end up on few servers, and the nodes have to exchange few shards afterwards.
+func (l list) byOwner(earlier list, owners []string) {
+	gain := l.load()
+	order := make([]int, len(l.Homes))
+	for shard, name := range earlier.Homes {
+		gain[name]--
+		order[shard], l.Homes[shard] = shard, name
+	}
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(owners[a], owners[b]) })
+	for _, shard := range order {
+		if from := l.Homes[shard]; gain[from] < 0 {
+			to := l.Servers[slices.IndexFunc(l.Servers, func(e entry) bool { return gain[e.Name] > 0 })].Name
+			l.Homes[shard] = to
+			gain[from]++
+			gain[to]--
+		}
+	}
+}
+
 // load returns the number of shards that are planned for each server.
 func (l list) load() map[string]int {
 	load := make(map[string]int)

@@ -51,6 +51,11 @@ func TestSeveralServers(t *testing.T) {
 			b.wantShards(b.storeCommand("balance", "--wait"), 22, 21, 21)
 			b.awaitServersPerNode(2, b.pg, pg2, pg3)
 		}},
+		{"a node is drained and returns", planned, func(w *testCluster, o *observed) {
+			drain(w, o)
+			w.settle()
+			b.awaitServersPerNode(2, b.pg, pg2, pg3)
+		}},
 		{"a promotion is accepted", 4 * takeover, func(*testCluster, *observed) {
 			b.check(errors.Join(pg2.Stop(), pg2.StartAs(soon(b.t), "recovery.signal")))
 			poll.Within(b.t, patience, "the nodes reject the promoted server", func() bool {
