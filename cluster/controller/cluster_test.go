@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,6 +25,7 @@ type testCluster struct {
 
 	consul *clustertest.FakeConsul
 	rng    *rand.Rand
+	seed   uint64
 	began  time.Time
 	shards uint32
 	shared bool
@@ -38,6 +40,8 @@ type testCluster struct {
 	// If this flag is set, nodes that boot from now on behave as in a large cluster, however few
 	// they are.
 	large bool
+	// If this flag is set, nodes that boot from now on have no Config.Peers.
+	peerless bool
 	// protocol is the protocol version of the nodes that boot from now on.
 	protocol uint32
 	// These two fields apply to nodes that boot from now on. They are the features that such a
@@ -54,6 +58,8 @@ type testCluster struct {
 	// This function, if set, wraps each node's authority.
 	authority func(cluster.Authority) cluster.Authority
 
+	boots atomic.Uint64 // gives each node its own seed
+
 	mu    sync.Mutex
 	nodes map[cluster.Incarnation]*node
 	parts map[string]bool // names of the nodes that are cut off from their peers
@@ -62,7 +68,7 @@ type testCluster struct {
 func newTestCluster(t *testing.T, seed uint64, shards uint32, shared bool) *testCluster {
 	t.Helper()
 	w := &testCluster{
-		T: t, consul: clustertest.New(), rng: rand.New(rand.NewPCG(seed, 7)), began: time.Now(),
+		T: t, consul: clustertest.New(), rng: rand.New(rand.NewPCG(seed, 7)), seed: seed, began: time.Now(),
 		shards: shards, shared: shared, protocol: 1, store: newRows(), nodes: make(map[cluster.Incarnation]*node),
 		parts: make(map[string]bool), lookEvery: 5 * time.Millisecond, log: slog.New(slog.DiscardHandler),
 	}
@@ -111,6 +117,7 @@ func (w *testCluster) bootAt(name, addr string) *node {
 		Store: n.store, Shards: n.shards, Peers: peers{n}, Shared: w.shared, Witness: w.confirms, Clock: n.clock,
 		Copies:  copies{n},
 		Filling: w.filling,
+		Seed:    w.seed<<16 + w.boots.Add(1),
 		Failing: func() error { n.mu.Lock(); defer n.mu.Unlock(); return n.failing },
 		Skew:    func(context.Context) (time.Duration, error) { n.mu.Lock(); defer n.mu.Unlock(); return n.skew, nil },
 		Logger:  w.log.With(slog.String("node", name)),
@@ -120,6 +127,9 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	}
 	if w.servers != nil {
 		cfg.Servers = func() []int { return w.servers(name) }
+	}
+	if w.peerless {
+		cfg.Peers = nil
 	}
 	if w.authority != nil {
 		cfg.Authority = w.authority(n.client)

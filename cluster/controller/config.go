@@ -79,6 +79,9 @@ type Config struct {
 	Clock func() time.Duration
 	// CheckTTL is the authority's check TTL. Zero means cluster.DefaultCheckTTL.
 	CheckTTL time.Duration
+	// Seed determines the random pauses between requests, so that a simulation can repeat them. Each
+	// node needs its own seed. Zero means a random seed.
+	Seed uint64
 	// Logger may be nil.
 	Logger *slog.Logger
 	// Metrics may be nil. Each controller needs its own set.

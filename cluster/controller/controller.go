@@ -23,6 +23,7 @@ type Controller struct {
 	stats    stats
 	moves    moveLog
 	arrivals arrivals
+	jitter   *jitter
 
 	// record is set by Start before anything reads it.
 	record cluster.Record
@@ -72,6 +73,7 @@ func New(cfg Config) (*Controller, error) {
 	ctl := &Controller{
 		cfg: cfg, events: newEventQueue(), rereadTableNow: make(chan struct{}, 1), rereadMembersNow: make(chan struct{}, 1),
 		lostSessions: make(chan cluster.Session, 1), closed: make(chan struct{}), focusUpdated: make(chan struct{}, 1), largeFrom: largeFrom,
+		jitter: newJitter(cfg.Seed),
 	}
 	ctl.state.Store(cluster.Joining)
 	ctl.filling.Store(cfg.Filling)

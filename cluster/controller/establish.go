@@ -14,13 +14,14 @@ import (
 // Establish waits until the authority is available and returns the cluster record. If no record
 // exists, Establish creates one from the argument "want". A node that needs the record to open its
 // store calls Establish before New. The error wraps cluster.ErrRecord if the existing record is
-// incompatible with that argument. Any other error wraps the context's error.
-func Establish(ctx context.Context, a cluster.Authority, want cluster.Record, log *slog.Logger) (cluster.Record, error) {
-	return establish(ctx, a, want, log, func(error) {})
+// incompatible with that argument. Any other error wraps the context's error. The seed is
+// like Config.Seed.
+func Establish(ctx context.Context, a cluster.Authority, want cluster.Record, seed uint64, log *slog.Logger) (cluster.Record, error) {
+	return establish(ctx, a, want, newJitter(seed), log, func(error) {})
 }
 
 // establish implements Establish. It passes the result of each attempt to the callback.
-func establish(ctx context.Context, a cluster.Authority, want cluster.Record, log *slog.Logger, asked func(error)) (cluster.Record, error) {
+func establish(ctx context.Context, a cluster.Authority, want cluster.Record, j *jitter, log *slog.Logger, asked func(error)) (cluster.Record, error) {
 	want.Base = cluster.BaseEpoch(clock.TimeOfDay(time.Now()), want.Base)
 	said := ""
 	for again := (backoff{}); ; {
@@ -38,7 +39,7 @@ func establish(ctx context.Context, a cluster.Authority, want cluster.Record, lo
 			said = err.Error()
 			log.WarnContext(ctx, "waiting for Consul", slog.Any("err", err))
 		}
-		if !again.wait(ctx) {
+		if !again.wait(ctx, j) {
 			return cluster.Record{}, fmt.Errorf("controller: waiting for Consul: %w (last: %w)", context.Cause(ctx), err)
 		}
 	}

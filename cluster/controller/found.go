@@ -28,9 +28,10 @@ var ErrTwoStores = errors.New("controller: a cluster can have only one store")
 //
 // The error wraps cluster.ErrRecord if the cluster record is incompatible with the argument "want".
 // Any other error wraps ErrTwoStores or the context's error. Whenever the reason for waiting
-// changes, Found passes the reason to the callback "waits", on the caller's goroutine.
-func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self cluster.Candidate, log *slog.Logger, waits func(why string)) (cluster.Record, error) {
-	f := founding{a: a, want: want, self: self, log: log, waits: waits}
+// changes, Found passes the reason to the callback "waits", on the caller's goroutine. The seed is
+// like Config.Seed.
+func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self cluster.Candidate, seed uint64, log *slog.Logger, waits func(why string)) (cluster.Record, error) {
+	f := founding{a: a, want: want, self: self, jitter: newJitter(seed), log: log, waits: waits}
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 		defer cancel()
@@ -52,7 +53,7 @@ func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self c
 		if ctx.Err() == nil && f.noteReason(err.Error()) {
 			f.log.WarnContext(ctx, "waiting for Consul", slog.Any("err", err))
 		}
-		if !again.wait(ctx) {
+		if !again.wait(ctx, f.jitter) {
 			return cluster.Record{}, fmt.Errorf("controller: waiting to bootstrap the store: %w (last: %w)", context.Cause(ctx), err)
 		}
 	}
@@ -63,6 +64,7 @@ type founding struct {
 	a       cluster.Authority
 	want    cluster.Record
 	self    cluster.Candidate
+	jitter  *jitter
 	log     *slog.Logger
 	waits   func(why string)
 	session cluster.Session
@@ -116,14 +118,14 @@ func (f *founding) write(ctx context.Context, first []cluster.Candidate) (there 
 	if data := first[0]; data.ClusterID != [16]byte{} {
 		want.ClusterID, want.Shards = data.ClusterID, data.Shards
 	}
-	_, err = Establish(ctx, f.a, want, f.log)
+	_, err = establish(ctx, f.a, want, f.jitter, f.log, func(error) {})
 	return err == nil || errors.Is(err, cluster.ErrRecord), err
 }
 
 // join returns the existing cluster record. It also returns an error if this node is incompatible
 // with the record.
 func (f *founding) join(ctx context.Context) (cluster.Record, error) {
-	r, err := Establish(ctx, f.a, f.want, f.log)
+	r, err := establish(ctx, f.a, f.want, f.jitter, f.log, func(error) {})
 	switch id := f.self.ClusterID; {
 	case err != nil:
 	case r.Store != f.want.Store: // an old record may name no store

@@ -41,7 +41,7 @@ func (w *candidates) stand(ctx context.Context, c cluster.Candidate) *clustertes
 	client := w.consul.Connect("c", 0)
 	want := cluster.Record{Store: "replicated", Format: 1, Protocol: 1}
 	w.all.Go(func() {
-		r, err := controller.Found(ctx, client, want, c, slog.New(slog.NewTextHandler(w, nil)), func(string) {})
+		r, err := controller.Found(ctx, client, want, c, 0, slog.New(slog.NewTextHandler(w, nil)), func(string) {})
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.found[c.Node], w.errs[c.Node] = r, err

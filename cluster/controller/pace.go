@@ -1,9 +1,11 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
@@ -31,12 +33,12 @@ const (
 type backoff struct{ next time.Duration }
 
 // wait pauses. It returns false if ctx has ended.
-func (p *backoff) wait(ctx context.Context) bool { return p.waitOr(ctx, nil) }
+func (p *backoff) wait(ctx context.Context, j *jitter) bool { return p.waitOr(ctx, j, nil) }
 
 // waitOr is like wait, but returns early if the given channel is signaled. The channel may be nil.
-func (p *backoff) waitOr(ctx context.Context, now <-chan struct{}) bool {
+func (p *backoff) waitOr(ctx context.Context, j *jitter, now <-chan struct{}) bool {
 	p.next = min(max(2*p.next, minBackoff), maxBackoff)
-	return sleep(ctx, between(p.next/2, p.next), now)
+	return sleep(ctx, j.between(p.next/2, p.next), now)
 }
 
 // sleep waits for d, or until the given channel is signaled. The channel may be nil. sleep returns
@@ -57,9 +59,24 @@ func sleep(ctx context.Context, d time.Duration, now <-chan struct{}) bool {
 	}
 }
 
+// jitter is the source of all random pauses. It is safe for concurrent use.
+type jitter struct {
+	mu     sync.Mutex
+	random *rand.Rand
+}
+
+// newJitter returns a source that repeats its pauses for the same seed, unless the seed is 0.
+//
+//nolint:gosec // jitter is not a secret
+func newJitter(seed uint64) *jitter {
+	return &jitter{random: rand.New(rand.NewPCG(cmp.Or(seed, rand.Uint64()), 0))}
+}
+
 // between returns a random duration from least to most.
-func between(least, most time.Duration) time.Duration {
-	return least + rand.N(most-least+1) //nolint:gosec // jitter is not a secret
+func (j *jitter) between(least, most time.Duration) time.Duration {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return least + time.Duration(j.random.Int64N(int64(most-least)+1))
 }
 
 // measureCluster records the number of nodes, and which members are passing their health checks.
@@ -98,7 +115,7 @@ func (ctl *Controller) maxReadPause() time.Duration {
 
 // readPause returns a random pause before a request that all nodes send after the same event. One
 // read then covers all the changes that occur during the pause.
-func (ctl *Controller) readPause() time.Duration { return between(0, ctl.maxReadPause()) }
+func (ctl *Controller) readPause() time.Duration { return ctl.jitter.between(0, ctl.maxReadPause()) }
 
 // campaignPause returns the pause between two attempts to become the leader. In a large cluster,
 // the attempts of all nodes are spread evenly, so some node tries soon after the lock is available.
@@ -106,7 +123,7 @@ func (ctl *Controller) campaignPause() time.Duration {
 	if !ctl.large() {
 		return campaignEvery
 	}
-	return between(0, 2*ctl.stretch(campaignEvery))
+	return ctl.jitter.between(0, 2*ctl.stretch(campaignEvery))
 }
 
 // joinBackoff is the pause between attempts to join.
@@ -123,10 +140,10 @@ type joinBackoff struct {
 // delay the health checks of all other members, so in a large cluster the pause grows much longer.
 func (p *joinBackoff) after(ctx context.Context, ctl *Controller, err error) bool {
 	if !ctl.large() || !errors.Is(err, context.DeadlineExceeded) || ctl.unanswered.Load() {
-		return p.wait(ctx)
+		return p.wait(ctx, ctl.jitter)
 	}
 	p.overloaded = min(max(2*p.overloaded, ctl.stretch(maxBackoff)), maxJoinPause)
-	return sleep(ctx, between(0, p.overloaded), nil)
+	return sleep(ctx, ctl.jitter.between(0, p.overloaded), nil)
 }
 
 // keepAliveTimeout returns the timeout of the next KeepAlive, given the timeout of the last one and

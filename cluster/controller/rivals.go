@@ -39,7 +39,7 @@ func (r *rivals) await(ctx context.Context) error {
 			for _, known := range r.known {
 				known.passed = 0
 			}
-			if !again.wait(ctx) {
+			if !again.wait(ctx, r.ctl.jitter) {
 				return fmt.Errorf("controller: read the members: %w", errors.Join(ctx.Err(), err))
 			}
 			watch = cluster.Watch{}

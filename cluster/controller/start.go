@@ -97,7 +97,7 @@ func (ctl *Controller) start(ctx, life context.Context) error {
 
 // establish waits until there is a cluster record.
 func (ctl *Controller) establish(ctx context.Context) (cluster.Record, error) {
-	return establish(ctx, ctl.cfg.Authority, ctl.cfg.Record, ctl.cfg.Logger, func(err error) { ctl.noteCall("establish", err) })
+	return establish(ctx, ctl.cfg.Authority, ctl.cfg.Record, ctl.jitter, ctl.cfg.Logger, func(err error) { ctl.noteCall("establish", err) })
 }
 
 // joinAlone waits until no other live process has this node's name or address, and then joins the

@@ -47,7 +47,7 @@ func (ctl *Controller) leaveShards(ctx context.Context, session cluster.Session)
 		err := ctl.cfg.Authority.Leave(attempt, session)
 		cancel()
 		ctl.noteCall("leave", err)
-		if err == nil || !again.wait(ctx) {
+		if err == nil || !again.wait(ctx, ctl.jitter) {
 			return
 		}
 	}

@@ -83,7 +83,7 @@ func (ctl *Controller) watchTable(ctx context.Context) {
 			w.deliver(ctx, large)
 		case !cut:
 			ctl.events.post(func(c *core) { c.tableFailed("table", err) })
-			again.waitOr(ctx, ctl.rereadTableNow)
+			again.waitOr(ctx, ctl.jitter, ctl.rereadTableNow)
 		}
 	}
 }
@@ -224,7 +224,7 @@ func (w *tableWatch) readExcerpt(ctx context.Context, index uint64, shards []uin
 func (w *tableWatch) scheduleWhole(table, excerpt uint64) {
 	ctl := w.ctl
 	if w.routineAt.IsZero() {
-		w.routineAt = time.Now().Add(between(maxWait/2, maxWait))
+		w.routineAt = time.Now().Add(ctl.jitter.between(maxWait/2, maxWait))
 	}
 	switch {
 	case excerpt >= table:

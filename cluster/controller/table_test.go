@@ -2,6 +2,8 @@ package controller_test
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -82,5 +84,144 @@ func TestRestoreBeforeAnExcerpt(t *testing.T) {
 		if authority.once.Load() != nil || authority.tables.Load() != before+1 {
 			t.Errorf("the node read the whole table %d times after the restore, want once", authority.tables.Load()-before)
 		}
+	})
+}
+
+// awaitFreeLock waits until the lock of some shard is free, and returns the time.
+func (w *testCluster) awaitFreeLock() time.Duration {
+	w.Helper()
+	for end := w.clock() + time.Minute; w.clock() < end; w.run(20 * time.Millisecond) {
+		table, err := w.outsider().Table(w.Context(), cluster.Watch{})
+		if err != nil {
+			w.Fatal(err)
+		}
+		if slices.ContainsFunc(table.Locks, func(l cluster.ShardLock) bool { return l.Holder == "" }) {
+			return w.clock()
+		}
+	}
+	w.Fatal("no lock has become free")
+	return 0
+}
+
+// dipping reports a low index once after dip is set, and fails the next read of the whole table.
+type dipping struct {
+	cluster.Authority
+
+	dip, fail *atomic.Bool
+}
+
+func (d dipping) TableIndex(ctx context.Context, w cluster.Watch) (uint64, error) {
+	index, err := d.Authority.TableIndex(ctx, w)
+	if err == nil && d.dip.Swap(false) {
+		d.fail.Store(true)
+		return 1, nil
+	}
+	return index, err
+}
+
+func (d dipping) Table(ctx context.Context, w cluster.Watch) (cluster.Table, error) {
+	if d.fail.Swap(false) {
+		return cluster.Table{}, cluster.ErrUnreachable
+	}
+	return d.Authority.Table(ctx, w)
+}
+
+// TestRestoreIsRemembered checks that the wait for a free lock starts over after a restore, even if the
+// index has risen again by the time that the node manages to read the table.
+func TestRestoreIsRemembered(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		var dip, fail atomic.Bool
+		w.large, w.authority = true, func(a cluster.Authority) cluster.Authority { return dipping{a, &dip, &fail} }
+		a, b := w.start("a"), w.start("b")
+		w.settle(10*time.Second, a, b)
+		delay := w.recordNow().LockDelay
+		b.kill()
+		w.awaitFreeLock()
+		w.run(delay / 2)
+		dip.Store(true)
+		if w.run(delay); dip.Load() || a.count() > 8 {
+			t.Errorf("the node serves %d shards within the lock-delay after the restore; the index is unread: %t", a.count(), dip.Load())
+		}
+		w.settle(10*time.Second, a)
+	})
+}
+
+// TestLossOfALeaderWithManyShards checks that the waits for a lost leader's locks start before there is a
+// new leader, even if those locks do not fit in an excerpt.
+func TestLossOfALeaderWithManyShards(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 256, true, func(w *testCluster) {
+		w.large, w.lookEvery = true, 20*time.Millisecond
+		a := w.start("a")
+		w.settle(10*time.Second, a) // makes a the leader
+		b := w.start("b")
+		w.settle(time.Minute, a, b)
+		if a.count() <= cluster.MaxExcerpt {
+			t.Fatalf("the leader has only %d shards", a.count())
+		}
+		a.kill()
+		freed := w.awaitFreeLock()
+		w.settle(time.Minute, b)
+		if took, delay := w.clock()-freed, w.recordNow().LockDelay; took > delay*3/2 {
+			t.Errorf("the takeover took %v, but the lock-delay is %v", took, delay)
+		}
+	})
+}
+
+// TestExcerptBeforeShrinking checks that a node whose cluster has stopped being large reads the locks that its
+// last excerpt omitted, without waiting for another change.
+func TestExcerptBeforeShrinking(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		var authority interrupted
+		w.authority = func(a cluster.Authority) cluster.Authority {
+			authority.Authority = a
+			return &authority
+		}
+		// Only the leader's focus stays the same when the cluster shrinks. A new focus would cause a read.
+		observer := w.start("leader")
+		w.settle(5*time.Second, observer)
+		w.authority = nil
+		nodes := []*node{observer}
+		for i := range 6 {
+			nodes = append(nodes, w.start(fmt.Sprint("n", i)))
+		}
+		w.settle(time.Minute, nodes...)
+		// The eighth member never gets shards, so it can leave without a change to the table.
+		eighth := w.outsider()
+		session, err := eighth.Join(w.Context(), cluster.Member{Name: "z", Incarnation: cluster.NewIncarnation(), Addr: "z:1", Protocol: 1, State: cluster.Joining}, time.Second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.run(500 * time.Millisecond)
+		cordon := func(name string) {
+			if err := eighth.PutOrder(w.Context(), name, cluster.Order{Cordoned: true}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		cordon("x") // ends the reads that started while the cluster was small
+		w.run(200 * time.Millisecond)
+		shrink := func() {
+			if err := eighth.Leave(w.Context(), session); err != nil {
+				t.Error(err)
+			}
+			pass(100 * time.Millisecond)
+		}
+		authority.once.Store(&shrink)
+		owner := nodes[1]
+		var shard uint32
+		for w.owners()[shard] != owner.member.Name {
+			shard++
+		}
+		observer.client.Stall()
+		owner.shards.reraise(shard)
+		w.run(10 * time.Millisecond)
+		cordon("y") // hides the change to the lock
+		observer.client.Resume()
+		if w.run(400 * time.Millisecond); authority.once.Load() != nil {
+			t.Fatal("the node has read no excerpt")
+		}
+		w.looksRight(observer)
 	})
 }

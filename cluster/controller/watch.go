@@ -162,7 +162,7 @@ func (ctl *Controller) watchMembers(ctx context.Context) {
 		default:
 			ctl.noteCall("members", err)
 			index = 0
-			again.waitOr(ctx, ctl.rereadMembersNow)
+			again.waitOr(ctx, ctl.jitter, ctl.rereadMembersNow)
 		}
 	}
 }

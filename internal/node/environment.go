@@ -29,6 +29,8 @@ type Environment struct {
 	SinceBoot func() time.Duration
 	// Now is the clock for grains.
 	Now func() time.Time
+	// Seed, if not zero, determines the random pauses between requests to the authority.
+	Seed uint64
 	// Mail holds the limits for messages between grains.
 	Mail actors.MailLimits
 	// Dedup holds the settings for idempotency keys. Its Retention overrides the one in Config.

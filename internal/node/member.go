@@ -92,7 +92,7 @@ func (m *member) record() cluster.Record {
 // openMemory creates the store for a cluster in which each node keeps its states in memory. The
 // cluster record determines the number of shards.
 func (m *member) openMemory(ctx context.Context) (storage.Store, error) {
-	r, err := controller.Establish(ctx, m.authority, m.record(), m.node.cfg.Logger)
+	r, err := controller.Establish(ctx, m.authority, m.record(), m.node.env.Seed, m.node.cfg.Logger)
 	if err != nil {
 		return nil, fmt.Errorf("quern: cluster %s: %w", m.node.cfg.Cluster, err)
 	}
@@ -164,7 +164,7 @@ func (m *member) start(ctx context.Context) error {
 		},
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
 		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(),
-		Skew: m.skew(), Clock: n.env.SinceBoot, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
+		Skew: m.skew(), Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	})
 	if err != nil {
 		return err
@@ -218,7 +218,7 @@ func (m *member) protocolNow(ctx context.Context) (uint32, error) {
 	if m.replica != nil && m.replica.file.Protocol >= accessProtocol {
 		return m.replica.file.Protocol, nil
 	}
-	record, err := controller.Establish(ctx, m.authority, m.record(), m.node.cfg.Logger)
+	record, err := controller.Establish(ctx, m.authority, m.record(), m.node.env.Seed, m.node.cfg.Logger)
 	if err != nil {
 		return 0, fmt.Errorf("quern: join the cluster %s: %w", m.node.cfg.Cluster, err)
 	}

@@ -132,7 +132,7 @@ func (r *replica) begin(ctx context.Context, has replicated.Folder) error {
 	}
 	self := cluster.Candidate{Node: cfg.Node, ID: uint64(r.file.ID), ClusterID: has.Cluster, Shards: has.Shards}
 	room := &waitingRoom{node: m.node}
-	record, err := controller.Found(ctx, m.authority, m.record(), self, cfg.Logger, func(why string) { room.wait(ctx, why) })
+	record, err := controller.Found(ctx, m.authority, m.record(), self, m.node.env.Seed, cfg.Logger, func(why string) { room.wait(ctx, why) })
 	room.close(ctx)
 	if err == nil {
 		err = record.Admit(m.node.env.Features)
