@@ -120,6 +120,10 @@ func timelineOf(conn *pgx.Conn) string {
 // afterConnect verifies that a new connection has a server session to itself, even behind a
 // pooler, and that the connection leads to the store that Open found.
 func (s *Store) afterConnect(ctx context.Context, conn *pgx.Conn) error {
+	// The pool finishes a connection even if the caller has given up. Without a timeout, a server that
+	// stopped responding now would occupy this place in the pool forever.
+	ctx, cancel := context.WithTimeout(ctx, s.options.Timeout)
+	defer cancel()
 	s.logins.accepted(ctx, conn.Config().Password)
 	if err := s.keeps(ctx, conn); err != nil {
 		return err

@@ -100,9 +100,19 @@
 //
 // With Consul, any number of nodes may use a schema. Leases decide which node owns each shard, and
 // the epochs in the store fence any node that wrongly believes it is the owner. Every connection
-// of a member holds the single-node advisory lock in shared mode. Once a member has raised an
-// epoch, the member refuses further raises if the server's timeline changes or the row's epoch has
-// decreased. Only a restart of the member resets this check.
+// of a member holds the single-node advisory lock in shared mode.
+//
+// A member opens the store as a [Spread]. While there is one server, the member judges that server on
+// every new connection and once a second. It continues on a new timeline if commits waited for a
+// synchronous standby and none of its own raises and commits is missing. Otherwise it doubts the server,
+// and its commits, reads and raises fail with ErrBackwards. Format 1 has no place for that verdict, so the
+// members exchange it through two more shared advisory locks:
+//
+//	doubt   held by each member that has doubts; stops the members that continued after the failover
+//	accept  held by [Spread.Accept] until no member has doubts; makes those members reload their shards
+//
+// A member that starts trusts the server, so restarting all members also accepts a loss. A member that
+// learns of a second server writes its doubts into the table named server, which is described below.
 //
 // The server releases advisory locks only after the session has ended. Close waits for the
 // sessions to end, for at most 2 s in each step of closing, so that the next process to open the

@@ -59,8 +59,9 @@ func Setting(ctx context.Context, s *Store, name string) (value string, err erro
 	return value, err
 }
 
-// Still returns o for a Spread that moves shards only when Move or Settle is called. If step is not
-// nil, it is called between the steps of a move and of Add, and its error ends them as a crash would.
+// Still returns o for a Spread that moves shards only when Move or Settle is called, and that checks an
+// only server only when it is used. If step is not nil, it is called between the steps of a move and of
+// Add, and its error ends them as a crash would.
 func Still(o Options, step func(name string) error) Options {
 	o.hooks.still, o.hooks.step = true, step
 	return o
@@ -68,7 +69,13 @@ func Still(o Options, step func(name string) error) Options {
 
 // Lenient returns o for a Spread that does not mistake a server on a busy machine for one that is down.
 func Lenient(o Options) Options {
-	o.hooks.probeTimeout = time.Minute
+	orDefault(&o.hooks.probeTimeout, time.Minute)
+	return o
+}
+
+// Impatient returns o for a Spread that notices a silent server in the usual time, in spite of Lenient.
+func Impatient(o Options) Options {
+	o.hooks.probeTimeout = probeTimeout
 	return o
 }
 

@@ -91,7 +91,7 @@ type Options struct {
 	MaxValueBytes int
 
 	// Grown, if set, reports whether another process may have added a server to a [Spread] of one
-	// server. Until then, the Spread sends no queries of its own. Grown must not block.
+	// server. Until then, the Spread does not look for other servers. Grown must not block.
 	Grown func() bool
 	// Secure makes a Spread reject servers whose URLs do not pass [Options.Secured].
 	Secure bool
@@ -115,7 +115,7 @@ type hooks struct {
 	// step, if not nil, is called between the steps of a move and of adding a server. An error ends
 	// the work as a crash would.
 	step func(name string) error
-	// still keeps a Spread from moving shards by itself.
+	// still keeps a Spread from moving shards and from watching its only server by itself.
 	still bool
 	// probeTimeout replaces the constant of that name.
 	probeTimeout time.Duration

@@ -46,6 +46,9 @@ func (c *claim) check(shard uint32, epoch uint64, timeline string) error {
 // checkClaim returns an error if the server may have lost commits of a shard whose row has the
 // epoch stored. The caller's state dates from the epoch used, which is 0 if it has no state.
 func (s *Store) checkClaim(shard uint32, stored, used uint64, timeline string) error {
+	if o := s.sole.Load(); o != nil {
+		return o.check(shard, stored, used, timeline)
+	}
 	if v := s.server.Load(); v != nil {
 		return v.checkEpoch(shard, used) // server.admit has checked the timeline
 	}
@@ -149,9 +152,9 @@ func (s *Store) lineage(q *storage.Raise, epoch uint64, timeline string) error {
 	return s.checkClaim(q.Shard, epoch, q.From, timeline)
 }
 
-// checkTimeline returns an error if a member's only server has changed its timeline.
+// checkTimeline returns an error if the timeline has changed under a member that does not use a [Spread].
 func (s *Store) checkTimeline(timeline string) error {
-	if first := s.timeline.Load(); s.options.Cluster != "" && s.server.Load() == nil && first != nil && *first != timeline {
+	if first := s.timeline.Load(); s.options.Cluster != "" && !s.options.spread && first != nil && *first != timeline {
 		return fmt.Errorf("%w: this node raised its first epoch on timeline %q, but the server is now on timeline %q: verify that no commits are missing, then restart the nodes", ErrTimeline, *first, timeline)
 	}
 	return nil

@@ -22,6 +22,7 @@ type Spread struct {
 	info    storage.Info
 	places  []place // indexed by shard
 	view    atomic.Pointer[view]
+	sole    *sole         // used while the store has one server
 	replan  chan struct{} // tells the mover that the list has changed
 	// The context quit ends the mover and the goroutines that watch the servers.
 	quit    context.Context //nolint:containedctx // it lasts as long as the store
@@ -74,6 +75,8 @@ func OpenSpread(ctx context.Context, o Options) (*Spread, error) {
 	for i := range s.places {
 		s.places[i].home.Store(only)
 	}
+	s.sole = newSole(only, first)
+	first.sole.Store(s.sole)
 	if err := s.meet(ctx); err != nil {
 		return nil, errors.Join(err, s.Close(ctx))
 	}
@@ -184,9 +187,10 @@ func (s *Spread) adopt(l list, from string) {
 	}
 }
 
-// survey checks the given servers concurrently, if the store has several.
+// survey checks the given servers concurrently.
 func (s *Spread) survey(ctx context.Context, servers []*server) {
 	if !s.view.Load().several() {
+		_ = s.sole.review(ctx, true) // calls to an only server report its outage
 		return
 	}
 	var all sync.WaitGroup
@@ -196,7 +200,7 @@ func (s *Spread) survey(ctx context.Context, servers []*server) {
 	all.Wait()
 }
 
-// run waits until the store has several servers, and then moves shards until the store is closed.
+// run watches the only server until the store has several, and then moves shards until the store is closed.
 func (s *Spread) run() {
 	tick := time.NewTicker(probeEvery)
 	defer tick.Stop()
@@ -208,13 +212,15 @@ func (s *Spread) run() {
 		case <-s.quit.Done():
 			return
 		}
-		switch {
-		case s.view.Load().several():
-			if !s.options.hooks.still {
-				m.pass(s.quit)
-			}
-		case s.options.Grown != nil && s.options.Grown():
+		if s.options.Grown != nil && s.options.Grown() {
 			_ = s.discover(s.quit) // the next tick tries again
+		}
+		switch {
+		case s.options.hooks.still:
+		case s.Several():
+			m.pass(s.quit)
+		default:
+			_ = s.sole.review(s.quit, false) // the next tick tries again
 		}
 	}
 }
@@ -223,10 +229,10 @@ func (s *Spread) run() {
 func (s *Spread) openness() float64 {
 	w := s.view.Load()
 	switch {
-	case !w.several():
-		return w.servers[0].store.Load().openness()
 	case slices.ContainsFunc(w.servers, func(v *server) bool { return v.problem() != nil }):
 		return 0
+	case !w.several():
+		return w.servers[0].store.Load().openness()
 	default:
 		return 1
 	}

@@ -26,7 +26,7 @@ func (s *Spread) Accept(ctx context.Context, name string) (incomplete []uint32, 
 		return nil, err
 	}
 	if !w.several() {
-		return nil, fmt.Errorf("%w: the store has one server; to continue after a failover or a restore, restart the nodes", ErrChange)
+		return nil, s.sole.accept(ctx)
 	}
 	newest := make([]homeRow, s.info.Shards)
 	for _, v := range w.servers {
@@ -44,7 +44,7 @@ func (s *Spread) Accept(ctx context.Context, name string) (incomplete []uint32, 
 	v := w.named(name)
 	err = v.unchecked(ctx, func(ctx context.Context, store *Store, tx pgx.Tx, r serverRow) (err error) {
 		if r.lost == "" {
-			return fmt.Errorf("%w: %s has not lost commits, or the loss was already accepted", ErrChange, name)
+			return v.nothingLost()
 		}
 		if incomplete, err = v.reconcile(ctx, store, tx, newest); err != nil {
 			return err
@@ -59,6 +59,11 @@ func (s *Spread) Accept(ctx context.Context, name string) (incomplete []uint32, 
 	}
 	v.probe(ctx)
 	return incomplete, nil
+}
+
+// nothingLost returns the error for an Accept that has nothing to accept.
+func (v *server) nothingLost() error {
+	return fmt.Errorf("%w: %s has not lost commits, or the loss was already accepted", ErrChange, v.name)
 }
 
 // unchecked runs f in a transaction even if the server has lost commits. The server's row is locked.

@@ -35,6 +35,9 @@ func (s *Spread) Add(ctx context.Context, name, url string, allow func(context.C
 	if err != nil {
 		return err
 	}
+	if err := w.servers[0].problem(); err != nil && !w.several() {
+		return fmt.Errorf("%w: %w", ErrChange, err)
+	}
 	added := entry{name, url, active}
 	if w.list.entry(name) == nil {
 		if err := w.list.next().add(added); err != nil {
@@ -202,9 +205,6 @@ func (s *Spread) convert(ctx context.Context) error {
 		return nil
 	}
 	err := w.servers[0].inTransaction(ctx, func(ctx context.Context, store *Store, tx pgx.Tx) error {
-		if err := store.checkTimeline(timelineOf(tx.Conn())); err != nil {
-			return err
-		}
 		var format int32
 		if err := tx.QueryRow(ctx, store.expand(`SELECT format FROM $meta FOR UPDATE`)).Scan(&format); err != nil || format == formatSpread {
 			return err

@@ -86,6 +86,9 @@ func (v *server) admit(ctx context.Context, store *Store, conn *pgx.Conn) error 
 		return err
 	}
 	defer h.admitting.leave()
+	// Probes wait for the turnstile too, so a silent connection must not hold it for long.
+	ctx, cancel := context.WithTimeout(ctx, v.spread.options.hooks.probeTimeout)
+	defer cancel()
 	known := h.known.Load() // before the query, so that a server with all commits has reached it
 	r, err := v.readRow(ctx, store, conn)
 	if err != nil {
@@ -97,13 +100,14 @@ func (v *server) admit(ctx context.Context, store *Store, conn *pgx.Conn) error 
 		}
 	}
 	if r.lost != "" {
-		return fmt.Errorf("%w: %s; to continue without the missing commits, run quern store accept %s", ErrBackwards, r.lost, v.name)
+		return v.lostError(r.lost)
 	}
 	if h.met && r.beat>>eraShift != h.read.Load()>>eraShift {
 		v.voidStates(ctx)
 	}
 	h.met, h.timeline = true, timelineOf(conn)
 	h.read.Store(r.beat)
+	store.sole.Store(nil)
 	for _, other := range v.spread.view.Load().servers {
 		other.history.observe(r.seen[other.name])
 	}
@@ -115,16 +119,10 @@ func (v *server) admit(ctx context.Context, store *Store, conn *pgx.Conn) error 
 // the result in the server's row.
 func (v *server) judge(ctx context.Context, store *Store, conn *pgx.Conn, r serverRow, known int64) (lost string, err error) {
 	h, timeline := &v.history, timelineOf(conn)
-	system := func(timeline string) string { return strings.Split(timeline, "/")[0] }
-	switch {
-	case r.beat < known:
+	if r.beat < known {
 		lost = "it is at an earlier time than the rest of the store, so it was restored or a standby that lacked commits was promoted"
-	case system(r.timeline) != system(timeline):
-		lost = "its data was copied from another PostgreSQL instance"
-	case r.timeline != timeline && !r.synchronous:
-		lost = "it was promoted or restored, and its commits did not wait for a synchronous standby"
-	case h.met && h.timeline != timeline && r.beat>>eraShift == h.read.Load()>>eraShift:
-		if lost, err = v.missingCommit(ctx, store, conn); err != nil {
+	} else if lost = succession(r.timeline, timeline, r.synchronous); lost == "" && r.beat>>eraShift == h.read.Load()>>eraShift {
+		if lost, err = v.recollect(ctx, store, conn); err != nil {
 			return "", err
 		}
 	}
@@ -136,9 +134,52 @@ func (v *server) judge(ctx context.Context, store *Store, conn *pgx.Conn, r serv
 		return lost, nil // the server is rejected even if the reason was not recorded
 	}
 	if err == nil {
-		v.log.InfoContext(ctx, "a synchronous PostgreSQL standby was promoted, and its shards continue", slog.String("timeline", timeline))
+		v.logPromotion(ctx, timeline)
 	}
 	return "", err
+}
+
+// succession returns the reason why a server on the timeline now may lack commits of the timeline was, or "".
+// The argument synchronous tells whether those commits waited for a standby.
+func succession(was, now string, synchronous bool) (lost string) {
+	system := func(timeline string) string { return strings.Split(timeline, "/")[0] }
+	switch {
+	case was == now:
+		return ""
+	case system(was) != system(now):
+		return "its data was copied from another PostgreSQL instance"
+	case now < was: // the numbers have a fixed width
+		return "it is on an earlier timeline than before, so a former primary has returned"
+	case !synchronous:
+		return "it was promoted or restored, and its commits did not wait for a synchronous standby"
+	default:
+		return ""
+	}
+}
+
+// recollect compares the server with what only this process knows, and describes a loss or returns "". The
+// first admission inherits the verdict from the time when the store had one server, because the process
+// that created the server's row may not have known of a loss.
+func (v *server) recollect(ctx context.Context, store *Store, conn *pgx.Conn) (lost string, err error) {
+	if o := store.sole.Load(); o != nil {
+		t, err := o.judge(ctx, conn, true)
+		if err != nil {
+			return "", err
+		}
+		return t.lost, nil
+	}
+	if h := &v.history; !h.met || h.timeline == timelineOf(conn) {
+		return "", nil
+	}
+	return v.missingCommit(ctx, store, conn)
+}
+
+// acknowledged returns this process's last raise and commit of a shard, unless their loss was accepted.
+func (v *server) acknowledged(shard uint32) progress {
+	if p := v.spread.places[shard].progress(); p.epoch > v.history.void[shard].Load() {
+		return p
+	}
+	return progress{}
 }
 
 // missingCommit compares the rows of the server's shards with this process's last raises and commits.
@@ -147,8 +188,8 @@ func (v *server) missingCommit(ctx context.Context, store *Store, conn *pgx.Conn
 	acknowledged := make([]progress, len(v.spread.places))
 	for i := range acknowledged {
 		// Just after server.takeOver, the home may still be the server's predecessor, which has the same store.
-		if p := &v.spread.places[i]; p.home.Load().store.Load() == store {
-			acknowledged[i] = p.progress()
+		if v.spread.places[i].home.Load().store.Load() == store {
+			acknowledged[i] = v.acknowledged(uint32(i))
 		}
 	}
 	var shard uint32
@@ -156,11 +197,21 @@ func (v *server) missingCommit(ctx context.Context, store *Store, conn *pgx.Conn
 	rows, _ := conn.Query(ctx, store.expand(`SELECT shard, epoch, time FROM $shards WHERE shard >= 0 AND shard < $1`), len(acknowledged)) // ForEachRow returns the error
 	_, err = pgx.ForEachRow(rows, []any{&shard, &epoch, &time}, func() error {
 		if a := acknowledged[shard]; uint64(epoch) < a.epoch || a.epoch != 0 && uint64(epoch) == a.epoch && time < a.time {
-			lost = fmt.Sprintf("a standby was promoted that lacks an acknowledged commit of shard %d", shard)
+			lost = fmt.Sprintf("it lacks an acknowledged commit of shard %d, so it was restored or the wrong standby was promoted", shard)
 		}
 		return nil
 	})
 	return lost, err
+}
+
+// lostError returns the error for a server that may have lost commits for the given reason.
+func (v *server) lostError(reason string) error {
+	return fmt.Errorf("%w: %s; to continue without the missing commits, run quern store accept %s", ErrBackwards, reason, v.name)
+}
+
+// logPromotion logs that the shards continue on a new timeline.
+func (v *server) logPromotion(ctx context.Context, timeline string) {
+	v.log.InfoContext(ctx, "a synchronous PostgreSQL standby was promoted, and its shards continue", slog.String("timeline", timeline))
 }
 
 // voidStates makes this process reload its shards after an operator has accepted lost commits.

@@ -82,9 +82,8 @@ func newServer(s *Spread, name, url string) *server {
 // takeOver continues with the connections that the Spread used before it had a list of servers.
 func (v *server) takeOver(only *server) {
 	store := only.store.Load()
-	if timeline := store.timeline.Load(); timeline != nil {
-		v.history.met, v.history.timeline = true, *timeline // server.admit takes over the check for a failover
-	}
+	// If this process has raised an epoch, it must reload its shards after any loss that was accepted since.
+	v.history.met, v.history.void = store.timeline.Load() != nil, only.history.void
 	v.store.Store(store)
 	store.server.Store(v)
 	v.report(nil)
@@ -199,11 +198,21 @@ func (v *server) probe(ctx context.Context) {
 	if err == nil {
 		err = v.examine(ctx)
 	}
+	if ctx.Err() != nil || v.life.Err() != nil {
+		return
+	}
+	if store := v.store.Load(); store != nil && err != nil && v.problem() == nil {
+		store.pool.Reset() // the idle connections may stay silent after the server has recovered
+	}
+	v.announce(ctx, err)
+}
+
+// announce is like server.report, but also logs a change.
+func (v *server) announce(ctx context.Context, reason error) {
 	switch {
-	case ctx.Err() != nil || v.life.Err() != nil:
-	case !v.report(err):
-	case err != nil:
-		v.log.WarnContext(ctx, "cannot use a PostgreSQL server, so its shards are unavailable", slog.Any("err", err))
+	case !v.report(reason):
+	case reason != nil:
+		v.log.WarnContext(ctx, "cannot use a PostgreSQL server, so its shards are unavailable", slog.Any("err", reason))
 	default:
 		v.log.InfoContext(ctx, "a PostgreSQL server can be used again")
 	}

@@ -190,7 +190,7 @@ func TestSpread(t *testing.T) {
 		"stale mover": testStaleMover, "unclear commit": testUnclearCommit, "grow and shrink": testGrowAndShrink,
 		"drain during a move": testDrainDuringMove, "restored": testRestoredServer,
 		"missing row": testMissingRow, "full pool": testFullPool, "obsolete home": testObsoleteHome,
-		"few connections": testFewConnections, "servers of shards": testServersOfShards,
+		"few connections": testFewConnections, "servers of shards": testServersOfShards, "add after a loss": testAddAfterLoss,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -29,6 +29,7 @@ type Store struct {
 	timeline atomic.Pointer[string]   // the server's timeline when this process first raised an epoch
 	guard    *guard                   // nil unless Options.Lone is set
 	server   atomic.Pointer[server]   // nil unless the store is one of several servers
+	sole     atomic.Pointer[sole]     // set by OpenSpread, and nil again once server.admit has taken over
 	closed   atomic.Bool
 	// The context quit cancels the calls that are still in progress when Close stops waiting.
 	quit    context.Context //nolint:containedctx // it lasts as long as the store
@@ -196,6 +197,8 @@ func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx co
 	if v := s.server.Load(); v != nil {
 		f = v.admitted(s, f)
 		defer func() { v.suspect(err) }()
+	} else if o := s.sole.Load(); o != nil {
+		f = o.vetted(f)
 	}
 	ctx, cancel := context.WithTimeout(caller, s.options.Timeout)
 	defer cancel()

@@ -1,0 +1,54 @@
+//go:build long
+
+package cluster
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/internal/test/rig/poll"
+)
+
+// TestFailoverOfOneServer puts a cluster's only PostgreSQL server on a new timeline under load, first without
+// and then with a synchronous standby. No node is restarted.
+func TestFailoverOfOneServer(t *testing.T) {
+	b := newBank(t, setting{postgres: true, rate: 300}, presentBank)
+	promote := func() { b.check(errors.Join(b.pg.Stop(), b.pg.StartAs(soon(b.t), "recovery.signal"))) }
+	t.Run("accepted", func(t *testing.T) {
+		b.run(t, event{"a promotion is accepted", 4 * takeover, func(*testCluster, *observed) {
+			promote()
+			for _, reader := range b.readers {
+				poll.Within(b.t, patience, "the node rejects the promoted server", func() bool {
+					s, err := reader.StoreStatus(soon(b.t))
+					return err == nil && strings.Contains(s.GetServers()[0].GetProblem(), "quern store accept main")
+				})
+			}
+			b.wantShards(b.storeCommand("accept", "main"), bankShards)
+		}})
+	})
+	b.t = t
+	standby, err := b.pg.Standby(soon(t))
+	b.check(err)
+	defer func() { b.check(standby.Close()) }()
+	conn, err := pgx.Connect(soon(t), b.pg.URL())
+	b.check(err)
+	for _, statement := range []string{`ALTER SYSTEM SET synchronous_standby_names = '*'`, `SELECT pg_reload_conf()`} {
+		_, err = conn.Exec(soon(t), statement)
+		b.check(err)
+	}
+	b.check(conn.Close(soon(t)))
+	t.Run("synchronous", func(t *testing.T) {
+		b.run(t, event{"a promotion with a synchronous standby", 4 * takeover, func(*testCluster, *observed) {
+			hold(b.t, 3*time.Second) // the nodes read the setting every second
+			promote()
+		}})
+	})
+	b.t = t
+	b.awaitPayments(100)
+	b.stopPayers()
+	b.audit()
+}
