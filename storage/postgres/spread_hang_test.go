@@ -137,6 +137,9 @@ func testHang(t *testing.T, f farm, url string, busy bool, hang func() (resume f
 	stuck.Wait()
 	wantError(t, problem(t, s, "pg2"), postgres.ErrServer, "server pg2")
 	wantCommit(t, s, batch(hung, 1, "during", "v"), storage.Refused, postgres.ErrServer)
+	if !busy { // otherwise each silent connection would delay a call after the recovery
+		eventually(t, func() bool { return f.is(t, 1, `count(*) < 12 FROM pg_stat_activity WHERE application_name = 'quern'`) })
+	}
 	commits(s, spared, "second")
 	late := openSpread(t, o)
 	commits(late, spared, "third")
