@@ -6,21 +6,23 @@ import (
 	"github.com/quern-io/quern/internal/node"
 )
 
-// Backup describes a backup of the embedded or replicated store.
+// Backup describes a backup of a store.
 type Backup = node.Backup
 
 // RestoreOptions configure how a backup is restored.
 type RestoreOptions = node.RestoreOptions
 
-// Backup writes a backup of the embedded or replicated store to a new subdirectory of dir while
-// the node keeps serving. The backup is a consistent snapshot as of one commit, and contains every
-// write that was acknowledged before the call. Table files that are already in the previous backup
+// Backup writes a backup of the node's store to a new subdirectory of dir while the node keeps
+// serving. The backup is a consistent snapshot as of one moment, and contains every write that
+// was acknowledged before the call. Table files that are already in the previous backup
 // in dir are hard-linked instead of copied. An interrupted backup cannot be restored, but the next
 // backup continues where the interrupted one stopped.
 //
 // Instead of a directory, dir can be the URL s3://BUCKET/PREFIX, as in Config.BackupDir. Backup
 // then uploads only the files that the bucket lacks. Backup fails while the node is writing another
 // backup, such as a scheduled one.
+//
+// If the store is PostgreSQL, Backup keeps a copy of the whole store in Config.DataDir.
 func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 	return n.engine.Backup(ctx, dir)
 }
@@ -47,6 +49,14 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 // replica, which may lack the most recently acknowledged writes.
 func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Backup, error) {
 	return node.RestoreData(ctx, from, data, o)
+}
+
+// RestorePostgres is like [RestoreData], but creates a PostgreSQL store at the URL store. The backup
+// may be of any kind of store. If others is not empty, it maps the names of further servers to their
+// URLs, and the shards are divided evenly among all servers. No server may have Quern's tables yet.
+// RestorePostgres needs space for the backup in the directory that [os.TempDir] returns.
+func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (Backup, error) {
+	return node.RestorePostgres(ctx, from, store, others, o)
 }
 
 // RestoredPostgres prepares a PostgreSQL store for use after the database was restored with psql

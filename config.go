@@ -37,7 +37,8 @@ var ErrConfig = node.ErrConfig
 type Config struct {
 	// DataDir is the directory that holds the embedded store, or this node's replica of the
 	// replicated store. The directory is created if it does not exist. An existing directory must
-	// be empty or contain a node's data. Only one process can use the directory at a time.
+	// be empty or contain a node's data. Only one process can use the directory at a time. A node whose
+	// store is PostgreSQL needs the directory only to write backups.
 	DataDir string
 	// Store selects where state is kept: [StoreEmbedded], [StoreReplicated], [StoreMemory], or a
 	// PostgreSQL URL such as postgres://user@host/database?schema=NAME. The default is
@@ -129,7 +130,7 @@ type Config struct {
 	// disables the check.
 	MinFreeBytes int64
 	// BackupDir is the directory, or the URL s3://BUCKET/PREFIX, to which the node writes backups
-	// of the store in DataDir. Remote callers may request backups only in or below it, and not at
+	// of its store. Remote callers may request backups only in or below it, and not at
 	// all if the field is empty. [Node.Backup] can write anywhere. docs/backup.md describes how to
 	// name the S3 server and its credentials.
 	BackupDir string

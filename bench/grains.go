@@ -56,7 +56,7 @@ func addGrain(*worker) *flight {
 func checkGrain(w *worker, f *flight) {
 	var sum number
 	a, _ := f.op.Reply.(*quernv1.GrainReply)
-	if f.op.Err = proto.Unmarshal(a.GetReply(), &sum); f.op.Err != nil {
+	if f.op.Err = (proto.UnmarshalOptions{Merge: true}).Unmarshal(a.GetReply(), &sum); f.op.Err != nil {
 		return
 	}
 	w.added(f, sum.GetValue())

@@ -183,7 +183,7 @@ func (c *coder) decodeInto(b []byte, at unsafe.Pointer, as encoding, strict bool
 	case as == asJSON:
 		return decodeMessageJSON(b, c.asMessage(at), strict)
 	case c.generated == nil:
-		return proto.Unmarshal(b, c.asMessage(at))
+		return proto.UnmarshalOptions{Merge: true}.Unmarshal(b, c.asMessage(at)) // without Merge, the message would be reset again
 	}
 	m, _ := c.box(at).(ownCodec)
 	if err := m.UnmarshalVT(b); err != nil {

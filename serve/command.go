@@ -300,8 +300,8 @@ func (k *Command) checkBackups() error {
 		return nil
 	}
 	switch {
-	case k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated:
-		return cli.Usagef("%s: requires the embedded or replicated store; PostgreSQL has its own backup tools, see quern help backup", flag)
+	case k.store() == quern.StoreMemory:
+		return cli.Usagef("%s: requires a durable store, but --store memory keeps data only while the process runs", flag)
 	case k.BackupEvery != 0 && k.BackupEvery < time.Second:
 		return cli.Usagef("--backup-every %v: must be at least 1s", k.BackupEvery)
 	case k.BackupKeep < 0:

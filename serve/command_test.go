@@ -108,7 +108,7 @@ func TestServeRefusesWhatCannotWork(t *testing.T) {
 		{"--backup-keep 3", "--backup-keep: requires --backup-dir", 2},
 		{"--backup-dir b --backup-every 10ms", "--backup-every 10ms: must be at least 1s", 2},
 		{"--backup-dir b --backup-keep=-1", "--backup-keep -1: must not be negative", 2},
-		{"--backup-dir b --backup-every 1h --store postgres://u:secret@h/d", "--backup-every: requires the embedded or replicated store", 2},
+		{"--backup-dir b --backup-every 1h --store memory", "--backup-every: requires a durable store", 2},
 		{"--data s3://secret:a/secret@bucket", "s3://xxxxx@bucket is not a local path", 2},
 		{"extra", "unexpected argument extra", 2},
 		{"--config /nowhere.yaml", "/nowhere.yaml: no such file", 2},

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -12,12 +11,13 @@ import (
 )
 
 type restoreCommand struct {
-	Data   string `default:"./quern-data" env:"QUERN_DATA" placeholder:"DIR" local:"" help:"The data directory to create. It must be empty or not exist yet."`
-	Store  string `env:"QUERN_STORE" placeholder:"STORE" help:"URL of a PostgreSQL store (postgres://…) that you have restored with psql. The command checks the store, increases its epochs and pauses message delivery, so that nodes can start on it."`
-	DryRun bool   `help:"Verify the whole backup without restoring it."`
-	Skip   bool   `name:"skip-damaged" help:"Restore the readable parts of a damaged backup."`
-	JSON   bool   `name:"json" help:"Print the result as one line of JSON."`
-	Backup string `arg:"" optional:"" local:"or-bucket" help:"The backup to restore, as a path or an s3:// URL. If this is a directory of backups, the newest one is used. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
+	Data   string   `default:"./quern-data" env:"QUERN_DATA" placeholder:"DIR" local:"" help:"The data directory to create. It must be empty or not exist yet."`
+	Store  string   `env:"QUERN_STORE" placeholder:"STORE" help:"URL of an empty PostgreSQL store (postgres://…) to restore the backup to, instead of a data directory. Without a backup, the command prepares a store that you have restored with psql: it checks the store, increases its epochs and pauses message delivery."`
+	Server []string `sep:"none" placeholder:"NAME=URL" help:"Another empty PostgreSQL server that gets a share of the shards. The flag requires --store, and can be repeated."`
+	DryRun bool     `help:"Verify the whole backup without restoring it."`
+	Skip   bool     `name:"skip-damaged" help:"Restore the readable parts of a damaged backup."`
+	JSON   bool     `name:"json" help:"Print the result as one line of JSON."`
+	Backup string   `arg:"" optional:"" local:"or-bucket" help:"The backup to restore, as a path or an s3:// URL. If this is a directory of backups, the newest one is used. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
 }
 
 // restored is the --json output of a restore.
@@ -37,10 +37,13 @@ const resumeHint = "Grains are paused: run quern grain resume to deliver their m
 func (k *restoreCommand) Run(ctx context.Context, a *app) error {
 	ctx, release := untilSignal(ctx)
 	defer release()
-	if strings.HasPrefix(k.Store, "postgres://") || strings.HasPrefix(k.Store, "postgresql://") {
+	others, err := k.others()
+	switch {
+	case err != nil:
+		return err
+	case k.Backup == "" && k.postgres() && !k.DryRun && len(others) == 0:
 		return k.prepare(ctx, a)
-	}
-	if k.Backup == "" {
+	case k.Backup == "":
 		return cli.Usagef("missing <backup>: pass a backup, or a directory of backups")
 	}
 	line := newProgress(a.stderr)
@@ -52,7 +55,12 @@ func (k *restoreCommand) Run(ctx context.Context, a *app) error {
 			fmt.Fprintln(a.stderr, "quern: skipped:", oneLine(err.Error()))
 		}
 	}
-	b, err := quern.RestoreData(ctx, k.Backup, k.Data, o)
+	var b quern.Backup
+	if k.postgres() {
+		b, err = quern.RestorePostgres(ctx, k.Backup, k.Store, others, o)
+	} else {
+		b, err = quern.RestoreData(ctx, k.Backup, k.Data, o)
+	}
 	if err != nil {
 		return interrupted(ctx, err)
 	}
@@ -66,6 +74,8 @@ func (k *restoreCommand) Run(ctx context.Context, a *app) error {
 		a.printJSON(restored{Path: b.Path, MadeAt: &b.MadeAt, Bytes: b.Bytes, DryRun: k.DryRun})
 	case k.DryRun:
 		fmt.Fprintf(a.stdout, "%s is intact: %s, created %s\n", b.Path, size(b.Bytes), made.Format(time.DateTime))
+	case k.postgres():
+		fmt.Fprintf(a.stdout, "Restored the PostgreSQL store to its state at %s. You can start its nodes.\n%s\n", made.Format(time.DateTime), resumeHint)
 	case b.Replica:
 		fmt.Fprintf(a.stdout, "%s now holds a new store. Stop all nodes, run consul kv delete -recurse quern/CLUSTER/ with your cluster's name, and start "+
 			"this node. Then start the others with empty data directories.\n%s\n", k.Data, resumeHint)
@@ -75,11 +85,30 @@ func (k *restoreCommand) Run(ctx context.Context, a *app) error {
 	return nil
 }
 
+func (k *restoreCommand) postgres() bool {
+	return strings.HasPrefix(k.Store, "postgres://") || strings.HasPrefix(k.Store, "postgresql://")
+}
+
+// others returns the URLs in --server by name. Its errors omit the URLs, which may contain passwords.
+func (k *restoreCommand) others() (map[string]string, error) {
+	urls := make(map[string]string)
+	for _, server := range k.Server {
+		name, url, found := strings.Cut(server, "=")
+		switch _, twice := urls[name]; {
+		case !k.postgres():
+			return nil, cli.Usagef("--server: requires --store with the URL of the first PostgreSQL server")
+		case !found || strings.ContainsAny(name, ":/@"):
+			return nil, cli.Usagef("--server: must have the form NAME=URL, as in pg2=postgres://quern@pg2/quern")
+		case twice:
+			return nil, cli.Usagef("--server: two servers are named %s", name)
+		}
+		urls[name] = url
+	}
+	return urls, nil
+}
+
 // prepare checks a restored PostgreSQL store and prepares the store for use by nodes.
 func (k *restoreCommand) prepare(ctx context.Context, a *app) error {
-	if k.Backup != "" || k.DryRun {
-		return cli.Usagef("%s: cannot be combined with --store, which only prepares a PostgreSQL store that you have already restored with psql; see quern help backup", cmp.Or(k.Backup, "--dry-run"))
-	}
 	n, err := quern.RestoredPostgres(ctx, k.Store)
 	if err != nil {
 		return err

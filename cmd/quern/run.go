@@ -31,8 +31,8 @@ type commands struct {
 	Cluster clusterCommands   `cmd:"" help:"Inspect and manage the nodes of a cluster."`
 	Store   storeCommands     `cmd:"" help:"Spread a cluster's shards over several PostgreSQL servers."`
 	Top     topCommand        `cmd:"" help:"Show the cluster's health, problems and current load."`
-	Backup  backupCommand     `cmd:"" help:"Back up the embedded or replicated store."`
-	Restore restoreCommand    `cmd:"" help:"Restore a data directory from a backup, or prepare a restored PostgreSQL store."`
+	Backup  backupCommand     `cmd:"" help:"Back up the store."`
+	Restore restoreCommand    `cmd:"" help:"Restore a backup to a data directory or to PostgreSQL."`
 	Debug   debugCommand      `cmd:"" help:"Collect the settings, metrics, profiles and logs of all nodes for troubleshooting."`
 	Token   tokenCommands     `cmd:"" help:"Create access tokens, which identify callers."`
 	Cert    certCommands      `cmd:"" help:"Create TLS certificates and a certificate authority."`

@@ -17,7 +17,6 @@ import (
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
-	"github.com/quern-io/quern/storage/postgres"
 	"github.com/quern-io/quern/storage/replicated"
 )
 
@@ -46,11 +45,40 @@ type backedUp interface {
 	backup.Store
 }
 
+// mirrored is a store that is backed up through a copy in the node's data directory.
+type mirrored struct {
+	storage.Cutter
+
+	options embedded.Options
+}
+
+// Snapshot implements backup.Store.
+func (m mirrored) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
+	return embedded.Mirror(ctx, m.Cutter, m.options)
+}
+
+// backedUp returns the node's store in the form that a backup needs.
+func (n *Node) backedUp() (backedUp, error) {
+	switch store := n.store.(type) {
+	case backedUp:
+		return store, nil
+	case storage.Cutter:
+		if n.cfg.DataDir == "" {
+			return nil, failure.New(failure.UnknownMethod, "%v", errNoMirror)
+		}
+		return mirrored{store, embedded.Options{Dir: n.cfg.DataDir, FS: n.env.FS, MinFreeBytes: n.cfg.MinFreeBytes}}, nil
+	default:
+		return nil, failure.New(failure.UnknownMethod, "nothing to back up: the memory store keeps data only while the process runs")
+	}
+}
+
+var errNoMirror = errors.New("backups of a PostgreSQL store need DataDir, in which the node keeps a copy of the data")
+
 // Backup writes a backup of the node's store; see quern.Node.
 func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
-	store, ok := n.store.(backedUp)
-	if !ok {
-		return Backup{}, n.noBackups()
+	store, err := n.backedUp()
+	if err != nil {
+		return Backup{}, err
 	}
 	target, err := n.cfg.backupTarget(dir)
 	if err != nil {
@@ -118,6 +146,9 @@ func (n *Node) backupOptions(target backupTarget) (o backup.Options, release fun
 
 // backupSource returns backup.Options.Source for the node's store.
 func (n *Node) backupSource() (string, error) {
+	if store, ok := n.store.(interface{ Source() string }); ok {
+		return store.Source(), nil
+	}
 	b := &n.backups
 	b.sourceMu.Lock()
 	defer b.sourceMu.Unlock()
@@ -138,17 +169,6 @@ func writeBackup(ctx context.Context, store backedUp, o backup.Options, progress
 
 func describeBackup(b *backup.Backup, added int64) Backup {
 	return Backup{Path: b.Dir, MadeAt: b.MadeAt, Bytes: b.Bytes, NewBytes: added}
-}
-
-// noBackups returns the error for a store that Quern cannot back up.
-func (n *Node) noBackups() error {
-	if s, ok := n.store.(*postgres.Spread); ok && s.Several() {
-		return failure.New(failure.UnknownMethod, "the data is on several PostgreSQL servers, which cannot be backed up at one moment while the nodes run; see quern help servers")
-	}
-	if n.info.Durable {
-		return failure.New(failure.UnknownMethod, "the data is in PostgreSQL: back it up with pg_dump; see quern help backup")
-	}
-	return failure.New(failure.UnknownMethod, "nothing to back up: the memory store keeps data only while the process runs")
 }
 
 // BackupData is like Backup for the data directory of a node that is not running.
@@ -216,9 +236,9 @@ type backupJob struct {
 
 // BackupStep starts a backup, or reports the progress of one that is running.
 func (n *Node) BackupStep(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
-	store, ok := n.store.(backedUp)
-	if !ok {
-		return nil, n.noBackups()
+	store, err := n.backedUp()
+	if err != nil {
+		return nil, err
 	}
 	if n.cfg.BackupDir == "" {
 		return nil, failure.New(failure.UnknownMethod, "backups are disabled on this node: start it with --backup-dir DIR")

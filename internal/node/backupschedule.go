@@ -93,8 +93,8 @@ func (n *Node) backupFailed(err error) {
 
 // startBackups starts to watch the node's backup target and to follow the schedule.
 func (n *Node) startBackups(ctx context.Context) {
-	store, ok := n.store.(backedUp)
-	if !ok || n.cfg.BackupDir == "" {
+	store, err := n.backedUp()
+	if err != nil || n.cfg.BackupDir == "" {
 		return
 	}
 	for name, value := range map[string]func() float64{

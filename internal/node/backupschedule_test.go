@@ -172,15 +172,17 @@ func TestBadBackupSettings(t *testing.T) {
 		cfg  Config
 		want string
 	}{
-		{Config{Store: StoreMemory, BackupDir: "x", BackupEvery: time.Hour}, "require the embedded or replicated store"},
-		{Config{Store: postgres, BackupEvery: time.Hour}, "require the embedded or replicated store"},
+		{Config{Store: StoreMemory, BackupDir: "x", BackupEvery: time.Hour}, "require a durable store"},
+		{Config{Store: postgres, BackupDir: "x"}, "need DataDir"},
 		{Config{BackupEvery: time.Hour}, "set BackupDir"},
 		{Config{BackupKeep: 1}, "set BackupDir"},
 		{Config{BackupDir: "x", BackupEvery: time.Millisecond}, "at least 1s"},
 		{Config{BackupDir: "x", BackupKeep: -1}, "must not be negative"},
 		{Config{BackupDir: "s3://id:hush@bucket"}, "must not contain an access key"},
 	} {
-		c.cfg.DataDir = "/data"
+		if c.cfg.Store != postgres {
+			c.cfg.DataDir = "/data"
+		}
 		if _, err := OpenIn(t.Context(), c.cfg, Environment{FS: vfs.NewMem()}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("want %q: %v", c.want, err)
 		}

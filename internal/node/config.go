@@ -181,8 +181,10 @@ func (c Config) validate() error {
 func (c Config) validateBackups() error {
 	used := c.BackupDir != "" || c.BackupEvery != 0 || c.BackupKeep != 0
 	switch {
-	case used && c.Store != StoreEmbedded && c.Store != StoreReplicated:
-		return errors.New("backups of a running node require the embedded or replicated store; for PostgreSQL, use its own tools")
+	case used && c.Store == StoreMemory:
+		return errors.New("backups require a durable store, but the memory store keeps data only while the process runs")
+	case used && c.DataDir == "":
+		return errNoMirror
 	case c.BackupEvery != 0 && c.BackupEvery < minBackupEvery:
 		return fmt.Errorf("invalid backup interval %v: must be at least %v", c.BackupEvery, minBackupEvery)
 	case c.BackupKeep < 0:

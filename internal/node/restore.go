@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/s3"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
 	"github.com/quern-io/quern/storage/postgres"
 	"github.com/quern-io/quern/storage/replicated"
@@ -170,5 +173,40 @@ func RestoredPostgres(ctx context.Context, url string) (records int64, err error
 	if records, err = s.Check(ctx); err != nil {
 		return 0, err
 	}
+	if err := s.Renew(ctx); err != nil {
+		return 0, err
+	}
 	return records, revive(ctx, s)
+}
+
+// RestorePostgres restores a backup to empty PostgreSQL servers; see quern.RestorePostgres. The backup
+// is first restored to a temporary data directory.
+func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (_ Backup, err error) {
+	var servers []postgres.Server
+	for _, name := range slices.Sorted(maps.Keys(others)) {
+		servers = append(servers, postgres.Server{Name: name, URL: others[name]})
+	}
+	restorer, err := postgres.NewRestorer(ctx, store, servers)
+	if err != nil {
+		return Backup{}, err
+	}
+	defer restorer.Close(context.WithoutCancel(ctx))
+	data, err := os.MkdirTemp("", "quern-restore-")
+	if err != nil {
+		return Backup{}, fmt.Errorf("node: %w", err)
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(data)) }()
+	b, err := RestoreData(ctx, from, data, o)
+	if err != nil || o.DryRun {
+		return b, err
+	}
+	restored, err := embedded.Open(ctx, embedded.Options{Dir: data})
+	if err != nil {
+		return b, err
+	}
+	defer func() { err = errors.Join(err, restored.Close(context.WithoutCancel(ctx))) }()
+	progress, all := o.progress("load"), int64(restored.Info().Shards)
+	return b, restorer.Load(ctx, restored, func(shards uint32) {
+		progress(backup.Progress{Bytes: b.Bytes * int64(shards) / all, Total: b.Bytes})
+	})
 }

@@ -15,6 +15,7 @@
 //	states/               Pebble v2, format major version FormatValueSeparation
 //	snapshot.tmp/         a snapshot for a backup; its FORMAT is named FORMAT.snapshot
 //	restore.tmp/          an unfinished restore
+//	backup.mirror/        on a node whose store is PostgreSQL, a data directory of its own; see [Mirror]
 //
 // FORMAT marks a directory as a data directory. Renaming that file into place is the last step of
 // creating the directory. Each journal file is written and synced before it is published under its

@@ -10,7 +10,8 @@
 //
 //	meta    one row: format, cluster id, number of shards and hash; owner, the single
 //	        node that has not yet shut down cleanly; cluster, the name of the cluster
-//	        whose members share the store
+//	        whose members share the store; source, which a restore changes (the column
+//	        may be missing)
 //	shards  one row per shard: epoch, incarnation and time of the last commit
 //	states  (shard, key) → value, as bytea, because a key may contain U+0000
 //
@@ -146,6 +147,18 @@
 // server's beat has not fallen behind what any server has recorded. Every new connection passes the same
 // check. A new timeline is accepted if commits waited for a synchronous standby and no commit that this
 // process knows is missing. Otherwise the server is marked, and is not used until [Spread.Accept].
+//
+// # Cuts
+//
+// A backup reads a cut, which is a REPEATABLE READ transaction on each server. With several servers, the
+// snapshots of those transactions must show the same moment. Each step below ends on all servers before
+// the next one starts:
+//
+//  1. Lock the table shards in EXCLUSIVE mode. The lock waits for the commits in progress, and holds later ones.
+//  2. Fix the snapshot with a query.
+//  3. Release the lock. If this step succeeds, the lock was held throughout step 2.
+//
+// The cut needs no help from other processes. If the steps take too long, it releases all locks and starts again.
 //
 // # Bounds
 //

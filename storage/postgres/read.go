@@ -48,17 +48,22 @@ type span struct {
 	backward bool
 }
 
-// scan narrows keys after each page, so after an error, keys selects the records that remain.
 func (s *Store) scan(ctx context.Context, shard uint32, keys *span, yield func(key, value []byte) bool) error {
 	if err := s.check(shard); err != nil {
 		return err
 	}
+	return scanPages(ctx, shard, keys, s.lookup, yield)
+}
+
+// scanPages calls fetch for each page of a scan. It narrows keys after each page, so after an error,
+// keys selects the records that remain.
+func scanPages(ctx context.Context, shard uint32, keys *span, fetch func(context.Context, *lookup) error, yield func(key, value []byte) bool) error {
 	// A lookup can outlive this call, so the lookup gets copies of the bounds. A nil lower bound
 	// would be sent as NULL.
 	keys.from, keys.to = append([]byte{}, keys.from...), bytes.Clone(keys.to)
 	for limit := firstPage; ; {
 		l := &lookup{shard: shard, span: *keys, limit: limit}
-		if err := s.lookup(ctx, l); err != nil {
+		if err := fetch(ctx, l); err != nil {
 			return err
 		}
 		size := 0

@@ -63,7 +63,7 @@ func newStatements(schema, rowLock string) statements {
 		witnessFree: witness + ` SKIP LOCKED`,
 		exists: `SELECT to_regclass($1) IS NOT NULL, EXISTS (SELECT FROM pg_namespace WHERE nspname = $2),
 	EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $2)`,
-		meta:      `SELECT format, cluster_id, shards, hash FROM ` + meta,
+		meta:      `SELECT format, cluster_id, shards, hash, coalesce(to_jsonb(m) ->> 'source', '') FROM ` + meta + ` m`,
 		clusterID: `SELECT cluster_id FROM ` + meta,
 		create: []string{
 			`CREATE TABLE ` + meta + ` (one boolean PRIMARY KEY DEFAULT true CHECK (one), format integer NOT NULL,
@@ -190,7 +190,7 @@ func (s *Store) readMeta(ctx context.Context, tx pgx.Tx) error {
 	var format, shards int32
 	var id []byte
 	var hash string
-	if err := tx.QueryRow(ctx, s.sql.meta).Scan(&format, &id, &shards, &hash); err != nil {
+	if err := tx.QueryRow(ctx, s.sql.meta).Scan(&format, &id, &shards, &hash, &s.source); err != nil {
 		// A permission error says nothing about whether the schema is Quern's.
 		if refusedFor(err, classBadStatement) && sqlState(err) != codeNoPrivilege || errors.Is(err, pgx.ErrNoRows) {
 			return s.foreign(err)

@@ -20,6 +20,7 @@ import (
 type Spread struct {
 	options Options
 	info    storage.Info
+	source  string
 	places  []place // indexed by shard
 	view    atomic.Pointer[view]
 	sole    *sole         // used while the store has one server
@@ -65,7 +66,7 @@ func OpenSpread(ctx context.Context, o Options) (*Spread, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Spread{options: o, info: first.info, places: make([]place, first.info.Shards), replan: make(chan struct{}, 1)}
+	s := &Spread{options: o, info: first.info, source: first.Source(), places: make([]place, first.info.Shards), replan: make(chan struct{}, 1)}
 	s.quit, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	url, _ := withoutPassword(first.options.URL)
 	only := newServer(s, firstServer, url)

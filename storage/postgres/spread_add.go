@@ -21,15 +21,9 @@ var serverName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,39}$`)
 func (s *Spread) Add(ctx context.Context, name, url string, allow func(context.Context) error) error {
 	o := s.options
 	o.URL, o.Cluster, o.Metrics = url, "", nil
-	if err := o.checkAdded(); err != nil {
-		return fmt.Errorf("%w: %s: %w", ErrChange, name, err)
-	}
-	url, hadPassword := withoutPassword(url)
-	switch {
-	case !serverName.MatchString(name):
-		return fmt.Errorf("%w: invalid server name %q: must be 1 to 40 lower-case letters, digits and hyphens, and not start with a hyphen", ErrChange, name)
-	case hadPassword:
-		return fmt.Errorf("%w: the URL of %s contains a password, which would be stored; put the password in the PGPASSFILE file of every node", ErrChange, name)
+	added, err := newEntry(o, name)
+	if err != nil {
+		return err
 	}
 	w, err := s.refresh(ctx)
 	if err != nil {
@@ -38,7 +32,6 @@ func (s *Spread) Add(ctx context.Context, name, url string, allow func(context.C
 	if err := w.servers[0].problem(); err != nil && !w.several() {
 		return fmt.Errorf("%w: %w", ErrChange, err)
 	}
-	added := entry{name, url, active}
 	if w.list.entry(name) == nil {
 		if err := w.list.next().add(added); err != nil {
 			return err
@@ -54,6 +47,21 @@ func (s *Spread) Add(ctx context.Context, name, url string, allow func(context.C
 		}
 		return err
 	})
+}
+
+// newEntry validates the name and the URL of a server, and returns the server's entry in the list.
+func newEntry(o Options, name string) (entry, error) {
+	if err := o.checkAdded(); err != nil {
+		return entry{}, fmt.Errorf("%w: %s: %w", ErrChange, name, err)
+	}
+	url, hadPassword := withoutPassword(o.URL)
+	switch {
+	case !serverName.MatchString(name):
+		return entry{}, fmt.Errorf("%w: invalid server name %q: must be 1 to 40 lower-case letters, digits and hyphens, and not start with a hyphen", ErrChange, name)
+	case hadPassword:
+		return entry{}, fmt.Errorf("%w: the URL of %s contains a password, which would be stored; put the password in the PGPASSFILE file of every node", ErrChange, name)
+	}
+	return entry{name, url, active}, nil
 }
 
 // add checks that a server may be added to the list. If the list has the server, add makes it active.
@@ -164,6 +172,9 @@ func (s *Spread) enlist(ctx context.Context, candidate *Store, tx pgx.Tx, name s
 	}
 	const meta = `INSERT INTO $meta (format, cluster_id, shards, hash, cluster) VALUES ($1, $2, $3, $4, nullif($5, ''))`
 	if _, err := tx.Exec(ctx, candidate.expand(meta), formatSpread, s.info.ClusterID[:], s.info.Shards, formatHash, s.options.Cluster); err != nil {
+		return err
+	}
+	if err := candidate.writeSource(ctx, tx, s.source); err != nil {
 		return err
 	}
 	return candidate.extend(ctx, tx, name, s.view.Load().list)

@@ -49,6 +49,8 @@ type setting struct {
 	consul     bool // run one Consul server outside all sides
 	servers    bool // run one Consul server on each side
 	rate       int  // total operations per second, or 0 for no load
+	// args holds further arguments for every node.
+	args []string
 	// clocks holds each node's clock offset, and is nil if all clocks are correct.
 	clocks []clockOff
 	// program creates a node's command. If the function is nil, the nodes run the binary under
@@ -71,7 +73,7 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 	}
 	t.Cleanup(w.network.Close)
 	testservice.Used(t, "cuts of links", w.network.Kind())
-	config := clusterproc.Config{Network: w.network, Nodes: s.nodes, Binary: binary, Command: s.program, Folder: w.folder, Replicated: s.replicated}
+	config := clusterproc.Config{Network: w.network, Nodes: s.nodes, Binary: binary, Command: s.program, Folder: w.folder, Replicated: s.replicated, Args: s.args}
 	if s.replicated {
 		w.store = "replicated"
 	}

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -136,6 +138,46 @@ func TestBackupFolders(t *testing.T) {
 	if _, err := backup(open(quern.Config{Store: quern.StoreMemory}), ""); err == nil || !strings.Contains(err.Error(), "memory") {
 		t.Errorf("of a store in memory: %v", err)
 	}
+}
+
+// TestBackupsChangeStores takes a counter from PostgreSQL to a data directory and back to PostgreSQL, where the
+// restored copy must not continue the original's schedule.
+func TestBackupsChangeStores(t *testing.T) {
+	t.Parallel()
+	server, ctx, backups := testservice.Postgres(t), t.Context(), t.TempDir()
+	check := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	node, err := quern.Open(ctx, quern.Config{Store: server.URL(), Shards: 8, DataDir: t.TempDir()})
+	check(nil, err)
+	check(node.Counter("k").Add(ctx, 5))
+	where, err := node.Where(ctx, "k")
+	check(nil, err)
+	check(node.Backup(ctx, backups))
+	check(nil, node.Close(ctx))
+
+	cfg, second := quern.Config{DataDir: t.TempDir()}, t.TempDir()
+	check(quern.RestoreData(ctx, backups, cfg.DataDir, quern.RestoreOptions{}))
+	node = reopen(t, cfg, "k", where.GetEpoch())
+	check(node.Counter("k").Add(ctx, 1))
+	check(node.Backup(ctx, second))
+	check(nil, node.Close(ctx))
+
+	cfg = quern.Config{Store: server.URL("schema=copy"), DataDir: t.TempDir(), BackupDir: backups, BackupEvery: time.Hour}
+	check(quern.RestorePostgres(ctx, second, cfg.Store, nil, quern.RestoreOptions{DryRun: true}))
+	check(quern.RestorePostgres(ctx, second, cfg.Store, nil, quern.RestoreOptions{}))
+	node = reopen(t, cfg, "k", where.GetEpoch())
+	defer node.Close(context.WithoutCancel(ctx))
+	if n, err := node.Counter("k").Get(ctx); n != 6 || err != nil {
+		t.Errorf("the counter has %d, %v", n, err)
+	}
+	poll.Within(t, time.Minute, "the schedule refuses the original's target", func() bool {
+		status, err := node.Status(ctx)
+		return err == nil && strings.Contains(status.GetNodes()[0].GetBackups().GetError(), "original of this restored store")
+	})
 }
 
 // TestRestoredPostgres checks that a schema restored by other tools is validated and prepared for

@@ -24,8 +24,8 @@ type Progress struct {
 	Bytes, Total int64
 }
 
-// Store is a store that can be backed up: the embedded store, or a replica of the replicated
-// store.
+// Store is a store that can be backed up: the embedded store, a replica of the replicated store,
+// or a store whose snapshots come from [embedded.Mirror].
 type Store interface {
 	Info() storage.Info
 	Snapshot(ctx context.Context) (*embedded.Snapshot, error)

@@ -125,10 +125,13 @@ const (
 	Foreign
 )
 
+// MirrorDir is the subdirectory in which a node keeps a copy of a remote store for backups.
+const MirrorDir = "backup.mirror"
+
 // IsAuxiliary reports whether name may appear in a data directory without being part of the
 // store's data.
 func IsAuxiliary(name string) bool {
-	return name == "node.json" || name == "replica.json" || name == "replica.json.new" || name == "lost+found" || name == lockFile
+	return name == "node.json" || name == "replica.json" || name == "replica.json.new" || name == "lost+found" || name == lockFile || name == MirrorDir
 }
 
 // Inspect returns the state of a directory and the names of the directory's entries. If the

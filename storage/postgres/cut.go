@@ -1,0 +1,283 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/storage"
+)
+
+const (
+	// A cut is attempted at most cutAttempts times. The time for which it may hold commits starts at
+	// holdLimit and doubles after every second attempt, and so stays below the commits' LockTimeout.
+	cutAttempts = 6
+	// snapshotIdle is how long a server keeps the snapshot of a process that has stopped reading.
+	snapshotIdle = 5 * time.Minute
+)
+
+var (
+	_ storage.Cutter = (*Store)(nil)
+	_ storage.Cutter = (*Spread)(nil)
+)
+
+// Cut implements [storage.Cutter] with one snapshot. It does not delay any commit.
+func (s *Store) Cut(ctx context.Context, read func(context.Context, storage.Frozen) error) error {
+	return readCut(ctx, read, func(ctx context.Context, limit time.Duration) (cut, error) {
+		c := cut{{store: s, name: firstServer}}
+		return c, c.take(ctx, s.info.Shards, false, limit)
+	})
+}
+
+// Cut implements [storage.Cutter]. If the store has several servers, Cut holds the commits of all processes
+// while it takes a snapshot on each server. It returns ErrServer if a server that has shards is down.
+func (s *Spread) Cut(ctx context.Context, read func(context.Context, storage.Frozen) error) error {
+	return readCut(ctx, read, s.attemptCut)
+}
+
+func (s *Spread) attemptCut(ctx context.Context, limit time.Duration) (c cut, err error) {
+	w, err := s.refresh(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for shard := range s.info.Shards {
+		if err := s.home(shard).problem(); err != nil {
+			return nil, err
+		}
+	}
+	for _, v := range w.servers {
+		if store := v.store.Load(); store != nil && v.problem() == nil {
+			c = append(c, &snapshot{store: store, name: v.name})
+		}
+	}
+	return c, c.take(ctx, s.info.Shards, w.several(), limit)
+}
+
+// readCut calls attempt until it returns a cut, and then reads the cut's shards.
+func readCut(ctx context.Context, read func(context.Context, storage.Frozen) error, attempt func(context.Context, time.Duration) (cut, error)) error {
+	for n := 0; ; n++ {
+		limit := holdLimit << (n / 2)
+		c, err := attempt(ctx, limit)
+		if err == nil {
+			return c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.read(ctx, read) })
+		}
+		c.close(ctx)
+		if len(c) == 0 || n+1 == cutAttempts || !pause(ctx, limit) {
+			return err
+		}
+	}
+}
+
+// A cut is a snapshot on each server. All of them show the same moment.
+type cut []*snapshot
+
+// A snapshot is a transaction that reads one server as it was at one moment. It has its own connection,
+// because it lasts long and changes the session's settings.
+type snapshot struct {
+	store *Store
+	name  string
+	conn  *pgx.Conn
+	// shards holds the shards that are read from this server, without their Scan functions.
+	shards []storage.Frozen
+	homes  []homeRow // nil if the store has one server
+}
+
+// each runs f for all servers concurrently. The first error cancels the other calls, and is returned.
+func (c cut) each(ctx context.Context, f func(context.Context, *snapshot) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var all sync.WaitGroup
+	for _, n := range c {
+		all.Go(func() {
+			if err := f(ctx, n); err != nil {
+				cancel(err)
+			}
+		})
+	}
+	all.Wait()
+	return context.Cause(ctx)
+}
+
+func (c cut) close(ctx context.Context) {
+	_ = c.each(ctx, func(ctx context.Context, n *snapshot) error {
+		n.close(ctx)
+		return nil
+	})
+}
+
+// take starts the snapshots, and decides from which of them each shard is read. If the store has several
+// servers, take holds their commits for at most the given time.
+func (c cut) take(ctx context.Context, shards uint32, several bool, limit time.Duration) error {
+	if err := c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.begin(ctx) }); err != nil {
+		return err
+	}
+	if several {
+		if err := c.synchronize(ctx, limit); err != nil {
+			return err
+		}
+	}
+	if err := c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.list(ctx, several) }); err != nil {
+		return err
+	}
+	return c.complete(shards)
+}
+
+// synchronize fixes the snapshots of all servers while no commit, raise or change of home is in progress
+// on any of them. Each of those locks or changes a row of the table of shards, so a lock on that table holds
+// them. The first query of a transaction fixes its snapshot, which outlasts the rollback that releases the lock.
+func (c cut) synchronize(ctx context.Context, limit time.Duration) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no response within %v, which is how long a backup may hold commits", limit))
+	defer cancel()
+	for _, statements := range []string{
+		// With these timeouts, the servers release the lock even if this process freezes.
+		fmt.Sprintf(`SAVEPOINT held; SET LOCAL lock_timeout = %d; SET LOCAL idle_in_transaction_session_timeout = %[1]d;
+LOCK TABLE $shards IN EXCLUSIVE MODE`, limit.Milliseconds()),
+		`SELECT 1`,
+		`ROLLBACK TO SAVEPOINT held`,
+	} {
+		errs := make([]error, len(c))
+		var all sync.WaitGroup
+		for i, n := range c {
+			all.Go(func() { errs[i] = n.exec(ctx, statements) })
+		}
+		if all.Wait(); errors.Join(errs...) != nil {
+			return errors.Join(errs...)
+		}
+	}
+	return nil
+}
+
+// complete checks that the snapshots have every shard once. A shard that has left one server but has not
+// arrived at the next is added to the first one, which keeps the shard's records until the arrival.
+func (c cut) complete(shards uint32) error {
+	count := make([]int, shards)
+	for _, n := range c {
+		for _, f := range n.shards {
+			count[f.Shard]++
+		}
+	}
+	for shard := range shards {
+		if count[shard] == 0 {
+			if source := c.leftFrom(shard); source != nil {
+				h := source.homes[shard]
+				source.shards = append(source.shards, storage.Frozen{Shard: shard, Epoch: uint64(h.Epoch), Time: h.Time})
+				continue
+			}
+		}
+		if count[shard] != 1 {
+			return fmt.Errorf("%w: %d of the servers that respond have shard %d; see quern store status", ErrUnavailable, count[shard], shard)
+		}
+	}
+	return nil
+}
+
+// leftFrom returns the server that a shard has left, if the shard's next home is still waiting for it.
+// Otherwise it returns nil.
+func (c cut) leftFrom(shard uint32) *snapshot {
+	for _, source := range c {
+		if source.homes == nil {
+			return nil
+		}
+		left := source.homes[shard]
+		if slices.ContainsFunc(c, func(target *snapshot) bool {
+			h := target.homes[shard]
+			return target.name == left.Home && h.Home == source.name && h.Generation == left.Generation-1
+		}) {
+			return source
+		}
+	}
+	return nil
+}
+
+// call runs f with the store's timeout, and names the server in any error.
+func (n *snapshot) call(ctx context.Context, f func(ctx context.Context) error) error {
+	bounded, cancel := context.WithTimeout(ctx, n.store.options.Timeout)
+	defer cancel()
+	err := f(bounded)
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	return fmt.Errorf("snapshot of %s: %w", n.name, n.store.explain(err))
+}
+
+func (n *snapshot) exec(ctx context.Context, statements string) error {
+	return n.call(ctx, func(ctx context.Context) error { return n.conn.PgConn().Exec(ctx, n.store.expand(statements)).Close() })
+}
+
+// begin connects and starts the transaction, without fixing its snapshot.
+func (n *snapshot) begin(ctx context.Context) error {
+	err := n.call(ctx, func(ctx context.Context) error {
+		pooled, err := n.store.pool.Acquire(ctx)
+		if err != nil {
+			n.store.logins.failed(ctx, err)
+			return err
+		}
+		n.conn = pooled.Hijack()
+		if v := n.store.server.Load(); v != nil {
+			return v.admit(ctx, n.store, n.conn)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return n.exec(ctx, fmt.Sprintf(`BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL idle_in_transaction_session_timeout = %d`, snapshotIdle.Milliseconds()))
+}
+
+// list reads the rows of the server's shards. It fails if the server may have lost commits, because the
+// backups of such a server must not displace earlier ones.
+func (n *snapshot) list(ctx context.Context, several bool) error {
+	return n.call(ctx, func(ctx context.Context) (err error) {
+		var shard uint32
+		var epoch, time int64
+		const query = `SELECT shard, epoch, time FROM $shards WHERE shard >= 0 AND shard < $1 ORDER BY shard`
+		rows, _ := n.conn.Query(ctx, n.store.expand(query), n.store.info.Shards) // ForEachRow returns the error
+		_, err = pgx.ForEachRow(rows, []any{&shard, &epoch, &time}, func() error {
+			n.shards = append(n.shards, storage.Frozen{Shard: shard, Epoch: uint64(epoch), Time: time})
+			return n.store.checkClaim(shard, uint64(epoch), 0, timelineOf(n.conn))
+		})
+		if err == nil && several {
+			n.homes, err = n.store.readHomes(ctx, n.conn)
+		}
+		return err
+	})
+}
+
+// read passes each of the server's shards to f, and then ends the snapshot.
+func (n *snapshot) read(ctx context.Context, f func(context.Context, storage.Frozen) error) error {
+	defer n.close(ctx)
+	for _, frozen := range n.shards {
+		frozen.Scan = func(yield func(key, value []byte) bool) error {
+			return scanPages(ctx, frozen.Shard, &span{}, n.fetch, yield)
+		}
+		if err := f(ctx, frozen); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (n *snapshot) fetch(ctx context.Context, l *lookup) error {
+	return n.call(ctx, func(ctx context.Context) error {
+		var b pgx.Batch
+		n.store.queuePage(&b, l)
+		return n.conn.SendBatch(ctx, &b).Close()
+	})
+}
+
+func (n *snapshot) close(ctx context.Context) {
+	if n.conn == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
+	defer cancel()
+	_ = n.conn.Close(ctx) // the transaction has only read
+}
