@@ -54,6 +54,7 @@ func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Back
 // RestorePostgres is like [RestoreData], but creates a PostgreSQL store at the URL store. The backup
 // may be of any kind of store. If others is not empty, it maps the names of further servers to their
 // URLs, and the shards are divided evenly among all servers. No server may have Quern's tables yet.
+// A dry run checks only the backup. After a restore, the cluster's keys in Consul must be deleted.
 // RestorePostgres needs space for the backup in the directory that [os.TempDir] returns.
 func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (Backup, error) {
 	return node.RestorePostgres(ctx, from, store, others, o)

@@ -116,7 +116,7 @@ type Record struct {
 	// Versions start at 1.
 	Format uint32
 	// Founders are the IDs of the replicas that bootstrap a replicated store. Unused elements are
-	// zero.
+	// zero. On PostgreSQL, the first element identifies the restore that created the store, if any.
 	Founders [MaxFounders]uint64
 	// Protocol is the version of the protocol between nodes, starting at 1. In a node's own
 	// record, Protocol is the highest version that the node supports. The leader raises the
@@ -157,6 +157,10 @@ func (r Record) Fit(own Record) error {
 		return differ("the cluster's number of shards", r.Shards, own.Shards)
 	case own.ClusterID != [16]byte{} && r.ClusterID != own.ClusterID:
 		return differ("the cluster's id", uuid.UUID(r.ClusterID), uuid.UUID(own.ClusterID))
+	case own.Store == "postgres" && r.Founders != own.Founders:
+		// Epochs cannot fence a node that writes to another copy of the store.
+		return fmt.Errorf("%w: the cluster uses another copy of this node's PostgreSQL store, and one of the two was restored from a backup; correct --store or, to switch the cluster to this copy, stop all nodes and delete the cluster's keys in Consul",
+			ErrRecord)
 	case own.Founders[0] != 0 && r.Founders[0] != 0 && r.Founders != own.Founders:
 		// A restore keeps the cluster ID but starts a new Raft log.
 		return fmt.Errorf("%w: the cluster's store was bootstrapped by replica %016x, but this node's data comes from a store bootstrapped by replica %016x; this happens after a restore, so give the node an empty data directory",

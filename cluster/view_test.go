@@ -25,6 +25,8 @@ func TestRecordFit(t *testing.T) {
 		{"other shards", cluster.Record{Shards: 128}, "number of shards is 256, but this node has 128"},
 		{"another id", cluster.Record{ClusterID: [16]byte{2}}, "id is 01000000-0000-0000-0000-000000000000, but this node has 02"},
 		{"another format", cluster.Record{Format: 2}, "format is 1, but this node has 2"},
+		{"the original database", cluster.Record{Store: "postgres"}, ""},
+		{"a restored database", cluster.Record{Store: "postgres", Founders: [cluster.MaxFounders]uint64{7}}, "another copy of this node's PostgreSQL store"},
 		{"a higher protocol", cluster.Record{Protocol: 3}, ""},
 	}
 	for _, test := range tests {

@@ -20,6 +20,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	addr := node.GRPCAddr()
+	t.Setenv("QUERN_STORE", "postgres://127.0.0.1:1/unused") // the flag --data takes precedence
 	for _, step := range []struct {
 		args string
 		code int
@@ -36,11 +37,13 @@ func TestBackupAndRestore(t *testing.T) {
 		{"backup --data DATA", 2, "a destination directory for the backup is required"},
 		{"backup OUT --data NONE", 2, "contains no node data"},
 		{"backup BACKUPS --data DATA", 0, " is new"},
-		{"restore --data RESTORED", 2, "missing <backup>"},
-		{"restore BACKUPS --server a=postgres://127.0.0.1:1/d", 2, "--server: requires --store"},
+		{"restore --data RESTORED --store embedded", 2, "missing <backup>"},
+		{"restore BACKUPS --data RESTORED --server a=postgres://127.0.0.1:1/d", 2, "--server: requires --store"},
 		{"restore BACKUPS --store postgres://127.0.0.1:1/d --server postgres://u:p@127.0.0.1:1/d?a=b", 2, "must have the form NAME=URL"},
 		{"restore BACKUPS --store postgres://127.0.0.1:1/d --server a=x --server a=y", 2, "two servers are named a"},
 		{"restore --store postgres://127.0.0.1:1/d --dry-run", 2, "missing <backup>"},
+		{"restore BACKUPS --store postgres://127.0.0.1:1/d --dry-run", 0, "is intact"},
+		{"restore BACKUPS --store postgres://127.0.0.1:1/d --data RESTORED", 2, "one or the other"},
 		{"restore NONE --data RESTORED", 1, "no backup"},
 		{"restore BACKUPS --dry-run", 0, "is intact"},
 		{"restore BACKUPS --data DATA", 1, "not empty"},

@@ -3,8 +3,11 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/internal/cli"
@@ -34,9 +37,18 @@ type restored struct {
 const resumeHint = "Grains are paused: run quern grain resume to deliver their messages and reminders."
 
 // Run restores a backup.
-func (k *restoreCommand) Run(ctx context.Context, a *app) error {
+func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) error {
 	ctx, release := untilSignal(ctx)
 	defer release()
+	typed := func(flag string) bool {
+		return slices.ContainsFunc(parsed.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == flag })
+	}
+	if k.postgres() && k.Backup != "" && typed("data") {
+		if typed("store") {
+			return cli.Usagef("--data: cannot be combined with a PostgreSQL store; restore the backup to one or the other")
+		}
+		k.Store = "" // the flag takes precedence over the environment
+	}
 	others, err := k.others()
 	switch {
 	case err != nil:
@@ -75,7 +87,8 @@ func (k *restoreCommand) Run(ctx context.Context, a *app) error {
 	case k.DryRun:
 		fmt.Fprintf(a.stdout, "%s is intact: %s, created %s\n", b.Path, size(b.Bytes), made.Format(time.DateTime))
 	case k.postgres():
-		fmt.Fprintf(a.stdout, "Restored the PostgreSQL store to its state at %s. You can start its nodes.\n%s\n", made.Format(time.DateTime), resumeHint)
+		fmt.Fprintf(a.stdout, "Restored the PostgreSQL store to its state at %s. In a cluster, run consul kv delete -recurse quern/CLUSTER/ with "+
+			"your cluster's name before you start the nodes.\n%s\n", made.Format(time.DateTime), resumeHint)
 	case b.Replica:
 		fmt.Fprintf(a.stdout, "%s now holds a new store. Stop all nodes, run consul kv delete -recurse quern/CLUSTER/ with your cluster's name, and start "+
 			"this node. Then start the others with empty data directories.\n%s\n", k.Data, resumeHint)

@@ -66,7 +66,7 @@ func (n *Node) backedUp() (backedUp, error) {
 		if n.cfg.DataDir == "" {
 			return nil, failure.New(failure.UnknownMethod, "%v", errNoMirror)
 		}
-		return mirrored{store, embedded.Options{Dir: n.cfg.DataDir, FS: n.env.FS, MinFreeBytes: n.cfg.MinFreeBytes}}, nil
+		return mirrored{store, embedded.Options{Dir: n.cfg.DataDir, FS: n.env.FS, MinFreeBytes: n.cfg.MinFreeBytes, Logger: n.cfg.Logger.With(slog.String("store", "backup mirror"))}}, nil
 	default:
 		return nil, failure.New(failure.UnknownMethod, "nothing to back up: the memory store keeps data only while the process runs")
 	}
@@ -146,8 +146,8 @@ func (n *Node) backupOptions(target backupTarget) (o backup.Options, release fun
 
 // backupSource returns backup.Options.Source for the node's store.
 func (n *Node) backupSource() (string, error) {
-	if store, ok := n.store.(interface{ Source() string }); ok {
-		return store.Source(), nil
+	if n.cfg.postgres() {
+		return "postgres:" + string(n.postgresSource()), nil
 	}
 	b := &n.backups
 	b.sourceMu.Lock()
@@ -163,7 +163,12 @@ func writeBackup(ctx context.Context, store backedUp, o backup.Options, progress
 	if progress != nil {
 		o.Progress = func(p backup.Progress) { progress(p.Bytes, p.Total) }
 	}
-	o.Extended = func(ctx context.Context) (bool, error) { return actors.HasCollections(ctx, store) }
+	o.Extended = func(ctx context.Context, of *embedded.Snapshot) (bool, error) {
+		if of.Mirror != nil {
+			return actors.HasCollections(ctx, of.Mirror)
+		}
+		return actors.HasCollections(ctx, store)
+	}
 	return backup.Write(ctx, store, o)
 }
 

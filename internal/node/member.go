@@ -77,6 +77,7 @@ func (m *member) record() cluster.Record {
 	switch {
 	case m.node.cfg.postgres():
 		r.Store, r.ClusterID, r.Shards = "postgres", m.node.info.ClusterID, m.node.info.Shards
+		r.Founders[0] = m.node.postgresSource().Origin()
 	case m.node.cfg.Store == StoreReplicated:
 		r.Store = StoreReplicated
 		if m.replica != nil {

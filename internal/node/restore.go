@@ -182,6 +182,9 @@ func RestoredPostgres(ctx context.Context, url string) (records int64, err error
 // RestorePostgres restores a backup to empty PostgreSQL servers; see quern.RestorePostgres. The backup
 // is first restored to a temporary data directory.
 func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (_ Backup, err error) {
+	if o.DryRun {
+		return RestoreData(ctx, from, "", o)
+	}
 	var servers []postgres.Server
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		servers = append(servers, postgres.Server{Name: name, URL: others[name]})
@@ -197,7 +200,7 @@ func RestorePostgres(ctx context.Context, from, store string, others map[string]
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(data)) }()
 	b, err := RestoreData(ctx, from, data, o)
-	if err != nil || o.DryRun {
+	if err != nil {
 		return b, err
 	}
 	restored, err := embedded.Open(ctx, embedded.Options{Dir: data})

@@ -118,3 +118,11 @@ func storeFailure(ctx context.Context, err error) error {
 	}
 	return failure.New(reason, "%s", secret.Hide(err.Error()))
 }
+
+// postgresSource returns the source of the node's store, if that store is PostgreSQL.
+func (n *Node) postgresSource() postgres.Source {
+	if s, ok := n.store.(interface{ Source() postgres.Source }); ok {
+		return s.Source()
+	}
+	return ""
+}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -22,6 +23,9 @@ const (
 	mirrorMemory = 8 << 20
 	// mirrorBatch is a mirror's MaxBatchBytes, which leaves room for a page and the largest record.
 	mirrorBatch = 4 * defaultMaxBatch
+	// mirrorTimeout limits each step of an update. Without it, the backup would wait forever for a disk
+	// that keeps failing, and no other node would take the backups over.
+	mirrorTimeout = 2 * time.Minute
 )
 
 // errOtherStore means that a mirror is the copy of another store.
@@ -66,19 +70,35 @@ func mirror(ctx context.Context, from storage.Cutter, o Options) (*Snapshot, err
 	if s.info.ClusterID != o.ClusterID {
 		err = errOtherStore
 	} else if err = from.Cut(ctx, s.match); err == nil {
-		n, err = s.Snapshot(ctx)
+		err = mirrorStep(ctx, func(ctx context.Context) (err error) {
+			n, err = s.Snapshot(ctx)
+			return err
+		})
 	}
 	if err != nil {
 		shut()
 		return nil, err
 	}
-	n.of.Closed = shut
+	n.Mirror, n.of.Closed = s, shut
 	return n, nil
+}
+
+func mirrorStep(ctx context.Context, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, mirrorTimeout)
+	defer cancel()
+	if err := f(ctx); err != nil {
+		return fmt.Errorf("update %s in the data directory: %w", datadir.MirrorDir, err)
+	}
+	return nil
 }
 
 // match makes a shard equal to f, except that the shard's epoch cannot decrease.
 func (s *Store) match(ctx context.Context, f storage.Frozen) error {
-	rows, err := s.Raise(ctx, []storage.Raise{{Shard: f.Shard, Epoch: max(f.Epoch, 1)}})
+	var rows []storage.Raised
+	err := mirrorStep(ctx, func(ctx context.Context) (err error) {
+		rows, err = s.Raise(ctx, []storage.Raise{{Shard: f.Shard, Epoch: max(f.Epoch, 1)}})
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -87,15 +107,17 @@ func (s *Store) match(ctx context.Context, f storage.Frozen) error {
 	err = storage.InPages(f.Scan, mirrorPage, func(page []storage.Record) error {
 		start := from
 		from = append(bytes.Clone(page[len(page)-1].Key), 0)
-		return m.matchRange(ctx, start, from, page)
+		return mirrorStep(ctx, func(ctx context.Context) error { return m.matchRange(ctx, start, from, page) })
 	})
-	if err == nil {
-		err = m.matchRange(ctx, from, nil, nil)
-	}
-	if err != nil || len(m.batch.Records) == 0 && rows[0].Time == f.Time {
+	if err != nil {
 		return err
 	}
-	return m.commit(ctx)
+	return mirrorStep(ctx, func(ctx context.Context) error {
+		if err := m.matchRange(ctx, from, nil, nil); err != nil || len(m.batch.Records) == 0 && rows[0].Time == f.Time {
+			return err
+		}
+		return m.commit(ctx)
+	})
 }
 
 // A matcher collects and commits the changes to one shard of a mirror.

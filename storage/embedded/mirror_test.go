@@ -58,7 +58,7 @@ func (r *remote) Cut(ctx context.Context, read func(context.Context, storage.Fro
 // change writes n random records, of which about 100 fill a page, and deletes about as many.
 func (r *remote) change(chance *rand.ChaCha8, n int) {
 	for range n {
-		records, key := r.shards[chance.Uint64()%2], fmt.Sprint(chance.Uint64()%1000)[1:]
+		records, key := r.shards[chance.Uint64()%2], fmt.Sprint(chance.Uint64() % 1000)[1:]
 		value := make([]byte, chance.Uint64()%3*10<<10)
 		_, _ = chance.Read(value)
 		records[key+fmt.Sprint(chance.Uint64()%10)] = string(value)

@@ -28,6 +28,8 @@ type Snapshot struct {
 	Dir string
 	// Reserve is the number of bytes on the disk that must stay free for the store.
 	Reserve uint64
+	// Mirror is the copy from which [Mirror] took the snapshot, or nil. It is open until Close.
+	Mirror *Store
 
 	of SnapshotSource
 }

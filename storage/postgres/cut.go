@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,6 +56,9 @@ func (s *Spread) attemptCut(ctx context.Context, limit time.Duration) (c cut, er
 			c = append(c, &snapshot{store: store, name: v.name})
 		}
 	}
+	if len(c) == 0 {
+		return nil, fmt.Errorf("%w: no server responds", ErrUnavailable)
+	}
 	return c, c.take(ctx, s.info.Shards, w.several(), limit)
 }
 
@@ -67,7 +71,7 @@ func readCut(ctx context.Context, read func(context.Context, storage.Frozen) err
 			return c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.read(ctx, read) })
 		}
 		c.close(ctx)
-		if len(c) == 0 || n+1 == cutAttempts || !pause(ctx, limit) {
+		if len(c) == 0 || errors.Is(err, ErrClosed) || n+1 == cutAttempts || !pause(ctx, limit) {
 			return err
 		}
 	}
@@ -176,27 +180,32 @@ func (c cut) complete(shards uint32) error {
 	return nil
 }
 
-// leftFrom returns the server that a shard has left, if the shard's next home is still waiting for it.
-// Otherwise it returns nil.
+// leftFrom returns the server that a shard has left in its latest generation, if the shard's next home is
+// still waiting for it. Otherwise it returns nil.
 func (c cut) leftFrom(shard uint32) *snapshot {
-	for _, source := range c {
-		if source.homes == nil {
-			return nil
-		}
-		left := source.homes[shard]
-		if slices.ContainsFunc(c, func(target *snapshot) bool {
-			h := target.homes[shard]
-			return target.name == left.Home && h.Home == source.name && h.Generation == left.Generation-1
-		}) {
-			return source
-		}
+	if c[0].homes == nil {
+		return nil
 	}
-	return nil
+	source := slices.MaxFunc(c, func(a, b *snapshot) int { return cmp.Compare(a.homes[shard].Generation, b.homes[shard].Generation) })
+	left := source.homes[shard]
+	awaited := slices.ContainsFunc(c, func(target *snapshot) bool {
+		return target.name == left.Home && target.homes[shard].Generation == left.Generation-1
+	})
+	if !left.Copy || !awaited {
+		return nil
+	}
+	return source
 }
 
-// call runs f with the store's timeout, and names the server in any error.
+// call runs f with the store's timeout, unless the store is closed. It names the server in any error.
 func (n *snapshot) call(ctx context.Context, f func(ctx context.Context) error) error {
-	bounded, cancel := context.WithTimeout(ctx, n.store.options.Timeout)
+	if err := n.store.begin(ctx); err != nil {
+		return fmt.Errorf("snapshot of %s: %w", n.name, cmp.Or(context.Cause(ctx), err))
+	}
+	defer n.store.working.done()
+	bounded, release := n.store.bounded(ctx)
+	defer release()
+	bounded, cancel := context.WithTimeout(bounded, n.store.options.Timeout)
 	defer cancel()
 	err := f(bounded)
 	if err == nil {

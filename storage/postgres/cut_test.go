@@ -26,7 +26,7 @@ func TestCutAndRestore(t *testing.T) {
 	all := newFarm(t, 3)
 	for name, test := range map[string]func(*testing.T, farm){
 		"one moment": testCutIsOneMoment, "between homes": testCutBetweenHomes, "blocked": testBlockedCut,
-		"lost commits": testCutOfLostCommits, "restore": testRestore, "bad restores": testBadRestores,
+		"lost commits": testCutOfLostCommits, "closed": testCloseEndsCut, "restore": testRestore, "bad restores": testBadRestores,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, all.fresh()) })
 	}
@@ -149,7 +149,9 @@ func testBlockedCut(t *testing.T, f farm) { //nolint:thelper // it is a test
 		_, err := readAll(t.Context(), s)
 		done <- err
 	}()
-	eventually(t, func() bool { return f.is(t, 2, `EXISTS (SELECT FROM pg_locks WHERE relation = 'SCHEMA.shards'::regclass AND NOT granted)`) })
+	eventually(t, func() bool {
+		return f.is(t, 2, `EXISTS (SELECT FROM pg_locks WHERE relation = 'SCHEMA.shards'::regclass AND NOT granted)`)
+	})
 	wantCommit(t, s, batch(1, 1, "k", "v"), storage.Done, nil)
 	_, err = blocker.Exec(t.Context(), "ROLLBACK")
 	must(t, errors.Join(err, <-done))
@@ -164,6 +166,15 @@ func testCutOfLostCommits(t *testing.T, f farm) { //nolint:thelper // it is a te
 	f.exec(t, 0, `UPDATE SCHEMA.shards SET epoch = 6 WHERE shard = 1`)
 	_, err = readAll(t.Context(), s)
 	wantError(t, err, postgres.ErrBackwards, "shard 1")
+}
+
+// testCloseEndsCut closes the store while a cut is being read.
+func testCloseEndsCut(t *testing.T, f farm) { //nolint:thelper // it is a test
+	s := open(t, postgres.Options{URL: f.url(0)})
+	err := s.Cut(t.Context(), func(ctx context.Context, frozen storage.Frozen) error {
+		return errors.Join(s.Close(ctx), frozen.Scan(func(_, _ []byte) bool { return true }))
+	})
+	wantError(t, err, postgres.ErrClosed, "")
 }
 
 func testCutWhileDown(t *testing.T, f farm) { //nolint:thelper // it is a test
@@ -209,7 +220,7 @@ func (f farm) restore(ctx context.Context, from storage.Store, servers int, prog
 }
 
 func testRestore(t *testing.T, f farm) { //nolint:thelper // it is a test
-	from, sources := original(t), map[string]bool{openSpread(t, f.options(nil)).Source(): true}
+	from, sources := original(t), map[postgres.Source]bool{openSpread(t, f.options(nil)).Source(): true}
 	for servers := 1; servers <= 2; servers++ {
 		f = f.fresh()
 		must(t, f.restore(t.Context(), from, servers, func(uint32) {}))
@@ -234,7 +245,7 @@ func testRestore(t *testing.T, f farm) { //nolint:thelper // it is a test
 		must(t, postgres.Move(t.Context(), s, 1, "pg3"))
 		added := openSpread(t, postgres.Still(postgres.Options{URL: f.url(2)}, nil))
 		wantContents(t, added, 1, contents(t, from, 1))
-		if sources[s.Source()] || added.Source() != s.Source() {
+		if sources[s.Source()] || s.Source().Origin() == 0 || added.Source() != s.Source() {
 			t.Errorf("the source is %q, and %q through an added server; other stores have %v", s.Source(), added.Source(), sources)
 		}
 		sources[s.Source()] = true

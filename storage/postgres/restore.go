@@ -3,7 +3,6 @@ package postgres
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 
@@ -79,7 +78,7 @@ func (r *Restorer) Load(ctx context.Context, from storage.Store, progress func(s
 	if err != nil {
 		return err
 	}
-	l := &load{from: from, rows: rows, list: r.list.next(), source: rand.Text(), progress: progress}
+	l := &load{from: from, rows: rows, list: r.list.next(), source: newSource(), progress: progress}
 	l.list.Homes = make([]string, len(rows))
 	l.list.rehome()
 	return r.create(ctx, l)
@@ -145,7 +144,7 @@ func (s *Store) reserve(ctx context.Context, tx pgx.Tx, name string, instances m
 		return err
 	}
 	if made {
-		return fmt.Errorf("%w: choose another schema with ?schema=NAME in the URL or, if its data is no longer needed, run DROP SCHEMA %s CASCADE", ErrNotEmpty, s.schema)
+		return fmt.Errorf("%w, and a restore overwrites nothing: use another server, or a schema other than %q with ?schema=NAME in the URL", ErrNotEmpty, s.schema)
 	}
 	var unused bool
 	if err := tx.QueryRow(ctx, `SELECT pg_try_advisory_xact_lock($1)`, s.advisory("lone node")).Scan(&unused); err != nil {
@@ -162,7 +161,7 @@ type load struct {
 	from     storage.Store
 	rows     []storage.Raised
 	list     list
-	source   string
+	source   Source
 	progress func(shards uint32)
 	done     uint32
 }
@@ -210,23 +209,4 @@ func (l *load) copyShard(ctx context.Context, store *Store, tx pgx.Tx, shard uin
 		}))
 		return err
 	})
-}
-
-// Source returns a value that distinguishes the store from the stores that were restored from its backups.
-func (s *Store) Source() string { return cmp.Or(s.source, "original") }
-
-// Source is like [Store.Source].
-func (s *Spread) Source() string { return s.source }
-
-// Renew gives a store that another tool has restored a new Source, from its next opening on.
-func (s *Store) Renew(ctx context.Context) error {
-	return s.inTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error { return s.writeSource(ctx, tx, rand.Text()) })
-}
-
-func (s *Store) writeSource(ctx context.Context, tx pgx.Tx, source string) error {
-	if _, err := tx.Exec(ctx, s.expand(`ALTER TABLE $meta ADD COLUMN IF NOT EXISTS source text`)); err != nil {
-		return err
-	}
-	_, err := tx.Exec(ctx, s.expand(`UPDATE $meta SET source = $1`), source)
-	return err
 }

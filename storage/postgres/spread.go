@@ -20,7 +20,7 @@ import (
 type Spread struct {
 	options Options
 	info    storage.Info
-	source  string
+	source  Source
 	places  []place // indexed by shard
 	view    atomic.Pointer[view]
 	sole    *sole         // used while the store has one server

@@ -24,7 +24,7 @@ type Store struct {
 	pool     pool
 	probes   *pgxpool.Pool // one connection on which a Spread checks the server, even if pool is exhausted; otherwise nil
 	info     storage.Info
-	source   string                   // empty unless the store was restored; see Store.Source
+	source   Source
 	cluster  atomic.Pointer[[16]byte] // info.ClusterID, for new connections; nil until Open has read it
 	claims   []claim                  // indexed by shard
 	timeline atomic.Pointer[string]   // the server's timeline when this process first raised an epoch

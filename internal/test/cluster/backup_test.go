@@ -47,6 +47,11 @@ func TestBackupOfSeveralServers(t *testing.T) {
 			b.dropSchema(server)
 		}
 		b.command(slices.Concat([]string{"restore", filepath.Join(backups, clusterproc.Name(i)), "--store", b.pg.URL()}, others[i:])...)
+		b.start(1)
+		if code, err := b.cluster.Node(1).Wait(soon(t)); code == 0 || err != nil {
+			t.Fatalf("a node on the restored store was not rejected by the original's cluster: %d, %v", code, err)
+		}
+		b.check(b.consul.Delete(soon(t), "quern/c/?recurse"))
 		for node := 1; node <= b.nodes; node++ {
 			b.start(node)
 		}

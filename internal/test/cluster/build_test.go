@@ -40,7 +40,7 @@ var programs = []struct {
 	{firstClient, testdata + "/exact", firstRelease, []string{"TestReleased"}},
 	{presentClient, testdata + "/exact", "", []string{"TestReleased"}},
 	{releasedBank, testdata + "/bank", lastRelease, []string{"TestRollingUpgrade", "TestManyMixedNodes"}},
-	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestPayments", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer"}},
+	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestPayments", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
 }
 
 // build builds the programs that the selected tests need. The builds run before all tests,

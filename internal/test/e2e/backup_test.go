@@ -167,7 +167,6 @@ func TestBackupsChangeStores(t *testing.T) {
 	check(nil, node.Close(ctx))
 
 	cfg = quern.Config{Store: server.URL("schema=copy"), DataDir: t.TempDir(), BackupDir: backups, BackupEvery: time.Hour}
-	check(quern.RestorePostgres(ctx, second, cfg.Store, nil, quern.RestoreOptions{DryRun: true}))
 	check(quern.RestorePostgres(ctx, second, cfg.Store, nil, quern.RestoreOptions{}))
 	node = reopen(t, cfg, "k", where.GetEpoch())
 	defer node.Close(context.WithoutCancel(ctx))

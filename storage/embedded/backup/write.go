@@ -52,7 +52,7 @@ type Options struct {
 	Gentle bool
 	// Extended, if set, reports whether the store holds records that release 0.2.0 would not see.
 	// That release then refuses the backup. Extended is called just after the snapshot is taken.
-	Extended func(context.Context) (bool, error)
+	Extended func(context.Context, *embedded.Snapshot) (bool, error)
 }
 
 func (o Options) withDefaults() Options {
@@ -139,7 +139,7 @@ func (w *writer) withSnapshot(ctx context.Context, write func() error) (err erro
 	}
 	defer func() { err = errors.Join(err, w.snapshot.Close()) }()
 	if w.Extended != nil {
-		if extended, err := w.Extended(ctx); err != nil {
+		if extended, err := w.Extended(ctx, w.snapshot); err != nil {
 			return fmt.Errorf("backup: %w", err)
 		} else if extended {
 			w.header.Version = extendedVersion

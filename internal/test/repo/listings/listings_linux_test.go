@@ -15,6 +15,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -309,6 +310,8 @@ func (l *process) end(t *testing.T, by syscall.Signal) {
 	t.Helper()
 	group := -l.cmd.Process.Pid
 	_ = syscall.Kill(group, by) // an early exit is detected below
+	stuck := time.AfterFunc(5*time.Minute, func() { _ = syscall.Kill(group, syscall.SIGKILL) })
+	defer stuck.Stop()
 	state, err := l.cmd.Process.Wait()
 	_ = syscall.Kill(group, syscall.SIGKILL)
 	<-l.silent

@@ -1,0 +1,48 @@
+package postgres
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	mathrand "math/rand/v2"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// A Source distinguishes a store from the stores that were restored from its backups, which have the same
+// ID. It is empty for a store that was never restored. [Restorer.Load] sets it to a new origin, in hexadecimal.
+// [Store.Renew] keeps the origin, and appends a hyphen and random text.
+type Source string
+
+func newSource() Source {
+	return Source(strconv.FormatUint(mathrand.Uint64()|1, 16)) //nolint:gosec // no secret
+}
+
+// Origin identifies the [Restorer.Load] that created the store. It is 0 if a node created the store.
+func (s Source) Origin() uint64 {
+	text, _, _ := strings.Cut(string(s), "-")
+	origin, _ := strconv.ParseUint(text, 16, 64) // the empty text gives 0
+	return origin
+}
+
+// Source returns the store's source.
+func (s *Store) Source() Source { return s.source }
+
+// Source returns the store's source, which all of its servers have.
+func (s *Spread) Source() Source { return s.source }
+
+// Renew gives a store that another tool has restored a new source, from its next opening on.
+func (s *Store) Renew(ctx context.Context) error {
+	source := Source(fmt.Sprintf("%x-%s", s.source.Origin(), rand.Text()))
+	return s.inTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error { return s.writeSource(ctx, tx, source) })
+}
+
+func (s *Store) writeSource(ctx context.Context, tx pgx.Tx, source Source) error {
+	if _, err := tx.Exec(ctx, s.expand(`ALTER TABLE $meta ADD COLUMN IF NOT EXISTS source text`)); err != nil {
+		return err
+	}
+	_, err := tx.Exec(ctx, s.expand(`UPDATE $meta SET source = $1`), string(source))
+	return err
+}
