@@ -223,22 +223,18 @@ func (n *snapshot) exec(ctx context.Context, statements string) error {
 
 // begin connects and starts the transaction, without fixing its snapshot.
 func (n *snapshot) begin(ctx context.Context) error {
-	err := n.call(ctx, func(ctx context.Context) error {
+	return n.call(ctx, func(ctx context.Context) error {
 		pooled, err := n.store.pool.Acquire(ctx)
 		if err != nil {
 			n.store.logins.failed(ctx, err)
 			return err
 		}
 		n.conn = pooled.Hijack()
-		if v := n.store.server.Load(); v != nil {
-			return v.admit(ctx, n.store, n.conn)
-		}
-		return nil
+		return n.store.checked(func(ctx context.Context, conn *pgx.Conn) error {
+			const statements = `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL idle_in_transaction_session_timeout = %d`
+			return conn.PgConn().Exec(ctx, fmt.Sprintf(statements, snapshotIdle.Milliseconds())).Close()
+		})(ctx, n.conn)
 	})
-	if err != nil {
-		return err
-	}
-	return n.exec(ctx, fmt.Sprintf(`BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL idle_in_transaction_session_timeout = %d`, snapshotIdle.Milliseconds()))
 }
 
 // list reads the rows of the server's shards. It fails if the server may have lost commits, because the

@@ -158,8 +158,7 @@ func testBlockedCut(t *testing.T, f farm) { //nolint:thelper // it is a test
 }
 
 func testCutOfLostCommits(t *testing.T, f farm) { //nolint:thelper // it is a test
-	s := open(t, postgres.Options{URL: f.url(0)})
-	defer func() { _ = s.Close(context.WithoutCancel(t.Context())) }()
+	s := openSpread(t, f.options(nil))
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 7})
 	_, err := readAll(t.Context(), s)
 	must(t, err)

@@ -196,11 +196,9 @@ type connSource interface {
 // attemptOn is like Store.attempt with a connection from the given pool.
 func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx context.Context, conn *pgx.Conn) error) (err error) {
 	if v := s.server.Load(); v != nil {
-		f = v.admitted(s, f)
 		defer func() { v.suspect(err) }()
-	} else if o := s.sole.Load(); o != nil {
-		f = o.vetted(f)
 	}
+	f = s.checked(f)
 	ctx, cancel := context.WithTimeout(caller, s.options.Timeout)
 	defer cancel()
 	conn, err := from.Acquire(ctx)
@@ -218,6 +216,18 @@ func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx co
 		}
 	}
 	return err
+}
+
+// checked returns a function that runs f after a member's check that the server has all commits.
+func (s *Store) checked(f func(ctx context.Context, conn *pgx.Conn) error) func(context.Context, *pgx.Conn) error {
+	o := s.sole.Load() // before the server, which is set before the sole is cleared
+	if v := s.server.Load(); v != nil {
+		return v.admitted(s, f)
+	}
+	if o != nil {
+		return o.vetted(f)
+	}
+	return f
 }
 
 // settled reports whether an error is permanent, so that a retry cannot help. Once the store is
