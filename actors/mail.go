@@ -47,6 +47,9 @@ type mail struct {
 	// loose holds the messages for inboxes that are not in memory. The next commit stores those
 	// messages.
 	loose []looseMessage
+	// unloaded is dirty or committing while a grain that could not be loaded has messages that are not
+	// durable yet. No load may start until they are, because the load would miss them.
+	unloaded grainFlags
 	// moved holds the timers for which moveInbox has been called.
 	moved map[record.TimerKey]bool
 	// resting lists the idle inboxes that may be dropped from memory, oldest first. restingNext is
@@ -78,10 +81,11 @@ func (ml *mail) changed() bool { return len(ml.loose) > 0 || ml.shard.outbox.com
 func (ml *mail) committed() {
 	ml.failures.committed(ml.failureChanges)
 	ml.failureChanges = nil
+	ml.unloaded &^= committing
 }
 
 // rollback discards the changes that do not belong to a resident grain.
-func (ml *mail) rollback() { ml.loose, ml.moved, ml.failureChanges = nil, nil, nil }
+func (ml *mail) rollback() { ml.loose, ml.unloaded, ml.moved, ml.failureChanges = nil, 0, nil, nil }
 
 // reset cancels any pending survey of the inboxes; see mail_survey.go.
 func (ml *mail) reset() { ml.failures.reset(nil) }

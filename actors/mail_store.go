@@ -105,6 +105,9 @@ func (ml *mail) encode(f *pendingCommit) error {
 	}
 	clear(ml.loose)
 	ml.loose = ml.loose[:0]
+	if ml.unloaded != 0 {
+		ml.unloaded = committing
+	}
 	return nil
 }
 
@@ -190,12 +193,17 @@ func (ml *mail) storeUnloaded(g *grain) {
 	if ib == nil {
 		return
 	}
+	ml.unloaded |= g.flags & committing
 	for _, msg := range ib.messages {
 		if !msg.stored {
 			ml.addLoose(msg, g.kind.kind.Name(), g.key)
+			ml.unloaded |= dirty
 		}
 	}
 }
+
+// delaysLoads reports whether a load that starts now could miss messages; see mail.unloaded.
+func (ml *mail) delaysLoads() bool { return ml.unloaded != 0 }
 
 // readInbox reads a grain's inbox from the store.
 func (r *Runtime) readInbox(ctx context.Context, shard uint32, w *wanted) (err error) {

@@ -255,3 +255,44 @@ func TestBacklogWaitsAfterARefusedCommit(t *testing.T) {
 		}
 	})
 }
+
+// TestMessagesStayInOrderAfterAFailedLoad checks that a grain is not loaded again while messages that
+// arrived during its failed load are missing from the store.
+func TestMessagesStayInOrderAfterAFailedLoad(t *testing.T) {
+	t.Parallel()
+	for name, queued := range map[string]bool{"commit in flight": false, "next commit": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				store, hold, fail := newFaultStore(), make(chan struct{}), make(chan struct{})
+				r := newRig(t, store, withInboxes(t))
+				var calls sync.WaitGroup
+				send := func(to string, n int) {
+					calls.Go(func() {
+						if _, err := sendNumbers.Call(t.Context(), r, "{x}ann", numbers{To: to, First: n, Last: n}); err != nil {
+							t.Error(err)
+						}
+					})
+					synctest.Wait()
+				}
+				send("{x}ann", 0)
+				store.set(func(f *faultStore) { f.hold = hold })
+				if queued {
+					send("{x}ann", 0)
+				}
+				store.set(func(f *faultStore) { f.read = func(uint32) error { <-fail; return errBroken } })
+				send("{x}bob", 1)
+				store.set(func(f *faultStore) { f.read = nil })
+				close(fail)
+				synctest.Wait()
+				send("{x}bob", 2)
+				close(hold)
+				calls.Wait()
+				pass(time.Minute)
+				if got, err := gotNumbers.Call(t.Context(), r, "{x}bob", struct{}{}); err != nil || !slices.Equal(got, []int{1, 2}) {
+					t.Errorf("the grain has received %v (%v), want [1 2]", got, err)
+				}
+			})
+		})
+	}
+}

@@ -80,9 +80,10 @@ func (r *residents) needsLoad(g *grain, guards, mail bool) bool {
 	return true
 }
 
-// startLoad passes the wanted grains to the loader, unless a load is in progress.
+// startLoad passes the wanted grains to the loader, unless a load is in progress or would miss
+// messages.
 func (r *residents) startLoad() {
-	if r.load.inProgress || r.load.next == nil {
+	if r.load.inProgress || r.load.next == nil || r.shard.mail.delaysLoads() {
 		return
 	}
 	s, l := r.shard, r.load.next
