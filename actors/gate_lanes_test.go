@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
 )
@@ -85,6 +86,38 @@ func TestLanes(t *testing.T) {
 		store.down.Store(false)
 		if err := add("down"); err != nil {
 			t.Errorf("when the server is back: %v", err)
+		}
+	})
+}
+
+// lanedWitness is a lanedStore that confirms every epoch.
+type lanedWitness struct{ *lanedStore }
+
+func (lanedWitness) Confirm(_ context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
+	return make([]storage.Verdict, len(epochs))
+}
+
+// TestServedShardDoesNotHoldUpOtherLanes checks that a node can take over a shard while it cannot raise
+// the epoch of a shard that it still serves on a server that is down.
+func TestServedShardDoesNotHoldUpOtherLanes(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := lanedWitness{&lanedStore{faultStore: newFaultStore()}}
+		r := newLeased(t, store, func(c *actors.Config) { c.Witness = store })
+		r.serve(t, "down", 5, time.Hour)
+		synctest.Wait()
+		store.apart.Store(r.shardOf("down"))
+		store.down.Store(true)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		served := storage.Raise{Shard: r.shardOf("down"), Epoch: 9, From: 5}
+		raised, err := r.Raise(ctx, []storage.Raise{served, {Shard: r.shardOf("elsewhere"), Epoch: 1}})
+		if err != nil || !raised[0].Unknown || !raised[1].OK {
+			t.Fatalf("while the server is down: %+v, %v", raised, err)
+		}
+		store.down.Store(false)
+		if raised, err := r.Raise(ctx, []storage.Raise{served}); err != nil || !raised[0].OK {
+			t.Errorf("when the server is back: %+v, %v", raised, err)
 		}
 	})
 }

@@ -191,6 +191,18 @@ func (o *ownership) finishLiveRaise(result storage.Raised) {
 	}
 }
 
+// postponeLiveRaise tells the callers of a live raise that the shard's server has failed. The raise
+// continues, but the callers must not wait for it, because they also have requests for the shards
+// of other servers.
+func (o *ownership) postponeLiveRaise(unknown storage.Raised) {
+	if r := o.shard.transitions.liveRaise; r != nil {
+		for _, notify := range r.notify {
+			notify(&unknown)
+		}
+		r.notify = nil
+	}
+}
+
 // endLiveRaise abandons a live raise. The callers that requested the raise must then raise the
 // epoch in the store themselves.
 func (o *ownership) endLiveRaise() {

@@ -141,6 +141,7 @@ func (r *epochRaiser) raise(ctx context.Context, requests []raiseRequest) ([]rai
 		q := requests[i]
 		if result.Unknown {
 			again, err = append(again, q), result.Err
+			q.activation.post(func() { q.activation.owner.ownership.postponeLiveRaise(result) })
 			continue
 		}
 		if !result.OK && q.raise.From == 0 {
