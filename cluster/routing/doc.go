@@ -76,4 +76,5 @@
 //   - quern_routing_refused_total counts the operations that failed because no owner appeared
 //     in time.
 //   - quern_routing_peers is the number of open streams to other nodes.
+//   - quern_routing_polls_total counts the requests for other nodes' tables while the view is stale.
 package routing

@@ -6,6 +6,7 @@ import "github.com/VictoriaMetrics/metrics"
 type counts struct {
 	set                                   *metrics.Set // nil if the metrics are not registered
 	forwarded, repeated, queued, rejected *metrics.Counter
+	polls                                 *metrics.Counter
 	names                                 []string
 }
 
@@ -14,6 +15,7 @@ func newCounts(set *metrics.Set, r *Router) *counts {
 	for name, of := range map[string]**metrics.Counter{
 		"quern_routing_forwarded_total": &c.forwarded, "quern_routing_repeated_total": &c.repeated,
 		"quern_routing_queued_total": &c.queued, "quern_routing_refused_total": &c.rejected,
+		"quern_routing_polls_total": &c.polls,
 	} {
 		if *of = new(metrics.Counter); set != nil {
 			*of = set.GetOrCreateCounter(name)

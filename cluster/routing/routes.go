@@ -144,6 +144,7 @@ func (r *Router) ask(members []Member, versions map[string]uint64) {
 		all sync.WaitGroup
 		mu  sync.Mutex // guards versions
 	)
+	r.counts.polls.Add(len(members))
 	for _, m := range members {
 		mu.Lock()
 		version := versions[m.Addr]

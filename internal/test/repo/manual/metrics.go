@@ -106,6 +106,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_authority_calls_total", "call", "cluster: requests to Consul"},
 	{"quern_authority_errors_total", "call", "cluster: failed requests to Consul"},
 	{"quern_routing_peers", "", "cluster: open streams to other nodes"},
+	{"quern_routing_polls_total", "", "cluster: requests that asked other nodes for the shards' owners while Consul was unreachable"},
 	{"quern_routing_forwarded_total", "", "cluster: operations forwarded to the owner of their shard"},
 	{"quern_routing_repeated_total", "", "cluster: forwarded operations that were resent with the same number or idempotency key after a lost reply"},
 	{"quern_routing_queued", "", "cluster: operations that are waiting for their shard to have an owner"},
