@@ -1,9 +1,9 @@
 // Package sim simulates whole clusters under random faults, to find bugs that no hand-written
 // scenario covers.
 //
-// Three to five real nodes and their Go clients run in one testing/synctest bubble. The nodes use
-// the fake Consul from cluster/clustertest, the network from memnet, and in-memory disks. One
-// simulated minute takes a few seconds.
+// Real nodes, usually three to five, and their Go clients run in one testing/synctest bubble. The
+// nodes use the fake Consul from cluster/clustertest, the network from memnet, and in-memory disks.
+// One simulated minute takes a few seconds.
 //
 // # A run
 //
@@ -50,6 +50,24 @@
 // The faults stay within the assumptions of docs/guarantees.md. In particular, the operator
 // replaces a disk or removes a node only if the cluster's status shows that doing so is safe.
 //
+// # Variations
+//
+// If the seed is a multiple of 5, the nodes share a store of two to four servers instead of the
+// replicated store. A server can be down, hang, be slow, or be out of one node's reach, and shards move
+// between the servers. The placement follows the servers. In most of these plans, one server stays down
+// after the other faults. The shards on the other servers must then recover, and survive the loss of a
+// node. A slow server must not delay their writes either.
+//
+// If the seed is a multiple of 17, the cluster starts with eight or nine nodes, so the nodes read
+// excerpts of Consul's table. While Consul is stopped, each node may poll only a few of its peers.
+// After the faults, the shards of a crashed node must be served again within seconds.
+//
+// If the seed is a multiple of 7, most plans go on to change the number of shards. The operator pauses
+// the grains under load, exports all keys, and imports them into a new cluster. That cluster must have
+// the same keys, pass the checks for the calls to the old cluster, and run a second schedule.
+//
+// The test fails if the fixed seeds miss any of the paths that these variations exist for.
+//
 // # Reproducing a failure
 //
 //	make sim            # run new seeds for SIMTIME
@@ -70,6 +88,9 @@
 // process's I/O permanently, and gives the next process a copy of the disk that lacks some or all
 // of the unsynced writes.
 //
-// PostgreSQL, TLS, HTTP, clock skew and TCP flow control are not simulated. Package
+// The store of several servers is a model that returns the same results as postgres.Spread. Its moves
+// copy no records, and its servers lose no commits.
+//
+// PostgreSQL itself, TLS, HTTP, clock skew and TCP flow control are not simulated. Package
 // internal/test/cluster tests these aspects with real processes.
 package sim

@@ -29,6 +29,10 @@ var (
 	takeBackup    = fault{"backup", func(s strike) bool { return s.operator.takeBackup(s.victim) }}
 )
 
+// diskFamily is the index of the faults of disks in the variable families. A plan with several
+// servers replaces them with serverFaults.
+const diskFamily = 2
+
 // These are the faults from which a plan chooses, grouped by the component that they affect. A
 // fault that is listed twice is chosen twice as often.
 var families = [][]*fault{{

@@ -37,6 +37,7 @@ type workload interface {
 type load struct {
 	world     *world
 	clients   []*client.Client
+	quitter   *quitter
 	ledger    *ledger
 	workloads []workload
 	lastID    atomic.Int64
@@ -46,16 +47,11 @@ type load struct {
 }
 
 func newLoad(w *world) *load {
-	l := &load{world: w, ledger: newLedger(w)}
-	d := newDice(w.seed, 1)
-	for i, ip := range clientIPs {
-		o := clientOptions[i]
-		o.Dial = w.network.Host(ip).Dial
-		l.clients = append(l.clients, w.connect(d, o))
-	}
+	l := &load{world: w, clients: make([]*client.Client, len(clientIPs)), quitter: new(quitter), ledger: newLedger(w)}
+	l.connect()
 	l.workloads = []workload{
 		l.ledger, &registers{world: w}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores, &w.depots,
-		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: newQuitter(w, d)}, &tills{world: w},
+		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: l.quitter}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, &magazines{world: w}, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
 	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than this retention period
@@ -64,10 +60,29 @@ func newLoad(w *world) *load {
 	return l
 }
 
+// connect creates the clients. The workloads share them, and so see the new ones.
+func (l *load) connect() {
+	w, d := l.world, newDice(l.world.seed, 1)
+	for i, ip := range clientIPs {
+		o := clientOptions[i]
+		o.Dial = w.network.Host(ip).Dial
+		l.clients[i] = w.connect(d, o)
+	}
+	l.quitter.connect(w, d)
+}
+
+// reconnect replaces the clients, because a client does not switch to another cluster.
+func (l *load) reconnect() {
+	for _, c := range append([]*client.Client{l.quitter.client}, l.clients...) {
+		c.Close()
+	}
+	l.connect()
+}
+
 // connect returns a new client, which tries the nodes in a random order.
 func (w *world) connect(d dice, o client.Options) *client.Client {
 	var addrs []string
-	for _, at := range d.Perm(maxNodes) {
+	for _, at := range d.Perm(w.maxNodes) {
 		addrs = append(addrs, w.machines[at].addr())
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), progressBound)
@@ -82,52 +97,72 @@ func (w *world) connect(d dice, o client.Options) *client.Client {
 func (l *load) start() {
 	l.stopping.Store(false)
 	for _, use := range l.workloads {
-		for range use.begin() {
-			l.workers++
-			k := &worker{load: l, dice: newDice(l.world.seed, 1000+l.workers)}
-			l.working.Add(1)
-			go func() {
-				defer l.working.Add(-1)
-				for !l.stopping.Load() {
-					k.client = oneOf(k.dice, l.clients...)
-					use.step(k)
-					pass(time.Millisecond + k.upTo(l.world.thinkTime))
-				}
-			}()
-		}
+		l.employ(use, use.begin())
 	}
+}
+
+// employ starts workers for a workload.
+func (l *load) employ(use workload, workers int) {
+	for range workers {
+		l.workers++
+		k := &worker{load: l, dice: newDice(l.world.seed, 1000+l.workers)}
+		l.working.Add(1)
+		go func() {
+			defer l.working.Add(-1)
+			for !l.stopping.Load() {
+				k.client = oneOf(k.dice, l.clients...)
+				use.step(k)
+				pass(time.Millisecond + k.upTo(l.world.thinkTime))
+			}
+		}()
+	}
+}
+
+// finished succeeds if no worker is running.
+func (l *load) finished(context.Context) error {
+	if n := l.working.Load(); n > 0 {
+		return fmt.Errorf("%d still wait for an answer", n)
+	}
+	return nil
 }
 
 // stop lets the workers finish their operations, and checks that every client reaches every shard.
 func (l *load) stop() bool {
 	l.stopping.Store(true)
 	w := l.world
-	finished := w.eventually("the workers have finished", func(context.Context) error {
-		if n := l.working.Load(); n > 0 {
-			return fmt.Errorf("%d still wait for an answer", n)
-		}
-		return nil
-	})
-	return finished && w.eventually("every client and every node reaches every shard", l.reachAll)
+	return w.eventually("the workers have finished", l.finished) && w.eventually("every client and every node reaches every shard", l.reachAll)
 }
 
 // reachAll writes to each shard through one of the clients, and reads from each shard through
 // every node.
 func (l *load) reachAll(ctx context.Context) error {
-	keys, members := keyOfEachShard(l.world.shards, len(l.clients)), l.world.members()
+	members := l.world.members()
+	return eachKey(keyOfEachShard(l.world.shards, len(l.clients)), func(i int, key string) error {
+		failed := l.increment(ctx, i, key)
+		for _, m := range members {
+			if _, err := handles.NewCounter(m.running(), key).Get(ctx); err != nil {
+				failed = fmt.Errorf("%s, key %s: %w", m.name, key, err)
+			}
+		}
+		return failed
+	})
+}
+
+// increment adds to a counter through the client whose turn it is.
+func (l *load) increment(ctx context.Context, turn int, key string) error {
+	i := turn % len(l.clients)
+	if _, err := l.clients[i].Counter(key).Add(ctx, 1); err != nil {
+		return fmt.Errorf("client %d, key %s: %w", i, key, err)
+	}
+	return nil
+}
+
+// eachKey makes a call for each key concurrently, and returns the error of the first key that fails.
+func eachKey(keys []string, call func(i int, key string) error) error {
 	errs := make([]error, len(keys))
 	var calls sync.WaitGroup
 	for i, key := range keys {
-		calls.Go(func() {
-			if _, err := l.clients[i%len(l.clients)].Counter(key).Add(ctx, 1); err != nil {
-				errs[i] = fmt.Errorf("client %d, key %s: %w", i%len(l.clients), key, err)
-			}
-			for _, m := range members {
-				if _, err := handles.NewCounter(m.running(), key).Get(ctx); err != nil {
-					errs[i] = fmt.Errorf("%s, key %s: %w", m.name, key, err)
-				}
-			}
-		})
+		calls.Go(func() { errs[i] = call(i, key) })
 	}
 	calls.Wait()
 	return cmp.Or(errs...)

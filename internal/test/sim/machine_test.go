@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/replicated"
 )
 
@@ -93,17 +94,18 @@ func (m *machine) running() *node.Node {
 // leads reports whether the machine's node believes that it is the Raft leader.
 func (m *machine) leads() bool {
 	n := m.running()
-	if n == nil {
+	if n == nil || n.Replica() == nil {
 		return false
 	}
 	store := n.Replica()
 	return slices.ContainsFunc(store.Members(), func(r replicated.Member) bool { return r.Leads && r.ID == store.Member() })
 }
 
-// voters returns the number of Raft voters that the machine's node knows, or 0 if the node is down.
+// voters returns the number of Raft voters that the machine's node knows, or 0 if the node is down or
+// has no replica.
 func (m *machine) voters() int {
 	n := m.running()
-	if n == nil {
+	if n == nil || n.Replica() == nil {
 		return 0
 	}
 	return len(slices.DeleteFunc(n.Replica().Members(), func(r replicated.Member) bool { return !r.Votes }))
@@ -139,8 +141,12 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	if w.scheduled {
 		cfg.BackupDir, cfg.BackupEvery, cfg.BackupKeep = backupDir, backupEvery, 1
 	}
+	var store storage.Store
+	if w.servers != nil {
+		cfg.Store, store = serversURL, &serversClient{servers: w.servers, process: p}
+	}
 	n, err := node.OpenIn(ctx, cfg, node.Environment{
-		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul}, Mail: w.mail, Dedup: w.dedup,
+		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul, w}, Store: store, Mail: w.mail, Dedup: w.dedup,
 		EntryCacheBytes: w.entryCache,
 		SinceBoot:       func() time.Duration { return time.Hour + time.Since(w.began) },
 		Replica: func(o *replicated.Options) {
@@ -248,7 +254,11 @@ func (p *process) close(limit time.Duration) {
 
 // authority adapts a client of the fake Consul, which has no credentials to watch and nothing to
 // close.
-type authority struct{ *clustertest.Client }
+type authority struct {
+	*clustertest.Client
+
+	world *world
+}
 
 func (authority) Watch(context.Context) {}
 func (authority) Close()                {}

@@ -38,8 +38,32 @@ const (
 	runLimit   = time.Hour
 )
 
-// fixedSeeds are the seeds that run by default.
-var fixedSeeds = []uint64{1, 2, 3, 4}
+// fixedSeeds are the seeds that run by default. The last two use several servers. Seed 85 also has a
+// large cluster, and seed 7700 changes the number of shards.
+var fixedSeeds = []uint64{1, 2, 3, 4, 85, 7700}
+
+// A path is something that only some plans can make happen.
+type path string
+
+const (
+	refusedCommit       path = "refused commit"
+	unclearCommit       path = "unclear commit"
+	heldCommit          path = "commit held by a move"
+	partialRaise        path = "partial raise"
+	refusedConfirmation path = "refused confirmation"
+	failedRead          path = "failed read"
+	placementByServer   path = "placement by server"
+	tableExcerpt        path = "excerpt of the table"
+	timedTakeover       path = "timed takeover"
+	fewPolls            path = "polls of a few peers"
+	exportedMessages    path = "export with messages"
+)
+
+// The fixed seeds together must take each of rarePaths.
+var rarePaths = []path{
+	refusedCommit, unclearCommit, heldCommit, partialRaise, refusedConfirmation, failedRead, placementByServer,
+	tableExcerpt, timedTakeover, fewPolls, exportedMessages,
+}
 
 // leastBatched is how often the fixed seeds together must reach each of batchCases.
 const leastBatched = 10
@@ -51,6 +75,7 @@ type report struct {
 	Operations int            // the number of client calls
 	Faults     map[string]int // the number of injected faults, by kind
 	Batched    map[string]int // the number of commands that ran in their batches; see batchCases
+	Taken      map[path]int   // how often the run took each of rarePaths
 	Violations []string
 }
 
@@ -58,7 +83,7 @@ func TestSimulation(t *testing.T) {
 	if seed, err := strconv.ParseUint(os.Getenv(childSeed), 10, 64); err == nil {
 		runHere(t, seed)
 	}
-	c := campaign{T: t, began: time.Now(), faults: make(map[string]int), batched: make(map[string]int)}
+	c := campaign{T: t, began: time.Now(), faults: make(map[string]int), batched: make(map[string]int), taken: make(map[path]int)}
 	var jobs sync.WaitGroup
 	for range *jobsFlag {
 		jobs.Go(func() {
@@ -75,12 +100,18 @@ func TestSimulation(t *testing.T) {
 	t.Logf("%d seeds, %d failed, %d operations and %d faults in %v: %v",
 		c.started, c.failed, c.operations, total, time.Since(c.began).Round(time.Second), c.faults)
 	t.Logf("commands that ran in their batches: %v", c.batched)
+	t.Logf("rare paths: %v", c.taken)
 	if !runsFixedSeeds() || c.failed > 0 {
 		return
 	}
 	for _, name := range batchCases() {
 		if n := c.batched[name]; n < leastBatched {
 			t.Errorf("only %d commands of the case %q ran in their batches, want at least %d", n, name, leastBatched)
+		}
+	}
+	for _, p := range rarePaths {
+		if c.taken[p] == 0 {
+			t.Errorf("no seed took the path %q", p)
 		}
 	}
 }
@@ -132,6 +163,7 @@ type campaign struct {
 	mu                          sync.Mutex // guards the fields below
 	started, failed, operations int
 	faults, batched             map[string]int
+	taken                       map[path]int
 }
 
 // next returns the next seed, or false at the end of the campaign.
@@ -172,6 +204,9 @@ func (c *campaign) run(seed uint64) {
 	}
 	for name, n := range r.Batched {
 		c.batched[name] += n
+	}
+	for p, n := range r.Taken {
+		c.taken[p] += n
 	}
 	if len(r.Violations) == 0 {
 		_ = os.Remove(log.Name())

@@ -72,7 +72,7 @@ func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterS
 	if err != nil {
 		return nil, err
 	}
-	members, votes, copies := o.world.members(), 0, 0
+	members, listed, votes, copies := o.world.members(), 0, 0, 0
 	for _, s := range status.GetNodes() {
 		switch {
 		case !slices.ContainsFunc(members, func(m *machine) bool { return m.name == s.GetNode() }):
@@ -81,13 +81,21 @@ func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterS
 			if err := o.order(via, s.GetNode(), "removed"); !errors.Is(err, failure.InvalidField) {
 				return nil, errors.Join(fmt.Errorf("%s was still listed", s.GetNode()), err)
 			}
+		case o.world.servers != nil:
+			listed++
 		case s.GetReplica() == "votes":
 			votes++
 		case s.GetReplica() == "copy":
 			copies++
 		}
 	}
-	if want := 3 + 2*(len(members)/5); votes != want || votes+copies != len(members) {
+	if o.world.servers != nil {
+		if listed != len(members) {
+			return nil, fmt.Errorf("%d nodes should be listed: %s", len(members), summary(status))
+		}
+		return status, nil
+	}
+	if want := min(3+2*(len(members)/5), 5); votes != want || votes+copies != len(members) {
 		return nil, fmt.Errorf("%d nodes should have %d votes: %s", len(members), want, summary(status))
 	}
 	return status, nil
@@ -188,7 +196,7 @@ func (o *operator) resize(m *machine, grow, two bool) bool {
 	if !o.awaitSettled(m) {
 		return false
 	}
-	if n := len(o.world.members()); n == 3 || grow && n < maxNodes {
+	if n := len(o.world.members()); n == 3 || grow && n < o.world.maxNodes {
 		for _, spare := range o.world.machines {
 			if !spare.member.Load() {
 				o.world.log.Info("the operator adds a node", "node", spare.name)
@@ -263,15 +271,20 @@ func (o *operator) checkSchedule() bool {
 	})
 }
 
+// wipe stops all nodes, and deletes their data and the cluster's keys in Consul.
+func (o *operator) wipe() {
+	for _, m := range o.world.members() {
+		m.last().crash(0)
+		m.disk.replace()
+	}
+	o.world.consul.Empty()
+}
+
 // restore restores the cluster from its backup, following the steps in docs/backup.md.
 func (o *operator) restore() bool {
 	w, members := o.world, o.world.members()
 	w.log.Info("the operator restores the backup")
-	for _, m := range members {
-		m.last().crash(0)
-		m.disk.replace()
-	}
-	w.consul.Empty()
+	o.wipe()
 	first := members[0]
 	files := first.disk.mount().fs
 	_, err := vfs.Clone(o.backup.files, files, backupDir, backupDir)

@@ -12,28 +12,40 @@ import (
 	"github.com/quern-io/quern/storage/replicated"
 )
 
-const (
-	maxNodes = 5
-	// stormTime is the length of the period in which faults begin.
-	stormTime = 40 * time.Second
-)
+// stormTime is the length of the period in which faults begin.
+const stormTime = 40 * time.Second
 
 // A plan is everything that a seed determines.
 type plan struct {
 	seed uint64
 	settings
 
-	// The first field holds the faults of the first round. afterRestore holds the faults of the
-	// second round, which runs only if a backup was taken.
-	schedule, afterRestore []event
+	// The first field holds the faults of the first round. secondSchedule holds the faults of the
+	// second round, which runs only after a restore or a change of the number of shards.
+	schedule, secondSchedule []event
+	// newShards, if not zero, is the number of shards of the cluster that replaces the first one.
+	newShards uint32
+	// lastingOutage, if not nil, begins in the first round and outlasts all other faults.
+	lastingOutage *plannedOutage
 	// idleFrom, if not zero, is the time in the first round at which the clients stop. The cluster
 	// must then recover without any calls from the clients. Such calls cause traffic between the
 	// nodes, which could mask a bug.
 	idleFrom time.Duration
 }
 
+// A plannedOutage is the failure of a server that stays down; see world.stormWithOutage.
+type plannedOutage struct {
+	at    time.Duration
+	lane  int
+	hangs bool
+	// emptiesConsul is true if Consul loses its data when a node is lost during the outage.
+	emptiesConsul bool
+}
+
 type settings struct {
 	nodes      int // the initial number of nodes
+	maxNodes   int
+	lanes      int // the number of servers of a shared store, or 0 for the replicated store
 	shards     uint32
 	resident   int
 	budget     int64
@@ -87,13 +99,20 @@ func (d dice) upTo(most time.Duration) time.Duration {
 func drawPlan(seed uint64) plan {
 	d := newDice(seed, 0)
 	p := plan{seed: seed, settings: drawSettings(d)}
-	p.schedule = drawSchedule(d, stormTime)
-	p.mixed = slices.ContainsFunc(p.schedule, func(e event) bool { return e.kind == &changeProgram })
-	if d.oneIn(6) {
-		p.schedule = append(p.schedule, event{at: d.upTo(stormTime), kind: &takeBackup, node: d.IntN(60)})
-		p.afterRestore = drawSchedule(d, stormTime/4)
+	// Only some seeds have these variations, which use their own dice to leave the other seeds unchanged.
+	laned, large, reshards, own := seed%5 == 0, seed%17 == 0, seed%7 == 0, newDice(seed, 2)
+	faults := families
+	if laned {
+		p.lanes = 2 + own.IntN(3)
+		faults = slices.Clone(families)
+		faults[diskFamily] = serverFaults
 	}
-	slices.SortFunc(p.schedule, byTime)
+	p.schedule = drawSchedule(d, faults, stormTime)
+	p.mixed = slices.ContainsFunc(p.schedule, func(e event) bool { return e.kind == &changeProgram })
+	if d.oneIn(6) && !laned {
+		p.schedule = append(p.schedule, event{at: d.upTo(stormTime), kind: &takeBackup, node: d.IntN(60)})
+		p.secondSchedule = drawSchedule(d, faults, stormTime/4)
+	}
 	if d.oneIn(3) {
 		p.idleFrom = stormTime - d.upTo(stormTime/2)
 	}
@@ -110,8 +129,34 @@ func drawPlan(seed uint64) plan {
 	if seed%3 == 0 {
 		p.resident, p.budget, p.dedup.FilterBytes = 100_000, 1<<30, 0
 	}
-	p.scheduled = seed%4 == 1 && p.afterRestore == nil
+	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
+	if laned {
+		p.schedule = append(p.schedule, drawServerFaults(own)...)
+	}
+	if laned && p.idleFrom == 0 { // The checks during the outage make calls.
+		p.lastingOutage = &plannedOutage{at: stormTime - own.upTo(stormTime/2), lane: own.IntN(p.lanes), hangs: own.oneIn(2), emptiesConsul: own.oneIn(2)}
+	}
+	if large {
+		p.nodes, p.maxNodes, p.shards = largeNodes+own.IntN(2), largeNodes+2, max(p.shards, 16)
+		p.schedule = append(p.schedule, event{at: own.upTo(stormTime), lasts: 6 * time.Second, kind: &countPolls})
+	}
+	// With a brief retention, no workload sends messages, and results would expire during the export.
+	if reshards && p.secondSchedule == nil && p.dedup.Retention == 0 {
+		p.newShards = oneOf(own, slices.DeleteFunc([]uint32{1, 2, 4, 8, 16, 64}, func(n uint32) bool { return n == p.shards })...)
+		p.secondSchedule = drawSchedule(own, faults, stormTime/8)
+	}
+	slices.SortFunc(p.schedule, byTime)
 	return p
+}
+
+// drawServerFaults draws every kind of fault of a server once, because a schedule has only a few kinds.
+func drawServerFaults(d dice) (events []event) {
+	for _, kind := range serverFaults {
+		events = append(events, event{
+			at: d.upTo(stormTime * 3 / 4), lasts: 2*time.Second + d.upTo(stormTime/4), kind: kind, node: d.IntN(60), other: d.IntN(60), variant: d.IntN(1 << 10),
+		})
+	}
+	return events
 }
 
 func byTime(a, b event) int { return cmp.Compare(a.at, b.at) }
@@ -120,6 +165,7 @@ func drawSettings(d dice) settings {
 	const ms = time.Millisecond
 	s := settings{
 		nodes:     oneOf(d, 3, 3, 4, 5, 5),
+		maxNodes:  5,
 		shards:    oneOf[uint32](d, 2, 2, 4, 4, 8, 8, 16, 16, 64, 256),
 		resident:  oneOf(d, 8, 8, 100, 100_000),
 		confirmed: d.oneIn(6),
@@ -153,7 +199,7 @@ func drawSettings(d dice) settings {
 }
 
 // drawKinds chooses a few kinds of faults. The result may contain duplicates.
-func drawKinds(d dice) (kinds []*fault) {
+func drawKinds(d dice, families [][]*fault) (kinds []*fault) {
 	for len(kinds) < 2 {
 		for _, family := range families {
 			for range oneOf(d, 0, 0, 1, 1, 2) {
@@ -170,13 +216,13 @@ func drawKinds(d dice) (kinds []*fault) {
 // drawSchedule draws events of a few kinds. Events of the same kind are similar: most have about
 // the same duration, and all events of a kind may hit the same machine, so that the other machines
 // keep a majority.
-func drawSchedule(d dice, length time.Duration) (events []event) {
+func drawSchedule(d dice, families [][]*fault, length time.Duration) (events []event) {
 	type habit struct {
 		scale time.Duration
 		node  int // negative to choose a node for each event
 	}
 	scales := []time.Duration{200 * time.Millisecond, 2 * time.Second, 6 * time.Second, 20 * time.Second, 20 * time.Second}
-	kinds, cue, habits := drawKinds(d), oneOf(d, cues...), make(map[*fault]habit)
+	kinds, cue, habits := drawKinds(d, families), oneOf(d, cues...), make(map[*fault]habit)
 	for _, kind := range kinds {
 		habits[kind] = habit{oneOf(d, scales...), oneOf(d, -1, -1, 0, d.IntN(3))}
 	}
@@ -202,13 +248,14 @@ func (p plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, memory budget %d, entry cache %d, task limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
 		p.seed, p.nodes, p.standby, p.shards, p.resident, p.budget, p.entryCache, p.tasks, p.confirmed, p.mixed, p.lostAfter)
+	fmt.Fprintf(&b, "servers %d, lasting outage %+v, new number of shards %d\n", p.lanes, p.lastingOutage, p.newShards)
 	fmt.Fprintf(&b, "latency %v, sync %v, slow step %q, think time %v, idle from %v, accounts %d, processors %d\nmail %+v\nidempotency keys %+v\nreplica %+v\nschedule:",
 		p.latency, p.syncTime, p.slowStep, p.thinkTime, p.idleFrom, p.accounts, p.processors, p.mail, p.dedup, p.replica)
 	for _, e := range p.schedule {
 		fmt.Fprintf(&b, "\n  %v", e)
 	}
-	for _, e := range p.afterRestore {
-		fmt.Fprintf(&b, "\n  %v, after the restore", e)
+	for _, e := range p.secondSchedule {
+		fmt.Fprintf(&b, "\n  %v, in the second round", e)
 	}
 	return b.String()
 }

@@ -21,8 +21,9 @@ type quitter struct {
 	conns []net.Conn
 }
 
-func newQuitter(w *world, d dice) *quitter {
-	q, host := new(quitter), w.network.Host(clientIPs[0])
+// connect creates the client.
+func (q *quitter) connect(w *world, d dice) {
+	host := w.network.Host(clientIPs[0])
 	q.client = w.connect(d, client.Options{OneNode: d.oneIn(3), Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := host.Dial(ctx, addr)
 		if err == nil {
@@ -32,7 +33,6 @@ func newQuitter(w *world, d dice) *quitter {
 		}
 		return conn, err
 	}})
-	return q
 }
 
 // hangUp closes all of the client's connections. The client then reconnects.

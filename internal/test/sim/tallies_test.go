@@ -326,7 +326,7 @@ func (r *tallies) note(one *tally, batched bool, reply []byte) {
 	// A reply that comes too early loses a write only if a fault follows immediately, which is rare.
 	// So compare the time with the minimum for a round trip to the node, a round trip to another
 	// voter, and a write to that voter's disk.
-	if took, least := time.Since(one.began), 2*w.latency+w.syncTime/2; !one.reads() && took < least && r.node.voters() > 1 {
+	if took, least := time.Since(one.began), 2*w.latency+w.syncTime/2; !one.reads() && took < least && (w.lanes > 0 || r.node.voters() > 1) {
 		w.violate("a %s increment of %s was answered after %v, but cannot have been durable before %v", one.class(), key, took, least)
 	}
 	switch {

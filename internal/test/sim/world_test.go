@@ -31,6 +31,7 @@ type world struct {
 	log      *slog.Logger
 	network  *memnet.Network
 	consul   *clustertest.FakeConsul
+	servers  *servers // nil if the nodes use the replicated store
 	machines []*machine
 	operator operator
 	prompter prompter
@@ -46,25 +47,27 @@ type world struct {
 	mu         sync.Mutex // guards the fields below
 	injected   map[string]int
 	batched    map[string]int
+	taken      map[path]int
 	violations []string
 }
 
 // simulate runs a plan in the caller's bubble, and writes the logs of all nodes to output.
 func simulate(p plan, output io.Writer) report {
 	w := &world{
-		plan: p, began: time.Now(), output: output, injected: make(map[string]int), batched: make(map[string]int),
+		plan: p, began: time.Now(), output: output, injected: make(map[string]int), batched: make(map[string]int), taken: make(map[path]int),
 		network: memnet.New(p.seed, p.latency), consul: clustertest.New(),
 	}
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
 	w.operator = operator{world: w, busy: newClaim()}
 	w.modems.world, w.chores.world, w.depots.world = w, w, w
-	for i := range maxNodes {
+	w.servers = newServers(w)
+	for i := range w.maxNodes {
 		w.machines = append(w.machines, newMachine(w, i))
 	}
 	w.run()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return report{int(w.operations.Load()), maps.Clone(w.injected), maps.Clone(w.batched), slices.Clone(w.violations)}
+	return report{int(w.operations.Load()), maps.Clone(w.injected), maps.Clone(w.batched), maps.Clone(w.taken), slices.Clone(w.violations)}
 }
 
 func (w *world) run() {
@@ -81,20 +84,29 @@ func (w *world) run() {
 	if w.idleFrom > 0 {
 		time.AfterFunc(w.idleFrom, func() { l.stopping.Store(true) })
 	}
-	if w.failed() || !w.round(l, w.schedule) || w.operator.backup == nil {
-		return
-	}
-	l.rewind(w.operator.backup.step)
-	if w.operator.restore() {
-		w.round(l, w.afterRestore)
+	switch {
+	case w.failed() || !w.round(l, w.schedule, w.lastingOutage):
+	case w.operator.backup != nil:
+		l.rewind(w.operator.backup.step)
+		if w.operator.restore() {
+			w.round(l, w.secondSchedule, nil)
+		}
+	case w.newShards != 0:
+		if w.operator.reshard(l) && l.check() {
+			w.round(l, w.secondSchedule, nil)
+		}
 	}
 }
 
 // round runs a schedule under load, and then runs all checks. The result reports whether the
-// checks passed.
-func (w *world) round(l *load, schedule []event) bool {
+// checks passed. The outage may be nil.
+func (w *world) round(l *load, schedule []event, outage *plannedOutage) bool {
 	l.start()
-	w.storm(schedule)
+	if outage == nil {
+		w.storm(schedule)
+	} else {
+		w.stormWithOutage(l, schedule, outage)
+	}
 	w.log.Info("the last fault is over")
 	// Check the replicas first, because moving shards or restarting a node would unblock a stuck
 	// replica.
@@ -102,6 +114,8 @@ func (w *world) round(l *load, schedule []event) bool {
 		w.checkReplicasFollow() &&
 		w.eventually("the cluster is healthy", w.operator.healthy) &&
 		l.stop() &&
+		w.checkSlowServer(l) &&
+		w.checkTakeover() &&
 		w.operator.finishUpgrade() &&
 		l.check() &&
 		w.checkTelemetry() &&
@@ -162,6 +176,13 @@ func (w *world) countBatched(name string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.batched[name]++
+}
+
+// take counts that the run has taken one of rarePaths.
+func (w *world) take(p path) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.taken[p]++
 }
 
 func (w *world) failed() bool {

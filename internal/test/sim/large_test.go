@@ -1,0 +1,83 @@
+package sim_test
+
+import (
+	"context"
+	"time"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/handles"
+)
+
+// This file has what is special about the plans with a large cluster.
+
+const (
+	// A large cluster starts with at least largeNodes nodes, which is the size from which the
+	// controller reads excerpts of the table.
+	largeNodes = 8
+	// While Consul is away, a node polls at most pollsAtOnce other nodes every pollEvery.
+	pollsAtOnce = 3
+	pollEvery   = 500 * time.Millisecond
+	// calmTime lets the moves and the retries that the faults have caused come to an end.
+	calmTime = 10 * time.Second
+	// takeoverBound is the time within which a calm cluster must serve the shards of a crashed node.
+	takeoverBound = 8 * time.Second
+)
+
+// countPolls stops Consul, and checks that each node polls only a few of its peers in the meantime.
+var countPolls = fault{"Consul stopped, with counted polls", func(s strike) bool {
+	var checks []func()
+	for _, m := range s.members() {
+		n := m.running()
+		if n == nil {
+			continue
+		}
+		polls := n.Metrics().GetOrCreateCounter("quern_routing_polls_total")
+		before := polls.Get()
+		checks = append(checks, func() {
+			switch made, most := polls.Get()-before, uint64(pollsAtOnce*(s.lasts/pollEvery+2)); {
+			case made > most:
+				s.violate("%s polled other nodes %d times within %v, want at most %d", m.name, made, s.lasts, most)
+			case made > 0:
+				s.take(fewPolls)
+			}
+		})
+	}
+	s.stopConsul()
+	for _, check := range checks {
+		check()
+	}
+	return true
+}}
+
+// checkTakeover checks that a large cluster replaces a crashed node promptly. No other check would
+// notice wrong excerpts, because the nodes also read the whole table every few seconds.
+func (w *world) checkTakeover() bool {
+	members := w.members()
+	if len(members) < largeNodes {
+		return true
+	}
+	w.take(timedTakeover)
+	pass(calmTime)
+	lost, other, began := members[len(members)-1], members[0].running(), time.Now()
+	lost.last().crash(keepAll)
+	recovered := w.eventually("the shards of a crashed node are served", func(ctx context.Context) error {
+		return eachKey(keyOfEachShard(w.shards, 0), func(_ int, key string) error {
+			_, err := handles.NewCounter(other, key).Add(ctx, 1)
+			return err
+		})
+	})
+	if took := time.Since(began); recovered && took > takeoverBound {
+		w.violate("the shards of a crashed node were served again after %v, want at most %v", took, takeoverBound)
+	}
+	lost.start()
+	return w.eventually("the cluster is healthy after a takeover", w.operator.healthy)
+}
+
+// Excerpt counts the excerpts that omit some of the locks.
+func (a authority) Excerpt(ctx context.Context, shards []uint32) (cluster.Table, error) {
+	t, err := a.Client.Excerpt(ctx, shards)
+	if err == nil && t.Record != nil && len(shards) < int(t.Record.Shards) {
+		a.world.take(tableExcerpt)
+	}
+	return t, err
+}
