@@ -177,10 +177,19 @@ func BenchmarkNextByServer(b *testing.B) {
 		homes := evenly(rand.New(rand.NewPCG(1, 6)), 4096, 32)
 		c := newCluster(4096, nodes)
 		gathered := c.record.NextByServer(c.members, homes)
+		uneven, cordoned := slices.Clone(homes), slices.Clone(c.members)
+		for shard := range uneven[:3000] {
+			uneven[shard] %= 3
+		}
+		for i := range cordoned[:nodes/2] {
+			cordoned[i].Cordoned = true
+		}
 		for name, next := range map[string]func(){
-			"gather": func() { c.record.NextByServer(c.members, homes) },
-			"leave":  func() { gathered.NextByServer(c.members[1:], homes) },
-			"same":   func() { gathered.NextByServer(c.members, homes) },
+			"uneven":   func() { c.record.NextByServer(c.members, uneven) },
+			"cordoned": func() { gathered.NextByServer(cordoned[:nodes-1], uneven) },
+			"gather":   func() { c.record.NextByServer(c.members, homes) },
+			"leave":    func() { gathered.NextByServer(c.members[1:], homes) },
+			"same":     func() { gathered.NextByServer(c.members, homes) },
 		} {
 			b.Run(fmt.Sprint(name, "/", nodes), func(b *testing.B) {
 				for b.Loop() {

@@ -203,6 +203,9 @@ func (n *snapshot) call(ctx context.Context, f func(ctx context.Context) error) 
 		return fmt.Errorf("snapshot of %s: %w", n.name, cmp.Or(context.Cause(ctx), err))
 	}
 	defer n.store.working.done()
+	if lag := n.store.options.hooks.cutLag; lag != nil {
+		lag(n.name)
+	}
 	bounded, release := n.store.bounded(ctx)
 	defer release()
 	bounded, cancel := context.WithTimeout(bounded, n.store.options.Timeout)

@@ -87,9 +87,9 @@ func testCutIsOneMoment(t *testing.T, f farm) { //nolint:thelper // it is a test
 			write(t.Context())
 		}
 	})
-	other := openSpread(t, f.options(nil))
-	for round := range 40 {
-		if round == 20 {
+	other := openSpread(t, postgres.WithDistant(f.options(nil), "pg3"))
+	for round := range 16 {
+		if round == 6 {
 			busy.Go(func() {
 				for !stop.Load() {
 					_ = postgres.Move(t.Context(), owner, rand.Uint32N(3), serverNames[rand.N(3)]) // a shard may already be there

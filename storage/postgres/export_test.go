@@ -67,6 +67,16 @@ func Still(o Options, step func(name string) error) Options {
 	return o
 }
 
+// WithDistant returns o for a store whose cuts need more time to reach the named server than the others.
+func WithDistant(o Options, name string) Options {
+	o.hooks.cutLag = func(server string) {
+		if server == name {
+			time.Sleep(20 * time.Millisecond)
+		}
+	}
+	return o
+}
+
 // Lenient returns o for a Spread that does not mistake a server on a busy machine for one that is down.
 func Lenient(o Options) Options {
 	orDefault(&o.hooks.probeTimeout, time.Minute)

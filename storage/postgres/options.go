@@ -115,6 +115,8 @@ type hooks struct {
 	// step, if not nil, is called between the steps of a move and of adding a server. An error ends
 	// the work as a crash would.
 	step func(name string) error
+	// cutLag, if not nil, is called before each round trip of a cut, with the name of the server.
+	cutLag func(server string)
 	// still keeps a Spread from moving shards and from watching its only server by itself.
 	still bool
 	// probeTimeout replaces the constant of that name.

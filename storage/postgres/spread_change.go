@@ -103,7 +103,7 @@ func (l list) find(name string) (*entry, error) {
 func (s *Spread) Balance(ctx context.Context) error {
 	return s.amend(ctx, func(w *view, l *list) error {
 		l.balance()
-		l.byOwner(w.list, s.owners(ctx, w))
+		l.byOwner(w.list, s.owners(ctx, w), s.homeNames())
 		return nil
 	})
 }
@@ -119,9 +119,18 @@ func (s *Spread) Drain(ctx context.Context, name string) error {
 			return fmt.Errorf("%w: no other server can take the shards of %s; add one first", ErrChange, name)
 		}
 		l.rehome()
-		l.byOwner(w.list, s.owners(ctx, w))
+		l.byOwner(w.list, s.owners(ctx, w), s.homeNames())
 		return nil
 	})
+}
+
+// homeNames returns the name of each shard's home.
+func (s *Spread) homeNames() []string {
+	names := make([]string, s.info.Shards)
+	for shard := range s.info.Shards {
+		names[shard] = s.home(shard).name
+	}
+	return names
 }
 
 // owners returns the incarnation of each shard's last owner, or "" if the shard's server does not respond.

@@ -109,13 +109,21 @@ func (l list) rehome() {
 
 // byOwner chooses again which shards change their homes since an earlier list, and keeps the number of
 // shards on each server. It takes one owner after another and fills one server after another, so that
-// an owner's shards end up on few servers, and the nodes have to exchange few shards afterwards.
-func (l list) byOwner(earlier list, owners []string) {
+// an owner's shards end up on few servers, and the nodes have to exchange few shards afterwards. Before
+// that, a server that gains shards gets those that it still has; homes names each shard's current server.
+func (l list) byOwner(earlier list, owners, homes []string) {
 	gain := l.load()
 	order := make([]int, len(l.Homes))
 	for shard, name := range earlier.Homes {
 		gain[name]--
 		order[shard], l.Homes[shard] = shard, name
+	}
+	for shard, home := range homes {
+		if from := l.Homes[shard]; gain[from] < 0 && gain[home] > 0 {
+			l.Homes[shard] = home
+			gain[from]++
+			gain[home]--
+		}
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(owners[a], owners[b]) })
 	for _, shard := range order {

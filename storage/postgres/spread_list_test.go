@@ -32,20 +32,37 @@ func TestBalanceMovesFewShards(t *testing.T) {
 		next := l.next()
 		next.Servers = append(next.Servers, entry{fmt.Sprint(n), "", active})
 		next.balance()
-		next.byOwner(l, owners)
+		next.byOwner(l, owners, l.Homes)
 		check(next, changed(l, next), shards/n)
 		l = next.next()
 		l.balance()
-		l.byOwner(next, owners)
+		l.byOwner(next, owners, next.Homes)
 		check(l, changed(l, next), 0)
 	}
 	for i := range maxServers - 1 {
 		next := l.next()
 		next.Servers[i].State = draining
 		next.rehome()
-		next.byOwner(l, owners)
+		next.byOwner(l, owners, l.Homes)
 		check(next, changed(l, next), l.load()[l.Servers[i].Name])
 		l = next
+	}
+}
+
+// TestUndoneDrain checks that a balance moves nothing after a drain that was canceled before any move.
+func TestUndoneDrain(t *testing.T) {
+	t.Parallel()
+	const shards = 64
+	actual := firstList("", shards)
+	actual.Servers = append(actual.Servers, entry{"pg2", "", active})
+	actual.balance()
+	drained := actual.next()
+	drained.Homes = firstList("", shards).Homes
+	undone := drained.next()
+	undone.balance()
+	undone.byOwner(drained, randomOwners(shards, 3), actual.Homes)
+	if !slices.Equal(undone.Homes, actual.Homes) {
+		t.Errorf("the plan is %v, but the shards are on %v", undone.Homes, actual.Homes)
 	}
 }
 
@@ -70,7 +87,7 @@ func TestBalanceFollowsOwners(t *testing.T) {
 				l.Servers = append(l.Servers, entry{fmt.Sprint(n), "", active})
 			}
 			l.balance()
-			l.byOwner(first, owners)
+			l.byOwner(first, owners, first.Homes)
 			used := make(map[string][]string)
 			for shard, owner := range owners {
 				if !slices.Contains(used[owner], l.Homes[shard]) {
