@@ -24,7 +24,7 @@ type Spread struct {
 	places  []place // indexed by shard
 	view    atomic.Pointer[view]
 	sole    *sole         // used while the store has one server
-	replan  chan struct{} // tells the mover that the list has changed
+	replan  chan struct{} // see Spread.wake
 	// The context quit ends the mover and the goroutines that watch the servers.
 	quit    context.Context //nolint:containedctx // it lasts as long as the store
 	cancel  context.CancelFunc
@@ -114,6 +114,9 @@ func (s *Spread) meet(ctx context.Context) error {
 	if err := s.discover(ctx); err != nil {
 		return err
 	}
+	if s.Several() {
+		s.sole.store.sole.Store(nil) // this process remembers nothing from the time of one server
+	}
 	for version := int64(0); version != s.view.Load().list.Version; {
 		version = s.view.Load().list.Version
 		s.survey(ctx, s.view.Load().servers)
@@ -182,6 +185,11 @@ func (s *Spread) adopt(l list, from string) {
 			s.running.Go(v.retire)
 		}
 	}
+	s.wake()
+}
+
+// wake makes Spread.run take its next step now.
+func (s *Spread) wake() {
 	select {
 	case s.replan <- struct{}{}:
 	default:

@@ -16,6 +16,8 @@ const (
 	// A process holds the advisory lock doubtLock while it doubts the server. It holds acceptLock while it
 	// waits for all processes to accept the loss. Both locks are shared.
 	doubtLock, acceptLock = "doubt", "accept"
+	// othersDoubt is the verdict of a process that has found another one holding doubtLock.
+	othersDoubt = "a node has found that it may lack commits"
 	// acceptPoll is how often sole.accept checks whether any process still has doubts.
 	acceptPoll = 100 * time.Millisecond
 )
@@ -81,23 +83,28 @@ func (o *sole) check(shard uint32, stored, used uint64, timeline string) error {
 }
 
 // revise lets f change a copy of the verdict, which replaces the verdict unless f fails.
-func (o *sole) revise(ctx context.Context, f func(t *trust) error) (*trust, error) {
+func (o *sole) revise(ctx context.Context, f func(ctx context.Context, t *trust) error) (*trust, error) {
 	if err := o.judging.enter(ctx); err != nil {
 		return nil, err
 	}
 	defer o.judging.leave()
+	// Every new connection waits for the turnstile, so a silent connection must not hold it for long.
+	ctx, cancel := context.WithTimeout(ctx, o.store.options.hooks.probeTimeout)
+	defer cancel()
 	t := *o.trust.Load()
-	if err := f(&t); err != nil {
+	if err := f(ctx, &t); err != nil {
 		return nil, err
 	}
-	o.trust.Store(&t)
+	if o.trust.Swap(&t).lost == "" && t.lost != "" {
+		o.server.spread.wake() // so that the other processes learn of the doubt soon
+	}
 	return &t, nil
 }
 
 // judge returns the verdict on the server behind a connection. It looks for missing commits if the timeline
 // has changed or thorough is set.
 func (o *sole) judge(ctx context.Context, conn *pgx.Conn, thorough bool) (*trust, error) {
-	return o.revise(ctx, func(t *trust) (err error) {
+	return o.revise(ctx, func(ctx context.Context, t *trust) (err error) {
 		if t.lost != "" {
 			return nil
 		}
@@ -115,6 +122,10 @@ func (o *sole) judge(ctx context.Context, conn *pgx.Conn, thorough bool) (*trust
 		if changed {
 			if t.lost = succession(t.timeline, timeline, t.synchronous); t.lost != "" {
 				return nil
+			}
+			if doubted, accepted, err := o.locks(ctx, conn); err != nil || doubted && !accepted {
+				t.lost = othersDoubt
+				return err
 			}
 			t.continued = true
 			o.server.logPromotion(ctx, timeline)
@@ -158,8 +169,7 @@ func (o *sole) review(ctx context.Context, thorough bool) error {
 // confer adopts the doubts of other processes, or an operator's acceptance of the loss. It returns the
 // reason why any process doubts the server, or "".
 func (o *sole) confer(ctx context.Context, conn *pgx.Conn) (lost string, err error) {
-	const others = "a node has found that it may lack commits"
-	t, err := o.revise(ctx, func(t *trust) error {
+	t, err := o.revise(ctx, func(ctx context.Context, t *trust) error {
 		doubted, accepted, err := o.locks(ctx, conn)
 		switch {
 		case err != nil:
@@ -171,9 +181,9 @@ func (o *sole) confer(ctx context.Context, conn *pgx.Conn) (lost string, err err
 		case accepted:
 			t.continued = false
 		case doubted && t.continued && t.lost == "":
-			t.lost = others
+			t.lost = othersDoubt
 		case doubted:
-			lost = others
+			lost = othersDoubt
 		}
 		return nil
 	})
@@ -227,6 +237,9 @@ func (o *sole) accept(ctx context.Context) error {
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w %s: not every node has accepted the loss yet; run the command again: %w", ErrServer, o.server.name, err)
+	}
+	if err == nil && o.trust.Load().lost != "" {
+		return fmt.Errorf("%w: the nodes cannot read pg_locks, through which they learn of the acceptance; restart the nodes instead", ErrChange)
 	}
 	return o.store.explain(err)
 }

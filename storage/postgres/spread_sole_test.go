@@ -170,3 +170,32 @@ func TestAddAfterAsynchronousFailover(t *testing.T) {
 	f.grow(t, f.options(nil))
 	wantError(t, problem(t, s, "main"), postgres.ErrBackwards, "did not wait for a synchronous standby")
 }
+
+// TestDoubtPrecedesFailover checks that a member does not continue on a new timeline for even one commit if
+// another member has already found a commit missing.
+func TestDoubtPrecedesFailover(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, 1)
+	standby, url := f.withStandby(t, true)
+	o := postgres.Still(postgres.Options{URL: url + "&pool_max_conns=1"}, nil)
+	first, second := openSpread(t, o), openSpread(t, o)
+	own(t, first, 1)
+	own(t, second, 2)
+	must(t, f.servers[0].Stop())
+	f.servers[0] = standby
+	damagePromoted(t, f, loseCommit)
+	wantError(t, problem(t, first, "main"), postgres.ErrBackwards, "lacks an acknowledged commit")
+	wantCommit(t, second, batch(2, 5, "l", "v"), storage.Fenced, postgres.ErrBackwards)
+}
+
+// TestAcceptWithoutLocks checks that an acceptance that cannot reach the members is not reported as done.
+func TestAcceptWithoutLocks(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, 1)
+	admin(t, f.servers[0], `CREATE ROLE plain LOGIN`, `GRANT CREATE ON DATABASE quern TO plain`, `REVOKE SELECT ON pg_locks FROM PUBLIC`)
+	s := openSpread(t, postgres.Still(postgres.Options{URL: f.servers[0].URLAs("plain", "", "quern", "schema="+f.schema)}, nil))
+	own(t, s, 1)
+	f.exec(t, 0, loseCommit)
+	_, err := s.Accept(t.Context(), "main")
+	wantError(t, err, postgres.ErrChange, "restart the nodes instead")
+}
