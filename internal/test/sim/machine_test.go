@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
@@ -46,6 +48,7 @@ type machine struct {
 type process struct {
 	*machine
 
+	seed   uint64 // for the node's random pauses
 	host   *memnet.Host
 	consul *clustertest.Client
 	files  *mount
@@ -120,7 +123,7 @@ func (m *machine) start() {
 	m.lives++
 	p := &process{machine: m, host: w.network.Host(m.ip), consul: w.consul.Connect(clusterName, 0), files: m.disk.mount(), opened: make(chan struct{})}
 	p.log = slog.New(watchedLog{w.logger(fmt.Sprintf("%s.%d", m.name, m.lives)).Handler(), p})
-	p.telemetry = newTelemetry()
+	p.telemetry, p.seed = newTelemetry(), xxhash.Sum64String(fmt.Sprint(w.seed, m.name, m.lives))
 	var ctx context.Context
 	ctx, p.cancel = context.WithCancel(context.Background())
 	m.process = p
@@ -147,8 +150,8 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	}
 	n, err := node.OpenIn(ctx, cfg, node.Environment{
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul, w}, Store: store, Mail: w.mail, Dedup: w.dedup,
-		EntryCacheBytes: w.entryCache,
-		SinceBoot:       func() time.Duration { return time.Hour + time.Since(w.began) },
+		EntryCacheBytes: w.entryCache, Seed: p.seed,
+		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
 		Replica: func(o *replicated.Options) {
 			o.Limits, o.LostAfter, o.Before = w.replica, w.lostAfter, p.before
 		},
