@@ -47,6 +47,8 @@ type mail struct {
 	// loose holds the messages for inboxes that are not in memory. The next commit stores those
 	// messages.
 	loose []looseMessage
+	// overdue holds the timers of inboxes that the next commit writes again; see mail_survey.go.
+	overdue map[keyID]int64
 	// unloaded is dirty or committing while a grain that could not be loaded has messages that are not
 	// durable yet. No load may start until they are, because the load would miss them.
 	unloaded grainFlags
@@ -74,7 +76,9 @@ func (ml *mail) start() {
 }
 
 // changed reports whether messages need a commit even if no grain is dirty.
-func (ml *mail) changed() bool { return len(ml.loose) > 0 || ml.shard.outbox.commits() }
+func (ml *mail) changed() bool {
+	return len(ml.loose) > 0 || len(ml.overdue) > 0 || ml.shard.outbox.commits()
+}
 
 // committed updates the table of failed messages with the changes that the commit has made
 // durable.
@@ -85,7 +89,9 @@ func (ml *mail) committed() {
 }
 
 // rollback discards the changes that do not belong to a resident grain.
-func (ml *mail) rollback() { ml.loose, ml.unloaded, ml.moved, ml.failureChanges = nil, 0, nil, nil }
+func (ml *mail) rollback() {
+	ml.loose, ml.overdue, ml.unloaded, ml.moved, ml.failureChanges = nil, nil, 0, nil, nil
+}
 
 // reset cancels any pending survey of the inboxes; see mail_survey.go.
 func (ml *mail) reset() { ml.failures.reset(nil) }

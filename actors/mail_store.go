@@ -92,23 +92,31 @@ func (ml *mail) addLoose(msg *message, kind, key string) {
 	ml.shard.gate.charge(msg.bytes)
 }
 
-// encode adds to the commit the messages whose inboxes are not in memory.
+// encode adds to the commit the messages whose inboxes are not in memory, and the timers of overdue inboxes.
 func (ml *mail) encode(f *pendingCommit) error {
 	for _, msg := range ml.loose {
 		if err := f.addMessage(msg.kind, msg.key, msg.message); err != nil {
 			return err
 		}
-		start := len(f.arena)
-		f.arena = record.AppendTimerKey(f.arena, msg.GetNextAtMs(), record.TableMail, msg.kind, msg.key)
-		f.add(start, len(f.arena), false)
-		ml.shard.timers.add(msg.GetNextAtMs())
+		ml.addTimer(f, keyID{msg.kind, msg.key}, msg.GetNextAtMs())
+	}
+	for id, due := range ml.overdue {
+		ml.addTimer(f, id, due)
 	}
 	clear(ml.loose)
-	ml.loose = ml.loose[:0]
+	ml.loose, ml.overdue = ml.loose[:0], nil
 	if ml.unloaded != 0 {
 		ml.unloaded = committing
 	}
 	return nil
+}
+
+// addTimer adds to the commit a timer for an inbox, which may have other timers.
+func (ml *mail) addTimer(f *pendingCommit, id keyID, due int64) {
+	start := len(f.arena)
+	f.arena = record.AppendTimerKey(f.arena, due, record.TableMail, id.kind, id.key)
+	f.add(start, len(f.arena), false)
+	ml.shard.timers.add(due)
 }
 
 // encodeInbox adds the changed messages of a grain to the commit.

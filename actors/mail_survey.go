@@ -14,10 +14,17 @@ import (
 // failed or were refused. An index of those messages would avoid the scan, but earlier releases
 // would not keep the index up to date. One goroutine surveys all shards, a page at a time, and
 // calls do not wait for the survey.
+//
+// Release 0.2.0 could lose the timer of an inbox, whose messages then waited until the next one
+// arrived. So the survey also writes the timers of overdue inboxes again. A needless timer is harmless.
 
 const (
 	surveyPage  = 1000 // records per page
 	surveyRetry = time.Second
+	// A message is overdue if it should have been processed overdueAfter milliseconds ago. A survey
+	// writes at most overdueLimit timers, and leaves any others to the shard's next activation.
+	overdueAfter = int64(time.Minute / time.Millisecond)
+	overdueLimit = 1000
 )
 
 // survey is the scan of the inboxes for one activation of a shard.
@@ -61,12 +68,13 @@ func (r *Runtime) surveyAll(ctx context.Context) {
 func (r *Runtime) surveyPending(ctx context.Context) (finished bool) {
 	finished = true
 	for _, s := range r.shards {
-		ml := &s.published.Load().mail
+		a := s.published.Load()
+		ml := &a.mail
 		v := ml.failures.pending()
 		if v == nil {
 			continue
 		}
-		if err := ml.survey(ctx, v); err != nil {
+		if err := ml.survey(ctx, a, v); err != nil {
 			r.log.DebugContext(ctx, "cannot count failed messages; retrying", slog.Any("shard", s.id), slog.Any("err", err))
 			finished = false
 		}
@@ -75,10 +83,14 @@ func (r *Runtime) surveyPending(ctx context.Context) (finished bool) {
 }
 
 // survey scans the shard's inboxes. It does not run in a turn.
-func (ml *mail) survey(ctx context.Context, v *survey) (err error) {
+func (ml *mail) survey(ctx context.Context, a *activation, v *survey) (err error) {
 	s := ml.shard
 	found, paused, now := make(map[keyID]inboxFailure), s.rt.startsPaused.Load(), s.clock.seen()
+	overdue := make(map[keyID]int64)
 	visit := func(id keyID, msg *message) {
+		if due := msg.GetNextAtMs(); !msg.kept() && !msg.queued() && due < now-overdueAfter && len(overdue) < overdueLimit {
+			overdue[id] = earlier(overdue[id], due)
+		}
 		if paused && !msg.kept() && msg.firstDue() <= now {
 			s.rt.logOverdue(ctx, "overdue message is waiting because grains are paused; run quern grain resume to deliver it", id, msg)
 		}
@@ -94,6 +106,13 @@ func (ml *mail) survey(ctx context.Context, v *survey) (err error) {
 		}
 	}
 	ml.failures.surveyed(v, found)
+	if len(overdue) > 0 {
+		a.post(func() {
+			if s.ownership.is(serving) {
+				ml.overdue = overdue
+			}
+		})
+	}
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/grains"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
@@ -295,4 +296,39 @@ func TestMessagesStayInOrderAfterAFailedLoad(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestInboxWithoutTimer checks that a message is delivered although an earlier release has lost the timer of
+// its inbox, and that no timer remains afterwards.
+func TestInboxWithoutTimer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStore()
+		r := newRig(t, store, withInboxes(t))
+		msg, err := proto.Marshal(&storev1.MessageRecord{
+			Kind: "Inbox", Key: "bob", Method: "Old", Request: []byte("7"), SentAtMs: time.Now().UnixMilli(), NextAtMs: time.Now().UnixMilli(),
+		})
+		if err := errors.Join(err, r.Stop(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		shard := r.shardOf("bob")
+		rows, err := store.Raise(t.Context(), []storage.Raise{{Shard: shard}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		stranded := storage.Record{Key: record.AppendMailKey(nil, "Inbox", "bob", 1), Value: msg}
+		if v := store.Commit(t.Context(), []storage.Batch{{Shard: shard, Epoch: rows[0].Epoch, Records: []storage.Record{stranded}}}); v[0].Err != nil {
+			t.Fatal(v[0].Err)
+		}
+		pass(time.Hour)
+		r = newRig(t, store, withInboxes(t))
+		pass(time.Minute)
+		if got, err := gotNumbers.Call(t.Context(), r, "bob", struct{}{}); err != nil || !slices.Equal(got, []int{7}) {
+			t.Errorf("the grain has received %v (%v), want [7]", got, err)
+		}
+		_ = store.Scan(t.Context(), shard, []byte{record.TableTimer}, []byte{record.TableTimer + 1}, func(key, _ []byte) bool {
+			t.Errorf("the timer %q remains", key)
+			return true
+		})
+	})
 }

@@ -35,7 +35,7 @@ func newGeneration(s *Store) *generation {
 	fs := s.o.FS
 	o := states.Options{
 		FS: fs, Dir: fs.PathJoin(s.o.Dir, statesDir), Snapshots: fs.PathJoin(s.o.Dir, SnapshotDir),
-		Cluster: s.info.ClusterID, CacheBytes: s.o.CacheBytes, Logger: s.o.Logger,
+		Cluster: s.info.ClusterID, CacheBytes: s.o.CacheBytes, Archive: s.o.mirror, Logger: s.o.Logger,
 		Spare:  func() error { return s.space.Check(0, 8) },
 		Failed: func(err error) { s.failed(g, err) },
 		Flushed: func(f *states.Frozen, took time.Duration) {

@@ -36,7 +36,7 @@ var errOtherStore = errors.New("embedded: the mirror belongs to another store")
 // The copy is a cache: Mirror replaces it if it is missing, damaged or of another store.
 func Mirror(ctx context.Context, from storage.Cutter, o Options) (*Snapshot, error) {
 	o.ClusterID, o.Shards = from.Info().ClusterID, from.Info().Shards
-	o.TailBytes, o.CacheBytes, o.MaxBatchBytes = mirrorMemory, mirrorMemory, mirrorBatch
+	o.TailBytes, o.CacheBytes, o.MaxBatchBytes, o.mirror = mirrorMemory, mirrorMemory, mirrorBatch, true
 	o, err := o.withDefaults()
 	if err != nil {
 		return nil, err

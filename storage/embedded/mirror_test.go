@@ -111,9 +111,11 @@ func TestMirror(t *testing.T) {
 	r.epoch, r.shards[0][""] = 9, "the empty key"
 	r.change(chance, 1000)
 	first := wantMirrored(t, r, dir)
-	r.time++
-	if again := wantMirrored(t, r, dir); !slices.Contains(again, first[len(first)-1]) {
-		t.Errorf("no record has changed, but the tables %v were replaced by %v", first, again)
+	for range 5 {
+		r.change(chance, 5)
+		if again := wantMirrored(t, r, dir); !slices.Contains(again, first[len(first)-1]) {
+			t.Fatalf("few records have changed, but the tables %v were replaced by %v", first, again)
+		}
 	}
 
 	r.change(chance, 500)

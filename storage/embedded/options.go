@@ -70,7 +70,8 @@ type Options struct {
 	// 1 s.
 	RetryMin, RetryMax time.Duration
 
-	hooks *hooks
+	mirror bool // the store is opened by Mirror
+	hooks  *hooks
 }
 
 // hooks inject bugs into the store. Tests set the hooks to prove that the tests would catch such

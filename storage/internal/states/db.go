@@ -28,7 +28,10 @@ type Options struct {
 	// TailBytes is the size at which the store freezes a tail, or zero. If TailBytes is below
 	// ChunkSize, tails and Pebble's memtables allocate less memory at a time.
 	TailBytes int64
-	Logger    *slog.Logger
+	// Archive is set for a database that is only scanned and backed up. It is compacted rarely, because
+	// a backup has to copy every table that a compaction writes.
+	Archive bool
+	Logger  *slog.Logger
 
 	// Spare is called before Pebble creates a table. Spare returns an error while the disk is
 	// nearly full, so that the remaining space is saved for Pebble's MANIFEST and the log.

@@ -30,6 +30,8 @@ const (
 	// l0MaxSublevels is the number of level-0 sublevels at which a checkpoint waits for
 	// compactions.
 	l0MaxSublevels = 24
+	// archiveSublevels is the number of level-0 sublevels at which an archive is compacted.
+	archiveSublevels = 16
 )
 
 // Each key in Pebble starts with one of these bytes.
@@ -95,6 +97,9 @@ func (d *DB) Open() error {
 			CompactionEnd:   func(pebble.CompactionInfo) { d.compactionEnded() },
 			DataCorruption:  func(i pebble.DataCorruptionInfo) { d.dataCorruption(i) },
 		},
+	}
+	if d.o.Archive {
+		o.L0CompactionThreshold, o.Experimental.ReadSamplingMultiplier = 2*archiveSublevels, -1 // Pebble compacts at half the threshold
 	}
 	for i := range o.Levels {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
