@@ -179,7 +179,8 @@ func (l *load) fill(ctx context.Context, store *Store, tx pgx.Tx, name string) e
 		if err := store.extend(ctx, tx, name, l.list); err != nil {
 			return err
 		}
-		const statement = `UPDATE $homes SET home = ($1::text[])[shard + 1]`
+		// In generation 0 every shard is on the first server, as the table of a server that is added later says.
+		const statement = `UPDATE $homes SET generation = 1, home = ($1::text[])[shard + 1]`
 		if _, err := tx.Exec(ctx, store.expand(statement), l.list.Homes); err != nil {
 			return err
 		}

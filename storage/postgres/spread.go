@@ -282,7 +282,7 @@ func (s *Spread) Servers() []int {
 	}
 	servers := make([]int, len(s.places))
 	for shard, planned := range w.list.Homes {
-		home := s.places[shard].home.Load()
+		home := s.home(uint32(shard))
 		if home.name != planned || home.problem() != nil {
 			return nil
 		}

@@ -191,9 +191,12 @@ func (s *Spread) checkEnlisted(ctx context.Context, candidate *Store, tx pgx.Tx,
 	}
 	const advice = "use another server, or drop the schema if its data is no longer needed"
 	if !bytes.Equal(id, s.info.ClusterID[:]) {
-		owner := "a single node"
-		if cluster != "" {
+		owner := "a single node or a restored store" // a restore does not record the cluster's name
+		switch {
+		case cluster != "":
 			owner = fmt.Sprintf("another cluster, named %q", cluster)
+		case format >= formatSpread:
+			owner = "another cluster"
 		}
 		return fmt.Errorf("%w: the schema %q of %s belongs to %s; %s", ErrChange, candidate.schema, name, owner, advice)
 	}

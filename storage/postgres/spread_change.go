@@ -156,7 +156,7 @@ func (s *Spread) owners(ctx context.Context, w *view) []string {
 // Remove takes a drained server out of the store. All other servers must be up.
 func (s *Spread) Remove(ctx context.Context, name string) error {
 	return s.amend(ctx, func(w *view, l *list) error {
-		if e := l.entry(name); e != nil && e.State == removed {
+		if l.isRemoved(name) {
 			return nil
 		}
 		e, err := l.find(name)

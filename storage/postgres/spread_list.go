@@ -56,6 +56,12 @@ func (l list) entry(name string) *entry {
 	return nil
 }
 
+// isRemoved reports whether the list records that the named server was removed.
+func (l list) isRemoved(name string) bool {
+	e := l.entry(name)
+	return e != nil && e.State == removed
+}
+
 // in returns the names of the servers that are in one of the given states.
 func (l list) in(states ...string) (names []string) {
 	for _, e := range l.Servers {

@@ -13,6 +13,9 @@ type place struct {
 	// home is the server on which calls look for the shard first. It is never nil, but may be out of
 	// date. It is changed only while mu is held.
 	home atomic.Pointer[server]
+	// untraced is set while the last known home is a server that was removed. Calls then use
+	// view.guess instead of home. It is changed only while mu is held.
+	untraced atomic.Bool
 	// gate is shared by the shard's commits, and held exclusively while a move changes the home.
 	gate sync.RWMutex
 
@@ -38,9 +41,25 @@ func (p *place) learn(generation int64, home *server) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if home != nil && generation >= p.generation {
-		p.generation = generation
-		p.home.Store(home)
+		p.setHome(generation, home)
 	}
+}
+
+// learnRemoved is like learn for a server that has since been removed, so the shard has a later home.
+func (p *place) learnRemoved(generation int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if generation >= p.generation {
+		p.generation = generation
+		p.untraced.Store(true)
+	}
+}
+
+// setHome must be called while mu is held.
+func (p *place) setHome(generation int64, home *server) {
+	p.generation = generation
+	p.home.Store(home)
+	p.untraced.Store(false)
 }
 
 // believed returns the generation of the home.
@@ -56,8 +75,7 @@ func (p *place) found(generation int64, home *server, believed int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if generation >= p.generation || p.generation == believed {
-		p.generation = generation
-		p.home.Store(home)
+		p.setHome(generation, home)
 	}
 }
 
@@ -65,7 +83,10 @@ func (p *place) found(generation int64, home *server, believed int64) {
 func (p *place) keepWithin(w *view) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !slices.Contains(w.servers, p.home.Load()) {
+	if home := p.home.Load(); !slices.Contains(w.servers, home) {
+		if w.list.isRemoved(home.name) {
+			p.untraced.Store(true)
+		}
 		p.home.Store(w.servers[0])
 	}
 }

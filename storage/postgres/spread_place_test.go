@@ -65,3 +65,66 @@ func testServersOfShards(t *testing.T, f farm) { //nolint:thelper // it is a tes
 	f.exec(t, 2, `UPDATE SCHEMA.server SET lost = 'a test says so'`)
 	eventually(t, func() bool { return leader.Servers() == nil })
 }
+
+// testRemovedHome starts a process while the only row that it can read for a shard names a removed server.
+func testRemovedHome(t *testing.T, f farm) { //nolint:thelper // it is a test
+	owner := f.grow(t, f.options(nil))
+	for shard := range uint32(storagetest.Shards) {
+		raise(t, owner, storage.Raise{Shard: shard, Epoch: 1})
+		wantCommit(t, owner, batch(shard, 1, "k", "v"), storage.Done, nil)
+	}
+	must(t, owner.Balance(t.Context()))
+	postgres.Settle(t.Context(), owner)
+	must(t, owner.Drain(t.Context(), "pg3"))
+	postgres.Settle(t.Context(), owner)
+	must(t, owner.Remove(t.Context(), "pg3"))
+	f.exec(t, 1, `UPDATE SCHEMA.server SET lost = 'a test says so'`)
+
+	late := openSpread(t, f.options(nil))
+	check := func(when string, wantToMove int) {
+		t.Helper()
+		servers, toMove, err := late.Status(t.Context())
+		if must(t, err); servers[0].Shards != 4 || servers[1].Shards != 4 || toMove != wantToMove {
+			t.Errorf("%s: %+v, and %d to move", when, servers, toMove)
+		}
+		for shard := range uint32(storagetest.Shards) {
+			if servers[1].Problem != nil && postgres.Home(owner, shard) == "pg2" {
+				wantError(t, late.Read(t.Context(), shard, nil, nil), postgres.ErrServer, "server pg2")
+			} else {
+				wantContents(t, late, shard, map[string]string{"k": "v"})
+			}
+		}
+	}
+	check("while pg2 is unavailable", 0)
+	must(t, late.Drain(t.Context(), "pg2"))
+	check("after its shards were planned for main", 4)
+	f.exec(t, 1, `UPDATE SCHEMA.server SET lost = ''`)
+	eventually(t, func() bool { return problem(t, late, "pg2") == nil })
+	check("when pg2 is back", 4)
+	f.exec(t, 0, `UPDATE SCHEMA.server SET lost = 'a test says so'`)
+	if servers, _, err := late.Status(t.Context()); err != nil || servers[1].Shards != 4 {
+		t.Errorf("the process still guesses while main is unavailable: %+v, %v", servers, err)
+	}
+}
+
+// testAddAfterRestore checks that the table of a server that is added to a restored store does not
+// contradict the others, and that a restored server is known to belong to a cluster.
+func testAddAfterRestore(t *testing.T, f farm) { //nolint:thelper // it is a test
+	from := original(t)
+	must(t, f.restore(t.Context(), from, 2, func(uint32) {}))
+	err := openSpread(t, f.fresh().options(nil)).Add(t.Context(), "other", f.url(1), allow)
+	wantError(t, err, postgres.ErrChange, "belongs to another cluster;")
+
+	s := openSpread(t, f.options(nil))
+	must(t, s.Add(t.Context(), "pg3", f.url(2), allow))
+	if servers, toMove, err := s.Status(t.Context()); err != nil || servers[1].Shards != storagetest.Shards/2 || toMove != 0 {
+		t.Errorf("status: %+v, %d to move, %v", servers, toMove, err)
+	}
+	f.exec(t, 1, `UPDATE SCHEMA.server SET lost = 'a test says so'`)
+	_, err = s.Accept(t.Context(), "pg2")
+	must(t, err)
+	eventually(t, func() bool { return problem(t, s, "pg2") == nil })
+	for shard := range uint32(storagetest.Shards) {
+		wantContents(t, s, shard, contents(t, from, shard))
+	}
+}

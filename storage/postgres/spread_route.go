@@ -21,7 +21,23 @@ func (s *Spread) home(shard uint32) *server {
 	if int(shard) >= len(s.places) {
 		return s.view.Load().servers[0]
 	}
-	return s.places[shard].home.Load()
+	p := &s.places[shard]
+	if p.untraced.Load() {
+		return s.view.Load().guess(shard)
+	}
+	return p.home.Load()
+}
+
+// guess returns the likely home of a shard whose last known home was removed. A server that is up would
+// have claimed the shard in its last probe, so guess prefers the servers that are down, and among equals
+// the planned home. A wrong guess is harmless, because only the home has the shard's row.
+func (w *view) guess(shard uint32) *server {
+	down := func(v *server) bool { return v.problem() != nil }
+	planned := w.named(w.list.Homes[shard])
+	if i := slices.IndexFunc(w.servers, down); i >= 0 && !down(planned) {
+		return w.servers[i]
+	}
+	return planned
 }
 
 func isRowError(err error) bool {

@@ -304,7 +304,11 @@ func (v *server) exchange(ctx context.Context, store *Store, conn *pgx.Conn) err
 		return err
 	}
 	for _, h := range homes {
-		s.places[h.Shard].learn(h.Generation, w.named(h.Home))
+		if w.list.isRemoved(h.Home) {
+			s.places[h.Shard].learnRemoved(h.Generation)
+		} else {
+			s.places[h.Shard].learn(h.Generation, w.named(h.Home))
+		}
 	}
 	v.homesRead = state
 	v.homes.Store(&homes)
