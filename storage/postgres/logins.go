@@ -111,7 +111,7 @@ var advices = []struct{ words, advice string }{
 	{"requires a valid client certificate", "set PGSSLCERT and PGSSLKEY to the node's certificate and key"},
 	{"certificate authentication failed", "the node's certificate must be issued for the role, or be mapped to it in pg_ident.conf"},
 	{"no pg_hba.conf entry", "add a line for this role and address to pg_hba.conf, or set sslmode to match that file"},
-	{"server refused TLS connection", "set ssl = on in postgresql.conf, or use another sslmode in the URL"},
+	{refusedTLS, "set ssl = on in postgresql.conf, or use another sslmode in the URL"},
 	{"signed by unknown authority", "set PGSSLROOTCERT to the certificate authority that issued the server's certificate"},
 	{"certificate is valid for", "use a host name in the URL that the server's certificate is valid for"},
 	{"doesn't contain any IP SANs", "use a host name in the URL that the server's certificate is valid for"},
@@ -129,7 +129,7 @@ func loginAdvice(err error) string {
 	}
 	failed, ok := errors.AsType[*pgconn.ConnectError](err)
 	switch {
-	case ok && failed.Config.TLSConfig != nil && strings.Contains(err.Error(), hungUp):
+	case ok && failed.Config.TLSConfig != nil && strings.Contains(err.Error(), hungUp) && !strings.Contains(failed.Error(), refusedTLS):
 		return wrongCertificate
 	case !strings.HasPrefix(sqlState(err), classBadLogin):
 		return ""

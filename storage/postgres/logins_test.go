@@ -194,6 +194,7 @@ func TestLoginsThatFail(t *testing.T) {
 	}{
 		"no password":            {g.url("passfile", g.file("none")), postgres.ErrDenied, "PGPASSFILE"},
 		"wrong password":         {g.url("passfile", g.file("wrong")), postgres.ErrDenied, "ALTER ROLE"},
+		"password, maybe TLS":    {g.url("sslmode", "allow", "sslrootcert", "", "passfile", g.file("wrong")), postgres.ErrDenied, "ALTER ROLE"},
 		"expired password":       {g.url("user", "old", "passfile", g.file("wrong")), postgres.ErrDenied, "expired"},
 		"wrong authority":        {g.url("sslrootcert", g.file("ca-other.crt")), postgres.ErrUnavailable, "PGSSLROOTCERT"},
 		"no authority":           {g.url("sslrootcert", g.file("none")), postgres.ErrURL, g.file("none")},

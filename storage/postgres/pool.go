@@ -63,7 +63,7 @@ func (p *pool) Acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	for {
 		current := p.current.Load()
 		if conn, err := current.Acquire(ctx); err == nil || p.current.Load() == current {
-			return conn, err
+			return conn, condense(err)
 		}
 	}
 }

@@ -202,7 +202,7 @@ func (s *Store) attemptOn(caller context.Context, from connSource, f func(ctx co
 	ctx, cancel := context.WithTimeout(caller, s.options.Timeout)
 	defer cancel()
 	conn, err := from.Acquire(ctx)
-	if err != nil {
+	if err = condense(err); err != nil {
 		s.logins.failed(ctx, err)
 		return err
 	}
@@ -243,7 +243,7 @@ func (s *Store) dial(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error
 		return nil, err
 	}
 	conn, err := pgx.ConnectConfig(ctx, cfg)
-	if err != nil {
+	if err = condense(err); err != nil {
 		s.logins.failed(ctx, err)
 	}
 	return conn, err
