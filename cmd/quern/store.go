@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"text/tabwriter"
 	"time"
 
@@ -60,7 +61,8 @@ type storeResult struct {
 type storeServer struct {
 	Server string `json:"server"`
 	URL    string `json:"url"`
-	// State is "up", "draining", "drained" or "down".
+	// State is "up", "draining", "drained" or "unavailable". An unavailable server is down, or the node
+	// refuses to use it; Problem has the reason.
 	State   string `json:"state"`
 	Shards  uint32 `json:"shards"`
 	Planned uint32 `json:"shards_planned"`
@@ -84,30 +86,42 @@ func (k *storeAddCommand) Run(ctx context.Context, a *app) error {
 		return cli.Usagef("the URL contains a password, which would be stored; put the password in the PGPASSFILE file of every node")
 	}
 	return k.changeStore(ctx, a, &quernv1.StoreServiceChangeRequest{Action: "add", Server: k.Server, Url: k.URL}, 0,
-		"To give "+k.Server+" its share of the shards, run quern store balance --wait.")
+		fixedHint("To give "+k.Server+" its share of the shards, run quern store balance --wait."))
 }
 
 // Run balances the shards.
 func (k *storeBalanceCommand) Run(ctx context.Context, a *app) error {
-	return k.changeStore(ctx, a, &quernv1.StoreServiceChangeRequest{Action: "balance"}, k.Wait, "")
+	return k.changeStore(ctx, a, &quernv1.StoreServiceChangeRequest{Action: "balance"}, k.Wait, fixedHint(""))
 }
 
 // Run moves a server's shards to other servers.
 func (k *storeDrainCommand) Run(ctx context.Context, a *app) error {
-	return k.changeStore(ctx, a, &quernv1.StoreServiceChangeRequest{Action: "drain", Server: k.Server}, k.Wait,
-		"When "+k.Server+" is drained, run quern store remove "+k.Server+".")
+	return k.changeStore(ctx, a, &quernv1.StoreServiceChangeRequest{Action: "drain", Server: k.Server}, k.Wait, k.hint)
+}
+
+// hint returns the next step of a drain.
+func (k *storeDrainCommand) hint(r storeResult) string {
+	if slices.ContainsFunc(r.Servers, func(v storeServer) bool { return v.Server == k.Server && v.Shards == 0 }) {
+		return k.Server + " has no shards. To take it out of the store, run quern store remove " + k.Server + "."
+	}
+	return "When " + k.Server + " is drained, run quern store remove " + k.Server + "."
 }
 
 // Run removes a server.
 func (k *storeRemoveCommand) Run(ctx context.Context, a *app) error {
 	return k.changeStore(ctx, a, &quernv1.StoreServiceChangeRequest{Action: "remove", Server: k.Server}, 0,
-		"Before you switch "+k.Server+" off, make sure that the --store of every node names another server.")
+		fixedHint("Before you switch "+k.Server+" off, make sure that the --store of every node names another server."))
 }
 
 // Run accepts a server's lost commits.
 func (k *storeAcceptCommand) Run(ctx context.Context, a *app) error {
 	return k.changeStore(ctx, a, &quernv1.StoreServiceChangeRequest{Action: "accept", Server: k.Server}, 0,
-		"The shards of "+k.Server+" continue without the commits that it has lost.")
+		fixedHint("The shards of "+k.Server+" continue without the commits that it has lost."))
+}
+
+// fixedHint returns a hint that does not depend on the state of the servers.
+func fixedHint(text string) func(storeResult) string {
+	return func(storeResult) string { return text }
 }
 
 // storeChecks is the time that a change may need, in addition to --timeout, to find out that servers
@@ -115,7 +129,7 @@ func (k *storeAcceptCommand) Run(ctx context.Context, a *app) error {
 const storeChecks = 20 * time.Second
 
 // changeStore makes a change, waits for the moves unless wait is 0, and prints the servers and a hint.
-func (r *remote) changeStore(ctx context.Context, a *app, in *quernv1.StoreServiceChangeRequest, wait optionalDuration, hint string) error {
+func (r *remote) changeStore(ctx context.Context, a *app, in *quernv1.StoreServiceChangeRequest, wait optionalDuration, hintFor func(storeResult) string) error {
 	return r.within(ctx, a, storeChecks+time.Duration(wait), client.Options{Unary: true}, func(ctx context.Context, c connection) error {
 		out, err := c.ChangeStore(ctx, in)
 		if err != nil {
@@ -131,6 +145,7 @@ func (r *remote) changeStore(ctx context.Context, a *app, in *quernv1.StoreServi
 			return err
 		}
 		result := storeResultOf(s)
+		hint := hintFor(result)
 		if result.IncompleteShards = out.GetIncompleteShards(); len(result.IncompleteShards) > 0 {
 			hint += fmt.Sprintf("\nThe move of shards %v to %s was lost, so some or all of their records may be missing.", result.IncompleteShards, in.GetServer())
 		}
@@ -173,7 +188,7 @@ func movesLeft(s *quernv1.StoreServiceStatusResponse) string {
 	var down []byte
 	for _, v := range s.GetServers() {
 		if v.GetProblem() != "" {
-			down = fmt.Appendf(down, "; %s is down", v.GetName())
+			down = fmt.Appendf(down, "; %s is unavailable", v.GetName())
 		} else {
 			copies += v.GetCopies()
 		}
@@ -194,7 +209,7 @@ func storeResultOf(s *quernv1.StoreServiceStatusResponse) storeResult {
 		state := "up"
 		switch {
 		case v.GetProblem() != "":
-			state = "down"
+			state = "unavailable"
 		case v.GetDraining() && v.GetShards() > 0:
 			state = "draining"
 		case v.GetDraining():

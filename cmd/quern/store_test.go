@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -31,6 +32,35 @@ func (m *moving) StoreStatus(context.Context) (*quernv1.StoreServiceStatusRespon
 	return s, nil
 }
 
+func (*moving) ChangeStore(context.Context, *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
+	return new(quernv1.StoreServiceChangeResponse), nil
+}
+
+// TestStoreDrainReports checks that the state of a server and the next step fit the server's status.
+func TestStoreDrainReports(t *testing.T) {
+	t.Parallel()
+	const wait, remove = "When pg3 is drained, run", "pg3 has no shards. To take it out of the store, run"
+	for _, c := range []struct {
+		shards               uint32
+		problem, state, hint string
+	}{
+		{2, "", "draining", wait},
+		{0, "", "drained", remove},
+		{2, "it may have lost commits", "unavailable", wait},
+		{0, "connection refused", "unavailable", remove},
+	} {
+		m := &moving{fakeConnection{newFake()}, []*quernv1.StoreServiceStatusResponse{{Servers: []*quernv1.StoreServer{
+			{Name: "pg2"}, {Name: "pg3", Draining: true, Shards: c.shards, Problem: c.problem},
+		}}}}
+		var out strings.Builder
+		a := &app{stdout: &out, stderr: &out, dial: func(context.Context, string, client.Options) (connection, error) { return m, nil }}
+		code := a.run(t.Context(), []string{"store", "drain", "pg3"})
+		if got := strings.Join(strings.Fields(out.String()), " "); code != exitDone || !strings.Contains(got, "pg3 "+c.state) || !strings.Contains(got, c.hint) {
+			t.Errorf("%+v: exit code %d: %s", c, code, out.String())
+		}
+	}
+}
+
 // TestStoreWaits checks that --wait prints the progress, outlasts a lost node, and returns when the shards
 // have moved and their old copies are gone.
 func TestStoreWaits(t *testing.T) {
@@ -43,13 +73,13 @@ func TestStoreWaits(t *testing.T) {
 		a := &app{stderr: &told}
 		m := &moving{states: []*quernv1.StoreServiceStatusResponse{state(2, 0, ""), state(2, 0, ""), nil, state(1, 0, "x"), state(0, 1, ""), state(0, 0, "")}}
 		_, err := a.awaitMoves(t.Context(), m, time.Hour)
-		for _, want := range []string{"shards left to move: 2\n", "the node is stopping\n", "shards left to move: 1; pg2 is down\nold copies left to delete: 1\n"} {
+		for _, want := range []string{"shards left to move: 2\n", "the node is stopping\n", "shards left to move: 1; pg2 is unavailable\nold copies left to delete: 1\n"} {
 			if err != nil || strings.Count(told.String(), want) != 1 {
 				t.Errorf("it printed %q and returned %v, want %q once", told.String(), err, want)
 			}
 		}
 		_, err = a.awaitMoves(t.Context(), &moving{states: []*quernv1.StoreServiceStatusResponse{state(1, 0, "x")}}, time.Minute)
-		if !errors.Is(err, failure.DeadlineExceeded) || !strings.Contains(err.Error(), "the moves continue: shards left to move: 1; pg2 is down") {
+		if !errors.Is(err, failure.DeadlineExceeded) || !strings.Contains(err.Error(), "the moves continue: shards left to move: 1; pg2 is unavailable") {
 			t.Errorf("after the time is over: %v", err)
 		}
 	})
