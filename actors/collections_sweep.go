@@ -113,7 +113,7 @@ func (cs *collections) sweepStep(found *entries.Garbage, err error) {
 	s, sw := cs.shard, &cs.sweep
 	sw.phase = sweepIdle
 	if err != nil {
-		s.rt.log.Warn("cannot read deleted entries to free their space; retrying", slog.Any("shard", s.id), slog.Any("err", err))
+		s.logFailedRead("cannot read deleted entries to free their space; retrying", err)
 	}
 	if err != nil || !s.ownership.is(serving) {
 		sw.retryAt.Store(s.now() + sweepRetry)

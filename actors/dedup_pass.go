@@ -2,7 +2,6 @@ package actors
 
 import (
 	"context"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -204,7 +203,7 @@ func (d *dedup) pageArrived(page *resultPage) {
 	case t.grain.is(dropped):
 		d.abandonPass(t)
 	case page.err != nil:
-		s.rt.log.Warn("cannot read the results of idempotency keys", slog.Any("shard", s.id), slog.Any("err", page.err))
+		s.logFailedRead("cannot read the results of idempotency keys", page.err)
 		d.abandonPass(t)
 	case !usable || !s.ownership.is(serving):
 		d.requestPage(t)

@@ -3,6 +3,7 @@ package actors
 import (
 	"context"
 	"errors"
+	"log/slog"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -64,4 +65,11 @@ func (l *lanes) wait() {
 func reported(err error) bool {
 	var logged interface{ Logged() bool }
 	return errors.As(err, &logged) && logged.Logged()
+}
+
+// logFailedRead logs a failed read of the shard's records, unless the store has reported the cause.
+func (s *shard) logFailedRead(message string, err error) {
+	if !reported(err) {
+		s.rt.log.Warn(message, slog.Any("shard", s.id), slog.Any("err", err)) //nolint:sloglint // all callers pass constants
+	}
 }

@@ -4,14 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains/counter"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -120,4 +125,49 @@ func TestServedShardDoesNotHoldUpOtherLanes(t *testing.T) {
 			t.Errorf("when the server is back: %+v, %v", raised, err)
 		}
 	})
+}
+
+// An outage is a store error that says whether the store has logged it.
+type outage bool
+
+func (outage) Error() string  { return "the server is down" }
+func (o outage) Logged() bool { return bool(o) }
+
+// unscannable is a store whose scans fail, except for those of the outbox, which tasks wait for.
+type unscannable struct {
+	*faultStore
+
+	err error
+}
+
+func (u unscannable) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	if from[0] == record.TableOutbox {
+		return u.faultStore.Scan(ctx, shard, from, to, yield)
+	}
+	return u.err
+}
+
+// busyCounter is a kind that makes every shard read its task queue.
+type busyCounter struct{ counter.Kind }
+
+func (busyCounter) HasTasks() bool        { return true }
+func (busyCounter) Task(string) kind.Task { return nil }
+
+// TestOutageIsNotLoggedByShards checks that shards log a failed read only if the store has not logged its cause.
+func TestOutageIsNotLoggedByShards(t *testing.T) {
+	t.Parallel()
+	for _, logged := range []bool{false, true} {
+		var log strings.Builder
+		synctest.Test(t, func(t *testing.T) {
+			newRig(t, unscannable{newFaultStore(), outage(logged)}, func(c *actors.Config) {
+				c.Kinds, c.Logger = []actors.Kind{busyCounter{}}, slog.New(slog.NewTextHandler(&log, nil))
+			})
+			time.Sleep(2 * time.Second)
+		})
+		for _, message := range []string{"cannot read the task queue", "cannot read timers"} {
+			if strings.Contains(log.String(), message) == logged {
+				t.Errorf("%q with Logged() = %t: the log is %.500s", message, logged, log.String())
+			}
+		}
+	}
 }

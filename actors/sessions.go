@@ -3,7 +3,6 @@ package actors
 import (
 	"context"
 	"crypto/rand"
-	"log/slog"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/session"
@@ -197,7 +196,7 @@ func (ss *sessions) finishCount(round uint64, ids []string, err error) {
 	ss.counting = false
 	switch {
 	case err != nil:
-		s.rt.log.Warn("cannot count sessions", slog.Any("shard", s.id), slog.Any("err", err))
+		s.logFailedRead("cannot count sessions", err)
 		s.failAll(&ss.openers, unreadable(err))
 	case round == ss.round:
 		ss.counted, ss.open = true, len(ids)

@@ -127,7 +127,7 @@ func (ts *tasks) readPage() {
 		return func() {
 			switch q.reading = false; {
 			case err != nil:
-				s.rt.log.WarnContext(ctx, "cannot read the task queue; retrying", slog.Any("shard", s.id), slog.Any("err", err))
+				s.logFailedRead("cannot read the task queue; retrying", err)
 				ts.rescan()
 			case len(page) > 0 && q.cursor == after: // a rescan may have reset the cursor
 				q.page, q.cursor, q.more = append(q.page, page...), page[len(page)-1].Ticket, q.more || len(page) == taskPage

@@ -209,9 +209,7 @@ func (ts *timers) swept(page timerPage, err error) {
 	}
 	ts.inProgress = false
 	if err != nil {
-		if !reported(err) {
-			s.rt.log.Warn("cannot read timers", slog.Any("shard", s.id), slog.Any("err", err))
-		}
+		s.logFailedRead("cannot read timers", err)
 		ts.again() // retry on the sweeper's next tick
 		return
 	}
