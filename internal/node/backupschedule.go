@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -250,9 +251,12 @@ func backupFindings(nodes []*quernv1.ClusterNode) (found []*quernv1.Finding) {
 	for _, n := range nodes {
 		every = max(every, n.GetBackups().GetEverySeconds())
 		if why := n.GetBackups().GetError(); why != "" {
+			remedy := "Check the target (--backup-dir) and its credentials."
+			if strings.Contains(why, backup.ErrBusy.Error()) { // other nodes report only the text of their errors
+				remedy = "Wait until the other process has finished. If that process is frozen, resume it or stop it."
+			}
 			found = append(found, &quernv1.Finding{
-				Nodes: []string{n.GetNode()}, What: "backups fail: " + why,
-				Remedy: "Check the target (--backup-dir) and its credentials. Existing backups are not affected.",
+				Nodes: []string{n.GetNode()}, What: "backups fail: " + why, Remedy: remedy + " Existing backups are not affected.",
 			})
 		}
 	}

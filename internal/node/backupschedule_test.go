@@ -191,3 +191,17 @@ func TestBadBackupSettings(t *testing.T) {
 		t.Errorf("plain text in secure mode: %v", err)
 	}
 }
+
+// TestRemedyForFailedBackups checks that the advice for a failed backup fits its cause.
+func TestRemedyForFailedBackups(t *testing.T) {
+	t.Parallel()
+	for why, want := range map[string]string{
+		backup.ErrBusy.Error() + " to /backups": "If that process is frozen",
+		"backup: /backups is not writable":      "Check the target",
+	} {
+		found := backupFindings([]*quernv1.ClusterNode{{Backups: &quernv1.BackupStatus{Error: why}}})
+		if len(found) != 1 || !strings.Contains(found[0].GetRemedy(), want) {
+			t.Errorf("%s: got %v, want %q", why, found, want)
+		}
+	}
+}

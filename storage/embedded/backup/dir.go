@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"syscall"
 	"time"
 
@@ -35,13 +36,26 @@ type storedFile struct {
 	dir string
 }
 
-// lockDir keeps other writers out of a directory of backups.
+// ErrBusy means that another process holds the lock of the directory of backups.
+var ErrBusy = errors.New("backup: another process is writing a backup")
+
+// lockDir keeps other writers out of a directory of backups. It returns ErrBusy if there is one already.
 func lockDir(fsys vfs.FS, dir string) (io.Closer, error) {
 	lock, err := fsys.Lock(fsys.PathJoin(dir, lockFile))
-	if err != nil {
-		return nil, fmt.Errorf("backup: %s is in use, or not writable: %w", dir, err)
+	if err == nil {
+		return lock, nil
 	}
-	return lock, nil
+	if _, ok := errors.AsType[*fs.PathError](err); ok { // the lock file could not be created
+		return nil, fmt.Errorf("backup: %s is not writable: %w", dir, err)
+	}
+	if !errors.Is(err, syscall.EAGAIN) && !errors.Is(err, syscall.EACCES) { // POSIX allows either for a lock that is held
+		return nil, fmt.Errorf("backup: lock %s: %w", dir, err)
+	}
+	// The manifest is only a hint, because the holder may not have replaced that of an interrupted backup yet.
+	if l, err := readList(fsys, fsys.PathJoin(dir, unfinished)); err == nil && l.Node != "" {
+		return nil, fmt.Errorf("%w to %s; the unfinished backup there is from node %s", ErrBusy, dir, l.Node)
+	}
+	return nil, fmt.Errorf("%w to %s", ErrBusy, dir)
 }
 
 func writeDir(ctx context.Context, common *writer) (_ *Backup, err error) {

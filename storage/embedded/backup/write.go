@@ -98,8 +98,8 @@ func (e *entry) table() table { return table{e.Name, e.Bytes, e.Changed} }
 
 // Write backs up a running store. It returns the backup and the number of bytes that earlier
 // backups did not contain. If Write fails or ctx ends, the next call reuses the files written so
-// far. Write never changes or deletes another backup. It returns ErrOther, the context's error, or
-// an error from Store.Snapshot, the file system or the bucket.
+// far. Write never changes or deletes another backup. It returns ErrOther, ErrBusy, the context's
+// error, or an error from Store.Snapshot, the file system or the bucket.
 func Write(ctx context.Context, s Store, o Options) (_ *Backup, added int64, err error) {
 	w := &writer{Options: o.withDefaults(), store: s, header: o.headerOf(s.Info())}
 	write := writeDir
