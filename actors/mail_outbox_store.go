@@ -78,7 +78,9 @@ func (o *outbox) install(found storedOutbox, err error) {
 	s := o.shard
 	o.reading = false
 	if err != nil {
-		s.rt.log.Error("cannot read the outbox; retrying", slog.Any("shard", s.id), slog.Any("err", err))
+		if !reported(err) {
+			s.rt.log.Error("cannot read the outbox; retrying", slog.Any("shard", s.id), slog.Any("err", err))
+		}
 		s.failAll(&o.loadWaiters, unreadable(err))
 		o.retryAt.Store(int64(time.Since(clockOrigin) + time.Second))
 		return
