@@ -110,12 +110,14 @@ func (r *Runtime) scanKind(name string) (scan.Kind, error) {
 }
 
 // prepareScan waits until a scan will see every write that has been acknowledged. No wait is needed
-// with a durable store, which already has those writes. Nor is a wait needed if the records are
+// with a durable store, unless it reads from a replica. Nor is a wait needed if the records are
 // read from the shards' owners, because an owner commits before it responds.
 func (r *Runtime) prepareScan(ctx context.Context) error {
-	switch {
+	switch replica, lags := r.store.(storage.Lagging); {
 	case r.stopping.Load():
 		return errStopping
+	case lags:
+		return scanError(ctx, replica.CatchUp(ctx))
 	case r.gated || r.scattered():
 		return nil
 	default:

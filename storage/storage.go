@@ -62,6 +62,15 @@ type Witness interface {
 	Confirm(ctx context.Context, epochs []ShardEpoch) []Verdict
 }
 
+// Lagging is a Store that reads from a local replica. Its reads of a shard that this process has raised
+// do not wait for the replica, so they can miss the commits of a later owner.
+type Lagging interface {
+	Store
+
+	// CatchUp waits until reads see every commit that any process acknowledged before the call.
+	CatchUp(ctx context.Context) error
+}
+
 // Laned is a Store whose shards are on several servers, which are slow or fail independently. Each
 // server is a lane, and the commits of one lane should not wait for those of another.
 type Laned interface {

@@ -19,6 +19,7 @@ type renewable struct {
 
 var _ interface {
 	storage.Witness
+	storage.Lagging
 	backup.Store
 	clocked
 } = (*renewable)(nil)
@@ -58,6 +59,9 @@ func (r *renewable) Close(ctx context.Context) error { return r.Load().Close(ctx
 func (r *renewable) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
 	return r.Load().Confirm(ctx, epochs)
 }
+
+// CatchUp implements storage.Lagging.
+func (r *renewable) CatchUp(ctx context.Context) error { return r.Load().CatchUp(ctx) }
 
 // Snapshot implements backup.Store.
 func (r *renewable) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {

@@ -194,6 +194,19 @@ func (s *Store) propose(ctx context.Context, p *proposal) (o outcome, unclear bo
 	}
 }
 
+// CatchUp implements storage.Lagging. It is like Ready, but has the same timeout as a read.
+func (s *Store) CatchUp(ctx context.Context) error {
+	ctx, end, err := s.begin(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	if err := s.group.barrier(ctx); err != nil {
+		return fmt.Errorf("replicated: catch up: %w", err)
+	}
+	return nil
+}
+
 // Ready waits, as long as ctx allows, until this replica has every entry that was committed at the
 // time of the call. A new replica has then caught up and may own shards.
 func (s *Store) Ready(ctx context.Context) error {
