@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/fanout"
@@ -52,8 +51,8 @@ type mail struct {
 	// unloaded is dirty or committing while a grain that could not be loaded has messages that are not
 	// durable yet. No load may start until they are, because the load would miss them.
 	unloaded grainFlags
-	// moved holds the timers for which moveInbox has been called.
-	moved map[record.TimerKey]bool
+	// moves is nil until moveInbox is called, and after a rollback.
+	moves *aliasMoves
 	// resting lists the idle inboxes that may be dropped from memory, oldest first. restingNext is
 	// when the first of those inboxes is checked, by the shard's clock, or 0 if the list is empty.
 	// The sweeper reads restingNext.
@@ -90,7 +89,7 @@ func (ml *mail) committed() {
 
 // rollback discards the changes that do not belong to a resident grain.
 func (ml *mail) rollback() {
-	ml.loose, ml.overdue, ml.unloaded, ml.moved, ml.failureChanges = nil, nil, 0, nil, nil
+	ml.loose, ml.overdue, ml.unloaded, ml.moves, ml.failureChanges = nil, nil, 0, nil, nil
 }
 
 // reset cancels any pending survey of the inboxes; see mail_survey.go.

@@ -1,10 +1,8 @@
 package actors
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -233,38 +231,4 @@ func (r *Runtime) scanInbox(ctx context.Context, shard uint32, kind, key string)
 		return broken == nil
 	})
 	return messages, broken, err
-}
-
-// moveInbox redelivers messages that were stored under an alias of their kind rather than under the
-// kind's stored name. Such messages come from a node that does not know the kind, because that node
-// stores messages under the name that the sender used.
-func (ml *mail) moveInbox(t record.TimerKey) {
-	s := ml.shard
-	if ml.moved == nil {
-		ml.moved = make(map[record.TimerKey]bool)
-	}
-	if ml.moved[t] {
-		return
-	}
-	ml.moved[t] = true
-	s.activation.readStore(func(ctx context.Context) func() {
-		ctx, cancel := context.WithTimeout(ctx, readTimeout)
-		defer cancel()
-		messages, broken, err := s.rt.scanInbox(ctx, s.id, t.Kind, t.Key)
-		return func() {
-			if !s.ownership.is(serving) && !s.ownership.is(frozen) {
-				return
-			}
-			if err := cmp.Or(err, broken); err != nil {
-				s.rt.log.ErrorContext(ctx, "cannot read messages", slog.String("kind", t.Kind), slog.String("key", t.Key), slog.Any("err", err))
-				delete(ml.moved, t)
-				return
-			}
-			s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
-			for _, msg := range messages {
-				s.gate.deleteRecord(record.AppendMailKey(nil, t.Kind, t.Key, msg.number))
-				ml.deliver(msg.forward(), nil) //nolint:contextcheck // a turn has no context
-			}
-		}
-	})
 }

@@ -332,3 +332,41 @@ func TestInboxWithoutTimer(t *testing.T) {
 		})
 	})
 }
+
+// TestRenamedKindTakesEachMessageOnce checks the messages that a node stores under a name that it does not
+// know. Each of them gives the inbox another timer.
+func TestRenamedKindTakesEachMessageOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStore()
+		take, got := grains.Write[int, struct{}]("Box", "Old"), grains.Read[struct{}, []int]("Box", "Got")
+		relay := grains.Write[int, struct{}]("Inbox", "Relay")
+		old := newLeased(t, store, withInboxes(t, grains.OnWrite(relay, func(_ *inbox, t *grains.Turn, n int) (none struct{}, err error) {
+			take.Send(t, "{s}bob", n)
+			return none, nil
+		})))
+		old.serve(t, "{s}ann", 1, time.Hour)
+		for n := range 3 {
+			if _, err := relay.Call(t.Context(), old, "{s}ann", n); err != nil {
+				t.Fatal(err)
+			}
+			pass(time.Second)
+		}
+		old.Revoke(old.shardOf("{s}ann"), 1)
+		kinds, err := grains.Engines([]*grains.Kind{grains.New("Box", grains.OnWrite(take, (*inbox).take), grains.OnRead(got, (*inbox).got)).StoredAs("Inbox")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		renamed := newLeased(t, store, func(c *actors.Config) { c.Kinds = kinds })
+		hold := make(chan struct{})
+		store.set(func(f *faultStore) { f.hold = hold })
+		renamed.serve(t, "{s}ann", 2, time.Hour)
+		pass(time.Second) // all reads end before the first commit
+		store.set(func(f *faultStore) { f.hold = nil })
+		close(hold)
+		pass(time.Second)
+		if numbers, err := got.Call(t.Context(), renamed, "{s}bob", struct{}{}); err != nil || !slices.Equal(numbers, []int{0, 1, 2}) {
+			t.Errorf("the messages %v arrived, want [0 1 2]: %v", numbers, err)
+		}
+	})
+}
