@@ -52,7 +52,7 @@ func TestFirstServerWaitsForUpgrade(t *testing.T) {
 		s, err := n2.StoreStatus(ctx, nil)
 		return err == nil && s.GetServers()[1].GetShards() == n2.Shards()
 	})
-	if _, err := n2.Backup(ctx, t.TempDir()); err == nil || !strings.Contains(err.Error(), "several PostgreSQL servers") {
-		t.Errorf("backup: %v", err)
+	if made, err := n2.Backup(ctx, t.TempDir()); err != nil || made.Bytes == 0 {
+		t.Errorf("backup: %+v, %v", made, err)
 	}
 }
