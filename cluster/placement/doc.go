@@ -34,7 +34,7 @@
 // members shards on at most ceil(D/N)+1 of them. A member then makes fewer and larger commits, and
 // needs fewer connections. The limit is raised if no assignment is found for it, which can happen
 // if the servers have unequal numbers of shards that are not on cordoned members. With at most two
-// servers, or at most one active member, the result is that of Next.
+// servers, or at most one active member, the result is the same as with Next.
 //
 // The properties above still hold, except that a change can move more shards than balance alone
 // requires. For example, a new member may not take a shard from every other member, so some members

@@ -18,33 +18,33 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// A swamp forwards TCP connections to a server. While the swamp hangs, it accepts connections but forwards
-// nothing. Connections that existed during a hang stay silent forever, as if a standby had taken over
-// the address of a frozen machine.
-type swamp struct {
+// A hangingProxy forwards TCP connections to a server. While the proxy hangs, it accepts connections but
+// forwards nothing. Connections that existed during a hang stay silent forever, as if a standby had taken
+// over the address of a frozen machine.
+type hangingProxy struct {
 	url string
 	// era is odd during a hang. A connection works only in the era in which it was made.
 	era atomic.Int64
 }
 
-// eraWriter discards what is written once the era has ended.
-type eraWriter struct {
+// gatedWriter discards its input if the function works returns false.
+type gatedWriter struct {
 	to    io.Writer
 	works func() bool
 }
 
-func (w eraWriter) Write(p []byte) (int, error) {
+func (w gatedWriter) Write(p []byte) (int, error) {
 	if !w.works() {
 		return len(p), nil
 	}
 	return w.to.Write(p)
 }
 
-func startSwamp(t *testing.T, server *pgproc.Server) *swamp {
+func startHangingProxy(t *testing.T, server *pgproc.Server) *hangingProxy {
 	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // loopback
 	must(t, err)
-	s := &swamp{url: "postgres://" + pgproc.Role + "@" + lis.Addr().String() + "/" + pgproc.Role + "?sslmode=disable"}
+	s := &hangingProxy{url: "postgres://" + pgproc.Role + "@" + lis.Addr().String() + "/" + pgproc.Role + "?sslmode=disable"}
 	var running sync.WaitGroup
 	carry := func(near net.Conn) {
 		defer near.Close()
@@ -55,10 +55,10 @@ func startSwamp(t *testing.T, server *pgproc.Server) *swamp {
 		era := s.era.Load()
 		works := func() bool { return era%2 == 0 && s.era.Load() == era }
 		running.Go(func() {
-			_, _ = io.Copy(eraWriter{far, works}, near)
+			_, _ = io.Copy(gatedWriter{far, works}, near)
 			_ = far.Close()
 		})
-		if _, _ = io.Copy(eraWriter{near, works}, far); !works() {
+		if _, _ = io.Copy(gatedWriter{near, works}, far); !works() {
 			<-t.Context().Done()
 		}
 	}
@@ -88,7 +88,7 @@ func TestServerHangs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := newFarm(t, 2)
-			s := startSwamp(t, f.servers[1])
+			s := startHangingProxy(t, f.servers[1])
 			testHang(t, f, s.url+"&pool_max_conns=24&schema="+f.schema, busy, func() func() {
 				s.era.Add(1)
 				return func() { s.era.Add(1) }

@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// This file has what is special about the plans with a large cluster.
+// This file holds the faults and checks that only plans with a large cluster use.
 
 const (
 	// A large cluster starts with at least largeNodes nodes, which is the size from which the

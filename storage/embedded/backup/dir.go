@@ -51,7 +51,7 @@ func lockDir(fsys vfs.FS, dir string) (io.Closer, error) {
 	if !errors.Is(err, syscall.EAGAIN) && !errors.Is(err, syscall.EACCES) { // POSIX allows either for a lock that is held
 		return nil, fmt.Errorf("backup: lock %s: %w", dir, err)
 	}
-	// The manifest is only a hint, because the holder may not have replaced that of an interrupted backup yet.
+	// The manifest is only a hint, because it may still be the manifest of an interrupted backup.
 	if l, err := readList(fsys, fsys.PathJoin(dir, unfinished)); err == nil && l.Node != "" {
 		return nil, fmt.Errorf("%w to %s; the unfinished backup there is from node %s", ErrBusy, dir, l.Node)
 	}
