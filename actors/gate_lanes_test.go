@@ -127,6 +127,36 @@ func TestServedShardDoesNotHoldUpOtherLanes(t *testing.T) {
 	})
 }
 
+// TestRaiseBehindAnotherRaise requests an epoch while the raise to another epoch is still pending. The
+// result must be that of the second request, or the node would serve under an epoch that the store lacks.
+func TestRaiseBehindAnotherRaise(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		epoch, want uint64
+		ok          bool
+	}{{epoch: 7, want: 9}, {epoch: 9, want: 9, ok: true}, {epoch: 12, want: 12, ok: true}} {
+		synctest.Test(t, func(t *testing.T) {
+			store := lanedWitness{&lanedStore{faultStore: newFaultStore()}}
+			r := newLeased(t, store, func(c *actors.Config) { c.Witness = store })
+			r.serve(t, "down", 5, time.Hour)
+			synctest.Wait()
+			shard := r.shardOf("down")
+			store.apart.Store(shard)
+			store.down.Store(true)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			if raised, err := r.Raise(ctx, []storage.Raise{{Shard: shard, Epoch: 9, From: 5}}); err != nil || !raised[0].Unknown {
+				t.Fatalf("while the server is down: %+v, %v", raised, err)
+			}
+			store.down.Store(false)
+			raised, err := r.Raise(ctx, []storage.Raise{{Shard: shard, Epoch: c.epoch, From: 5}})
+			if err != nil || raised[0].OK != c.ok || raised[0].Epoch != c.want || r.epoch("down") != c.want {
+				t.Errorf("raise to %d: %+v, %v, and the shard has epoch %d; want OK=%t and epoch %d", c.epoch, raised, err, r.epoch("down"), c.ok, c.want)
+			}
+		})
+	}
+}
+
 // An outage is a store error that says whether the store has logged it.
 type outage bool
 

@@ -154,7 +154,13 @@ func (o *ownership) beginLiveRaise(q storage.Raise, notify func(*storage.Raised)
 	case o.phase != serving && o.phase != frozen || o.term == nil || o.term.isRevoked() || q.From < o.term.firstEpoch:
 		notify(nil)
 	case s.transitions.liveRaise != nil:
-		s.transitions.liveRaise.notify = append(s.transitions.liveRaise.notify, notify)
+		s.transitions.liveRaise.notify = append(s.transitions.liveRaise.notify, func(result *storage.Raised) {
+			if result != nil && result.OK && result.Epoch != q.Epoch {
+				o.beginLiveRaise(q, notify) // the pending raise was for another epoch
+			} else {
+				notify(result)
+			}
+		})
 	case o.epoch() >= q.Epoch:
 		notify(&storage.Raised{OK: o.epoch() == q.Epoch, Epoch: o.epoch(), Time: s.now()})
 	default:
