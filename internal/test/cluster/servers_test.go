@@ -143,6 +143,8 @@ func (b *bank) outage(t *testing.T, server *pgproc.Server) {
 	const window, floor = 8 * time.Second, 250 * time.Millisecond
 	b.t, b.load.t = t, t
 	b.load.begin()
+	hold(t, window) // the backlog of an earlier fault would inflate the baseline
+	calm := clusterproc.Now()
 	hold(t, window)
 	b.check(server.Kill())
 	killed := clusterproc.Now()
@@ -173,7 +175,7 @@ func (b *bank) outage(t *testing.T, server *pgproc.Server) {
 	if len(spared) != bankShards-21 {
 		t.Fatalf("%d shards committed while a server with 21 of %d shards was down", len(spared), bankShards)
 	}
-	before, during := p99(0, killed), p99(killed, back)
+	before, during := p99(calm, killed), p99(killed, back)
 	if t.Logf("p99 of writes to the other servers: before=%v during=%v", before, during); during > max(2*before, floor) {
 		t.Error("the p99 has more than doubled")
 	}
