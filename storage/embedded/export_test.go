@@ -1,5 +1,8 @@
 package embedded
 
+// MirrorTimeout limits each step of a mirror's update, and MirrorMemory is a mirror's TailBytes.
+const MirrorTimeout, MirrorMemory = mirrorTimeout, mirrorMemory
+
 // Hooks are the bugs that tests can inject.
 type Hooks struct {
 	SkipSync, ShowBeforeSync, DropBeforeFlush, Lenient, KeepOldTail bool

@@ -9,7 +9,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -149,4 +152,84 @@ func TestMirror(t *testing.T) {
 		t.Fatalf("a mirror makes its parent directory unusable: %v", err)
 	}
 	_ = s.Close(t.Context())
+}
+
+// A steppedRemote is a remote that calls a function between the steps of a mirror's update.
+type steppedRemote struct {
+	*remote
+
+	reached func(point string)
+}
+
+func (r steppedRemote) Cut(ctx context.Context, read func(context.Context, storage.Frozen) error) error {
+	return r.remote.Cut(ctx, func(ctx context.Context, f storage.Frozen) error {
+		scan := f.Scan
+		f.Scan = func(yield func(key, value []byte) bool) error {
+			r.reached(fmt.Sprint("scan ", f.Shard))
+			return scan(yield)
+		}
+		defer r.reached(fmt.Sprint("done ", f.Shard))
+		return read(ctx, f)
+	})
+}
+
+// TestMirrorTimeout breaks the disk before each step of an update. The mirror cannot recover, so the step
+// must give up instead of waiting for as long as the caller allows.
+func TestMirrorTimeout(t *testing.T) {
+	t.Parallel()
+	// Shard 0 starts a checkpoint, whose failure breaks the mirror in the background.
+	large := map[string]string{"k": strings.Repeat("x", embedded.MirrorMemory)}
+	for name, c := range map[string]struct {
+		breakAt string
+		second  map[string]string // the records of shard 1
+	}{
+		"raise":        {breakAt: "done 0"},
+		"page":         {breakAt: "scan 1", second: map[string]string{"k": "v"}},
+		"end of shard": {breakAt: "scan 1"},
+		"snapshot":     {breakAt: "done 1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithTimeout(t.Context(), 3*embedded.MirrorTimeout)
+				defer cancel()
+				fs, broken := newFaultFS(vfs.NewMem()), make(chan struct{})
+				o := embedded.Options{Dir: "/data", FS: fs, RetryMin: time.Minute, RetryMax: time.Minute}
+				o = o.WithHooks(embedded.Hooks{Reached: func(point string) {
+					if point == "states written" {
+						select {
+						case <-broken:
+						case <-ctx.Done():
+						}
+					}
+				}})
+				var start time.Time
+				r := steppedRemote{&remote{id: 1, shards: [2]map[string]string{large, c.second}}, func(point string) {
+					if point == c.breakAt {
+						fs.set(failManifest)
+						close(broken)
+						time.Sleep(time.Second) // the failure takes some virtual time to reach the store
+						start = time.Now()
+					}
+				}}
+				n, err := embedded.Mirror(ctx, r, o)
+				if err == nil {
+					t.Fatalf("the update has succeeded on a broken disk; close: %v", n.Close())
+				}
+				if took := time.Since(start); took != embedded.MirrorTimeout || !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, errDisk) {
+					t.Errorf("got %v after %v, want a timeout with the disk's error after %v", err, took, embedded.MirrorTimeout)
+				}
+				if strings.Contains(err.Error(), "embedded: snapshot") != (name == "snapshot") {
+					t.Errorf("another step has failed: %v", err)
+				}
+			})
+		})
+	}
+}
+
+// failManifest is a rule that fails every operation on Pebble's MANIFEST.
+func failManifest(_, path string) error {
+	if strings.Contains(path, "MANIFEST") {
+		return errDisk
+	}
+	return nil
 }

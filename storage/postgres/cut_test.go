@@ -27,6 +27,7 @@ func TestCutAndRestore(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, farm){
 		"one moment": testCutIsOneMoment, "between homes": testCutBetweenHomes, "blocked": testBlockedCut,
 		"lost commits": testCutOfLostCommits, "closed": testCloseEndsCut, "restore": testRestore, "bad restores": testBadRestores,
+		"older copy": testCutIgnoresOlderCopy, "renew": testRenew,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, all.fresh()) })
 	}
@@ -131,6 +132,38 @@ func testCutBetweenHomes(t *testing.T, f farm) { //nolint:thelper // it is a tes
 		all, err := readAll(t.Context(), s)
 		if want := map[string]string{"row": "7 at 99", "k": step}; err != nil || !maps.Equal(all[shard], want) {
 			t.Errorf("after the step %q: %v, %v; want %v", step, all[shard], err, want)
+		}
+	}
+}
+
+// testCutIgnoresOlderCopy takes a cut while a shard is between two servers, and the third server has an
+// older copy from an interrupted move. The cut must read the server that the shard has left last.
+func testCutIgnoresOlderCopy(t *testing.T, f farm) { //nolint:thelper // it is a test
+	var at string
+	s := f.grow(t, f.options(func(step string) error { return crashAt(at)(step) }))
+	for i, c := range []struct {
+		step  string // at which the move from main to pg2 is interrupted
+		older int    // the server that keeps the older copy
+	}{{"arrived", 0}, {"copied", 1}} {
+		shard := uint32(i)
+		raise(t, s, storage.Raise{Shard: shard, Epoch: 7})
+		wantCommit(t, s, batch(shard, 7, "k", "old"), storage.Done, nil)
+		at = c.step
+		wantError(t, postgres.Move(t.Context(), s, shard, "pg2"), errCrash, at)
+
+		raise(t, s, storage.Raise{Shard: shard, Epoch: 8})
+		b := batch(shard, 8, "k", "new")
+		b.Time = 99
+		wantCommit(t, s, b, storage.Done, nil)
+		at = "left"
+		wantError(t, postgres.Move(t.Context(), s, shard, "pg3"), errCrash, at)
+		if !f.is(t, c.older, fmt.Sprintf(`EXISTS (SELECT FROM SCHEMA.states WHERE shard = %d AND value = 'old')`, shard)) {
+			t.Fatalf("%s does not have the older copy", serverNames[c.older])
+		}
+
+		all, err := readAll(t.Context(), s)
+		if want := map[string]string{"row": "8 at 99", "k": "new"}; err != nil || !maps.Equal(all[shard], want) {
+			t.Errorf("with an older copy on %s: %v, %v; want %v", serverNames[c.older], all[shard], err, want)
 		}
 	}
 }
@@ -248,6 +281,28 @@ func testRestore(t *testing.T, f farm) { //nolint:thelper // it is a test
 			t.Errorf("the source is %q, and %q through an added server; other stores have %v", s.Source(), added.Source(), sources)
 		}
 		sources[s.Source()] = true
+	}
+}
+
+// testRenew checks that each Renew gives the store a new source with the same origin, whether a node or a
+// restore has created the store.
+func testRenew(t *testing.T, created farm) { //nolint:thelper // it is a test
+	restored := created.fresh()
+	must(t, restored.restore(t.Context(), memory.New(storagetest.Shards), 1, func(uint32) {}))
+	for _, f := range []farm{created, restored} {
+		first := openSpread(t, f.options(nil))
+		sources := map[postgres.Source]bool{first.Source(): true}
+		must(t, first.Close(t.Context()))
+		for range 2 {
+			s := open(t, postgres.Options{URL: f.url(0), Cluster: "blue"})
+			must(t, errors.Join(s.Renew(t.Context()), s.Close(t.Context())))
+			next := openSpread(t, f.options(nil))
+			if got, origin := next.Source(), first.Source().Origin(); sources[got] || got.Origin() != origin {
+				t.Errorf("the source is %q, want one with the origin %x that is not among %v", got, origin, sources)
+			}
+			sources[next.Source()] = true
+			must(t, next.Close(t.Context()))
+		}
 	}
 }
 

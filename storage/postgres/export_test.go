@@ -125,5 +125,13 @@ func Settle(ctx context.Context, s *Spread) {
 // Home returns the name of the server on which s looks for a shard.
 func Home(s *Spread, shard uint32) string { return s.home(shard).name }
 
+// RememberLaterTimeline changes the verdict that s formed while it opened, as if the server had been on a
+// later timeline then.
+func RememberLaterTimeline(s *Spread) {
+	t := *s.sole.trust.Load()
+	t.timeline += "0" // timelines are compared as text
+	s.sole.trust.Store(&t)
+}
+
 // NoteUnclear tells s that a commit had the verdict Unclear.
 func NoteUnclear(s *Spread, b storage.Batch) { s.places[b.Shard].committed(&b, storage.Unclear) }

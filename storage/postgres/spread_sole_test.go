@@ -158,6 +158,23 @@ func testAddAfterLoss(t *testing.T, all farm) { //nolint:thelper // it is a test
 	}
 }
 
+// testOpenClearsSole simulates a process that opens a store of several servers through a standby that was
+// promoted by mistake, and then reaches the real primary. The process must not judge the primary by the
+// standby's timeline, as it would with one server, because it would mark the primary as having lost commits.
+func testOpenClearsSole(t *testing.T, f farm) { //nolint:thelper // it is a test
+	first := f.grow(t, f.options(nil))
+	own(t, first, 1)
+	must(t, first.Close(t.Context()))
+	f.exec(t, 0, `UPDATE SCHEMA.server SET lost = 'it is the wrong standby'`)
+	s := openSpread(t, f.options(nil))
+	wantError(t, problem(t, s, "main"), postgres.ErrBackwards, "wrong standby")
+	postgres.RememberLaterTimeline(s)
+
+	f.exec(t, 0, `UPDATE SCHEMA.server SET lost = ''`)
+	must(t, problem(t, s, "main"))
+	wantContents(t, s, 1, map[string]string{"k": "v"})
+}
+
 // TestAddAfterAsynchronousFailover checks that the first Add does not hide a failover from a process whose
 // own commits have all survived it.
 func TestAddAfterAsynchronousFailover(t *testing.T) {

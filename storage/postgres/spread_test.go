@@ -191,7 +191,7 @@ func TestSpread(t *testing.T) {
 		"drain during a move": testDrainDuringMove, "restored": testRestoredServer,
 		"missing row": testMissingRow, "full pool": testFullPool, "obsolete home": testObsoleteHome,
 		"few connections": testFewConnections, "servers of shards": testServersOfShards, "add after a loss": testAddAfterLoss,
-		"removed home": testRemovedHome, "add after a restore": testAddAfterRestore,
+		"removed home": testRemovedHome, "add after a restore": testAddAfterRestore, "open clears sole": testOpenClearsSole,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
