@@ -224,15 +224,16 @@ func (n *snapshot) exec(ctx context.Context, statements string) error {
 	return n.call(ctx, func(ctx context.Context) error { return n.conn.PgConn().Exec(ctx, n.store.expand(statements)).Close() })
 }
 
-// begin connects and starts the transaction, without fixing its snapshot.
+// begin connects and starts the transaction, without fixing its snapshot. It does not take a connection from
+// the pool, which could not replace that connection while the server rejects logins.
 func (n *snapshot) begin(ctx context.Context) error {
-	return n.call(ctx, func(ctx context.Context) error {
-		pooled, err := n.store.pool.Acquire(ctx)
-		if err != nil {
-			n.store.logins.failed(ctx, err)
+	return n.call(ctx, func(ctx context.Context) (err error) {
+		if n.conn, err = n.store.dial(ctx, n.store.pool.Config().ConnConfig); err != nil {
 			return err
 		}
-		n.conn = pooled.Hijack()
+		if err := n.store.afterConnect(ctx, n.conn); err != nil {
+			return err
+		}
 		return n.store.checked(func(ctx context.Context, conn *pgx.Conn) error {
 			const statements = `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL idle_in_transaction_session_timeout = %d`
 			return conn.PgConn().Exec(ctx, fmt.Sprintf(statements, snapshotIdle.Milliseconds())).Close()

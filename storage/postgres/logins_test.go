@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/testcert"
@@ -92,6 +93,27 @@ func (l *lockedLog) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()
+}
+
+// TestCutWhileLoginsFail takes a cut while the server has a new password and the file does not. The cut must
+// leave the open connections to the commits, because the store cannot replace them.
+func TestCutWhileLoginsFail(t *testing.T) {
+	t.Parallel()
+	g := newGuarded(t)
+	s := open(t, postgres.Options{URL: g.url()})
+	defer func() { _ = s.Close(context.WithoutCancel(t.Context())) }()
+	raise(t, s, storage.Raise{Shard: 1, Epoch: 1})
+	admin(t, g.Server, `ALTER ROLE app PASSWORD 'second'`)
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond) // ends the cut's retries
+	defer cancel()
+	if _, err := readAll(ctx, s); err == nil {
+		t.Error("the cut has found a connection")
+	}
+	wantCommit(t, s, batch(1, 1, "k", "v"), storage.Done, nil)
+	g.password(t, "second")
+	if all, err := readAll(t.Context(), s); err != nil || all[1]["k"] != "v" {
+		t.Errorf("with the new password: %v, %v", all[1], err)
+	}
 }
 
 // TestReplacedLogins replaces the password and the certificates while a store commits and reads
