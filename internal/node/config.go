@@ -155,7 +155,7 @@ func (c Config) validate() error {
 	case c.Secure && (c.Access == "" || c.TLSCert == "" || c.AllowPlaintext):
 		return errors.New("secure mode requires an access file and a TLS certificate, and does not allow plaintext")
 	case c.Secure && c.postgres() && !c.postgresOptions().Secured():
-		return errors.New("secure mode requires TLS to PostgreSQL: add sslmode=verify-full to its URL, or set PGSSLMODE")
+		return errors.New("secure mode requires TLS to PostgreSQL, with a verified certificate: use sslmode=verify-full in its URL, or set PGSSLMODE")
 	case c.Secure && c.clustered() && !consul.Secured(c.Consul):
 		return errors.New("secure mode requires TLS to Consul unless the agent is on this machine: prefix its address with https://")
 	case c.Access != "" && c.clustered() && c.TLSCert == "":

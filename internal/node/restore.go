@@ -173,10 +173,10 @@ func RestoredPostgres(ctx context.Context, url string) (records int64, err error
 	if records, err = s.Check(ctx); err != nil {
 		return 0, err
 	}
-	if err := s.Renew(ctx); err != nil {
+	if err := revive(ctx, s); err != nil {
 		return 0, err
 	}
-	return records, revive(ctx, s)
+	return records, s.Renew(ctx)
 }
 
 // RestorePostgres restores a backup to empty PostgreSQL servers; see quern.RestorePostgres. The backup

@@ -131,16 +131,18 @@ func (s *Store) afterConnect(ctx context.Context, conn *pgx.Conn) error {
 	if err := s.share(ctx, conn); err != nil {
 		return err
 	}
-	known := s.cluster.Load()
-	if known == nil {
+	if !s.identified.Load() {
 		return nil // Open has yet to create or read the id
 	}
 	var id []byte
-	if err := conn.QueryRow(ctx, s.sql.clusterID).Scan(&id); err != nil {
+	var source Source
+	switch err := conn.QueryRow(ctx, s.sql.identity).Scan(&id, &source); {
+	case err != nil:
 		return fmt.Errorf("postgres: cluster id: %w", err)
-	}
-	if !bytes.Equal(id, known[:]) {
-		return fmt.Errorf("%w: the cluster id changed from %x to %x: the URL now leads to a different database", ErrOtherCluster, *known, id)
+	case !bytes.Equal(id, s.info.ClusterID[:]):
+		return fmt.Errorf("%w: the cluster id changed from %x to %x: the URL now leads to a different database", ErrOtherCluster, s.info.ClusterID, id)
+	case source != s.source:
+		return fmt.Errorf("%w: the URL now leads to another store: one of the two was restored from a backup", ErrOtherCluster)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func TestCutAndRestore(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, farm){
 		"one moment": testCutIsOneMoment, "between homes": testCutBetweenHomes, "blocked": testBlockedCut,
 		"lost commits": testCutOfLostCommits, "closed": testCloseEndsCut, "restore": testRestore, "bad restores": testBadRestores,
-		"older copy": testCutIgnoresOlderCopy, "renew": testRenew,
+		"older copy": testCutIgnoresOlderCopy, "renew": testRenew, "two copies": testCopiesStayApart,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, all.fresh()) })
 	}
@@ -282,6 +282,29 @@ func testRestore(t *testing.T, f farm) { //nolint:thelper // it is a test
 		}
 		sources[s.Source()] = true
 	}
+}
+
+// testCopiesStayApart restores a backup twice. The two stores have the same ID, and their servers have the
+// same names, but neither store may use a server of the other.
+func testCopiesStayApart(t *testing.T, f farm) { //nolint:thelper // it is a test
+	from, other := memory.New(storagetest.Shards), f.fresh()
+	must(t, f.restore(t.Context(), from, 1, func(uint32) {}))
+	must(t, other.restore(t.Context(), from, 2, func(uint32) {}))
+	s := openSpread(t, f.options(nil))
+	wantError(t, s.Add(t.Context(), "pg2", other.url(1), allow), postgres.ErrChange, "of pg2 belongs to another store")
+	if !f.is(t, 0, unchanged) {
+		t.Fatal("a rejected server has changed the store")
+	}
+
+	// The URL of pg2 starts to lead to the other store's pg2.
+	must(t, s.Add(t.Context(), "pg2", f.url(1), allow))
+	must(t, s.Close(t.Context()))
+	admin(t, f.servers[1], `DROP SCHEMA `+f.schema+` CASCADE`, `ALTER SCHEMA `+other.schema+` RENAME TO `+f.schema)
+	wantError(t, problem(t, openSpread(t, f.options(nil)), "pg2"), postgres.ErrOtherCluster, "restored from a backup")
+
+	// A renewed copy has the same origin.
+	f.exec(t, 1, fmt.Sprintf(`UPDATE SCHEMA.meta SET source = '%s-renewed'`, s.Source()))
+	wantError(t, problem(t, openSpread(t, f.options(nil)), "pg2"), postgres.ErrOtherCluster, "restored from a backup")
 }
 
 // testRenew checks that each Renew gives the store a new source with the same origin, whether a node or a

@@ -49,7 +49,7 @@ var (
 	// ErrUnsafe means that the server runs with fsync=off or synchronous_commit=off, so the server
 	// may lose acknowledged commits. Nothing was done.
 	ErrUnsafe = failure.NewCause(failure.StoreUnavailable, "postgres: server may lose acknowledged commits")
-	// ErrOtherCluster means that the schema's cluster id has changed since the store was opened.
+	// ErrOtherCluster means that a URL now leads to another store than the one that was opened.
 	// Retries fail until the store is reopened.
 	ErrOtherCluster = failure.NewCause(failure.StoreUnavailable, "postgres: schema belongs to another cluster")
 )

@@ -28,7 +28,7 @@ const rowLock = "FOR NO KEY UPDATE"
 
 // statements holds the store's SQL statements, with the schema name filled in.
 type statements struct {
-	exists, meta, clusterID  string
+	exists, meta, identity   string
 	create                   []string
 	insertMeta, insertShards string
 	lockShards, lockFree     string
@@ -63,8 +63,8 @@ func newStatements(schema, rowLock string) statements {
 		witnessFree: witness + ` SKIP LOCKED`,
 		exists: `SELECT to_regclass($1) IS NOT NULL, EXISTS (SELECT FROM pg_namespace WHERE nspname = $2),
 	EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $2)`,
-		meta:      `SELECT format, cluster_id, shards, hash, coalesce(to_jsonb(m) ->> 'source', '') FROM ` + meta + ` m`,
-		clusterID: `SELECT cluster_id FROM ` + meta,
+		meta:     `SELECT format, cluster_id, shards, hash, ` + sourceColumn + ` FROM ` + meta + ` m`,
+		identity: `SELECT cluster_id, ` + sourceColumn + ` FROM ` + meta + ` m`,
 		create: []string{
 			`CREATE TABLE ` + meta + ` (one boolean PRIMARY KEY DEFAULT true CHECK (one), format integer NOT NULL,
 	cluster_id bytea NOT NULL, shards integer NOT NULL, hash text NOT NULL, owner bytea, cluster text)`,

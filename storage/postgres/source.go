@@ -16,6 +16,9 @@ import (
 // [Store.Renew] keeps the origin, and appends a hyphen and random text.
 type Source string
 
+// sourceColumn selects the source from the table meta, as m. That table need not have the column.
+const sourceColumn = `coalesce(to_jsonb(m) ->> 'source', '')`
+
 func newSource() Source {
 	return Source(strconv.FormatUint(mathrand.Uint64()|1, 16)) //nolint:gosec // no secret
 }
@@ -33,7 +36,8 @@ func (s *Store) Source() Source { return s.source }
 // Source returns the store's source, which all of its servers have.
 func (s *Spread) Source() Source { return s.source }
 
-// Renew gives a store that another tool has restored a new source, from its next opening on.
+// Renew gives a store that another tool has restored a new source. Afterwards s cannot open connections,
+// because they would lead to another store, so the caller must close it.
 func (s *Store) Renew(ctx context.Context) error {
 	source := Source(fmt.Sprintf("%x-%s", s.source.Origin(), rand.Text()))
 	return s.inTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error { return s.writeSource(ctx, tx, source) })

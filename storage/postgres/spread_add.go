@@ -185,16 +185,19 @@ func (s *Spread) checkEnlisted(ctx context.Context, candidate *Store, tx pgx.Tx,
 	var format int32
 	var id []byte
 	var cluster string
-	const query = `SELECT format, cluster_id, coalesce(to_jsonb(m) ->> 'cluster', '') FROM $meta m`
-	if err := tx.QueryRow(ctx, candidate.expand(query)).Scan(&format, &id, &cluster); err != nil {
+	var source Source
+	const query = `SELECT format, cluster_id, coalesce(to_jsonb(m) ->> 'cluster', ''), ` + sourceColumn + ` FROM $meta m`
+	if err := tx.QueryRow(ctx, candidate.expand(query)).Scan(&format, &id, &cluster, &source); err != nil {
 		return candidate.foreign(err)
 	}
 	const advice = "use another server, or drop the schema if its data is no longer needed"
-	if !bytes.Equal(id, s.info.ClusterID[:]) {
+	if sameID := bytes.Equal(id, s.info.ClusterID[:]); !sameID || source != s.source {
 		owner := "a single node or a restored store" // a restore does not record the cluster's name
 		switch {
-		case cluster != "":
+		case cluster != "" && (!sameID || cluster != s.options.Cluster):
 			owner = fmt.Sprintf("another cluster, named %q", cluster)
+		case sameID:
+			owner = "another store: one of the two was restored from a backup"
 		case format >= formatSpread:
 			owner = "another cluster"
 		}

@@ -247,7 +247,7 @@ func (o Options) checkAdded() error {
 		return err
 	}
 	if o.Secure && !o.secured() {
-		return fmt.Errorf("%w: secure mode requires TLS to every PostgreSQL server: add sslmode=verify-full to the URL, or set PGSSLMODE", ErrURL)
+		return fmt.Errorf("%w: secure mode requires TLS to every PostgreSQL server, with a verified certificate: use sslmode=verify-full in the URL, or set PGSSLMODE", ErrURL)
 	}
 	return nil
 }

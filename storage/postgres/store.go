@@ -18,20 +18,20 @@ import (
 
 // Store is a [storage.Store] on a PostgreSQL server. All methods may be called concurrently.
 type Store struct {
-	options  Options
-	schema   string
-	sql      statements
-	pool     pool
-	probes   *pgxpool.Pool // one connection on which a Spread checks the server, even if pool is exhausted; otherwise nil
-	info     storage.Info
-	source   Source
-	cluster  atomic.Pointer[[16]byte] // info.ClusterID, for new connections; nil until Open has read it
-	claims   []claim                  // indexed by shard
-	timeline atomic.Pointer[string]   // the server's timeline when this process first raised an epoch
-	guard    *guard                   // nil unless Options.Lone is set
-	server   atomic.Pointer[server]   // nil unless the store is one of several servers
-	sole     atomic.Pointer[sole]     // set by OpenSpread, and nil again once server.admit has taken over
-	closed   atomic.Bool
+	options    Options
+	schema     string
+	sql        statements
+	pool       pool
+	probes     *pgxpool.Pool // one connection on which a Spread checks the server, even if pool is exhausted; otherwise nil
+	info       storage.Info
+	source     Source
+	identified atomic.Bool            // set once info and source are known, so that new connections can be checked against them
+	claims     []claim                // indexed by shard
+	timeline   atomic.Pointer[string] // the server's timeline when this process first raised an epoch
+	guard      *guard                 // nil unless Options.Lone is set
+	server     atomic.Pointer[server] // nil unless the store is one of several servers
+	sole       atomic.Pointer[sole]   // set by OpenSpread, and nil again once server.admit has taken over
+	closed     atomic.Bool
 	// The context quit cancels the calls that are still in progress when Close stops waiting.
 	quit    context.Context //nolint:containedctx // it lasts as long as the store
 	cancel  context.CancelFunc
@@ -80,6 +80,7 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	s.retries = o.Metrics.GetOrCreateCounter("quern_store_retries_total")
 	s.locked.Store(true)
 	if of != nil {
+		s.source = of.spread.source
 		s.identify(of.spread.info)
 		s.server.Store(of)
 	}
@@ -109,7 +110,7 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 // identify records which store the server belongs to.
 func (s *Store) identify(info storage.Info) {
 	s.info, s.claims = info, make([]claim, info.Shards)
-	s.cluster.Store(&s.info.ClusterID)
+	s.identified.Store(true)
 }
 
 // openness returns 1 if the store can be used, and otherwise 0.
@@ -234,7 +235,7 @@ func (s *Store) checked(f func(ctx context.Context, conn *pgx.Conn) error) func(
 // open, a rejected login is not permanent: the password may be in the middle of a change, or an
 // open connection may soon become free.
 func (s *Store) settled(err error) bool {
-	return settled(err) && (s.cluster.Load() == nil || !strings.HasPrefix(sqlState(err), classBadLogin))
+	return settled(err) && (!s.identified.Load() || !strings.HasPrefix(sqlState(err), classBadLogin))
 }
 
 // dial opens a connection outside the pool.
