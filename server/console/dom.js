@@ -17,7 +17,13 @@ export function h(name, properties, ...children) {
 // place, so they keep their focus and any text that the user has typed. A child whose attribute
 // data-key has changed is replaced instead.
 export function patch(element, ...children) {
-  const fresh = [...h("div", {}, ...children).childNodes];
+  patchChildren(element, h("div", {}, ...children));
+}
+
+// patchChildren moves only the children that the element lacks. If it first took all options out of
+// a <select>, the browser would select each of them in turn, and the last one would stay selected.
+function patchChildren(element, model) {
+  const fresh = [...model.childNodes];
   const old = [...element.childNodes];
   fresh.forEach((child, i) => (old[i] ? patchNode(old[i], child) : element.append(child)));
   old.slice(fresh.length).forEach((child) => child.remove());
@@ -42,7 +48,7 @@ function patchNode(old, fresh) {
   }
   for (const name of handlers) old[name] = fresh[name];
   if (old.type === "checkbox") old.checked = fresh.checked; // after a click, the attribute has no effect
-  if (old.dataset.own === undefined) patch(old, ...fresh.childNodes); // a chart manages its own children
+  if (old.dataset.own === undefined) patchChildren(old, fresh); // a chart manages its own children
 }
 
 const orders = new Map();

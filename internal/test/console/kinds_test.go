@@ -3,6 +3,7 @@ package console
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -151,11 +152,15 @@ func TestStuckMessagesPage(t *testing.T) {
 	for i := range 60 {
 		order(fmt.Sprint("customer-", 7*i), []string{"kettle", "teapot", "grinder"}[i%3])
 	}
-	search := func(pattern string) { // the page is not polled, so it must be read until all messages are stuck
+	search := func(text string) { // the page is not polled, so it must be read until all messages are stuck
 		t.Helper()
-		for began := time.Now(); b.Run(`(p) => new RegExp(p).test(document.querySelector("main").innerText)`, pattern) != "true"; {
+		for began := time.Now(); ; {
+			shown := b.Run(`() => location.hash + "\n" + document.body.innerText`)
+			if strings.Contains(shown, text) {
+				return
+			}
 			if b.Use("Search"); time.Since(began) > patience {
-				t.Fatalf("the page does not show %s", pattern)
+				t.Fatalf("the page does not show %s; it shows:\n%s", text, shown)
 			}
 			<-time.After(time.Second)
 		}
@@ -164,6 +169,10 @@ func TestStuckMessagesPage(t *testing.T) {
 	b.Open("http://" + n.HTTPAddr())
 	b.Shows("main", "Retry or drop the stuck messages")
 	b.Use("Retry or drop the stuck messages")
+	b.Shows("select[name=kind]", "Stock") // the kinds arrive after the form is drawn
+	if got := b.Run(`() => document.querySelector("select[name=kind]").value`); got != "" {
+		t.Fatalf("the form has selected the kind %s by itself", got)
+	}
 	b.choose("status", "failed")
 	search("2 messages on this page")
 	b.Shows("#stuck", `Stock `+oddText+`\s+failed \d+ times\s+Reserve from Cart/`+oddText)
