@@ -36,7 +36,8 @@
 // A node that awaits a shard, is draining or is the leader reads the excerpt immediately. Any other
 // node first pauses for a random time of up to half a second, so that one read covers several
 // changes. The whole table is read 5 to 10 s after it first changed. It is read sooner if the last
-// change is not in the excerpt, and immediately if the authority may have lost data.
+// change is not in the excerpt or if the unsettled locks do not fit in one, and immediately if the
+// authority may have lost data.
 //
 // Retries slow down with the number of nodes too; see pace.go. While the authority does not keep
 // up, a node waits longer for each renewal of its health check, and once all its leases have ended,

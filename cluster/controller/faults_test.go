@@ -205,6 +205,13 @@ func (w *testCluster) looksRight(n *node) {
 	if !v.Fresh || v.Err != nil || v.Self.State != cluster.Ready {
 		w.Errorf("%s: the view is %+v", n.member.Name, v)
 	}
+	w.routesAreRight(n)
+}
+
+// routesAreRight checks that a node knows the owner and the epoch of every shard.
+func (w *testCluster) routesAreRight(n *node) {
+	w.Helper()
+	v := n.controller.View()
 	for shard := range w.shards {
 		m, epoch, ok := v.Owner(shard)
 		w.mu.Lock()

@@ -14,6 +14,9 @@ type focus struct {
 	// shards lists the locks that an excerpt must include, in ascending order. If there are more
 	// than cluster.MaxExcerpt, the whole table must be read.
 	shards []uint32
+	// partial is set if the list omits locks that are expected to change, because they do not all
+	// fit in an excerpt.
+	partial bool
 	// urgent is set if a change must be read without a pause.
 	urgent bool
 }
@@ -40,11 +43,12 @@ func (c *core) setFocus() {
 		awaited, unsettled := c.unsettledShards()
 		// Without a leader, no node awaits the free locks yet, but their waits must already start.
 		if f.shards = unsettled; len(unsettled) > cluster.MaxExcerpt && c.table.Leader != "" {
-			f.shards = awaited
+			f.shards, f.partial = awaited, true
 		}
 		f.urgent = len(awaited) > 0 || c.placement.leader || c.status.requested == cluster.Draining
 	}
-	if was := c.ctl.focus.Swap(f); f.wait < was.wait || f.urgent && !was.urgent || !f.within(was.shards) {
+	was := c.ctl.focus.Swap(f)
+	if f.wait < was.wait || f.urgent && !was.urgent || f.partial && !was.partial || !f.within(was.shards) {
 		c.rereadTable()
 	}
 	if c.tableApplied {

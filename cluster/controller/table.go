@@ -63,7 +63,7 @@ type tableWatch struct {
 	explained uint64
 	// wholeAt is when the whole table was last read. It is next read at routineAt or at surpriseAt,
 	// whichever is earlier. The first is set once the table has changed at all, and the second is set
-	// while the last change is unexplained.
+	// while the last change is unexplained or the focus is partial.
 	wholeAt, routineAt, surpriseAt time.Time
 }
 
@@ -133,6 +133,9 @@ func (w *tableWatch) nextTable(ctx context.Context) (cut bool, err error) {
 // nextExcerpt waits for the table's index to change, and then reads as little as possible.
 func (w *tableWatch) nextExcerpt(ctx context.Context) (cut bool, err error) {
 	ctl := w.ctl
+	if w.last.excerpt && ctl.focus.Load().partial {
+		w.hastenWhole()
+	}
 	var index uint64
 	cut, err = w.await(ctx, "table_index", w.untilWhole(ctl.focus.Load().wait), func(ctx context.Context, watch cluster.Watch) (err error) {
 		index, err = ctl.cfg.Authority.TableIndex(ctx, watch)
@@ -228,10 +231,18 @@ func (w *tableWatch) scheduleWhole(table, excerpt uint64) {
 	}
 	switch {
 	case excerpt >= table:
-		w.explained, w.surpriseAt = excerpt, time.Time{}
-	case table > w.explained && w.surpriseAt.IsZero():
-		// Wait at least for a pause, because the list of members arrives separately and may widen
-		// the focus.
+		if w.explained = excerpt; !ctl.focus.Load().partial {
+			w.surpriseAt = time.Time{}
+		}
+	case table > w.explained:
+		w.hastenWhole()
+	}
+}
+
+// hastenWhole schedules an early read of the whole table, unless one is already scheduled. The read
+// waits at least for a pause, because the list of members arrives separately and may widen the focus.
+func (w *tableWatch) hastenWhole() {
+	if ctl := w.ctl; w.surpriseAt.IsZero() {
 		rest := min(ctl.stretch(wholeEvery), maxWait/2) - time.Since(w.wholeAt)
 		w.surpriseAt = time.Now().Add(max(rest, ctl.maxReadPause()) + ctl.readPause())
 	}

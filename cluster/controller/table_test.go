@@ -40,6 +40,38 @@ func TestChangeOutsideTheFocus(t *testing.T) {
 	})
 }
 
+// TestMoreChangesThanAnExcerptHolds checks that a bystander soon learns the new owners of many shards,
+// even if the table's last change is always in its excerpt.
+func TestMoreChangesThanAnExcerptHolds(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 256, true, func(w *testCluster) {
+		w.large, w.lookEvery = true, 10*time.Millisecond
+		a := w.start("a")
+		w.settle(10*time.Second, a)
+		cordon := func(name string) {
+			if err := a.client.PutOrder(w.Context(), name, cluster.Order{Cordoned: true}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		cordon("bystander")
+		bystander := w.start("bystander")
+		w.run(2 * calm)
+		b := w.start("b")
+		// An order hides the changes to the locks before each of the bystander's reads.
+		for i := range 20 {
+			bystander.client.Stall()
+			w.run(50 * time.Millisecond)
+			cordon(fmt.Sprint("z", i))
+			bystander.client.Resume()
+			w.run(10 * time.Millisecond)
+		}
+		if b.count() <= cluster.MaxExcerpt {
+			t.Fatalf("only %d shards have moved", b.count())
+		}
+		w.routesAreRight(bystander)
+	})
+}
+
 // interrupted runs a function once, between a read of the table's index and the read of an excerpt.
 // It also counts the reads of the whole table.
 type interrupted struct {
