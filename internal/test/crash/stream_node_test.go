@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -99,9 +100,11 @@ func startNode(ctx context.Context, disk vfs.FS, b breaks, answers *firstAnswers
 	return n, n.server.Start(ctx)
 }
 
-// syncSlowly delays each sync, so that the power can be cut during a commit.
+// syncSlowly delays the syncs of the journal and of Pebble's tables, so that the power can be cut
+// during a commit or a checkpoint. Pebble syncs its other files while it holds a mutex, and the
+// bubble's clock stops while a goroutine waits for a mutex.
 func syncSlowly(o errorfs.Op) error {
-	if o.Kind == errorfs.OpFileSyncData {
+	if o.Kind == errorfs.OpFileSyncData && (!strings.Contains(o.Path, "states") || strings.HasSuffix(o.Path, ".sst")) {
 		pauseFor(time.Millisecond)
 	}
 	return nil

@@ -50,7 +50,8 @@ func (s strike) flapServer() bool {
 func (s strike) moveShards() bool {
 	d := newDice(uint64(s.variant), 0)
 	var moved atomic.Bool
-	for end := time.Now().Add(s.lasts); time.Now().Before(end); {
+	// The pause lets the clock advance even if another fault is holding all the chosen shards.
+	for end := time.Now().Add(s.lasts); time.Now().Before(end); pass(time.Millisecond) {
 		var moves sync.WaitGroup
 		for range 1 + s.shards/4 {
 			shard, to, hold := d.Uint32N(s.shards), d.IntN(s.lanes), time.Millisecond+d.upTo(300*time.Millisecond)
