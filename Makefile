@@ -101,7 +101,7 @@ test-long: ## Run everything that make test skips: the next four targets and fiv
 	$(MAKE) -k -j1 test-whole test-race test-faults test-race-faults sim SIMTIME=5m
 
 # With the build tag long, these packages have more tests, longer faults and real-time limits.
-TIMED = ./internal/test/cluster ./internal/test/crash ./internal/test/long
+TIMED = ./internal/test/cluster ./internal/test/crash ./internal/test/long ./storage/postgres
 # The packages in which make test shortens or skips a test.
 SHORTENED = $(sort $(patsubst %/,%,$(dir $(shell grep -rlE --include='*.go' --exclude-dir='.?*' 'testing\.Short\(\)|^func ($(SKIP))\b' .))))
 

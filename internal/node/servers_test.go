@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/clustertest"
@@ -24,6 +26,7 @@ func TestFirstServerWaitsForUpgrade(t *testing.T) {
 	first, second := testservice.Postgres(t), testservice.Postgres(t)
 	w := &members{T: t, store: first.URL(), began: time.Now(), consul: clustertest.New(), network: memnet.New(1, 0)}
 	open := func(number int, features cluster.Features) *process {
+		w.disks[number] = vfs.NewMem()
 		p, err := w.open(number, features)
 		if err != nil {
 			t.Fatal(err)

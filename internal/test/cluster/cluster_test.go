@@ -35,6 +35,7 @@ type testCluster struct {
 	load    *load
 	witness clusterproc.Witness
 	nodes   int
+	rate    int  // see setting.rate
 	away    int  // the node that is down, or 0
 	whole   bool // the last event ran to completion
 	store   string
@@ -65,7 +66,7 @@ const manyConns = "limits { http_max_conns_per_client = 2000 }"
 // newTestCluster starts the services, the nodes and the loaders.
 func newTestCluster(t *testing.T, s setting) *testCluster {
 	t.Helper()
-	w := &testCluster{t: t, chance: chance(t), nodes: s.nodes, store: "memory"}
+	w := &testCluster{t: t, chance: chance(t), nodes: s.nodes, rate: s.rate, store: "memory"}
 	w.folder = scratch(t)
 	var err error
 	if w.network, err = clusterproc.New(s.nodes); err != nil {
@@ -379,7 +380,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 			}
 		}
 	}
-	if v.Acked < keys/less {
+	if v.Acked < min(keys, w.rate)/less { // the load runs for at least a second
 		t.Errorf("only %d of %d operations were acknowledged: that shows nothing", v.Acked, v.Ops)
 	}
 }
