@@ -167,7 +167,6 @@ func TestMajorityAway(t *testing.T) {
 				if v := g.commit(own, 1, 1, "k", "1"); v.Status != storage.Done {
 					t.Fatal(v)
 				}
-				g.network.cut(uint64(own)+1, true)
 
 				within := func(what string, call func()) {
 					t.Helper()
@@ -177,9 +176,18 @@ func TestMajorityAway(t *testing.T) {
 						t.Errorf("%s took %v", what, took)
 					}
 				}
-				within("a commit at once", func() {
-					if v := g.commit(own, 1, 1, "k", "2"); v.Status != storage.Unclear || !errors.Is(v.Err, ErrNoMajority) {
-						t.Errorf("a commit at once: %+v", v)
+				within("a commit in flight", func() {
+					// The other disks hang until the cut, so the commit is sent but not acknowledged.
+					hang := make(chan struct{})
+					g.disks[(own+1)%3].hang.Store(&hang)
+					g.disks[(own+2)%3].hang.Store(&hang)
+					verdict := make(chan storage.Verdict)
+					go func() { verdict <- g.commit(own, 1, 1, "k", "2") }()
+					synctest.Wait()
+					g.network.cut(uint64(own)+1, true)
+					close(hang)
+					if v := <-verdict; v.Status != storage.Unclear || !errors.Is(v.Err, ErrNoMajority) {
+						t.Errorf("a commit in flight: %+v", v)
 					}
 				})
 				within("a later commit", func() {
