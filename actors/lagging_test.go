@@ -12,7 +12,7 @@ import (
 // stalledReplica is a store whose replica cannot catch up.
 type stalledReplica struct{ *faultStore }
 
-func (stalledReplica) CatchUp(context.Context) error { return errBroken }
+func (stalledReplica) CatchUp(context.Context) (context.Context, error) { return nil, errBroken }
 
 // TestStalledReplicaIsNotScanned checks that a node does not answer from a replica that may lack the writes of
 // the shards' next owners.

@@ -22,7 +22,8 @@ func (r *Runtime) ListKeys(ctx context.Context, q *KeyQuery, found func(key stri
 	if err != nil {
 		return "", err
 	}
-	if err := r.prepareScan(ctx); err != nil {
+	ctx, err = r.prepareScan(ctx)
+	if err != nil {
 		return "", err
 	}
 	next, err = r.scanner.List(ctx, k, q, found)
@@ -36,7 +37,8 @@ func (r *Runtime) DescribeCollections(ctx context.Context, kind string, keys []*
 	if err != nil || !k.KeepsCollections() {
 		return nil //nolint:nilerr // the states may come from another node, which serves the kind
 	}
-	if err := r.prepareScan(ctx); err != nil {
+	ctx, err = r.prepareScan(ctx)
+	if err != nil {
 		return err
 	}
 	return scanError(ctx, r.scanner.Describe(ctx, k, keys))
@@ -49,7 +51,8 @@ func (r *Runtime) ListEntries(ctx context.Context, kind, key string, q *quernv1.
 	if err != nil {
 		return nil, err
 	}
-	if err := r.prepareScan(ctx); err != nil {
+	ctx, err = r.prepareScan(ctx)
+	if err != nil {
 		return nil, err
 	}
 	page, err := r.scanner.Entries(ctx, k, key, q)
@@ -64,7 +67,8 @@ func HasCollections(ctx context.Context, store storage.Store) (bool, error) {
 // ExportKeys returns one page of an export, without the epoch. It fails with UNKNOWN_KIND,
 // INVALID_FIELD, CONDITION_FAILED or STORE_UNAVAILABLE.
 func (r *Runtime) ExportKeys(ctx context.Context, q *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
-	if err := r.prepareScan(ctx); err != nil {
+	ctx, err := r.prepareScan(ctx)
+	if err != nil {
 		return nil, err
 	}
 	out, err := r.scanner.Export(ctx, q)
@@ -109,19 +113,21 @@ func (r *Runtime) scanKind(name string) (scan.Kind, error) {
 	return scan.Kind{Kind: r.kinds[index].kind, UserCode: r.kinds[index].userCode}, nil
 }
 
-// prepareScan waits until a scan will see every write that has been acknowledged. No wait is needed
-// with a durable store, unless it reads from a replica. Nor is a wait needed if the records are
-// read from the shards' owners, because an owner commits before it responds.
-func (r *Runtime) prepareScan(ctx context.Context) error {
+// prepareScan waits until a scan will see every write that has been acknowledged, and returns the
+// context for the scan's reads. No wait is needed with a durable store, unless it reads from a replica.
+// Nor is a wait needed if the records are read from the shards' owners, because an owner commits
+// before it responds.
+func (r *Runtime) prepareScan(ctx context.Context) (context.Context, error) {
 	switch replica, lags := r.store.(storage.Lagging); {
 	case r.stopping.Load():
-		return errStopping
+		return nil, errStopping
 	case lags:
-		return scanError(ctx, replica.CatchUp(ctx))
+		caughtUp, err := replica.CatchUp(ctx)
+		return caughtUp, scanError(ctx, err)
 	case r.gated || r.scattered():
-		return nil
+		return ctx, nil
 	default:
-		return r.commitShards(ctx, r.shards...)
+		return ctx, r.commitShards(ctx, r.shards...)
 	}
 }
 

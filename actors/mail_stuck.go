@@ -71,7 +71,8 @@ func (r *Runtime) ListStuck(ctx context.Context, in *quernv1.MessageServiceListR
 	if err != nil {
 		return nil, err
 	}
-	if err := r.prepareScan(ctx); err != nil {
+	ctx, err = r.prepareScan(ctx)
+	if err != nil {
 		return nil, err
 	}
 	located := make(map[uint32][][]byte)

@@ -208,7 +208,8 @@ func (r *Runtime) CompareKeys(ctx context.Context, q *quernv1.TransferServiceCom
 	// Add a margin in case the epoch rose during the export. Only the last line of the exported
 	// file would show such a rise.
 	next := min(max(highest, q.GetEpoch(), clockEpoch(now))+importLead, math.MaxUint32) << epochShift
-	if err := r.prepareScan(ctx); err != nil {
+	ctx, err = r.prepareScan(ctx)
+	if err != nil {
 		return nil, err
 	}
 	out, err := r.scanner.Compare(ctx, k, q.GetKeys(), next)

@@ -67,8 +67,9 @@ type Witness interface {
 type Lagging interface {
 	Store
 
-	// CatchUp waits until reads see every commit that any process acknowledged before the call.
-	CatchUp(ctx context.Context) error
+	// CatchUp waits until reads see every commit that any process acknowledged before the call. Reads
+	// that use the returned context do not wait for the replica again, so they can miss later commits.
+	CatchUp(ctx context.Context) (context.Context, error)
 }
 
 // Laned is a Store whose shards are on several servers, which are slow or fail independently. Each

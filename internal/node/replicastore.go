@@ -61,7 +61,9 @@ func (r *renewable) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []
 }
 
 // CatchUp implements storage.Lagging.
-func (r *renewable) CatchUp(ctx context.Context) error { return r.Load().CatchUp(ctx) }
+func (r *renewable) CatchUp(ctx context.Context) (context.Context, error) {
+	return r.Load().CatchUp(ctx)
+}
 
 // Snapshot implements backup.Store.
 func (r *renewable) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {

@@ -362,6 +362,41 @@ func (g *trio) endLeader(epoch uint64, killed bool) time.Duration {
 	return longest
 }
 
+// TestReadsAfterCatchUp checks that the reads that follow CatchUp see earlier commits without
+// asking the other replicas again, and that other reads still ask.
+func TestReadsAfterCatchUp(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		owner := g.leader()
+		reader := (owner + 1) % 3
+		g.raise(owner, 1, 1)
+		g.network.cut(g.id(reader), true)
+		if v := g.commit(owner, 1, 1, "k", "v"); v.Status != storage.Done {
+			t.Fatal(v)
+		}
+		g.network.cut(g.id(reader), false)
+		caughtUp, err := g.stores[reader].CatchUp(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		g.network.cut(g.id(reader), true)
+		g.network.cut(g.id(owner), true)
+		var value string
+		keys, found := [][]byte{[]byte("k")}, func(_ int, v []byte) { value = string(v) }
+		if err := g.stores[reader].Read(caughtUp, 1, keys, found); value != "v" || err != nil {
+			t.Errorf("a read after CatchUp returned %q, %v", value, err)
+		}
+		if err := g.stores[reader].Read(t.Context(), 1, keys, found); !errors.Is(err, ErrNoMajority) {
+			t.Errorf("a read with another context returned %v, want ErrNoMajority", err)
+		}
+		if err := g.stores[(owner+2)%3].Read(caughtUp, 1, keys, found); !errors.Is(err, ErrNoMajority) {
+			t.Errorf("a read of another store returned %v, want ErrNoMajority", err)
+		}
+	})
+}
+
 // TestDiskHangs checks that another replica takes over if the leader's disk hangs. The old
 // leader's callers must get their results in time, and an unclear commit must be resolved once the
 // disk recovers.

@@ -194,17 +194,21 @@ func (s *Store) propose(ctx context.Context, p *proposal) (o outcome, unclear bo
 	}
 }
 
+// caughtUp is the context key that marks the reads that follow a CatchUp. The key names the store,
+// because a store that replaces this one may have an older or an empty copy.
+type caughtUp struct{ store *Store }
+
 // CatchUp implements storage.Lagging. It is like Ready, but has the same timeout as a read.
-func (s *Store) CatchUp(ctx context.Context) error {
-	ctx, end, err := s.begin(ctx)
+func (s *Store) CatchUp(ctx context.Context) (context.Context, error) {
+	bounded, end, err := s.begin(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer end()
-	if err := s.group.barrier(ctx); err != nil {
-		return fmt.Errorf("replicated: catch up: %w", err)
+	if err := s.group.barrier(bounded); err != nil {
+		return nil, fmt.Errorf("replicated: catch up: %w", err)
 	}
-	return nil
+	return context.WithValue(ctx, caughtUp{s}, true), nil
 }
 
 // Ready waits, as long as ctx allows, until this replica has every entry that was committed at the
@@ -360,8 +364,8 @@ func (s *Store) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []stor
 	return verdicts
 }
 
-// Read implements storage.Store. Unless this process was the last to raise the shard's epoch, Read
-// first waits for a barrier.
+// Read implements storage.Store. It first waits for a barrier, unless this process was the last to
+// raise the shard's epoch or ctx comes from CatchUp.
 func (s *Store) Read(ctx context.Context, shard uint32, keys [][]byte, found func(i int, value []byte)) error {
 	return s.read(ctx, shard, func() error { return s.disk.Read(ctx, shard, keys, found) })
 }
@@ -390,7 +394,7 @@ func (s *Store) read(ctx context.Context, shard uint32, read func() error) error
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if own := s.raised[shard].Load(); own == 0 || own != s.disk.Epoch(shard) {
+	if own := s.raised[shard].Load(); (own == 0 || own != s.disk.Epoch(shard)) && ctx.Value(caughtUp{s}) == nil {
 		if err := s.group.barrier(bounded); err != nil {
 			return fmt.Errorf("replicated: read shard %d: %w", shard, err)
 		}
