@@ -126,6 +126,8 @@ func TestMethodsAreCounted(t *testing.T) {
 			if _, err := choreStart.Call(w.Context(), c, key, "other"); err != nil {
 				w.Fatal(err)
 			}
+			// Above 200 runs per second only a sample is timed, and the number of replies is an estimate.
+			w.pass(200 * time.Millisecond)
 		}
 		w.pass(10 * time.Second)
 		got := make(map[string][3]uint64)
