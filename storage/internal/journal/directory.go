@@ -44,9 +44,21 @@ type Directory struct {
 	// Hooks is nil except in tests.
 	Hooks *Hooks
 
-	// spare is set while a spare file exists.
-	spare atomic.Bool
+	// spare is the state of the spare file. Only the goroutine that has changed the state to
+	// spareBusy may rename a file to or from spareName.
+	spare atomic.Uint32
+	// firstReusable is the lowest number of a file that may become the spare file, or 0 if no file
+	// may. A file whose sync has failed is never reused, because its later syncs cannot be trusted.
+	// The same applies to a file that this Directory did not begin, because its history is unknown.
+	firstReusable atomic.Uint64
 }
+
+// These are the states of the spare file.
+const (
+	spareNone = iota
+	spareBusy
+	spareReady
+)
 
 // Hooks inject bugs into a journal. Tests set the hooks to prove that the tests would catch such
 // bugs.
@@ -177,7 +189,7 @@ func (f *Directory) Drop(number uint64) {
 	}
 	for _, n := range numbers {
 		if n < number {
-			f.drop(f.path(FileName(n)))
+			f.drop(n)
 		}
 	}
 }
@@ -185,14 +197,19 @@ func (f *Directory) Drop(number uint64) {
 // drop turns a file into the spare file or deletes the file. The spare file may be reused only
 // after the rename is durable. If the rename were not durable, then after a power failure, the old
 // name could refer to the new file's content.
-func (f *Directory) drop(path string) {
-	if f.spare.Load() || f.FS.Rename(path, f.path(spareName)) != nil {
+func (f *Directory) drop(number uint64) {
+	path := f.path(FileName(number))
+	if first := f.firstReusable.Load(); first == 0 || number < first || !f.spare.CompareAndSwap(spareNone, spareBusy) {
 		_ = f.FS.Remove(path)
 		return
 	}
-	if files.SyncDir(f.FS, f.Dir) == nil {
-		f.spare.Store(true)
+	state := uint32(spareNone)
+	if f.FS.Rename(path, f.path(spareName)) != nil {
+		_ = f.FS.Remove(path)
+	} else if files.SyncDir(f.FS, f.Dir) == nil {
+		state = spareReady
 	}
+	f.spare.Store(state)
 }
 
 // Clear deletes the given files, and any spare file that an earlier process left behind.

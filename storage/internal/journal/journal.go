@@ -49,6 +49,7 @@ func (f *Directory) Begin(h Header, grow int64) (*Journal, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create journal file: %w", err)
 	}
+	f.firstReusable.CompareAndSwap(0, h.Number)
 	var salt [8]byte
 	_, _ = rand.Read(salt[:])
 	h.Cluster, h.Salt = f.Cluster, binary.LittleEndian.Uint64(salt[:])
@@ -79,9 +80,11 @@ func (f *Directory) blank() (vfs.File, int64, error) {
 	if err := files.RemoveIfThere(f.FS, temp); err != nil {
 		return nil, 0, err
 	}
-	reuse := f.spare.CompareAndSwap(true, false)
+	reuse := f.spare.CompareAndSwap(spareReady, spareBusy)
 	if reuse {
-		if err := f.FS.Rename(f.path(spareName), temp); err != nil {
+		err := f.FS.Rename(f.path(spareName), temp)
+		f.spare.Store(spareNone)
+		if err != nil {
 			return nil, 0, err
 		}
 	}
@@ -189,6 +192,7 @@ func (j *Journal) Sync() error {
 		return nil
 	}
 	if err := j.file.SyncData(); err != nil {
+		j.directory.firstReusable.Store(j.header.Number + 1)
 		return fmt.Errorf("sync %s: %w", FileName(j.header.Number), err)
 	}
 	return nil
