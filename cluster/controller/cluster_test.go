@@ -42,6 +42,8 @@ type testCluster struct {
 	large bool
 	// If this flag is set, nodes that boot from now on have no Config.Peers.
 	peerless bool
+	// If this flag is set, the incarnations of the nodes that boot from now on end with zeros.
+	alike bool
 	// protocol is the protocol version of the nodes that boot from now on.
 	protocol uint32
 	// These two fields apply to nodes that boot from now on. They are the features that such a
@@ -108,6 +110,9 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	n := &node{w: w, client: w.consul.Connect(clusterName, 0), store: w.store, member: cluster.Member{
 		Name: name, Incarnation: cluster.NewIncarnation(), Addr: addr, Protocol: w.protocol, Features: w.features,
 	}}
+	if w.alike {
+		clear(n.member.Incarnation[8:])
+	}
 	if !w.shared {
 		n.store = newRows()
 	}

@@ -189,6 +189,24 @@ func TestAddresses(t *testing.T) {
 	})
 }
 
+// TestCollidingJoins checks that one of two nodes that join with the same address at the same moment
+// succeeds, however similar their incarnations are.
+func TestCollidingJoins(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 32, true, func(w *testCluster) {
+		w.settle(5*time.Second, w.start("a"))
+		w.alike = true
+		errs := make(chan error, 2)
+		for _, name := range []string{"b", "c"} {
+			n := w.bootAt(name, "b:1")
+			go func() { errs <- n.controller.Start(w.Context()) }()
+		}
+		if one, two := <-errs, <-errs; one != nil || !errors.Is(two, controller.ErrAddrTaken) {
+			t.Errorf("the starts returned %v and %v", one, two)
+		}
+	})
+}
+
 // TestStart checks that Start waits for an unavailable authority, returns when its context is
 // done, and rejects an incompatible cluster record.
 func TestStart(t *testing.T) {

@@ -103,7 +103,7 @@ func (ctl *Controller) establish(ctx context.Context) (cluster.Record, error) {
 // joinAlone waits until no other live process has this node's name or address, and then joins the
 // cluster with the given initial state. If two processes with the same name or address join at the
 // same moment, they see each other afterwards. Both processes then leave, and retry after
-// different pauses.
+// random pauses.
 func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (cluster.Session, error) {
 	ctl.state.Store(first)
 	others := rivals{ctl: ctl, known: make(map[cluster.Incarnation]*rival)}
@@ -127,8 +127,7 @@ func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (clus
 		if attempt == maxJoinRetries || ctx.Err() != nil {
 			return "", errors.Join(others.takenError(other), err, ctx.Err())
 		}
-		own := ctl.cfg.Member.Incarnation
-		timer := time.NewTimer(time.Duration(own[15]) * ctl.cfg.CheckTTL / 512)
+		timer := time.NewTimer(ctl.jitter.between(0, ctl.cfg.CheckTTL/2))
 		select {
 		case <-timer.C:
 		case <-ctx.Done():
