@@ -274,6 +274,7 @@ func TestFilled(t *testing.T) {
 				t.Fatal(v)
 			}
 		}
+		synctest.Wait() // the leader can drop only the entries that it has applied
 		for _, d := range g.disks {
 			d.checkpoint(5)
 		}

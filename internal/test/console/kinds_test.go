@@ -208,6 +208,7 @@ func TestStuckMessagesPage(t *testing.T) {
 	b.Use("Cancel")
 	b.choose("kind", "Cart")
 	b.Use("Search")
+	b.Shows(`form[data-key$="kind=Cart"]`, "Search") // the previous results also have 50 messages
 	b.Shows("main", "50 messages on this page")
 	s.stocked.Store(true)
 	b.Use("Retry all that match")
