@@ -18,8 +18,6 @@ func TestFailing(t *testing.T) {
 		g := startTrio(t, Options{})
 		leader := g.leader()
 		g.raise(leader, 1, 1)
-		// If the first election took 2 s, a follower reports that until it gets a heartbeat.
-		time.Sleep(time.Second)
 		// This function checks that the given replica starts failing with the expected error after
 		// 2 to 3 s, and that no other replica fails within 5 s. An index of -1 means that no
 		// replica may fail.
