@@ -5,21 +5,18 @@ import (
 	"fmt"
 	"strings"
 	"time"
-
-	cron "github.com/netresearch/go-cron"
 )
 
 // maxSpecBytes is the maximum length of a cron expression.
 const maxSpecBytes = 256
 
-// parser accepts the five fields of crontab(5), and L for the last day of a month. By default the
-// library requires both day fields to match, whereas crontab(5) requires only one. The search has
-// to cover eight years, which is the longest time between two leap days.
-var parser = cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.DomL | cron.DowOrDom).WithMaxSearchYears(8)
+// searchYears is the longest time between two matches of an expression. A leap day can take this long
+// to fall on the same day of the week again.
+const searchYears = 40
 
-var fieldNames = [...]string{"minute", "hour", "day of the month", "month", "day of the week"}
+// never is later than any time for which a reminder can be set.
+var never = time.Date(10001, time.January, 1, 0, 0, 0, 0, time.UTC)
 
-// shorthands replaces the library's own list, which also has forms that are not calendar times.
 var shorthands = map[string]string{
 	"@hourly":   "0 * * * *",
 	"@daily":    "0 0 * * *",
@@ -30,117 +27,119 @@ var shorthands = map[string]string{
 	"@annually": "0 0 1 1 *",
 }
 
-// cronSchedule is a cron expression in a time zone.
+// cronSchedule is a cron expression in a time zone. It follows the rules of Debian's cron, from which
+// the Go libraries differ in steps, in the day fields and at changes of the clock.
 //
-// In a zone with daylight saving time, the library returns a repeated time twice. It is therefore
-// given only wall times: the readings of a clock in the zone, represented as times in UTC. The
-// method next converts between wall times and real times.
+// The fields are matched against wall times: the readings of a clock in the zone, represented as times
+// in UTC. The method next converts between wall times and real times.
 type cronSchedule struct {
-	spec      string
-	zone      *time.Location
-	wall      *cron.SpecSchedule
-	everyHour bool
+	spec string
+	zone *time.Location
+
+	minute, hour, day, month, weekday selection
 }
 
 func parseCron(spec string, zone *time.Location) (*cronSchedule, error) {
 	if len(spec) > maxSpecBytes {
 		return nil, fmt.Errorf("the cron expression is too long: %d bytes, limit %d", len(spec), maxSpecBytes)
 	}
-	normal := strings.Join(strings.Fields(spec), " ")
-	wall, err := parseFields(normal)
-	if err != nil {
+	c := &cronSchedule{spec: strings.Join(strings.Fields(spec), " "), zone: zone}
+	if err := c.parseFields(); err != nil {
 		return nil, fmt.Errorf("invalid cron expression %q: %w", spec, err)
 	}
-	if wall.Next(time.Unix(0, 0).UTC()).IsZero() {
+	if c.nextWall(time.Unix(0, 0).UTC()).IsZero() {
 		return nil, fmt.Errorf("the cron expression %q never fires: none of its months has such a day", spec)
 	}
-	const allHours = 1<<24 - 1
-	return &cronSchedule{spec: normal, zone: zone, wall: wall, everyHour: wall.Hour&allHours == allHours}, nil
+	return c, nil
 }
 
-func parseFields(spec string) (*cron.SpecSchedule, error) {
+func (c *cronSchedule) parseFields() error {
+	spec := c.spec
 	switch full, ok := shorthands[spec]; {
 	case ok:
 		spec = full
 	case strings.HasPrefix(spec, "@"):
-		return nil, errors.New("the shorthands are @hourly, @daily, @weekly, @monthly and @yearly; use Every for a fixed period")
+		return errors.New("the shorthands are @hourly, @daily, @weekly, @monthly and @yearly; use Every for a fixed period")
 	case strings.Contains(spec, "TZ="):
-		return nil, errors.New("the time zone is a separate argument, and must not be part of the expression")
+		return errors.New("the time zone is a separate argument, and must not be part of the expression")
 	}
-	fields := strings.Fields(spec)
-	if len(fields) != len(fieldNames) {
-		return nil, fmt.Errorf("it has %d fields, want %d: %s", len(fields), len(fieldNames), strings.Join(fieldNames[:], ", "))
+	texts := strings.Fields(spec)
+	if len(texts) != len(fields) {
+		return fmt.Errorf("it has %d fields, want %d: minute, hour, day of the month, month, day of the week", len(texts), len(fields))
 	}
-	for i, field := range fields {
-		if err := checkField(i, field); err != nil {
-			return nil, fmt.Errorf("the %s %q is not valid: %w", fieldNames[i], field, err)
+	for i, to := range [len(fields)]*selection{&c.minute, &c.hour, &c.day, &c.month, &c.weekday} {
+		parsed, err := fields[i].parse(texts[i])
+		if err != nil {
+			return fmt.Errorf("the %s %q is not valid: %w", fields[i].name, texts[i], err)
 		}
+		*to = parsed
 	}
-	parsed, err := parser.Parse(spec)
-	if err != nil {
-		return nil, err
-	}
-	wall, ok := parsed.(*cron.SpecSchedule)
-	if !ok {
-		return nil, errors.New("it does not describe calendar times")
-	}
-	wall.Location = time.UTC
-	return wall, nil
+	return nil
 }
 
-// checkField checks the field at an index by itself, because the library's errors do not name the
-// field. It also rejects mistakes that the library accepts, such as "1,,2", "*-5" and "70-5".
-func checkField(index int, field string) error {
-	parse := func(text string) error {
-		fields := []string{"*", "*", "*", "*", "*"}
-		fields[index] = text
-		_, err := parser.Parse(strings.Join(fields, " "))
-		return err
-	}
-	for item := range strings.SplitSeq(field, ",") {
-		span, _, _ := strings.Cut(item, "/")
-		first, last, isRange := strings.Cut(span, "-")
+// nextWall returns the first matching wall time that is later than the given one. It returns the zero
+// time if the expression matches no date.
+func (c *cronSchedule) nextWall(after time.Time) time.Time {
+	limit := after.AddDate(searchYears, 0, 1)
+	for t := after.Truncate(time.Minute).Add(time.Minute); t.Before(limit); {
+		year, month, day := t.Date()
 		switch {
-		case first == "" || isRange && last == "":
-			return errors.New("a value is missing")
-		case !isRange:
-		case strings.ContainsAny(span, "*?"):
-			return errors.New("a range must not contain a wildcard")
+		case !c.month.values.has(int(month)):
+			t = time.Date(year, month+1, 1, 0, 0, 0, 0, time.UTC)
+		case !c.matchesDay(t):
+			t = time.Date(year, month, day+1, 0, 0, 0, 0, time.UTC)
+		case !c.hour.values.has(t.Hour()):
+			t = t.Truncate(time.Hour).Add(time.Hour)
+		case !c.minute.values.has(t.Minute()):
+			t = t.Add(time.Minute)
 		default:
-			if err := parse(first + "," + last); err != nil {
-				return err
-			}
+			return t
 		}
 	}
-	return parse(field)
+	return time.Time{}
 }
 
-// next returns the first tick that is later than the given time. Each iteration examines one
-// interval in which the zone's offset from UTC is constant.
+func (c *cronSchedule) matchesDay(t time.Time) bool {
+	year, month, day := t.Date()
+	lastDay := time.Date(year, month+1, 0, 0, 0, 0, 0, time.UTC).Day()
+	inMonth := c.day.values.has(day) || c.day.beforeLast.has(lastDay-day)
+	inWeek := c.weekday.values.has(int(t.Weekday()))
+	if c.day.wild || c.weekday.wild {
+		return inMonth && inWeek
+	}
+	return inMonth || inWeek
+}
+
+// next returns the first tick that is later than the given time, or never. Each iteration examines
+// one interval in which the zone's offset from UTC is constant.
 func (c *cronSchedule) next(after time.Time) time.Time {
-	for at := after.In(c.zone); ; {
+	fixedTime := !c.minute.wild && !c.hour.wild
+	// The limit ends the search if the clock skips every matching time, year after year.
+	limit := after.AddDate(searchYears+1, 0, 0)
+	for at := after.In(c.zone); at.Before(limit); {
 		start, end := at.ZoneBounds()
 		if !end.IsZero() && !end.After(at) { // ZoneBounds can report such an end on the last day of a leap year
 			end = at.Add(24 * time.Hour)
 		}
 		offset := offsetAt(at)
 		from := after.UTC().Add(offset)
-		if !c.everyHour && !start.IsZero() {
+		if fixedTime && !start.IsZero() {
 			// If the clock was set back at the start of this interval, skip the wall times that it has
 			// already shown.
 			if shown := wallTime(start.Add(-time.Nanosecond)); shown.After(from) {
 				from = shown
 			}
 		}
-		match := c.wall.Next(from)
+		match := c.nextWall(from)
 		if tick := match.Add(-offset); end.IsZero() || tick.Before(end) {
 			return tick.In(c.zone)
 		}
-		if !c.everyHour && match.Before(wallTime(end)) { // the clock is set forward past the match
+		if fixedTime && match.Before(wallTime(end)) { // the clock is set forward past the match
 			return end
 		}
 		at, after = end, end.Add(-time.Nanosecond)
 	}
+	return never
 }
 
 func offsetAt(t time.Time) time.Duration {

@@ -34,7 +34,7 @@ func Every(period time.Duration) (Schedule, error) {
 //
 // If a change of daylight saving time skips a matching time, the tick is at the moment of the
 // change. If the change repeats a matching time, only the first occurrence is a tick. An expression
-// that matches every hour is exempt from both rules, so that its ticks stay evenly spaced.
+// whose minute or hour begins with * is exempt from both rules, and ticks whenever the clock matches.
 func Cron(spec string, zone *time.Location) (Schedule, error) {
 	zone, err := portableZone(zone)
 	if err != nil {
@@ -82,7 +82,8 @@ func (s Schedule) String() string {
 }
 
 // Next returns the first tick that is later than the given time. A period has no fixed starting
-// point, so its next tick is always one period after the given time.
+// point, so its next tick is always one period after the given time. If a cron expression has no
+// further tick, because the zone's clock skips all its matches, the result is after the year 9999.
 func (s Schedule) Next(after time.Time) time.Time {
 	if s.cron == nil {
 		return after.Add(s.period)

@@ -58,6 +58,10 @@ func TestNext(t *testing.T) {
 		{"either day field matches", "cron UTC 0 0 13 * fri", "2026-01-08 00:00Z, 2026-01-09 00:00Z, 2026-01-13 00:00Z, 2026-01-16 00:00Z"},
 		{"Sunday as 7", "cron UTC 0 0 * * 7", "2026-01-01 00:00Z, 2026-01-04 00:00Z"},
 		{"last day of the month", "cron UTC 0 0 L * *", "2028-01-31 00:00Z, 2028-02-29 00:00Z, 2028-03-31 00:00Z"},
+		{"days before the last", "cron UTC 0 0 L-2 * ?", "2028-01-31 00:00Z, 2028-02-27 00:00Z, 2028-03-29 00:00Z"},
+		{"forty years between leap days on a Sunday", "cron Europe/Berlin 0 0 29 2 */7", "2088-02-29 00:00+01:00, 2128-02-29 00:00+01:00"},
+		{"step after a value", "cron UTC 5/30 0 * * *", "2026-01-01 00:00Z, 2026-01-01 00:05Z, 2026-01-01 00:35Z, 2026-01-02 00:05Z"},
+		{"step across Sunday", "cron UTC 0 0 * * fri-tue/2", "2026-01-02 00:00Z, 2026-01-04 00:00Z, 2026-01-06 00:00Z, 2026-01-09 00:00Z"},
 		{"range across midnight", "cron UTC 0 23-1 * * *", "2026-01-01 00:00Z, 2026-01-01 01:00Z, 2026-01-01 23:00Z"},
 	} {
 		s, times := mustParse(t, c.schedule), strings.Split(c.times, ", ")
@@ -66,6 +70,16 @@ func TestNext(t *testing.T) {
 				t.Errorf("%s: the tick of %q after %s is %s, want %s", c.name, s, times[i], got.Format(layout), want)
 			}
 		}
+	}
+}
+
+func TestEveryMatchIsSkipped(t *testing.T) {
+	t.Parallel()
+
+	// The clock skips this hour on the last Sunday of March.
+	s := mustParse(t, "cron Europe/Berlin * 2 25-31 3 */7")
+	if tick := s.Next(at(t, "2026-01-01 00:00Z")); tick.Year() <= 9999 {
+		t.Errorf("%q ticks at %v, want no tick", s, tick)
 	}
 }
 
@@ -214,6 +228,9 @@ func FuzzParse(f *testing.F) {
 		}
 		after := time.Unix(int64(seconds), 0)
 		next := mustParse(t, s.String()).Next(after)
+		if next.Equal(never) {
+			return
+		}
 		if !next.After(after) || !s.Latest(after, next).Equal(next) {
 			t.Errorf("%q: the tick after %v is %v, and the latest tick at that time is %v", s, after, next, s.Latest(after, next))
 		}

@@ -79,7 +79,6 @@ var confined = []struct {
 	{"go.opentelemetry.io/otel/sdk", []string{"serve"}, "a program that embeds a node or uses a client chooses its own SDK"},
 	{"go.opentelemetry.io/otel/exporters", []string{"serve"}, "a program that embeds a node chooses its own exporters"},
 	{"go.etcd.io/raft", []string{"storage/replicated"}, "other code must use the storage.Store interface"},
-	{"github.com/netresearch/go-cron", []string{"internal/schedule"}, "only package schedule handles daylight saving time correctly"},
 	{"internal/s3", []string{"internal/node", "internal/test"}, "only backups use buckets, and a client must stay small"},
 	{"github.com/minio/minio-go", []string{"internal/s3", "internal/test"}, "only package s3 keeps access keys out of errors"},
 	{"github.com/jackc/pgx", []string{"storage/postgres"}, "other code must use the storage.Store interface"},
