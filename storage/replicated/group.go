@@ -184,6 +184,10 @@ func (g *group) next(tick <-chan time.Time) bool {
 		g.core.saved(s)
 	case a := <-g.applied:
 		g.applying = false
+		if len(a.outcomes) > 0 && g.failing.Load() != nil { // a majority has just committed this replica's proposal
+			g.core.alone = 0
+			g.reportHealth()
+		}
 		g.core.appliedAll(a)
 	case m := <-g.messages:
 		g.core.step(m)
@@ -220,6 +224,11 @@ func (g *group) checkHealth() {
 	if g.stuck > stuckTicks || g.core.applyStalled {
 		g.core.resign()
 	}
+	g.reportHealth()
+}
+
+// reportHealth publishes the reason why this replica cannot commit, if there is one.
+func (g *group) reportHealth() {
 	var why error
 	if g.stuck > g.failingTicks || g.core.applyStalled {
 		why = ErrDisk

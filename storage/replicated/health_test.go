@@ -183,3 +183,24 @@ func TestVotersGone(t *testing.T) {
 		}
 	})
 }
+
+// TestLateElection checks that a replica that has just committed does not report a lost majority.
+func TestLateElection(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startTrio(t, Options{})
+		for id := range uint64(3) {
+			g.network.cut(id+1, true)
+		}
+		time.Sleep(3 * time.Second)
+		for id := range uint64(3) {
+			g.network.cut(id+1, false)
+		}
+		for i, s := range g.stores {
+			g.raise(i, 1, uint64(i)+1)
+			if err := s.Failing(); err != nil {
+				t.Errorf("replica %d: %v", i+1, err)
+			}
+		}
+	})
+}

@@ -39,6 +39,9 @@ func (c *core) lead(term, leader uint64) {
 	c.heard, c.since = map[uint64]int{}, c.age
 	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
 	c.room.full.Store(false)
+	if leader == c.self {
+		c.alone = 0 // a majority has just voted
+	}
 	if leader != raft.None {
 		c.log.Info("leader", slog.Uint64("member", leader), slog.Uint64("term", term))
 		if term != c.proposals.term {
