@@ -36,7 +36,10 @@ func (s *shard) startCommit() {
 func (s *shard) encode(f *pendingCommit) error {
 	// Sessions are encoded after the states, because if a state cannot be encoded, the results that
 	// depend on that state must first be removed from the sessions.
-	if err := cmp.Or(s.gate.encode(f), s.sessions.encode(f)); err != nil {
+	if err := s.gate.encode(f); err != nil {
+		return err
+	}
+	if err := s.sessions.encode(f); err != nil {
 		return err
 	}
 	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped

@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -165,7 +164,11 @@ func (tx *transactions) awaitsImport(c *call) bool {
 	if s.outbox.awaitLoad(c) { // the outbox knows whether grains are paused
 		return true
 	}
-	if err := cmp.Or(s.collections.admitImport(c), s.mail.admitImport(c)); err != nil {
+	err := s.collections.admitImport(c)
+	if err == nil {
+		err = s.mail.admitImport(c)
+	}
+	if err != nil {
 		c.complete(err)
 		return true
 	}

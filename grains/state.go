@@ -1,7 +1,6 @@
 package grains
 
 import (
-	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
@@ -287,7 +286,10 @@ func (s *state) returned(t *kind.Turn, request proto.Message) (changed bool, err
 // handler has no reply. The command holds that request, and m is its method.
 func (s *state) react(t *kind.Turn, q *command, m *method, handle encodedRun) (changed bool, err error) {
 	h := s.sharedState
-	if err := cmp.Or(m.checkMembers(q), s.Open(t)); err != nil {
+	if err := m.checkMembers(q); err != nil {
+		return false, err
+	}
+	if err := s.Open(t); err != nil {
 		return false, err
 	}
 	if t.Ended != nil {

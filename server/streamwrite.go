@@ -125,9 +125,13 @@ func (s *stream) flush() error {
 	}
 	var err error
 	for _, b := range sealed {
-		err = errors.Join(err, s.send(b))
+		if err = s.send(b); err != nil {
+			break
+		}
 	}
-	err = errors.Join(err, s.send(last))
+	if err == nil {
+		err = s.send(last)
+	}
 	s.mu.Lock()
 	s.unsent -= sent
 	s.sending = false

@@ -2,7 +2,6 @@ package grainstest
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"reflect"
 	"strconv"
@@ -234,7 +233,10 @@ func (s *state) reload(name string, t *kind.Turn) error {
 	}
 	read := s.of.fresh()
 	if len(record) > 0 {
-		if err := cmp.Or(read.Decode(record), read.Open(t)); err != nil {
+		if err = read.Decode(record); err == nil {
+			err = read.Open(t)
+		}
+		if err != nil {
 			s.of.tb.Errorf("the state of %s was encoded but cannot be decoded: %v", name, err)
 			return failure.Wrap(err, failure.HandlerFailed, "the state of %s cannot be read back: %v", name, err)
 		}

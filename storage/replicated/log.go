@@ -111,7 +111,10 @@ func (l *entryLog) begin(hard hardState, after entryID) error {
 	}
 	frame := appendFileFrame(make([]byte, journal.HeaderSize), hard, after)
 	next.Seal(frame)
-	if err := errors.Join(next.Write(frame), next.Publish()); err != nil {
+	if err := next.Write(frame); err != nil {
+		return errors.Join(err, next.Close())
+	}
+	if err := next.Publish(); err != nil {
 		return errors.Join(err, next.Close())
 	}
 	l.journal = next
