@@ -100,7 +100,13 @@ type OnceRecord struct {
 	KeptFor string `protobuf:"bytes,6,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
 	// The user who made the write, or empty if the result cannot depend on a user. The result is not
 	// returned to any other user.
-	User          string `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"`
+	User string `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"`
+	// If not 0, the record is no result. It reserves the idempotency key for the user, whose slow
+	// handler has started, and expires like a result of this time. at_ms is then 1, so earlier
+	// releases take the record for an expired result.
+	BoundAtMs int64 `protobuf:"varint,8,opt,name=bound_at_ms,json=boundAtMs,proto3" json:"bound_at_ms,omitempty"`
+	// If not 0, other users may use the reserved key for the request that has this request_hash.
+	SharedHash    uint64 `protobuf:"fixed64,9,opt,name=shared_hash,json=sharedHash,proto3" json:"shared_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -193,6 +199,20 @@ func (x *OnceRecord) GetUser() string {
 		return x.User
 	}
 	return ""
+}
+
+func (x *OnceRecord) GetBoundAtMs() int64 {
+	if x != nil {
+		return x.BoundAtMs
+	}
+	return 0
+}
+
+func (x *OnceRecord) GetSharedHash() uint64 {
+	if x != nil {
+		return x.SharedHash
+	}
+	return 0
 }
 
 type isOnceRecord_Answer interface {
@@ -1166,7 +1186,11 @@ type TaskRecord struct {
 	Error *Refusal `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
 	// The ID of the store in which the task was started. The task's ID is derived from it, and so
 	// stays the same if the task is imported into another store.
-	StoreId       []byte `protobuf:"bytes,10,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
+	StoreId []byte `protobuf:"bytes,10,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
+	// The delay after the first failed attempt, and the longest delay. 0 means the default, which
+	// earlier releases always use.
+	FirstRetryMs  uint32 `protobuf:"varint,11,opt,name=first_retry_ms,json=firstRetryMs,proto3" json:"first_retry_ms,omitempty"`
+	LastRetryMs   uint32 `protobuf:"varint,12,opt,name=last_retry_ms,json=lastRetryMs,proto3" json:"last_retry_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1271,6 +1295,20 @@ func (x *TaskRecord) GetStoreId() []byte {
 	return nil
 }
 
+func (x *TaskRecord) GetFirstRetryMs() uint32 {
+	if x != nil {
+		return x.FirstRetryMs
+	}
+	return 0
+}
+
+func (x *TaskRecord) GetLastRetryMs() uint32 {
+	if x != nil {
+		return x.LastRetryMs
+	}
+	return 0
+}
+
 // RepeatRecord makes a reminder periodic. MessageRecord.due_at_ms is the time of its current tick.
 type RepeatRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1333,7 +1371,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x1cquern/store/v1/records.proto\x12\x0equern.store.v1\"H\n" +
 	"\fCounterState\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\x12R\x05value\x12\"\n" +
-	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\xe9\x01\n" +
+	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\xaa\x02\n" +
 	"\n" +
 	"OnceRecord\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12!\n" +
@@ -1343,7 +1381,10 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\n" +
 	"exact_hash\x18\x05 \x01(\x06R\texactHash\x12\x19\n" +
 	"\bkept_for\x18\x06 \x01(\tR\akeptFor\x12\x12\n" +
-	"\x04user\x18\a \x01(\tR\x04userB\b\n" +
+	"\x04user\x18\a \x01(\tR\x04user\x12\x1e\n" +
+	"\vbound_at_ms\x18\b \x01(\x03R\tboundAtMs\x12\x1f\n" +
+	"\vshared_hash\x18\t \x01(\x06R\n" +
+	"sharedHashB\b\n" +
 	"\x06answer\"\xcb\x01\n" +
 	"\aRefusal\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
@@ -1420,7 +1461,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x04task\x18\x11 \x01(\v2\x1a.quern.store.v1.TaskRecordR\x04task\x124\n" +
 	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\x12\x12\n" +
 	"\x04info\x18\x13 \x01(\fR\x04info\x12\x19\n" +
-	"\bstore_id\x18\x14 \x01(\fR\astoreId\"\xaa\x02\n" +
+	"\bstore_id\x18\x14 \x01(\fR\astoreId\"\xf4\x02\n" +
 	"\n" +
 	"TaskRecord\x12\x1d\n" +
 	"\n" +
@@ -1434,7 +1475,9 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x05reply\x18\b \x01(\fR\x05reply\x12-\n" +
 	"\x05error\x18\t \x01(\v2\x17.quern.store.v1.RefusalR\x05error\x12\x19\n" +
 	"\bstore_id\x18\n" +
-	" \x01(\fR\astoreId\"D\n" +
+	" \x01(\fR\astoreId\x12$\n" +
+	"\x0efirst_retry_ms\x18\v \x01(\rR\ffirstRetryMs\x12\"\n" +
+	"\rlast_retry_ms\x18\f \x01(\rR\vlastRetryMs\"D\n" +
 	"\fRepeatRecord\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x18\n" +
 	"\astarted\x18\x02 \x01(\bR\astartedB;Z9github.com/quern-io/quern/messages/quern/store/v1;storev1b\x06proto3"

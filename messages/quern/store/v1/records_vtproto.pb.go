@@ -59,6 +59,17 @@ func (m *OnceRecord) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		}
 		i -= size
 	}
+	if m.SharedHash != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.SharedHash))
+		i--
+		dAtA[i] = 0x49
+	}
+	if m.BoundAtMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.BoundAtMs))
+		i--
+		dAtA[i] = 0x40
+	}
 	if len(m.User) > 0 {
 		i -= len(m.User)
 		copy(dAtA[i:], m.User)
@@ -461,6 +472,16 @@ func (m *TaskRecord) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.LastRetryMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.LastRetryMs))
+		i--
+		dAtA[i] = 0x60
+	}
+	if m.FirstRetryMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.FirstRetryMs))
+		i--
+		dAtA[i] = 0x58
+	}
 	if len(m.StoreId) > 0 {
 		i -= len(m.StoreId)
 		copy(dAtA[i:], m.StoreId)
@@ -608,6 +629,12 @@ func (m *OnceRecord) SizeVT() (n int) {
 	l = len(m.User)
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoundAtMs != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.BoundAtMs))
+	}
+	if m.SharedHash != 0 {
+		n += 9
 	}
 	n += len(m.unknownFields)
 	return n
@@ -808,6 +835,12 @@ func (m *TaskRecord) SizeVT() (n int) {
 	l = len(m.StoreId)
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.FirstRetryMs != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.FirstRetryMs))
+	}
+	if m.LastRetryMs != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.LastRetryMs))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -1036,6 +1069,35 @@ func (m *OnceRecord) UnmarshalVT(dAtA []byte) error {
 			}
 			m.User = string(dAtA[iNdEx:postIndex])
 			iNdEx = postIndex
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field BoundAtMs", wireType)
+			}
+			m.BoundAtMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.BoundAtMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 9:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field SharedHash", wireType)
+			}
+			m.SharedHash = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.SharedHash = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -2339,6 +2401,44 @@ func (m *TaskRecord) UnmarshalVT(dAtA []byte) error {
 				m.StoreId = []byte{}
 			}
 			iNdEx = postIndex
+		case 11:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field FirstRetryMs", wireType)
+			}
+			m.FirstRetryMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.FirstRetryMs |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 12:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field LastRetryMs", wireType)
+			}
+			m.LastRetryMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.LastRetryMs |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -2677,6 +2777,35 @@ func (m *OnceRecord) UnmarshalVTUnsafe(dAtA []byte) error {
 			}
 			m.User = stringValue
 			iNdEx = postIndex
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field BoundAtMs", wireType)
+			}
+			m.BoundAtMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.BoundAtMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 9:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field SharedHash", wireType)
+			}
+			m.SharedHash = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.SharedHash = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -4017,6 +4146,44 @@ func (m *TaskRecord) UnmarshalVTUnsafe(dAtA []byte) error {
 			}
 			m.StoreId = dAtA[iNdEx:postIndex]
 			iNdEx = postIndex
+		case 11:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field FirstRetryMs", wireType)
+			}
+			m.FirstRetryMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.FirstRetryMs |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 12:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field LastRetryMs", wireType)
+			}
+			m.LastRetryMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.LastRetryMs |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
